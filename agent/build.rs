@@ -31,19 +31,19 @@ fn commit_of_package() -> Option<String> {
 fn commit_of_checkout() -> Option<String> {
     // Use Git only if this crate is at `agent/` in the repository. Sources unpacked inside an
     // unrelated repository must not report that repository's commit.
-    git(&["rev-parse", "--show-prefix"]).filter(|prefix| prefix == "agent/")?;
+    git_output(&["rev-parse", "--show-prefix"]).filter(|prefix| prefix == "agent/")?;
     for name in ["HEAD", "refs/heads", "packed-refs", "reftable"] {
-        let path = git(&["rev-parse", "--git-path", name])?;
+        let path = git_output(&["rev-parse", "--git-path", name])?;
         // Watch only paths that exist, because Cargo would rerun this script in every build for a
         // missing one.
         if Path::new(&path).exists() {
             println!("cargo::rerun-if-changed={path}");
         }
     }
-    git(&["rev-parse", "HEAD"])
+    git_output(&["rev-parse", "HEAD"])
 }
 
-fn git(args: &[&str]) -> Option<String> {
+fn git_output(args: &[&str]) -> Option<String> {
     let output = Command::new("git").args(args).output().ok().filter(|it| it.status.success())?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }

@@ -35,7 +35,7 @@ pub mod admission {
     #[doc(hidden)]
     pub use crate::modules::admission::{
         AdmissionTransport as Surroundings, PendingAdmissions as Pending,
-        serve_uses_query as answer,
+        serve_invite_usage_query as answer,
     };
 
     /// The joiner's side of the join protocol.
@@ -113,7 +113,7 @@ pub mod cli {
     };
 }
 
-/// `crate::daemon` is no re-export, so it imports these itself.
+/// `crate::daemon` is not a re-export, so it imports these itself.
 pub(crate) mod daemon {
     #[doc(hidden)]
     pub use crate::daemon::{
@@ -145,7 +145,7 @@ pub mod engines {
     #[doc(hidden)]
     pub use crate::modules::engines::{
         EngineError as Trouble, EnginePaths as Places, EngineSite as Site,
-        count_running_by_cgroups as running_by_groups, discover as find,
+        count_running_by_cgroups as running_by_groups, discover_engines as find,
     };
 }
 
@@ -285,8 +285,8 @@ pub mod mesh {
     #[doc(hidden)]
     pub use crate::modules::mesh::{
         ClosedGate as Closed, PendingJoin as JoinDoor, PerPeerLimits as Shares,
-        RosterAddrs as Places, RpcError as AskError, mtu_hint as too_narrow,
-        mtu_problem as narrowness, write_response as write_answer,
+        RosterAddrs as Places, RpcError as AskError, small_mtu_hint as too_narrow,
+        small_mtu_problem as narrowness, write_response as write_answer,
     };
 }
 
@@ -299,7 +299,8 @@ pub mod node {
         DUPLICATE_IDENTITY_HINT as TWIN_HINT, IdentityResetOutcome as Renewed,
         IdentityRestore as Returned, KeyLocation as KeyPlace, LeaveOutcome as Farewell,
         NodeDeps as NodeParts, ReconnectError as MeetError, RestoredCluster as Refounded,
-        SeedReconnectResult as Meeting, repair as mend, restore_identity_offline as return_stopped,
+        SeedReconnectResult as Meeting, repair_data_dir as mend,
+        restore_identity_offline as return_stopped,
     };
 }
 
@@ -343,6 +344,6 @@ pub mod store {
     pub use crate::modules::store::{
         ArchivedNodeData as SetAside, BackupReadError as Unreadable, DataDir as Home,
         NodeInfoFile as About, RecoveredCluster as Trace, RecoveredState as Image,
-        received_dir as received,
+        backup_upload_dir as received,
     };
 }

@@ -26,16 +26,16 @@ fn main() -> ExitCode {
         helper::probe_main();
         return ExitCode::SUCCESS;
     }
-    cli::handle_shell_completion(config::client_socket(None, &environment()));
+    cli::handle_shell_completion(config::client_socket(None, &read_environment()));
     let exit = match CommandLine::read_with_version(std::env::args_os(), VERSION) {
-        Ok(line) => run(line),
+        Ok(line) => run_command(line),
         Err(exit) => exit,
     };
     ExitCode::from(exit as u8)
 }
 
-fn run(line: CommandLine) -> Exit {
-    let environment = environment();
+fn run_command(line: CommandLine) -> Exit {
+    let environment = read_environment();
     let mut console = Console::of_this_process(line.json);
     if let (
         Some(_),
@@ -55,7 +55,7 @@ fn run(line: CommandLine) -> Exit {
     match line.command {
         None => cli::print_quick_start(&mut console),
         Some(Command::Agent(args)) => {
-            let flags = Flags { socket: line.socket, ..flags(args) };
+            let flags = Flags { socket: line.socket, ..flags_from_args(args) };
             match resolve_join_token(flags).and_then(|flags| run_agent(&flags, &environment)) {
                 Err(error) if log::to_journal() => {
                     let hint = error.hint.map(|hint| format!(": {hint}")).unwrap_or_default();
@@ -83,7 +83,10 @@ fn run(line: CommandLine) -> Exit {
             if let Some(warning) = loaded.as_ref().ok().and_then(Config::warning) {
                 console.warn(warning);
             }
-            cli::config::show(loaded.map(|config| settings(&config, line.json)), &mut console)
+            cli::config::show(
+                loaded.map(|config| config_settings(&config, line.json)),
+                &mut console,
+            )
         }
         Some(Command::Reset(args)) if args.data_dir.is_some() => {
             let folder = args.data_dir.clone().unwrap_or_default();
@@ -111,12 +114,12 @@ fn run(line: CommandLine) -> Exit {
         Some(command) => {
             let socket = config::client_socket(line.socket, &environment);
             let node = line.through.as_deref();
-            let asking = cli::run(command, &socket, node, daemon::BACKUPS, &mut console);
+            let command_future = cli::run(command, &socket, node, daemon::BACKUPS, &mut console);
             // A CLI command does one thing at a time, so a single-threaded runtime is enough.
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => runtime.block_on(asking),
+                Ok(runtime) => runtime.block_on(command_future),
                 Err(error) => {
-                    drop(asking);
+                    drop(command_future);
                     console.end_of(Err(to_api_error(error.into())))
                 }
             }
@@ -150,16 +153,16 @@ fn resolve_join_token(mut flags: Flags) -> Result<Flags, ApiError> {
     match flags.join.as_deref() {
         None => Ok(flags),
         Some(ON_STDIN) => {
-            let wrong = |error: &dyn std::fmt::Display| {
+            let token_error = |error: &dyn std::fmt::Display| {
                 let message = format!("--join {ON_STDIN} reads no Join Information: {error}");
                 ApiError::new(ErrorCode::BadRequest, message)
                     .hint("give what `peerage invite` printed on stdin, or use --join-file FILE")
             };
-            let bytes = reexec::read_token_from_stdin().map_err(|error| wrong(&error))?;
-            let read = text::decode_text(bytes).map_err(|error| wrong(&error))?;
+            let bytes = reexec::read_token_from_stdin().map_err(|error| token_error(&error))?;
+            let read = text::decode_text(bytes).map_err(|error| token_error(&error))?;
             let token = text::join_wrapped_token(&read);
             if token.is_empty() {
-                return Err(wrong(&"stdin is empty"));
+                return Err(token_error(&"stdin is empty"));
             }
             flags.join = Some(token);
             Ok(flags)
@@ -197,13 +200,13 @@ fn run_agent(flags: &Flags, environment: &Environment) -> Result<(), ApiError> {
 
 /// Returns the process's environment variables. Those that are not valid UTF-8 are skipped, because
 /// peerage uses none.
-fn environment() -> Environment {
+fn read_environment() -> Environment {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect()
 }
 
-fn flags(args: AgentArgs) -> Flags {
+fn flags_from_args(args: AgentArgs) -> Flags {
     let AgentArgs { config, data_dir, listen, advertise, name, join, join_file, replace, web } =
         args;
     let socket = None;
@@ -212,10 +215,10 @@ fn flags(args: AgentArgs) -> Flags {
 
 /// Lists the configuration entries for `config show`. With `with_aliases`, entries are also
 /// repeated under their alias keys, for scripts that read the JSON output.
-fn settings(config: &Config, with_aliases: bool) -> Vec<Setting> {
-    let setting = |shown: &config::ConfigEntry| Setting {
-        key: shown.key,
-        value: match (shown.key, shown.value.as_slice()) {
+fn config_settings(config: &Config, with_aliases: bool) -> Vec<Setting> {
+    let setting = |config_entry: &config::ConfigEntry| Setting {
+        key: config_entry.key,
+        value: match (config_entry.key, config_entry.value.as_slice()) {
             ("advertise" | "link" | "web_trusted_origins" | "web_trusted_proxies", addresses) => {
                 Value::from(addresses)
             }
@@ -223,7 +226,7 @@ fn settings(config: &Config, with_aliases: bool) -> Vec<Setting> {
             (_, [value]) => Value::from(value.as_str()),
             _ => Value::Null,
         },
-        source: shown.source.clone(),
+        source: config_entry.source.clone(),
     };
     let is_alias = |key| config::KEY_ALIASES.iter().any(|(alias, _)| *alias == key);
     config

@@ -26,6 +26,13 @@ pub mod access {
     };
 }
 
+/// A node's advertised address: an IP address or a DNS name, with a port.
+pub mod address {
+    #[doc(hidden)]
+    pub use crate::modules::address::deserialize_known_addresses as known;
+    pub use crate::modules::address::*;
+}
+
 /// Admission of a node that presents Join Information (`crate::invitation`): the join protocol's
 /// frames (`exchange`), request validation (`verdict`) and rejection reasons (`refusal`).
 pub mod admission {
@@ -48,7 +55,8 @@ pub mod admission {
         pub use crate::modules::admission::refusal::*;
     }
 
-    /// The join request and its validation by the seed.
+    /// The join request, and its validation by the *seed*: the existing member that the joining node
+    /// contacts.
     pub mod verdict {
         pub use crate::modules::admission::verdict::*;
         #[doc(hidden)]
@@ -522,11 +530,13 @@ pub mod settings {
     pub use crate::modules::settings::*;
     #[doc(hidden)]
     pub use crate::modules::settings::{
-        Violation as Fault, ViolationKind as Wrong, applies_to as is_for,
-        custom_violations as own_faults, deserialize_document as typed, is_exhaustive as are_all,
+        Violation as Fault, ViolationKind as Wrong, applies_to_node as is_for,
+        custom_violations as own_faults, deserialize_document as typed,
+        display_value as for_readers, effective_fields as for_programs,
+        effective_fields_for_node as for_node, is_violation_list_complete as are_all,
         last_valid_state as in_force, map_node_refs as renamed, new_violations as hardened,
-        schema_violations as schema_faults, validate_by_custom_schema as by_own_schema,
-        violations as faults,
+        schema_violations as schema_faults, section_violations as faults,
+        validate_by_custom_schema as by_own_schema,
     };
 }
 
@@ -534,7 +544,7 @@ pub mod settings {
 pub mod skew {
     pub use crate::modules::skew::*;
     #[doc(hidden)]
-    pub use crate::modules::skew::{ClockOffset as Off, may_be_delay as may_have_waited};
+    pub use crate::modules::skew::{ClockOffset as Off, could_be_network_delay as may_have_waited};
 }
 
 /// Normalizes user-supplied text: byte order marks, foreign line endings, comment lines and

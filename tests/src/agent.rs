@@ -38,15 +38,15 @@ pub struct Agent {
     port: Option<u16>,
     /// The ports reserved for this agent. They are kept across restarts, because other nodes have
     /// stored the agent's address.
-    reserved: ReservedPorts,
+    reserved_ports: ReservedPorts,
     /// The listen address.
-    host: String,
+    listen_host: String,
     /// The contents of the configuration file.
     config: String,
     /// The network namespace to run the agent in, or `None` for that of the test process.
     network: Option<Arc<Namespace>>,
     /// A file to mount over `/etc/hosts`.
-    hosts: Option<PathBuf>,
+    hosts_file: Option<PathBuf>,
     child: Option<Child>,
     /// A binary to run instead of the one under test.
     binary: Option<PathBuf>,
@@ -56,7 +56,7 @@ pub struct Agent {
 
 impl Agent {
     /// Creates an agent without starting it.
-    pub fn named(name: &str) -> Self {
+    pub fn new(name: &str) -> Self {
         let home = tempfile::Builder::new().prefix("peerage-test-").tempdir();
         let home = home.expect("a temporary folder can be made");
         Self {
@@ -64,11 +64,11 @@ impl Agent {
             data: home.path().join("data"),
             home,
             port: None,
-            reserved: ReservedPorts::any(),
-            host: "127.0.0.1".to_owned(),
+            reserved_ports: ReservedPorts::reserve_any(),
+            listen_host: "127.0.0.1".to_owned(),
             config: String::new(),
             network: None,
-            hosts: None,
+            hosts_file: None,
             child: None,
             binary: None,
             args: Vec::new(),
@@ -78,7 +78,7 @@ impl Agent {
 
     /// Starts a standalone agent and waits until it responds.
     pub fn start(name: &str) -> Self {
-        let mut agent = Self::named(name);
+        let mut agent = Self::new(name);
         agent.restart();
         agent
     }
@@ -99,19 +99,19 @@ impl Agent {
 
     /// Makes the agent listen on the given address, such as `[::]`, instead of 127.0.0.1.
     #[must_use]
-    pub fn on_host(mut self, host: &str) -> Self {
-        self.move_to(host);
+    pub fn with_listen_host(mut self, host: &str) -> Self {
+        self.set_listen_host(host);
         self
     }
 
     /// Changes the address on which the agent listens, from its next start on.
-    pub fn move_to(&mut self, host: &str) {
-        host.clone_into(&mut self.host);
+    pub fn set_listen_host(&mut self, host: &str) {
+        host.clone_into(&mut self.listen_host);
     }
 
     /// Sets the contents of the agent's configuration file, from its next start on.
     #[must_use]
-    pub fn config(mut self, toml: &str) -> Self {
+    pub fn with_config(mut self, toml: &str) -> Self {
         toml.clone_into(&mut self.config);
         self
     }
@@ -134,7 +134,7 @@ impl Agent {
     /// root, like a [`Lab`](crate::Lab).
     #[must_use]
     pub fn with_hosts(mut self, file: &Path) -> Self {
-        self.hosts = Some(file.to_owned());
+        self.hosts_file = Some(file.to_owned());
         self
     }
 
@@ -172,7 +172,7 @@ impl Agent {
     }
 
     /// Returns a path in the agent's temporary directory, outside the data directory.
-    pub fn file(&self, name: &str) -> PathBuf {
+    pub fn temp_file_path(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
 
@@ -196,11 +196,11 @@ impl Agent {
         assert!(self.child.is_none(), "{} runs already", self.name);
         // Always pass a configuration file, so that the host's is ignored.
         fs::write(self.config_path(), &self.config).expect("a folder of the test can be written");
-        let mut command = self.command();
+        let mut command = self.agent_command();
         let log = File::options().create(true).append(true).open(self.log_path());
         let log = log.expect("the log can be opened");
         command.stdin(Stdio::null()).stdout(log.try_clone().expect("a file clones")).stderr(log);
-        die_with_parent(&mut command);
+        kill_on_parent_exit(&mut command);
         self.child = Some(command.spawn().expect("the agent starts"));
     }
 
@@ -221,16 +221,18 @@ impl Agent {
             client.get("status").map(Ok)
         });
         match status {
-            Ok(status) => self.port = self.port.or_else(|| port_in(&status)),
-            Err(status) => panic!("{} ended at its start, {status}: {}", self.name, self.log()),
+            Ok(status) => self.port = self.port.or_else(|| port_from_status(&status)),
+            Err(status) => {
+                panic!("{} ended at its start, {status}: {}", self.name, self.log_tail())
+            }
         }
     }
 
     /// Runs an agent that is expected to exit by itself. Panics if it does not exit in time.
-    pub fn run_to_end(&mut self) -> ProcessOutput {
+    pub fn run_until_exit(&mut self) -> ProcessOutput {
         fs::write(self.config_path(), &self.config).expect("a folder of the test can be written");
         let mut child = self
-            .command()
+            .agent_command()
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -262,7 +264,7 @@ impl Agent {
 
     /// Sends SIGTERM, as systemd does, without waiting.
     pub fn request_stop(&self) {
-        self.signal(Signal::TERM);
+        self.send_signal(Signal::TERM);
     }
 
     /// Waits for the agent to exit after a stop request.
@@ -282,12 +284,12 @@ impl Agent {
 
     /// Sends SIGSTOP to simulate a hung host.
     pub fn pause(&self) {
-        self.signal(Signal::STOP);
+        self.send_signal(Signal::STOP);
     }
 
     /// Resumes a paused process with SIGCONT.
     pub fn resume(&self) {
-        self.signal(Signal::CONT);
+        self.send_signal(Signal::CONT);
     }
 
     /// Copies the data directory to `to`, replacing it. The agent must be stopped.
@@ -309,26 +311,26 @@ impl Agent {
     }
 
     /// Runs `peerage --socket S ARGS` against this agent.
-    pub fn cli(&self, args: &[&str]) -> ProcessOutput {
-        self.cli_with_stdin(args, "")
+    pub fn run_cli(&self, args: &[&str]) -> ProcessOutput {
+        self.run_cli_with_stdin(args, "")
     }
 
-    /// Runs a CLI command against this agent like [`Agent::cli`], with `stdin` as its standard
+    /// Runs a CLI command against this agent like [`Agent::run_cli`], with `stdin` as its standard
     /// input.
-    pub fn cli_with_stdin(&self, args: &[&str], stdin: &str) -> ProcessOutput {
+    pub fn run_cli_with_stdin(&self, args: &[&str], stdin: &str) -> ProcessOutput {
         ProcessOutput::run(&mut self.cli_command(args), stdin)
     }
 
-    /// Returns the command that [`Agent::cli`] runs.
+    /// Returns the command that [`Agent::run_cli`] runs.
     pub fn cli_command(&self, args: &[&str]) -> Command {
-        let mut command = self.program();
+        let mut command = self.binary_command();
         command.arg("--socket").arg(self.socket()).args(args);
         command
     }
 
     /// Creates a cluster.
     #[track_caller]
-    pub fn create(&self, datacenter: &str) {
+    pub fn create_cluster(&self, datacenter: &str) {
         self.client()
             .post("create", &json!({ "name": datacenter }))
             .expect("the cluster is created");
@@ -336,7 +338,7 @@ impl Agent {
 
     /// Creates Join Information with these options, and returns the token.
     #[track_caller]
-    pub fn invite(&self, options: Value) -> String {
+    pub fn create_join_token(&self, options: Value) -> String {
         let invite = self.client().post("invites", &options).expect("it invites");
         invite["token"].as_str().expect("an invitation has a token").to_owned()
     }
@@ -363,7 +365,7 @@ impl Agent {
     }
 
     /// Returns the state of a member as seen by this agent, or an empty string if it is unknown.
-    pub fn state_of(&self, name: &str) -> String {
+    pub fn member_state(&self, name: &str) -> String {
         let members = self.client().get("members").unwrap_or_default();
         let members = members.as_array().map(Vec::as_slice).unwrap_or_default();
         let member = members.iter().find(|member| member["name"] == name);
@@ -372,18 +374,18 @@ impl Agent {
 
     /// Sets fields of a document, and returns once they are on the agent's disk.
     #[track_caller]
-    pub fn set(&self, path: &str, fields: Value) -> Value {
-        self.try_set(path, fields).expect("it sets")
+    pub fn set_fields(&self, path: &str, fields: Value) -> Value {
+        self.try_set_fields(path, fields).expect("it sets")
     }
 
-    /// Sets fields of a document like [`Agent::set`], but returns an error instead of panicking.
-    pub fn try_set(&self, path: &str, fields: Value) -> Result<Value, RequestFailure> {
+    /// Sets fields of a document like [`Agent::set_fields`], but returns an error instead of panicking.
+    pub fn try_set_fields(&self, path: &str, fields: Value) -> Result<Value, RequestFailure> {
         self.client().patch(&format!("settings/{path}"), &json!({ "set": fields }))
     }
 
     /// Returns the fields of a document, or `null` if it does not exist or the agent does not
     /// respond.
-    pub fn fields(&self, path: &str) -> Value {
+    pub fn document_fields(&self, path: &str) -> Value {
         let document = self.client().get(&format!("settings/{path}"));
         document.map(|document| document["fields"].clone()).unwrap_or_default()
     }
@@ -395,19 +397,19 @@ impl Agent {
     }
 
     /// Returns the digest of the agent's settings.
-    pub fn digest(&self) -> String {
+    pub fn settings_digest(&self) -> String {
         let status = self.client().get("status").unwrap_or_default();
         status["settings"]["digest"].as_str().unwrap_or_default().to_owned()
     }
 
     /// Opens an event stream.
     #[track_caller]
-    pub fn events(&self, path: &str) -> Events {
-        self.client().events(path, None).expect("it streams")
+    pub fn open_event_stream(&self, path: &str) -> Events {
+        self.client().open_event_stream(path, None).expect("it streams")
     }
 
     /// Returns the last `LOG_TAIL_BYTES` of the log.
-    pub fn log(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let Ok(mut file) = File::open(self.log_path()) else { return String::new() };
         let length = file.metadata().map(|metadata| metadata.len()).unwrap_or(0);
         let mut tail = Vec::new();
@@ -419,19 +421,21 @@ impl Agent {
     }
 
     fn log_path(&self) -> PathBuf {
-        self.file("agent.log")
+        self.temp_file_path("agent.log")
     }
 
     fn config_path(&self) -> PathBuf {
-        self.file("peerage.toml")
+        self.temp_file_path("peerage.toml")
     }
 
-    fn program(&self) -> Command {
-        command::for_binary(self.binary.as_deref().unwrap_or_else(|| binary::peerage()))
+    fn binary_command(&self) -> Command {
+        command::command_for_binary(
+            self.binary.as_deref().unwrap_or_else(|| binary::peerage_binary()),
+        )
     }
 
-    fn command(&self) -> Command {
-        let mut command = self.program();
+    fn agent_command(&self) -> Command {
+        let mut command = self.binary_command();
         command
             .arg("agent")
             .arg("--config")
@@ -444,7 +448,7 @@ impl Agent {
             // Point the agent at its own helper socket, so that tests never use the host's real
             // privileged helper. The variable has its old name, because the mixed-version tests
             // also start older agents.
-            .env("PEERAGE_HANDS", self.file("helper.sock"))
+            .env("PEERAGE_HANDS", self.temp_file_path("helper.sock"))
             .args(&self.args)
             .envs(self.envs.iter().map(|(name, value)| (name, value)));
         // Turn off guest discovery, so that tests do not see the host's real VMs and containers.
@@ -453,28 +457,31 @@ impl Agent {
         if self.binary.is_none() && !self.config.contains("[guests]") {
             command.env("PEERAGE_GUESTS", "off");
         }
-        if let Some(hosts) = &self.hosts {
+        if let Some(hosts) = &self.hosts_file {
             Namespace::bind_mount(&mut command, hosts, Path::new("/etc/hosts"));
         }
         match &self.network {
-            Some(network) => network.enter(&mut command),
+            Some(network) => network.enter_on_spawn(&mut command),
             // Agents on the same host need distinct ports.
             None => {
-                command.args(["--listen", &format!("{}:{}", self.host, self.reserved.port())]);
+                command.args([
+                    "--listen",
+                    &format!("{}:{}", self.listen_host, self.reserved_ports.port()),
+                ]);
             }
         }
         command
     }
 
-    fn signal(&self, signal: Signal) {
-        process::signal(self.pid(), signal);
+    fn send_signal(&self, signal: Signal) {
+        process::send_signal(self.pid(), signal);
     }
 }
 
 impl Drop for Agent {
     fn drop(&mut self) {
         if thread::panicking() {
-            eprintln!("--- {} in {}:\n{}", self.name, self.home.path().display(), self.log());
+            eprintln!("--- {} in {}:\n{}", self.name, self.home.path().display(), self.log_tail());
         }
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -484,7 +491,7 @@ impl Drop for Agent {
 }
 
 /// Returns the port of the first address in a status response.
-fn port_in(status: &Value) -> Option<u16> {
+fn port_from_status(status: &Value) -> Option<u16> {
     status["addresses"][0].as_str()?.rsplit(':').next()?.parse().ok()
 }
 
@@ -504,7 +511,7 @@ pub fn wait_with_timeout(child: &mut Child, timeout: Duration) -> Option<ExitSta
 
 /// Makes the kernel kill the process when the spawning thread exits for any reason.
 #[allow(unsafe_code)]
-pub fn die_with_parent(command: &mut Command) {
+pub fn kill_on_parent_exit(command: &mut Command) {
     let bind = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
     // SAFETY: between fork and exec only async-signal-safe functions may run; this is one system
     // call without allocation or locks.

@@ -3,6 +3,6 @@
 use clap::builder::RangedU64ValueParser;
 
 /// Returns a clap parser that accepts integers of at least `minimum`.
-pub fn at_least(least: u64) -> RangedU64ValueParser<usize> {
-    RangedU64ValueParser::new().range(least..)
+pub fn min_integer_parser(minimum: u64) -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(minimum..)
 }

@@ -16,25 +16,25 @@ const OLD_BIN_VAR: &str = "PEERAGE_OLD_BIN";
 ///
 /// # Panics
 /// If the build fails.
-pub fn peerage() -> &'static Path {
+pub fn peerage_binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match env::var_os(BIN_VAR) {
         Some(path) => PathBuf::from(path),
-        None => build(),
+        None => build_binary(),
     })
 }
 
 /// Returns the path of an older version's binary, if `PEERAGE_OLD_BIN` is set.
-pub fn old() -> Option<PathBuf> {
+pub fn old_version_binary() -> Option<PathBuf> {
     env::var_os(OLD_BIN_VAR).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 /// Returns the workspace root.
-pub fn workspace() -> &'static Path {
+pub fn workspace_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace")
 }
 
-fn build() -> PathBuf {
+fn build_binary() -> PathBuf {
     let folder = profile_dir();
     let profile = match folder.file_name().and_then(|name| name.to_str()) {
         Some("debug") => "dev",
@@ -58,7 +58,7 @@ fn build() -> PathBuf {
         }
     }
     let output = cargo
-        .current_dir(workspace())
+        .current_dir(workspace_root())
         .args(["build", "--quiet", "--bin", "peerage"])
         .args(of)
         .args(["--profile", profile, "--target-dir"])

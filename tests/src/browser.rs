@@ -21,8 +21,8 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use url::{ParseError, Url};
 
-use crate::agent::die_with_parent;
-use crate::skip::fail_missing;
+use crate::agent::kill_on_parent_exit;
+use crate::skip::fail_missing_dependency;
 use crate::wait::{SOON, eventually};
 use crate::{Agent, ProcessOutput, binary, require_programs};
 
@@ -100,7 +100,7 @@ impl Browser {
     ///
     /// # Panics
     /// If the browser does not start or the sign-in fails.
-    pub fn signed_in(agent: &Agent) -> Self {
+    pub fn start_signed_in(agent: &Agent) -> Self {
         let mut browser = Self::start();
         browser.sign_in(agent);
         browser
@@ -143,11 +143,11 @@ impl Browser {
     /// Launches Chromium. Without `home` it accepts any certificate.
     fn launch(home: Option<TempDir>) -> Self {
         require_programs(&["chromedriver"]);
-        let turn = BROWSER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock_guard = BROWSER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let mut driver = Command::new("chromedriver");
         driver.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null());
         driver.envs(home.iter().map(|home| ("HOME", home.path())));
-        die_with_parent(&mut driver);
+        kill_on_parent_exit(&mut driver);
         let mut driver = driver.spawn().expect("the driver starts");
         let lines = BufReader::new(driver.stdout.take().expect("it is piped")).lines();
         let port = lines.map_while(Result::ok).find_map(|line| {
@@ -184,7 +184,7 @@ impl Browser {
             builder.capabilities(capabilities).connect(&format!("http://127.0.0.1:{port}")).await
         };
         let client = runtime.block_on(connecting).expect("the browser starts");
-        Self { runtime, client, driver, origin: String::new(), _home: home, _lock: turn }
+        Self { runtime, client, driver, origin: String::new(), _home: home, _lock: lock_guard }
     }
 
     /// Signs in with a login link from `peerage ui`.
@@ -192,7 +192,7 @@ impl Browser {
     /// # Panics
     /// If the sign-in fails.
     pub fn sign_in(&mut self, agent: &Agent) {
-        let link = agent.cli(&["ui", "--json"]).assert_exit(0).json()["url"].clone();
+        let link = agent.run_cli(&["ui", "--json"]).assert_exit(0).json()["url"].clone();
         let link = link.as_str().expect("a link is a text").to_owned();
         self.origin = link.split("/sign-in").next().unwrap_or_default().to_owned();
         self.goto(&link);
@@ -204,7 +204,7 @@ impl Browser {
     ///
     /// # Panics
     /// If the sign-in fails.
-    pub fn sign_in_as(&mut self, agent: &Agent, name: &str, password: &str) {
+    pub fn sign_in_with_password(&mut self, agent: &Agent, name: &str, password: &str) {
         self.sign_in(agent);
         self.click(".who summary");
         self.click("form[action='/sign-out'] button");
@@ -219,16 +219,18 @@ impl Browser {
     /// # Panics
     /// If the browser logs an error.
     #[track_caller]
-    pub fn open(&self, path: &str) {
+    pub fn open_page(&self, path: &str) {
         self.goto(&format!("{}{path}", self.origin));
         self.assert_no_errors();
     }
 
     /// Opens the sign-in page of an agent, and returns the browser's navigation error, such as a
     /// certificate warning, if there is one.
-    pub fn warning_at(&self, agent: &Agent) -> Option<String> {
+    pub fn sign_in_page_error(&self, agent: &Agent) -> Option<String> {
         let url = format!("https://localhost:{}/sign-in", agent.status()["web"]["port"]);
-        self.devtools("Page.navigate", json!({"url": url}))["errorText"].as_str().map(str::to_owned)
+        self.send_devtools_command("Page.navigate", json!({"url": url}))["errorText"]
+            .as_str()
+            .map(str::to_owned)
     }
 
     fn goto(&self, url: &str) {
@@ -237,7 +239,7 @@ impl Browser {
 
     /// Returns the severe console messages logged since the last call.
     pub fn console_errors(&self) -> Vec<String> {
-        let log = self.chromium_command("se/log", json!({"type": "browser"}));
+        let log = self.send_chromium_command("se/log", json!({"type": "browser"}));
         let entries = log.as_array().cloned().unwrap_or_default();
         let is_severe = |entry: &&Value| entry["level"] == "SEVERE";
         entries.iter().filter(is_severe).map(|entry| entry["message"].to_string()).collect()
@@ -250,47 +252,53 @@ impl Browser {
     #[track_caller]
     pub fn assert_no_errors(&self) {
         let errors = self.console_errors();
-        assert!(errors.is_empty(), "{}: {errors:#?}", self.path());
+        assert!(errors.is_empty(), "{}: {errors:#?}", self.current_path());
     }
 
     /// Returns the path and query of the current page.
-    pub fn path(&self) -> String {
+    pub fn current_path(&self) -> String {
         let url = self.runtime.block_on(self.client.current_url());
         let url = url.map(|url| url.to_string()).unwrap_or_default();
         url.strip_prefix(&self.origin).unwrap_or(&url).to_owned()
     }
 
-    fn chromium_command(&self, path: &'static str, body: Value) -> Value {
+    fn send_chromium_command(&self, path: &'static str, body: Value) -> Value {
         let answer = self.runtime.block_on(self.client.issue_cmd(ChromiumCommand { path, body }));
         answer.expect("Chromium's driver knows it")
     }
 
     /// Sends a Chrome DevTools Protocol command.
-    pub fn devtools(&self, command: &str, parameters: Value) -> Value {
-        self.chromium_command("goog/cdp/execute", json!({"cmd": command, "params": parameters}))
+    pub fn send_devtools_command(&self, command: &str, parameters: Value) -> Value {
+        self.send_chromium_command(
+            "goog/cdp/execute",
+            json!({"cmd": command, "params": parameters}),
+        )
     }
 
     /// Sets the display mode for subsequent pages.
-    pub fn set_display_mode(&self, look: DisplayMode) {
-        let (width, height) = if look == DisplayMode::Phone { (390, 844) } else { WINDOW };
-        let is_phone = look == DisplayMode::Phone;
-        self.devtools(
+    pub fn set_display_mode(&self, mode: DisplayMode) {
+        let (width, height) = if mode == DisplayMode::Phone { (390, 844) } else { WINDOW };
+        let is_phone = mode == DisplayMode::Phone;
+        self.send_devtools_command(
             "Emulation.setDeviceMetricsOverride",
             json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": is_phone}),
         );
-        let colours = if look == DisplayMode::Dark { "dark" } else { "light" };
+        let colours = if mode == DisplayMode::Dark { "dark" } else { "light" };
         let feature = json!({"name": "prefers-color-scheme", "value": colours});
-        self.devtools("Emulation.setEmulatedMedia", json!({"features": [feature]}));
-        let without = look == DisplayMode::NoScript;
-        self.devtools("Emulation.setScriptExecutionDisabled", json!({"value": without}));
-        let language = if look == DisplayMode::Chinese { "zh-Hant" } else { "en" };
-        self.devtools(
+        self.send_devtools_command("Emulation.setEmulatedMedia", json!({"features": [feature]}));
+        let without = mode == DisplayMode::NoScript;
+        self.send_devtools_command(
+            "Emulation.setScriptExecutionDisabled",
+            json!({"value": without}),
+        );
+        let language = if mode == DisplayMode::Chinese { "zh-Hant" } else { "en" };
+        self.send_devtools_command(
             "Network.setCookie",
             json!({"name": "language", "value": language, "url": self.origin, "secure": true}),
         );
     }
 
-    async fn find(&self, css: &str) -> Result<Element, CmdError> {
+    async fn find_element(&self, css: &str) -> Result<Element, CmdError> {
         self.client.find(Locator::Css(css)).await
     }
 
@@ -310,33 +318,33 @@ impl Browser {
     /// On timeout.
     #[track_caller]
     pub fn wait_for_text_within(&self, timeout: Duration, css: &str, text: &str) -> String {
-        eventually(&format!("{css} shows {text:?}"), timeout, || match self.text(css) {
+        eventually(&format!("{css} shows {text:?}"), timeout, || match self.element_text(css) {
             Some(shown) if shown.contains(text) => Ok(shown),
-            other => Err((self.path(), other)),
+            other => Err((self.current_path(), other)),
         })
     }
 
     /// Returns an element's text with whitespace collapsed, or `None` if there is no such element.
-    pub fn text(&self, css: &str) -> Option<String> {
-        let text = async { self.find(css).await.ok()?.text().await.ok() };
+    pub fn element_text(&self, css: &str) -> Option<String> {
+        let text = async { self.find_element(css).await.ok()?.text().await.ok() };
         let text = self.runtime.block_on(text)?;
         Some(text.split_whitespace().collect::<Vec<_>>().join(" "))
     }
 
     /// Counts the elements that match a selector.
-    pub fn count(&self, css: &str) -> usize {
+    pub fn count_elements(&self, css: &str) -> usize {
         let found = self.runtime.block_on(self.client.find_all(Locator::Css(css)));
         found.map_or(0, |found| found.len())
     }
 
     /// Retries an action on an element until it succeeds.
     #[track_caller]
-    fn act<F>(&self, css: &str, act: impl Fn(Element) -> F)
+    fn retry_element_action<F>(&self, css: &str, act: impl Fn(Element) -> F)
     where
         F: Future<Output = Result<(), CmdError>>,
     {
         eventually(&format!("{css} can be used"), SOON, || {
-            self.runtime.block_on(async { act(self.find(css).await?).await })
+            self.runtime.block_on(async { act(self.find_element(css).await?).await })
         });
     }
 
@@ -346,7 +354,7 @@ impl Browser {
     /// If it is missing or not clickable.
     #[track_caller]
     pub fn click(&self, css: &str) {
-        self.act(css, |element| async move {
+        self.retry_element_action(css, |element| async move {
             // Scroll explicitly, because WebDriver does not scroll to an element that is covered by
             // the page's fixed bottom bar.
             let script = "arguments[0].scrollIntoView({block: 'nearest'})";
@@ -361,7 +369,7 @@ impl Browser {
     /// If it is missing or does not accept text.
     #[track_caller]
     pub fn type_into(&self, css: &str, text: &str) {
-        self.act(css, |element| async move { element.send_keys(text).await });
+        self.retry_element_action(css, |element| async move { element.send_keys(text).await });
     }
 
     /// Replaces the text of an input.
@@ -369,8 +377,8 @@ impl Browser {
     /// # Panics
     /// If it is missing or does not accept text.
     #[track_caller]
-    pub fn fill(&self, css: &str, text: &str) {
-        self.act(css, |element| async move {
+    pub fn fill_input(&self, css: &str, text: &str) {
+        self.retry_element_action(css, |element| async move {
             element.clear().await?;
             element.send_keys(text).await
         });
@@ -390,13 +398,14 @@ impl Browser {
     ///
     /// # Panics
     /// If the file cannot be written.
-    pub fn screenshot(&self, name: &str) {
-        let size = self.devtools("Page.getLayoutMetrics", json!({}))["cssContentSize"].clone();
+    pub fn save_screenshot(&self, name: &str) {
+        let size = self.send_devtools_command("Page.getLayoutMetrics", json!({}))["cssContentSize"]
+            .clone();
         let clip = json!({
             "x": 0, "y": 0, "width": size["width"], "height": size["height"], "scale": 1,
         });
         let shot = json!({"format": "png", "captureBeyondViewport": true, "clip": clip});
-        let shot = self.devtools("Page.captureScreenshot", shot);
+        let shot = self.send_devtools_command("Page.captureScreenshot", shot);
         let data = shot["data"].as_str().unwrap_or_default();
         let png = data_encoding::BASE64.decode(data.as_bytes()).expect("a picture is base64");
         fs::create_dir_all(screenshot_dir()).expect("the target folder can be written");
@@ -410,8 +419,9 @@ impl Browser {
     /// If `PEERAGE_AXE` is not set or the file cannot be read.
     pub fn accessibility_violations(&self) -> Vec<String> {
         let file = std::env::var_os("PEERAGE_AXE");
-        let file =
-            file.unwrap_or_else(|| fail_missing("PEERAGE_AXE, the path of axe-core's axe.min.js"));
+        let file = file.unwrap_or_else(|| {
+            fail_missing_dependency("PEERAGE_AXE, the path of axe-core's axe.min.js")
+        });
         let axe = fs::read_to_string(file).expect("PEERAGE_AXE names axe.min.js");
         self.run_script(&axe);
         let script = "const done = arguments[arguments.length - 1];
@@ -429,7 +439,7 @@ impl Browser {
 impl Drop for Browser {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.screenshot("failed");
+            self.save_screenshot("failed");
             eprintln!("--- the page is in {}", screenshot_dir().join("failed.png").display());
         }
         let _ = self.runtime.block_on(self.client.clone().close());
@@ -440,5 +450,5 @@ impl Drop for Browser {
 
 /// Returns the screenshot directory, which git ignores.
 pub fn screenshot_dir() -> PathBuf {
-    binary::workspace().join("target/pages")
+    binary::workspace_root().join("target/pages")
 }

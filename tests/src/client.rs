@@ -51,9 +51,9 @@ impl RequestFailure {
     /// # Panics
     /// If one is missing.
     #[track_caller]
-    pub fn assert_contains(&self, words: &[&str]) -> &Self {
+    pub fn assert_contains(&self, substrings: &[&str]) -> &Self {
         let text = self.to_string().to_lowercase();
-        for word in words {
+        for word in substrings {
             assert!(text.contains(&word.to_lowercase()), "{word:?} is not in {text:?}");
         }
         self
@@ -153,11 +153,15 @@ impl Client {
     }
 
     /// Opens an event stream, resuming after the event ID `after` if given.
-    pub fn events(&self, path: &str, after: Option<&str>) -> Result<Events, RequestFailure> {
+    pub fn open_event_stream(
+        &self,
+        path: &str,
+        after: Option<&str>,
+    ) -> Result<Events, RequestFailure> {
         let mut connection = Connection::open(&self.socket)?;
         let mut headers = vec![("Accept", "text/event-stream")];
         headers.extend(after.map(|id| ("Last-Event-ID", id)));
-        connection.send("GET", path, None, &headers)?;
+        connection.send_request("GET", path, None, &headers)?;
         let (status, headers) = connection.read_head()?;
         if status != 200 {
             let body = connection.read_body(&headers)?;
@@ -199,7 +203,7 @@ impl Connection {
         body: Option<&Value>,
         headers: &[(&str, &str)],
     ) -> io::Result<AgentResponse> {
-        self.send(method, path, body, headers)?;
+        self.send_request(method, path, body, headers)?;
         self.read_response()
     }
 
@@ -213,7 +217,7 @@ impl Connection {
         Ok(AgentResponse { status, headers, body })
     }
 
-    fn send(
+    fn send_request(
         &mut self,
         method: &str,
         path: &str,
@@ -238,14 +242,14 @@ impl Connection {
     fn read_head(&mut self) -> io::Result<(u16, BTreeMap<String, String>)> {
         let first = self.read_line()?;
         let status = first.split(' ').nth(1).and_then(|word| word.parse().ok());
-        let status = status.ok_or_else(|| malformed(&first))?;
+        let status = status.ok_or_else(|| malformed_error(&first))?;
         let mut headers = BTreeMap::new();
         loop {
             let line = self.read_line()?;
             if line.is_empty() {
                 return Ok((status, headers));
             }
-            let (name, value) = line.split_once(':').ok_or_else(|| malformed(&line))?;
+            let (name, value) = line.split_once(':').ok_or_else(|| malformed_error(&line))?;
             headers.insert(name.to_lowercase(), value.trim().to_owned());
         }
     }
@@ -253,8 +257,8 @@ impl Connection {
     fn read_body(&mut self, headers: &BTreeMap<String, String>) -> io::Result<Value> {
         let mut bytes = Vec::new();
         if let Some(length) = headers.get("content-length") {
-            let length = length.parse().map_err(|_| malformed(length))?;
-            self.append(length, &mut bytes)?;
+            let length = length.parse().map_err(|_| malformed_error(length))?;
+            self.read_bytes_into(length, &mut bytes)?;
         } else if headers.get("transfer-encoding").is_some_and(|coding| coding == "chunked") {
             while let Some(chunk) = self.read_chunk()? {
                 bytes.extend(chunk);
@@ -270,16 +274,16 @@ impl Connection {
     /// Reads the next chunk, or returns `None` at the end of the body.
     fn read_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
         let size = self.read_line()?;
-        let size = usize::from_str_radix(&size, 16).map_err(|_| malformed(&size))?;
+        let size = usize::from_str_radix(&size, 16).map_err(|_| malformed_error(&size))?;
         let mut bytes = Vec::new();
-        self.append(size, &mut bytes)?;
+        self.read_bytes_into(size, &mut bytes)?;
         self.read_line()?;
         Ok(if size == 0 { None } else { Some(bytes) })
     }
 
-    fn append(&mut self, length: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
+    fn read_bytes_into(&mut self, length: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
         if length > RESPONSE_BYTES_MAX {
-            return Err(malformed("an answer without a bound"));
+            return Err(malformed_error("an answer without a bound"));
         }
         let start = bytes.len();
         bytes.resize(start + length, 0);
@@ -295,7 +299,7 @@ impl Connection {
     }
 }
 
-fn malformed(what: &str) -> io::Error {
+fn malformed_error(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("not HTTP: {what:?}"))
 }
 
@@ -390,7 +394,8 @@ mod tests {
         let parts = [": hello\n\nid: 7\nda", "ta: {\"x\":1}\n\nid: 8\ndata: 2\n", "\n"];
         let chunks = parts.map(|part| format!("{:x}\r\n{part}\r\n", part.len())).concat();
         let text = format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{chunks}");
-        let mut events = with_mock_response(&text, |client| client.events("events", None)).unwrap();
+        let mut events =
+            with_mock_response(&text, |client| client.open_event_stream("events", None)).unwrap();
         let wait = Duration::from_secs(5);
         let received = [events.next(wait).unwrap(), events.next(wait).unwrap()];
         assert_eq!(
@@ -402,7 +407,7 @@ mod tests {
 
     /// Calls `make_request` with a client of a mock server that responds with the raw HTTP in
     /// `text`.
-    fn with_mock_response<T>(text: &str, ask: impl FnOnce(Client) -> T) -> T {
+    fn with_mock_response<T>(text: &str, make_request: impl FnOnce(Client) -> T) -> T {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("socket");
         let listener = UnixListener::bind(&socket).unwrap();
@@ -413,7 +418,7 @@ mod tests {
                 assert!(stream.read(&mut request).unwrap() > 0);
                 stream.write_all(text.as_bytes()).unwrap();
             });
-            ask(Client::new(socket))
+            make_request(Client::new(socket))
         })
     }
 }

@@ -9,19 +9,19 @@ use serde_json::Value;
 use crate::binary;
 
 /// Returns a command for the binary under test, with a clean environment.
-pub fn peerage() -> Command {
-    for_binary(binary::peerage())
+pub fn peerage_command() -> Command {
+    command_for_binary(binary::peerage_binary())
 }
 
 /// Returns a command for the given binary, without inherited `PEERAGE_*` environment variables.
-pub fn for_binary(binary: &Path) -> Command {
+pub fn command_for_binary(binary: &Path) -> Command {
     let mut command = Command::new(binary);
-    clean_env(&mut command);
+    remove_inherited_env(&mut command);
     command
 }
 
 /// Removes inherited `PEERAGE_*` variables, so that only those set by the test apply.
-pub fn clean_env(command: &mut Command) {
+pub fn remove_inherited_env(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("PEERAGE_") {
             command.env_remove(name);
@@ -90,9 +90,9 @@ impl ProcessOutput {
     /// # Panics
     /// If one is missing.
     #[track_caller]
-    pub fn assert_stderr(&self, words: &[&str]) -> &Self {
+    pub fn assert_stderr_contains(&self, substrings: &[&str]) -> &Self {
         let text = self.stderr.to_lowercase();
-        for word in words {
+        for word in substrings {
             assert!(text.contains(&word.to_lowercase()), "{word:?} is not in {:?}", self.stderr);
         }
         self

@@ -35,16 +35,16 @@ pub struct BenchResults {
 
 impl BenchResults {
     /// Creates an empty result set. `label` identifies it in the progress output.
-    pub fn new(of: String) -> Self {
-        Self { label: of, rows: Vec::new() }
+    pub fn new(label: String) -> Self {
+        Self { label, rows: Vec::new() }
     }
 
     /// Adds one or more samples to a row and prints them immediately.
-    pub fn add(&mut self, row: &str, unit: Unit, measured: Vec<f64>) {
-        eprintln!("{}: {row}: {}", self.label, format_spread(unit, &measured));
+    pub fn add_samples(&mut self, row: &str, unit: Unit, samples: Vec<f64>) {
+        eprintln!("{}: {row}: {}", self.label, format_median_and_range(unit, &samples));
         match self.rows.iter_mut().find(|(name, ..)| name == row) {
-            Some((.., earlier)) => earlier.extend(measured),
-            None => self.rows.push((row.to_owned(), unit, measured)),
+            Some((.., earlier)) => earlier.extend(samples),
+            None => self.rows.push((row.to_owned(), unit, samples)),
         }
     }
 }
@@ -52,9 +52,9 @@ impl BenchResults {
 /// The results of one system, with its name and the cluster size.
 #[derive(Debug)]
 struct Part {
-    side: String,
+    system: String,
     nodes: usize,
-    figures: BenchResults,
+    results: BenchResults,
 }
 
 /// The results of both systems at all sizes. Displays as a Markdown table.
@@ -71,14 +71,14 @@ impl Comparison {
     }
 
     /// Adds the results of one system at one cluster size.
-    pub fn add(&mut self, side: &str, nodes: usize, figures: BenchResults) {
-        self.parts.push(Part { side: side.to_owned(), nodes, figures });
+    pub fn add_results(&mut self, system: &str, nodes: usize, results: BenchResults) {
+        self.parts.push(Part { system: system.to_owned(), nodes, results });
     }
 
     /// Returns a system's samples for a row at one cluster size.
-    fn samples(&self, side: &str, nodes: usize, row: &str) -> Option<&[f64]> {
-        let part = self.parts.iter().find(|part| part.side == side && part.nodes == nodes)?;
-        let found = part.figures.rows.iter().find(|(name, ..)| name == row)?;
+    fn samples(&self, system: &str, nodes: usize, row: &str) -> Option<&[f64]> {
+        let part = self.parts.iter().find(|part| part.system == system && part.nodes == nodes)?;
+        let found = part.results.rows.iter().find(|(name, ..)| name == row)?;
         Some(&found.2)
     }
 }
@@ -86,7 +86,7 @@ impl Comparison {
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut names: Vec<(&str, Unit)> = Vec::new();
-        for (name, unit, _) in self.parts.iter().flat_map(|part| &part.figures.rows) {
+        for (name, unit, _) in self.parts.iter().flat_map(|part| &part.results.rows) {
             if !names.iter().any(|(known, _)| known == name) {
                 names.push((name, *unit));
             }
@@ -98,11 +98,14 @@ impl fmt::Display for Comparison {
         writeln!(f, "|---|---:|---:|---:|---:|")?;
         for (name, unit) in names {
             for &nodes in &sizes {
-                let cell = |side| self.samples(side, nodes, name);
+                let cell = |system| self.samples(system, nodes, name);
                 let (ours, theirs) = (cell(OURS), cell(rival));
-                let text =
-                    |cell: Option<&[f64]>| cell.map_or("-".to_owned(), |c| format_spread(unit, c));
-                let ratio = ours.zip(theirs).and_then(|(ours, theirs)| ratio(unit, ours, theirs));
+                let text = |cell: Option<&[f64]>| {
+                    cell.map_or("-".to_owned(), |c| format_median_and_range(unit, c))
+                };
+                let ratio = ours
+                    .zip(theirs)
+                    .and_then(|(ours, theirs)| format_advantage(unit, ours, theirs));
                 writeln!(
                     f,
                     "| {name} | {nodes} | {} | {} | {} |",
@@ -117,9 +120,9 @@ impl fmt::Display for Comparison {
 }
 
 /// Formats the median, with the minimum and maximum if there are several samples.
-fn format_spread(unit: Unit, measured: &[f64]) -> String {
-    let at = |share| unit.format(quantile(measured, share));
-    match measured.len() {
+fn format_median_and_range(unit: Unit, samples: &[f64]) -> String {
+    let at = |share| unit.format(quantile(samples, share));
+    match samples.len() {
         1 => at(0.5),
         _ => format!("{} ({} to {})", at(0.5), at(0.0), at(1.0)),
     }
@@ -127,7 +130,7 @@ fn format_spread(unit: Unit, measured: &[f64]) -> String {
 
 /// Formats the factor by which peerage's median is better than the other system's. Returns `None`
 /// if either median is zero.
-fn ratio(unit: Unit, ours: &[f64], theirs: &[f64]) -> Option<String> {
+fn format_advantage(unit: Unit, ours: &[f64], theirs: &[f64]) -> Option<String> {
     let (ours, theirs) = (quantile(ours, 0.5), quantile(theirs, 0.5));
     let (more, less) = match unit {
         // Higher is better for throughput, lower for everything else.

@@ -48,7 +48,7 @@ pub struct CompromisedMember {
     datacenter: DataCenterId,
     others: Vec<NodeId>,
     policy: Arc<Mutex<DialPolicy>>,
-    dialled: Arc<AtomicU64>,
+    incoming_count: Arc<AtomicU64>,
     datagrams: mpsc::Receiver<Datagram>,
 }
 
@@ -57,7 +57,7 @@ impl CompromisedMember {
     ///
     /// # Panics
     /// If the agent is not a member or its key cannot be read.
-    pub fn take_over(agent: &mut Agent, policy: DialPolicy) -> Self {
+    pub fn impersonate_agent(agent: &mut Agent, policy: DialPolicy) -> Self {
         let (status, members) = (agent.status(), agent.members());
         let id = status["datacenter"]["id"].as_str().map(str::parse);
         let datacenter = id.expect("it is a member").expect("the id reads");
@@ -88,13 +88,14 @@ impl CompromisedMember {
             digest: None,
             version: None,
         };
-        let dialled = Arc::new(AtomicU64::new(0));
+        let incoming_count = Arc::new(AtomicU64::new(0));
         let policy = Arc::new(Mutex::new(policy));
-        let gate = ImpostorGate { hello, policy: policy.clone(), dialled: dialled.clone() };
+        let gate =
+            ImpostorGate { hello, policy: policy.clone(), incoming_count: incoming_count.clone() };
         let mut runtime = Builder::new_multi_thread();
         // Run the attacker at the lowest priority. A real attacker would be on another host and
         // could not take CPU time from the other nodes.
-        runtime.worker_threads(1).on_thread_start(lower_priority);
+        runtime.worker_threads(1).on_thread_start(lower_thread_priority);
         let runtime = runtime.enable_all().build().expect("a runtime starts");
         let mut router = Router::new();
         let datagrams = router.datagrams(DATAGRAMS_MAX);
@@ -104,7 +105,7 @@ impl CompromisedMember {
             let lookup = move |node: NodeId| addresses.get(&node).cloned().unwrap_or_default();
             Mesh::start(&key, underlay, gate, lookup, router).expect("it has a socket")
         };
-        Self { runtime, mesh, key, datacenter, others, policy, dialled, datagrams }
+        Self { runtime, mesh, key, datacenter, others, policy, incoming_count, datagrams }
     }
 
     /// Sets whether incoming connections are accepted or rejected from now on.
@@ -144,12 +145,12 @@ impl CompromisedMember {
     }
 
     /// Returns the number of incoming connection attempts.
-    pub fn dial_count(&self) -> u64 {
-        self.dialled.load(Ordering::Relaxed)
+    pub fn incoming_connection_count(&self) -> u64 {
+        self.incoming_count.load(Ordering::Relaxed)
     }
 
     /// Returns the other members.
-    pub fn others(&self) -> &[NodeId] {
+    pub fn other_members(&self) -> &[NodeId] {
         &self.others
     }
 
@@ -157,15 +158,15 @@ impl CompromisedMember {
     ///
     /// # Panics
     /// If one rejects the connection.
-    pub fn connect(&self) {
-        self.try_connect().expect("it is a member");
+    pub fn connect_to_all(&self) {
+        self.try_connect_to_all().expect("it is a member");
     }
 
     /// Dials each other member that is not connected yet.
     ///
     /// # Errors
     /// The error of the first dial that fails.
-    pub fn try_connect(&self) -> Result<(), DialError> {
+    pub fn try_connect_to_all(&self) -> Result<(), DialError> {
         self.others.iter().try_for_each(|node| self.runtime.block_on(self.mesh.connect(*node)))
     }
 
@@ -177,7 +178,7 @@ impl CompromisedMember {
 
     /// Sends a replication frame to every other member. Returns whether it was queued for at least
     /// one of them.
-    pub fn push(&self, frame: &Bytes) -> bool {
+    pub fn push_frame_to_all(&self, frame: &Bytes) -> bool {
         let _here = self.runtime.enter();
         let pushed = self.others.iter().map(|node| self.mesh.push(*node, frame.clone()));
         pushed.fold(false, |any, taken| any | taken)
@@ -223,7 +224,7 @@ pub fn sign_change(change: &Change, key: &Keypair) -> ByteBuf {
 }
 
 /// Gives the current thread the lowest scheduling priority.
-pub fn lower_priority() {
+pub fn lower_thread_priority() {
     // An error is ignored. The thread then competes with the agents for CPU, which only makes the
     // test harder to pass.
     let _ = nice(19);
@@ -245,7 +246,7 @@ fn member_addresses(member: &Value) -> (NodeId, Vec<Address>) {
 struct ImpostorGate {
     hello: Hello,
     policy: Arc<Mutex<DialPolicy>>,
-    dialled: Arc<AtomicU64>,
+    incoming_count: Arc<AtomicU64>,
 }
 
 impl Gate for ImpostorGate {
@@ -254,7 +255,7 @@ impl Gate for ImpostorGate {
     }
 
     async fn judge(&self, _: NodeId, _: &Hello, _: SocketAddr) -> Verdict {
-        self.dialled.fetch_add(1, Ordering::Relaxed);
+        self.incoming_count.fetch_add(1, Ordering::Relaxed);
         match &*self.policy.lock().unwrap_or_else(PoisonError::into_inner) {
             DialPolicy::Accept => Verdict::Welcome,
             DialPolicy::Reject(refusal) => Verdict::Refuse(refusal.clone()),

@@ -20,9 +20,9 @@ const ENGINES: [&str; 8] =
 
 /// Returns an agent configuration that enables only the given engines, at the given paths. All
 /// others are turned off, so that this machine's real engines are not used.
-pub fn engines_config(places: &[(&str, PathBuf)]) -> String {
+pub fn engines_config(engine_paths: &[(&str, PathBuf)]) -> String {
     let line = |engine: &str| {
-        let place = places.iter().find(|(named, _)| *named == engine);
+        let place = engine_paths.iter().find(|(named, _)| *named == engine);
         format!("{engine} = {:?}\n", place.map_or("off".into(), |(_, place)| place.clone()))
     };
     format!("[guests]\n{}", ENGINES.map(line).concat())
@@ -70,7 +70,7 @@ struct State {
     is_up: bool,
     containers: BTreeMap<String, Container>,
     /// The containers for which actions such as start and stop block until the test releases them.
-    held: BTreeSet<String>,
+    blocked_containers: BTreeSet<String>,
     requests: Vec<String>,
     actions: Vec<String>,
     connections: Vec<UnixStream>,
@@ -120,8 +120,8 @@ impl Dockerd {
     }
 
     /// Creates an agent, not yet started, with this mock as its only engine.
-    pub fn agent(&self, name: &str) -> Agent {
-        Agent::named(name).config(&engines_config(&[("docker", self.socket())]))
+    pub fn create_agent(&self, name: &str) -> Agent {
+        Agent::new(name).with_config(&engines_config(&[("docker", self.socket())]))
     }
 
     /// Starts listening on the socket. It can be called again after [`stop`](Self::stop).
@@ -137,7 +137,7 @@ impl Dockerd {
                 let shared = shared.clone();
                 shared.lock().connections.extend(stream.try_clone());
                 thread::spawn(move || {
-                    let _ = shared.serve(&stream);
+                    let _ = shared.serve_connection(&stream);
                     let _ = stream.shutdown(Shutdown::Both);
                 });
             }
@@ -146,17 +146,17 @@ impl Dockerd {
 
     /// Closes all connections and removes the socket.
     pub fn stop(&self) {
-        self.update(|state| state.is_up = false);
+        self.update_state(|state| state.is_up = false);
         let _ = UnixStream::connect(self.socket());
         let _ = std::fs::remove_file(self.socket());
-        self.update(|state| {
+        self.update_state(|state| {
             state.connections.drain(..).for_each(|it| drop(it.shutdown(Shutdown::Both)))
         });
     }
 
     /// Sets the failure mode.
     pub fn set_mode(&self, mode: DockerdMode) {
-        self.update(|state| {
+        self.update_state(|state| {
             state.mode = mode;
             state.emit_event("", "update");
         });
@@ -165,38 +165,38 @@ impl Dockerd {
     /// Creates a running container with a new ID, replacing any of the same name. The label
     /// `refuses` makes every action fail with that message, and `pid` sets the process ID.
     pub fn create_container(&self, name: &str, labels: Value) {
-        self.update(|state| {
+        self.update_state(|state| {
             let container =
                 Container { number: state.time + 1, state: String::new(), labels, since: 0 };
             state.containers.insert(name.to_owned(), container);
-            state.set_state(name, "running");
+            state.set_container_state(name, "running");
         });
     }
 
     /// Changes a container's state without going through the agent.
-    pub fn set_state(&self, name: &str, to: &str) {
-        self.update(|state| state.set_state(name, to));
+    pub fn set_container_state(&self, name: &str, to: &str) {
+        self.update_state(|state| state.set_container_state(name, to));
     }
 
     /// Makes requests to start, stop or otherwise act on a container block, or releases them.
-    pub fn hold(&self, name: &str, is_held: bool) {
-        self.update(|state| {
-            state.held.remove(name);
-            state.held.extend(is_held.then(|| name.to_owned()));
+    pub fn set_actions_blocked(&self, name: &str, is_blocked: bool) {
+        self.update_state(|state| {
+            state.blocked_containers.remove(name);
+            state.blocked_containers.extend(is_blocked.then(|| name.to_owned()));
         });
     }
 
     /// Returns the requested actions in order, such as `stop web`.
-    pub fn actions(&self) -> Vec<String> {
+    pub fn requested_actions(&self) -> Vec<String> {
         self.shared.lock().actions.clone()
     }
 
     /// Returns the requested paths in order.
-    pub fn requests(&self) -> Vec<String> {
+    pub fn requested_paths(&self) -> Vec<String> {
         self.shared.lock().requests.clone()
     }
 
-    fn update(&self, change: impl FnOnce(&mut State)) {
+    fn update_state(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.shared.lock());
         self.shared.changed.notify_all();
     }
@@ -216,14 +216,14 @@ impl Shared {
     fn wait_until<'s>(
         &self,
         state: MutexGuard<'s, State>,
-        holds: impl Fn(&State) -> bool,
+        condition: impl Fn(&State) -> bool,
     ) -> MutexGuard<'s, State> {
         self.changed
-            .wait_while(state, |state| state.is_up && !holds(state))
+            .wait_while(state, |state| state.is_up && !condition(state))
             .expect("nobody panics with it")
     }
 
-    fn serve(&self, mut stream: &UnixStream) -> io::Result<()> {
+    fn serve_connection(&self, mut stream: &UnixStream) -> io::Result<()> {
         let mut lines = BufReader::new(stream).lines();
         while let Some(first) = lines.next().transpose()? {
             while !lines.next().transpose()?.unwrap_or_default().is_empty() {}
@@ -253,7 +253,7 @@ impl Shared {
                 ["containers", "json"] if state.mode == DockerdMode::InvalidJson => {
                     (200, "<html>".to_owned())
                 }
-                ["containers", "json"] => (200, state.list().to_string()),
+                ["containers", "json"] => (200, state.container_list_json().to_string()),
                 ["containers", _, "json"] if state.mode == DockerdMode::StaleUntilInspected => {
                     state.mode = DockerdMode::Healthy;
                     (500, json!({"message": "not now"}).to_string())
@@ -267,7 +267,9 @@ impl Shared {
                         Some((name, _)) => {
                             let name = name.clone();
                             state.actions.push(format!("{verb} {name}"));
-                            state = self.wait_until(state, |state| !state.held.contains(&name));
+                            state = self.wait_until(state, |state| {
+                                !state.blocked_containers.contains(&name)
+                            });
                             state.apply_action(&name, verb)
                         }
                     }
@@ -286,7 +288,7 @@ impl Shared {
 }
 
 impl State {
-    fn list(&self) -> Value {
+    fn container_list_json(&self) -> Value {
         let listed = |(name, container): (&String, &Container)| {
             let [.., high, low] = container.number.to_be_bytes();
             let network = json!({"IPAddress": format!("172.17.{high}.{low}"), "MacAddress": format!("02:42:ac:11:{high:02x}:{low:02x}")});
@@ -310,11 +312,11 @@ impl State {
             "pause" => "paused",
             _ => "running",
         };
-        self.set_state(name, to);
+        self.set_container_state(name, to);
         (204, String::new())
     }
 
-    fn set_state(&mut self, name: &str, to: &str) {
+    fn set_container_state(&mut self, name: &str, to: &str) {
         self.time += 1;
         let container = self.containers.get_mut(name).expect("the test has made it");
         (container.state, container.since) = (to.to_owned(), self.time);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::agent::Agent;
-use crate::skip::fail_missing;
+use crate::skip::fail_missing_dependency;
 
 /// The library that shifts a process's clock.
 const LIBRARY: &str = "libfaketime.so.1";
@@ -14,35 +14,35 @@ const LIBRARY: &str = "libfaketime.so.1";
 ///
 /// # Panics
 /// If it is not installed.
-pub fn library() -> String {
+pub fn libfaketime_path() -> String {
     let found = Command::new("find").args(["/usr/lib", "-name", LIBRARY]).output();
     let found = found.expect("find runs").stdout;
     let path = String::from_utf8_lossy(&found).lines().next().map(str::to_owned);
-    path.unwrap_or_else(|| fail_missing("libfaketime.so.1 (package faketime)"))
+    path.unwrap_or_else(|| fail_missing_dependency("libfaketime.so.1 (package faketime)"))
 }
 
 impl Agent {
     /// Gives the agent an adjustable wall clock from the next start on, initially without offset.
     /// The monotonic clock is not affected.
     #[must_use]
-    pub fn with_clock(self, library: &str) -> Self {
-        self.set_clock("+0s");
-        let shift = self.shift_path().display().to_string();
+    pub fn with_fake_clock(self, library: &str) -> Self {
+        self.set_clock_offset("+0s");
+        let shift = self.clock_offset_file().display().to_string();
         self.env("LD_PRELOAD", library)
             .env("FAKETIME_TIMESTAMP_FILE", &shift)
             .env("FAKETIME_NO_CACHE", "1")
             .env("DONT_FAKE_MONOTONIC", "1")
     }
 
-    /// Sets the offset of the agent's fake wall clock (see [`Agent::with_clock`]), such as `+120s`
+    /// Sets the offset of the agent's fake wall clock (see [`Agent::with_fake_clock`]), such as `+120s`
     /// or `-1d`. The offset applies immediately and survives restarts.
-    pub fn set_clock(&self, shift: &str) {
-        let fresh = self.file("clock.new");
+    pub fn set_clock_offset(&self, shift: &str) {
+        let fresh = self.temp_file_path("clock.new");
         fs::write(&fresh, shift).expect("a folder of the test can be written");
-        fs::rename(&fresh, self.shift_path()).expect("a file of the test can be renamed");
+        fs::rename(&fresh, self.clock_offset_file()).expect("a file of the test can be renamed");
     }
 
-    fn shift_path(&self) -> PathBuf {
-        self.file("clock")
+    fn clock_offset_file(&self) -> PathBuf {
+        self.temp_file_path("clock")
     }
 }

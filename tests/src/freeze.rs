@@ -37,21 +37,21 @@ impl Freezes {
     /// # Panics
     /// If too many freezes have exceeded the limit.
     #[track_caller]
-    pub fn run(&mut self, freeze: impl FnOnce(), thaw: impl FnOnce()) -> bool {
+    pub fn freeze_and_thaw(&mut self, freeze: impl FnOnce(), thaw: impl FnOnce()) -> bool {
         let started = Instant::now();
         freeze();
         thread::sleep(FREEZE);
         thaw();
-        self.record(started.elapsed())
+        self.record_duration(started.elapsed())
     }
 
     #[track_caller]
-    fn record(&mut self, lasted: Duration) -> bool {
-        if lasted <= self.limit {
+    fn record_duration(&mut self, duration: Duration) -> bool {
+        if duration <= self.limit {
             self.remaining -= 1;
             return true;
         }
-        self.overruns.push(lasted);
+        self.overruns.push(duration);
         let overruns = &self.overruns;
         assert!(overruns.len() <= OVERRUNS_MAX, "this machine is too busy: {overruns:?}");
         false
@@ -63,11 +63,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overrun_is_repeated() {
+    fn overlong_freeze_is_not_counted() {
         let mut freezes = Freezes::new(1, FREEZE);
-        assert!(!freezes.record(2 * FREEZE));
+        assert!(!freezes.record_duration(2 * FREEZE));
         assert_eq!(freezes.remaining(), 1);
-        assert!(freezes.record(FREEZE));
+        assert!(freezes.record_duration(FREEZE));
         assert_eq!(freezes.remaining(), 0);
     }
 
@@ -75,6 +75,6 @@ mod tests {
     #[should_panic(expected = "too busy")]
     fn machine_that_always_overruns_fails_the_test() {
         let mut freezes = Freezes::new(1, FREEZE);
-        (0..=OVERRUNS_MAX).for_each(|_| _ = freezes.record(2 * FREEZE));
+        (0..=OVERRUNS_MAX).for_each(|_| _ = freezes.record_duration(2 * FREEZE));
     }
 }

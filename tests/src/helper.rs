@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::agent::die_with_parent;
+use crate::agent::kill_on_parent_exit;
 use crate::netlab::Namespace;
 use crate::wait::{SOON, until};
 use crate::{Agent, command};
@@ -36,23 +36,24 @@ pub struct HelperHost {
 
 impl HelperProcess {
     /// Starts a privileged helper on the socket that `agent` expects, with the given allowlist.
-    pub fn start_for(agent: &Agent, list: &str) -> Self {
-        Self::start_on(None, agent, list)
+    pub fn start_for_agent(agent: &Agent, allowlist: &str) -> Self {
+        Self::start_on_host(None, agent, allowlist)
     }
 
-    /// Starts a privileged helper like [`HelperProcess::start_for`], inside `host` if one is given.
-    pub fn start_on(host: Option<HelperHost>, agent: &Agent, list: &str) -> Self {
-        let (socket, file) = (agent.file("helper.sock"), agent.file("helper.toml"));
+    /// Starts a privileged helper like [`HelperProcess::start_for_agent`], inside `host` if one is given.
+    pub fn start_on_host(host: Option<HelperHost>, agent: &Agent, allowlist: &str) -> Self {
+        let (socket, file) =
+            (agent.temp_file_path("helper.sock"), agent.temp_file_path("helper.toml"));
         let mut helper = Self { socket, config: file, host, child: None };
-        helper.set_allowlist(list);
+        helper.set_allowlist(allowlist);
         helper.start();
         helper
     }
 
     /// Replaces the allowlist.
-    pub fn set_allowlist(&self, list: &str) {
+    pub fn set_allowlist(&self, allowlist: &str) {
         let new = self.config.with_extension("new");
-        fs::write(&new, list).expect("a folder of the test can be written");
+        fs::write(&new, allowlist).expect("a folder of the test can be written");
         let mode = fs::Permissions::from_mode(0o644);
         fs::set_permissions(&new, mode).expect("a file of the test can be changed");
         fs::rename(&new, &self.config).expect("a folder of the test can be written");
@@ -63,14 +64,14 @@ impl HelperProcess {
         // Remove any old socket file, because readiness is detected by waiting for the socket to
         // exist.
         let _ = fs::remove_file(&self.socket);
-        let mut helper = command::peerage();
+        let mut helper = command::peerage_command();
         helper.arg("helper").arg("--config").arg(&self.config).arg("--listen").arg(&self.socket);
         helper.stdin(Stdio::null());
         if let Some(host) = &self.host {
-            host.network.enter(&mut helper);
+            host.network.enter_on_spawn(&mut helper);
             Namespace::bind_mount(&mut helper, &host.folder, &host.mount_point);
         }
-        die_with_parent(&mut helper);
+        kill_on_parent_exit(&mut helper);
         self.child = Some(helper.spawn().expect("it starts"));
         until("it listens", SOON, || self.socket.exists(), |exists| *exists);
     }
@@ -93,8 +94,8 @@ impl Drop for HelperProcess {
 impl Agent {
     /// Returns the reason that `settings status` gives for a document not being applied on this
     /// node, or null if it is applied.
-    pub fn why_not_in_use(&self, path: &str) -> Value {
-        let status = self.cli(&["settings", "status", path, "--json"]).assert_exit(0).json();
+    pub fn reason_not_applied(&self, path: &str) -> Value {
+        let status = self.run_cli(&["settings", "status", path, "--json"]).assert_exit(0).json();
         let own = status.as_array().into_iter().flatten().find(|node| node["name"] == self.name());
         let first = own.and_then(|own| own["uses"].get(0));
         first.map_or("nothing uses it".into(), |one| one["why"].clone())

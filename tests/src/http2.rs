@@ -42,19 +42,24 @@ pub fn abusive_requests(abuse: AbuseKind, count: u32) -> Vec<u8> {
         AbuseKind::Endless => Vec::new(),
         AbuseKind::Unread => no_window,
     };
-    bytes.extend(frame(SETTINGS, 0, 0, &settings));
+    bytes.extend(encode_frame(SETTINGS, 0, 0, &settings));
     let mut left = WINDOW_BYTES;
     for number in 0..count {
         let stream = 2 * number + 1;
         match abuse {
             AbuseKind::Endless => {
-                bytes.extend(frame(HEADERS, END_HEADERS, stream, &header_block(POST, SIGN_IN)));
+                bytes.extend(encode_frame(
+                    HEADERS,
+                    END_HEADERS,
+                    stream,
+                    &header_block(POST, SIGN_IN),
+                ));
                 let form = left.min(15_000);
                 left -= form;
-                bytes.extend(frame(DATA, 0, stream, &vec![b'a'; form]));
+                bytes.extend(encode_frame(DATA, 0, stream, &vec![b'a'; form]));
             }
             AbuseKind::Unread => {
-                bytes.extend(frame(
+                bytes.extend(encode_frame(
                     HEADERS,
                     END_HEADERS | END_STREAM,
                     stream,
@@ -75,15 +80,15 @@ const POST: u8 = 0x83;
 const SIGN_IN: &str = "/sign-in";
 
 /// Returns the bytes that open a connection and start a POST, without its body.
-pub fn post(path: &str) -> Vec<u8> {
-    let head = frame(HEADERS, END_HEADERS, 1, &header_block(POST, path));
-    [PREFACE, &frame(SETTINGS, 0, 0, &[]), &head].concat()
+pub fn post_request_head(path: &str) -> Vec<u8> {
+    let head = encode_frame(HEADERS, END_HEADERS, 1, &header_block(POST, path));
+    [PREFACE, &encode_frame(SETTINGS, 0, 0, &[]), &head].concat()
 }
 
 /// Returns the frames that complete a POST: its body, then a PING. Once the server acknowledges the
 /// PING, it has processed the body.
-pub fn body_and_ping(body: &[u8]) -> Vec<u8> {
-    [frame(DATA, END_STREAM, 1, body), frame(PING, 0, 0, &[0; 8])].concat()
+pub fn body_and_ping_frames(body: &[u8]) -> Vec<u8> {
+    [encode_frame(DATA, END_STREAM, 1, body), encode_frame(PING, 0, 0, &[0; 8])].concat()
 }
 
 /// Reads a frame.
@@ -130,7 +135,7 @@ fn header_block(method: u8, path: &str) -> Vec<u8> {
     head
 }
 
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+fn encode_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = &(payload.len() as u32).to_be_bytes()[1..];
     [length, &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }

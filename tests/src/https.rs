@@ -98,11 +98,14 @@ pub fn request_with_token(agent: &Agent, token: &str, line: &str, body: &str) ->
         body.len()
     );
     write!(stream, "{line} HTTP/1.0\r\nHost: localhost\r\n{head}\r\n\r\n{body}").expect("it reads");
-    let mut answer = String::new();
+    let mut response = String::new();
     // Ignore the read error, which occurs if the agent closes the connection without a TLS
     // `close_notify`.
-    let _ = stream.read_to_string(&mut answer);
-    (answer.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("it answers"), answer)
+    let _ = stream.read_to_string(&mut response);
+    (
+        response.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("it answers"),
+        response,
+    )
 }
 
 /// A verifier that accepts any certificate, since trust is not under test here.

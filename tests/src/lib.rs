@@ -50,6 +50,6 @@ pub use client::{Client, RequestFailure};
 pub use command::ProcessOutput;
 pub use fleet::Fleet;
 pub use netlab::{Lab, Layout};
-pub use skip::{fail_missing, report_skip, require_programs};
+pub use skip::{fail_missing_dependency, report_skip, require_programs};
 pub use state_reports::StateReports;
 pub use wait::eventually;

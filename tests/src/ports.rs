@@ -27,7 +27,7 @@ impl ReservedPorts {
     ///
     /// # Panics
     /// If nearly all ports are taken.
-    pub fn any() -> Self {
+    pub fn reserve_any() -> Self {
         (0..1_000)
             .find_map(|_| Self::try_reserve(rand::random_range(PORTS) / 2 * 2))
             .expect("a port is free")
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn port_is_reserved_only_once() {
-        let reserved = ReservedPorts::any();
+        let reserved = ReservedPorts::reserve_any();
         assert!(ReservedPorts::try_reserve(reserved.port()).is_none());
     }
 

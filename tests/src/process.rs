@@ -28,7 +28,7 @@ pub fn anon_rss_bytes(pid: u32) -> f64 {
 }
 
 /// Returns the number of voluntary context switches of a process's main thread.
-pub fn wake_ups(pid: u32) -> f64 {
+pub fn voluntary_context_switches(pid: u32) -> f64 {
     proc_field(&format!("/proc/{pid}/status"), "voluntary_ctxt_switches:")
 }
 
@@ -48,16 +48,16 @@ pub fn network_packets(pid: u32) -> f64 {
     sum_net_counter(pid, 1)
 }
 
-fn sum_net_counter(pid: u32, figure: usize) -> f64 {
+fn sum_net_counter(pid: u32, column: usize) -> f64 {
     let text = fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
     let cards = text.lines().filter_map(|line| line.split_once(':'));
     let cards = cards.filter(|(card, _)| card.trim() != "lo");
     // A line has eight receive counters, followed by the transmit counters. Each group starts with
     // bytes, then packets.
-    let bytes = cards.flat_map(|(_, figures)| {
-        let figures: Vec<_> = figures.split_whitespace().collect();
-        [figure, 8 + figure]
-            .map(|at| figures.get(at).and_then(|f| f.parse::<f64>().ok()).unwrap_or(f64::NAN))
+    let bytes = cards.flat_map(|(_, counters)| {
+        let counters: Vec<_> = counters.split_whitespace().collect();
+        [column, 8 + column]
+            .map(|at| counters.get(at).and_then(|f| f.parse::<f64>().ok()).unwrap_or(f64::NAN))
     });
     bytes.sum()
 }
@@ -66,7 +66,7 @@ fn sum_net_counter(pid: u32, figure: usize) -> f64 {
 ///
 /// # Panics
 /// If the process does not exist or may not be signalled.
-pub fn signal(pid: u32, signal: Signal) {
+pub fn send_signal(pid: u32, signal: Signal) {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("processes have ids");
     kill_process(pid, signal).expect("a process of ours takes signals");
 }

@@ -78,7 +78,7 @@ impl RecordingServer {
                 listener.incoming().flatten().take_while(|_| !own.is_stopped.load(SeqCst));
             for stream in streams.filter(|_| !own.is_down.load(SeqCst)) {
                 let own = own.clone();
-                thread::spawn(move || own.serve(protocol, stream));
+                thread::spawn(move || own.serve_connection(protocol, stream));
             }
         });
         Self { port, certificate, shared }
@@ -98,10 +98,10 @@ impl RecordingServer {
     /// Waits for the first received entry that contains all of the given substrings, and returns
     /// it.
     #[track_caller]
-    pub fn wait_for(&self, words: &[&str]) -> String {
-        let fits = |one: &String| words.iter().all(|word| one.contains(word));
+    pub fn wait_for(&self, substrings: &[&str]) -> String {
+        let fits = |one: &String| substrings.iter().all(|word| one.contains(word));
         let got = until(
-            &format!("the server gets {words:?}"),
+            &format!("the server gets {substrings:?}"),
             2 * LATER,
             || self.received(),
             |got| got.iter().any(fits),
@@ -110,8 +110,8 @@ impl RecordingServer {
     }
 
     /// Counts the occurrences of a substring in everything received.
-    pub fn count(&self, words: &str) -> usize {
-        self.received().concat().matches(words).count()
+    pub fn count_occurrences(&self, substring: &str) -> usize {
+        self.received().concat().matches(substring).count()
     }
 }
 
@@ -124,7 +124,7 @@ impl Drop for RecordingServer {
 }
 
 impl Shared {
-    fn serve(&self, protocol: Protocol, stream: TcpStream) -> io::Result<()> {
+    fn serve_connection(&self, protocol: Protocol, stream: TcpStream) -> io::Result<()> {
         let mut stream: Box<dyn Stream> = Box::new(stream);
         match protocol {
             Protocol::Http => self.serve_http(stream),

@@ -12,7 +12,7 @@ const ALLOW_SKIPS: &str = "PEERAGE_ALLOW_SKIPS";
 /// Fails the test with a message that names a missing dependency, such as a program to install or a
 /// file to build.
 #[track_caller]
-pub fn fail_missing(what: &str) -> ! {
+pub fn fail_missing_dependency(what: &str) -> ! {
     panic!("this test needs {what}; see docs/testing.md")
 }
 
@@ -20,7 +20,7 @@ pub fn fail_missing(what: &str) -> ! {
 #[track_caller]
 pub fn require_programs(programs: &[&str]) {
     if let Some(program) = programs.iter().find(|program| !is_installed(program)) {
-        fail_missing(&format!("the program {program}"));
+        fail_missing_dependency(&format!("the program {program}"));
     }
 }
 

@@ -9,7 +9,7 @@ const SOAK_VAR: &str = "PEERAGE_TESTS_SOAK";
 ///
 /// # Panics
 /// If the variable is not a number of seconds.
-pub fn duration(short: Duration, long: Duration) -> Duration {
+pub fn soak_duration(short: Duration, long: Duration) -> Duration {
     env_duration(SOAK_VAR).map_or(short, |seconds| long.min(seconds).max(short))
 }
 

@@ -33,16 +33,16 @@ impl fmt::Display for StateReport {
 #[derive(Debug)]
 pub struct StateReports {
     /// For each agent, the ID of the last event that was read.
-    read: Vec<Option<String>>,
-    all: Vec<StateReport>,
+    last_event_ids: Vec<Option<String>>,
+    reports: Vec<StateReport>,
 }
 
 impl StateReports {
     /// Starts collecting, ignoring earlier events.
     pub fn from_now(agents: &[Agent]) -> Self {
-        let mut verdicts = Self { read: vec![None; agents.len()], all: Vec::new() };
-        verdicts.read(agents);
-        verdicts.all.clear();
+        let mut verdicts = Self { last_event_ids: vec![None; agents.len()], reports: Vec::new() };
+        verdicts.read_new_events(agents);
+        verdicts.reports.clear();
         verdicts
     }
 
@@ -52,18 +52,18 @@ impl StateReports {
     /// # Panics
     /// If an agent does not respond, or has dropped events since the last call.
     #[track_caller]
-    pub fn read(&mut self, agents: &[Agent]) -> &[StateReport] {
-        for (agent, last) in agents.iter().zip(&mut self.read) {
+    pub fn read_new_events(&mut self, agents: &[Agent]) -> &[StateReport] {
+        for (agent, last) in agents.iter().zip(&mut self.last_event_ids) {
             let mut events = agent
                 .client()
-                .events("events?follow=false", last.as_deref())
+                .open_event_stream("events?follow=false", last.as_deref())
                 .unwrap_or_else(|why| panic!("{} does not stream its events: {why}", agent.name()));
             while let Some(event) = events.next(READ_TIMEOUT) {
                 let is_whole = last.is_none() || event.data["missed"].is_null();
                 assert!(is_whole, "{} has forgotten some: {}", agent.name(), event.data);
                 let word = |field: &str| event.data[field].as_str().unwrap_or_default().to_owned();
                 *last = Some(event.id);
-                self.all.push(StateReport {
+                self.reports.push(StateReport {
                     reporter: agent.name().to_owned(),
                     subject: word("node"),
                     kind: word("kind"),
@@ -72,17 +72,17 @@ impl StateReports {
                 });
             }
         }
-        &self.all
+        &self.reports
     }
 
     /// Resets the position for a restarted agent, whose event IDs start over.
     pub fn on_restart(&mut self, index: usize) {
-        self.read[index] = None;
+        self.last_event_ids[index] = None;
     }
 
     /// Returns the collected events of this kind.
     pub fn of_kind(&self, kind: &str) -> Vec<&StateReport> {
-        self.all.iter().filter(|verdict| verdict.kind == kind).collect()
+        self.reports.iter().filter(|verdict| verdict.kind == kind).collect()
     }
 
     /// Asserts that no node was declared down.
@@ -91,7 +91,7 @@ impl StateReports {
     /// If one was. The message names the reporter and the reason.
     #[track_caller]
     pub fn assert_none_down(&mut self, agents: &[Agent]) {
-        self.read(agents);
+        self.read_new_events(agents);
         let down: Vec<_> = self.of_kind("down").iter().map(ToString::to_string).collect();
         assert!(
             down.is_empty(),

@@ -4,8 +4,8 @@
 ///
 /// # Panics
 /// If there are no samples.
-pub fn quantile<T: Copy + PartialOrd>(measured: &[T], share: f64) -> T {
-    let mut sorted = measured.to_vec();
+pub fn quantile<T: Copy + PartialOrd>(samples: &[T], share: f64) -> T {
+    let mut sorted = samples.to_vec();
     sorted.sort_by(|a, b| a.partial_cmp(b).expect("what is measured is a number"));
     let at = (share * (sorted.len() - 1) as f64).round() as usize;
     sorted[at]
@@ -16,16 +16,16 @@ pub fn quantile<T: Copy + PartialOrd>(measured: &[T], share: f64) -> T {
 ///
 /// # Panics
 /// If there are no samples.
-pub fn format_median_range(measured: &[f64], unit: &str) -> String {
-    let [least, median, most] = [0.0, 0.5, 1.0].map(|share| quantile(measured, share));
+pub fn format_median_range(samples: &[f64], unit: &str) -> String {
+    let [least, median, most] = [0.0, 0.5, 1.0].map(|share| quantile(samples, share));
     let median = format!("{median:.2} {unit}");
     format!("{} ({least:.2} to {most:.2})", median.trim_end())
 }
 
 /// Fits `cost = c * size^e` by least squares on the logarithms and returns `e`: 0 is constant, 1 is
 /// linear. Returns `None` unless there is a positive cost at two different sizes.
-pub fn growth_exponent(measured: &[(f64, f64)]) -> Option<f64> {
-    let logs = measured.iter().filter(|(size, cost)| *size > 0.0 && *cost > 0.0);
+pub fn growth_exponent(samples: &[(f64, f64)]) -> Option<f64> {
+    let logs = samples.iter().filter(|(size, cost)| *size > 0.0 && *cost > 0.0);
     let logs: Vec<_> = logs.map(|(size, cost)| (size.ln(), cost.ln())).collect();
     let count = logs.len() as f64;
     let mean = |of: fn(&(f64, f64)) -> f64| logs.iter().map(of).sum::<f64>() / count;
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn growth_is_the_exponent_and_needs_two_sizes() {
+    fn growth_exponent_is_fitted_from_at_least_two_sizes() {
         let sizes = [10.0, 32.0, 100.0, 300.0];
         let of =
             |cost: fn(f64) -> f64| growth_exponent(&sizes.map(|size| (size, cost(size)))).unwrap();

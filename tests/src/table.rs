@@ -16,13 +16,13 @@ impl Table {
     }
 
     /// Sets a cell, appending the row if it is new. A size without a column is ignored.
-    pub fn set(&mut self, row: &str, size: usize, figure: String) {
+    pub fn set_cell(&mut self, row: &str, size: usize, value: String) {
         let at = self.rows.iter().position(|(name, _)| name == row).unwrap_or_else(|| {
             self.rows.push((row.to_owned(), vec!["-".to_owned(); self.sizes.len()]));
             self.rows.len() - 1
         });
         if let Some(column) = self.sizes.iter().position(|&known| known == size) {
-            self.rows[at].1[column] = figure;
+            self.rows[at].1[column] = value;
         }
     }
 }

@@ -58,7 +58,7 @@ impl Attack {
 #[derive(Debug)]
 pub struct RunningAttack {
     stop: watch::Sender<bool>,
-    begun: Arc<AtomicU64>,
+    connection_count: Arc<AtomicU64>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -81,19 +81,19 @@ impl RunningAttack {
         let node: NodeId = id.expect("a node has an id").expect("the id reads");
         raise_fd_limit();
         let (stop, stopped) = watch::channel(false);
-        let begun = Arc::new(AtomicU64::new(0));
-        let count = begun.clone();
+        let connection_count = Arc::new(AtomicU64::new(0));
+        let count = connection_count.clone();
         let thread = std::thread::spawn(move || {
             let runtime = Builder::new_current_thread().enable_all().build();
             let runtime = runtime.expect("a runtime needs nothing that tests lack");
             runtime.block_on(run_attack(attack, sources, node, address, stopped, count));
         });
-        Self { stop, begun, thread: Some(thread) }
+        Self { stop, connection_count, thread: Some(thread) }
     }
 
     /// Returns the number of connections established so far.
-    pub fn connections(&self) -> u64 {
-        self.begun.load(Ordering::Relaxed)
+    pub fn connection_count(&self) -> u64 {
+        self.connection_count.load(Ordering::Relaxed)
     }
 }
 
@@ -112,16 +112,17 @@ async fn run_attack(
     node: NodeId,
     address: SocketAddr,
     mut stopped: watch::Receiver<bool>,
-    begun: Arc<AtomicU64>,
+    connection_count: Arc<AtomicU64>,
 ) {
-    let meshes: Vec<_> = (0..sources).map(|n| Arc::new(attacker_mesh(source_address(n)))).collect();
+    let meshes: Vec<_> =
+        (0..sources).map(|n| Arc::new(start_attacker_mesh(source_address(n)))).collect();
     let connections = CONNECTIONS_MIN.max(sources * CONNECTIONS_PER_SOURCE);
     for mesh in meshes.iter().cycle().take(connections) {
-        let (mesh, begun) = (mesh.clone(), begun.clone());
+        let (mesh, connection_count) = (mesh.clone(), connection_count.clone());
         tokio::spawn(async move {
             loop {
                 if let Ok(connection) = mesh.dial_join(node, &[address.into()]).await {
-                    begun.fetch_add(1, Ordering::Relaxed);
+                    connection_count.fetch_add(1, Ordering::Relaxed);
                     attack_connection(attack, &connection).await;
                 }
                 sleep(PAUSE).await;
@@ -192,9 +193,9 @@ fn source_address(n: usize) -> IpAddr {
 }
 
 /// Starts a QUIC mesh endpoint for an attacker, with a random key that belongs to no cluster.
-fn attacker_mesh(at: IpAddr) -> Mesh {
+fn start_attacker_mesh(address: IpAddr) -> Mesh {
     let key = Keypair::from_seed(rand::random());
-    let underlay = Underlay::bind((at, 0).into()).expect("loopback has all of 127/8");
+    let underlay = Underlay::bind((address, 0).into()).expect("loopback has all of 127/8");
     let nowhere = |_: NodeId| Vec::new();
     Mesh::start(&key, underlay, ClosedGate, nowhere, Router::new()).expect("a mesh needs a socket")
 }

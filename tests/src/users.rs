@@ -40,8 +40,8 @@ impl User {
     /// # Panics
     /// If the test's directory cannot be written.
     pub fn allow_all_users(agent: &Agent) {
-        let binary = agent.file("peerage");
-        fs::copy(binary::peerage(), &binary).expect("the binary can be copied");
+        let binary = agent.temp_file_path("peerage");
+        fs::copy(binary::peerage_binary(), &binary).expect("the binary can be copied");
         let home = binary.parent().expect("a file lies in a folder");
         fs::set_permissions(home, fs::Permissions::from_mode(0o755)).expect("it is the test's own");
     }
@@ -68,7 +68,7 @@ impl User {
     }
 
     /// Opens idle connections. Those that are refused immediately are omitted.
-    pub fn open_idle(self, agent: &Agent, connections: usize) -> Vec<UnixStream> {
+    pub fn open_idle_connections(self, agent: &Agent, connections: usize) -> Vec<UnixStream> {
         let socket = agent.socket();
         (0..connections).filter_map(|_| self.connect(&socket).ok()).collect()
     }
@@ -81,7 +81,7 @@ impl User {
         times: usize,
     ) -> Vec<UnixStream> {
         let request = format!("GET /api/v1/{path} HTTP/1.1\r\nHost: peerage\r\n\r\n");
-        let mut open = self.open_idle(agent, times);
+        let mut open = self.open_idle_connections(agent, times);
         open.retain_mut(|stream| stream.write_all(request.as_bytes()).is_ok());
         open
     }
@@ -96,15 +96,15 @@ impl User {
 
     /// Runs the CLI as this user. Call [`User::allow_all_users`] first.
     pub fn cli(self, agent: &Agent, args: &[&str]) -> ProcessOutput {
-        let mut command = Command::new(agent.file("peerage"));
-        command::clean_env(&mut command);
+        let mut command = Command::new(agent.temp_file_path("peerage"));
+        command::remove_inherited_env(&mut command);
         command.uid(self.0).gid(self.0);
         ProcessOutput::run(command.arg("--socket").arg(agent.socket()).args(args), "")
     }
 }
 
 /// Returns the user name that an agent reports for the user who runs the tests.
-pub fn own_name() -> String {
+pub fn current_user_name() -> String {
     let uid = rustix::process::geteuid().as_raw();
     HostUser::of(uid).map_or_else(|| format!("uid {uid}"), |user| user.name)
 }
@@ -126,7 +126,7 @@ pub fn has_unread_data(stream: &UnixStream) -> bool {
 ///
 /// # Panics
 /// If the read timeout cannot be set.
-pub fn first_line(mut stream: &UnixStream) -> String {
+pub fn read_first_line(mut stream: &UnixStream) -> String {
     stream.set_read_timeout(Some(SOON)).expect("a socket is as it was");
     let mut line = Vec::new();
     let mut byte = [0];

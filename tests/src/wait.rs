@@ -20,7 +20,7 @@ pub const LATER: Duration = Duration::from_secs(45);
 /// On timeout, with the last error.
 #[track_caller]
 pub fn eventually<T, E: Debug>(
-    what: &str,
+    description: &str,
     timeout: Duration,
     mut check: impl FnMut() -> Result<T, E>,
 ) -> T {
@@ -29,7 +29,7 @@ pub fn eventually<T, E: Debug>(
         match check() {
             Ok(state) => return state,
             Err(seen) if started.elapsed() >= timeout => {
-                panic!("not within {timeout:?}: {what}; last seen: {seen:#?}")
+                panic!("not within {timeout:?}: {description}; last seen: {seen:#?}")
             }
             Err(_) => thread::sleep(POLL),
         }
@@ -42,12 +42,12 @@ pub fn eventually<T, E: Debug>(
 /// As [`eventually`].
 #[track_caller]
 pub fn until<T: Debug>(
-    what: &str,
+    description: &str,
     timeout: Duration,
     mut check: impl FnMut() -> T,
     predicate: impl Fn(&T) -> bool,
 ) -> T {
-    eventually(what, timeout, || {
+    eventually(description, timeout, || {
         let seen = check();
         if predicate(&seen) { Ok(seen) } else { Err(seen) }
     })

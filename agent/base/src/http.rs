@@ -40,7 +40,7 @@ where
     ///
     /// # Errors
     /// The connection has closed.
-    pub async fn ready(&mut self) -> hyper::Result<()> {
+    pub async fn wait_until_ready(&mut self) -> hyper::Result<()> {
         self.sender.ready().await
     }
 
@@ -52,7 +52,7 @@ where
         // An overloaded server can send an error response before it reads any request. The first
         // request is therefore queued without waiting, so that such a response is matched to it.
         if std::mem::replace(&mut self.is_reused, true) {
-            self.ready().await?;
+            self.wait_until_ready().await?;
         }
         self.sender.send_request(request).await
     }
@@ -62,7 +62,10 @@ where
     ///
     /// # Errors
     /// Same as [`send`](Self::send).
-    pub async fn send_last(mut self, request: Request<B>) -> hyper::Result<Response<Incoming>> {
+    pub async fn send_last_request(
+        mut self,
+        request: Request<B>,
+    ) -> hyper::Result<Response<Incoming>> {
         let response = self.send(request).await?;
         self.driver.detach();
         Ok(response)

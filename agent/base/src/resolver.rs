@@ -75,7 +75,7 @@ struct Shared {
 #[derive(Debug)]
 struct Entry {
     /// The last resolved addresses, at most [`ANSWERS_MAX`]; empty until a lookup succeeds.
-    answer: Vec<IpAddr>,
+    addresses: Vec<IpAddr>,
     /// The error of the last lookup, if it failed.
     failure: Option<Arc<str>>,
     /// When the last lookup ended.
@@ -89,7 +89,7 @@ struct Entry {
 impl Entry {
     fn new(now: Instant) -> Self {
         Self {
-            answer: Vec::new(),
+            addresses: Vec::new(),
             failure: None,
             last_lookup: None,
             last_used: now,
@@ -98,20 +98,21 @@ impl Entry {
     }
 
     /// Returns whether a new lookup should start. A successful result is valid for `ttl`.
-    fn is_due(&self, good_for: Duration, now: Instant) -> bool {
-        let holds = if self.failure.is_some() { NEGATIVE_TTL } else { good_for };
-        self.in_flight.is_none() && self.last_lookup.is_none_or(|asked| now >= asked + holds)
+    fn is_lookup_due(&self, ttl: Duration, now: Instant) -> bool {
+        let valid_for = if self.failure.is_some() { NEGATIVE_TTL } else { ttl };
+        self.in_flight.is_none()
+            && self.last_lookup.is_none_or(|looked_up_at| now >= looked_up_at + valid_for)
     }
 
     /// Stores the result of a lookup. Addresses that were already cached keep their order, because
     /// DNS servers rotate their records and a working address should not lose its position.
-    fn record_result(&mut self, found: LookupResult) {
-        let failure = match found {
+    fn record_result(&mut self, result: LookupResult) {
+        let failure = match result {
             Ok(ips) => {
                 let ips: Vec<IpAddr> = ips.into_iter().map(|ip| ip.to_canonical()).collect();
                 let usable = |ip: &&IpAddr| is_dialable(**ip);
                 let mut answer = Vec::new();
-                let known = self.answer.iter().filter(|ip| ips.contains(ip));
+                let known = self.addresses.iter().filter(|ip| ips.contains(ip));
                 for ip in known.chain(ips.iter().filter(usable)) {
                     if answer.len() < ANSWERS_MAX && !answer.contains(ip) {
                         answer.push(*ip);
@@ -119,7 +120,7 @@ impl Entry {
                 }
                 match (answer.is_empty(), ips.first()) {
                     (false, _) => {
-                        self.answer = answer;
+                        self.addresses = answer;
                         None
                     }
                     (true, Some(ip)) => Some(format!("{ip} is no address of a host")),
@@ -182,10 +183,10 @@ impl Resolver {
             // or timed out.
             let _ = timeout(WAIT_MAX, in_flight.changed()).await;
         }
-        let names = self.names();
+        let names = self.lock_cache();
         let unresolved = |cause| UnresolvedNameError { name: name.clone(), cause };
         match names.get(name) {
-            Some(entry) if !entry.answer.is_empty() => Ok(entry.answer.clone()),
+            Some(entry) if !entry.addresses.is_empty() => Ok(entry.addresses.clone()),
             Some(Entry { failure: Some(failure), in_flight: None, .. }) => {
                 Err(unresolved(failure.clone()))
             }
@@ -196,21 +197,21 @@ impl Resolver {
     /// Resolves `addresses` from the cache only, in order, using at most [`NAMES_MAX`] names.
     /// Missing or stale names are refreshed in the background, which requires a tokio runtime.
     pub fn resolve_cached(&self, addresses: &[Address]) -> Vec<SocketAddr> {
-        let mut known = Vec::with_capacity(addresses.len());
+        let mut resolved = Vec::with_capacity(addresses.len());
         let mut names = 0;
         for address in addresses {
             match address {
-                Address::Ip(address) => known.push(*address),
+                Address::Ip(address) => resolved.push(*address),
                 Address::Name { host, port } => {
                     names += 1;
                     if names <= NAMES_MAX {
                         let answer = self.get_or_refresh(host, CACHE_TTL).0.into_iter();
-                        known.extend(answer.map(|ip| SocketAddr::from((ip, *port))));
+                        resolved.extend(answer.map(|ip| SocketAddr::from((ip, *port))));
                     }
                 }
             }
         }
-        known
+        resolved
     }
 
     /// Refreshes a name early. Call it when the name's addresses are unreachable, since they may
@@ -224,10 +225,10 @@ impl Resolver {
     fn get_or_refresh(
         &self,
         name: &HostName,
-        good_for: Duration,
+        ttl: Duration,
     ) -> (Vec<IpAddr>, Option<watch::Receiver<()>>) {
         let now = Instant::now();
-        let mut names = self.names();
+        let mut names = self.lock_cache();
         if !names.contains_key(name) && names.len() >= CACHE_ENTRIES_MAX {
             // Names with a running lookup are never evicted, so that the cache limit also bounds
             // the number of lookup tasks.
@@ -239,21 +240,21 @@ impl Resolver {
         }
         let entry = names.entry(name.clone()).or_insert_with(|| Entry::new(now));
         entry.last_used = now;
-        if entry.is_due(good_for, now) {
+        if entry.is_lookup_due(ttl, now) {
             let (in_flight, ends) = watch::channel(());
             entry.in_flight = Some(ends);
-            tokio::spawn(self.clone().fetch(name.clone(), in_flight));
+            tokio::spawn(self.clone().run_lookup(name.clone(), in_flight));
         }
-        (entry.answer.clone(), entry.in_flight.clone())
+        (entry.addresses.clone(), entry.in_flight.clone())
     }
 
-    async fn fetch(self, name: HostName, _under_way: watch::Sender<()>) {
+    async fn run_lookup(self, name: HostName, _in_flight_guard: watch::Sender<()>) {
         let permit = self.0.permits.clone().acquire_owned().await;
         let found = (self.0.lookup)(&name).await;
         drop(permit);
-        let mut names = self.names();
+        let mut names = self.lock_cache();
         let Some(entry) = names.get_mut(&name) else { return };
-        let before = (entry.answer.clone(), entry.failure.clone());
+        let before = (entry.addresses.clone(), entry.failure.clone());
         entry.record_result(found);
         entry.last_lookup = Some(Instant::now());
         entry.in_flight = None;
@@ -261,21 +262,21 @@ impl Resolver {
             Some(cause) if before.1.as_ref() != Some(cause) => {
                 tracing::debug!(%name, %cause, "a name does not resolve");
             }
-            None if before.0 != entry.answer => {
-                tracing::debug!(%name, leads_to = ?entry.answer, "a name was looked up");
+            None if before.0 != entry.addresses => {
+                tracing::debug!(%name, leads_to = ?entry.addresses, "a name was looked up");
             }
             _ => {}
         }
     }
 
-    fn names(&self) -> MutexGuard<'_, BTreeMap<HostName, Entry>> {
+    fn lock_cache(&self) -> MutexGuard<'_, BTreeMap<HostName, Entry>> {
         self.0.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl fmt::Debug for Resolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Resolver").field("names", &self.names().len()).finish_non_exhaustive()
+        f.debug_struct("Resolver").field("names", &self.lock_cache().len()).finish_non_exhaustive()
     }
 }
 
@@ -284,11 +285,11 @@ mod tests {
     use super::testing::Zone;
     use super::*;
 
-    fn name(text: &str) -> HostName {
+    fn parse_host_name(text: &str) -> HostName {
         text.parse().unwrap()
     }
 
-    fn ips(texts: &[&str]) -> Vec<IpAddr> {
+    fn parse_ips(texts: &[&str]) -> Vec<IpAddr> {
         texts.iter().map(|ip| ip.parse().unwrap()).collect()
     }
 
@@ -296,33 +297,33 @@ mod tests {
     async fn stale_result_is_served_while_refreshing() {
         let zone = Zone::default();
         zone.set("pve-1.lan", &["192.0.2.1"]);
-        let (resolver, host) = (zone.resolver(), name("pve-1.lan"));
-        assert_eq!(resolver.resolve(&host).await, Ok(ips(&["192.0.2.1"])));
+        let (resolver, host) = (zone.resolver(), parse_host_name("pve-1.lan"));
+        assert_eq!(resolver.resolve(&host).await, Ok(parse_ips(&["192.0.2.1"])));
         zone.set("pve-1.lan", &["192.0.2.2"]);
         zone.set_latency(Duration::from_secs(20));
-        assert_eq!(resolver.resolve(&host).await, Ok(ips(&["192.0.2.1"])));
+        assert_eq!(resolver.resolve(&host).await, Ok(parse_ips(&["192.0.2.1"])));
         assert_eq!(zone.lookup_count(), 1);
 
         tokio::time::sleep(CACHE_TTL).await;
 
         let before = Instant::now();
-        assert_eq!(resolver.resolve(&host).await, Ok(ips(&["192.0.2.1"])));
+        assert_eq!(resolver.resolve(&host).await, Ok(parse_ips(&["192.0.2.1"])));
         assert_eq!(before.elapsed(), Duration::ZERO, "the old answer is used at once");
         tokio::time::sleep(Duration::from_secs(21)).await;
-        assert_eq!(resolver.resolve(&host).await, Ok(ips(&["192.0.2.2"])));
+        assert_eq!(resolver.resolve(&host).await, Ok(parse_ips(&["192.0.2.2"])));
         assert_eq!(zone.lookup_count(), 2);
         // The cached result is still served after lookups start failing.
         zone.remove("pve-1.lan");
         for _ in 0..10 {
             tokio::time::sleep(CACHE_TTL).await;
-            assert_eq!(resolver.resolve(&host).await, Ok(ips(&["192.0.2.2"])));
+            assert_eq!(resolver.resolve(&host).await, Ok(parse_ips(&["192.0.2.2"])));
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn lookup_wait_is_bounded_and_reports_the_cause() {
         let zone = Zone::default();
-        let (resolver, host) = (zone.resolver(), name("nowhere.lan"));
+        let (resolver, host) = (zone.resolver(), parse_host_name("nowhere.lan"));
         let error = resolver.resolve(&host).await.unwrap_err();
         assert_eq!(error.to_string(), "nowhere.lan does not resolve: Name or service not known");
         // A failed lookup is retried only after a delay.
@@ -343,22 +344,22 @@ mod tests {
         let resolver = zone.resolver();
         let mut all = vec!["0.0.0.0", "224.0.0.1", "240.0.0.1", "169.254.1.1", "fe80::1"];
         zone.set("odd.lan", &all);
-        let error = resolver.resolve(&name("odd.lan")).await.unwrap_err();
+        let error = resolver.resolve(&parse_host_name("odd.lan")).await.unwrap_err();
         assert!(error.to_string().ends_with("0.0.0.0 is no address of a host"), "{error}");
         let usable = ["2001:db8::1", "192.0.2.1", "192.0.2.1", "192.0.2.2", "192.0.2.3"];
         all.extend(usable);
         all.push("192.0.2.4");
         zone.set("many.lan", &all);
-        let used = ips(&["2001:db8::1", "192.0.2.1", "192.0.2.2", "192.0.2.3"]);
-        assert_eq!(resolver.resolve(&name("many.lan")).await, Ok(used.clone()));
+        let used = parse_ips(&["2001:db8::1", "192.0.2.1", "192.0.2.2", "192.0.2.3"]);
+        assert_eq!(resolver.resolve(&parse_host_name("many.lan")).await, Ok(used.clone()));
         // The server rotates its records, but the known addresses keep their order.
         zone.set("many.lan", &["192.0.2.4", "192.0.2.3", "192.0.2.2", "192.0.2.1", "2001:db8::1"]);
-        resolver.report_unreachable(&name("many.lan"));
+        resolver.report_unreachable(&parse_host_name("many.lan"));
         tokio::time::sleep(UNREACHABLE_TTL).await;
-        resolver.report_unreachable(&name("many.lan"));
+        resolver.report_unreachable(&parse_host_name("many.lan"));
         tokio::time::sleep(Duration::from_millis(1)).await;
         assert_eq!(zone.lookup_count(), 3);
-        assert_eq!(resolver.resolve(&name("many.lan")).await, Ok(used));
+        assert_eq!(resolver.resolve(&parse_host_name("many.lan")).await, Ok(used));
     }
 
     #[tokio::test(start_paused = true)]
@@ -386,11 +387,15 @@ mod tests {
         zone.set_latency(Duration::from_secs(600));
         let resolver = zone.resolver();
         for n in 0..CACHE_ENTRIES_MAX + 10 {
-            resolver.report_unreachable(&name(&format!("host-{n}")));
+            resolver.report_unreachable(&parse_host_name(&format!("host-{n}")));
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(zone.lookup_count(), LOOKUPS_MAX);
-        assert_eq!(resolver.names().len(), CACHE_ENTRIES_MAX);
-        assert!(!resolver.names().contains_key(&name(&format!("host-{CACHE_ENTRIES_MAX}"))));
+        assert_eq!(resolver.lock_cache().len(), CACHE_ENTRIES_MAX);
+        assert!(
+            !resolver
+                .lock_cache()
+                .contains_key(&parse_host_name(&format!("host-{CACHE_ENTRIES_MAX}")))
+        );
     }
 }

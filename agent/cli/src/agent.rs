@@ -56,7 +56,7 @@ pub(super) struct AgentCommandLine {
 impl AgentCommandLine {
     /// Parses the arguments of `peerage agent`. Returns `None` for other commands, usage errors and
     /// help, which [`CommandLine`](super::CommandLine) handles.
-    pub(super) fn read(arguments: &[OsString]) -> Option<Self> {
+    pub(super) fn parse_if_agent_command(arguments: &[OsString]) -> Option<Self> {
         let from_command = arguments.get(1..)?;
         from_command.first().filter(|command| *command == "agent")?;
         Self::try_parse_from(from_command).ok()

@@ -38,25 +38,25 @@ pub struct CreateArgs {
     ttl: Option<Span>,
 }
 
-pub(super) async fn run(
+pub(super) async fn run_token_command(
     command: TokenCommand,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     match command {
         TokenCommand::Create(CreateArgs { name, user, scope, ttl }) => {
-            let made =
+            let created =
                 client.call(&CreateToken { name, user, scopes: scope, ttl, current: None }).await?;
             if console.wants_json() {
-                return console.json(&made);
+                return console.print_json(&created);
             }
-            console.line(&made.token)?;
-            let about = &made.about;
+            console.print_line(&created.token)?;
+            let about = &created.about;
             let until = match &about.expires {
                 Some(expires) => format!("until {expires}"),
                 None => "without expiry".to_owned(),
             };
-            console.info(format_args!(
+            console.print_info(format_args!(
                 "\nThe token has the permissions of {}, limited to its scopes ({}), {until}. It is \
                  not shown again.\nPrograms send it over HTTPS: curl -H 'Authorization: Bearer \
                  TOKEN' ...; the page /api of any node documents the API.",
@@ -68,15 +68,16 @@ pub(super) async fn run(
         TokenCommand::List => {
             let tokens = client.call(&ListTokens {}).await?;
             if console.wants_json() {
-                return console.json(&tokens);
+                return console.print_json(&tokens);
             }
             if tokens.is_empty() {
-                console.info("no tokens: `peerage token create NAME --user USER` creates one");
+                console
+                    .print_info("no tokens: `peerage token create NAME --user USER` creates one");
                 return Ok(());
             }
             let mut table = Table::new(&["NAME", "USER", "SCOPES", "EXPIRES", "USED"]);
             for token in &tokens {
-                table.row([
+                table.add_row([
                     token.name.as_str(),
                     &token.user,
                     &token.scopes.join(" "),
@@ -84,14 +85,14 @@ pub(super) async fn run(
                     or_unknown(token.used.as_deref()),
                 ]);
             }
-            console.table(&table)
+            console.print_table(&table)
         }
         TokenCommand::Revoke { name } => {
             let token = client.call(&RevokeToken { token: name }).await?;
             if console.wants_json() {
-                return console.json(&token);
+                return console.print_json(&token);
             }
-            console.info(format_args!("the token {} is revoked", token.name));
+            console.print_info(format_args!("the token {} is revoked", token.name));
             Ok(())
         }
     }

@@ -12,7 +12,7 @@ use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::table::Table;
-use super::text::{count, short};
+use super::text::{abbreviate_id, format_count};
 use super::{CliResult, Client, Console};
 
 /// Back up a node's cluster data to a file.
@@ -28,7 +28,11 @@ pub struct BackupArgs {
     force: bool,
 }
 
-pub(super) async fn backup(args: BackupArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn run_backup(
+    args: BackupArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let BackupArgs { file, with_identity, force } = args;
     check_destination(&file, force)?;
     let folder = match file.parent() {
@@ -62,22 +66,23 @@ pub(super) async fn backup(args: BackupArgs, client: &Client, console: &mut Cons
         message: format!("the backup from the agent failed verification: {}", error.message),
         ..error
     })?;
-    let kept = match force {
+    let persisted = match force {
         true => partial.persist(&file),
         false => partial.persist_noclobber(&file),
     };
-    kept.map_err(|error| write_error(&error.error))?;
+    persisted.map_err(|error| write_error(&error.error))?;
     if let Ok(folder) = fs::File::open(folder) {
         // Errors are ignored, because not every file system supports syncing a directory.
         let _ = folder.sync_all();
     }
     if console.wants_json() {
-        return console.json(&contents);
+        return console.print_json(&contents);
     }
-    console.table(&contents_table(&contents))?;
-    console.info(format_args!("written to {} and verified", file.display()));
+    console.print_table(&contents_table(&contents))?;
+    console.print_info(format_args!("written to {} and verified", file.display()));
     if contents.identity {
-        console.info("it contains the private keys of this node: keep it as safe as a password");
+        console
+            .print_info("it contains the private keys of this node: keep it as safe as a password");
     }
     Ok(())
 }
@@ -88,14 +93,14 @@ fn interrupted_error() -> ApiError {
 
 /// Checks that the target path is free, or is a regular file that may be replaced.
 fn check_destination(file: &Path, force: bool) -> Result<(), ApiError> {
-    let shown = file.display();
+    let display_path = file.display();
     match fs::metadata(file) {
         Ok(found) if !found.is_file() => {
-            let message = format!("{shown} exists and is not a regular file");
+            let message = format!("{display_path} exists and is not a regular file");
             Err(ApiError::new(ErrorCode::Refused, message).hint("give the name of a file"))
         }
         Ok(_) if !force => {
-            let message = format!("{shown} already exists");
+            let message = format!("{display_path} already exists");
             Err(ApiError::new(ErrorCode::Refused, message)
                 .hint("give another name, or --force to replace it"))
         }
@@ -110,18 +115,18 @@ pub(super) fn contents_table(contents: &BackupContents) -> Table {
         names => format!("{}: {}", names.len(), names.join(", ")),
     };
     let mut table = Table::default();
-    let id = |name: &str, id: &str| format!("{name} ({})", short(id));
-    table.row(["Cluster", &id(&contents.datacenter, &contents.datacenter_id)]);
+    let id = |name: &str, id: &str| format!("{name} ({})", abbreviate_id(id));
+    table.add_row(["Cluster", &id(&contents.datacenter, &contents.datacenter_id)]);
     let made = contents.made.as_ref().map(|made| format!(", at {made}")).unwrap_or_default();
-    table.row(["Created by", &(id(&contents.node, &contents.node_id) + &made)]);
-    table.row(["Members", &names(&contents.members)]);
-    table.row(["Users", &names(&contents.users)]);
-    let documents = count(contents.documents, "document");
-    let changes = count(contents.changes, "change");
-    table.row(["Settings", &format!("{documents}, {changes}, {}", ByteSize(contents.bytes))]);
-    table.row(["Private keys", if contents.identity { "included" } else { "none" }]);
+    table.add_row(["Created by", &(id(&contents.node, &contents.node_id) + &made)]);
+    table.add_row(["Members", &names(&contents.members)]);
+    table.add_row(["Users", &names(&contents.users)]);
+    let documents = format_count(contents.documents, "document");
+    let changes = format_count(contents.changes, "change");
+    table.add_row(["Settings", &format!("{documents}, {changes}, {}", ByteSize(contents.bytes))]);
+    table.add_row(["Private keys", if contents.identity { "included" } else { "none" }]);
     if let Some(damage) = &contents.damage {
-        table.row(["Damaged", damage]);
+        table.add_row(["Damaged", damage]);
     }
     table
 }

@@ -85,13 +85,13 @@ impl Client {
         operation: &O,
     ) -> Result<Output<O>, ApiError> {
         let fields = serde_json::to_value(operation);
-        let body = self.call_untyped(fields, Outline::of::<O>(), operation.patience()).await?;
+        let body = self.call_with_json(fields, Outline::of::<O>(), operation.patience()).await?;
         serde_json::from_slice(&body).map_err(|error| invalid_response_error(&error))
     }
 
     /// Sends an operation that is already serialized, and returns the JSON response body. This
     /// function is not generic, so that it is compiled only once for all operations.
-    async fn call_untyped(
+    async fn call_with_json(
         &self,
         fields: serde_json::Result<Value>,
         outline: Outline,
@@ -101,8 +101,8 @@ impl Client {
         if let Some(file) = &self.file {
             return Ok((self.backups()?.ask)(file, outline, fields)?.to_string().into());
         }
-        let request = request(fields, outline, self.node.as_deref())?;
-        let (answer, agent) = self.send(request, time_limit).await?;
+        let request = build_http_request(fields, outline, self.node.as_deref())?;
+        let (answer, agent) = self.send_request(request, time_limit).await?;
         read_body(answer.into_body(), &agent).await
     }
 
@@ -115,12 +115,13 @@ impl Client {
         operation: &impl Operation<Answer = Raw>,
         mut keep: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<(), ApiError> {
-        let request = self.request(operation)?;
-        let (answer, agent) = self.send(request, operation.patience()).await?;
+        let request = self.request_for_operation(operation)?;
+        let (answer, agent) = self.send_request(request, operation.patience()).await?;
         let mut body = answer.into_body();
         while let Some(piece) = next_chunk(&mut body, &agent).await? {
-            let unkept = |error| ApiError::new(ErrorCode::Failed, format!("cannot write: {error}"));
-            keep(&piece).map_err(unkept)?;
+            let write_error =
+                |error| ApiError::new(ErrorCode::Failed, format!("cannot write: {error}"));
+            keep(&piece).map_err(write_error)?;
         }
         Ok(())
     }
@@ -133,28 +134,31 @@ impl Client {
         &self,
         operation: &impl Operation<Answer = Streamed<T>>,
     ) -> Result<Subscription<T>, ApiError> {
-        let request = self.request(operation)?;
-        let (answer, agent) = self.send(request, operation.patience()).await?;
+        let request = self.request_for_operation(operation)?;
+        let (answer, agent) = self.send_request(request, operation.patience()).await?;
         Ok(Subscription::new(answer.into_body(), agent))
     }
 
     /// Builds the HTTP request for an operation, following the conventions of [`peerage_api`].
-    fn request<O: Operation>(&self, operation: &O) -> Result<Request<Full<Bytes>>, ApiError> {
+    fn request_for_operation<O: Operation>(
+        &self,
+        operation: &O,
+    ) -> Result<Request<Full<Bytes>>, ApiError> {
         let fields = serde_json::to_value(operation).map_err(|error| encode_error(&error))?;
-        request(fields, Outline::of::<O>(), self.node.as_deref())
+        build_http_request(fields, Outline::of::<O>(), self.node.as_deref())
     }
 
     /// Sends a request. Returns the successful response and the agent process that sent it.
-    async fn send(
+    async fn send_request(
         &self,
         request: Request<Full<Bytes>>,
         time_limit: Duration,
     ) -> Result<(Response<Incoming>, AgentPeerProcess), ApiError> {
         let stream = self.connect().await?;
-        let agent = AgentPeerProcess::of(&stream, time_limit > READ_TIMEOUT);
+        let agent = AgentPeerProcess::from_stream(&stream, time_limit > READ_TIMEOUT);
         let connection =
             HttpConnection::handshake(stream).await.map_err(|e| self.disconnect_error(&e))?;
-        let response = timeout(time_limit, connection.send_last(request))
+        let response = timeout(time_limit, connection.send_last_request(request))
             .await
             .map_err(|_| agent.timeout_error(time_limit))?
             .map_err(|e| self.disconnect_error(&e))?;
@@ -216,10 +220,10 @@ where
 {
     let frame =
         timeout(IDLE_TIMEOUT, body.frame()).await.map_err(|_| agent.timeout_error(IDLE_TIMEOUT))?;
-    let broke_off = |error: B::Error| {
+    let truncated_error = |error: B::Error| {
         ApiError::new(ErrorCode::Unreachable, format!("the agent's response was cut off: {error}"))
     };
-    let frame = frame.transpose().map_err(broke_off)?;
+    let frame = frame.transpose().map_err(truncated_error)?;
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
@@ -230,7 +234,7 @@ fn encode_error(error: &dyn std::fmt::Display) -> ApiError {
 
 /// Builds the HTTP request for an operation from its serialized fields. If `node` is set, the
 /// request asks the agent to forward it to that node.
-fn request(
+fn build_http_request(
     fields: Value,
     outline: Outline,
     node: Option<&str>,
@@ -240,24 +244,24 @@ fn request(
     };
     fields.retain(|_, value| !value.is_null());
 
-    let mut uri = path(outline, &mut fields, node)?;
+    let mut uri = build_url_path(outline, &mut fields, node)?;
     let mut request = Request::builder().method(outline.method.name()).header("host", "localhost");
     for (field, header, quote) in
         [(IF_MATCH, "if-match", "\""), (LAST_EVENT_ID, "last-event-id", "")]
     {
         if let Some(value) = fields.remove(field) {
-            request = request.header(header, format!("{quote}{}{quote}", param_string(&value)));
+            request = request.header(header, format!("{quote}{}{quote}", format_parameter(&value)));
         }
     }
     let mut separator = '?';
     fields.retain(|name, value| {
-        let in_query = outline.location(name) == ParamLocation::Query;
+        let in_query = outline.param_location(name) == ParamLocation::Query;
         if in_query {
             uri.push(separator);
             separator = '&';
             uri.push_str(&url_encoded(name, false));
             uri.push('=');
-            uri.push_str(&url_encoded(&param_string(value), false));
+            uri.push_str(&url_encoded(&format_parameter(value), false));
         }
         !in_query
     });
@@ -271,7 +275,7 @@ fn request(
 }
 
 /// Builds the URL path, and removes the path parameters from `fields`.
-fn path(
+fn build_url_path(
     outline: Outline,
     fields: &mut Map<String, Value>,
     node: Option<&str>,
@@ -289,7 +293,7 @@ fn path(
         };
         let rest = name.strip_prefix('*');
         let name = rest.unwrap_or(name);
-        let value = fields.remove(name).map(|value| param_string(&value)).unwrap_or_default();
+        let value = fields.remove(name).map(|value| format_parameter(&value)).unwrap_or_default();
         if value.is_empty() {
             return Err(ApiError::new(ErrorCode::BadRequest, format!("the {name} is empty")));
         }
@@ -299,7 +303,7 @@ fn path(
 }
 
 /// Formats a parameter: a string verbatim, anything else as JSON.
-fn param_string(value: &Value) -> String {
+fn format_parameter(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),
@@ -379,8 +383,10 @@ mod tests {
             }
         });
         let client = Client::new(&socket);
-        let (answer, agent) =
-            client.send(build_request(&GetStatus {}, None).unwrap(), READ_TIMEOUT).await.unwrap();
+        let (answer, agent) = client
+            .send_request(build_request(&GetStatus {}, None).unwrap(), READ_TIMEOUT)
+            .await
+            .unwrap();
         let mut stream = client.follow(&FollowEvents::default()).await.unwrap();
         while stream.last_event_id().is_none() {
             let _ = timeout(Duration::from_millis(5), stream.next()).await;
@@ -430,7 +436,7 @@ mod tests {
         operation: &O,
         node: Option<&str>,
     ) -> Result<Request<Full<Bytes>>, ApiError> {
-        Client::new(Path::new("s")).through(node).request(operation)
+        Client::new(Path::new("s")).through(node).request_for_operation(operation)
     }
 
     #[test]
@@ -449,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_resumes_by_header() {
+    fn last_event_id_is_sent_as_a_header() {
         let operation = FollowEvents {
             follow: false,
             last_event_id: Some("41".into()),

@@ -32,10 +32,10 @@ pub fn handle_shell_completion(socket: PathBuf) {
 }
 
 /// Completes member names.
-pub(super) fn nodes() -> ArgValueCompleter {
+pub(super) fn node_completer() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         let members = query_agent(&ListMembers {}).unwrap_or_default();
-        candidates(
+        matching_candidates(
             members.into_iter().map(|member| (member.name, member.state.as_str().to_owned())),
             current,
         )
@@ -43,7 +43,7 @@ pub(super) fn nodes() -> ArgValueCompleter {
 }
 
 /// Completes document paths, and the sections in which documents can be created.
-pub(super) fn paths() -> ArgValueCompleter {
+pub(super) fn path_completer() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         let prefix = current.to_string_lossy().into_owned();
         let documents =
@@ -54,83 +54,92 @@ pub(super) fn paths() -> ArgValueCompleter {
             Some(_) => (format!("{}/", section.name), section.about),
             None => (section.name, section.about),
         });
-        candidates(documents.chain(sections), current)
+        matching_candidates(documents.chain(sections), current)
     })
 }
 
 /// Completes settings sections.
-pub(super) fn sections() -> ArgValueCompleter {
+pub(super) fn section_completer() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         let sections = query_agent(&ListSections::default()).unwrap_or_default().into_iter();
-        candidates(sections.map(|section| (section.name, section.about)), current)
+        matching_candidates(sections.map(|section| (section.name, section.about)), current)
     })
 }
 
 /// Completes the fields of the document named earlier on the command line.
-pub(super) fn fields() -> ArgValueCompleter {
-    ArgValueCompleter::new(|current: &OsStr| candidates(fields_of_document().into_iter(), current))
+pub(super) fn field_completer() -> ArgValueCompleter {
+    ArgValueCompleter::new(|current: &OsStr| {
+        matching_candidates(fields_of_document().into_iter(), current)
+    })
 }
 
 /// Completes the field names of the document named earlier on the command line, with `=` appended.
-pub(super) fn assignments() -> ArgValueCompleter {
+pub(super) fn assignment_completer() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         let fields = fields_of_document().into_iter();
-        candidates(fields.map(|(name, about)| (format!("{name}="), about)), current)
+        matching_candidates(fields.map(|(name, about)| (format!("{name}="), about)), current)
     })
 }
 
 /// Completes the field names of every document type in a settings section, with `=` appended.
-pub(super) fn assignments_of(section: &'static str) -> ArgValueCompleter {
+pub(super) fn section_assignment_completer(section: &'static str) -> ArgValueCompleter {
     ArgValueCompleter::new(move |current: &OsStr| {
         let sections =
             query_agent(&ListSections { section: section.to_owned() }).unwrap_or_default();
         let own = sections.iter().flat_map(|section| &section.types).flat_map(|one| &one.fields);
         let all = own.chain(sections.iter().flat_map(|section| &section.fields));
         let all = all.map(|field| (format!("{}=", field.name), field.about.clone()));
-        candidates(BTreeSet::from_iter(all).into_iter(), current)
+        matching_candidates(BTreeSet::from_iter(all).into_iter(), current)
     })
 }
 
 /// Completes the names of the document types that a settings section allows.
-pub(super) fn types_of(section: &'static str) -> ArgValueCompleter {
-    names(move || {
+pub(super) fn section_type_completer(section: &'static str) -> ArgValueCompleter {
+    name_completer(move || {
         let sections = query_agent(&ListSections { section: section.to_owned() })?.into_iter();
         Some(sections.flat_map(|section| section.types).map(|one| one.name).collect())
     })
 }
 
 /// Completes certificate names.
-pub(super) fn certs() -> ArgValueCompleter {
-    names(|| Some(query_agent(&ListCerts {})?.into_iter().map(|cert| cert.name).collect()))
+pub(super) fn cert_completer() -> ArgValueCompleter {
+    name_completer(|| Some(query_agent(&ListCerts {})?.into_iter().map(|cert| cert.name).collect()))
 }
 
 /// Completes ACME plugin names.
-pub(super) fn plugins() -> ArgValueCompleter {
-    names(|| Some(query_agent(&ListPlugins {})?.into_iter().map(|plugin| plugin.name).collect()))
+pub(super) fn plugin_completer() -> ArgValueCompleter {
+    name_completer(|| {
+        Some(query_agent(&ListPlugins {})?.into_iter().map(|plugin| plugin.name).collect())
+    })
 }
 
 /// Completes ACME account names.
-pub(super) fn accounts() -> ArgValueCompleter {
-    names(account_names)
+pub(super) fn account_completer() -> ArgValueCompleter {
+    name_completer(account_names)
 }
 
 /// Completes ACME account names and `internal`.
-pub(super) fn issuers() -> ArgValueCompleter {
-    names(|| Some([account_names()?, vec!["internal".to_owned()]].concat()))
+pub(super) fn issuer_completer() -> ArgValueCompleter {
+    name_completer(|| Some([account_names()?, vec!["internal".to_owned()]].concat()))
 }
 
 /// Completes the names of well-known CAs.
-pub(super) fn directories() -> ArgValueCompleter {
-    names(|| Some(DIRECTORIES.map(|(name, _)| name.to_owned()).into()))
+pub(super) fn acme_directory_completer() -> ArgValueCompleter {
+    name_completer(|| Some(DIRECTORIES.map(|(name, _)| name.to_owned()).into()))
 }
 
 fn account_names() -> Option<Vec<String>> {
     Some(query_agent(&ListAccounts {})?.into_iter().map(|account| account.name).collect())
 }
 
-fn names(all: impl Fn() -> Option<Vec<String>> + Send + Sync + 'static) -> ArgValueCompleter {
+fn name_completer(
+    list_names: impl Fn() -> Option<Vec<String>> + Send + Sync + 'static,
+) -> ArgValueCompleter {
     ArgValueCompleter::new(move |current: &OsStr| {
-        candidates(all().into_iter().flatten().map(|name| (name, String::new())), current)
+        matching_candidates(
+            list_names().into_iter().flatten().map(|name| (name, String::new())),
+            current,
+        )
     })
 }
 
@@ -154,16 +163,16 @@ fn fields_of_document() -> BTreeSet<(String, String)> {
         return fields.into_keys().map(|field| (field, String::new())).collect();
     };
     let own = section.types.iter().filter(|one| Some(&one.name) == of_type.as_ref());
-    let known = own.flat_map(|one| &one.fields).chain(&section.fields);
-    let mut known: BTreeSet<_> =
-        known.map(|field| (field.name.clone(), field.about.clone())).collect();
+    let schema_fields = own.flat_map(|one| &one.fields).chain(&section.fields);
+    let mut schema_fields: BTreeSet<_> =
+        schema_fields.map(|field| (field.name.clone(), field.about.clone())).collect();
     if !section.types.is_empty() {
-        known.insert(("type".to_owned(), "The document's type".to_owned()));
+        schema_fields.insert(("type".to_owned(), "The document's type".to_owned()));
     }
-    known
+    schema_fields
 }
 
-fn candidates(
+fn matching_candidates(
     all: impl Iterator<Item = (String, String)>,
     current: &OsStr,
 ) -> Vec<CompletionCandidate> {

@@ -37,18 +37,18 @@ pub struct Setting {
 pub fn show(settings: Result<Vec<Setting>, ApiError>, console: &mut Console) -> Exit {
     let shown = settings.map_err(Into::into).and_then(|settings| {
         if console.wants_json() {
-            return console.json(&settings);
+            return console.print_json(&settings);
         }
         let mut table = Table::new(&["KEY", "VALUE", "SOURCE"]);
         for Setting { key, value, source } in &settings {
             let value = match value {
                 Value::Null => text::UNKNOWN.to_owned(),
                 Value::Array(none) if none.is_empty() => text::UNKNOWN.to_owned(),
-                value => text::unquoted(value),
+                value => text::format_unquoted(value),
             };
-            table.row([*key, &value, source]);
+            table.add_row([*key, &value, source]);
         }
-        console.table(&table)
+        console.print_table(&table)
     });
-    console.finish(shown)
+    console.report_outcome(shown)
 }

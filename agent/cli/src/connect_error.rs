@@ -49,7 +49,7 @@ enum ConnectFailure {
 /// Builds the error and hint for a failed connection to `socket`.
 pub(super) fn connect_error(socket: &Path, error: &io::Error) -> ApiError {
     let path = socket.display();
-    let (message, hint) = match diagnose(socket, error) {
+    let (message, hint) = match diagnose_connect_failure(socket, error) {
         ConnectFailure::TooLong(found) => (
             format!(
                 "the socket's path is {found} bytes long, and Linux takes {SOCKET_PATH_BYTES_MAX} \
@@ -113,7 +113,7 @@ pub(super) fn connect_error(socket: &Path, error: &io::Error) -> ApiError {
     ApiError::new(ErrorCode::Unreachable, message).hint(hint)
 }
 
-fn diagnose(socket: &Path, error: &io::Error) -> ConnectFailure {
+fn diagnose_connect_failure(socket: &Path, error: &io::Error) -> ConnectFailure {
     let length = socket.as_os_str().len();
     if length > SOCKET_PATH_BYTES_MAX {
         return ConnectFailure::TooLong(length);
@@ -122,7 +122,7 @@ fn diagnose(socket: &Path, error: &io::Error) -> ConnectFailure {
     if errno == Some(Errno::AGAIN) {
         return ConnectFailure::QueueFull;
     }
-    if let Some(obstacle) = check_ancestors(socket) {
+    if let Some(obstacle) = find_ancestor_failure(socket) {
         return obstacle;
     }
     match fs::metadata(socket) {
@@ -143,7 +143,7 @@ fn diagnose(socket: &Path, error: &io::Error) -> ConnectFailure {
 
 /// Returns the problem with the first ancestor of `path` that is missing, not a directory or
 /// inaccessible.
-fn check_ancestors(path: &Path) -> Option<ConnectFailure> {
+fn find_ancestor_failure(path: &Path) -> Option<ConnectFailure> {
     let mut folders: Vec<&Path> =
         path.ancestors().skip(1).filter(|folder| !folder.as_os_str().is_empty()).collect();
     folders.reverse();
@@ -198,8 +198,8 @@ mod tests {
     use super::*;
 
     /// Tries to connect, and returns the diagnosis.
-    fn failure_of(socket: &Path) -> ConnectFailure {
-        diagnose(socket, &UnixStream::connect(socket).expect_err("nobody is there"))
+    fn connect_and_diagnose(socket: &Path) -> ConnectFailure {
+        diagnose_connect_failure(socket, &UnixStream::connect(socket).expect_err("nobody is there"))
     }
 
     #[test]
@@ -214,19 +214,25 @@ mod tests {
         symlink(at("circle"), at("circle")).unwrap();
         symlink(at("folder"), at("link")).unwrap();
 
-        assert_eq!(failure_of(&at("none/s")), ConnectFailure::NoDirectory(at("none")));
-        assert_eq!(failure_of(&at("none/deep/s")), ConnectFailure::NoDirectory(at("none")));
-        assert_eq!(failure_of(&at("file/s")), ConnectFailure::NotADirectory(at("file")));
-        assert_eq!(failure_of(&at("folder/s")), ConnectFailure::NoSocket);
-        assert_eq!(failure_of(&at("link/s")), ConnectFailure::NoSocket);
-        assert_eq!(failure_of(&at("folder")), ConnectFailure::NotASocket("a directory"));
-        assert_eq!(failure_of(&at("file")), ConnectFailure::NotASocket("a file"));
-        assert_eq!(failure_of(&at("log")), ConnectFailure::NotASocket("another kind of socket"));
-        assert_eq!(failure_of(&at("stale")), ConnectFailure::Stale);
-        assert_eq!(failure_of(&at("dangling")), ConnectFailure::BrokenLink);
-        assert_eq!(failure_of(&at("circle")), ConnectFailure::BrokenLink);
+        assert_eq!(connect_and_diagnose(&at("none/s")), ConnectFailure::NoDirectory(at("none")));
+        assert_eq!(
+            connect_and_diagnose(&at("none/deep/s")),
+            ConnectFailure::NoDirectory(at("none"))
+        );
+        assert_eq!(connect_and_diagnose(&at("file/s")), ConnectFailure::NotADirectory(at("file")));
+        assert_eq!(connect_and_diagnose(&at("folder/s")), ConnectFailure::NoSocket);
+        assert_eq!(connect_and_diagnose(&at("link/s")), ConnectFailure::NoSocket);
+        assert_eq!(connect_and_diagnose(&at("folder")), ConnectFailure::NotASocket("a directory"));
+        assert_eq!(connect_and_diagnose(&at("file")), ConnectFailure::NotASocket("a file"));
+        assert_eq!(
+            connect_and_diagnose(&at("log")),
+            ConnectFailure::NotASocket("another kind of socket")
+        );
+        assert_eq!(connect_and_diagnose(&at("stale")), ConnectFailure::Stale);
+        assert_eq!(connect_and_diagnose(&at("dangling")), ConnectFailure::BrokenLink);
+        assert_eq!(connect_and_diagnose(&at("circle")), ConnectFailure::BrokenLink);
         let long = at(&"x".repeat(SOCKET_PATH_BYTES_MAX));
-        assert_eq!(failure_of(&long), ConnectFailure::TooLong(long.as_os_str().len()));
+        assert_eq!(connect_and_diagnose(&long), ConnectFailure::TooLong(long.as_os_str().len()));
     }
 
     #[test]
@@ -242,7 +248,7 @@ mod tests {
     #[test]
     fn path_at_the_length_limit_is_accepted() {
         let path = PathBuf::from(format!("/{}", "x".repeat(SOCKET_PATH_BYTES_MAX - 1)));
-        assert_eq!(failure_of(&path), ConnectFailure::NoSocket);
+        assert_eq!(connect_and_diagnose(&path), ConnectFailure::NoSocket);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::CliError;
 use super::qr::TerminalQr;
 use super::table::Table;
-use super::text::printable;
+use super::text::escape_controls;
 
 /// Delay before a waiting command starts to show its progress line.
 const PROGRESS_DELAY: Duration = Duration::from_secs(1);
@@ -87,34 +87,36 @@ impl Console {
     }
 
     /// Prints a line of data verbatim.
-    pub(super) fn line(&mut self, line: &str) -> Result<(), CliError> {
+    pub(super) fn print_line(&mut self, line: &str) -> Result<(), CliError> {
         writeln!(self.out, "{line}")?;
         Ok(self.out.flush()?)
     }
 
     /// Prints data as JSON: indented on a terminal, otherwise on one line.
-    pub(super) fn json(&mut self, data: &impl Serialize) -> Result<(), CliError> {
+    pub(super) fn print_json(&mut self, data: &impl Serialize) -> Result<(), CliError> {
         let text = match self.terminal.out {
             true => serde_json::to_string_pretty(data),
             false => serde_json::to_string(data),
         };
-        self.line(&text.expect("API responses are maps with string keys"))
+        self.print_line(&text.expect("API responses are maps with string keys"))
     }
 
     /// Prints data as indented JSON even if stdout is not a terminal, for output that is stored and
     /// diffed.
-    pub(super) fn json_pretty(&mut self, data: &impl Serialize) -> Result<(), CliError> {
+    pub(super) fn print_json_pretty(&mut self, data: &impl Serialize) -> Result<(), CliError> {
         let text = serde_json::to_string_pretty(data);
-        self.line(&text.expect("API responses are maps with string keys"))
+        self.print_line(&text.expect("API responses are maps with string keys"))
     }
 
     /// Prints one item of a stream as JSON on one line, even on a terminal.
-    pub(super) fn json_line(&mut self, data: &impl Serialize) -> Result<(), CliError> {
-        self.line(&serde_json::to_string(data).expect("API stream items are maps with string keys"))
+    pub(super) fn print_json_line(&mut self, data: &impl Serialize) -> Result<(), CliError> {
+        self.print_line(
+            &serde_json::to_string(data).expect("API stream items are maps with string keys"),
+        )
     }
 
     /// Prints a table.
-    pub(super) fn table(&mut self, table: &Table) -> Result<(), CliError> {
+    pub(super) fn print_table(&mut self, table: &Table) -> Result<(), CliError> {
         write!(self.out, "{table}")?;
         Ok(self.out.flush()?)
     }
@@ -128,27 +130,27 @@ impl Console {
     }
 
     /// Prints a message to stderr, unless `--json` was given.
-    pub(super) fn info(&mut self, text: impl Display) {
+    pub(super) fn print_info(&mut self, text: impl Display) {
         if !self.json {
             // A closed stderr must not fail the command: stdout may still be read.
-            let _ = writeln!(self.err, "{}", printable(&text.to_string()));
+            let _ = writeln!(self.err, "{}", escape_controls(&text.to_string()));
         }
     }
 
     /// Prints a warning to stderr, even with `--json`.
     pub fn warn(&mut self, text: impl Display) {
-        let _ = writeln!(self.err, "peerage: {}", printable(&text.to_string()));
+        let _ = writeln!(self.err, "peerage: {}", escape_controls(&text.to_string()));
     }
 
     /// Prints a QR code to stderr, even with `--json`, and warns if the terminal is too small for
     /// it.
-    pub(super) fn show_picture(&mut self, picture: &TerminalQr) {
-        let _ = writeln!(self.err, "{picture}");
+    pub(super) fn print_qr_code(&mut self, qr_code: &TerminalQr) {
+        let _ = writeln!(self.err, "{qr_code}");
         let size = self.terminal.err.then(|| tcgetwinsize(io::stderr()).ok()).flatten();
         // A terminal that does not know its size reports 0.
         let size = size.map(|size| (usize::from(size.ws_col), usize::from(size.ws_row)));
         let size = size.filter(|(columns, rows)| *columns > 0 && *rows > 0);
-        let (columns, rows) = (picture.columns(), picture.rows());
+        let (columns, rows) = (qr_code.columns(), qr_code.rows());
         if let Some((wide, high)) = size.filter(|(wide, high)| *wide < columns || *high < rows) {
             self.warn(format_args!(
                 "the QR code is {columns} columns wide and {rows} lines high, and this terminal \
@@ -172,10 +174,10 @@ impl Console {
         loss: &ApiError,
         name: &str,
     ) -> Result<bool, CliError> {
-        let (message, name) = (printable(&loss.message), printable(name));
+        let (message, name) = (escape_controls(&loss.message), escape_controls(name));
         writeln!(self.err, "{message}")?;
         if let Some(hint) = &loss.hint {
-            writeln!(self.err, "  {}", printable(hint))?;
+            writeln!(self.err, "  {}", escape_controls(hint))?;
         }
         write!(self.err, "To continue anyway, type {name}: ")?;
         self.err.flush()?;
@@ -191,7 +193,7 @@ impl Console {
         let before = tcgetattr(&stdin).map_err(io::Error::from)?;
         let mut hidden = before.clone();
         hidden.local_modes.remove(LocalModes::ECHO);
-        restore_on_interrupt(before.clone());
+        restore_terminal_on_interrupt(before.clone());
         tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(io::Error::from)?;
         // Show the prompt only after echo is off. Otherwise the start of the secret could be echoed
         // and then discarded by the flush.
@@ -213,7 +215,7 @@ impl Console {
     }
 
     /// Reads the rest of stdin.
-    pub(super) fn read_all(&mut self) -> Result<String, CliError> {
+    pub(super) fn read_stdin_to_end(&mut self) -> Result<String, CliError> {
         let mut text = String::new();
         self.input.read_to_string(&mut text).map_err(|error| stdin_error(&error))?;
         Ok(text)
@@ -223,17 +225,17 @@ impl Console {
     /// line with `activity` and the elapsed time.
     pub(super) async fn with_progress<T>(
         &mut self,
-        doing: &str,
+        activity: &str,
         work: impl Future<Output = T>,
     ) -> T {
-        self.with_progress_detail(doing, async || None, work).await
+        self.with_progress_detail(activity, async || None, work).await
     }
 
     /// Like [`with_progress`](Self::with_progress), and also shows the text that `progress` returns on each
     /// refresh.
     pub(super) async fn with_progress_detail<T>(
         &mut self,
-        doing: &str,
+        activity: &str,
         progress: impl AsyncFn() -> Option<String>,
         work: impl Future<Output = T>,
     ) -> T {
@@ -250,9 +252,9 @@ impl Console {
                 _ = ticks.tick() => {
                     is_drawn = true;
                     let progress = timeout(PROGRESS_EVERY, progress()).await.ok().flatten();
-                    let progress = progress.map_or_else(String::new, |far| format!(": {}", printable(&far)));
+                    let progress = progress.map_or_else(String::new, |far| format!(": {}", escape_controls(&far)));
                     let passed = HumanDuration(Duration::from_secs(begun.elapsed().as_secs()));
-                    let _ = write!(self.err, "{CLEAR_LINE}{doing}{progress} ... {passed}");
+                    let _ = write!(self.err, "{CLEAR_LINE}{activity}{progress} ... {passed}");
                     let _ = self.err.flush();
                 }
             }
@@ -266,18 +268,18 @@ impl Console {
 
     /// Prints a string and returns the exit code.
     pub fn print(&mut self, text: &str) -> Exit {
-        let printed = self.line(text);
-        self.finish(printed)
+        let printed = self.print_line(text);
+        self.report_outcome(printed)
     }
 
     /// Prints the error of a command that does not use an agent, if there is one, and returns the
     /// exit code.
     pub fn end_of(&mut self, outcome: Result<(), ApiError>) -> Exit {
-        self.finish(outcome.map_err(CliError::Failed))
+        self.report_outcome(outcome.map_err(CliError::Failed))
     }
 
     /// Prints the error, if any, and returns the exit code.
-    pub(super) fn finish(&mut self, outcome: Result<(), CliError>) -> Exit {
+    pub(super) fn report_outcome(&mut self, outcome: Result<(), CliError>) -> Exit {
         let error = match outcome {
             Ok(()) | Err(CliError::PipeClosed) => return Exit::Done,
             Err(CliError::Failed(error)) => error,
@@ -288,9 +290,9 @@ impl Console {
                 let text = serde_json::to_string(&error).expect("an error is three strings");
                 writeln!(self.err, "{text}")
             }
-            (false, None) => writeln!(self.err, "peerage: {}", printable(&error.message)),
+            (false, None) => writeln!(self.err, "peerage: {}", escape_controls(&error.message)),
             (false, Some(hint)) => {
-                let (message, hint) = (printable(&error.message), printable(hint));
+                let (message, hint) = (escape_controls(&error.message), escape_controls(hint));
                 writeln!(self.err, "peerage: {message}\n  {hint}")
             }
         };
@@ -300,13 +302,13 @@ impl Console {
 
 /// Makes Ctrl-C restore the terminal settings before the process exits. A separate thread waits for
 /// the signal, because reading the input blocks this one.
-fn restore_on_interrupt(before: Termios) {
+fn restore_terminal_on_interrupt(original_settings: Termios) {
     std::thread::spawn(move || {
         let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
             return;
         };
         if runtime.block_on(tokio::signal::ctrl_c()).is_ok() {
-            let _ = tcsetattr(io::stdin(), OptionalActions::Flush, &before);
+            let _ = tcsetattr(io::stdin(), OptionalActions::Flush, &original_settings);
             std::process::exit(EXIT_INTERRUPTED);
         }
     });

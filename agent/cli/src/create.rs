@@ -16,15 +16,21 @@ pub struct CreateArgs {
     private: bool,
 }
 
-pub(super) async fn create(args: CreateArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn create_cluster(
+    args: CreateArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let request = CreateDataCenter { name: args.name, private: args.private };
     let created = console.with_progress("creating", client.call(&request)).await?;
     if console.wants_json() {
-        return console.json(&created);
+        return console.print_json(&created);
     }
     let (datacenter, node) = (&created.datacenter.name, &created.node.name);
-    console.info(format_args!("created the cluster {datacenter}, with {node} as its first node"));
-    console.info(match request.private {
+    console.print_info(format_args!(
+        "created the cluster {datacenter}, with {node} as its first node"
+    ));
+    console.print_info(match request.private {
         true => {
             "users other than root and the group peerage see only the state of the nodes, such as \
              `status` and `members`"
@@ -34,6 +40,8 @@ pub(super) async fn create(args: CreateArgs, client: &Client, console: &mut Cons
              `peerage grant remove default:others` prevents that"
         }
     });
-    console.info("to add a node: run `peerage invite` here, and paste its output on the new node");
+    console.print_info(
+        "to add a node: run `peerage invite` here, and paste its output on the new node",
+    );
     Ok(())
 }

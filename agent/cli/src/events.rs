@@ -3,8 +3,8 @@
 use clap::Args;
 use peerage_api::events::{Event, FollowEvents};
 
-use super::follow::{GapArgs, follow, print_all};
-use super::text::{one_line, or_unknown};
+use super::follow::{GapArgs, follow_stream, print_stream_items};
+use super::text::{or_unknown, to_single_line};
 use super::{CliResult, Client, Console};
 
 /// Show the event log.
@@ -17,21 +17,25 @@ pub struct EventsArgs {
     gaps: GapArgs,
 }
 
-pub(super) async fn events(args: EventsArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn print_events(
+    args: EventsArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let print = |event: &Event, console: &mut Console| match console.wants_json() {
-        true => console.json_line(event),
-        false => console.line(&line(event)),
+        true => console.print_json_line(event),
+        false => console.print_line(&format_event(event)),
     };
     if !args.follow {
         let mut items =
             client.follow(&FollowEvents { follow: false, ..FollowEvents::default() }).await?;
-        return print_all(&mut items, &print, &args.gaps, console).await;
+        return print_stream_items(&mut items, &print, &args.gaps, console).await;
     }
     let from = |last_event_id| FollowEvents { last_event_id, ..FollowEvents::default() };
-    follow(from, print, &args.gaps, client, console).await
+    follow_stream(from, print, &args.gaps, client, console).await
 }
 
-fn line(event: &Event) -> String {
+fn format_event(event: &Event) -> String {
     let node = or_unknown(event.node.as_deref());
-    one_line(&format!("{}  {}  {node}  {}", event.at, event.kind, event.message))
+    to_single_line(&format!("{}  {}  {node}  {}", event.at, event.kind, event.message))
 }

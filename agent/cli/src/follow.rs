@@ -40,9 +40,9 @@ impl GapArgs {
         let stops = self.on_gap.unwrap_or(by_default) == OnGap::Stop;
         let message = gap.message.clone();
         if console.wants_json() {
-            console.json_line(&StreamEntry::<()>::Gap(gap))?;
+            console.print_json_line(&StreamEntry::<()>::Gap(gap))?;
         } else if !stops {
-            console.info(&message);
+            console.print_info(&message);
         }
         if !stops {
             return Ok(());
@@ -54,7 +54,7 @@ impl GapArgs {
 
 /// Prints the items of a stream until it ends. The caller can retry if the returned error is
 /// transient.
-pub(super) async fn print_all<T: Item>(
+pub(super) async fn print_stream_items<T: Item>(
     items: &mut Subscription<T>,
     print: &impl Fn(&T, &mut Console) -> Result<(), CliError>,
     gaps: &GapArgs,
@@ -71,43 +71,43 @@ pub(super) async fn print_all<T: Item>(
 
 /// Follows a stream for as long as the agent is available. If the stream breaks, resumes after the
 /// last received position.
-pub(super) async fn follow<T: Item, O: Operation<Answer = Streamed<T>>>(
-    from: impl Fn(Option<String>) -> O,
+pub(super) async fn follow_stream<T: Item, O: Operation<Answer = Streamed<T>>>(
+    request_from_position: impl Fn(Option<String>) -> O,
     print: impl Fn(&T, &mut Console) -> Result<(), CliError>,
     gaps: &GapArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     let mut position = None;
-    let mut items = client.follow(&from(None)).await?;
+    let mut items = client.follow(&request_from_position(None)).await?;
     loop {
-        match print_all(&mut items, &print, gaps, console).await {
+        match print_stream_items(&mut items, &print, gaps, console).await {
             Err(CliError::Failed(error)) if !is_transient(&error) => return Err(error.into()),
             Err(CliError::PipeClosed) => return Err(CliError::PipeClosed),
             Ok(()) | Err(CliError::Failed(_)) => {}
         }
         position = items.last_event_id().map(str::to_owned).or(position);
-        let resumed = async || client.follow(&from(position.clone())).await;
-        items = retry(resumed, console).await?;
+        let resumed = async || client.follow(&request_from_position(position.clone())).await;
+        items = retry_while_unavailable(resumed, console).await?;
     }
 }
 
 /// Retries a request that failed because the agent is unavailable, for up to a minute.
-pub(super) async fn retry<T>(
-    ask: impl AsyncFn() -> Result<T, ApiError>,
+pub(super) async fn retry_while_unavailable<T>(
+    send_request: impl AsyncFn() -> Result<T, ApiError>,
     console: &mut Console,
 ) -> Result<T, ApiError> {
     let deadline = Instant::now() + RETRY_FOR;
-    let asking = async {
+    let attempts = async {
         loop {
             tokio::time::sleep(RETRY_EVERY).await;
-            match ask().await {
+            match send_request().await {
                 Err(error) if is_transient(&error) && Instant::now() < deadline => {}
                 answer => return answer,
             }
         }
     };
-    console.with_progress("waiting for the agent", asking).await
+    console.with_progress("waiting for the agent", attempts).await
 }
 
 /// Returns whether a retry may succeed after this error.

@@ -52,7 +52,7 @@ pub struct AddArgs {
     forbid: bool,
 }
 
-pub(super) async fn run(
+pub(super) async fn run_grant_command(
     command: GrantCommand,
     client: &Client,
     console: &mut Console,
@@ -65,11 +65,11 @@ pub(super) async fn run(
             let grant = client.call(&request).await?;
             print_grant(&grant, "", console)?;
             if !console.wants_json() {
-                warn_about_default(&grant, console);
+                warn_if_default_replaced(&grant, console);
             }
             Ok(())
         }
-        GrantCommand::List => list(client, console).await,
+        GrantCommand::List => list_grants(client, console).await,
         GrantCommand::Remove { id, lasts } => {
             let before = match lasts {
                 Some(lasts) => format!("suspended for {lasts}: "),
@@ -81,7 +81,7 @@ pub(super) async fn run(
 }
 
 /// Warns that a grant to local users replaces their default permissions.
-fn warn_about_default(grant: &Grant, console: &mut Console) {
+fn warn_if_default_replaced(grant: &Grant, console: &mut Console) {
     let whom = grant.to.split('@').next().unwrap_or_default();
     let role = match whom {
         "local:group" => "Administrator",
@@ -92,7 +92,7 @@ fn warn_about_default(grant: &Grant, console: &mut Console) {
     // propagates to subpaths.
     let is_as_much = grant.role == role && grant.until.is_none() && grant.propagate;
     if grant.path == "/" && !grant.forbid && !is_as_much {
-        console.info(format_args!(
+        console.print_info(format_args!(
             "the default permissions of {whom} no longer apply; to keep them:\n  peerage grant add \
              --to {} --role {role} --path /",
             grant.to
@@ -100,24 +100,24 @@ fn warn_about_default(grant: &Grant, console: &mut Console) {
     }
 }
 
-async fn list(client: &Client, console: &mut Console) -> CliResult {
+async fn list_grants(client: &Client, console: &mut Console) -> CliResult {
     let grants = client.call(&ListGrants {}).await?;
     if console.wants_json() {
-        return console.json(&grants);
+        return console.print_json(&grants);
     }
     let mut table = Table::new(&["ID", "TO", "ROLE", "PATH", "EXPIRES", "BY", "REASON"]);
     for grant in &grants {
-        table.row([
+        table.add_row([
             short_id(grant),
             &grant.to,
-            &role(grant),
-            &path(grant),
+            &format_role(grant),
+            &format_path(grant),
             or_unknown(grant.until.as_deref()),
             or_unknown(grant.by.as_deref()),
             grant.reason.as_deref().unwrap_or(""),
         ]);
     }
-    console.table(&table)
+    console.print_table(&table)
 }
 
 /// Returns the short id that `peerage grant remove` accepts.
@@ -125,7 +125,7 @@ fn short_id(grant: &Grant) -> &str {
     if grant.id.contains(':') { &grant.id } else { grant.id.get(..8).unwrap_or(&grant.id) }
 }
 
-fn role(grant: &Grant) -> String {
+fn format_role(grant: &Grant) -> String {
     let ended = match (&grant.rests_until, grant.expired) {
         (Some(until), _) => format!(" (suspended until {until})"),
         (None, true) => " (expired)".to_owned(),
@@ -134,21 +134,21 @@ fn role(grant: &Grant) -> String {
     format!("{}{}{ended}", if grant.forbid { "not " } else { "" }, grant.role)
 }
 
-fn path(grant: &Grant) -> String {
+fn format_path(grant: &Grant) -> String {
     format!("{}{}", grant.path, if grant.propagate { "" } else { " (only)" })
 }
 
-fn print_grant(grant: &Grant, before: &str, console: &mut Console) -> CliResult {
+fn print_grant(grant: &Grant, prefix: &str, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.json(grant);
+        return console.print_json(grant);
     }
     let until = grant.until.as_ref().map_or_else(String::new, |until| format!(" until {until}"));
-    console.info(format_args!(
-        "{before}{}: {} {} on {}{until}",
+    console.print_info(format_args!(
+        "{prefix}{}: {} {} on {}{until}",
         short_id(grant),
         grant.to,
-        role(grant),
-        path(grant)
+        format_role(grant),
+        format_path(grant)
     ));
     Ok(())
 }

@@ -50,7 +50,7 @@ pub enum GroupCommand {
     },
 }
 
-pub(super) async fn run(
+pub(super) async fn run_group_command(
     command: GroupCommand,
     client: &Client,
     console: &mut Console,
@@ -60,70 +60,70 @@ pub(super) async fn run(
             let group = client.call(&AddGroup { name, comment, groups: group }).await?;
             print_group_result(&group, "is added", console)
         }
-        GroupCommand::List => list(client, console).await,
+        GroupCommand::List => list_groups(client, console).await,
         GroupCommand::Set { group, name, comment, join, quit } => {
             let request = SetGroup { group, name, comment, join, quit };
             if request == (SetGroup { group: request.group.clone(), ..SetGroup::default() }) {
-                return nothing_to_change("group");
+                return nothing_to_change_error("group");
             }
             let group = client.call(&request).await?;
             print_group_result(&group, "is changed", console)
         }
         GroupCommand::Remove { name } => {
-            let gone = client.call(&RemoveGroup { group: name }).await?;
-            print_removed(&gone, "group", console)
+            let removal = client.call(&RemoveGroup { group: name }).await?;
+            print_removal_result(&removal, "group", console)
         }
     }
 }
 
 /// Returns the error for a `set` command without any change.
-pub(super) fn nothing_to_change(what: &str) -> CliResult {
+pub(super) fn nothing_to_change_error(command: &str) -> CliResult {
     let message = "no change was specified";
-    let hint = format!("`peerage {what} set --help` shows what can be changed");
+    let hint = format!("`peerage {command} set --help` shows what can be changed");
     Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into())
 }
 
-async fn list(client: &Client, console: &mut Console) -> CliResult {
+async fn list_groups(client: &Client, console: &mut Console) -> CliResult {
     let groups = client.call(&ListGroups {}).await?;
     if console.wants_json() {
-        return console.json(&groups);
+        return console.print_json(&groups);
     }
     if groups.is_empty() {
-        console.info("no groups: `peerage group add NAME` adds one");
+        console.print_info("no groups: `peerage group add NAME` adds one");
         return Ok(());
     }
     let mut table = Table::new(&["NAME", "IN", "USERS", "COMMENT"]);
     for group in &groups {
-        table.row([
+        table.add_row([
             group.name.as_str(),
             &group.groups.join(" "),
             &group.users.join(" "),
             group.comment.as_deref().unwrap_or(""),
         ]);
     }
-    console.table(&table)
+    console.print_table(&table)
 }
 
-fn print_group_result(group: &Group, what: &str, console: &mut Console) -> CliResult {
+fn print_group_result(group: &Group, outcome: &str, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.json(group);
+        return console.print_json(group);
     }
-    console.info(format_args!("the group {} {what}", group.name));
+    console.print_info(format_args!("the group {} {outcome}", group.name));
     Ok(())
 }
 
 /// Prints the name of the removed user, group or role, and how many grants and tokens were removed
 /// with it.
-pub(super) fn print_removed(gone: &Gone, what: &str, console: &mut Console) -> CliResult {
+pub(super) fn print_removal_result(removal: &Gone, kind: &str, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.json(gone);
+        return console.print_json(removal);
     }
-    let with_it = match gone.ended {
+    let with_it = match removal.ended {
         0 => String::new(),
         1 => ", with a grant or a token".to_owned(),
         ended => format!(", with {ended} grants and tokens"),
     };
-    console.info(format_args!("the {what} {} is removed{with_it}", gone.name));
+    console.print_info(format_args!("the {kind} {} is removed{with_it}", removal.name));
     Ok(())
 }
 
@@ -163,7 +163,7 @@ pub enum RoleCommand {
     },
 }
 
-pub(super) async fn run_role(
+pub(super) async fn run_role_command(
     command: RoleCommand,
     client: &Client,
     console: &mut Console,
@@ -176,35 +176,35 @@ pub(super) async fn run_role(
         RoleCommand::List => {
             let roles = client.call(&ListRoles {}).await?;
             if console.wants_json() {
-                return console.json(&roles);
+                return console.print_json(&roles);
             }
             let mut table = Table::new(&["NAME", "COMMENT", "PRIVILEGES"]);
             for role in &roles {
                 let comment = role.comment.as_deref().unwrap_or("");
-                table.row([role.name.as_str(), comment, &role.rights.join(" ")]);
+                table.add_row([role.name.as_str(), comment, &role.rights.join(" ")]);
             }
-            console.table(&table)
+            console.print_table(&table)
         }
         RoleCommand::Set { role, rights, name, comment } => {
             let rights = (!rights.is_empty()).then_some(rights);
             let request = SetRole { role, name, comment, rights };
             if request == (SetRole { role: request.role.clone(), ..SetRole::default() }) {
-                return nothing_to_change("role");
+                return nothing_to_change_error("role");
             }
             let role = client.call(&request).await?;
             print_role_result(&role, "is changed", console)
         }
         RoleCommand::Remove { name } => {
-            let gone = client.call(&RemoveRole { role: name }).await?;
-            print_removed(&gone, "role", console)
+            let removal = client.call(&RemoveRole { role: name }).await?;
+            print_removal_result(&removal, "role", console)
         }
     }
 }
 
-fn print_role_result(role: &Role, what: &str, console: &mut Console) -> CliResult {
+fn print_role_result(role: &Role, outcome: &str, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.json(role);
+        return console.print_json(role);
     }
-    console.info(format_args!("the role {} {what}: {}", role.name, role.rights.join(" ")));
+    console.print_info(format_args!("the role {} {outcome}: {}", role.name, role.rights.join(" ")));
     Ok(())
 }

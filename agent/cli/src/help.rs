@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn released_command_names_are_aliases() {
+    fn old_command_names_still_work_as_aliases() {
         let parse =
             |line: &str| format!("{:?}", CommandLine::try_parse_from(line.split(' ')).unwrap());
         for (name, alias) in [

@@ -4,7 +4,7 @@ use clap::Args;
 use peerage_api::invites::{Inspect, Inspection};
 
 use super::table::Table;
-use super::text::short;
+use super::text::abbreviate_id;
 use super::token::read_token;
 use super::{CliResult, Client, Console};
 
@@ -15,7 +15,7 @@ pub struct InspectArgs {
     token: Option<String>,
 }
 
-pub(super) async fn inspect(
+pub(super) async fn inspect_join_information(
     args: InspectArgs,
     client: &Client,
     console: &mut Console,
@@ -23,32 +23,35 @@ pub(super) async fn inspect(
     let token = read_token(args.token.as_deref(), None, console)?;
     let inspection = client.call(&Inspect { token }).await?;
     if console.wants_json() {
-        return console.json(&inspection);
+        return console.print_json(&inspection);
     }
-    console.table(&table(&inspection))
+    console.print_table(&inspection_table(&inspection))
 }
 
 /// Renders the contents of Join Information as a table.
-pub(super) fn table(inspection: &Inspection) -> Table {
+pub(super) fn inspection_table(inspection: &Inspection) -> Table {
     let datacenter = &inspection.datacenter;
     let mut table = Table::default();
-    table.row(["Cluster", &format!("{} ({})", datacenter.name, datacenter.id)]);
-    table.row(["Issuer", &inspection.issuer]);
+    table.add_row(["Cluster", &format!("{} ({})", datacenter.name, datacenter.id)]);
+    table.add_row(["Issuer", &inspection.issuer]);
     for (number, seed) in inspection.seeds.iter().enumerate() {
         let heading = if number == 0 { "Seeds" } else { "" };
-        table.row([heading, &format!("{}  {}", short(&seed.id), seed.addresses.join(" "))]);
+        table.add_row([
+            heading,
+            &format!("{}  {}", abbreviate_id(&seed.id), seed.addresses.join(" ")),
+        ]);
     }
-    table.row(["Expires", &inspection.expires]);
+    table.add_row(["Expires", &inspection.expires]);
     let uses = inspection.uses.map_or("any number".to_owned(), |uses| uses.to_string());
     let strict = if inspection.strict { ", and only while the issuing node is online" } else { "" };
-    table.row(["Admits", &format!("{uses}{strict}")]);
-    table.row(["Names", inspection.node_name.as_deref().unwrap_or("any")]);
-    table.row(["Secret", if inspection.secret { "inside" } else { "a separate password" }]);
+    table.add_row(["Admits", &format!("{uses}{strict}")]);
+    table.add_row(["Names", inspection.node_name.as_deref().unwrap_or("any")]);
+    table.add_row(["Secret", if inspection.secret { "inside" } else { "a separate password" }]);
     let usable = match (&inspection.message, inspection.valid) {
         (None, true) => "yes, as far as this node can check",
         (None, false) => "no",
         (Some(message), _) => message,
     };
-    table.row(["Usable", usable]);
+    table.add_row(["Usable", usable]);
     table
 }

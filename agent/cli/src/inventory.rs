@@ -21,37 +21,39 @@ pub struct InventoryArgs {
     ansible: bool,
 }
 
-pub(super) async fn inventory(
+pub(super) async fn print_inventory(
     args: InventoryArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let target = members::parse_target(&args.target)?;
+    let target = members::parse_member_filter(&args.target)?;
     let members = console.with_progress("querying the agent", client.call(&ListMembers {})).await?;
     let belongs =
         |member: &&Member| !matches!(member.state, MemberState::Left | MemberState::Removed);
     let members: Vec<&Member> =
         members.iter().filter(belongs).filter(|it| target.matches(*it)).collect();
     if args.ansible {
-        return console.json(&for_ansible(&members));
+        return console.print_json(&ansible_inventory(&members));
     }
-    let row = |member: &&Member| (member.name.clone(), json!(address(member)));
+    let row = |member: &&Member| (member.name.clone(), json!(host_address(member)));
     if console.wants_json() {
-        return console.json(&members.iter().map(row).collect::<BTreeMap<_, _>>());
+        return console.print_json(&members.iter().map(row).collect::<BTreeMap<_, _>>());
     }
     let mut table = Table::new(&["NAME", "ADDRESS"]);
-    members.iter().for_each(|member| table.row([&*member.name, or_unknown(address(member))]));
-    console.table(&table)
+    members
+        .iter()
+        .for_each(|member| table.add_row([&*member.name, or_unknown(host_address(member))]));
+    console.print_table(&table)
 }
 
 /// Returns the host part of the member's best address.
-fn address(member: &Member) -> Option<&str> {
+fn host_address(member: &Member) -> Option<&str> {
     let (host, _port) = member.addresses.first()?.rsplit_once(':')?;
     Some(host.trim_start_matches('[').trim_end_matches(']'))
 }
 
 /// Builds the output that Ansible expects from an inventory script (`--list`, with `_meta`).
-fn for_ansible(members: &[&Member]) -> Value {
+fn ansible_inventory(members: &[&Member]) -> Value {
     let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     let mut variables = BTreeMap::new();
     for member in members {
@@ -63,7 +65,7 @@ fn for_ansible(members: &[&Member]) -> Value {
             groups.entry(group).or_default().push(&member.name);
         }
         let mut of_host = json!({"peerage_id": member.id, "peerage_state": state});
-        if let Some(address) = address(member) {
+        if let Some(address) = host_address(member) {
             of_host["ansible_host"] = address.into();
         }
         variables.insert(member.name.as_str(), of_host);

@@ -6,7 +6,7 @@ use peerage_api::{ApiError, ErrorCode, Span};
 
 use super::qr::TerminalQr;
 use super::table::Table;
-use super::text::{or_unknown, short};
+use super::text::{abbreviate_id, or_unknown};
 use super::{CliResult, Client, Console};
 
 /// Print Join Information for another node.
@@ -46,7 +46,11 @@ enum InviteCommand {
     },
 }
 
-pub(super) async fn invite(args: InviteArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn run_invite_command(
+    args: InviteArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let request = CreateInvite {
         ttl: args.ttl,
         uses: args.uses,
@@ -55,18 +59,18 @@ pub(super) async fn invite(args: InviteArgs, client: &Client, console: &mut Cons
         no_secret: args.no_secret,
     };
     match args.command {
-        None => create(request, args.qr, client, console).await,
+        None => create_invitation(request, args.qr, client, console).await,
         Some(_) if request != CreateInvite::default() || args.qr => {
             let message = "the options of `peerage invite` only apply to a new invitation";
             let hint = "use `peerage invite list` and `peerage invite revoke ID` without them";
             Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into())
         }
-        Some(InviteCommand::List) => list(client, console).await,
-        Some(InviteCommand::Revoke { id }) => revoke(id, client, console).await,
+        Some(InviteCommand::List) => list_invitations(client, console).await,
+        Some(InviteCommand::Revoke { id }) => revoke_invitation(id, client, console).await,
     }
 }
 
-async fn create(
+async fn create_invitation(
     request: CreateInvite,
     qr: bool,
     client: &Client,
@@ -74,26 +78,30 @@ async fn create(
 ) -> CliResult {
     let invite = console.with_progress("querying the agent", client.call(&request)).await?;
     invite.warnings.iter().for_each(|warning| console.warn(warning));
-    let picture = qr.then(|| TerminalQr::of(&invite.token));
+    let picture = qr.then(|| TerminalQr::encode(&invite.token));
     if console.wants_json() {
-        console.json(&invite)?;
-        picture.transpose()?.iter().for_each(|picture| console.show_picture(picture));
+        console.print_json(&invite)?;
+        picture.transpose()?.iter().for_each(|picture| console.print_qr_code(picture));
         return Ok(());
     }
-    console.line(&invite.token)?;
+    console.print_line(&invite.token)?;
     if let Some(picture) = picture {
-        console.info("");
-        console.show_picture(&picture?);
+        console.print_info("");
+        console.print_qr_code(&picture?);
     }
-    console.info(format_args!("\non {}, until {}:\n", describe_invitees(&invite), invite.expires));
-    console.info(format_args!("  {}\n", invite.command));
+    console.print_info(format_args!(
+        "\non {}, until {}:\n",
+        describe_invitees(&invite),
+        invite.expires
+    ));
+    console.print_info(format_args!("  {}\n", invite.command));
     if !invite.command.contains(&invite.token) {
-        console.info(
+        console.print_info(
             "and paste the string above when it asks: as an argument, all users would see it",
         );
     }
     if let Some(password) = &invite.password {
-        console.info(format_args!("it will ask for this password: {password}"));
+        console.print_info(format_args!("it will ask for this password: {password}"));
     }
     Ok(())
 }
@@ -107,25 +115,25 @@ fn describe_invitees(invite: &CreatedInvite) -> String {
     }
 }
 
-async fn list(client: &Client, console: &mut Console) -> CliResult {
+async fn list_invitations(client: &Client, console: &mut Console) -> CliResult {
     let invites = client.call(&ListInvites {}).await?;
     if console.wants_json() {
-        return console.json(&invites);
+        return console.print_json(&invites);
     }
     if invites.is_empty() {
-        console.info("no invitations");
+        console.print_info("no invitations");
         return Ok(());
     }
-    console.table(&invites_table(&invites))
+    console.print_table(&invites_table(&invites))
 }
 
 fn invites_table(invites: &[Invite]) -> Table {
     let mut table = Table::new(&["ID", "STATE", "USED", "NAMES", "EXPIRES", "ISSUER"]);
     for invite in invites {
-        table.row([
-            short(&invite.id),
+        table.add_row([
+            abbreviate_id(&invite.id),
             &invite.state,
-            &used(invite),
+            &format_use_count(invite),
             invite.node_name.as_deref().unwrap_or("any"),
             or_unknown(invite.expires.as_deref()),
             &invite.issuer,
@@ -134,19 +142,23 @@ fn invites_table(invites: &[Invite]) -> Table {
     table
 }
 
-fn used(invite: &Invite) -> String {
+fn format_use_count(invite: &Invite) -> String {
     match invite.uses {
         Some(uses) => format!("{} of {uses}", invite.used),
         None => invite.used.to_string(),
     }
 }
 
-async fn revoke(id: String, client: &Client, console: &mut Console) -> CliResult {
+async fn revoke_invitation(id: String, client: &Client, console: &mut Console) -> CliResult {
     let invite = client.call(&RevokeInvite { id }).await?;
     if console.wants_json() {
-        return console.json(&invite);
+        return console.print_json(&invite);
     }
-    console.info(format_args!("invitation {} is {}", short(&invite.id), invite.state));
+    console.print_info(format_args!(
+        "invitation {} is {}",
+        abbreviate_id(&invite.id),
+        invite.state
+    ));
     Ok(())
 }
 

@@ -7,9 +7,9 @@ use peerage_api::invites::{Inspect, Inspection};
 use peerage_api::node::{CheckJoin, Join, JoinChecks};
 use peerage_api::{ApiError, ErrorCode, text};
 
-use super::inspect::table;
+use super::inspect::inspection_table;
 use super::table::Table;
-use super::text::count;
+use super::text::format_count;
 use super::token::read_token;
 use super::{CliError, CliResult, Client, Console};
 
@@ -38,7 +38,11 @@ pub struct JoinArgs {
     yes: bool,
 }
 
-pub(super) async fn join(args: JoinArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn join_cluster(
+    args: JoinArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let token = read_token(args.token.as_deref(), args.file.as_deref(), console)?;
     let inspection = client.call(&Inspect { token: token.clone() }).await?;
     // Do not prompt for unusable Join Information: the agent rejects it with a full explanation.
@@ -46,7 +50,7 @@ pub(super) async fn join(args: JoinArgs, client: &Client, console: &mut Console)
         && !args.yes
         && !args.check
         && console.can_prompt()
-        && !console.confirm(&table(&inspection), "Join?")?
+        && !console.confirm(&inspection_table(&inspection), "Join?")?
     {
         return Err(ApiError::new(ErrorCode::Refused, "not joined: you said no").into());
     }
@@ -56,50 +60,50 @@ pub(super) async fn join(args: JoinArgs, client: &Client, console: &mut Console)
         true => None,
         false => Some(read_password(console)?),
     };
-    let doing = format!("contacting {}", seeds(&inspection));
+    let doing = format!("contacting {}", format_seed_addresses(&inspection));
     if args.check {
         let (name, replace, addresses) = (args.name, args.replace, Vec::new());
         let request = CheckJoin { token, name, password, replace, addresses };
-        let checked = console.with_progress(&doing, client.call(&request)).await?;
-        return print_checks(&checked, console);
+        let results = console.with_progress(&doing, client.call(&request)).await?;
+        return print_checks(&results, console);
     }
     let request = Join { token, name: args.name, password, replace: args.replace };
     let joined = console.with_progress(&doing, client.call(&request)).await?;
     if console.wants_json() {
-        return console.json(&joined);
+        return console.print_json(&joined);
     }
     let (datacenter, node, seed) = (&joined.datacenter.name, &joined.node.name, &joined.seed);
     if joined.already {
-        console.info(format_args!(
+        console.print_info(format_args!(
             "{node} is already a member of {datacenter}, and reconnected to {seed}"
         ));
         return Ok(());
     }
-    let members = count(joined.members.into(), "node");
-    console.info(format_args!(
+    let members = format_count(joined.members.into(), "node");
+    console.print_info(format_args!(
         "{node} joined {datacenter} through {seed}; the cluster now has {members}"
     ));
     Ok(())
 }
 
 /// Prints the results of `join --check`, and returns an error if any check failed.
-fn print_checks(checked: &JoinChecks, console: &mut Console) -> CliResult {
+fn print_checks(results: &JoinChecks, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        console.json(checked)?;
+        console.print_json(results)?;
     } else {
         let mut table = Table::new(&["CHECK", "PASSES"]);
-        for check in &checked.checks {
+        for check in &results.checks {
             let passes =
                 check.passes.map_or("not checked", |passes| if passes { "yes" } else { "no" });
-            table.row([check.check.as_str(), passes]);
+            table.add_row([check.check.as_str(), passes]);
         }
-        console.table(&table)?;
+        console.print_table(&table)?;
     }
-    let failing = checked.checks.iter().find(|check| check.passes == Some(false));
+    let failing = results.checks.iter().find(|check| check.passes == Some(false));
     let Some(failing) = failing else {
         if !console.wants_json() {
-            let seed = checked.seed.as_deref().unwrap_or("a seed");
-            console.info(format_args!("{seed} would admit this node; nothing has changed"));
+            let seed = results.seed.as_deref().unwrap_or("a seed");
+            console.print_info(format_args!("{seed} would admit this node; nothing has changed"));
         }
         return Ok(());
     };
@@ -123,7 +127,7 @@ fn read_password(console: &mut Console) -> Result<String, CliError> {
     })
 }
 
-fn seeds(inspection: &Inspection) -> String {
+fn format_seed_addresses(inspection: &Inspection) -> String {
     let addresses = inspection.seeds.iter().filter_map(|seed| seed.addresses.first());
     let addresses: Vec<&str> = addresses.map(String::as_str).collect();
     if addresses.is_empty() { "the seeds".to_owned() } else { addresses.join(", ") }

@@ -5,7 +5,7 @@ use peerage_api::node::{GetStatus, Leave};
 use peerage_api::{ApiError, ErrorCode, Named};
 
 use super::table::Table;
-use super::text::short;
+use super::text::abbreviate_id;
 use super::{CliResult, Client, Console};
 
 /// Leave the cluster.
@@ -19,7 +19,11 @@ pub struct LeaveArgs {
     yes: bool,
 }
 
-pub(super) async fn leave(args: LeaveArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn leave_cluster(
+    args: LeaveArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let status = match console.can_prompt() && !args.force {
         true => Some(client.call(&GetStatus {}).await?),
         false => None,
@@ -27,8 +31,11 @@ pub(super) async fn leave(args: LeaveArgs, client: &Client, console: &mut Consol
     let datacenter = status.as_ref().and_then(|status| status.datacenter.as_ref());
     if let (Some(status), Some(Named { name, id }), false) = (&status, datacenter, args.yes) {
         let mut about = Table::default();
-        about.row(["Cluster", &format!("{name} ({})", short(id))]);
-        about.row(["Node", &format!("{} ({})", status.node.name, short(&status.node.id))]);
+        about.add_row(["Cluster", &format!("{name} ({})", abbreviate_id(id))]);
+        about.add_row([
+            "Node",
+            &format!("{} ({})", status.node.name, abbreviate_id(&status.node.id)),
+        ]);
         if !console.confirm(&about, "Leave?")? {
             return Err(declined_error());
         }
@@ -44,19 +51,22 @@ pub(super) async fn leave(args: LeaveArgs, client: &Client, console: &mut Consol
         (left, _) => left?,
     };
     if console.wants_json() {
-        return console.json(&departure);
+        return console.print_json(&departure);
     }
-    console.info(format_args!("left {}; this node is standalone now", departure.datacenter.name));
+    console.print_info(format_args!(
+        "left {}; this node is standalone now",
+        departure.datacenter.name
+    ));
     if !departure.told.is_empty() {
-        console.info(format_args!("notified: {}", departure.told.join(", ")));
+        console.print_info(format_args!("notified: {}", departure.told.join(", ")));
     }
     if let Some(notice) = &departure.notice {
-        console.info(&notice.message);
+        console.print_info(&notice.message);
         if let Some(hint) = &notice.hint {
-            console.info(format_args!("  {hint}"));
+            console.print_info(format_args!("  {hint}"));
         }
     }
-    console.info(format_args!("its old data is archived in {}", departure.backup));
+    console.print_info(format_args!("its old data is archived in {}", departure.backup));
     Ok(())
 }
 

@@ -97,7 +97,7 @@ pub struct CommandLine {
     #[arg(long, global = true, value_name = "FILE", display_order = GLOBAL_OPTION_ORDER)]
     pub socket: Option<PathBuf>,
     /// Run the command on this node, through the local agent: a name, an id or an id prefix
-    #[arg(long = "node", global = true, value_name = "NAME", display_order = GLOBAL_OPTION_ORDER, add = completion::nodes())]
+    #[arg(long = "node", global = true, value_name = "NAME", display_order = GLOBAL_OPTION_ORDER, add = completion::node_completer())]
     pub through: Option<String>,
     /// Print JSON, including errors
     #[arg(long, global = true, display_order = GLOBAL_OPTION_ORDER)]
@@ -229,7 +229,9 @@ impl CommandLine {
         version: &'static str,
     ) -> Result<Self, Exit> {
         let arguments: Vec<OsString> = arguments.into_iter().collect();
-        if let Some(AgentCommandLine { socket, args }) = AgentCommandLine::read(&arguments) {
+        if let Some(AgentCommandLine { socket, args }) =
+            AgentCommandLine::parse_if_agent_command(&arguments)
+        {
             let command = Some(Command::Agent(args));
             return Ok(Self { socket, through: None, json: false, command });
         }
@@ -249,7 +251,7 @@ impl CommandLine {
                 let text = text.trim_start_matches("error: ").trim();
                 let (message, hint) = text.split_once("\n\n").unwrap_or((text, "peerage --help"));
                 let error = ApiError::new(ErrorCode::BadRequest, message).hint(hint);
-                return Console::of_this_process(true).finish(Err(CliError::Failed(error)));
+                return Console::of_this_process(true).report_outcome(Err(CliError::Failed(error)));
             }
             let _ = error.print();
             Exit::Usage
@@ -271,38 +273,44 @@ pub async fn run(
 ) -> Exit {
     let client = Client::new(socket).through(node).with_backups(backups);
     let outcome = match command {
-        Command::Create(args) => create::create(args, &client, console).await,
-        Command::Invite(args) => invite::invite(args, &client, console).await,
-        Command::Inspect(args) => inspect::inspect(args, &client, console).await,
-        Command::Join(args) => join::join(args, &client, console).await,
-        Command::Meet(args) => reconnect::reconnect(args, &client, console).await,
-        Command::Status => status::status(&client, console).await,
-        Command::Members(args) => members::members(args, &client, console).await,
-        Command::Tree(args) => guests::tree::tree(args, &client, console).await,
-        Command::Guests(args) => guests::list::guests(args, &client, console).await,
-        Command::Guest(command) => guests::guest::run(command, &client, console).await,
-        Command::WhoHas(args) => guests::list::who_has(args, &client, console).await,
-        Command::Node(command) => guests::node::run(command, &client, console).await,
-        Command::Inventory(args) => inventory::inventory(args, &client, console).await,
-        Command::Links(args) => links::links(args, &client, console).await,
-        Command::Reachability(args) => reachability::reachability(args, &client, console).await,
-        Command::Rename(args) => members::rename(args, &client, console).await,
-        Command::Remove(args) => members::remove(args, &client, console).await,
-        Command::Reset(args) => reset::reset(args, &client, console).await,
-        Command::Backup(args) => backup::backup(args, &client, console).await,
-        Command::Restore(args) => restore::restore(args, &client, console).await,
-        Command::Leave(args) => leave::leave(args, &client, console).await,
-        Command::Settings(command) => settings::run(command, &client, console).await,
-        Command::Cert(command) => certs::cert::run(command, &client, console).await,
-        Command::Acme(command) => certs::acme(command, &client, console).await,
-        Command::Ca(command) => certs::ca::run(command, &client, console).await,
-        Command::Events(args) => events::events(args, &client, console).await,
-        Command::Ui => ui::ui(&client, console).await,
-        Command::User(command) => user::run(command, &client, console).await,
-        Command::Group(command) => group::run(command, &client, console).await,
-        Command::Role(command) => group::run_role(command, &client, console).await,
-        Command::Grant(command) => grant::run(command, &client, console).await,
-        Command::Token(command) => api_token::run(command, &client, console).await,
+        Command::Create(args) => create::create_cluster(args, &client, console).await,
+        Command::Invite(args) => invite::run_invite_command(args, &client, console).await,
+        Command::Inspect(args) => inspect::inspect_join_information(args, &client, console).await,
+        Command::Join(args) => join::join_cluster(args, &client, console).await,
+        Command::Meet(args) => reconnect::reconnect_to_members(args, &client, console).await,
+        Command::Status => status::print_status(&client, console).await,
+        Command::Members(args) => members::run_members_command(args, &client, console).await,
+        Command::Tree(args) => guests::tree::print_tree(args, &client, console).await,
+        Command::Guests(args) => guests::list::list_guests(args, &client, console).await,
+        Command::Guest(command) => {
+            guests::guest::run_guest_command(command, &client, console).await
+        }
+        Command::WhoHas(args) => guests::list::run_who_has(args, &client, console).await,
+        Command::Node(command) => guests::node::run_node_command(command, &client, console).await,
+        Command::Inventory(args) => inventory::print_inventory(args, &client, console).await,
+        Command::Links(args) => links::run_links_command(args, &client, console).await,
+        Command::Reachability(args) => {
+            reachability::print_reachability(args, &client, console).await
+        }
+        Command::Rename(args) => members::rename_member_or_cluster(args, &client, console).await,
+        Command::Remove(args) => members::remove_member(args, &client, console).await,
+        Command::Reset(args) => reset::reset_identity(args, &client, console).await,
+        Command::Backup(args) => backup::run_backup(args, &client, console).await,
+        Command::Restore(args) => restore::restore_cluster(args, &client, console).await,
+        Command::Leave(args) => leave::leave_cluster(args, &client, console).await,
+        Command::Settings(command) => {
+            settings::run_settings_command(command, &client, console).await
+        }
+        Command::Cert(command) => certs::cert::run_cert_command(command, &client, console).await,
+        Command::Acme(command) => certs::run_acme_command(command, &client, console).await,
+        Command::Ca(command) => certs::ca::run_ca_command(command, &client, console).await,
+        Command::Events(args) => events::print_events(args, &client, console).await,
+        Command::Ui => ui::print_sign_in_link(&client, console).await,
+        Command::User(command) => user::run_user_command(command, &client, console).await,
+        Command::Group(command) => group::run_group_command(command, &client, console).await,
+        Command::Role(command) => group::run_role_command(command, &client, console).await,
+        Command::Grant(command) => grant::run_grant_command(command, &client, console).await,
+        Command::Token(command) => api_token::run_token_command(command, &client, console).await,
         Command::Agent(_)
         | Command::Hands(_)
         | Command::Demo(_)
@@ -311,14 +319,14 @@ pub async fn run(
             Err(ApiError::new(ErrorCode::Internal, "this command does not use an agent").into())
         }
     };
-    console.finish(outcome)
+    console.report_outcome(outcome)
 }
 
 /// Prints the quick-start text, which lists the commands that set up a cluster.
 pub fn print_quick_start(console: &mut Console) -> Exit {
-    let shown =
-        console.line(&format!("{ABOUT}\n\n{QUICK_START}\n\nSee peerage --help for all commands."));
-    console.finish(shown)
+    let printed = console
+        .print_line(&format!("{ABOUT}\n\n{QUICK_START}\n\nSee peerage --help for all commands."));
+    console.report_outcome(printed)
 }
 
 /// Why a command stopped early.

@@ -43,13 +43,17 @@ enum LinksCommand {
     Auto,
 }
 
-pub(super) async fn links(args: LinksArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn run_links_command(
+    args: LinksArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let waiting = "querying the agent";
     let links = match (args.command, args.node) {
         (None, None) => console.with_progress(waiting, client.call(&GetLinks {})).await?,
         (None, Some(node)) => {
             let links = console.with_progress(waiting, client.call(&GetNodeLinks { node })).await?;
-            return show_node(&links, console);
+            return print_node_links(&links, console);
         }
         (Some(LinksCommand::Set { links, lasts }), _) => {
             let request = SetLinks { links, try_for: lasts };
@@ -62,24 +66,25 @@ pub(super) async fn links(args: LinksArgs, client: &Client, console: &mut Consol
             console.with_progress("setting the links", client.call(&ResetLinks {})).await?
         }
     };
-    show(&links, console)
+    print_links(&links, console)
 }
 
-fn show(links: &Links, console: &mut Console) -> CliResult {
+fn print_links(links: &Links, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.json(links);
+        return console.print_json(links);
     }
-    console.table(&own_links_table(links))?;
+    console.print_table(&own_links_table(links))?;
     if !links.peers.is_empty() {
-        console.line("")?;
-        console.table(&peers_table(&links.peers))?;
+        console.print_line("")?;
+        console.print_table(&peers_table(&links.peers))?;
     }
     if let Some(until) = &links.tried_until {
-        console
-            .info(format_args!("on trial until {until}, unless you run `peerage links confirm`"));
+        console.print_info(format_args!(
+            "on trial until {until}, unless you run `peerage links confirm`"
+        ));
     }
     if let Some(overruled) = &links.overruled {
-        console.info(format_args!(
+        console.print_info(format_args!(
             "set at run time; this overrides {overruled} until `peerage links auto`"
         ));
     }
@@ -92,7 +97,7 @@ fn own_links_table(links: &Links) -> Table {
     for OwnLink { address, priority, name, interface, peers_in, .. } in &links.links {
         let (priority, peers_in) = (priority.to_string(), peers_in.to_string());
         let (name, interface) = (or_unknown(name.as_deref()), or_unknown(interface.as_deref()));
-        table.row([address.as_str(), &priority, name, interface, &peers_in, source]);
+        table.add_row([address.as_str(), &priority, name, interface, &peers_in, source]);
     }
     table
 }
@@ -101,16 +106,22 @@ fn peers_table(peers: &[PeerLinks]) -> Table {
     let mut table = Table::new(&["PEER", "STATE", "LINK", "RTT", "PATH"]);
     for peer in peers {
         let link = or_unknown(peer.address.as_deref());
-        table.row([peer.name.as_str(), peer.state.as_str(), link, &rtt(peer), &peer.path]);
+        table.add_row([
+            peer.name.as_str(),
+            peer.state.as_str(),
+            link,
+            &format_rtt(peer),
+            &peer.path,
+        ]);
     }
     table
 }
 
-fn show_node(links: &PeerLinks, console: &mut Console) -> CliResult {
+fn print_node_links(links: &PeerLinks, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.json(links);
+        return console.print_json(links);
     }
-    console.table(&node_links_table(links))?;
+    console.print_table(&node_links_table(links))?;
     // The address in use can be missing from the table: the peer connected from behind NAT or from
     // another port, or its link is a DNS name that was resolved. Print the address separately in
     // that case.
@@ -118,10 +129,10 @@ fn show_node(links: &PeerLinks, console: &mut Console) -> CliResult {
         |used: &&String| links.addresses.iter().chain(&links.seen_at).any(|at| at == *used);
     if let Some(address) = links.address.as_ref().filter(|used| !listed(used)) {
         if links.dialled == Some(true) {
-            console.info(format_args!("{} is reached at {address}", links.name));
+            console.print_info(format_args!("{} is reached at {address}", links.name));
             return Ok(());
         }
-        console.info(format_args!("{} is connected from {address}", links.name));
+        console.print_info(format_args!("{} is connected from {address}", links.name));
     }
     Ok(())
 }
@@ -130,19 +141,22 @@ fn node_links_table(links: &PeerLinks) -> Table {
     let mut table = Table::new(&["LINK", "RANK", "USE"]);
     let in_use = |address: &String| links.address.as_ref() == Some(address);
     for (index, address) in links.addresses.iter().enumerate() {
-        let word = if in_use(address) { rtt(links) } else { UNKNOWN.to_owned() };
-        table.row([address.as_str(), &(index + 1).to_string(), &word]);
+        let word = if in_use(address) { format_rtt(links) } else { UNKNOWN.to_owned() };
+        table.add_row([address.as_str(), &(index + 1).to_string(), &word]);
     }
     for (index, address) in links.seen_at.iter().enumerate() {
         let rank = (links.addresses.len() + index + 1).to_string();
-        let word =
-            if in_use(address) { rtt(links) } else { "seen there when it joined".to_owned() };
-        table.row([address.as_str(), &rank, &word]);
+        let word = if in_use(address) {
+            format_rtt(links)
+        } else {
+            "seen there when it joined".to_owned()
+        };
+        table.add_row([address.as_str(), &rank, &word]);
     }
     table
 }
 
-fn rtt(peer: &PeerLinks) -> String {
+fn format_rtt(peer: &PeerLinks) -> String {
     let missing =
         if peer.state == MemberState::Alive { super::text::NOT_MEASURED } else { UNKNOWN };
     peer.rtt_ms.map_or(missing.to_owned(), |rtt_ms| format!("{rtt_ms:.1}ms"))

@@ -15,11 +15,11 @@ use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 use tokio::time::{sleep, timeout};
 
-use super::completion::nodes;
-use super::follow::{is_transient, retry};
+use super::completion::node_completer;
+use super::follow::{is_transient, retry_while_unavailable};
 use super::sse::Subscription;
 use super::table::Table;
-use super::text::{NOT_MEASURED, UNKNOWN, count, or_unknown, short};
+use super::text::{NOT_MEASURED, UNKNOWN, abbreviate_id, format_count, or_unknown};
 use super::{CliResult, Client, Console};
 
 /// Intervals at which `--watch` polls when no event arrives. On a terminal, polling keeps ages and
@@ -56,137 +56,139 @@ enum MembersCommand {
     /// other nodes
     Accept {
         /// The member's name, id or id prefix
-        #[arg(add = nodes())]
+        #[arg(add = node_completer())]
         node: String,
     },
     /// Confirm another node's request to remove a member permanently
     Confirm {
         /// The member's name, id or id prefix
-        #[arg(add = nodes())]
+        #[arg(add = node_completer())]
         node: String,
     },
 }
 
-pub(super) async fn members(
+pub(super) async fn run_members_command(
     args: MembersArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     match args.command {
-        Some(MembersCommand::Accept { node }) => return accept(node, client, console).await,
+        Some(MembersCommand::Accept { node }) => return accept_member(node, client, console).await,
         Some(MembersCommand::Confirm { node }) => {
             let request = RemoveMember { node, confirm: true, ..RemoveMember::default() };
             let removed = console.with_progress("removing", client.call(&request)).await?;
-            return print_removed(&removed, console);
+            return print_removal_result(&removed, console);
         }
         None => {}
     }
-    let target = parse_target(&args.target)?;
+    let target = parse_member_filter(&args.target)?;
     let mut members =
         console.with_progress("querying the agent", client.call(&ListMembers {})).await?;
     let is_standalone = members.is_empty();
     members.retain(|member| target.matches(member));
     if args.watch {
-        return watch(members, &target, client, console).await;
+        return watch_members(members, &target, client, console).await;
     }
     if console.wants_json() {
-        return console.json(&members);
+        return console.print_json(&members);
     }
     if is_standalone {
-        console.info("no members: this node is standalone");
+        console.print_info("no members: this node is standalone");
         return Ok(());
     }
-    console.table(&table(&members))
+    console.print_table(&members_table(&members))
 }
 
 /// Parses a member filter. Every term must have the form `key:value`, so that a misspelt subcommand
 /// is not mistaken for a filter.
-pub(super) fn parse_target(words: &[String]) -> Result<Target, ApiError> {
-    let text = words.join(" ");
+pub(super) fn parse_member_filter(terms: &[String]) -> Result<Target, ApiError> {
+    let text = terms.join(" ");
     match Target::of_nodes(&text) {
-        Ok(target) if words.is_empty() || target.is_explicit() => Ok(target),
+        Ok(target) if terms.is_empty() || target.is_explicit() => Ok(target),
         Ok(_) => Err(format!("{text:?} is not a target such as tag:rack1 or name:pve-*")),
         Err(why) => Err(why),
     }
     .map_err(|why| ApiError::new(ErrorCode::BadRequest, why))
 }
 
-async fn accept(node: String, client: &Client, console: &mut Console) -> CliResult {
+async fn accept_member(node: String, client: &Client, console: &mut Console) -> CliResult {
     let request = AcceptMember { node };
     let accepted = console.with_progress("accepting", client.call(&request)).await?;
     if console.wants_json() {
-        return console.json(&accepted);
+        return console.print_json(&accepted);
     }
     let now = if accepted.was.is_some() { "accepted" } else { "accepted already" };
-    console.info(format_args!("{} is {now}", accepted.name));
+    console.print_info(format_args!("{} is {now}", accepted.name));
     Ok(())
 }
 
-fn table(members: &[Member]) -> Table {
+fn members_table(members: &[Member]) -> Table {
     let mut table = Table::new(&["NAME", "STATE", "PATH", "SEEN", "VERSION", "MESSAGE"]);
     for member in members {
-        table.row([
+        table.add_row([
             member.name.as_str(),
             member.state.as_str(),
-            &path(member),
+            &format_network_path(member),
             &member
                 .seen_s
                 .map_or(UNKNOWN.to_owned(), |s| HumanDuration::from_secs_f64(s).to_compact()),
             or_unknown(member.version.as_deref()),
-            &message(member),
+            &status_message(member),
         ]);
     }
     table
 }
 
 /// Returns the text of the message column, with the maintenance state first.
-fn message(member: &Member) -> String {
+fn status_message(member: &Member) -> String {
     let maintenance =
         member.maintenance.iter().map(|it| format!("in maintenance ({})", it.phase.as_str()));
     maintenance.chain(member.message.clone()).collect::<Vec<_>>().join("; ")
 }
 
 /// Describes how a member is reached, with the link in use and the round-trip time if known.
-fn path(member: &Member) -> String {
+fn format_network_path(member: &Member) -> String {
     if member.state == MemberState::Alive && member.path == "-" {
         return NOT_MEASURED.to_owned();
     }
-    let mut words = vec![or_unknown(Some(&member.path)).to_owned()];
-    words.extend(member.link.clone());
-    words.extend(member.rtt_ms.map(|rtt_ms| format!("{rtt_ms:.1}ms")));
-    words.join(" ")
+    let mut terms = vec![or_unknown(Some(&member.path)).to_owned()];
+    terms.extend(member.link.clone());
+    terms.extend(member.rtt_ms.map(|rtt_ms| format!("{rtt_ms:.1}ms")));
+    terms.join(" ")
 }
 
 /// Prints the member list again whenever it changes. Changes to ages and latencies alone do not
 /// count.
-async fn watch(
+async fn watch_members(
     mut members: Vec<Member>,
     target: &Target,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let mut shown = None;
+    let mut last_printed = None;
     // On a terminal, redraw periodically so that the ages stay current. Otherwise print only when
     // something changed.
-    let ages_too = console.stdout_is_terminal() && !console.wants_json();
-    let refresh = if ages_too { REFRESH_TERMINAL } else { REFRESH_PIPED };
+    let redraws_periodically = console.stdout_is_terminal() && !console.wants_json();
+    let refresh = if redraws_periodically { REFRESH_TERMINAL } else { REFRESH_PIPED };
     let mut trigger = RefreshTrigger::default();
     loop {
         let fresh = watched_fields(&members);
-        if ages_too || shown.as_ref() != Some(&fresh) {
+        if redraws_periodically || last_printed.as_ref() != Some(&fresh) {
             if console.wants_json() {
-                console.json_line(&members)?;
+                console.print_json_line(&members)?;
             } else {
                 console.clear_screen()?;
-                console.table(&table(&members))?;
+                console.print_table(&members_table(&members))?;
             }
-            shown = Some(fresh);
+            last_printed = Some(fresh);
         }
         // Whether an event arrived or the timeout expired, fetch the list again.
-        let _ = timeout(refresh, trigger.wait(client)).await;
-        let ask = async || client.call(&ListMembers {}).await;
-        members = match ask().await {
-            Err(error) if is_transient(&error) => retry(ask, console).await?,
+        let _ = timeout(refresh, trigger.wait_for_events(client)).await;
+        let fetch_members = async || client.call(&ListMembers {}).await;
+        members = match fetch_members().await {
+            Err(error) if is_transient(&error) => {
+                retry_while_unavailable(fetch_members, console).await?
+            }
             answer => answer?,
         };
         members.retain(|member| target.matches(member));
@@ -198,38 +200,41 @@ async fn watch(
 struct RefreshTrigger {
     events: Option<Subscription<Event>>,
     /// The id of the last event, from which a new stream resumes.
-    last: Option<String>,
+    last_event_id: Option<String>,
     /// Whether the stream has ended and is not reopened yet.
     ended: bool,
 }
 
 impl RefreshTrigger {
     /// Waits for a burst of events, or for the end of the stream when the agent stops. Cancel-safe.
-    async fn wait(&mut self, client: &Client) {
-        while !self.open(client).await {
+    async fn wait_for_events(&mut self, client: &Client) {
+        while !self.ensure_stream_open(client).await {
             sleep(REOPEN_AFTER).await;
         }
-        if self.next().await {
+        if self.wait_for_next_event().await {
             // Debounce: one refresh covers a whole burst, which may have a thousand events.
-            let _ = timeout(DEBOUNCE, async { while self.next().await {} }).await;
+            let _ = timeout(DEBOUNCE, async { while self.wait_for_next_event().await {} }).await;
         }
     }
 
     /// Opens the event stream unless it is already open. Returns `false` on failure.
-    async fn open(&mut self, client: &Client) -> bool {
+    async fn ensure_stream_open(&mut self, client: &Client) -> bool {
         if self.events.is_none() {
             if self.ended {
                 sleep(REOPEN_AFTER).await;
                 self.ended = false;
             }
-            let from = FollowEvents { last_event_id: self.last.clone(), ..FollowEvents::default() };
+            let from = FollowEvents {
+                last_event_id: self.last_event_id.clone(),
+                ..FollowEvents::default()
+            };
             match client.follow(&from).await {
                 Ok(events) => self.events = Some(events),
                 Err(_) => {
                     // The agent might have restarted and no longer know the last event id, so
                     // reopen the stream without it. Missed events do not matter, because the whole
                     // list is fetched again.
-                    self.last = None;
+                    self.last_event_id = None;
                     return false;
                 }
             }
@@ -238,12 +243,12 @@ impl RefreshTrigger {
     }
 
     /// Waits for the next event. Returns `false` if the stream has ended.
-    async fn next(&mut self) -> bool {
+    async fn wait_for_next_event(&mut self) -> bool {
         let Some(events) = &mut self.events else { return false };
         match events.next().await {
             // A gap (missed events) triggers a refresh just as an event does.
             Ok(Some(_)) => {
-                self.last = events.last_event_id().map(str::to_owned);
+                self.last_event_id = events.last_event_id().map(str::to_owned);
                 true
             }
             _ => {
@@ -259,7 +264,7 @@ fn watched_fields(members: &[Member]) -> Vec<[String; 8]> {
     let row = |member: &Member| {
         let Member { id, name, state, path, link, version, tags, .. } = member.clone();
         let [link, version] = [link, version].map(Option::unwrap_or_default);
-        [id, name, state.to_string(), path, link, version, message(member), tags.join(",")]
+        [id, name, state.to_string(), path, link, version, status_message(member), tags.join(",")]
     };
     members.iter().map(row).collect()
 }
@@ -278,23 +283,28 @@ pub struct RenameArgs {
     datacenter: Option<String>,
 }
 
-pub(super) async fn rename(args: RenameArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn rename_member_or_cluster(
+    args: RenameArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     if let Some(name) = args.datacenter {
         let request = RenameDataCenter { name };
         let renamed = console.with_progress("renaming", client.call(&request)).await?;
         if console.wants_json() {
-            return console.json(&renamed);
+            return console.print_json(&renamed);
         }
-        console.info(format_args!("{} is called {} now", renamed.was, renamed.datacenter.name));
+        console
+            .print_info(format_args!("{} is called {} now", renamed.was, renamed.datacenter.name));
         return Ok(());
     }
     let (node, name) = (args.node.unwrap_or_default(), args.new.unwrap_or_default());
     let request = RenameMember { node, name };
     let renamed = console.with_progress("renaming", client.call(&request)).await?;
     if console.wants_json() {
-        return console.json(&renamed);
+        return console.print_json(&renamed);
     }
-    console.info(format_args!("{} is called {} now", renamed.was, renamed.name));
+    console.print_info(format_args!("{} is called {} now", renamed.was, renamed.name));
     Ok(())
 }
 
@@ -302,7 +312,7 @@ pub(super) async fn rename(args: RenameArgs, client: &Client, console: &mut Cons
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
     /// The member's name, id or id prefix
-    #[arg(add = nodes())]
+    #[arg(add = node_completer())]
     node: String,
     /// Remove the member even if this node reaches fewer than half of the members, counting itself
     #[arg(long)]
@@ -312,34 +322,38 @@ pub struct RemoveArgs {
     yes: bool,
 }
 
-pub(super) async fn remove(args: RemoveArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn remove_member(
+    args: RemoveArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     if console.can_prompt() && !args.yes && !args.force {
         confirm_removal(&args.node, client, console).await?;
     }
     let request = RemoveMember { node: args.node, force: args.force, confirm: false };
     let removed = console.with_progress("removing", client.call(&request)).await?;
-    print_removed(&removed, console)?;
+    print_removal_result(&removed, console)?;
     // An error in listing the secrets that the node knew is ignored, because the removal has
     // already succeeded.
     let exposed = client.call(&ListExposed {}).await.unwrap_or_default();
-    let known = exposed.iter().filter(|one| one.known_to.contains(&removed.name)).count();
-    if known > 0 {
-        console.info(format_args!(
+    let exposed_count = exposed.iter().filter(|one| one.known_to.contains(&removed.name)).count();
+    if exposed_count > 0 {
+        console.print_info(format_args!(
             "{} knows {}: `peerage settings secrets` lists what to rotate",
             removed.name,
-            count(known as u64, "secret")
+            format_count(exposed_count as u64, "secret")
         ));
     }
     Ok(())
 }
 
-fn print_removed(removed: &Removed, console: &mut Console) -> CliResult {
+fn print_removal_result(removed: &Removed, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.json(removed);
+        return console.print_json(removed);
     }
-    console.info(format_args!("{} is {}", removed.name, removed.state));
+    console.print_info(format_args!("{} is {}", removed.name, removed.state));
     if !removed.told.is_empty() {
-        console.info(format_args!("notified: {}", removed.told.join(", ")));
+        console.print_info(format_args!("notified: {}", removed.told.join(", ")));
     }
     Ok(())
 }
@@ -358,10 +372,10 @@ async fn confirm_removal(node: &str, client: &Client, console: &mut Console) -> 
     // explanation.
     let Some(member) = members.iter().filter(is_meant).find(lives) else { return Ok(()) };
     let mut about = Table::default();
-    about.row(["Node", &format!("{} ({})", member.name, short(&member.id))]);
-    about.row(["State", member.state.as_str()]);
-    let places: Vec<_> = member.addresses.iter().chain(&member.seen_at).cloned().collect();
-    about.row(["Addresses", &places.join(" ")]);
+    about.add_row(["Node", &format!("{} ({})", member.name, abbreviate_id(&member.id))]);
+    about.add_row(["State", member.state.as_str()]);
+    let addresses: Vec<_> = member.addresses.iter().chain(&member.seen_at).cloned().collect();
+    about.add_row(["Addresses", &addresses.join(" ")]);
     if console.confirm(&about, "The node is online. Remove it permanently?")? {
         return Ok(());
     }
@@ -392,6 +406,6 @@ pve-1  alive  self                         0.0s  0.1.0
 pve-2  down   -                            -     -        no answer for 7s: is it powered on?
 pve-3  alive  direct 192.0.2.9:4747 0.2ms  1.5s  0.1.0
 ";
-        assert_eq!(table(&members).to_string(), expected);
+        assert_eq!(members_table(&members).to_string(), expected);
     }
 }

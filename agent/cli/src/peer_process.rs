@@ -20,7 +20,7 @@ pub(super) struct AgentPeerProcess {
 }
 
 impl AgentPeerProcess {
-    pub(super) fn of(stream: &UnixStream, writes: bool) -> Self {
+    pub(super) fn from_stream(stream: &UnixStream, writes: bool) -> Self {
         let pid = stream.peer_cred().ok().and_then(|credentials| credentials.pid());
         Self { pid: pid.filter(|pid| *pid > 0), writes }
     }

@@ -27,7 +27,7 @@ impl TerminalQr {
     ///
     /// # Errors
     /// If the string exceeds the 2,953 bytes of the largest code.
-    pub(super) fn of(text: &str) -> Result<Self, ApiError> {
+    pub(super) fn encode(text: &str) -> Result<Self, ApiError> {
         let code = QrCode::with_error_correction_level(text, EcLevel::L);
         let code = code.map_err(|error| {
             let message = format!("cannot encode {} characters as a QR code: {error}", text.len());

@@ -24,7 +24,7 @@ pub struct ReachabilityArgs {
     measure: bool,
 }
 
-pub(super) async fn reachability(
+pub(super) async fn print_reachability(
     args: ReachabilityArgs,
     client: &Client,
     console: &mut Console,
@@ -32,13 +32,13 @@ pub(super) async fn reachability(
     let request = ListReach { after: args.after, limit: Some(args.limit), measure: args.measure };
     let rows = console.with_progress("querying the nodes", client.call(&request)).await?;
     if console.wants_json() {
-        return console.json(&rows);
+        return console.print_json(&rows);
     }
-    console.table(&matrix(&rows))
+    console.print_table(&reachability_table(&rows))
 }
 
 /// Renders the matrix: each cell shows how the row's node reaches the column's node.
-fn matrix(rows: &[Reach]) -> Table {
+fn reachability_table(rows: &[Reach]) -> Table {
     let mut columns: Vec<(&str, &str)> = Vec::new();
     for row in rows {
         columns.push((&row.id, &row.name));
@@ -53,7 +53,7 @@ fn matrix(rows: &[Reach]) -> Table {
             None => UNKNOWN.to_owned(),
         };
         let cells = columns.iter().map(|(id, _)| cell(id));
-        table.row([row.name.clone()].into_iter().chain(cells));
+        table.add_row([row.name.clone()].into_iter().chain(cells));
     }
     table
 }
@@ -89,6 +89,6 @@ pve-1  self   0.4ms  via pve-2
 pve-2  no     self   -
 pve-3  -      -      self
 ";
-        assert_eq!(matrix(&rows).to_string(), expected);
+        assert_eq!(reachability_table(&rows).to_string(), expected);
     }
 }

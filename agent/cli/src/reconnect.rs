@@ -21,7 +21,7 @@ pub struct ReconnectArgs {
     file: Option<PathBuf>,
 }
 
-pub(super) async fn reconnect(
+pub(super) async fn reconnect_to_members(
     args: ReconnectArgs,
     client: &Client,
     console: &mut Console,
@@ -29,12 +29,16 @@ pub(super) async fn reconnect(
     let token = read_token(args.token.as_deref(), args.file.as_deref(), console)?;
     let met = console.with_progress("looking for the others", client.call(&Meet { token })).await?;
     if console.wants_json() {
-        return console.json(&met);
+        return console.print_json(&met);
     }
     let names: Vec<_> = met.met.iter().map(|member| member.name.as_str()).collect();
-    console.info(format_args!("reconnected to {} of {}", names.join(", "), met.datacenter.name));
+    console.print_info(format_args!(
+        "reconnected to {} of {}",
+        names.join(", "),
+        met.datacenter.name
+    ));
     for missed in &met.missed {
-        console.info(format_args!("not reached: {}", missed.message));
+        console.print_info(format_args!("not reached: {}", missed.message));
     }
     Ok(())
 }

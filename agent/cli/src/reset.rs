@@ -8,7 +8,7 @@ use peerage_api::node::{GetStatus, IdentityReset, ResetIdentity};
 use peerage_api::{ApiError, ErrorCode, Exit};
 
 use super::table::Table;
-use super::text::short;
+use super::text::abbreviate_id;
 use super::{CliResult, Client, Console};
 
 /// Timeout for the agent to restart with its new identity, and the polling interval.
@@ -30,7 +30,11 @@ pub struct ResetArgs {
     yes: bool,
 }
 
-pub(super) async fn reset(args: ResetArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn reset_identity(
+    args: ResetArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let status =
         client.call(&GetStatus {}).await.map_err(|error| match (error.code, &error.hint) {
             (ErrorCode::Unreachable, Some(first)) => {
@@ -42,14 +46,14 @@ pub(super) async fn reset(args: ResetArgs, client: &Client, console: &mut Consol
             _ => error,
         })?;
     let mut about = Table::default();
-    about.row(["Node", &format!("{} ({})", status.node.name, short(&status.node.id))]);
-    about.row(["State", &status.node.state]);
-    confirm(&args, &about, console)?;
+    about.add_row(["Node", &format!("{} ({})", status.node.name, abbreviate_id(&status.node.id))]);
+    about.add_row(["State", &status.node.state]);
+    confirm_reset(&args, &about, console)?;
     let request = ResetIdentity { identity: args.identity };
     let reset = console.with_progress("resetting the identity", client.call(&request)).await?;
     let started =
         console.with_progress("restarting", wait_for_restart(client, &reset.node.id)).await;
-    show(&reset, console)?;
+    print_reset_result(&reset, console)?;
     if !started {
         let message = "the agent has its new identity, and does not answer yet";
         return Err(ApiError::new(ErrorCode::Failed, message).hint("check its journal").into());
@@ -67,33 +71,35 @@ pub fn reset_stopped(
 ) -> Exit {
     let mut outcome = || {
         let mut about = Table::default();
-        about.row(["Data directory", &folder.display().to_string()]);
-        confirm(args, &about, console)?;
+        about.add_row(["Data directory", &folder.display().to_string()]);
+        confirm_reset(args, &about, console)?;
         Ok(())
     };
     let outcome = outcome().and_then(|()| Ok(act(folder)?));
-    let outcome = outcome.and_then(|reset| show(&reset, console));
-    console.finish(outcome)
+    let outcome = outcome.and_then(|reset| print_reset_result(&reset, console));
+    console.report_outcome(outcome)
 }
 
-fn confirm(args: &ResetArgs, about: &Table, console: &mut Console) -> CliResult {
+fn confirm_reset(args: &ResetArgs, about: &Table, console: &mut Console) -> CliResult {
     if args.yes || !console.can_prompt() || console.confirm(about, "Reset the identity?")? {
         return Ok(());
     }
     Err(ApiError::new(ErrorCode::Refused, "nothing was changed: you said no").into())
 }
 
-fn show(reset: &IdentityReset, console: &mut Console) -> CliResult {
+fn print_reset_result(reset: &IdentityReset, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.json(reset);
+        return console.print_json(reset);
     }
-    let (was, is) = (reset.was.as_deref().map_or("unidentified", short), short(&reset.node.id));
-    console.info(format_args!("this host was {was} and is {is} now; it can join as a new node"));
+    let (was, is) =
+        (reset.was.as_deref().map_or("unidentified", abbreviate_id), abbreviate_id(&reset.node.id));
+    console
+        .print_info(format_args!("this host was {was} and is {is} now; it can join as a new node"));
     if let Some(backup) = &reset.backup {
-        console.info(format_args!("its old data is archived in {backup}"));
+        console.print_info(format_args!("its old data is archived in {backup}"));
     }
     if let Some(old_key) = &reset.old_key {
-        console.info(format_args!(
+        console.print_info(format_args!(
             "its old key is kept in {old_key}; delete it if another host has the same key"
         ));
     }

@@ -10,7 +10,7 @@ use peerage_api::backup::{BackupContents, PART_BYTES_MAX, Restore, RestoredIdent
 use peerage_api::{ApiError, ErrorCode, Exit};
 
 use super::backup::contents_table;
-use super::text::{count, short};
+use super::text::{abbreviate_id, format_count};
 use super::{CliResult, Client, Console};
 
 /// Create a new cluster from a backup, or restore the backed-up node on this host.
@@ -36,7 +36,7 @@ pub struct RestoreArgs {
     pub yes: bool,
 }
 
-pub(super) async fn restore(
+pub(super) async fn restore_cluster(
     args: RestoreArgs,
     client: &Client,
     console: &mut Console,
@@ -51,49 +51,51 @@ pub(super) async fn restore(
             return Err(declined_error().into());
         }
     }
-    let sending = upload(&args.file, args.name, client);
+    let sending = upload_and_restore(&args.file, args.name, client);
     let restored = console.with_progress("restoring", sending).await?;
     if console.wants_json() {
-        return console.json(&restored);
+        return console.print_json(&restored);
     }
     let (datacenter, node) = (&restored.datacenter, &restored.node.name);
-    console.info(format_args!(
+    console.print_info(format_args!(
         "created the cluster {} ({}), with {node} as its first node and {}",
         datacenter.name,
-        short(&datacenter.id),
-        describe_restored(&restored.backup)
+        abbreviate_id(&datacenter.id),
+        describe_backup_contents(&restored.backup)
     ));
-    print_not_restored(&restored.backup, console);
+    print_items_not_restored(&restored.backup, console);
     for left in &restored.left_out {
-        console.info(format_args!("left out: {left}"));
+        console.print_info(format_args!("left out: {left}"));
     }
-    console.info(format_args!(
+    console.print_info(format_args!(
         "to read the old history: peerage settings history PATH --in {}",
         restored.history
     ));
-    console.info("to add a node: run `peerage invite` here, and paste its output on the new node");
+    console.print_info(
+        "to add a node: run `peerage invite` here, and paste its output on the new node",
+    );
     Ok(())
 }
 
 /// Uploads the backup in parts. The last part triggers the restore.
-async fn upload(
+async fn upload_and_restore(
     file: &Path,
     name: Option<String>,
     client: &Client,
 ) -> Result<peerage_api::backup::Restored, ApiError> {
-    let unread = |error: std::io::Error| {
+    let read_error = |error: std::io::Error| {
         ApiError::new(ErrorCode::Failed, format!("cannot read {}: {error}", file.display()))
     };
-    let place = if file.is_dir() { file.join("journal") } else { file.to_owned() };
-    let mut from = File::open(place).map_err(unread)?;
+    let journal_path = if file.is_dir() { file.join("journal") } else { file.to_owned() };
+    let mut from = File::open(journal_path).map_err(read_error)?;
     let mut next = || -> std::io::Result<Vec<u8>> {
         let mut part = Vec::new();
         from.by_ref().take(PART_BYTES_MAX as u64).read_to_end(&mut part)?;
         Ok(part)
     };
-    let (mut at, mut part) = (0, next().map_err(unread)?);
+    let (mut at, mut part) = (0, next().map_err(read_error)?);
     loop {
-        let after = next().map_err(unread)?;
+        let after = next().map_err(read_error)?;
         let text = BASE64.encode(&part);
         if after.is_empty() {
             return client.call(&Restore { part: text, at, name }).await;
@@ -110,8 +112,8 @@ fn print_dry_run(
     console: &mut Console,
 ) -> CliResult {
     match console.wants_json() {
-        true => console.json(contents)?,
-        false => console.table(&contents_table(contents))?,
+        true => console.print_json(contents)?,
+        false => console.print_table(&contents_table(contents))?,
     }
     if let Some(damage) = &contents.damage {
         let message =
@@ -126,43 +128,43 @@ fn print_dry_run(
         return Ok(());
     }
     if args.identity {
-        console.info(match contents.identity {
+        console.print_info(match contents.identity {
             true => format!("this host would become {} again, with its keys", contents.node),
             false => "it has no private keys, so it cannot restore its node's identity".to_owned(),
         });
         return Ok(());
     }
     let name = args.name.as_ref().unwrap_or(&contents.datacenter);
-    console.info(format_args!(
+    console.print_info(format_args!(
         "a restore would create a new cluster {name} on this host, with {}",
-        describe_restored(contents)
+        describe_backup_contents(contents)
     ));
-    print_not_restored(contents, console);
+    print_items_not_restored(contents, console);
     Ok(())
 }
 
-fn describe_restored(contents: &BackupContents) -> String {
+fn describe_backup_contents(contents: &BackupContents) -> String {
     let long = |names: &[String]| names.len() as u64;
     [
-        count(contents.documents, "document"),
-        count(long(&contents.users), "user"),
-        count(long(&contents.groups), "group"),
-        count(long(&contents.roles), "role"),
-        count(contents.grants, "grant"),
+        format_count(contents.documents, "document"),
+        format_count(long(&contents.users), "user"),
+        format_count(long(&contents.groups), "group"),
+        format_count(long(&contents.roles), "role"),
+        format_count(contents.grants, "grant"),
     ]
     .join(", ")
 }
 
 /// Prints the members, invitations and API tokens of the backup, which are not carried over to a
 /// new cluster.
-fn print_not_restored(contents: &BackupContents, console: &mut Console) {
+fn print_items_not_restored(contents: &BackupContents, console: &mut Console) {
     let left = [
         ("members, which can join again", &contents.members),
         ("invitations", &contents.invitations),
         ("API tokens", &contents.tokens),
     ];
     for (what, names) in left.into_iter().filter(|(_, names)| !names.is_empty()) {
-        console.info(format_args!("not restored: {what}: {}", names.join(", ")));
+        console.print_info(format_args!("not restored: {what}: {}", names.join(", ")));
     }
 }
 
@@ -180,12 +182,12 @@ pub fn confirm_identity_restore(
         return Ok(());
     }
     let mut about = super::table::Table::default();
-    about.row(["Backup", &args.file.display().to_string()]);
-    about.row(["Data directory", &folder.display().to_string()]);
+    about.add_row(["Backup", &args.file.display().to_string()]);
+    about.add_row(["Data directory", &folder.display().to_string()]);
     match console.confirm(&about, "Restore this host as the backup's node?") {
         Ok(true) => Ok(()),
-        Ok(false) => Err(console.finish(Err(declined_error().into()))),
-        Err(stop) => Err(console.finish(Err(stop))),
+        Ok(false) => Err(console.report_outcome(Err(declined_error().into()))),
+        Err(stop) => Err(console.report_outcome(Err(stop))),
     }
 }
 
@@ -196,23 +198,26 @@ pub fn print_identity_restore(
 ) -> Exit {
     let shown = outcome.map_err(Into::into).and_then(|back| {
         if console.wants_json() {
-            return console.json(&back);
+            return console.print_json(&back);
         }
         let RestoredIdentity { backup, was, kept } = &back;
-        console.info(format_args!(
+        console.print_info(format_args!(
             "this host is {} ({}) of {} again",
             backup.node,
-            short(&backup.node_id),
+            abbreviate_id(&backup.node_id),
             backup.datacenter
         ));
         if let Some(kept) = kept {
-            let was = was.as_deref().map(|was| format!(", as {}", short(was))).unwrap_or_default();
-            console.info(format_args!("its previous data{was} is archived in {kept}"));
+            let was = was
+                .as_deref()
+                .map(|was| format!(", as {}", abbreviate_id(was)))
+                .unwrap_or_default();
+            console.print_info(format_args!("its previous data{was} is archived in {kept}"));
         }
-        console.info("start its agent now; it will catch up from the other members");
+        console.print_info("start its agent now; it will catch up from the other members");
         Ok(())
     });
-    console.finish(shown)
+    console.report_outcome(shown)
 }
 
 fn declined_error() -> ApiError {

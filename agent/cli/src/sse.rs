@@ -40,7 +40,7 @@ impl<T: DeserializeOwned> Subscription<T> {
     /// is invalid.
     pub async fn next(&mut self) -> Result<Option<StreamEntry<T>>, ApiError> {
         loop {
-            if let Some(data) = self.reader.next_data()? {
+            if let Some(data) = self.reader.next_event_data()? {
                 return serde_json::from_str(&data)
                     .map(Some)
                     .map_err(|e| invalid_response_error(&e));
@@ -74,10 +74,10 @@ impl<T: DeserializeOwned> Subscription<T> {
 struct SseParser {
     bytes: Vec<u8>,
     /// Number of bytes already consumed as lines.
-    read: usize,
+    consumed_bytes: usize,
     /// The offset up to which the buffer has been searched for a line ending. It avoids rescanning
     /// a long line that arrives in many chunks.
-    searched: usize,
+    search_offset: usize,
     data: String,
     /// The id of the event being parsed.
     next_id: Option<String>,
@@ -87,9 +87,11 @@ struct SseParser {
 
 impl SseParser {
     /// Returns the data of the next event, if it is complete.
-    fn next_data(&mut self) -> Result<Option<String>, ApiError> {
-        while let Some(length) = self.line_bytes() {
-            let line = String::from_utf8_lossy(&self.bytes[self.read..self.read + length]);
+    fn next_event_data(&mut self) -> Result<Option<String>, ApiError> {
+        while let Some(length) = self.next_line_length() {
+            let line = String::from_utf8_lossy(
+                &self.bytes[self.consumed_bytes..self.consumed_bytes + length],
+            );
             let line = line.trim_end_matches('\r');
             let ends = line.is_empty();
             let value = |rest: &str| rest.strip_prefix(' ').unwrap_or(rest).to_owned();
@@ -102,8 +104,8 @@ impl SseParser {
             } else if let Some(id) = line.strip_prefix("id:") {
                 self.next_id = Some(value(id));
             }
-            self.read += length + 1;
-            self.searched = self.read;
+            self.consumed_bytes += length + 1;
+            self.search_offset = self.consumed_bytes;
             if ends {
                 self.id = self.next_id.take().or(self.id.take());
                 if !self.data.is_empty() {
@@ -111,8 +113,8 @@ impl SseParser {
                 }
             }
         }
-        self.bytes.drain(..self.read);
-        (self.read, self.searched) = (0, self.bytes.len());
+        self.bytes.drain(..self.consumed_bytes);
+        (self.consumed_bytes, self.search_offset) = (0, self.bytes.len());
         if self.bytes.len() + self.data.len() > ITEM_BYTES_MAX {
             return Err(ApiError::new(ErrorCode::Failed, "the agent sent an oversized item"));
         }
@@ -120,10 +122,10 @@ impl SseParser {
     }
 
     /// Returns the length of the next line, if it is complete.
-    fn line_bytes(&self) -> Option<usize> {
-        let from = self.searched.max(self.read);
+    fn next_line_length(&self) -> Option<usize> {
+        let from = self.search_offset.max(self.consumed_bytes);
         let found = self.bytes[from..].iter().position(|byte| *byte == b'\n')?;
-        Some(from + found - self.read)
+        Some(from + found - self.consumed_bytes)
     }
 }
 
@@ -139,7 +141,7 @@ mod tests {
             let mut items = Vec::new();
             for part in text.as_bytes().chunks(size) {
                 reader.bytes.extend_from_slice(part);
-                while let Some(item) = reader.next_data().unwrap() {
+                while let Some(item) = reader.next_event_data().unwrap() {
                     items.push(item);
                 }
             }
@@ -152,6 +154,6 @@ mod tests {
     fn unterminated_item_is_rejected_at_the_size_limit() {
         let mut reader =
             SseParser { bytes: vec![b'x'; ITEM_BYTES_MAX + 1], ..SseParser::default() };
-        assert!(reader.next_data().is_err());
+        assert!(reader.next_event_data().is_err());
     }
 }

@@ -8,23 +8,23 @@ use peerage_api::node::{
 use peerage_api::settings::SettingsUsage;
 
 use super::table::Table;
-use super::text::{UNKNOWN, count, or_unknown, short};
+use super::text::{UNKNOWN, abbreviate_id, format_count, or_unknown};
 use super::{CliResult, Client, Console};
 
-pub(super) async fn status(client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn print_status(client: &Client, console: &mut Console) -> CliResult {
     let status = console.with_progress("querying the agent", client.call(&GetStatus {})).await?;
     if console.wants_json() {
-        return console.json(&status);
+        return console.print_json(&status);
     }
-    console.table(&table(&status))?;
+    console.print_table(&status_table(&status))?;
     for notice in &status.notices {
-        console.info(format_args!("{}{}", notice.message, repeat_suffix(notice)));
+        console.print_info(format_args!("{}{}", notice.message, repeat_suffix(notice)));
         if let Some(hint) = &notice.hint {
-            console.info(format_args!("  {hint}"));
+            console.print_info(format_args!("  {hint}"));
         }
     }
     if status.notices.is_empty() && status.datacenter.is_none() {
-        console.info("to begin: `peerage create NAME`, or `peerage join`");
+        console.print_info("to begin: `peerage create NAME`, or `peerage join`");
     }
     Ok(())
 }
@@ -37,40 +37,41 @@ fn repeat_suffix(notice: &Notice) -> String {
     }
 }
 
-fn table(status: &Status) -> Table {
+fn status_table(status: &Status) -> Table {
     let node = &status.node;
     let mut table = Table::default();
     let datacenter = match &status.datacenter {
-        Some(datacenter) => format!("{} ({})", datacenter.name, short(&datacenter.id)),
+        Some(datacenter) => format!("{} ({})", datacenter.name, abbreviate_id(&datacenter.id)),
         None => "none".to_owned(),
     };
-    table.row(["Cluster", &datacenter]);
-    table.row(["Node", &format!("{} ({}), {}", node.name, short(&node.id), node.state)]);
+    table.add_row(["Cluster", &datacenter]);
+    table
+        .add_row(["Node", &format!("{} ({}), {}", node.name, abbreviate_id(&node.id), node.state)]);
     if status.datacenter.is_some() {
-        table.row(["Members", &members(&status.members)]);
-        table.row(["Settings", &settings(&status.settings)]);
+        table.add_row(["Members", &format_member_counts(&status.members)]);
+        table.add_row(["Settings", &format_settings_summary(&status.settings)]);
         let journal = ByteSize(status.settings.room.journal_bytes);
-        table.row(["Journal", &format!("{journal} on disk")]);
+        table.add_row(["Journal", &format!("{journal} on disk")]);
     }
     let (version, up) =
         (&status.version, HumanDuration::from_secs_f64(status.uptime_s as f64).to_compact());
-    table.row(["Agent", &format!("version {version}, up {up}, start {}", status.boot)]);
+    table.add_row(["Agent", &format!("version {version}, up {up}, start {}", status.boot)]);
     let addresses = match status.addresses.as_slice() {
         [] => UNKNOWN.to_owned(),
         addresses => addresses.join(" "),
     };
-    table.row(["Addresses", &addresses]);
+    table.add_row(["Addresses", &addresses]);
     if let Some(web) = &status.web {
-        table.row(["Web UI", &web_ui(web)]);
+        table.add_row(["Web UI", &format_web_ui(web)]);
     }
     if let Some(clock) = &status.clock {
-        table.row(["Clock", &self::clock(clock)]);
+        table.add_row(["Clock", &self::format_clock_offset(clock)]);
     }
     table
 }
 
 /// Formats the port of the web UI and its certificate fingerprint.
-fn web_ui(web: &Web) -> String {
+fn format_web_ui(web: &Web) -> String {
     match (web.port, &web.message, &web.fingerprint) {
         (Some(port), None, Some(fingerprint)) => {
             format!("TCP port {port}, certificate {fingerprint} (peerage ui signs you in)")
@@ -81,15 +82,15 @@ fn web_ui(web: &Web) -> String {
 
 /// Formats the offset of this node's clock from its peers' clocks, and the number of peers
 /// measured.
-fn clock(clock: &ClockStatus) -> String {
-    let (off, peers) = (clock.ahead_ms, count(clock.peers.into(), "other node"));
+fn format_clock_offset(clock: &ClockStatus) -> String {
+    let (off, peers) = (clock.ahead_ms, format_count(clock.peers.into(), "other node"));
     let way = if off < 0 { "behind" } else { "ahead of" };
     let writes = if clock.refusing { ", no writes" } else { "" };
     format!("{} {way} {peers}{writes}", HumanDuration::ms(off.unsigned_abs()))
 }
 
 /// Formats the member counts. The alive count is always shown, the others only if non-zero.
-fn members(counts: &MemberCounts) -> String {
+fn format_member_counts(counts: &MemberCounts) -> String {
     let states = [
         ("suspect", counts.suspect),
         ("down", counts.down),
@@ -101,13 +102,13 @@ fn members(counts: &MemberCounts) -> String {
     words.join(", ")
 }
 
-fn settings(settings: &SettingsSummary) -> String {
-    let documents = count(settings.documents, "document");
+fn format_settings_summary(settings: &SettingsSummary) -> String {
+    let documents = format_count(settings.documents, "document");
     let conflicts = match settings.conflicts {
         0 => String::new(),
-        n => format!(", {} (peerage settings conflicts)", count(n, "conflict")),
+        n => format!(", {} (peerage settings conflicts)", format_count(n, "conflict")),
     };
-    let digest = or_unknown(Some(short(&settings.digest)));
+    let digest = or_unknown(Some(abbreviate_id(&settings.digest)));
     let SettingsUsage { live_bytes, limit_bytes, history_bytes, .. } = settings.room;
     let usage = format!("{} of {}", ByteSize(live_bytes), ByteSize(limit_bytes));
     let history = match history_bytes {
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn status_table_is_compact() {
+    fn status_table_has_one_row_per_topic() {
         let status: Status = serde_json::from_value(json!({
             "datacenter": {"name": "lab", "id": "abcdef0123456789"},
             "node": {"name": "pve-1", "id": "0123456789abcdef", "state": "member"},
@@ -146,6 +147,6 @@ Journal    2.4 MB on disk
 Agent      version 0.1.0, up 62m, start 4
 Addresses  -
 ";
-        assert_eq!(table(&status).to_string(), expected);
+        assert_eq!(status_table(&status).to_string(), expected);
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use unicode_width::UnicodeWidthStr as _;
 
-use super::text::one_line;
+use super::text::to_single_line;
 
 /// Number of spaces between columns.
 const GAP: usize = 2;
@@ -22,7 +22,7 @@ impl Table {
     pub(super) fn new(headings: &[&str]) -> Self {
         let mut table = Self::default();
         if !headings.is_empty() {
-            table.row(headings.iter().copied());
+            table.add_row(headings.iter().copied());
         }
         table
     }
@@ -34,8 +34,8 @@ impl Table {
     }
 
     /// Adds a row. Line breaks in a cell become spaces.
-    pub(super) fn row(&mut self, cells: impl IntoIterator<Item = impl AsRef<str>>) {
-        self.rows.push(cells.into_iter().map(|text| one_line(text.as_ref())).collect());
+    pub(super) fn add_row(&mut self, cells: impl IntoIterator<Item = impl AsRef<str>>) {
+        self.rows.push(cells.into_iter().map(|text| to_single_line(text.as_ref())).collect());
     }
 }
 
@@ -66,8 +66,8 @@ mod tests {
     #[test]
     fn columns_are_aligned_without_trailing_spaces() {
         let mut table = Table::new(&["NAME", "STATE", "MESSAGE"]);
-        table.row(["café-1", "alive", ""]);
-        table.row(["b", "suspect", "no answer\nfor 2s"]);
+        table.add_row(["café-1", "alive", ""]);
+        table.add_row(["b", "suspect", "no answer\nfor 2s"]);
         let expected = "\
 NAME    STATE    MESSAGE
 café-1  alive
@@ -79,8 +79,8 @@ b       suspect  no answer for 2s
     #[test]
     fn wide_and_combining_characters_stay_aligned() {
         let mut table = Table::new(&["NAME", "STATE"]);
-        table.row(["台北-1", "alive"]);
-        table.row(["e\u{301}", "down"]);
+        table.add_row(["台北-1", "alive"]);
+        table.add_row(["e\u{301}", "down"]);
         assert_eq!(table.to_string(), "NAME    STATE\n台北-1  alive\ne\u{301}       down\n");
     }
 }

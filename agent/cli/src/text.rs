@@ -16,18 +16,18 @@ pub(super) const NOT_MEASURED: &str = "not measured";
 const SHORT_CHARS: usize = 8;
 
 /// Returns the short prefix of an id or digest.
-pub(super) fn short(id: &str) -> &str {
+pub(super) fn abbreviate_id(id: &str) -> &str {
     id.char_indices().nth(SHORT_CHARS).map_or(id, |(end, _)| &id[..end])
 }
 
 /// Escapes control characters, so that untrusted text cannot move the cursor or hide other text.
 /// Line breaks are kept.
-pub(super) fn printable(text: &str) -> String {
+pub(super) fn escape_controls(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
         // Bidirectional control characters reorder the following text and can disguise it.
-        let turns = matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if turns || (c.is_control() && c != '\n' && c != '\t') {
+        let is_bidi_control = matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if is_bidi_control || (c.is_control() && c != '\n' && c != '\t') {
             safe.extend(c.escape_default());
         } else {
             safe.push(c);
@@ -36,10 +36,10 @@ pub(super) fn printable(text: &str) -> String {
     safe
 }
 
-/// Escapes control characters like [`printable`], and also replaces line breaks and tabs with
+/// Escapes control characters like [`escape_controls`], and also replaces line breaks and tabs with
 /// spaces.
-pub(super) fn one_line(text: &str) -> String {
-    printable(text).replace(['\n', '\t'], " ")
+pub(super) fn to_single_line(text: &str) -> String {
+    escape_controls(text).replace(['\n', '\t'], " ")
 }
 
 /// Returns the string, or `-` if it is missing or empty.
@@ -48,27 +48,27 @@ pub(super) fn or_unknown(text: Option<&str>) -> &str {
 }
 
 /// Formats a count with its noun: `1 node`, `2 nodes`.
-pub(super) fn count(n: u64, noun: &str) -> String {
+pub(super) fn format_count(n: u64, noun: &str) -> String {
     format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
 /// Formats a value so that `settings set` would parse it back unchanged. A string is quoted only if
 /// it would otherwise parse as something else.
-pub(super) fn value(value: &Value) -> String {
+pub(super) fn format_value(value: &Value) -> String {
     match value {
         secret if is_sealed(secret) => "(secret)".to_owned(),
-        Value::String(text) if round_trips(text) => printable(text),
+        Value::String(text) if round_trips_unquoted(text) => escape_controls(text),
         other => other.to_string(),
     }
 }
 
-fn round_trips(text: &str) -> bool {
+fn round_trips_unquoted(text: &str) -> bool {
     let read = values::parse_cli_value(text);
     !text.is_empty() && !text.contains('\n') && read.is_ok_and(|read| read.as_str() == Some(text))
 }
 
 /// Formats a value for scripts: strings are never quoted.
-pub(super) fn unquoted(value: &Value) -> String {
+pub(super) fn format_unquoted(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),
@@ -82,11 +82,12 @@ pub(super) fn describe_change(set: &Fields, unset: &[String], removed: bool) -> 
     }
     let mut parts = Vec::new();
     if !set.is_empty() {
-        let set = set.iter().map(|(field, v)| format!("{}={}", printable(field), value(v)));
+        let set =
+            set.iter().map(|(field, v)| format!("{}={}", escape_controls(field), format_value(v)));
         parts.push(format!("set {}", set.collect::<Vec<_>>().join(" ")));
     }
     if !unset.is_empty() {
-        parts.push(format!("unset {}", printable(&unset.join(" "))));
+        parts.push(format!("unset {}", escape_controls(&unset.join(" "))));
     }
     if parts.is_empty() { "nothing".to_owned() } else { parts.join(", ") }
 }
@@ -114,24 +115,24 @@ mod tests {
             json!("[::]:1"),
             json!("-0"),
         ] {
-            assert_eq!(values::parse_cli_value(&value(&shown)).unwrap(), shown);
+            assert_eq!(values::parse_cli_value(&format_value(&shown)).unwrap(), shown);
         }
-        assert_eq!(value(&json!("1.10")), "1.10", "it needs no quotes");
+        assert_eq!(format_value(&json!("1.10")), "1.10", "it needs no quotes");
     }
 
     #[test]
     fn control_characters_are_escaped() {
-        assert_eq!(printable("a\x1b[2Jb\r"), "a\\u{1b}[2Jb\\r");
-        assert_eq!(printable("a\u{202e}b"), "a\\u{202e}b");
-        assert_eq!(one_line("a\nb"), "a b");
-        assert_eq!(value(&json!("\x1b[0m")), "\\u{1b}[0m");
-        assert_eq!(value(&json!(["\x1b"])), "[\"\\u001b\"]");
+        assert_eq!(escape_controls("a\x1b[2Jb\r"), "a\\u{1b}[2Jb\\r");
+        assert_eq!(escape_controls("a\u{202e}b"), "a\\u{202e}b");
+        assert_eq!(to_single_line("a\nb"), "a b");
+        assert_eq!(format_value(&json!("\x1b[0m")), "\\u{1b}[0m");
+        assert_eq!(format_value(&json!(["\x1b"])), "[\"\\u001b\"]");
     }
 
     #[test]
     fn short_id_ends_on_a_char_boundary() {
-        assert_eq!(short("0123456789"), "01234567");
-        assert_eq!(short("ééééééééé"), "éééééééé");
-        assert_eq!(short("ab"), "ab");
+        assert_eq!(abbreviate_id("0123456789"), "01234567");
+        assert_eq!(abbreviate_id("ééééééééé"), "éééééééé");
+        assert_eq!(abbreviate_id("ab"), "ab");
     }
 }

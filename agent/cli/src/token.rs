@@ -5,7 +5,7 @@ use std::path::Path;
 use peerage_api::invites::{Progress, progress};
 use peerage_api::{ApiError, ErrorCode, text};
 
-use super::source::read_text;
+use super::source::read_text_file;
 use super::{CliError, Console};
 
 /// Maximum size of a Join Information file, in bytes.
@@ -22,11 +22,11 @@ pub(super) fn read_token(
     console: &mut Console,
 ) -> Result<String, CliError> {
     let text = match (argument, file) {
-        (_, Some(file)) => read_text(file, TOKEN_FILE_BYTES_MAX)?,
+        (_, Some(file)) => read_text_file(file, TOKEN_FILE_BYTES_MAX)?,
         (Some("-"), None) => read_token_lines(console)?,
         (Some(token), None) => token.to_owned(),
         (None, None) if console.can_prompt() => {
-            console.info("Paste the Join Information that `peerage invite` printed:");
+            console.print_info("Paste the Join Information that `peerage invite` printed:");
             read_token_lines(console)?
         }
         (None, None) => {
@@ -61,7 +61,7 @@ fn read_token_lines(console: &mut Console) -> Result<String, CliError> {
             break;
         }
         if console.can_prompt() {
-            console.info("it is incomplete: paste the rest, or press Enter to cancel");
+            console.print_info("it is incomplete: paste the rest, or press Enter to cancel");
         }
     }
     Ok(text)

@@ -5,24 +5,26 @@ use peerage_api::access::MakeLink;
 use super::qr::TerminalQr;
 use super::{CliResult, Client, Console};
 
-pub(super) async fn ui(client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn print_sign_in_link(client: &Client, console: &mut Console) -> CliResult {
     let link = client.call(&MakeLink {}).await?;
     if console.wants_json() {
-        return console.json(&link);
+        return console.print_json(&link);
     }
-    console.line(&link.url)?;
+    console.print_line(&link.url)?;
     if console.stdout_is_terminal() {
-        console.info("");
-        console.show_picture(&TerminalQr::of(&link.url)?);
+        console.print_info("");
+        console.print_qr_code(&TerminalQr::encode(&link.url)?);
     }
-    console.info(format_args!(
+    console.print_info(format_args!(
         "\nopen it in a browser: it signs you in, once, until {}",
         link.expires
     ));
     if !link.others.is_empty() {
-        console.info("the same link for the other addresses of this node:");
-        link.others.iter().for_each(|url| console.info(format_args!("  {url}")));
+        console.print_info("the same link for the other addresses of this node:");
+        link.others.iter().for_each(|url| console.print_info(format_args!("  {url}")));
     }
-    console.info("if the browser warns of the certificate, `peerage status` shows its fingerprint");
+    console.print_info(
+        "if the browser warns of the certificate, `peerage status` shows its fingerprint",
+    );
     Ok(())
 }

@@ -7,10 +7,10 @@ use peerage_api::access::{
 };
 use peerage_api::{ApiError, ErrorCode, Span};
 
-use super::group::nothing_to_change;
+use super::group::nothing_to_change_error;
 use super::qr::TerminalQr;
 use super::table::Table;
-use super::text::{or_unknown, short};
+use super::text::{abbreviate_id, or_unknown};
 use super::{CliError, CliResult, Client, Console};
 
 /// Manage the cluster's users.
@@ -139,62 +139,67 @@ pub struct SessionsArgs {
     end: Option<String>,
 }
 
-pub(super) async fn run(command: UserCommand, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn run_user_command(
+    command: UserCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     match command {
-        UserCommand::Add(args) => add(args, client, console).await,
-        UserCommand::List => list(client, console).await,
-        UserCommand::Show { name } => show(&name, client, console).await,
+        UserCommand::Add(args) => add_user(args, client, console).await,
+        UserCommand::List => list_users(client, console).await,
+        UserCommand::Show { name } => show_user(&name, client, console).await,
         UserCommand::Set(args) => {
             let SetArgs { user, name, comment, mail, expires, join, quit } = args;
             let request = SetUser { user, name, comment, mail, expires, enabled: None, join, quit };
             if request == (SetUser { user: request.user.clone(), ..SetUser::default() }) {
-                return nothing_to_change("user");
+                return nothing_to_change_error("user");
             }
-            set(request, "is changed", client, console).await
+            update_user(request, "is changed", client, console).await
         }
-        UserCommand::Disable { name } => set_enabled(name, false, client, console).await,
-        UserCommand::Enable { name } => set_enabled(name, true, client, console).await,
+        UserCommand::Disable { name } => set_user_enabled(name, false, client, console).await,
+        UserCommand::Enable { name } => set_user_enabled(name, true, client, console).await,
         UserCommand::Remove { name } => {
             let gone = client.call(&RemoveUser { user: name }).await?;
-            super::group::print_removed(&gone, "user", console)
+            super::group::print_removal_result(&gone, "user", console)
         }
         UserCommand::Passwd { name, password_stdin, revoke_tokens } => {
-            let password = new_password(password_stdin, console)?;
+            let password = read_new_password(password_stdin, console)?;
             let request = ChangePassword { user: name, password, current: None, revoke_tokens };
             print_password_change(&client.call(&request).await?, console)
         }
-        UserCommand::Totp(args) => totp(args, client, console).await,
-        UserCommand::Can { name, right, path } => can(name, right, path, client, console).await,
-        UserCommand::Sessions(args) => sessions(args, client, console).await,
+        UserCommand::Totp(args) => configure_totp(args, client, console).await,
+        UserCommand::Can { name, right, path } => {
+            check_user_privilege(name, right, path, client, console).await
+        }
+        UserCommand::Sessions(args) => list_or_end_sessions(args, client, console).await,
         UserCommand::SignOut { name } => {
             let signed_out = client.call(&SignOut { user: name }).await?;
             if console.wants_json() {
-                return console.json(&signed_out);
+                return console.print_json(&signed_out);
             }
-            console.info(format_args!("{} is signed out everywhere", signed_out.name));
+            console.print_info(format_args!("{} is signed out everywhere", signed_out.name));
             Ok(())
         }
     }
 }
 
-async fn add(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
+async fn add_user(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
     let AddArgs { name, password_stdin, group, comment, mail, expires } = args;
     let password = match password_stdin || console.can_prompt() {
-        true => {
-            Some(new_password(password_stdin, console)?).filter(|password| !password.is_empty())
-        }
+        true => Some(read_new_password(password_stdin, console)?)
+            .filter(|password| !password.is_empty()),
         false => None,
     };
     let request = AddUser { name, password, comment, mail, expires, groups: group };
     let user = client.call(&request).await?;
-    let what = match user.password {
+    let outcome = match user.password {
         true => "is added",
         false => "is added, and has no password yet (`peerage user passwd`)",
     };
-    print_user_result(&user, what, console)?;
+    print_user_result(&user, outcome, console)?;
     if !console.wants_json() {
         let name = &user.name;
-        console.info(format_args!(
+        console.print_info(format_args!(
             "  `peerage grant add --to user:{name} --role ROLE --path /` gives the user permissions"
         ));
     }
@@ -203,20 +208,20 @@ async fn add(args: AddArgs, client: &Client, console: &mut Console) -> CliResult
 
 fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.json(changed);
+        return console.print_json(changed);
     }
     let name = &changed.user.name;
-    console.info(format_args!("{name} has a new password, and is signed out everywhere"));
+    console.print_info(format_args!("{name} has a new password, and is signed out everywhere"));
     for token in &changed.revoked_tokens {
-        console.info(format_args!("the token {} is revoked", token.name));
+        console.print_info(format_args!("the token {} is revoked", token.name));
     }
     if !changed.tokens.is_empty() {
         console.warn("these tokens still work:");
         for token in &changed.tokens {
             let (scopes, created) = (token.scopes.join(" "), &token.created);
-            console.info(format_args!("  {} ({scopes}), created {created}", token.name));
+            console.print_info(format_args!("  {} ({scopes}), created {created}", token.name));
         }
-        console.info(
+        console.print_info(
             "  if the old password was stolen, repeat this with --revoke-tokens, or run \
              `peerage token revoke NAME`",
         );
@@ -225,7 +230,7 @@ fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> Cl
 }
 
 /// Reads a new password from stdin, or prompts for it twice.
-fn new_password(from_stdin: bool, console: &mut Console) -> Result<String, CliError> {
+fn read_new_password(from_stdin: bool, console: &mut Console) -> Result<String, CliError> {
     if from_stdin {
         return Ok(console.read_line()?.unwrap_or_default());
     }
@@ -248,7 +253,7 @@ fn new_password(from_stdin: bool, console: &mut Console) -> Result<String, CliEr
 
 /// Enrols TOTP: shows a new key, asks for a code generated from it, and prints the recovery codes.
 /// Without a terminal it prints only the key; the code is then passed with `--stdin`.
-async fn totp(args: TotpArgs, client: &Client, console: &mut Console) -> CliResult {
+async fn configure_totp(args: TotpArgs, client: &Client, console: &mut Console) -> CliResult {
     let TotpArgs { name: user, off, stdin } = args;
     let mut request = SetTotp { user, off, ..SetTotp::default() };
     if stdin {
@@ -260,13 +265,13 @@ async fn totp(args: TotpArgs, client: &Client, console: &mut Console) -> CliResu
         let key = set.key.clone().unwrap_or_default();
         if console.wants_json() || !console.can_prompt() {
             return match console.wants_json() {
-                true => console.json(&set),
-                false => console.line(&key),
+                true => console.print_json(&set),
+                false => console.print_line(&key),
             };
         }
-        console.info("scan this with your authenticator app, or enter the key below it:");
-        console.show_picture(&TerminalQr::of(url)?);
-        console.info(&key);
+        console.print_info("scan this with your authenticator app, or enter the key below it:");
+        console.print_qr_code(&TerminalQr::encode(url)?);
+        console.print_info(&key);
         request.key = Some(key);
         set = loop {
             request.code = console.prompt_secret("Current TOTP code")?;
@@ -281,43 +286,43 @@ async fn totp(args: TotpArgs, client: &Client, console: &mut Console) -> CliResu
         };
     }
     if console.wants_json() {
-        return console.json(&set);
+        return console.print_json(&set);
     }
     if !set.in_force {
-        console.info(format_args!("{} now signs in with the password alone", set.name));
+        console.print_info(format_args!("{} now signs in with the password alone", set.name));
         return Ok(());
     }
-    console.info(format_args!(
+    console.print_info(format_args!(
         "{} needs a TOTP code to sign in from now on. Store these recovery codes separately from \
          the app; each can be used once:",
         set.name
     ));
-    set.recovery.iter().try_for_each(|code| console.line(code))
+    set.recovery.iter().try_for_each(|code| console.print_line(code))
 }
 
-async fn list(client: &Client, console: &mut Console) -> CliResult {
+async fn list_users(client: &Client, console: &mut Console) -> CliResult {
     let users = client.call(&ListUsers {}).await?;
     if console.wants_json() {
-        return console.json(&users);
+        return console.print_json(&users);
     }
     if users.is_empty() {
-        console.info("no users that you may see; `peerage user add NAME` adds one");
+        console.print_info("no users that you may see; `peerage user add NAME` adds one");
         return Ok(());
     }
     let mut table = Table::new(&["NAME", "STATE", "GROUPS", "EXPIRES", "COMMENT"]);
     for user in &users {
-        table.row([
+        table.add_row([
             user.name.as_str(),
-            state(user),
+            user_state_label(user),
             &user.groups.join(" "),
             or_unknown(user.expires.as_deref()),
             user.comment.as_deref().unwrap_or(""),
         ]);
     }
-    console.table(&table)
+    console.print_table(&table)
 }
 
-fn state(user: &User) -> &'static str {
+fn user_state_label(user: &User) -> &'static str {
     match (user.enabled, user.password) {
         (false, _) => "disabled",
         (true, false) => "no password",
@@ -325,7 +330,7 @@ fn state(user: &User) -> &'static str {
     }
 }
 
-async fn show(name: &str, client: &Client, console: &mut Console) -> CliResult {
+async fn show_user(name: &str, client: &Client, console: &mut Console) -> CliResult {
     let users = client.call(&ListUsers {}).await?;
     let is_it = |user: &&User| user.id.starts_with(name) && name.len() >= 8;
     let by_name = users.iter().find(|user| user.name.to_lowercase() == name.to_lowercase());
@@ -334,40 +339,50 @@ async fn show(name: &str, client: &Client, console: &mut Console) -> CliResult {
         return Err(error.hint("`peerage user list` shows them").into());
     };
     if console.wants_json() {
-        return console.json(user);
+        return console.print_json(user);
     }
     let mut table = Table::default();
-    table.row(["Name", &format!("{} ({})", user.name, short(&user.id))]);
-    table.row(["State", state(user)]);
+    table.add_row(["Name", &format!("{} ({})", user.name, abbreviate_id(&user.id))]);
+    table.add_row(["State", user_state_label(user)]);
     if let Some(left) = user.codes {
-        table.row(["TOTP", &format!("required; {left} recovery codes left")]);
+        table.add_row(["TOTP", &format!("required; {left} recovery codes left")]);
     }
     let groups = user.groups.join(" ");
-    table.row(["Groups", or_unknown((!groups.is_empty()).then_some(groups.as_str()))]);
-    table.row(["Email", or_unknown(user.mail.as_deref())]);
-    table.row(["Expires", or_unknown(user.expires.as_deref())]);
-    table.row(["Comment", or_unknown(user.comment.as_deref())]);
-    console.table(&table)
+    table.add_row(["Groups", or_unknown((!groups.is_empty()).then_some(groups.as_str()))]);
+    table.add_row(["Email", or_unknown(user.mail.as_deref())]);
+    table.add_row(["Expires", or_unknown(user.expires.as_deref())]);
+    table.add_row(["Comment", or_unknown(user.comment.as_deref())]);
+    console.print_table(&table)
 }
 
-async fn set_enabled(user: String, on: bool, client: &Client, console: &mut Console) -> CliResult {
-    let request = SetUser { user, enabled: Some(on), ..SetUser::default() };
-    set(request, if on { "is enabled" } else { "is disabled" }, client, console).await
+async fn set_user_enabled(
+    user: String,
+    enabled: bool,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let request = SetUser { user, enabled: Some(enabled), ..SetUser::default() };
+    update_user(request, if enabled { "is enabled" } else { "is disabled" }, client, console).await
 }
 
-async fn set(request: SetUser, what: &str, client: &Client, console: &mut Console) -> CliResult {
-    print_user_result(&client.call(&request).await?, what, console)
+async fn update_user(
+    request: SetUser,
+    outcome: &str,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    print_user_result(&client.call(&request).await?, outcome, console)
 }
 
-fn print_user_result(user: &User, what: &str, console: &mut Console) -> CliResult {
+fn print_user_result(user: &User, outcome: &str, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.json(user);
+        return console.print_json(user);
     }
-    console.info(format_args!("{} {what}", user.name));
+    console.print_info(format_args!("{} {outcome}", user.name));
     Ok(())
 }
 
-async fn can(
+async fn check_user_privilege(
     user: String,
     right: String,
     path: String,
@@ -376,37 +391,49 @@ async fn can(
 ) -> CliResult {
     let verdict = client.call(&CanUser { user, right, path }).await?;
     if console.wants_json() {
-        return console.json(&verdict);
+        return console.print_json(&verdict);
     }
-    console.line(&format!("{}: {}", if verdict.allowed { "yes" } else { "no" }, verdict.reason))?;
+    console.print_line(&format!(
+        "{}: {}",
+        if verdict.allowed { "yes" } else { "no" },
+        verdict.reason
+    ))?;
     if let Some(hint) = &verdict.hint {
-        console.info(format_args!("  {hint}"));
+        console.print_info(format_args!("  {hint}"));
     }
     Ok(())
 }
 
-async fn sessions(args: SessionsArgs, client: &Client, console: &mut Console) -> CliResult {
+async fn list_or_end_sessions(
+    args: SessionsArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let SessionsArgs { name: user, end } = args;
     if let Some(id) = end {
         let ended = client.call(&EndSession { id, user }).await?;
         if console.wants_json() {
-            return console.json(&ended);
+            return console.print_json(&ended);
         }
-        console.info(format_args!("the session {} of {} is ended", short(&ended.id), ended.name));
+        console.print_info(format_args!(
+            "the session {} of {} is ended",
+            abbreviate_id(&ended.id),
+            ended.name
+        ));
         return Ok(());
     }
     let sessions = client.call(&ListSessions { user }).await?;
     if console.wants_json() {
-        return console.json(&sessions);
+        return console.print_json(&sessions);
     }
     if sessions.is_empty() {
-        console.info("no online node has seen a session since its agent started");
+        console.print_info("no online node has seen a session since its agent started");
         return Ok(());
     }
     let mut table = Table::new(&["ID", "USER", "USED", "NODE", "EXPIRES", "FROM", "BROWSER"]);
     for session in &sessions {
-        table.row([
-            short(&session.id),
+        table.add_row([
+            abbreviate_id(&session.id),
             &session.name,
             &session.used,
             &session.node,
@@ -415,5 +442,5 @@ async fn sessions(args: SessionsArgs, client: &Client, console: &mut Console) ->
             session.browser.as_deref().unwrap_or(""),
         ]);
     }
-    console.table(&table)
+    console.print_table(&table)
 }

@@ -13,7 +13,7 @@ use super::driver::EngineError;
 ///
 /// # Errors
 /// If this process is not root, or if the command fails; the error includes its output.
-pub(super) async fn run(user: Option<u32>, argv: &[&str]) -> Result<String, EngineError> {
+pub(super) async fn run_command(user: Option<u32>, argv: &[&str]) -> Result<String, EngineError> {
     if !rustix::process::geteuid().is_root() {
         return Err(EngineError::new(Health::Denied, format!("only root can run {}", argv[0])));
     }

@@ -9,9 +9,9 @@ use crate::{EngineSite, Neighbours};
 
 #[doc(hidden)]
 impl EngineSite {
-    #[deprecated = "renamed to `configured`"]
-    pub fn at(source: Source, place: PathBuf) -> Self {
-        Self::configured(source, place)
+    #[deprecated = "renamed to `at_configured_path`"]
+    pub fn at(source: Source, location: PathBuf) -> Self {
+        Self::at_configured_path(source, location)
     }
 
     #[deprecated = "renamed to `detect`"]

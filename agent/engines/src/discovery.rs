@@ -44,14 +44,14 @@ pub struct EngineSite {
 pub(super) type Mtimes = Vec<(PathBuf, Option<SystemTime>)>;
 
 /// Discovers all engines on this host. Reads files, so it may block.
-pub fn discover(places: &EnginePaths) -> Vec<EngineSite> {
+pub fn discover_engines(configured_paths: &EnginePaths) -> Vec<EngineSite> {
     let mut sites = Vec::new();
     for engine in Engine::ALL {
         let source = Source::from(engine);
-        match places.get(&engine) {
-            Some(place) => {
-                sites.extend(place.clone().map(|place| EngineSite::configured(source, place)))
-            }
+        match configured_paths.get(&engine) {
+            Some(location) => sites.extend(
+                location.clone().map(|location| EngineSite::at_configured_path(source, location)),
+            ),
             None => {
                 let Some(site) = EngineSite::detect(source) else { continue };
                 sites.push(site);
@@ -69,16 +69,17 @@ pub fn discover(places: &EnginePaths) -> Vec<EngineSite> {
 
 impl EngineSite {
     /// Creates a site for an engine at a configured path.
-    pub fn configured(source: Source, place: PathBuf) -> Self {
-        Self { source, place, is_configured: true, owner: None }
+    pub fn at_configured_path(source: Source, location: PathBuf) -> Self {
+        Self { source, place: location, is_configured: true, owner: None }
     }
 
     /// Looks for an engine at its default location. Returns `None` if it is not installed. Reads
     /// files, so it may block.
     pub fn detect(source: Source) -> Option<Self> {
         let first = |paths: &[&str]| paths.iter().map(PathBuf::from).find(|path| path.exists());
-        let beside = |programs: &[&str], place: &str| first(programs).map(|_| PathBuf::from(place));
-        let place = match (source.engine, source.user) {
+        let beside =
+            |programs: &[&str], location: &str| first(programs).map(|_| PathBuf::from(location));
+        let location = match (source.engine, source.user) {
             (Engine::Podman, Some(user)) => {
                 Some(format!("/run/user/{user}/podman/podman.sock").into())
             }
@@ -127,7 +128,7 @@ impl EngineSite {
             let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
             user.map_or_else(|| uid.to_string(), |user| user.name)
         });
-        Some(Self { source, place, is_configured: false, owner })
+        Some(Self { source, place: location, is_configured: false, owner })
     }
 
     /// Returns the base name, without `.socket` or `.service`, of the systemd units that

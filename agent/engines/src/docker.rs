@@ -61,9 +61,9 @@ pub(super) struct Docker {
     prefix: String,
     /// Cached results of `inspect` by container id, each with the container's state when it was
     /// inspected.
-    inspected: BTreeMap<String, (String, ContainerDetails)>,
+    inspections: BTreeMap<String, (String, ContainerDetails)>,
     /// Whether the listing must be repeated, because it ran out of time or an inspection failed.
-    is_behind: bool,
+    needs_relist: bool,
     /// The ids of containers that had an event, and the task that reads them.
     events: Option<(mpsc::Receiver<String>, AbortOnDropHandle<()>)>,
 }
@@ -143,13 +143,13 @@ impl Docker {
             site: site.clone(),
             client,
             prefix: String::new(),
-            inspected,
-            is_behind: false,
+            inspections: inspected,
+            needs_relist: false,
             events: None,
         }
     }
 
-    async fn get<T: DeserializeOwned + Send + 'static>(
+    async fn get_json<T: DeserializeOwned + Send + 'static>(
         &mut self,
         path: &str,
     ) -> Result<T, EngineError> {
@@ -163,8 +163,8 @@ impl Docker {
         parse_json(success_body(response)?).await
     }
 
-    async fn inspect(&mut self, id: &str) -> Result<ContainerDetails, EngineError> {
-        self.get(&format!("/containers/{}/json", url_encoded(id, false))).await
+    async fn inspect_container(&mut self, id: &str) -> Result<ContainerDetails, EngineError> {
+        self.get_json(&format!("/containers/{}/json", url_encoded(id, false))).await
     }
 
     /// Returns the pid of a container's init process: 0 if it is stopped, `None` if there is no
@@ -191,8 +191,8 @@ impl Docker {
             .map_or_else(|| name.to_owned(), |user| format!("{name}@{user}"));
         // Prefer the inspected state, which is newer than the listed one. dockerd sends the `die`
         // event before its list shows the exit, and no further event follows.
-        let later = self.inspected.get(&id).and_then(|(_, it)| it.state.status.clone());
-        let runs = |word: &str| !state_of(word).is_off();
+        let later = self.inspections.get(&id).and_then(|(_, it)| it.state.status.clone());
+        let runs = |word: &str| !parse_container_state(word).is_off();
         let (word, network_settings) = match (state.unwrap_or_default(), later) {
             (listed, Some(inspected)) if runs(&listed) && !runs(&inspected) => (inspected, None),
             (listed, _) => (listed, network_settings),
@@ -202,7 +202,7 @@ impl Docker {
             &id,
             &name,
             Kind::Container,
-            state_of(&word),
+            parse_container_state(&word),
             &word,
         );
         guest.image = image;
@@ -217,7 +217,8 @@ impl Docker {
             );
             guest.macs.extend(mac);
         }
-        let Some((_, ContainerDetails { state, host_config, .. })) = self.inspected.get(&id) else {
+        let Some((_, ContainerDetails { state, host_config, .. })) = self.inspections.get(&id)
+        else {
             return guest;
         };
         let is_off = guest.state.is_off();
@@ -260,7 +261,7 @@ impl Driver for Docker {
             negotiated.map(|(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
         // Events may have been missed. Keep only inspections of containers whose process still
         // runs.
-        self.inspected.retain(|_, (_, inspected)| processes::exists(inspected.state.pid));
+        self.inspections.retain(|_, (_, inspected)| processes::process_exists(inspected.state.pid));
         success_body(response).map(drop)
     }
 
@@ -283,45 +284,47 @@ impl Driver for Docker {
         Ok(())
     }
 
-    async fn list(&mut self) -> Result<Vec<Guest>, EngineError> {
+    async fn list_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
         while let Some(id) = self.events.as_mut().and_then(|(ids, _)| ids.try_recv().ok()) {
-            self.inspected.remove(&id);
+            self.inspections.remove(&id);
         }
-        let mut all: Vec<ContainerSummary> = self.get("/containers/json?all=1").await?;
+        let mut all: Vec<ContainerSummary> = self.get_json("/containers/json?all=1").await?;
         all.truncate(GUESTS_MAX + 1);
         let states: BTreeSet<_> =
             all.iter().map(|it| (&*it.id, it.state.as_deref().unwrap_or_default())).collect();
-        self.inspected.retain(|id, (state, inspected)| {
+        self.inspections.retain(|id, (state, inspected)| {
             states.contains(&(id, state))
                 && inspected.failed.is_none_or(|at| at.elapsed() < INSPECT_RETRY_DELAY)
         });
         let begun = Instant::now();
-        self.is_behind = false;
+        self.needs_relist = false;
         for (id, state) in states {
-            if self.inspected.contains_key(id) {
+            if self.inspections.contains_key(id) {
                 continue;
             }
             if self.events.is_some() && begun.elapsed() >= INSPECT_TIMEOUT {
-                self.is_behind = true;
+                self.needs_relist = true;
                 break;
             }
-            let inspected =
-                timeout(INSPECT_TIMEOUT, self.inspect(id)).await.ok().and_then(Result::ok);
+            let inspected = timeout(INSPECT_TIMEOUT, self.inspect_container(id))
+                .await
+                .ok()
+                .and_then(Result::ok);
             // List again if the inspection failed, because the container could have just died
             // without the listing showing it.
-            self.is_behind |= inspected.is_none();
+            self.needs_relist |= inspected.is_none();
             let failed =
                 ContainerDetails { failed: Some(Instant::now()), ..ContainerDetails::default() };
-            self.inspected.insert(id.to_owned(), (state.to_owned(), inspected.unwrap_or(failed)));
+            self.inspections.insert(id.to_owned(), (state.to_owned(), inspected.unwrap_or(failed)));
         }
         Ok(all.into_iter().map(|listed| self.to_guest(listed)).collect())
     }
 
-    async fn changed(&mut self) -> bool {
-        let Some((ids, _)) = self.events.as_mut().filter(|_| !self.is_behind) else {
-            return self.is_behind;
+    async fn wait_for_change(&mut self) -> bool {
+        let Some((ids, _)) = self.events.as_mut().filter(|_| !self.needs_relist) else {
+            return self.needs_relist;
         };
-        ids.recv().await.map(|id| self.inspected.remove(&id)).is_some()
+        ids.recv().await.map(|id| self.inspections.remove(&id)).is_some()
     }
 
     async fn ping(&mut self) -> Result<(), EngineError> {
@@ -336,7 +339,7 @@ impl Driver for Docker {
 
 /// Starts or stops a container. Uses its systemd unit if it has one, because systemd would
 /// otherwise undo the action.
-pub(super) async fn power(
+pub(super) async fn apply_power_action(
     site: &EngineSite,
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {
@@ -355,13 +358,13 @@ pub(super) async fn power(
         )
         .await?
         {
-            let taken = systemd::control_unit(site.source.user, unit, order.action).await?;
+            let outcome = systemd::control_unit(site.source.user, unit, order.action).await?;
             // Check that stopping the unit stopped the container, since one that was started
             // manually survives that. An error counts as stopped: Podman returns one while it
             // removes a container.
             let runs = |pid: Result<Option<_>, EngineError>| matches!(pid, Ok(Some(1..)));
             if order.action != Action::Stop || !runs(docker.pid_of(name).await) {
-                return Ok(taken);
+                return Ok(outcome);
             }
         } else if pid.is_none() && order.id == order.name {
             return Ok(PowerOutcome::NoUnit);
@@ -370,7 +373,7 @@ pub(super) async fn power(
     // Without an explicit timeout, Podman kills a container immediately on restart.
     let ends = matches!(order.action, Action::Stop | Action::Restart);
     let ContainerDetails { config, host_config, .. } =
-        if ends { docker.inspect(&order.id).await? } else { ContainerDetails::default() };
+        if ends { docker.inspect_container(&order.id).await? } else { ContainerDetails::default() };
     let own = config.stop_timeout.map_or(Some(STOP_SECONDS), |seconds| u64::try_from(seconds).ok());
     let seconds = order.timeout_s.or(own).filter(|_| ends);
     let verb = if order.action == Action::Resume { "unpause" } else { order.action.as_str() };
@@ -441,8 +444,8 @@ fn success_body(response: Response<Bytes>) -> Result<Bytes, EngineError> {
     Err(EngineError::failed(format!("{} ({status})", message.trim())))
 }
 
-fn state_of(word: &str) -> State {
-    match word {
+fn parse_container_state(status: &str) -> State {
+    match status {
         "running" => State::Running,
         "created" | "configured" | "initialized" | "exited" | "stopped" => State::Stopped,
         "restarting" => State::Starting,

@@ -59,11 +59,11 @@ pub(super) trait Driver: Send {
     fn subscribe(&mut self) -> impl Future<Output = Result<(), EngineError>> + Send;
 
     /// Lists all guests.
-    fn list(&mut self) -> impl Future<Output = Result<Vec<Guest>, EngineError>> + Send;
+    fn list_guests(&mut self) -> impl Future<Output = Result<Vec<Guest>, EngineError>> + Send;
 
     /// Waits for a sign that the guest list has changed. Returns `false` if the event stream has
     /// ended. Cancel-safe.
-    fn changed(&mut self) -> impl Future<Output = bool> + Send;
+    fn wait_for_change(&mut self) -> impl Future<Output = bool> + Send;
 
     /// Checks that the engine still responds.
     fn ping(&mut self) -> impl Future<Output = Result<(), EngineError>> + Send;
@@ -93,7 +93,7 @@ mod tests {
     use super::parse_time_ms;
 
     #[test]
-    fn time_parses_in_any_zone_and_never_is_none() {
+    fn time_parses_in_any_zone_and_zero_time_is_none() {
         for text in [
             "1970-01-02T00:00:00.5Z",
             "1970-01-02T08:00:00.500000001+08:00",

@@ -32,7 +32,7 @@ const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Sends sequential requests to one engine over a keep-alive connection.
 pub(super) struct EngineHttpClient {
     site: EngineSite,
-    kept: Option<Connection>,
+    idle_connection: Option<Connection>,
 }
 
 /// An HTTP connection, closed on drop.
@@ -40,7 +40,7 @@ pub(super) struct Connection(HttpConnection<Full<Bytes>>);
 
 impl EngineHttpClient {
     pub(super) fn new(site: &EngineSite) -> Self {
-        Self { site: site.clone(), kept: None }
+        Self { site: site.clone(), idle_connection: None }
     }
 
     /// Sends a request and reads the whole response.
@@ -50,16 +50,18 @@ impl EngineHttpClient {
         path: &str,
         body: &str,
     ) -> Result<Response<Bytes>, EngineError> {
-        let kept = match self.kept.take() {
-            Some(mut kept) => kept.0.ready().await.ok().map(|()| kept),
+        let reused = match self.idle_connection.take() {
+            Some(mut reused) => reused.0.wait_until_ready().await.ok().map(|()| reused),
             None => None,
         };
-        let mut connection = match kept {
-            Some(kept) => kept,
+        let mut connection = match reused {
+            Some(reused) => reused,
             None => self.connect().await?,
         };
-        let (head, body) =
-            connection.send(Request::builder().method(method).uri(path), body).await?.into_parts();
+        let (head, body) = connection
+            .send_request(Request::builder().method(method).uri(path), body)
+            .await?
+            .into_parts();
         let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|error| {
             match error.is::<LengthLimitError>() {
                 true => EngineError::failed(format!(
@@ -69,7 +71,7 @@ impl EngineHttpClient {
                 false => EngineError::failed(format!("its response is truncated: {error}")),
             }
         })?;
-        self.kept = Some(connection);
+        self.idle_connection = Some(connection);
         Ok(Response::from_parts(head, body.to_bytes()))
     }
 
@@ -79,11 +81,11 @@ impl EngineHttpClient {
         request: Builder,
     ) -> Result<(Response<Incoming>, Connection), EngineError> {
         let mut connection = self.connect().await?;
-        Ok((connection.send(request, "").await?, connection))
+        Ok((connection.send_request(request, "").await?, connection))
     }
 
     pub(super) fn close(&mut self) {
-        self.kept = None;
+        self.idle_connection = None;
     }
 
     async fn connect(&self) -> Result<Connection, EngineError> {
@@ -113,7 +115,7 @@ impl EngineHttpClient {
 }
 
 impl Connection {
-    async fn send(
+    async fn send_request(
         &mut self,
         request: Builder,
         body: &str,

@@ -46,8 +46,8 @@ pub(super) struct Incus {
     location: Option<String>,
     /// The cached state of each running instance and when it was fetched, keyed by id and start
     /// time.
-    runs: BTreeMap<(String, Option<u64>), (InstanceState, Instant)>,
-    is_behind: bool,
+    instance_states: BTreeMap<(String, Option<u64>), (InstanceState, Instant)>,
+    needs_relist: bool,
     events: Option<(Arc<Notify>, AbortOnDropHandle<()>)>,
 }
 
@@ -111,8 +111,8 @@ impl Incus {
         Self {
             client: EngineHttpClient::new(site),
             location: None,
-            runs: BTreeMap::new(),
-            is_behind: false,
+            instance_states: BTreeMap::new(),
+            needs_relist: false,
             events: None,
         }
     }
@@ -135,7 +135,7 @@ impl Incus {
         )))
     }
 
-    async fn get<T: DeserializeOwned + Send + 'static>(
+    async fn get_metadata<T: DeserializeOwned + Send + 'static>(
         &mut self,
         path: &str,
     ) -> Result<T, EngineError> {
@@ -148,7 +148,7 @@ impl Incus {
 
 impl Driver for Incus {
     async fn connect(&mut self) -> Result<(), EngineError> {
-        let Server { environment } = self.get("/1.0").await?;
+        let Server { environment } = self.get_metadata("/1.0").await?;
         self.location = environment.server_clustered.then_some(environment.server_name);
         Ok(())
     }
@@ -160,8 +160,8 @@ impl Driver for Incus {
             .header(SEC_WEBSOCKET_VERSION, "13")
             .header(SEC_WEBSOCKET_KEY, data_encoding::BASE64.encode(&rand::random::<[u8; 16]>()));
         let (response, _connection) = self.client.open_stream(request).await?;
-        let (socket, news) = (hyper::upgrade::on(response).await, Arc::new(Notify::new()));
-        let notifier = news.clone();
+        let (socket, changed) = (hyper::upgrade::on(response).await, Arc::new(Notify::new()));
+        let notifier = changed.clone();
         let reading = tokio::spawn(async move {
             // If the engine has no event stream, this task ends at once. The watcher then polls,
             // listing the guests after each reconnect.
@@ -169,17 +169,18 @@ impl Driver for Incus {
                 let _ = read_events(TokioIo::new(socket), &notifier).await;
             }
         });
-        self.events = Some((news, AbortOnDropHandle::new(reading)));
+        self.events = Some((changed, AbortOnDropHandle::new(reading)));
         Ok(())
     }
 
-    async fn list(&mut self) -> Result<Vec<Guest>, EngineError> {
-        let all: Vec<Instance> = self.get("/1.0/instances?recursion=1&all-projects=true").await?;
+    async fn list_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
+        let all: Vec<Instance> =
+            self.get_metadata("/1.0/instances?recursion=1&all-projects=true").await?;
         let own =
             all.into_iter().filter(|it| self.location.is_none() || it.location == self.location);
         let mut guests: Vec<Guest> = own.take(GUESTS_MAX + 1).map(to_guest).collect();
-        let (mut before, begun) = (std::mem::take(&mut self.runs), Instant::now());
-        self.is_behind = false;
+        let (mut before, begun) = (std::mem::take(&mut self.instance_states), Instant::now());
+        self.needs_relist = false;
         for guest in
             guests.iter_mut().filter(|it| matches!(it.state, State::Running | State::Paused))
         {
@@ -190,18 +191,19 @@ impl Driver for Incus {
             let (run, at) = match before.remove(&key) {
                 Some(known) if !is_old(&known) || begun.elapsed() >= STATE_TIMEOUT => known,
                 None if begun.elapsed() >= STATE_TIMEOUT => {
-                    self.is_behind = true;
+                    self.needs_relist = true;
                     continue;
                 }
                 _ => {
-                    let fetched = timeout(STATE_TIMEOUT, self.get(&state_path(&guest.id))).await;
+                    let fetched =
+                        timeout(STATE_TIMEOUT, self.get_metadata(&state_path(&guest.id))).await;
                     (fetched.ok().and_then(Result::ok).unwrap_or_default(), Instant::now())
                 }
             };
             guest.pid = u32::try_from(run.pid).ok().filter(|pid| *pid != 0);
             // Take the addresses from Incus only for VMs and containers whose process is not
             // visible. Those of other containers are read from `/proc`.
-            if guest.kind == Kind::Vm || !guest.pid.is_some_and(processes::exists) {
+            if guest.kind == Kind::Vm || !guest.pid.is_some_and(processes::process_exists) {
                 let all = run
                     .network
                     .iter()
@@ -212,23 +214,23 @@ impl Driver for Incus {
                     .filter_map(|it| it.address.parse().ok())
                     .collect();
             }
-            self.runs.insert(key, (run, at));
+            self.instance_states.insert(key, (run, at));
         }
         Ok(guests)
     }
 
-    async fn changed(&mut self) -> bool {
-        let Some((news, reading)) = self.events.as_mut().filter(|_| !self.is_behind) else {
-            return self.is_behind;
+    async fn wait_for_change(&mut self) -> bool {
+        let Some((changed, reading)) = self.events.as_mut().filter(|_| !self.needs_relist) else {
+            return self.needs_relist;
         };
         tokio::select! {
-            () = news.notified() => true,
+            () = changed.notified() => true,
             _ = reading => false,
         }
     }
 
     async fn ping(&mut self) -> Result<(), EngineError> {
-        self.get::<IgnoredAny>("/").await.map(drop)
+        self.get_metadata::<IgnoredAny>("/").await.map(drop)
     }
 
     async fn disconnect(&mut self) {
@@ -237,7 +239,7 @@ impl Driver for Incus {
     }
 }
 
-pub(super) async fn power(
+pub(super) async fn apply_power_action(
     site: &EngineSite,
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {
@@ -260,7 +262,7 @@ pub(super) async fn power(
     let id =
         begun.operation.rsplit('/').next().and_then(|id| id.split('?').next()).unwrap_or_default();
     let Operation { err } =
-        incus.get(&format!("/1.0/operations/{}/wait", url_encoded(id, false))).await?;
+        incus.get_metadata(&format!("/1.0/operations/{}/wait", url_encoded(id, false))).await?;
     if err.is_empty() { Ok(PowerOutcome::Done) } else { Err(EngineError::failed(err)) }
 }
 
@@ -317,7 +319,7 @@ fn to_guest(instance: Instance) -> Guest {
 /// The content of an event is ignored, because the guests are listed again.
 async fn read_events(
     mut socket: impl AsyncRead + AsyncWrite + Unpin,
-    news: &Notify,
+    changed: &Notify,
 ) -> io::Result<()> {
     loop {
         let (opcode, short) = (socket.read_u8().await? & 0x0f, socket.read_u8().await? & 0x7f);
@@ -336,7 +338,7 @@ async fn read_events(
             }
             _ => {
                 tokio::io::copy(&mut (&mut socket).take(length), &mut tokio::io::sink()).await?;
-                news.notify_one();
+                changed.notify_one();
             }
         }
     }

@@ -30,7 +30,7 @@ use tokio::sync::mpsc;
 use self::polled::PollingDriver;
 use self::watch::EngineWatcher;
 
-pub use discovery::{EnginePaths, EngineSite, discover};
+pub use discovery::{EnginePaths, EngineSite, discover_engines};
 pub use driver::EngineError;
 pub use processes::{Neighbours, Usage, count_running_by_cgroups, network_of, own_macs, usage_of};
 pub use systemd::unit_exists;
@@ -41,21 +41,41 @@ pub async fn watch(site: &EngineSite, reports: &mpsc::Sender<Report>) -> Option<
     let watching = async {
         match site.source.engine {
             Engine::Docker | Engine::Podman => {
-                EngineWatcher::run(site, docker::Docker::new(site), reports).await
+                EngineWatcher::watch_until_denied(site, docker::Docker::new(site), reports).await
             }
-            Engine::Incus => EngineWatcher::run(site, incus::Incus::new(site), reports).await,
-            Engine::Libvirt => EngineWatcher::run(site, libvirt::Libvirt::new(site), reports).await,
+            Engine::Incus => {
+                EngineWatcher::watch_until_denied(site, incus::Incus::new(site), reports).await
+            }
+            Engine::Libvirt => {
+                EngineWatcher::watch_until_denied(site, libvirt::Libvirt::new(site), reports).await
+            }
             Engine::Machined => {
-                EngineWatcher::run(site, machined::Machined::new(site), reports).await
+                EngineWatcher::watch_until_denied(site, machined::Machined::new(site), reports)
+                    .await
             }
             Engine::Lxc => {
-                EngineWatcher::run(site, PollingDriver::new(lxc::Lxc::new(site)), reports).await
+                EngineWatcher::watch_until_denied(
+                    site,
+                    PollingDriver::new(lxc::Lxc::new(site)),
+                    reports,
+                )
+                .await
             }
             Engine::Pve => {
-                EngineWatcher::run(site, PollingDriver::new(pve::Pve::new(site)), reports).await
+                EngineWatcher::watch_until_denied(
+                    site,
+                    PollingDriver::new(pve::Pve::new(site)),
+                    reports,
+                )
+                .await
             }
             Engine::Qemu => {
-                EngineWatcher::run(site, PollingDriver::new(qemu::Qemu::default()), reports).await
+                EngineWatcher::watch_until_denied(
+                    site,
+                    PollingDriver::new(qemu::Qemu::default()),
+                    reports,
+                )
+                .await
             }
             Engine::Other => unknown_engine_error(),
         }
@@ -80,12 +100,12 @@ pub async fn power(site: &EngineSite, order: &PowerOrder) -> Result<PowerOutcome
         return Err(EngineError::failed(format!("{:?} is not a valid guest name", order.name)));
     }
     match site.source.engine {
-        Engine::Docker | Engine::Podman => docker::power(site, order).await,
-        Engine::Incus => incus::power(site, order).await,
-        Engine::Libvirt => libvirt::power(site, order).await,
-        Engine::Machined => machined::power(site, order).await,
-        Engine::Lxc => lxc::power(site, order).await,
-        Engine::Pve => pve::power(site, order).await,
+        Engine::Docker | Engine::Podman => docker::apply_power_action(site, order).await,
+        Engine::Incus => incus::apply_power_action(site, order).await,
+        Engine::Libvirt => libvirt::apply_power_action(site, order).await,
+        Engine::Machined => machined::apply_power_action(site, order).await,
+        Engine::Lxc => lxc::apply_power_action(site, order).await,
+        Engine::Pve => pve::apply_power_action(site, order).await,
         Engine::Qemu | Engine::Other => Err(EngineError::failed("its guests are only shown")),
     }
 }

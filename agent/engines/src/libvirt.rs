@@ -63,10 +63,10 @@ struct Domain {
 
 impl Domain {
     fn encode(&self) -> XdrWriter {
-        XdrWriter::default().text(&self.name).fixed(&self.uuid).number(self.number)
+        XdrWriter::default().put_string(&self.name).put_opaque(&self.uuid).put_u32(self.number)
     }
 
-    fn id(&self) -> String {
+    fn uuid_string(&self) -> String {
         let parts = [0..4, 4..6, 6..8, 8..10, 10..16];
         parts.map(|part| HEXLOWER.encode(&self.uuid[part])).join("-")
     }
@@ -85,19 +85,19 @@ fn require_connection(rpc: &mut Option<LibvirtRpc>) -> Result<&mut LibvirtRpc, E
 impl Driver for Libvirt {
     async fn connect(&mut self) -> Result<(), EngineError> {
         self.devices.clear();
-        self.rpc = Some(open(&self.socket, true).await?);
+        self.rpc = Some(open_connection(&self.socket, true).await?);
         Ok(())
     }
 
     async fn subscribe(&mut self) -> Result<(), EngineError> {
         // Subscribe to the lifecycle events of all domains.
         require_connection(&mut self.rpc)?
-            .call(REGISTER, XdrWriter::default().number(0).number(0))
+            .call_procedure(REGISTER, XdrWriter::default().put_u32(0).put_u32(0))
             .await?
             .map(drop)
     }
 
-    async fn list(&mut self) -> Result<Vec<Guest>, EngineError> {
+    async fn list_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
         let rpc = require_connection(&mut self.rpc)?;
         rpc.has_event = false;
         let all = list_domains(rpc, 0).await?;
@@ -107,93 +107,117 @@ impl Driver for Libvirt {
         let mut guests = Vec::new();
         for domain in all {
             // Skip a domain that has been undefined since it was listed.
-            let Ok(mut reply) = rpc.call(GET_STATE, domain.encode().number(0)).await? else {
+            let Ok(mut reply) = rpc.call_procedure(GET_STATE, domain.encode().put_u32(0)).await?
+            else {
                 continue;
             };
-            let (state, word) = state_of(reply.number()?, reply.number()?);
+            let (state, word) = map_domain_state(reply.read_u32()?, reply.read_u32()?);
             if !self.devices.contains_key(&domain)
-                && let Ok(mut reply) = rpc.call(GET_XML, domain.encode().number(INACTIVE)).await?
+                && let Ok(mut reply) =
+                    rpc.call_procedure(GET_XML, domain.encode().put_u32(INACTIVE)).await?
             {
-                self.devices.insert(domain.clone(), parse_devices(&reply.text()?));
+                self.devices.insert(domain.clone(), parse_devices(&reply.read_string()?));
             }
             let (macs, image) = self.devices.get(&domain).cloned().unwrap_or_default();
             let pid = fs::read_to_string(Path::new(PID_DIR).join(format!("{}.pid", domain.name)));
             let pid = pid.ok().and_then(|pid| pid.trim().parse().ok()).filter(|_| !state.is_off());
             guests.push(Guest {
                 pid,
-                since_ms: pid.and_then(processes::started_ms),
+                since_ms: pid.and_then(processes::start_time_ms),
                 macs,
                 image,
                 manager: autostart
                     .binary_search(&domain)
                     .is_ok()
                     .then(|| Manager::new(ManagerKind::Autostart, "")),
-                machine: machine_id_hash(&domain.id()),
+                machine: machine_id_hash(&domain.uuid_string()),
                 is_transient: transient.binary_search(&domain).is_ok(),
-                ..Guest::new(Engine::Libvirt, &domain.id(), &domain.name, Kind::Vm, state, word)
+                ..Guest::new(
+                    Engine::Libvirt,
+                    &domain.uuid_string(),
+                    &domain.name,
+                    Kind::Vm,
+                    state,
+                    word,
+                )
             });
         }
         Ok(guests)
     }
 
-    async fn changed(&mut self) -> bool {
+    async fn wait_for_change(&mut self) -> bool {
         let Some(rpc) = &mut self.rpc else { return false };
         rpc.wait_for_event().await
     }
 
     async fn ping(&mut self) -> Result<(), EngineError> {
-        require_connection(&mut self.rpc)?.call(GET_VERSION, XdrWriter::default()).await?.map(drop)
+        require_connection(&mut self.rpc)?
+            .call_procedure(GET_VERSION, XdrWriter::default())
+            .await?
+            .map(drop)
     }
 
     async fn disconnect(&mut self) {
         if let Some(mut rpc) = self.rpc.take() {
             // libvirt logs an error if a client disconnects without closing.
-            let _ = rpc.call(CLOSE, XdrWriter::default()).await;
+            let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
         }
     }
 }
 
-pub(super) async fn power(
+pub(super) async fn apply_power_action(
     site: &EngineSite,
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {
     let place = site.place.to_string_lossy();
-    let mut rpc = open(Path::new(place.strip_suffix("-ro").unwrap_or(&place)), false).await?;
-    let domain =
-        list_domains(&mut rpc, 0).await?.into_iter().find(|domain| domain.id() == order.id);
+    let mut rpc =
+        open_connection(Path::new(place.strip_suffix("-ro").unwrap_or(&place)), false).await?;
+    let domain = list_domains(&mut rpc, 0)
+        .await?
+        .into_iter()
+        .find(|domain| domain.uuid_string() == order.id);
     let domain = domain
         .ok_or_else(|| EngineError::failed(format!("there is no domain {}", order.id)))?
         .encode();
-    let (procedure, arguments, taken) = match order.action {
-        Action::Start => (CREATE, domain.number(0), PowerOutcome::Done),
-        Action::Stop => (SHUTDOWN, domain.number(0), PowerOutcome::Begun),
-        Action::Restart => (REBOOT, domain.number(0), PowerOutcome::Untold),
-        Action::Kill => (DESTROY, domain.number(0), PowerOutcome::Done),
+    let (procedure, arguments, outcome) = match order.action {
+        Action::Start => (CREATE, domain.put_u32(0), PowerOutcome::Done),
+        Action::Stop => (SHUTDOWN, domain.put_u32(0), PowerOutcome::Begun),
+        Action::Restart => (REBOOT, domain.put_u32(0), PowerOutcome::Untold),
+        Action::Kill => (DESTROY, domain.put_u32(0), PowerOutcome::Done),
         Action::Pause => (SUSPEND, domain, PowerOutcome::Done),
         Action::Resume => (RESUME, domain, PowerOutcome::Done),
     };
-    let done = rpc.call(procedure, arguments).await?;
-    let _ = rpc.call(CLOSE, XdrWriter::default()).await;
-    done.map(|_| taken)
+    let done = rpc.call_procedure(procedure, arguments).await?;
+    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
+    done.map(|_| outcome)
 }
 
 /// Connects to libvirt's default hypervisor.
-async fn open(socket: &Path, only_reads: bool) -> Result<LibvirtRpc, EngineError> {
+async fn open_connection(socket: &Path, only_reads: bool) -> Result<LibvirtRpc, EngineError> {
     let mut rpc = LibvirtRpc::connect(socket).await?;
-    let mut auth_types = rpc.call(AUTH_LIST, XdrWriter::default()).await??;
-    if auth_types.number()? > 0 && auth_types.number()? == POLKIT {
-        rpc.call(AUTH_POLKIT, XdrWriter::default()).await??;
+    let mut auth_types = rpc.call_procedure(AUTH_LIST, XdrWriter::default()).await??;
+    if auth_types.read_u32()? > 0 && auth_types.read_u32()? == POLKIT {
+        rpc.call_procedure(AUTH_POLKIT, XdrWriter::default()).await??;
     }
-    rpc.call(OPEN, XdrWriter::default().number(1).text("").number(only_reads.into())).await??;
+    rpc.call_procedure(
+        OPEN,
+        XdrWriter::default().put_u32(1).put_string("").put_u32(only_reads.into()),
+    )
+    .await??;
     Ok(rpc)
 }
 
 /// Lists the domains that match `flags`, sorted.
 async fn list_domains(rpc: &mut LibvirtRpc, flags: u32) -> Result<Vec<Domain>, EngineError> {
-    let mut reply = rpc.call(LIST, XdrWriter::default().number(1).number(flags)).await??;
-    let count = (reply.number()? as usize).min(GUESTS_MAX + 1);
+    let mut reply =
+        rpc.call_procedure(LIST, XdrWriter::default().put_u32(1).put_u32(flags)).await??;
+    let count = (reply.read_u32()? as usize).min(GUESTS_MAX + 1);
     let domain = |_| {
-        Ok(Domain { name: reply.text()?, uuid: reply.fixed(16)?.into(), number: reply.number()? })
+        Ok(Domain {
+            name: reply.read_string()?,
+            uuid: reply.read_opaque(16)?.into(),
+            number: reply.read_u32()?,
+        })
     };
     let mut all = (0..count).map(domain).collect::<Result<Vec<_>, EngineError>>()?;
     all.sort();
@@ -213,7 +237,7 @@ fn parse_devices(xml: &str) -> (Vec<String>, Option<String>) {
 }
 
 /// Maps a `virDomainState` and its reason to a state and virsh's label for it.
-fn state_of(state: u32, reason: u32) -> (State, &'static str) {
+fn map_domain_state(state: u32, reason: u32) -> (State, &'static str) {
     match (state, reason) {
         (1, _) => (State::Running, "running"),
         (2, _) => (State::Running, "idle"),

@@ -17,20 +17,20 @@ pub(super) struct Lxc {
     folder: PathBuf,
     /// Whether Proxmox VE is installed. It keeps its containers here under their numeric ids, and
     /// its own driver lists them.
-    is_of_pve: bool,
+    has_pve: bool,
 }
 
 impl Lxc {
     pub(super) fn new(site: &EngineSite) -> Self {
         Self {
             folder: site.place.clone(),
-            is_of_pve: EngineSite::detect(Engine::Pve.into()).is_some(),
+            has_pve: EngineSite::detect(Engine::Pve.into()).is_some(),
         }
     }
 }
 
 impl GuestScanner for Lxc {
-    fn scan(&mut self) -> Result<Vec<Guest>, EngineError> {
+    fn scan_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
         fs::read_dir(&self.folder).map_err(|error| EngineError::from_io(&self.folder, &error))?;
         let mut folders = sorted_entries(&self.folder);
         // Keep a directory unless its `config` is known to be missing, because other users usually
@@ -46,16 +46,16 @@ impl GuestScanner for Lxc {
         let running: Vec<&Path> = running.map(Path::new).collect();
         let guest = |folder: &PathBuf| {
             let name = folder.file_name()?.to_str()?;
-            let is_own = !self.is_of_pve || name.parse::<u32>().is_err();
+            let is_own = !self.has_pve || name.parse::<u32>().is_err();
             is_own.then(|| read_container(folder, name, running.contains(&folder.as_path())))
         };
         Ok(folders.iter().filter_map(guest).collect())
     }
 }
 
-fn read_container(folder: &Path, name: &str, runs: bool) -> Guest {
+fn read_container(folder: &Path, name: &str, is_running: bool) -> Guest {
     let group = processes::cgroup_dir(&format!("/lxc.payload.{name}"));
-    let (state, word) = match runs {
+    let (state, word) = match is_running {
         false => (State::Stopped, "STOPPED"),
         true if processes::is_frozen(&group) => (State::Paused, "FROZEN"),
         true => (State::Running, "RUNNING"),
@@ -68,10 +68,10 @@ fn read_container(folder: &Path, name: &str, runs: bool) -> Guest {
             .map(|(key, value)| (key.trim(), value.trim()))
     };
     let starts = pairs().any(|pair| pair == ("lxc.start.auto", "1"));
-    let pid = runs.then(|| processes::init_pid(&group)).flatten();
+    let pid = is_running.then(|| processes::init_pid(&group)).flatten();
     Guest {
         pid,
-        since_ms: pid.and_then(processes::started_ms),
+        since_ms: pid.and_then(processes::start_time_ms),
         macs: pairs()
             .filter(|(key, _)| key.ends_with(".hwaddr"))
             .map(|(_, mac)| mac.to_owned())
@@ -82,12 +82,12 @@ fn read_container(folder: &Path, name: &str, runs: bool) -> Guest {
     }
 }
 
-pub(super) async fn power(
+pub(super) async fn apply_power_action(
     site: &EngineSite,
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {
     // Without --nokill, lxc-stop kills after a minute.
-    let (argv, taken): (&[&str], _) = match order.action {
+    let (argv, outcome): (&[&str], _) = match order.action {
         Action::Start => (&["lxc-start"], PowerOutcome::Done),
         Action::Stop => (&["lxc-stop", "--nokill", "--nowait"], PowerOutcome::Begun),
         Action::Restart => (&["lxc-stop", "--reboot", "--nowait"], PowerOutcome::Begun),
@@ -96,5 +96,5 @@ pub(super) async fn power(
         Action::Resume => (&["lxc-unfreeze"], PowerOutcome::Done),
     };
     let which = ["--lxcpath", &site.place.to_string_lossy(), "--name", &order.name];
-    command::run(None, &[argv, &which].concat()).await.map(|_| taken)
+    command::run_command(None, &[argv, &which].concat()).await.map(|_| outcome)
 }

@@ -55,7 +55,7 @@ impl Machined {
         }
     }
 
-    fn bus(&self) -> Result<&Bus, EngineError> {
+    fn connected_bus(&self) -> Result<&Bus, EngineError> {
         self.bus
             .as_ref()
             .ok_or_else(|| EngineError::new(Health::Absent, "the bus is not connected"))
@@ -70,14 +70,14 @@ impl Driver for Machined {
 
     async fn subscribe(&mut self) -> Result<(), EngineError> {
         self.signals = Some(
-            MessageStream::for_match_rule(SIGNALS, &self.bus()?.0, None)
+            MessageStream::for_match_rule(SIGNALS, &self.connected_bus()?.0, None)
                 .await
                 .map_err(bus_error)?,
         );
         Ok(())
     }
 
-    async fn list(&mut self) -> Result<Vec<Guest>, EngineError> {
+    async fn list_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
         self.images = with_mtime(IMAGES.into()).1;
         let Self { bus: Some(bus), signals: Some(signals), .. } = self else {
             return Ok(Vec::new());
@@ -88,7 +88,7 @@ impl Driver for Machined {
         Ok(guests)
     }
 
-    async fn changed(&mut self) -> bool {
+    async fn wait_for_change(&mut self) -> bool {
         let Some(signals) = &mut self.signals else { return false };
         loop {
             match timeout(POLL_INTERVAL, signals.next()).await {
@@ -101,7 +101,9 @@ impl Driver for Machined {
 
     async fn ping(&mut self) -> Result<(), EngineError> {
         if self.has_machines {
-            self.bus()?.call(MANAGER, "org.freedesktop.DBus.Peer.Ping", &()).await?;
+            self.connected_bus()?
+                .call_method(MANAGER, "org.freedesktop.DBus.Peer.Ping", &())
+                .await?;
         }
         Ok(())
     }
@@ -113,10 +115,12 @@ impl Driver for Machined {
 
 /// Lists the running machines, and the images that are not running.
 async fn list_guests(bus: &Bus) -> Result<Vec<Guest>, EngineError> {
-    let reply = bus.call(MANAGER, "org.freedesktop.machine1.Manager.ListMachines", &()).await?;
+    let reply =
+        bus.call_method(MANAGER, "org.freedesktop.machine1.Manager.ListMachines", &()).await?;
     let machines: Vec<(String, String, String, OwnedObjectPath)> =
         reply.body().deserialize().map_err(bus_error)?;
-    let reply = bus.call(MANAGER, "org.freedesktop.machine1.Manager.ListImages", &()).await?;
+    let reply =
+        bus.call_method(MANAGER, "org.freedesktop.machine1.Manager.ListImages", &()).await?;
     let images: Vec<(String, String, bool, u64, u64, u64, OwnedObjectPath)> =
         reply.body().deserialize().map_err(bus_error)?;
     let images: Vec<&str> =
@@ -130,7 +134,11 @@ async fn list_guests(bus: &Bus) -> Result<Vec<Guest>, EngineError> {
         let all = ("org.freedesktop.machine1.Machine",);
         // Skip a machine that has exited since it was listed.
         let Ok(reply) = bus
-            .call((MACHINED, object.as_str()), "org.freedesktop.DBus.Properties.GetAll", &all)
+            .call_method(
+                (MACHINED, object.as_str()),
+                "org.freedesktop.DBus.Properties.GetAll",
+                &all,
+            )
             .await
         else {
             continue;
@@ -154,38 +162,40 @@ fn guest_from_properties(
     kind: Kind,
     mut properties: BTreeMap<String, OwnedVariant>,
 ) -> Guest {
-    fn take<T: TryFrom<OwnedVariant>>(
+    fn take_property<T: TryFrom<OwnedVariant>>(
         properties: &mut BTreeMap<String, OwnedVariant>,
         name: &str,
     ) -> Option<T> {
         properties.remove(name)?.try_into().ok()
     }
-    let word: String = take(&mut properties, "State").unwrap_or_default();
+    let word: String = take_property(&mut properties, "State").unwrap_or_default();
     let state = match word.as_str() {
         "opening" => State::Starting,
         "running" => State::Running,
         "closing" => State::Stopping,
         _ => State::Unknown,
     };
-    let unit = take::<String>(&mut properties, "Unit").filter(|unit| unit.ends_with(".service"));
+    let unit =
+        take_property::<String>(&mut properties, "Unit").filter(|unit| unit.ends_with(".service"));
     Guest {
-        since_ms: take::<u64>(&mut properties, "Timestamp").map(|micros| micros / 1000),
-        pid: take(&mut properties, "Leader"),
-        image: take::<String>(&mut properties, "RootDirectory").filter(|root| !root.is_empty()),
+        since_ms: take_property::<u64>(&mut properties, "Timestamp").map(|micros| micros / 1000),
+        pid: take_property(&mut properties, "Leader"),
+        image: take_property::<String>(&mut properties, "RootDirectory")
+            .filter(|root| !root.is_empty()),
         manager: unit.map(|unit| Manager::new(ManagerKind::Systemd, &unit)),
-        machine: take::<Vec<u8>>(&mut properties, "Id")
+        machine: take_property::<Vec<u8>>(&mut properties, "Id")
             .and_then(|id| machine_id_hash(&HEXLOWER.encode(&id))),
         ..Guest::new(Engine::Machined, name, name, kind, state, &word)
     }
 }
 
-pub(super) async fn power(
+pub(super) async fn apply_power_action(
     site: &EngineSite,
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {
     let bus = Bus::connect(&site.place).await?;
     let signal = match order.action {
-        Action::Start => return start(&bus, &order.name).await,
+        Action::Start => return start_machine(&bus, &order.name).await,
         Action::Stop => POWER_OFF,
         Action::Restart => REBOOT,
         Action::Kill => KILL,
@@ -203,7 +213,7 @@ pub(super) async fn power(
         }
         Some(_) => {}
     }
-    bus.call(
+    bus.call_method(
         MANAGER,
         "org.freedesktop.machine1.Manager.KillMachine",
         &(&order.name, "leader", signal),
@@ -213,21 +223,22 @@ pub(super) async fn power(
 }
 
 /// Starts a machine like `machinectl start`.
-async fn start(bus: &Bus, name: &str) -> Result<PowerOutcome, EngineError> {
+async fn start_machine(bus: &Bus, name: &str) -> Result<PowerOutcome, EngineError> {
     let unit = format!("systemd-nspawn@{name}.service");
     let manager = (SYSTEMD, "/org/freedesktop/systemd1");
-    let reply =
-        bus.call(manager, "org.freedesktop.systemd1.Manager.StartUnit", &(&unit, "fail")).await?;
+    let reply = bus
+        .call_method(manager, "org.freedesktop.systemd1.Manager.StartUnit", &(&unit, "fail"))
+        .await?;
     let job: OwnedObjectPath = reply.body().deserialize().map_err(bus_error)?;
     let state = ("org.freedesktop.systemd1.Job", "State");
     while bus
-        .call((SYSTEMD, job.as_str()), "org.freedesktop.DBus.Properties.Get", &state)
+        .call_method((SYSTEMD, job.as_str()), "org.freedesktop.DBus.Properties.Get", &state)
         .await
         .is_ok()
     {
         sleep(JOB_POLL_INTERVAL).await;
     }
-    match bus.state_of(&unit).await?.as_str() {
+    match bus.unit_active_state(&unit).await?.as_str() {
         "active" => Ok(PowerOutcome::Done),
         state => {
             Err(EngineError::failed(format!("{unit} is {state}: `journalctl -u {unit}` shows why")))

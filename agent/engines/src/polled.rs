@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads an engine's guests. May block.
 pub(super) trait GuestScanner: Send + 'static {
-    fn scan(&mut self) -> Result<Vec<Guest>, EngineError>;
+    fn scan_guests(&mut self) -> Result<Vec<Guest>, EngineError>;
 }
 
 /// Adapts a [`GuestScanner`] to a driver. A hung file read occupies at most one thread.
@@ -34,16 +34,16 @@ impl<L: GuestScanner> Driver for PollingDriver<L> {
         Ok(())
     }
 
-    async fn list(&mut self) -> Result<Vec<Guest>, EngineError> {
+    async fn list_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
         let scanner = self.0.clone();
         let looking = spawn_blocking(move || match scanner.try_lock() {
-            Ok(mut scanner) => scanner.scan(),
+            Ok(mut scanner) => scanner.scan_guests(),
             Err(_) => Err(EngineError::new(Health::Hung, "its files do not answer")),
         });
         looking.await.map_err(EngineError::failed)?
     }
 
-    async fn changed(&mut self) -> bool {
+    async fn wait_for_change(&mut self) -> bool {
         sleep(POLL_INTERVAL).await;
         true
     }

@@ -159,16 +159,16 @@ pub fn count_running_by_cgroups(source: Source) -> Option<u32> {
     }
 }
 
-pub(super) fn exists(pid: u32) -> bool {
+pub(super) fn process_exists(pid: u32) -> bool {
     pid != 0 && Path::new(&format!("/proc/{pid}")).exists()
 }
 
-pub(super) fn parent(pid: u32) -> Option<u32> {
+pub(super) fn parent_pid(pid: u32) -> Option<u32> {
     stat_field(pid, 4)?.try_into().ok()
 }
 
 /// Returns the start time of a process, in Unix milliseconds.
-pub(super) fn started_ms(pid: u32) -> Option<u64> {
+pub(super) fn start_time_ms(pid: u32) -> Option<u64> {
     // Cached, because the kernel recomputes the boot time when the clock is set, which would shift
     // every start time.
     static BOOT_S: OnceLock<Option<u64>> = OnceLock::new();
@@ -179,12 +179,12 @@ pub(super) fn started_ms(pid: u32) -> Option<u64> {
 
 /// Returns whether a process is stopped by a signal.
 pub(super) fn is_stopped(pid: u32) -> bool {
-    status(pid).contains("\nState:\tT")
+    read_proc_status(pid).contains("\nState:\tT")
 }
 
 /// Returns whether a process is in a nested PID namespace.
 pub(super) fn is_in_container(pid: u32) -> bool {
-    status(pid)
+    read_proc_status(pid)
         .lines()
         .any(|line| line.starts_with("NSpid:") && line.split_whitespace().count() > 2)
 }
@@ -247,17 +247,17 @@ fn stat_field(pid: u32, field: usize) -> Option<u64> {
     line.rsplit_once(") ")?.1.split(' ').nth(field - 3)?.parse().ok()
 }
 
-fn status(pid: u32) -> String {
+fn read_proc_status(pid: u32) -> String {
     fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default()
 }
 
 fn resident_kib(pid: u32) -> Option<u64> {
-    parse_keyed_number(&status(pid), "VmRSS:")
+    parse_keyed_number(&read_proc_status(pid), "VmRSS:")
 }
 
 /// Parses the number on the line that begins with `key`.
-fn parse_keyed_number(text: &str, start: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(start))?.split_whitespace().next()?.parse().ok()
+fn parse_keyed_number(text: &str, key: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(key))?.split_whitespace().next()?.parse().ok()
 }
 
 /// Returns the MAC address from which a link-local address was derived (RFC 4291, appendix A).

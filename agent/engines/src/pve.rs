@@ -43,7 +43,7 @@ impl Pve {
         Self { folder: site.place.clone(), configs: BTreeMap::new() }
     }
 
-    fn read(&self, file: &str) -> Result<String, EngineError> {
+    fn read_file(&self, file: &str) -> Result<String, EngineError> {
         let path = self.folder.join(file);
         let bytes = fs::read(&path).map_err(|error| EngineError::from_io(&path, &error))?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -51,7 +51,7 @@ impl Pve {
 
     /// Returns the guests on this host, by id.
     fn local_guests(&self) -> Result<BTreeMap<String, VmListEntry>, EngineError> {
-        let VmList { mut ids } = serde_json::from_str(&self.read(".vmlist")?)
+        let VmList { mut ids } = serde_json::from_str(&self.read_file(".vmlist")?)
             .map_err(|error| EngineError::failed(format!(".vmlist cannot be parsed: {error}")))?;
         let link = self.folder.join("local");
         let local = fs::read_link(&link).map_err(|error| EngineError::from_io(&link, &error))?;
@@ -61,10 +61,11 @@ impl Pve {
 }
 
 impl GuestScanner for Pve {
-    fn scan(&mut self) -> Result<Vec<Guest>, EngineError> {
+    fn scan_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
         let own = self.local_guests()?;
-        let (rrd, ha) = (self.read(".rrd")?, self.read("ha/resources.cfg").unwrap_or_default());
-        let words: BTreeMap<&str, &str> = rrd.lines().filter_map(parse_rrd_status).collect();
+        let (rrd, ha) =
+            (self.read_file(".rrd")?, self.read_file("ha/resources.cfg").unwrap_or_default());
+        let statuses: BTreeMap<&str, &str> = rrd.lines().filter_map(parse_rrd_status).collect();
         self.configs
             .retain(|id, (version, _)| own.get(id).is_some_and(|entry| entry.version == *version));
         let mut guests = Vec::new();
@@ -75,7 +76,9 @@ impl GuestScanner for Pve {
                 (Kind::Vm, "qemu-server")
             };
             if !self.configs.contains_key(&id) {
-                let Ok(config) = self.read(&format!("local/{folder}/{id}.conf")) else { continue };
+                let Ok(config) = self.read_file(&format!("local/{folder}/{id}.conf")) else {
+                    continue;
+                };
                 self.configs.insert(id.clone(), (entry.version, config));
             }
             let is_ha =
@@ -83,7 +86,7 @@ impl GuestScanner for Pve {
             guests.extend(parse_guest(
                 &id,
                 kind,
-                words.get(&*id).unwrap_or(&"unknown"),
+                statuses.get(&*id).unwrap_or(&"unknown"),
                 &self.configs[&id].1,
                 is_ha,
             ));
@@ -101,7 +104,7 @@ fn parse_rrd_status(line: &str) -> Option<(&str, &str)> {
 }
 
 /// Builds a guest from its configuration. Returns `None` for a template.
-fn parse_guest(id: &str, kind: Kind, word: &str, config: &str, is_ha: bool) -> Option<Guest> {
+fn parse_guest(id: &str, kind: Kind, status: &str, config: &str, is_ha: bool) -> Option<Guest> {
     // Stop at the first snapshot section.
     let pairs = || {
         config
@@ -114,7 +117,7 @@ fn parse_guest(id: &str, kind: Kind, word: &str, config: &str, is_ha: bool) -> O
     if value("template") == Some("1") {
         return None;
     }
-    let state = match word {
+    let state = match status {
         "running" => State::Running,
         "stopped" => State::Stopped,
         "paused" | "suspended" | "prelaunch" => State::Paused,
@@ -140,7 +143,7 @@ fn parse_guest(id: &str, kind: Kind, word: &str, config: &str, is_ha: bool) -> O
         value("tags").unwrap_or_default().split([';', ',', ' ']).filter(|tag| !tag.is_empty());
     Some(Guest {
         pid,
-        since_ms: pid.and_then(processes::started_ms),
+        since_ms: pid.and_then(processes::start_time_ms),
         macs: networks.filter_map(|option| mac(&option)).collect(),
         manager,
         tags: tags.map(str::to_owned).collect(),
@@ -153,12 +156,12 @@ fn parse_guest(id: &str, kind: Kind, word: &str, config: &str, is_ha: bool) -> O
             value("name").or(value("hostname")).unwrap_or(id),
             kind,
             state,
-            word,
+            status,
         )
     })
 }
 
-pub(super) async fn power(
+pub(super) async fn apply_power_action(
     site: &EngineSite,
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {
@@ -168,7 +171,7 @@ pub(super) async fn power(
         .get(&order.id)
         .ok_or_else(|| EngineError::failed(format!("this host has no guest {}", order.id)))?;
     let (id, seconds) = (order.id.as_str(), order.deadline().as_secs().to_string());
-    let words: &[&str] = match order.action {
+    let args: &[&str] = match order.action {
         Action::Start => &["start", id],
         Action::Stop => &["shutdown", id, "--timeout", &seconds],
         Action::Restart => &["reboot", id, "--timeout", &seconds],
@@ -176,8 +179,11 @@ pub(super) async fn power(
         Action::Pause => &["suspend", id],
         Action::Resume => &["resume", id],
     };
-    command::run(None, &[&[if entry.r#type == "lxc" { "pct" } else { "qm" }], words].concat())
-        .await?;
+    command::run_command(
+        None,
+        &[&[if entry.r#type == "lxc" { "pct" } else { "qm" }], args].concat(),
+    )
+    .await?;
     // Report the action as begun, not done: the status file `.rrd` lags by ten seconds, and for an
     // HA-managed guest the command only records a request.
     Ok(if order.action == Action::Restart { PowerOutcome::Done } else { PowerOutcome::Begun })

@@ -32,7 +32,7 @@ pub(super) struct Qemu {
 }
 
 impl GuestScanner for Qemu {
-    fn scan(&mut self) -> Result<Vec<Guest>, EngineError> {
+    fn scan_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
         let all = fs::read_dir("/proc")
             .map_err(|error| EngineError::from_io(Path::new("/proc"), &error))?;
         let mut before = std::mem::take(&mut self.processes);
@@ -73,7 +73,7 @@ fn read_guest(pid: u32) -> Option<Guest> {
     } else {
         (guest.state, "running")
     };
-    Some(Guest { since_ms: processes::started_ms(pid), state, word: word.to_owned(), ..guest })
+    Some(Guest { since_ms: processes::start_time_ms(pid), state, word: word.to_owned(), ..guest })
 }
 
 fn parse_cmdline(pid: u32, line: &str) -> Option<Guest> {

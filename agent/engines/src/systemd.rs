@@ -37,7 +37,7 @@ impl Bus {
     }
 
     /// Calls `INTERFACE.METHOD` on an object of a service.
-    pub(super) async fn call(
+    pub(super) async fn call_method(
         &self,
         (service, object): (&str, &str),
         method: &str,
@@ -51,7 +51,7 @@ impl Bus {
     }
 
     /// Returns a unit's `ActiveState`, such as `active` or `failed`.
-    pub(super) async fn state_of(&self, unit: &str) -> Result<String, EngineError> {
+    pub(super) async fn unit_active_state(&self, unit: &str) -> Result<String, EngineError> {
         let escaped = |byte: u8| match byte.is_ascii_alphanumeric() {
             true => char::from(byte).to_string(),
             false => format!("_{byte:02x}"),
@@ -61,8 +61,9 @@ impl Bus {
             unit.bytes().map(escaped).collect::<String>()
         );
         let wanted = ("org.freedesktop.systemd1.Unit", "ActiveState");
-        let reply =
-            self.call((SYSTEMD, &object), "org.freedesktop.DBus.Properties.Get", &wanted).await?;
+        let reply = self
+            .call_method((SYSTEMD, &object), "org.freedesktop.DBus.Properties.Get", &wanted)
+            .await?;
         reply.body().deserialize::<OwnedVariant>().and_then(String::try_from).map_err(bus_error)
     }
 }
@@ -86,7 +87,7 @@ pub(super) fn bus_error(error: zbus::Error) -> EngineError {
 pub(super) async fn awaits_socket_activation(name: &str) -> bool {
     let Ok(bus) = Bus::connect(Path::new(BUS)).await else { return false };
     let runs = async |kind: &str| {
-        let state = bus.state_of(&format!("{name}.{kind}")).await;
+        let state = bus.unit_active_state(&format!("{name}.{kind}")).await;
         state.map(|state| state == "active" || state == "reloading")
     };
     runs("service").await == Ok(false) && runs("socket").await == Ok(true)
@@ -115,13 +116,13 @@ pub(super) async fn unit_runs_container(
     if !unit.ends_with(".service") || !unit.chars().all(is_plain) {
         return Ok(false);
     }
-    let start = property(source.user, unit, "ExecStart").await?;
+    let start = unit_property(source.user, unit, "ExecStart").await?;
     // Accept the unit if the container's parent process (its monitor) is in the unit's cgroup. Also
     // require `PODMAN_SYSTEMD_UNIT`, because Podman's own service starts monitors too but does not
     // set it.
-    let group = pid.and_then(processes::parent).and_then(processes::cgroup_path);
+    let group = pid.and_then(processes::parent_pid).and_then(processes::cgroup_path);
     let holds_it = group.is_some_and(|group| group.split('/').any(|part| part == unit))
-        && property(source.user, unit, "Environment").await?.contains("PODMAN_SYSTEMD_UNIT=");
+        && unit_property(source.user, unit, "Environment").await?.contains("PODMAN_SYSTEMD_UNIT=");
     Ok(holds_it
         || container_in_exec_start(&start, source.engine)
             .is_some_and(|name| container.contains(&name)))
@@ -130,12 +131,12 @@ pub(super) async fn unit_runs_container(
 /// Returns the container that an `ExecStart` value from `systemctl show` runs or starts with this
 /// engine.
 fn container_in_exec_start(start: &str, engine: Engine) -> Option<&str> {
-    let words: Vec<&str> =
+    let args: Vec<&str> =
         start.split_once("argv[]=")?.1.split(" ; ").next()?.split([' ', '=']).collect();
-    match words.iter().find(|word| ["run", "start"].contains(word))? {
-        _ if words[0].rsplit('/').next() != Some(engine.as_str()) => None,
-        &"run" => words.windows(2).find(|pair| pair[0] == "--name").map(|pair| pair[1]),
-        _ => words.last().copied(),
+    match args.iter().find(|word| ["run", "start"].contains(word))? {
+        _ if args[0].rsplit('/').next() != Some(engine.as_str()) => None,
+        &"run" => args.windows(2).find(|pair| pair[0] == "--name").map(|pair| pair[1]),
+        _ => args.last().copied(),
     }
 }
 
@@ -145,27 +146,30 @@ pub(super) async fn control_unit(
     unit: &str,
     action: Action,
 ) -> Result<PowerOutcome, EngineError> {
-    let mut taken = PowerOutcome::Done;
+    let mut outcome = PowerOutcome::Done;
     if action != Action::Start {
-        systemctl(user, &["stop", "--", unit]).await?;
+        run_systemctl(user, &["stop", "--", unit]).await?;
         // The unit's main process exits with the container's exit code, which is 137 after SIGKILL.
-        if property(user, unit, "ExecMainStatus").await.is_ok_and(|status| status.trim() == "137") {
-            taken = PowerOutcome::Killed;
+        if unit_property(user, unit, "ExecMainStatus")
+            .await
+            .is_ok_and(|status| status.trim() == "137")
+        {
+            outcome = PowerOutcome::Killed;
         }
     }
     if action != Action::Stop {
-        systemctl(user, &["start", "--", unit]).await?;
+        run_systemctl(user, &["start", "--", unit]).await?;
     }
-    Ok(taken)
+    Ok(outcome)
 }
 
-async fn property(user: Option<u32>, unit: &str, name: &str) -> Result<String, EngineError> {
-    systemctl(user, &["show", "--value", "--property", name, "--", unit]).await
+async fn unit_property(user: Option<u32>, unit: &str, name: &str) -> Result<String, EngineError> {
+    run_systemctl(user, &["show", "--value", "--property", name, "--", unit]).await
 }
 
-async fn systemctl(user: Option<u32>, words: &[&str]) -> Result<String, EngineError> {
+async fn run_systemctl(user: Option<u32>, args: &[&str]) -> Result<String, EngineError> {
     let scope = if user.is_some() { "--user" } else { "--system" };
-    command::run(user, &[&["systemctl", scope], words].concat()).await
+    command::run_command(user, &[&["systemctl", scope], args].concat()).await
 }
 
 #[cfg(test)]

@@ -60,7 +60,7 @@ pub(super) struct EngineWatcher<'w> {
 
 impl<'w> EngineWatcher<'w> {
     /// Watches the engine and sends reports, until the engine denies access to this user.
-    pub(super) async fn run(
+    pub(super) async fn watch_until_denied(
         site: &'w EngineSite,
         mut driver: impl Driver,
         reports: &'w mpsc::Sender<Report>,
@@ -72,8 +72,8 @@ impl<'w> EngineWatcher<'w> {
                 watch.read_blocking(EngineSite::startup_mtimes).await,
                 watch.read_blocking(EngineSite::change_mtimes).await,
             );
-            let sleeps = mtimes.as_ref().map(|mtimes| site.mtimes_reveal_all_changes(mtimes));
-            let outcome = watch.run_session(&mut driver, sleeps).await;
+            let idle_exit = mtimes.as_ref().map(|mtimes| site.mtimes_reveal_all_changes(mtimes));
+            let outcome = watch.run_session(&mut driver, idle_exit).await;
             let _ = timeout(POLL_INTERVAL, driver.disconnect()).await;
             let has_lasted = begun.elapsed() > 2 * CALL_TIMEOUT && watch.is_healthy();
             let failures = if has_lasted { 0 } else { watch.failures };
@@ -86,7 +86,7 @@ impl<'w> EngineWatcher<'w> {
                 Ok(EngineSessionEnd::Broken) => sleep(REOPEN.wait(failures)).await,
                 Err(error) if error.health == Health::Denied => return error,
                 Err(EngineError { health, why }) => {
-                    watch.report(Report::Trouble { health, why }).await;
+                    watch.report_if_changed(Report::Trouble { health, why }).await;
                     if timeout(
                         RETRY.wait(failures),
                         watch.wait_for_change(EngineSite::startup_mtimes, life),
@@ -106,15 +106,15 @@ impl<'w> EngineWatcher<'w> {
     async fn run_session(
         &mut self,
         driver: &mut impl Driver,
-        sleeps: Option<bool>,
+        idle_exit: Option<bool>,
     ) -> Result<EngineSessionEnd, EngineError> {
         with_call_timeout(driver.connect()).await?;
-        let mut follows = sleeps.is_none();
-        if follows {
+        let mut is_subscribed = idle_exit.is_none();
+        if is_subscribed {
             with_call_timeout(driver.subscribe()).await?;
         }
         loop {
-            let guests = match self.list(driver).await {
+            let guests = match self.list_and_report_guests(driver).await {
                 // An engine that is shutting down aborts its calls. Reconnect to find out its
                 // state, instead of reporting an error.
                 Err(error) if error.health == Health::Absent && self.is_healthy() => {
@@ -125,20 +125,24 @@ impl<'w> EngineWatcher<'w> {
             let is_active = guests.iter().any(|guest| !guest.state.is_off());
             let is_transitioning =
                 guests.iter().any(|it| matches!(it.state, State::Starting | State::Stopping));
-            if sleeps.is_some_and(|always| always || !is_active) {
+            if idle_exit.is_some_and(|always| always || !is_active) {
                 // If events were followed, the saved modification times are stale. End as `Broken`,
                 // so that they are read again.
-                return Ok(if follows { EngineSessionEnd::Broken } else { EngineSessionEnd::Idle });
+                return Ok(if is_subscribed {
+                    EngineSessionEnd::Broken
+                } else {
+                    EngineSessionEnd::Idle
+                });
             }
-            if !follows {
+            if !is_subscribed {
                 with_call_timeout(driver.subscribe()).await?;
-                follows = true;
+                is_subscribed = true;
                 continue;
             }
             let listed = Instant::now();
             let wait = if is_transitioning { POLL_INTERVAL } else { PING_INTERVAL };
             loop {
-                match timeout(wait, driver.changed()).await {
+                match timeout(wait, driver.wait_for_change()).await {
                     Ok(true) => break sleep(DEBOUNCE).await,
                     Ok(false) => return Ok(EngineSessionEnd::Broken),
                     Err(_)
@@ -154,14 +158,17 @@ impl<'w> EngineWatcher<'w> {
         }
     }
 
-    async fn list(&mut self, driver: &mut impl Driver) -> Result<Vec<Guest>, EngineError> {
-        let mut listing = std::pin::pin!(driver.list());
+    async fn list_and_report_guests(
+        &mut self,
+        driver: &mut impl Driver,
+    ) -> Result<Vec<Guest>, EngineError> {
+        let mut listing = std::pin::pin!(driver.list_guests());
         let (guests, is_slow) = match timeout(CALL_TIMEOUT, &mut listing).await {
             Ok(listed) => (listed?, false),
             Err(_) => {
                 if self.last.is_none() || self.is_healthy() {
                     let why = format!("its list takes longer than {} s", CALL_TIMEOUT.as_secs());
-                    self.report(Report::Trouble { health: Health::Slow, why }).await;
+                    self.report_if_changed(Report::Trouble { health: Health::Slow, why }).await;
                 }
                 (
                     timeout(LIST_TIMEOUT - CALL_TIMEOUT, listing)
@@ -173,7 +180,7 @@ impl<'w> EngineWatcher<'w> {
         };
         let guests: Vec<Guest> =
             guests.into_iter().take(GUESTS_MAX + 1).map(Guest::bounded).collect();
-        self.report(Report::Listed { guests: guests.clone(), is_slow }).await;
+        self.report_if_changed(Report::Listed { guests: guests.clone(), is_slow }).await;
         Ok(guests)
     }
 
@@ -204,22 +211,22 @@ impl<'w> EngineWatcher<'w> {
         matches!(self.last, Some(Report::Listed { .. }))
     }
 
-    async fn report(&mut self, report: Report) {
+    async fn report_if_changed(&mut self, report: Report) {
         if self.last.as_ref() == Some(&report) {
             return self.send_keepalive().await;
         }
-        self.send(report.clone()).await;
+        self.send_report(report.clone()).await;
         self.last = Some(report);
     }
 
     /// Reports periodically that the last report is still valid.
     async fn send_keepalive(&mut self) {
         if self.last_sent.elapsed() >= PING_INTERVAL {
-            self.send(Report::Unchanged).await;
+            self.send_report(Report::Unchanged).await;
         }
     }
 
-    async fn send(&mut self, report: Report) {
+    async fn send_report(&mut self, report: Report) {
         self.last_sent = Instant::now();
         // If the receiver is gone, the caller drops this whole future.
         let _ = self.reports.send(report).await;

@@ -30,19 +30,19 @@ const DENIED: [u32; 5] = [29, 45, 79, 88, 94];
 pub(super) struct XdrWriter(Vec<u8>);
 
 impl XdrWriter {
-    pub(super) fn number(mut self, number: u32) -> Self {
+    pub(super) fn put_u32(mut self, number: u32) -> Self {
         self.0.extend(number.to_be_bytes());
         self
     }
 
-    pub(super) fn fixed(mut self, bytes: &[u8]) -> Self {
+    pub(super) fn put_opaque(mut self, bytes: &[u8]) -> Self {
         self.0.extend(bytes);
         self.0.resize(self.0.len().next_multiple_of(4), 0);
         self
     }
 
-    pub(super) fn text(self, text: &str) -> Self {
-        self.number(text.len() as u32).fixed(text.as_bytes())
+    pub(super) fn put_string(self, text: &str) -> Self {
+        self.put_u32(text.len() as u32).put_opaque(text.as_bytes())
     }
 }
 
@@ -50,19 +50,19 @@ impl XdrWriter {
 pub(super) struct XdrReader(Bytes);
 
 impl XdrReader {
-    pub(super) fn number(&mut self) -> Result<u32, EngineError> {
-        Ok(self.fixed(4)?.get_u32())
+    pub(super) fn read_u32(&mut self) -> Result<u32, EngineError> {
+        Ok(self.read_opaque(4)?.get_u32())
     }
 
-    pub(super) fn fixed(&mut self, length: usize) -> Result<Bytes, EngineError> {
+    pub(super) fn read_opaque(&mut self, length: usize) -> Result<Bytes, EngineError> {
         let padded = length.checked_next_multiple_of(4).filter(|padded| *padded <= self.0.len());
         let padded = padded.ok_or_else(|| EngineError::failed("its response is truncated"))?;
         Ok(self.0.split_to(padded).split_to(length))
     }
 
-    pub(super) fn text(&mut self) -> Result<String, EngineError> {
-        let length = self.number()? as usize;
-        Ok(String::from_utf8_lossy(&self.fixed(length)?).into_owned())
+    pub(super) fn read_string(&mut self) -> Result<String, EngineError> {
+        let length = self.read_u32()? as usize;
+        Ok(String::from_utf8_lossy(&self.read_opaque(length)?).into_owned())
     }
 }
 
@@ -87,7 +87,7 @@ impl LibvirtRpc {
     ///
     /// # Errors
     /// The outer error is a connection failure; the inner one is an error returned by libvirt.
-    pub(super) async fn call(
+    pub(super) async fn call_procedure(
         &mut self,
         procedure: u32,
         arguments: XdrWriter,
@@ -95,7 +95,7 @@ impl LibvirtRpc {
         self.serial = self.serial.wrapping_add(1);
         let length = (HEADER_BYTES + arguments.0.len()) as u32;
         let header = [length, PROGRAM, 1, procedure, 0, self.serial, 0].into_iter();
-        let packet = header.fold(XdrWriter::default(), XdrWriter::number).fixed(&arguments.0);
+        let packet = header.fold(XdrWriter::default(), XdrWriter::put_u32).put_opaque(&arguments.0);
         self.stream.write_all(&packet.0).await.map_err(|_| closed_error())?;
         loop {
             let (kind, serial, status, mut body) = self.read_packet().await?;
@@ -106,8 +106,9 @@ impl LibvirtRpc {
             if status == 0 {
                 return Ok(Ok(body));
             }
-            let (code, _part, has_message) = (body.number()?, body.number()?, body.number()? != 0);
-            let message = if has_message { body.text()? } else { format!("error {code}") };
+            let (code, _part, has_message) =
+                (body.read_u32()?, body.read_u32()?, body.read_u32()? != 0);
+            let message = if has_message { body.read_string()? } else { format!("error {code}") };
             let health = if DENIED.contains(&code) { Health::Denied } else { Health::Failed };
             return Ok(Err(EngineError::new(health, message)));
         }

@@ -8,7 +8,7 @@ use peerage_model::guests::Source;
 use peerage_model::helper::HostConfigKind;
 use serde::Deserialize;
 
-use super::allowlist_file::{legacy_path, merge, read_trusted};
+use super::allowlist_file::{legacy_path, merge_toml, read_root_owned_file};
 use super::dns::DnsHook;
 use super::exec::Command;
 use super::guests::{AllowedEngines, EngineAccess};
@@ -68,10 +68,10 @@ impl Allowlist {
     /// # Errors
     /// A message that describes what is wrong with a file.
     pub(super) fn read(path: &Path) -> Result<Self, String> {
-        let text = read_trusted(path)?;
+        let text = read_root_owned_file(path)?;
         let current = Self::parse(&text, path)?;
         let Some(legacy_path) = legacy_path(path) else { return Ok(current) };
-        let legacy_text = read_trusted(&legacy_path)?;
+        let legacy_text = read_root_owned_file(&legacy_path)?;
         let legacy = Self::parse(&legacy_text, &legacy_path)?;
         if legacy.is_empty() {
             return Ok(current);
@@ -81,7 +81,7 @@ impl Allowlist {
         if current.is_empty() {
             return Ok(legacy);
         }
-        let merged = merge(&legacy_text, &text).map_err(|error| {
+        let merged = merge_toml(&legacy_text, &text).map_err(|error| {
             format!("cannot combine {} and {}: {error}", legacy_path.display(), path.display())
         })?;
         Self::parse(&merged, path)
@@ -93,16 +93,16 @@ impl Allowlist {
 
     /// Parses and validates the contents of the file at `path`.
     fn parse(text: &str, path: &Path) -> Result<Self, String> {
-        let wrong = |why: &dyn std::fmt::Display| format!("{} {why}", path.display());
+        let invalid = |why: &dyn std::fmt::Display| format!("{} {why}", path.display());
         let parsed: Self = toml::from_str(text).map_err(|error| {
-            wrong(&format_args!("cannot be parsed: {}", error.to_string().trim()))
+            invalid(&format_args!("cannot be parsed: {}", error.to_string().trim()))
         })?;
         let of_storages = parsed.storage.iter().flat_map(|mounts| &mounts.folders);
         let of_files = parsed.folders.iter().map(|folder| &folder.path);
         for folder in of_files.chain(of_storages).chain(&parsed.webroot.folders) {
             if !folder.is_absolute() {
                 let folder = folder.display();
-                return Err(wrong(&format_args!(
+                return Err(invalid(&format_args!(
                     "lists the directory {folder}, which is not an absolute path"
                 )));
             }
@@ -111,33 +111,37 @@ impl Allowlist {
         for (name, section) in &parsed.sections {
             if !known.contains(&name.as_str()) {
                 let known = known.join(", ");
-                return Err(wrong(&format_args!("has [follow.{name}]; a host can follow {known}")));
+                return Err(invalid(&format_args!(
+                    "has [follow.{name}]; a host can follow {known}"
+                )));
             }
             if let Some(fault) = section.validation_error() {
-                return Err(wrong(&format_args!("is wrong in [follow.{name}]: it {fault}")));
+                return Err(invalid(&format_args!("is wrong in [follow.{name}]: it {fault}")));
             }
         }
         for (name, hook) in &parsed.hooks {
             if let Some(fault) = hook.validation_error() {
-                return Err(wrong(&format_args!("is wrong in [dns.{name}]: it {fault}")));
+                return Err(invalid(&format_args!("is wrong in [dns.{name}]: it {fault}")));
             }
         }
         if let Some(fault) = parsed.engines.validation_error() {
-            return Err(wrong(&format_args!("is wrong in [guests]: it {fault}")));
+            return Err(invalid(&format_args!("is wrong in [guests]: it {fault}")));
         }
         let of_hooks = parsed
             .hooks
             .iter()
             .flat_map(|(name, hook)| hook.commands().map(move |one| (name, one)));
-        let of_sections =
-            parsed.sections.iter().filter_map(|(name, one)| Some((name, one.command()?)));
+        let of_sections = parsed
+            .sections
+            .iter()
+            .filter_map(|(name, one)| Some((name, one.post_change_command()?)));
         let listed = parsed.commands.iter().map(|(name, command)| (name, command.clone()));
         for (name, command) in listed.chain(of_sections).chain(of_hooks) {
             if command.run.first().is_none_or(String::is_empty) {
-                return Err(wrong(&format_args!("names no program for {name}")));
+                return Err(invalid(&format_args!("names no program for {name}")));
             }
             if !(1..=TIMEOUT_SECONDS_MAX).contains(&command.timeout().as_secs()) {
-                return Err(wrong(&format_args!(
+                return Err(invalid(&format_args!(
                     "gives {name} a timeout that is not from 1 to {TIMEOUT_SECONDS_MAX} seconds"
                 )));
             }
@@ -146,7 +150,7 @@ impl Allowlist {
     }
 
     /// Returns how a section is applied to this host, or `None` if it is not enabled.
-    pub(super) fn section(&self, name: &str) -> Option<&SectionTarget> {
+    pub(super) fn section_target(&self, name: &str) -> Option<&SectionTarget> {
         self.sections.get(name)
     }
 
@@ -154,7 +158,7 @@ impl Allowlist {
     ///
     /// # Errors
     /// If there is none with this name. The message says how to add it.
-    pub(super) fn command(&self, name: &str) -> Result<&Command, String> {
+    pub(super) fn find_command(&self, name: &str) -> Result<&Command, String> {
         self.commands.get(name).ok_or_else(|| {
             format!(
                 "this node allows no command {name}: root can list it in {} as [command.{name}]",
@@ -164,7 +168,7 @@ impl Allowlist {
     }
 
     /// Returns the http-01 port, or a message that says how to allow it.
-    pub(super) fn port(&self) -> Result<&Http01Port, String> {
+    pub(super) fn http01_port(&self) -> Result<&Http01Port, String> {
         self.port.as_ref().ok_or_else(|| {
             format!(
                 "this node does not let the agent listen on port 80: root allows it with [http-01] in {}",
@@ -174,17 +178,17 @@ impl Allowlist {
     }
 
     /// Returns an allowlisted engine, or a message that says how to allow it. May block.
-    pub(super) fn engine(
+    pub(super) fn find_engine(
         &self,
         access: EngineAccess,
         source: Source,
-        place: Option<&Path>,
+        configured_path: Option<&Path>,
     ) -> Result<EngineSite, String> {
-        self.engines.site(access, source, place, &self.source)
+        self.engines.authorize_engine(access, source, configured_path, &self.source)
     }
 
     /// Returns an allowlisted webroot, or a message that says how to allow it.
-    pub(super) fn webroot(&self, root: &Path) -> Result<&PathBuf, String> {
+    pub(super) fn find_webroot(&self, root: &Path) -> Result<&PathBuf, String> {
         self.webroot.folders.iter().find(|listed| *listed == root).ok_or_else(|| {
             format!(
                 "this node allows no webroot {}: root can list it in {} in `folders` of [webroot]",
@@ -195,7 +199,7 @@ impl Allowlist {
     }
 
     /// Returns an allowlisted DNS hook, or a message that says how to allow it.
-    pub(super) fn hook(&self, name: &str) -> Result<&DnsHook, String> {
+    pub(super) fn find_dns_hook(&self, name: &str) -> Result<&DnsHook, String> {
         self.hooks.get(name).ok_or_else(|| {
             format!(
                 "this node allows no DNS hook {name}: root can list it in {} as [dns.{name}]",

@@ -22,7 +22,7 @@ pub(super) fn legacy_path(path: &Path) -> Option<PathBuf> {
 ///
 /// # Errors
 /// The file cannot be read, or another user can write it.
-pub(super) fn read_trusted(path: &Path) -> Result<String, String> {
+pub(super) fn read_root_owned_file(path: &Path) -> Result<String, String> {
     let unreadable = |error| format!("{} cannot be read: {error}", path.display());
     let mut file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
@@ -45,7 +45,7 @@ pub(super) fn read_trusted(path: &Path) -> Result<String, String> {
 ///
 /// # Errors
 /// They give different values for a key that is not one of [`SET_KEYS`].
-pub(super) fn merge(first: &str, second: &str) -> Result<String, String> {
+pub(super) fn merge_toml(first: &str, second: &str) -> Result<String, String> {
     let parse = |text: &str| text.parse::<Table>().map_err(|error| error.to_string());
     let mut merged = parse(first)?;
     merge_tables(&mut merged, parse(second)?)

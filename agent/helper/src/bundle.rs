@@ -26,7 +26,7 @@ pub(super) fn build_files(cert: &CertFiles) -> Result<Vec<NewFile>, String> {
     cert.check()?;
     let (key, full) = (format!("{}\n", cert.key.trim()), format!("{}\n", cert.chain.trim()));
     let (leaf, issuers) = full.split_once(END).ok_or("the chain has no certificate")?;
-    check_pair(&key, &full)?;
+    check_key_matches_chain(&key, &full)?;
     let contents = [
         (format!("{leaf}{END}\n"), PUBLIC_MODE),
         (issuers.trim_start().to_owned(), PUBLIC_MODE),
@@ -45,7 +45,7 @@ pub(super) fn build_files(cert: &CertFiles) -> Result<Vec<NewFile>, String> {
     Ok(files.collect())
 }
 
-fn check_pair(key: &str, chain: &str) -> Result<(), &'static str> {
+fn check_key_matches_chain(key: &str, chain: &str) -> Result<(), &'static str> {
     if chain.contains("PRIVATE KEY") {
         return Err("the chain holds a private key, and all users may read the chain");
     }

@@ -118,10 +118,10 @@ impl HelperClient {
     pub async fn watch_guests(
         &self,
         source: Source,
-        place: Option<PathBuf>,
+        configured_path: Option<PathBuf>,
     ) -> Result<EngineReports, String> {
         let stream = self
-            .send(&Request::Guests { source, place })
+            .connect_and_send(&Request::Guests { source, place: configured_path })
             .await
             .map_err(|_| not_running_message(source, "list"))?;
         let mut reports = EngineReports(BufReader::new(stream));
@@ -142,11 +142,11 @@ impl HelperClient {
     pub async fn power(
         &self,
         order: PowerOrder,
-        place: Option<PathBuf>,
+        configured_path: Option<PathBuf>,
     ) -> Result<Result<PowerOutcome, String>, String> {
         let source = order.source;
-        match self.call(&Request::Power { order, place }).await {
-            Ok(Some(HelperResponse::Taken(taken))) => Ok(taken),
+        match self.call(&Request::Power { order, place: configured_path }).await {
+            Ok(Some(HelperResponse::Taken(outcome))) => Ok(outcome),
             Ok(Some(HelperResponse::Failed(why))) => Err(why),
             Ok(_) => Err(not_running_message(source, "power")),
             Err(why) => Ok(Err(why)),
@@ -171,23 +171,23 @@ impl HelperClient {
     /// Sends a request with a timeout. Returns `None` if the helper is not listening.
     async fn call_with_fd(&self, request: &Request) -> Result<Option<HelperReply>, String> {
         let helper = "the privileged helper (peerage helper)";
-        match timeout(RESPONSE_TIMEOUT, self.exchange(request)).await {
+        match timeout(RESPONSE_TIMEOUT, self.send_and_receive(request)).await {
             Ok(Ok(answer)) => Ok(Some(answer)),
-            Ok(Err(error)) if is_missing(&error) => Ok(None),
+            Ok(Err(error)) if is_helper_absent(&error) => Ok(None),
             Ok(Err(error)) => Err(format!("{helper} ended: {error}")),
             Err(_) => Err(format!("{helper} does not answer")),
         }
     }
 
-    async fn exchange(&self, request: &Request) -> io::Result<HelperReply> {
-        let stream = self.send(request).await?;
+    async fn send_and_receive(&self, request: &Request) -> io::Result<HelperReply> {
+        let stream = self.connect_and_send(request).await?;
         let (first, socket) = listen::receive_fd(&stream).await?;
         let mut answer = vec![first];
         BufReader::new(stream).take(RESPONSE_BYTES_MAX).read_until(b'\n', &mut answer).await?;
         Ok((serde_json::from_slice(&answer)?, socket))
     }
 
-    async fn send(&self, request: &Request) -> io::Result<UnixStream> {
+    async fn connect_and_send(&self, request: &Request) -> io::Result<UnixStream> {
         let mut stream = UnixStream::connect(&self.socket).await?;
         let mut line = serde_json::to_vec(request)?;
         line.push(b'\n');
@@ -206,6 +206,6 @@ fn not_running_message(source: Source, key: &str) -> String {
     )
 }
 
-fn is_missing(error: &io::Error) -> bool {
+fn is_helper_absent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
 }

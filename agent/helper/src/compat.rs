@@ -23,9 +23,9 @@ impl HelperClient {
     pub async fn guests(
         &self,
         source: Source,
-        place: Option<PathBuf>,
+        configured_path: Option<PathBuf>,
     ) -> Result<EngineReports, String> {
-        self.watch_guests(source, place).await
+        self.watch_guests(source, configured_path).await
     }
 
     #[deprecated = "renamed to `request_outcome`"]

@@ -44,37 +44,43 @@ const ASIDE_MAX: u32 = 100;
 /// # Errors
 /// If the request is invalid, a foreign file is in the way, or the disk fails. `current` remains
 /// complete.
-pub(super) fn deploy(listed: &Path, cert: &CertFiles) -> io::Result<bool> {
+pub(super) fn deploy_certificate(allowed_dir: &Path, cert: &CertFiles) -> io::Result<bool> {
     let files = bundle::build_files(cert).map_err(io::Error::other)?;
-    let below = cert.folder.strip_prefix(listed).map_err(io::Error::other)?;
-    let folder = nofollow::reopen(nofollow::descend(nofollow::resolve(listed)?, below, true)?)?;
+    let below = cert.folder.strip_prefix(allowed_dir).map_err(io::Error::other)?;
+    let folder = nofollow::reopen_readable(nofollow::open_descendant_dir(
+        nofollow::open_dir_path(allowed_dir)?,
+        below,
+        true,
+    )?)?;
     let versions = VersionsDir { folder, path: &cert.folder };
-    let current = versions.current()?;
+    let current = versions.read_current_link()?;
     if matches!(current, CurrentLink::Foreign) && !cert.adopt {
         return Err(io::Error::other(
             "peerage did not write `current` there: choose another directory, or set adopt=true to \
              move it aside",
         ));
     }
-    versions.remove(UNFINISHED)?;
-    nofollow::unlink(&versions.folder, NEXT_LINK)?;
+    versions.remove_version_dir(UNFINISHED)?;
+    nofollow::unlink_if_exists(&versions.folder, NEXT_LINK)?;
     if let CurrentLink::Ours(version) = &current {
-        versions.prune(version)?;
+        versions.prune_old_versions(version)?;
         // If the deployed version cannot be read, replace it as if it had been modified.
-        if versions.matches(version, &files).unwrap_or(false) {
+        if versions.version_matches(version, &files).unwrap_or(false) {
             return Ok(false);
         }
     }
-    let number = versions.list()?.last().map_or(1, |last| last.number.saturating_add(1));
+    let number = versions.list_versions()?.last().map_or(1, |last| last.number.saturating_add(1));
     let version = CertVersion { number, serial: cert.serial.clone() };
     let name = version.to_string();
-    versions.write(&name, &files).inspect_err(|_| drop(versions.remove(UNFINISHED)))?;
+    versions
+        .write_version(&name, &files)
+        .inspect_err(|_| drop(versions.remove_version_dir(UNFINISHED)))?;
     match current {
         CurrentLink::Missing => symlinkat(&name, &versions.folder, CURRENT)?,
-        CurrentLink::Ours(_) => versions.switch(&name)?,
-        CurrentLink::Foreign => versions.adopt(&name)?,
+        CurrentLink::Ours(_) => versions.switch_current_link(&name)?,
+        CurrentLink::Foreign => versions.replace_foreign_current(&name)?,
     }
-    versions.prune(&version)?;
+    versions.prune_old_versions(&version)?;
     info!("deployed the certificate {} in {}", cert.serial, cert.folder.display());
     Ok(true)
 }
@@ -117,7 +123,7 @@ struct VersionsDir<'a> {
 }
 
 impl VersionsDir<'_> {
-    fn current(&self) -> io::Result<CurrentLink> {
+    fn read_current_link(&self) -> io::Result<CurrentLink> {
         match readlinkat(&self.folder, CURRENT, Vec::new()) {
             Ok(to) => Ok(CertVersion::parse(&to.to_string_lossy())
                 .map_or(CurrentLink::Foreign, CurrentLink::Ours)),
@@ -128,7 +134,7 @@ impl VersionsDir<'_> {
     }
 
     /// Lists all versions, oldest first.
-    fn list(&self) -> io::Result<Vec<CertVersion>> {
+    fn list_versions(&self) -> io::Result<Vec<CertVersion>> {
         let names = nofollow::list_names(&self.folder)?;
         let mut all: Vec<_> = names.iter().filter_map(|name| CertVersion::parse(name)).collect();
         all.sort();
@@ -136,10 +142,10 @@ impl VersionsDir<'_> {
     }
 
     /// Returns whether a version has exactly these file contents, owners and modes.
-    fn matches(&self, version: &CertVersion, files: &[NewFile]) -> io::Result<bool> {
+    fn version_matches(&self, version: &CertVersion, files: &[NewFile]) -> io::Result<bool> {
         let folder = self.open_subdir(&version.to_string())?;
         for file in files {
-            if FileDraft::within(&folder, file.clone())?.differs()? {
+            if FileDraft::in_open_dir(&folder, file.clone())?.differs_from_existing()? {
                 return Ok(false);
             }
         }
@@ -147,7 +153,7 @@ impl VersionsDir<'_> {
         Ok(about.st_uid == geteuid().as_raw() && about.st_mode & 0o777 == FOLDER_MODE)
     }
 
-    fn write(&self, name: &str, files: &[NewFile]) -> io::Result<()> {
+    fn write_version(&self, name: &str, files: &[NewFile]) -> io::Result<()> {
         mkdirat(&self.folder, UNFINISHED, Mode::RWXU)?;
         let new = self.open_subdir(UNFINISHED)?;
         if fstat(&new)?.st_uid != geteuid().as_raw() {
@@ -156,7 +162,7 @@ impl VersionsDir<'_> {
             ));
         }
         for file in files {
-            FileDraft::within(&new, file.clone())?.create()?;
+            FileDraft::in_open_dir(&new, file.clone())?.write_in_place()?;
         }
         fchmod(&new, Mode::from_raw_mode(FOLDER_MODE))?;
         fsync(&new)?;
@@ -164,14 +170,14 @@ impl VersionsDir<'_> {
         Ok(fsync(&self.folder)?)
     }
 
-    fn switch(&self, name: &str) -> io::Result<()> {
+    fn switch_current_link(&self, name: &str) -> io::Result<()> {
         symlinkat(name, &self.folder, NEXT_LINK)?;
         Ok(renameat(&self.folder, NEXT_LINK, &self.folder, CURRENT)?)
     }
 
     /// Replaces a `current` entry that another program wrote with a symlink to version `name`. The
     /// old entry is kept under an unused name.
-    fn adopt(&self, name: &str) -> io::Result<()> {
+    fn replace_foreign_current(&self, name: &str) -> io::Result<()> {
         let Self { folder, path } = self;
         let taken = nofollow::list_names(folder)?;
         let mut names = (1..=ASIDE_MAX).map(|number| format!("{CURRENT}.before-peerage-{number}"));
@@ -183,7 +189,7 @@ impl VersionsDir<'_> {
         symlinkat(name, folder, &aside)?;
         if renameat_with(folder, &aside, folder, CURRENT, RenameFlags::EXCHANGE).is_err() {
             // NFS does not support `RENAME_EXCHANGE`, so `current` is briefly missing there.
-            nofollow::unlink(folder, &aside)?;
+            nofollow::unlink_if_exists(folder, &aside)?;
             renameat(folder, CURRENT, folder, &aside)?;
             symlinkat(name, folder, CURRENT)?;
         }
@@ -192,13 +198,13 @@ impl VersionsDir<'_> {
     }
 
     /// Removes all versions except the current one and that of the previous certificate.
-    fn prune(&self, current: &CertVersion) -> io::Result<()> {
+    fn prune_old_versions(&self, current: &CertVersion) -> io::Result<()> {
         // The new symlink must be durable before a version that it replaced is removed.
         fsync(&self.folder)?;
-        let all = self.list()?;
+        let all = self.list_versions()?;
         let previous = all.iter().rfind(|old| *old < current && old.serial != current.serial);
         for old in all.iter().filter(|old| *old != current && Some(*old) != previous) {
-            if let Err(error) = self.remove(&old.to_string()) {
+            if let Err(error) = self.remove_version_dir(&old.to_string()) {
                 warn!("{old} stays in {}: {error}", self.path.display());
             }
         }
@@ -206,17 +212,21 @@ impl VersionsDir<'_> {
     }
 
     /// Removes our files from a directory, then the directory. Fails if it contains other files.
-    fn remove(&self, name: &str) -> io::Result<()> {
+    fn remove_version_dir(&self, name: &str) -> io::Result<()> {
         let folder = match self.open_subdir(name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             folder => folder?,
         };
-        let outcomes = bundle::NAMES.map(|file| nofollow::unlink(&folder, file));
+        let outcomes = bundle::NAMES.map(|file| nofollow::unlink_if_exists(&folder, file));
         outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))?;
         Ok(unlinkat(&self.folder, name, AtFlags::REMOVEDIR)?)
     }
 
     fn open_subdir(&self, name: &str) -> io::Result<OwnedFd> {
-        nofollow::reopen(nofollow::descend(self.folder.try_clone()?, Path::new(name), false)?)
+        nofollow::reopen_readable(nofollow::open_descendant_dir(
+            self.folder.try_clone()?,
+            Path::new(name),
+            false,
+        )?)
     }
 }

@@ -9,7 +9,7 @@ use peerage_model::helper::DnsChange;
 use serde::Deserialize;
 use tracing::info;
 
-use super::exec::{Command, RunOptions, run};
+use super::exec::{Command, RunOptions, run_command};
 
 /// The script that loads an acme.sh DNS provider.
 const DNSAPI: &str = include_str!("dnsapi.sh");
@@ -72,7 +72,7 @@ impl DnsHook {
     /// Returns the table's validation error, if any, as a phrase without a subject, such as "has
     /// `cleanup`, ...".
     pub(super) fn validation_error(&self) -> Option<String> {
-        if let Some(name) = self.variables.iter().find(|name| !is_settable(name)) {
+        if let Some(name) = self.variables.iter().find(|name| !is_variable_allowed(name)) {
             return Some(format!("lists {name:?}, which is no variable that settings may set"));
         }
         let are_paths = self.run.iter().chain(&self.library).all(|file| file.starts_with('/'));
@@ -93,7 +93,7 @@ impl DnsHook {
     /// # Errors
     /// If the change is invalid or sets a variable that is not allowlisted, or if the hook fails or
     /// times out.
-    pub(super) async fn apply(&self, change: &DnsChange) -> Result<bool, String> {
+    pub(super) async fn apply_change(&self, change: &DnsChange) -> Result<bool, String> {
         change.check()?;
         let name = format!("dns.{}", change.hook);
         if let Some(variable) = change.environment.keys().find(|it| !self.variables.contains(it)) {
@@ -109,12 +109,12 @@ impl DnsHook {
             scratch.map_err(|error| format!("{name} has no temporary directory: {error}"))?;
         let Some(argv) = self.command_line(change, scratch.path()) else { return Ok(false) };
         let has_secrets = !change.environment.is_empty();
-        let environment = self.environment(change);
+        let environment = self.hook_environment(change);
         let with = RunOptions { environment: &environment, has_secrets, ..RunOptions::default() };
         let hidden =
             if has_secrets { "; its output is hidden, since it was given secrets" } else { "" };
         let command = Command { run: argv, timeout: self.timeout };
-        run(&name, &command, with).await.map_err(|why| why + hidden)?;
+        run_command(&name, &command, with).await.map_err(|why| why + hidden)?;
         let done = if change.is_added { "added" } else { "removed" };
         info!("{name} {done} a value of {}", change.fqdn);
         Ok(true)
@@ -131,10 +131,13 @@ impl DnsHook {
             HookStyle::Lego => with(&[verb("present", "cleanup"), &format!("{fqdn}."), value]),
             HookStyle::Certbot if *is_added => self.run.clone(),
             HookStyle::Certbot => self.cleanup.clone()?,
-            HookStyle::Dehydrated => {
-                with(&[verb("deploy_challenge", "clean_challenge"), domain(change), token, value])
-            }
-            HookStyle::ModMd => with(&[verb("setup", "teardown"), domain(change), value]),
+            HookStyle::Dehydrated => with(&[
+                verb("deploy_challenge", "clean_challenge"),
+                challenge_domain(change),
+                token,
+                value,
+            ]),
+            HookStyle::ModMd => with(&[verb("setup", "teardown"), challenge_domain(change), value]),
             HookStyle::AcmeSh => {
                 let library = self.library.as_deref().unwrap_or_default();
                 // acme.sh's installer prefers bash too, and some providers need it.
@@ -146,12 +149,12 @@ impl DnsHook {
         })
     }
 
-    fn environment<'c>(&self, change: &'c DnsChange) -> Vec<(&'c str, &'c str)> {
+    fn hook_environment<'c>(&self, change: &'c DnsChange) -> Vec<(&'c str, &'c str)> {
         let data = change.environment.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let certbot = [
-            ("CERTBOT_DOMAIN", domain(change)),
-            ("CERTBOT_IDENTIFIER", domain(change)),
-            ("CERTBOT_ALL_DOMAINS", domain(change)),
+            ("CERTBOT_DOMAIN", challenge_domain(change)),
+            ("CERTBOT_IDENTIFIER", challenge_domain(change)),
+            ("CERTBOT_ALL_DOMAINS", challenge_domain(change)),
             ("CERTBOT_VALIDATION", change.value.as_str()),
             ("CERTBOT_REMAINING_CHALLENGES", "0"),
         ];
@@ -162,11 +165,11 @@ impl DnsHook {
 /// Returns the domain for a hook that prepends `_acme-challenge.` itself. If a CNAME points to a
 /// name without that label, the hook gets the domain being validated and must know the target, as
 /// acme-dns hooks do.
-fn domain(change: &DnsChange) -> &str {
+fn challenge_domain(change: &DnsChange) -> &str {
     change.fqdn.strip_prefix("_acme-challenge.").unwrap_or(&change.domain)
 }
 
-fn is_settable(variable: &str) -> bool {
+fn is_variable_allowed(variable: &str) -> bool {
     is_variable_name(variable)
         && !DENIED_VARIABLES.contains(&variable)
         && !variable.starts_with("LD_")

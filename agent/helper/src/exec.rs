@@ -68,7 +68,7 @@ pub(super) struct RunOptions<'a> {
 ///
 /// # Errors
 /// If it cannot be started, times out or fails. The message includes its last line of output.
-pub(super) async fn run(
+pub(super) async fn run_command(
     name: &str,
     command: &Command,
     options: RunOptions<'_>,
@@ -77,7 +77,7 @@ pub(super) async fn run(
     let argv: Vec<_> =
         command.run.iter().map(|word| word.replace(FILE_PLACEHOLDER, &checked_file)).collect();
     let failed = |why: &dyn std::fmt::Display| format!("the command {name} {why}");
-    let (mut child, output) = spawn(&argv, options.environment)
+    let (mut child, output) = spawn_in_process_group(&argv, options.environment)
         .map_err(|error| failed(&format_args!("cannot be started ({}): {error}", argv[0])))?;
     let (printed, last) = watch::channel(String::new());
     let logged_as = (!options.is_quiet).then(|| name.to_owned());
@@ -90,7 +90,7 @@ pub(super) async fn run(
         Ok(Ok(status)) => Err(failed(&format_args!("failed ({status})"))),
         Ok(Err(error)) => Err(failed(&format_args!("cannot be waited for: {error}"))),
         Err(_) => {
-            terminate(&mut child, id).await;
+            terminate_process_group(&mut child, id).await;
             Err(failed(&format_args!(
                 "took longer than {} s, and was ended",
                 command.timeout().as_secs()
@@ -110,7 +110,10 @@ pub(super) async fn run(
 }
 
 /// Spawns the command in its own process group, with one pipe for stdout and stderr.
-fn spawn(argv: &[String], environment: &[(&str, &str)]) -> io::Result<(Child, pipe::Receiver)> {
+fn spawn_in_process_group(
+    argv: &[String],
+    environment: &[(&str, &str)],
+) -> io::Result<(Child, pipe::Receiver)> {
     let (output, printed) = io::pipe()?;
     let child = tokio::process::Command::new(&argv[0])
         .args(&argv[1..])
@@ -146,7 +149,7 @@ async fn write_stdin_and_wait(
 }
 
 /// Terminates a command that timed out, together with its process group.
-async fn terminate(child: &mut Child, id: Option<u32>) {
+async fn terminate_process_group(child: &mut Child, id: Option<u32>) {
     let Some(group) = id.and_then(|id| Pid::from_raw(id.cast_signed())) else { return };
     let _ = kill_process_group(group, Signal::TERM);
     let _ = timeout(KILL_GRACE, child.wait()).await;

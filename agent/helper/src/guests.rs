@@ -56,11 +56,11 @@ impl AllowedEngines {
     ///
     /// # Errors
     /// A message that says how to allow the access in `file`.
-    pub(super) fn site(
+    pub(super) fn authorize_engine(
         &self,
         access: EngineAccess,
         source: Source,
-        place: Option<&Path>,
+        configured_path: Option<&Path>,
         file: &Path,
     ) -> Result<EngineSite, String> {
         let (engine, file) = (source.engine, file.display());
@@ -75,15 +75,17 @@ impl AllowedEngines {
                 "root allows it with `{key} = [\"{engine}\"]` in [guests] of {file}"
             ));
         }
-        match place {
+        match configured_path {
             None => EngineSite::detect(source)
                 .ok_or_else(|| format!("root finds no {source} on this host")),
-            Some(place) if self.at.get(&engine).is_some_and(|at| at == place) => {
-                Ok(EngineSite::configured(source, place.to_owned()))
+            Some(configured_path)
+                if self.at.get(&engine).is_some_and(|at| at == configured_path) =>
+            {
+                Ok(EngineSite::at_configured_path(source, configured_path.to_owned()))
             }
-            Some(place) => {
-                Err(format!("root allows it with `{engine} = {place:?}` in [guests.at] of {file}"))
-            }
+            Some(configured_path) => Err(format!(
+                "root allows it with `{engine} = {configured_path:?}` in [guests.at] of {file}"
+            )),
         }
     }
 }
@@ -103,10 +105,10 @@ pub(super) async fn stream_reports<F: Future<Output = bool>>(
         }
     };
     let writing = async move {
-        write_line(&mut to, &HelperResponse::Done { changed: false }).await?;
+        write_json_line(&mut to, &HelperResponse::Done { changed: false }).await?;
         while let Some(report) = reports.recv().await {
             is_allowed().await.then_some(())?;
-            write_line(&mut to, &report).await?;
+            write_json_line(&mut to, &report).await?;
         }
         Some(())
     };
@@ -116,15 +118,18 @@ pub(super) async fn stream_reports<F: Future<Output = bool>>(
     }
 }
 
-async fn write_line(to: &mut WriteHalf<'_>, line: &(impl Serialize + Sync)) -> Option<()> {
+async fn write_json_line(to: &mut WriteHalf<'_>, line: &(impl Serialize + Sync)) -> Option<()> {
     let mut line = serde_json::to_vec(line).ok()?;
     line.push(b'\n');
     to.write_all(&line).await.ok()
 }
 
 /// Starts or stops a guest.
-pub(super) async fn power(site: &EngineSite, order: &PowerOrder) -> Result<PowerOutcome, String> {
+pub(super) async fn apply_power_action(
+    site: &EngineSite,
+    order: &PowerOrder,
+) -> Result<PowerOutcome, String> {
     info!("asks {} to {} {:?}", site.source, order.action, order.name);
-    let taken = timeout(order.deadline() + DEADLINE_GRACE, engines::power(site, order)).await;
-    taken.map_err(|_| "it does not answer".to_owned())?.map_err(|error| error.why)
+    let outcome = timeout(order.deadline() + DEADLINE_GRACE, engines::power(site, order)).await;
+    outcome.map_err(|_| "it does not answer".to_owned())?.map_err(|error| error.why)
 }

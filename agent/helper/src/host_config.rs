@@ -51,14 +51,14 @@ impl SectionTarget {
     }
 
     /// Returns the command to run after a change.
-    pub(super) fn command(&self) -> Option<Command> {
+    pub(super) fn post_change_command(&self) -> Option<Command> {
         let run = self.run.clone();
         (!run.is_empty()).then_some(Command { run, timeout: self.timeout })
     }
 
     /// Writes these texts to the host, replacing whatever was written before. Returns whether
     /// anything changed.
-    pub(super) fn apply(&self, texts: &[Text]) -> io::Result<bool> {
+    pub(super) fn write_texts(&self, texts: &[Text]) -> io::Result<bool> {
         let chosen = match &self.form {
             Some(form) => texts.iter().find(|text| text.name == *form),
             None => texts.first(),
@@ -69,17 +69,18 @@ impl SectionTarget {
         }
         let text = chosen.map_or("", |text| text.text.as_str());
         match (&self.file, &self.block, &self.folder) {
-            (Some(file), _, _) if text.is_empty() => remove(file),
-            (Some(file), _, _) => install_if_changed(plain_draft(file, text)?),
-            (_, Some(file), _) => {
-                install_if_changed(FileDraft::edit_existing(file, |old| with_block(old, text))?)
-            }
+            (Some(file), _, _) if text.is_empty() => remove_if_exists(file),
+            (Some(file), _, _) => install_if_changed(world_readable_draft(file, text)?),
+            (_, Some(file), _) => install_if_changed(FileDraft::edit_existing(file, |old| {
+                replace_managed_block(old, text)
+            })?),
             (_, _, Some(folder)) => {
                 let mut is_changed = false;
                 let names: Vec<_> =
                     texts.iter().map(|text| format!("{FILE_PREFIX}{}", text.name)).collect();
                 for (name, text) in names.iter().zip(texts) {
-                    is_changed |= install_if_changed(plain_draft(&folder.join(name), &text.text)?)?;
+                    is_changed |=
+                        install_if_changed(world_readable_draft(&folder.join(name), &text.text)?)?;
                 }
                 let entries = match fs::read_dir(folder) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(is_changed),
@@ -89,7 +90,7 @@ impl SectionTarget {
                     let name = entry?.file_name();
                     let is_ours = name.to_str().is_some_and(|name| name.starts_with(FILE_PREFIX));
                     if is_ours && !names.iter().any(|known| OsStr::new(known) == name) {
-                        is_changed |= remove(&folder.join(name))?;
+                        is_changed |= remove_if_exists(&folder.join(name))?;
                     }
                 }
                 Ok(is_changed)
@@ -99,7 +100,7 @@ impl SectionTarget {
     }
 }
 
-fn plain_draft(path: &Path, text: &str) -> io::Result<FileDraft> {
+fn world_readable_draft(path: &Path, text: &str) -> io::Result<FileDraft> {
     let file =
         NewFile { path: path.to_owned(), text: text.to_owned(), mode: 0o644, ..NewFile::default() };
     FileDraft::new(Path::new("/"), file)
@@ -107,16 +108,16 @@ fn plain_draft(path: &Path, text: &str) -> io::Result<FileDraft> {
 
 /// Installs a file if it differs from the existing one. Returns whether it did.
 pub(super) fn install_if_changed(draft: FileDraft) -> io::Result<bool> {
-    let differs = draft.differs()?;
+    let differs = draft.differs_from_existing()?;
     if differs {
-        draft.prepare()?;
-        draft.install()?;
+        draft.write_temp_file()?;
+        draft.rename_into_place()?;
     }
     Ok(differs)
 }
 
 /// Removes a file. Returns whether it existed.
-pub(super) fn remove(file: &Path) -> io::Result<bool> {
+pub(super) fn remove_if_exists(file: &Path) -> io::Result<bool> {
     match fs::remove_file(file) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -125,7 +126,7 @@ pub(super) fn remove(file: &Path) -> io::Result<bool> {
 }
 
 /// Returns `old` with our block replaced by `block`, or removed if `block` is empty.
-fn with_block(old: &str, block: &str) -> io::Result<String> {
+fn replace_managed_block(old: &str, block: &str) -> io::Result<String> {
     let line = |line: &str| old.lines().position(|other| other == line);
     let lines: Vec<&str> = old.lines().collect();
     let (before, after) = match (line(BEGIN), line(END)) {
@@ -150,8 +151,10 @@ mod tests {
 
     #[test]
     fn block_is_replaced_in_place_and_removed_cleanly() {
-        assert!(with_block(&format!("{BEGIN}\n10.0.0.7 mine\n"), "10.0.0.1 a\n").is_err());
-        let with_block = |old: &str, block| with_block(old, block).unwrap();
+        assert!(
+            replace_managed_block(&format!("{BEGIN}\n10.0.0.7 mine\n"), "10.0.0.1 a\n").is_err()
+        );
+        let with_block = |old: &str, block| replace_managed_block(old, block).unwrap();
         let first = with_block("127.0.0.1 localhost\n", "10.0.0.1 a\n");
         assert_eq!(first, format!("127.0.0.1 localhost\n{BEGIN}\n10.0.0.1 a\n{END}\n"));
         let later = with_block(&(first + "::1 localhost\n"), "10.0.0.2 a\n10.0.0.3 b\n");

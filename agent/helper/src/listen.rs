@@ -34,12 +34,12 @@ impl Http01Port {
     ///
     /// # Errors
     /// If the port is in use, or the address is not one of this host's.
-    pub(super) fn open(&self) -> Result<OwnedFd, String> {
+    pub(super) fn open_listener(&self) -> Result<OwnedFd, String> {
         let address = self.listen.unwrap_or((Ipv6Addr::UNSPECIFIED, PORT).into());
-        let socket = match bind(address) {
+        let socket = match bind_and_listen(address) {
             // Fall back to IPv4 if the kernel has no IPv6 support.
             Err(Errno::AFNOSUPPORT) if address.ip().is_unspecified() => {
-                bind((Ipv4Addr::UNSPECIFIED, address.port()).into())
+                bind_and_listen((Ipv4Addr::UNSPECIFIED, address.port()).into())
             }
             socket => socket,
         };
@@ -55,7 +55,7 @@ impl Http01Port {
     }
 }
 
-fn bind(address: SocketAddr) -> Result<OwnedFd, Errno> {
+fn bind_and_listen(address: SocketAddr) -> Result<OwnedFd, Errno> {
     let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = net::socket_with(family, SocketType::STREAM, flags, None)?;

@@ -17,10 +17,10 @@ use serde::Deserialize;
 use tokio::task::spawn_blocking;
 use tracing::info;
 
-use super::exec::{Command, RunOptions, run};
-use super::host_config::{install_if_changed, remove};
+use super::exec::{Command, RunOptions, run_command};
+use super::host_config::{install_if_changed, remove_if_exists};
 use super::nofollow;
-use super::probe::{StorageProbe, is_mounted, probe, resolve_storage_dir};
+use super::probe::{StorageProbe, is_mounted, probe_storage, resolve_storage_dir};
 use super::write::FileDraft;
 
 /// Directory of the mount units. systemd mounts them at boot, even without the agent.
@@ -45,8 +45,8 @@ pub(super) struct AllowedStorage {
 
 impl AllowedStorage {
     /// Returns the layout of a storage, if its location is allowed.
-    pub(super) fn layout(&self, id: &str, storage: &Storage) -> Result<Layout, String> {
-        let layout = storage.layout(id, &state_file(&storage.path, "credentials"))?;
+    pub(super) fn checked_layout(&self, id: &str, storage: &Storage) -> Result<Layout, String> {
+        let layout = storage.layout(id, &state_file_path(&storage.path, "credentials"))?;
         let above = Path::new(&layout.path).parent().unwrap_or(Path::new("/"));
         match self.folders.iter().any(|listed| listed == above) {
             true => Ok(layout),
@@ -60,13 +60,17 @@ impl AllowedStorage {
 }
 
 /// Mounts a storage if necessary, creates its directories, and checks that it responds.
-pub(super) async fn set_up(id: &str, layout: Layout, creates: bool) -> Result<(), String> {
+pub(super) async fn set_up_storage(
+    id: &str,
+    layout: Layout,
+    create_missing: bool,
+) -> Result<(), String> {
     let Layout { path, unit, mount_point, folders } = layout;
     let is_up_to_date = match &unit {
-        Some(unit) => mount(id, &path, unit, creates).await?,
+        Some(unit) => install_and_start_mount_unit(id, &path, unit, create_missing).await?,
         None => true,
     };
-    probe(&StorageProbe { path, creates, mount_point, folders }).await?;
+    probe_storage(&StorageProbe { path, creates: create_missing, mount_point, folders }).await?;
     match unit.filter(|_| !is_up_to_date) {
         None => Ok(()),
         Some(MountUnit { name, .. }) => Err(format!(
@@ -78,14 +82,19 @@ pub(super) async fn set_up(id: &str, layout: Layout, creates: bool) -> Result<()
 /// Installs the unit and mounts the storage. Returns whether the active mount matches the unit. A
 /// storage is never remounted for new options, because that would stop the programs that use it on
 /// all hosts at once.
-async fn mount(id: &str, path: &str, unit: &MountUnit, creates: bool) -> Result<bool, String> {
+async fn install_and_start_mount_unit(
+    id: &str,
+    path: &str,
+    unit: &MountUnit,
+    create_missing: bool,
+) -> Result<bool, String> {
     let (file, name) = (Path::new(UNIT_DIR).join(&unit.name), unit.name.as_str());
     let before = tokio::fs::read_to_string(&file).await.ok();
     let is_up = is_mounted(path).map_err(|error| error.to_string())?;
     match before.as_deref().map(MountUnit::storage_of) {
         Some(Some((owner, _))) if owner == id => {}
         Some(Some((owner, _))) => return Err(format!("storage/{owner} has the folder {path}")),
-        None if !is_up && property(name, "FragmentPath").await?.is_empty() => {}
+        None if !is_up && unit_property(name, "FragmentPath").await?.is_empty() => {}
         _ => return Err(format!("this host mounts something at {path} by itself")),
     }
     let mut is_up_to_date = true;
@@ -93,31 +102,32 @@ async fn mount(id: &str, path: &str, unit: &MountUnit, creates: bool) -> Result<
         // Record the options of the active mount under its systemd invocation id. The id changes
         // with each mount, so a remount invalidates the record.
         let (mounting, record) =
-            (property(name, "InvocationID").await? + "\n", state_file(path, "mounted"));
+            (unit_property(name, "InvocationID").await? + "\n", state_file_path(path, "mounted"));
         let known = tokio::fs::read_to_string(&record).await.unwrap_or_default();
         let in_use = known.strip_prefix(&mounting).or(before.as_deref()).unwrap_or_default();
         is_up_to_date = in_use == unit.text;
         write_or_remove(record, (!is_up_to_date).then(|| format!("{mounting}{in_use}")), 0o600)
             .await?;
     } else {
-        run_blocking(path, move |path| protect_mount_point(path, creates)).await?;
+        run_blocking(path, move |path| protect_mount_point(path, create_missing)).await?;
     }
     // Write the unit first: it is how the credentials file is found for cleanup after the storage
     // is deleted.
     let is_new = write_or_remove(file, Some(unit.text.clone()), 0o644).await?;
-    write_or_remove(state_file(path, "credentials"), unit.credentials.clone(), 0o600).await?;
-    write_or_remove(state_file(path, KEEP), (!creates).then(String::new), 0o600).await?;
+    write_or_remove(state_file_path(path, "credentials"), unit.credentials.clone(), 0o600).await?;
+    write_or_remove(state_file_path(path, KEEP), (!create_missing).then(String::new), 0o600)
+        .await?;
     let is_known = !is_new
-        && property(name, "NeedDaemonReload").await? == "no"
-        && property(name, "UnitFileState").await? == "enabled";
+        && unit_property(name, "NeedDaemonReload").await? == "no"
+        && unit_property(name, "UnitFileState").await? == "enabled";
     if !is_known {
         // Enabling the unit also makes systemd reload it.
-        systemctl(&["enable", "--quiet", name]).await?;
+        run_systemctl(&["enable", "--quiet", name]).await?;
     }
     if !is_up {
         let begun = SystemTime::now();
-        if systemctl(&["start", name]).await.is_err() {
-            return Err(failure_message("mounted", name, begun).await);
+        if run_systemctl(&["start", name]).await.is_err() {
+            return Err(mount_failure_message("mounted", name, begun).await);
         }
         info!("mounted storage/{id} at {path}");
     }
@@ -135,14 +145,14 @@ pub(super) struct ManagedMount {
 impl ManagedMount {
     /// Lists all managed mount units, except those of the storages in `retained`.
     pub(super) async fn list_except(
-        kept: BTreeMap<String, Option<String>>,
+        retained: BTreeMap<String, Option<String>>,
     ) -> Result<Vec<Self>, String> {
         let read = move |unit: String| {
             let text = fs::read_to_string(Path::new(UNIT_DIR).join(&unit)).ok()?;
             let (id, path) = MountUnit::storage_of(&text)?;
             let is_here =
                 |at: &Option<String>| at.as_ref().is_none_or(|at| Path::new(at) == Path::new(path));
-            (!kept.get(id).is_some_and(is_here)).then(|| Self {
+            (!retained.get(id).is_some_and(is_here)).then(|| Self {
                 id: id.into(),
                 path: path.into(),
                 unit,
@@ -161,44 +171,44 @@ impl ManagedMount {
 
     /// Unmounts the storage unless it is in use, then removes its unit, credentials and empty mount
     /// point.
-    pub(super) async fn remove(&self) -> Result<(), String> {
+    pub(super) async fn unmount_and_clean_up(&self) -> Result<(), String> {
         let (Self { id, path, unit }, begun) = (self, SystemTime::now());
-        systemctl(&["disable", "--quiet", "--no-reload", unit]).await?;
+        run_systemctl(&["disable", "--quiet", "--no-reload", unit]).await?;
         // Ignore requirements, or systemd would stop the services that depend on the mount at every
         // unmount attempt.
-        let stopped = systemctl(&["stop", "--job-mode=ignore-requirements", unit]).await;
+        let stopped = run_systemctl(&["stop", "--job-mode=ignore-requirements", unit]).await;
         if is_mounted(path).map_err(|error| error.to_string())? {
             return Err(format!(
                 "storage/{id}: {}",
-                failure_message("unmounted", unit, begun).await
+                mount_failure_message("unmounted", unit, begun).await
             ));
         }
         stopped?;
         // A directory that is missing or not empty is left alone.
-        let keep = state_file(path, KEEP);
+        let keep = state_file_path(path, KEEP);
         let _ = run_blocking(path, move |path| {
             set_immutable(&open_mount_point(path, false)?, false);
             if keep.exists() { Ok(()) } else { fs::remove_dir(path) }
         })
         .await;
         for file in [
-            state_file(path, "credentials"),
-            state_file(path, "mounted"),
-            state_file(path, KEEP),
+            state_file_path(path, "credentials"),
+            state_file_path(path, "mounted"),
+            state_file_path(path, KEEP),
             Path::new(UNIT_DIR).join(unit),
         ] {
-            run_blocking(file, remove).await?;
+            run_blocking(file, remove_if_exists).await?;
         }
         // Ignore the error: `reset-failed` fails unless the unit is in the failed state.
-        let _ = systemctl(&["reset-failed", unit]).await;
+        let _ = run_systemctl(&["reset-failed", unit]).await;
         info!("unmounted storage/{id} at {path}");
-        systemctl(&["daemon-reload"]).await.map(drop)
+        run_systemctl(&["daemon-reload"]).await.map(drop)
     }
 }
 
 /// Prepares a mount point so that no program can write into it while nothing is mounted.
-fn protect_mount_point(path: &Path, creates: bool) -> io::Result<()> {
-    let folder = open_mount_point(path, creates)?;
+fn protect_mount_point(path: &Path, create_missing: bool) -> io::Result<()> {
+    let folder = open_mount_point(path, create_missing)?;
     // Check for a third entry, since even an empty directory contains `.` and `..`.
     if Dir::read_from(&folder)?.nth(2).is_some() {
         return Err(io::Error::other("it is not empty, and a mount would hide its files"));
@@ -211,11 +221,11 @@ fn protect_mount_point(path: &Path, creates: bool) -> io::Result<()> {
 }
 
 /// Opens the underlying mount point on the host, never the mounted storage.
-fn open_mount_point(path: &Path, creates: bool) -> io::Result<OwnedFd> {
-    let place = resolve_storage_dir(path, creates)?;
+fn open_mount_point(path: &Path, create_missing: bool) -> io::Result<OwnedFd> {
+    let place = resolve_storage_dir(path, create_missing)?;
     match is_mounted(&path.to_string_lossy())? {
         true => Err(io::Error::other("it was mounted just now")),
-        false => nofollow::reopen(place),
+        false => nofollow::reopen_readable(place),
     }
 }
 
@@ -230,8 +240,8 @@ fn set_immutable(folder: &OwnedFd, is_on: bool) {
 
 /// Returns the path of a state file for the mount at `folder`. It is keyed by directory because a
 /// storage that was recreated elsewhere briefly has two mounts.
-fn state_file(folder: &str, ending: &str) -> PathBuf {
-    Path::new(STATE_DIR).join(format!("{}.{ending}", folder.trim_matches('/').replace('/', "+")))
+fn state_file_path(folder: &str, extension: &str) -> PathBuf {
+    Path::new(STATE_DIR).join(format!("{}.{extension}", folder.trim_matches('/').replace('/', "+")))
 }
 
 /// Writes `text` to a file, or removes the file if it is `None`. Returns whether anything changed.
@@ -241,7 +251,7 @@ async fn write_or_remove(file: PathBuf, text: Option<String>, mode: u32) -> Resu
             Path::new("/"),
             NewFile { path: path.into(), text, mode, ..NewFile::default() },
         )?),
-        None => remove(path),
+        None => remove_if_exists(path),
     })
     .await
 }
@@ -258,27 +268,27 @@ async fn run_blocking<T: Send + 'static>(
 
 /// Builds the error message for a failed mount or unmount, with the journal output of `mount` or
 /// `umount` after `since`.
-async fn failure_message(wanted: &str, unit: &str, since: SystemTime) -> String {
+async fn mount_failure_message(desired_state: &str, unit: &str, since: SystemTime) -> String {
     let since = since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
     let (since, of_unit) = (format!("--since=@{since:.3}"), format!("_SYSTEMD_UNIT={unit}"));
     let _ = system("journalctl", &["--sync"]).await;
     let output = system("journalctl", &["--quiet", "--output=cat", &since, &of_unit]).await;
     match output.unwrap_or_default().as_str() {
-        "" => format!("it cannot be {wanted}: `systemctl status '{unit}'` shows why"),
-        output => format!("it cannot be {wanted}: {output}"),
+        "" => format!("it cannot be {desired_state}: `systemctl status '{unit}'` shows why"),
+        output => format!("it cannot be {desired_state}: {output}"),
     }
 }
 
-async fn property(unit: &str, name: &str) -> Result<String, String> {
-    systemctl(&["show", "--value", "--property", name, unit]).await
+async fn unit_property(unit: &str, name: &str) -> Result<String, String> {
+    run_systemctl(&["show", "--value", "--property", name, unit]).await
 }
 
-async fn systemctl(args: &[&str]) -> Result<String, String> {
+async fn run_systemctl(args: &[&str]) -> Result<String, String> {
     system("systemctl", args).await
 }
 
 async fn system(program: &str, args: &[&str]) -> Result<String, String> {
     let args = [program].into_iter().chain(args.iter().copied()).map(str::to_owned);
     let command = Command { run: args.collect(), timeout: Some(2 * MOUNT_SECONDS) };
-    run(program, &command, RunOptions { is_quiet: true, ..RunOptions::default() }).await
+    run_command(program, &command, RunOptions { is_quiet: true, ..RunOptions::default() }).await
 }

@@ -18,8 +18,8 @@ const MODE: Mode = Mode::from_raw_mode(0o755);
 const ENTRIES_MAX: usize = 10_000;
 
 /// Returns an `O_PATH` descriptor for an existing directory, given its absolute path.
-pub(super) fn resolve(path: &Path) -> io::Result<OwnedFd> {
-    descend(
+pub(super) fn open_dir_path(path: &Path) -> io::Result<OwnedFd> {
+    open_descendant_dir(
         open_component(CWD, Path::new("/"), false)?,
         path.strip_prefix("/").map_err(io::Error::other)?,
         false,
@@ -28,16 +28,20 @@ pub(super) fn resolve(path: &Path) -> io::Result<OwnedFd> {
 
 /// Returns an `O_PATH` descriptor for a directory below `from`. With `create_missing`, missing
 /// directories are created.
-pub(super) fn descend(from: OwnedFd, below: &Path, creates: bool) -> io::Result<OwnedFd> {
-    below.components().try_fold(from, |above, part| match part {
-        Component::Normal(name) => open_component(above, Path::new(name), creates),
+pub(super) fn open_descendant_dir(
+    from: OwnedFd,
+    below: &Path,
+    create_missing: bool,
+) -> io::Result<OwnedFd> {
+    below.components().try_fold(from, |parent, part| match part {
+        Component::Normal(name) => open_component(parent, Path::new(name), create_missing),
         _ => Err(io::Error::other("it is no plain path")),
     })
 }
 
 /// Reopens an `O_PATH` descriptor so that the directory can be read, modified and synced.
-pub(super) fn reopen(place: OwnedFd) -> io::Result<OwnedFd> {
-    Ok(openat(place, ".", OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?)
+pub(super) fn reopen_readable(path_fd: OwnedFd) -> io::Result<OwnedFd> {
+    Ok(openat(path_fd, ".", OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?)
 }
 
 /// Lists the names in an open directory. Fails if there are more than [`ENTRIES_MAX`].
@@ -55,7 +59,7 @@ pub(super) fn list_names(folder: &OwnedFd) -> io::Result<Vec<String>> {
 }
 
 /// Removes a file or symlink. Returns whether it existed.
-pub(super) fn unlink(folder: &OwnedFd, name: impl AsRef<Path>) -> io::Result<bool> {
+pub(super) fn unlink_if_exists(folder: &OwnedFd, name: impl AsRef<Path>) -> io::Result<bool> {
     match unlinkat(folder, name.as_ref(), AtFlags::empty()) {
         Ok(()) => Ok(true),
         Err(Errno::NOENT) => Ok(false),
@@ -65,13 +69,13 @@ pub(super) fn unlink(folder: &OwnedFd, name: impl AsRef<Path>) -> io::Result<boo
 
 /// Opens one path component. Uses `O_PATH` because that needs no read permission, which a file
 /// server can deny to root.
-fn open_component(above: impl AsFd, name: &Path, creates: bool) -> io::Result<OwnedFd> {
+fn open_component(parent: impl AsFd, name: &Path, create_missing: bool) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let found = || openat(&above, name, flags, Mode::empty());
+    let found = || openat(&parent, name, flags, Mode::empty());
     match found() {
         // Accept `EEXIST`, because another host could be creating the same directory on a network
         // share.
-        Err(Errno::NOENT) if creates => match mkdirat(&above, name, MODE) {
+        Err(Errno::NOENT) if create_missing => match mkdirat(&parent, name, MODE) {
             Ok(()) | Err(Errno::EXIST) => Ok(found()?),
             Err(error) => Err(error.into()),
         },

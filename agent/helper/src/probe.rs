@@ -8,8 +8,8 @@ use std::path::Path;
 use rustix::fs::fstatfs;
 use serde::{Deserialize, Serialize};
 
-use super::exec::{Command, RunOptions, run};
-use super::nofollow::{descend, resolve};
+use super::exec::{Command, RunOptions, run_command};
+use super::nofollow::{open_descendant_dir, open_dir_path};
 
 /// The first argument that selects the probe subprocess.
 pub const PROBE: &str = "@probe";
@@ -31,14 +31,14 @@ pub(super) struct StorageProbe {
 }
 
 /// Creates a storage's directories and checks that it responds.
-pub(super) async fn probe(probe: &StorageProbe) -> Result<(), String> {
+pub(super) async fn probe_storage(probe: &StorageProbe) -> Result<(), String> {
     let input = serde_json::to_string(probe).map_err(|error| error.to_string())?;
     let command = Command {
         run: vec!["/proc/self/exe".into(), PROBE.into()],
         timeout: Some(PROBE_TIMEOUT_SECONDS),
     };
     let with = RunOptions { input: &input, is_quiet: true, ..RunOptions::default() };
-    match run("that probes it", &command, with).await {
+    match run_command("that probes it", &command, with).await {
         Ok(output) if output.is_empty() => Ok(()),
         Ok(output) => Err(format!("{}: {output}", probe.path)),
         Err(why) => Err(format!("{} does not answer: {why}", probe.path)),
@@ -54,7 +54,7 @@ pub fn probe_main() {
 }
 
 fn check_storage(
-    StorageProbe { path, creates, mount_point, folders }: StorageProbe,
+    StorageProbe { path, creates: create_missing, mount_point, folders }: StorageProbe,
 ) -> io::Result<()> {
     let must_be_mounted = || match &mount_point {
         Some(at) if !is_mounted(at)? => Err(io::Error::other(format!(
@@ -63,14 +63,14 @@ fn check_storage(
         _ => Ok(()),
     };
     must_be_mounted()?;
-    let storage = resolve_storage_dir(Path::new(&path), creates)?;
+    let storage = resolve_storage_dir(Path::new(&path), create_missing)?;
     // Check again now that the directory is open. The open descriptor keeps the storage from being
     // unmounted after this check.
     must_be_mounted()?;
     // `fstatfs` always reaches the server; it is not served from a cache.
     fstatfs(&storage)?;
     for folder in folders {
-        let made = descend(storage.try_clone()?, Path::new(&folder), true);
+        let made = open_descendant_dir(storage.try_clone()?, Path::new(&folder), true);
         made.map_err(|error| {
             io::Error::other(format!("its directory {folder} cannot be created: {error}"))
         })?;
@@ -86,7 +86,7 @@ pub(super) fn is_mounted(path: &str) -> io::Result<bool> {
 }
 
 /// Returns an `O_PATH` descriptor for a storage's directory. The allowlisted parent must exist.
-pub(super) fn resolve_storage_dir(path: &Path, creates: bool) -> io::Result<OwnedFd> {
+pub(super) fn resolve_storage_dir(path: &Path, create_missing: bool) -> io::Result<OwnedFd> {
     let (listed, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
-    descend(resolve(listed)?, Path::new(name), creates)
+    open_descendant_dir(open_dir_path(listed)?, Path::new(name), create_missing)
 }

@@ -25,9 +25,9 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::allowlist::Allowlist;
-use super::exec::{self, Command, RunOptions, run};
+use super::exec::{self, Command, RunOptions, run_command};
 use super::guests::{self, EngineAccess};
-use super::mount::{ManagedMount, set_up};
+use super::mount::{ManagedMount, set_up_storage};
 use super::write::FileDraft;
 use super::{deploy, listen, webroot};
 
@@ -61,7 +61,7 @@ pub struct Options {
 /// If the helper cannot listen.
 pub fn serve(options: Options) -> anyhow::Result<()> {
     let (listener, idle) = match &options.socket {
-        Some(socket) => (bind(socket)?, None),
+        Some(socket) => (bind_socket(socket)?, None),
         None => (systemd_listener()?, Some(IDLE_TIMEOUT)),
     };
     listener.set_nonblocking(true)?;
@@ -108,7 +108,7 @@ fn systemd_listener() -> anyhow::Result<Listener> {
 }
 
 /// Binds a socket and gives it the same owner as its directory.
-fn bind(socket: &Path) -> anyhow::Result<Listener> {
+fn bind_socket(socket: &Path) -> anyhow::Result<Listener> {
     let listens = || format!("cannot listen on {}", socket.display());
     match fs::remove_file(socket) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -131,7 +131,7 @@ fn bind(socket: &Path) -> anyhow::Result<Listener> {
 /// State shared by all requests.
 #[derive(Debug)]
 pub(super) struct HelperServer {
-    file: PathBuf,
+    allowlist_path: PathBuf,
     /// One lock per directory, command or other resource, which serializes the requests that use
     /// it.
     locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
@@ -139,14 +139,14 @@ pub(super) struct HelperServer {
 
 impl HelperServer {
     pub(super) fn new(file: PathBuf) -> Arc<Self> {
-        Arc::new(Self { file, locks: Mutex::default() })
+        Arc::new(Self { allowlist_path: file, locks: Mutex::default() })
     }
 
     /// Handles one connection, which carries one request.
     pub(super) async fn handle_connection(self: Arc<Self>, mut stream: UnixStream) {
         let outcome = match read_request(&mut stream).await {
             Ok(Request::Guests { source, place }) => {
-                let engine = || self.engine(EngineAccess::List, source, place.clone());
+                let engine = || self.authorize_engine(EngineAccess::List, source, place.clone());
                 match engine().await {
                     Ok(site) => {
                         return guests::stream_reports(&site, &mut stream, || {
@@ -158,7 +158,7 @@ impl HelperServer {
                     Err(why) => Ok(HelperResponse::Failed(why)),
                 }
             }
-            Ok(request) => self.execute(request, &stream).await,
+            Ok(request) => self.execute_request(request, &stream).await,
             Err(why) => Err(why),
         };
         let answer = outcome
@@ -170,21 +170,21 @@ impl HelperServer {
         let _ = stream.write_all(&line).await;
     }
 
-    async fn execute(
+    async fn execute_request(
         &self,
         request: Request,
         stream: &UnixStream,
     ) -> Result<HelperResponse, String> {
-        let file = self.file.clone();
-        let allowed = spawn_blocking(move || Allowlist::read(&file)).await;
-        let allowed = allowed.map_err(|error| error.to_string())??;
+        let file = self.allowlist_path.clone();
+        let allowlist = spawn_blocking(move || Allowlist::read(&file)).await;
+        let allowlist = allowlist.map_err(|error| error.to_string())??;
         let changed = match request {
             Request::Run { command, input, has_secrets, loads } => {
-                let listed = allowed.command(&command)?;
-                let _lock = self.lock(format!("command {command}")).await;
+                let listed = allowlist.find_command(&command)?;
+                let _lock = self.lock_resource(format!("command {command}")).await;
                 let _folder = match loads {
                     Some(file) => {
-                        Some(self.lock_dir(&allowed.dir_containing(&file, false)?.path).await)
+                        Some(self.lock_dir(&allowlist.dir_containing(&file, false)?.path).await)
                     }
                     None => None,
                 };
@@ -192,40 +192,40 @@ impl HelperServer {
                     return Err(format!("{command}: the agent that asked is gone"));
                 }
                 let with = RunOptions { input: &input, has_secrets, ..RunOptions::default() };
-                run(&command, listed, with).await?;
+                run_command(&command, listed, with).await?;
                 true
             }
             Request::Compare(file) => {
-                let (draft, _lock) = self.draft(&allowed, file).await?;
-                run_draft_step(&draft, FileDraft::differs).await?
+                let (draft, _lock) = self.prepare_draft(&allowlist, file).await?;
+                run_draft_step(&draft, FileDraft::differs_from_existing).await?
             }
-            Request::Write(file) => self.write(&allowed, file, stream).await?,
+            Request::Write(file) => self.write_checked_file(&allowlist, file, stream).await?,
             Request::Follow { section, texts, is_known } => {
-                let Some(follow) = allowed.section(&section).cloned() else {
+                let Some(follow) = allowlist.section_target(&section).cloned() else {
                     return Ok(HelperResponse::Off);
                 };
-                let _lock = self.lock(format!("section {section}")).await;
-                let command = follow.command();
-                let applied = spawn_blocking(move || follow.apply(&texts)).await;
+                let _lock = self.lock_resource(format!("section {section}")).await;
+                let command = follow.post_change_command();
+                let applied = spawn_blocking(move || follow.write_texts(&texts)).await;
                 let changed = applied.map_err(|error| error.to_string())?;
                 let changed = changed.map_err(|error| format!("{section}: {error}"))?;
                 if let Some(command) = command.filter(|_| changed || !is_known) {
-                    run(&format!("of {section}"), &command, RunOptions::default()).await?;
+                    run_command(&format!("of {section}"), &command, RunOptions::default()).await?;
                 }
                 if changed {
                     info!("applied {section} to this host");
                 }
                 changed
             }
-            Request::Mounts | Request::Unmount { .. } if allowed.storage.is_none() => {
+            Request::Mounts | Request::Unmount { .. } if allowlist.storage.is_none() => {
                 return Ok(HelperResponse::Off);
             }
             Request::Mounts => false,
             Request::Mount { id, storage } => {
-                let Some(mounts) = &allowed.storage else { return Ok(HelperResponse::Off) };
-                let layout = mounts.layout(&id, &storage)?;
+                let Some(mounts) = &allowlist.storage else { return Ok(HelperResponse::Off) };
+                let layout = mounts.checked_layout(&id, &storage)?;
                 let _lock = self.lock_storage(&layout.path, stream).await?;
-                set_up(&id, layout, storage.create_base_path).await?;
+                set_up_storage(&id, layout, storage.create_base_path).await?;
                 true
             }
             Request::Unmount { but } => {
@@ -233,7 +233,7 @@ impl HelperServer {
                 for gone in ManagedMount::list_except(but).await? {
                     let taking = async {
                         let _lock = self.lock_storage(&gone.path, stream).await?;
-                        gone.remove().await
+                        gone.unmount_and_clean_up().await
                     };
                     // A busy mount must not block the others.
                     outcome = outcome.and(taking.await.map(|()| true));
@@ -241,36 +241,42 @@ impl HelperServer {
                 outcome?
             }
             Request::Deploy(cert) => {
-                check_plain(&cert.folder)?;
+                check_path_characters(&cert.folder)?;
                 let link = cert.folder.join(deploy::CURRENT);
-                let listed = allowed.dir_containing(&link, true)?.path.clone();
+                let listed = allowlist.dir_containing(&link, true)?.path.clone();
                 let _lock = self.lock_dir(&listed).await;
-                run_blocking_at(&cert.folder.clone(), move || deploy::deploy(&listed, &cert))
-                    .await?
+                run_blocking_at(&cert.folder.clone(), move || {
+                    deploy::deploy_certificate(&listed, &cert)
+                })
+                .await?
             }
             Request::Listen => {
-                let passed = listen::send_fd(stream, allowed.port()?.open()?).await;
+                let passed =
+                    listen::send_fd(stream, allowlist.http01_port()?.open_listener()?).await;
                 passed.map_err(|error| format!("the socket cannot be passed: {error}"))?;
                 true
             }
             Request::Webroot { root, token, text } => {
-                let listed = allowed.webroot(&root)?.clone();
+                let listed = allowlist.find_webroot(&root)?.clone();
                 let _lock = self.lock_dir(&listed).await;
-                run_blocking_at(&root, move || webroot::publish(&listed, &token, text)).await?
+                run_blocking_at(&root, move || {
+                    webroot::publish_challenge_response(&listed, &token, text)
+                })
+                .await?
             }
             Request::Dns(change) => {
-                let hook = allowed.hook(&change.hook)?;
+                let hook = allowlist.find_dns_hook(&change.hook)?;
                 // Serialize calls of a hook. Many hooks read and rewrite a whole record or zone, so
                 // concurrent calls would lose a value.
-                let _lock = self.lock(format!("dns {}", change.hook)).await;
+                let _lock = self.lock_resource(format!("dns {}", change.hook)).await;
                 if change.is_added && has_hung_up(stream) {
                     return Err(format!("dns.{}: the agent that asked is gone", change.hook));
                 }
-                hook.apply(&change).await?
+                hook.apply_change(&change).await?
             }
             Request::Power { order, place } => {
-                let site = self.engine(EngineAccess::Power, order.source, place).await?;
-                return Ok(HelperResponse::Taken(guests::power(&site, &order).await));
+                let site = self.authorize_engine(EngineAccess::Power, order.source, place).await?;
+                return Ok(HelperResponse::Taken(guests::apply_power_action(&site, &order).await));
             }
             Request::Guests { .. } => {
                 return Err("a list of guests has more than one answer".to_owned());
@@ -280,66 +286,70 @@ impl HelperServer {
     }
 
     /// Returns an engine if the current allowlist permits this access.
-    async fn engine(
+    async fn authorize_engine(
         &self,
         access: EngineAccess,
         source: Source,
-        place: Option<PathBuf>,
+        configured_path: Option<PathBuf>,
     ) -> Result<EngineSite, String> {
-        let file = self.file.clone();
+        let file = self.allowlist_path.clone();
         let site = spawn_blocking(move || {
-            Allowlist::read(&file)?.engine(access, source, place.as_deref())
+            Allowlist::read(&file)?.find_engine(access, source, configured_path.as_deref())
         });
         site.await.map_err(|error| error.to_string())?
     }
 
     /// Writes a file, provided that its check command accepts it. Returns whether the file changed.
-    async fn write(
+    async fn write_checked_file(
         &self,
-        allowed: &Allowlist,
+        allowlist: &Allowlist,
         file: NewFile,
         stream: &UnixStream,
     ) -> Result<bool, String> {
         let check = file.check.clone();
         let check = check
             .as_ref()
-            .map(|name| Ok::<_, String>((name, allowed.command(name)?)))
+            .map(|name| Ok::<_, String>((name, allowlist.find_command(name)?)))
             .transpose()?;
         let has_secrets = file.has_secrets;
-        let (draft, _lock) = self.draft(allowed, file).await?;
+        let (draft, _lock) = self.prepare_draft(allowlist, file).await?;
         // First roll back any unvalidated file that a killed helper process left in place.
         run_draft_step(&draft, FileDraft::restore_previous).await?;
         if has_hung_up(stream) {
             return Err(format!("{}: the agent that asked is gone", draft.path().display()));
         }
-        if !run_draft_step(&draft, FileDraft::differs).await? {
+        if !run_draft_step(&draft, FileDraft::differs_from_existing).await? {
             return Ok(false);
         }
-        run_draft_step(&draft, FileDraft::prepare).await?;
+        run_draft_step(&draft, FileDraft::write_temp_file).await?;
         let with = RunOptions { has_secrets, ..RunOptions::default() };
         let place = draft.path().display();
         let refused = |why| format!("{place} stays as it was: {why}");
         match check {
-            None => run_draft_step(&draft, FileDraft::install).await?,
+            None => run_draft_step(&draft, FileDraft::rename_into_place).await?,
             Some((name, command)) if checks_before_install(command) => {
-                match run(name, command, RunOptions { file: Some(&draft.temp_path()), ..with })
-                    .await
+                match run_command(
+                    name,
+                    command,
+                    RunOptions { file: Some(&draft.temp_path()), ..with },
+                )
+                .await
                 {
-                    Ok(_) => run_draft_step(&draft, FileDraft::install).await?,
+                    Ok(_) => run_draft_step(&draft, FileDraft::rename_into_place).await?,
                     Err(why) => {
-                        run_draft_step(&draft, FileDraft::discard).await?;
+                        run_draft_step(&draft, FileDraft::remove_temp_file).await?;
                         return Err(refused(why));
                     }
                 }
             }
             Some((name, command)) => {
                 run_draft_step(&draft, FileDraft::back_up_previous).await?;
-                run_draft_step(&draft, FileDraft::install).await?;
-                if let Err(why) = run(name, command, with).await {
+                run_draft_step(&draft, FileDraft::rename_into_place).await?;
+                if let Err(why) = run_command(name, command, with).await {
                     run_draft_step(&draft, FileDraft::restore_previous).await?;
                     return Err(refused(why));
                 }
-                run_draft_step(&draft, FileDraft::drop_previous).await?;
+                run_draft_step(&draft, FileDraft::remove_backup).await?;
             }
         }
         info!("wrote {place}");
@@ -348,13 +358,13 @@ impl HelperServer {
 
     /// Validates a request to write a file. Returns the file, ready to be written, together with
     /// the lock on its directory.
-    async fn draft(
+    async fn prepare_draft(
         &self,
-        allowed: &Allowlist,
+        allowlist: &Allowlist,
         file: NewFile,
     ) -> Result<(Arc<FileDraft>, ResourceLock), String> {
-        let folder = allowed.dir_containing(&file.path, file.has_secrets)?.path.clone();
-        check_plain(&file.path)?;
+        let folder = allowlist.dir_containing(&file.path, file.has_secrets)?.path.clone();
+        check_path_characters(&file.path)?;
         let forbidden = if file.has_secrets { !0o770 } else { !0o777 };
         if file.mode & forbidden != 0 {
             return Err(format!(
@@ -372,11 +382,11 @@ impl HelperServer {
     }
 
     async fn lock_dir(&self, folder: &Path) -> ResourceLock {
-        self.lock(format!("folder {}", folder.display())).await
+        self.lock_resource(format!("folder {}", folder.display())).await
     }
 
     async fn lock_storage(&self, path: &str, stream: &UnixStream) -> Result<ResourceLock, String> {
-        match timeout(STORAGE_LOCK_TIMEOUT, self.lock(format!("storage {path}"))).await {
+        match timeout(STORAGE_LOCK_TIMEOUT, self.lock_resource(format!("storage {path}"))).await {
             Ok(_) if has_hung_up(stream) => Err(format!("{path}: the agent that asked is gone")),
             Ok(lock) => Ok(lock),
             Err(_) => Err(format!("{path} does not answer")),
@@ -384,12 +394,12 @@ impl HelperServer {
     }
 
     /// Acquires the lock with this key.
-    async fn lock(&self, of: String) -> ResourceLock {
+    async fn lock_resource(&self, key: String) -> ResourceLock {
         let lock = self
             .locks
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .entry(of)
+            .entry(key)
             .or_default()
             .clone();
         lock.lock_owned().await
@@ -405,7 +415,7 @@ fn has_hung_up(stream: &UnixStream) -> bool {
 }
 
 /// Rejects a path with characters that are unsafe in a command line or in the log.
-fn check_plain(path: &Path) -> Result<(), String> {
+fn check_path_characters(path: &Path) -> Result<(), String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@:".contains(c);
     if !path.to_str().is_some_and(|path| path.chars().all(is_plain)) {
         let path = path.display();
@@ -430,11 +440,11 @@ async fn run_draft_step<T: Send + 'static>(
 
 /// Runs `step` on a blocking thread, and prefixes its error with `path`.
 async fn run_blocking_at<T: Send + 'static>(
-    place: &Path,
+    path: &Path,
     step: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, String> {
     let done = spawn_blocking(step).await.map_err(|error| error.to_string())?;
-    done.map_err(|error| format!("{}: {error}", place.display()))
+    done.map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Reads a request from an authorized caller: root, or the owner of the socket.

@@ -25,33 +25,40 @@ pub(super) struct Webroots {
 ///
 /// # Errors
 /// If the token or the text is invalid, the path contains a symlink, or the directory is full.
-pub(super) fn publish(root: &Path, token: &str, text: Option<String>) -> io::Result<bool> {
+pub(super) fn publish_challenge_response(
+    root: &Path,
+    token: &str,
+    text: Option<String>,
+) -> io::Result<bool> {
     check_webroot_file(token, text.as_deref()).map_err(io::Error::other)?;
-    let folder =
-        match nofollow::descend(nofollow::resolve(root)?, Path::new(CHALLENGES), text.is_some()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && text.is_none() => {
-                return Ok(false);
-            }
-            place => nofollow::reopen(place?)?,
-        };
+    let folder = match nofollow::open_descendant_dir(
+        nofollow::open_dir_path(root)?,
+        Path::new(CHALLENGES),
+        text.is_some(),
+    ) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && text.is_none() => {
+            return Ok(false);
+        }
+        place => nofollow::reopen_readable(place?)?,
+    };
     let path = root.join(CHALLENGES).join(token);
     let Some(text) = text else {
-        let was_there = nofollow::unlink(&folder, token)?;
+        let was_there = nofollow::unlink_if_exists(&folder, token)?;
         if was_there {
             info!("removed {}", path.display());
         }
         return Ok(was_there);
     };
     let draft =
-        FileDraft::within(&folder, NewFile { path, text, mode: 0o644, ..NewFile::default() })?;
-    if !draft.differs()? {
+        FileDraft::in_open_dir(&folder, NewFile { path, text, mode: 0o644, ..NewFile::default() })?;
+    if !draft.differs_from_existing()? {
         return Ok(false);
     }
     // The listing only enforces a limit: it fails if the directory has too many entries, so the
     // agent cannot fill the disk with responses.
     nofollow::list_names(&folder)?;
-    draft.prepare()?;
-    draft.install()?;
+    draft.write_temp_file()?;
+    draft.rename_into_place()?;
     info!("wrote {}", draft.path().display());
     Ok(true)
 }

@@ -35,7 +35,7 @@ struct FileOwner {
 
 impl FileOwner {
     /// Resolves the requested owner of a file. Fails if this host has no such user or group.
-    fn of(file: &NewFile) -> io::Result<Self> {
+    fn resolve_for_file(file: &NewFile) -> io::Result<Self> {
         let missing =
             |what: &str, name: &str| io::Error::other(format!("this node has no {what} {name}"));
         let user = match &file.owner {
@@ -63,13 +63,16 @@ impl FileDraft {
     /// # Errors
     /// If the allowlisted directory is missing, a path component is not a directory, or the owner
     /// does not exist on this host.
-    pub(super) fn new(listed: &Path, file: NewFile) -> io::Result<Self> {
-        let owner = FileOwner::of(&file)?;
-        let below = file.path.strip_prefix(listed).map_err(io::Error::other)?.to_owned();
+    pub(super) fn new(allowed_dir: &Path, file: NewFile) -> io::Result<Self> {
+        let owner = FileOwner::resolve_for_file(&file)?;
+        let below = file.path.strip_prefix(allowed_dir).map_err(io::Error::other)?.to_owned();
         let parts = below.parent().zip(below.file_name());
         let (between, name) = parts.ok_or_else(|| io::Error::other("it is no plain path"))?;
-        let folder =
-            nofollow::reopen(nofollow::descend(nofollow::resolve(listed)?, between, true)?)?;
+        let folder = nofollow::reopen_readable(nofollow::open_descendant_dir(
+            nofollow::open_dir_path(allowed_dir)?,
+            between,
+            true,
+        )?)?;
         Ok(Self { file, owner, folder, name: name.to_owned() })
     }
 
@@ -77,9 +80,9 @@ impl FileDraft {
     ///
     /// # Errors
     /// If the owner does not exist on this host.
-    pub(super) fn within(folder: &OwnedFd, file: NewFile) -> io::Result<Self> {
+    pub(super) fn in_open_dir(folder: &OwnedFd, file: NewFile) -> io::Result<Self> {
         let name = file.path.file_name().ok_or_else(|| io::Error::other("it is no plain path"))?;
-        let (name, owner) = (name.to_owned(), FileOwner::of(&file)?);
+        let (name, owner) = (name.to_owned(), FileOwner::resolve_for_file(&file)?);
         Ok(Self { file, owner, folder: folder.try_clone()?, name })
     }
 
@@ -120,7 +123,7 @@ impl FileDraft {
     ///
     /// # Errors
     /// If it cannot be read, or is not a regular file.
-    pub(super) fn differs(&self) -> io::Result<bool> {
+    pub(super) fn differs_from_existing(&self) -> io::Result<bool> {
         let Self { file, owner, .. } = self;
         let Some(found) = self.open_existing()? else { return Ok(true) };
         let metadata = found.metadata()?;
@@ -156,18 +159,18 @@ impl FileDraft {
     ///
     /// # Errors
     /// If the write fails.
-    pub(super) fn prepare(&self) -> io::Result<()> {
-        self.discard()?;
-        self.write_as(&self.sibling_name("new"))
+    pub(super) fn write_temp_file(&self) -> io::Result<()> {
+        self.remove_temp_file()?;
+        self.write_new_file(&self.sibling_name("new"))
     }
 
     /// Writes the file directly to its destination, not atomically. Use only in a new directory
     /// that has no readers yet.
-    pub(super) fn create(&self) -> io::Result<()> {
-        self.write_as(&self.name)
+    pub(super) fn write_in_place(&self) -> io::Result<()> {
+        self.write_new_file(&self.name)
     }
 
-    fn write_as(&self, name: &OsStr) -> io::Result<()> {
+    fn write_new_file(&self, name: &OsStr) -> io::Result<()> {
         let Self { file, owner, .. } = self;
         let flags =
             OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -179,12 +182,12 @@ impl FileDraft {
     }
 
     /// Removes the temporary file.
-    pub(super) fn discard(&self) -> io::Result<()> {
+    pub(super) fn remove_temp_file(&self) -> io::Result<()> {
         self.unlink(&self.sibling_name("new"))
     }
 
     /// Renames the temporary file to the destination.
-    pub(super) fn install(&self) -> io::Result<()> {
+    pub(super) fn rename_into_place(&self) -> io::Result<()> {
         renameat(&self.folder, self.sibling_name("new"), &self.folder, &self.name)?;
         Ok(fsync(&self.folder)?)
     }
@@ -225,21 +228,21 @@ impl FileDraft {
     }
 
     /// Removes the backup link.
-    pub(super) fn drop_previous(&self) -> io::Result<()> {
+    pub(super) fn remove_backup(&self) -> io::Result<()> {
         self.unlink(&self.sibling_name("last"))
     }
 
     /// Returns a reserved hidden name next to the file. Most programs that scan a directory skip
     /// it.
-    fn sibling_name(&self, what: &str) -> OsString {
+    fn sibling_name(&self, suffix: &str) -> OsString {
         let mut name = OsString::from(".");
         name.push(&self.name);
         name.push(".peerage-");
-        name.push(what);
+        name.push(suffix);
         name
     }
 
     fn unlink(&self, name: &OsStr) -> io::Result<()> {
-        nofollow::unlink(&self.folder, name).map(drop)
+        nofollow::unlink_if_exists(&self.folder, name).map(drop)
     }
 }

@@ -66,13 +66,13 @@ pub enum FilterError {
 /// Parses a log filter.
 fn parse_filter(filter: &str) -> Result<Targets, FilterError> {
     let is_level = |word: &str| word.is_empty() || word.parse::<LevelFilter>().is_ok();
-    let words = filter.split(',').map(str::trim).filter(|part| !part.contains('='));
-    for word in words {
+    let message = filter.split(',').map(str::trim).filter(|part| !part.contains('='));
+    for word in message {
         if !is_level(word) {
             return Err(FilterError::NoLevel(word.to_owned()));
         }
     }
-    Ok(aliases::expand(filter).parse()?)
+    Ok(aliases::expand_module_aliases(filter).parse()?)
 }
 
 /// Whether stderr is connected to the systemd journal.
@@ -87,8 +87,8 @@ pub fn to_journal() -> bool {
 }
 
 /// Writes a fatal error to the journal, for use when the logger is not running.
-pub fn log_fatal(words: impl Display) {
-    eprintln!("<{}>{}", priority(&Level::ERROR), join_lines(&words.to_string()));
+pub fn log_fatal(message: impl Display) {
+    eprintln!("<{}>{}", syslog_priority(&Level::ERROR), join_lines(&message.to_string()));
 }
 
 /// Formats an event for the journal: priority, message and fields. The journal adds the timestamp
@@ -108,12 +108,12 @@ where
     ) -> fmt::Result {
         let mut text = String::new();
         context.field_format().format_fields(Writer::new(&mut text), event)?;
-        writeln!(to, "<{}>{}", priority(event.metadata().level()), join_lines(&text))
+        writeln!(to, "<{}>{}", syslog_priority(event.metadata().level()), join_lines(&text))
     }
 }
 
 /// Returns the syslog priority of a level. Trace maps to debug, the lowest priority.
-fn priority(level: &Level) -> u8 {
+fn syslog_priority(level: &Level) -> u8 {
     match *level {
         Level::ERROR => 3,
         Level::WARN => 4,
@@ -152,11 +152,11 @@ mod tests {
     /// A misspelt level must not be parsed as a module name, which would silence the whole log.
     #[test]
     fn unknown_level_is_rejected() {
-        for right in ["info", "warn,peerage=debug", "peerage=debug, off", "DEBUG", ""] {
-            assert!(parse_filter(right).is_ok(), "{right}");
+        for valid in ["info", "warn,peerage=debug", "peerage=debug, off", "DEBUG", ""] {
+            assert!(parse_filter(valid).is_ok(), "{valid}");
         }
-        for wrong in ["inof", "loud,peerage=debug", "info,warm", "peerage=loud"] {
-            assert!(parse_filter(wrong).is_err(), "{wrong}");
+        for invalid in ["inof", "loud,peerage=debug", "info,warm", "peerage=loud"] {
+            assert!(parse_filter(invalid).is_err(), "{invalid}");
         }
     }
 

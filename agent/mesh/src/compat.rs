@@ -71,10 +71,10 @@ impl Mesh {
         &self,
         peer: NodeId,
         address: SocketAddr,
-        beside: Option<BootId>,
+        other_boot: Option<BootId>,
         time_limit: Duration,
     ) -> Option<Hello> {
-        self.fetch_hello(peer, address, beside, time_limit).await
+        self.fetch_hello(peer, address, other_boot, time_limit).await
     }
 
     #[deprecated = "renamed to `connect_at`"]
@@ -90,24 +90,24 @@ impl Mesh {
 
 #[doc(hidden)]
 impl PendingJoin {
-    #[deprecated = "renamed to `into_turn`"]
+    #[deprecated = "renamed to `wait_for_join_permit`"]
     pub async fn proven(self) -> Option<JoinTurn> {
-        self.into_turn().await
+        self.wait_for_join_permit().await
     }
 }
 
 #[doc(hidden)]
 impl PerPeerLimits {
-    #[deprecated = "renamed to `for_peer`"]
+    #[deprecated = "renamed to `semaphore_for_peer`"]
     pub fn of(&self, peer: NodeId) -> Arc<Semaphore> {
-        self.for_peer(peer)
+        self.semaphore_for_peer(peer)
     }
 }
 
 #[doc(hidden)]
 impl Refusals {
-    #[deprecated = "renamed to `report`"]
+    #[deprecated = "renamed to `report_port_unreachable`"]
     pub fn tell(&self, address: SocketAddr) {
-        self.report(address);
+        self.report_port_unreachable(address);
     }
 }

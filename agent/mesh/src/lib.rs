@@ -49,7 +49,7 @@ pub use rpc::{RpcError, write_response};
 pub use wire::endpoint::{Bind, IDLE_TIMEOUT, Underlay};
 pub use wire::frames::{FrameError, read_frame, write_frame};
 pub use wire::hello::{ClosedGate, Gate, Verdict};
-pub use wire::mtu::{mtu_hint, mtu_problem};
+pub use wire::mtu::{small_mtu_hint, small_mtu_problem};
 pub use wire::socket::Refusals;
 pub use wire::timer::QuicRuntime;
 pub use wire::tls::joining_binding;
@@ -93,23 +93,24 @@ impl Mesh {
         let refusals = underlay.refusals.subscribe();
         let underlay = Underlay { socket, ..underlay };
         let names = underlay.names.clone();
-        let (endpoint, transport, accepting) = endpoint::endpoint(underlay, keypair, &identity)?;
-        let relay_transport = Arc::new(endpoint::transport(false));
+        let (endpoint, transport, accepting) =
+            endpoint::create_endpoint(underlay, keypair, &identity)?;
+        let relay_transport = Arc::new(endpoint::transport_config(false));
         let (events, _) = broadcast::channel(EVENTS_MAX);
         let messages = router.messages(StreamKind::Detour, relay::INBOX_MAX);
         let pool = Arc::new(Pool::new(
             keypair.clone(),
-            Dialler { endpoint, transport, relay_transport, identity, names },
+            Dialler { endpoint, transport, relay_transport, identity, resolver: names },
             Arc::new(gate),
             Arc::new(addresses),
             Arc::new(router),
             events,
             relays,
         ));
-        tokio::spawn(accept::accept(pool.clone(), accepting));
-        tokio::spawn(relay::send_packets(Arc::downgrade(&pool), packets));
-        tokio::spawn(relay::relay(Arc::downgrade(&pool), messages));
-        tokio::spawn(icmp_refused::follow_refusals(Arc::downgrade(&pool), refusals));
+        tokio::spawn(accept::accept_connections(pool.clone(), accepting));
+        tokio::spawn(relay::send_packets_to_relays(Arc::downgrade(&pool), packets));
+        tokio::spawn(relay::handle_relay_messages(Arc::downgrade(&pool), messages));
+        tokio::spawn(icmp_refused::forward_icmp_errors(Arc::downgrade(&pool), refusals));
         Ok(Self { pool })
     }
 
@@ -189,11 +190,11 @@ impl Mesh {
         kind: StreamKind,
     ) -> Result<(SendStream, RecvStream), DialError> {
         let peer = self.pool.get_or_dial(peer, false).await?;
-        if kind == StreamKind::Sync && peer.black_hole.is_held() {
+        if kind == StreamKind::Sync && peer.black_hole.is_large_data_paused() {
             return Err(DialError::Stalled);
         }
         self.pool.expect_ack(&peer);
-        peer.open(kind).await.map_err(|error| DialError::Lost(error.to_string()))
+        peer.open_session(kind).await.map_err(|error| DialError::Lost(error.to_string()))
     }
 
     /// Dials a node with the join protocol, from joiner to seed or for the seed's dial-back. The
@@ -207,14 +208,14 @@ impl Mesh {
         peer: NodeId,
         addresses: &[Address],
     ) -> Result<Connection, DialError> {
-        self.pool.dialler.race(peer, ALPN_JOIN, addresses).await
+        self.pool.dialler.race_addresses(peer, ALPN_JOIN, addresses).await
     }
 
     /// Waits until an MTU black hole is detected on the path to the peer. A session with the peer
     /// must then end and reset its stream. Never completes without a connection.
     pub async fn wait_for_black_hole(&self, peer: NodeId) {
         match self.pool.peer(peer) {
-            Some(peer) => peer.black_hole.wait_held().await,
+            Some(peer) => peer.black_hole.wait_until_paused().await,
             None => std::future::pending().await,
         }
     }
@@ -222,20 +223,20 @@ impl Mesh {
     /// Resolves `addresses` from the DNS cache only. Uncached names are looked up in the
     /// background.
     pub fn resolve_cached(&self, addresses: &[Address]) -> Vec<SocketAddr> {
-        self.pool.dialler.names.resolve_cached(addresses)
+        self.pool.dialler.resolver.resolve_cached(addresses)
     }
 
     /// Like [`Mesh::resolve_cached`], but first waits a short time for the DNS lookups.
     pub async fn resolve(&self, addresses: &[Address]) -> Vec<SocketAddr> {
         let names = addresses.iter().filter_map(Address::name).take(NAMES_MAX);
-        let looks = names.map(|name| self.names().resolve(name));
-        futures_util::future::join_all(looks).await;
+        let lookups = names.map(|name| self.names().resolve(name));
+        futures_util::future::join_all(lookups).await;
         self.resolve_cached(addresses)
     }
 
     /// Returns the DNS resolver.
     pub fn names(&self) -> &Resolver {
-        &self.pool.dialler.names
+        &self.pool.dialler.resolver
     }
 
     /// Closes the connection to a peer, if any. Unsent data is lost, and the next use dials again.
@@ -248,7 +249,7 @@ impl Mesh {
     /// Marks the peer as presumed dead. Its connection is closed at the next ACK timeout, so that
     /// the next send dials again.
     pub fn abandon(&self, peer: NodeId) {
-        self.pool.abandon(peer);
+        self.pool.mark_presumed_dead(peer);
     }
 
     /// Clears the dial backoff of a node that is known to be online again. If a dial is in progress
@@ -301,13 +302,13 @@ impl Mesh {
     /// lengthens ACK timeouts and allows fewer concurrent dials, so that reconnects do not add to
     /// the load.
     pub fn slow_down(&self, multiplier: u32) {
-        self.pool.lateness.store(multiplier.max(1), Ordering::Relaxed);
+        self.pool.overload_factor.store(multiplier.max(1), Ordering::Relaxed);
     }
 
     /// Returns this host's overload factor, by which timeouts are stretched; 1 if it is not
     /// overloaded.
     pub fn lateness(&self) -> u32 {
-        self.pool.lateness.load(Ordering::Relaxed)
+        self.pool.overload_factor.load(Ordering::Relaxed)
     }
 
     /// Returns the counters since startup.

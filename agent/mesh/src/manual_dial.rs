@@ -23,7 +23,7 @@ impl Mesh {
     /// # Errors
     /// [`DialError`]; the known addresses are unchanged.
     pub async fn connect_at(&self, peer: NodeId, addresses: &[Address]) -> Result<(), DialError> {
-        if peer == self.pool.own {
+        if peer == self.pool.own_id {
             return Err(DialError::Own);
         }
         if self.is_responsive(peer, LIVENESS_CHECK_TIMEOUT).await {
@@ -31,8 +31,8 @@ impl Mesh {
         }
         let (pool, addresses) = (self.pool.clone(), addresses.to_vec());
         // Spawned because the hello exchange is not cancel-safe.
-        let met = tokio::spawn(async move { pool.connect_at(peer, &addresses).await });
-        met.await.unwrap_or(Err(DialError::Stopped))
+        let dial_task = tokio::spawn(async move { pool.connect_at(peer, &addresses).await });
+        dial_task.await.unwrap_or(Err(DialError::Stopped))
     }
 }
 
@@ -42,16 +42,16 @@ impl Pool {
         id: NodeId,
         addresses: &[Address],
     ) -> Result<(), DialError> {
-        let ways = DialCandidate::from_addresses(addresses);
-        let pace = DialTiming { timeout: DIAL_TIMEOUT, relay_delay: STAGGER };
-        let connection = self.race(id, &ways, pace).await?;
+        let candidates = DialCandidate::from_addresses(addresses);
+        let timing = DialTiming { timeout: DIAL_TIMEOUT, relay_delay: STAGGER };
+        let connection = self.race_to_member(id, &candidates, timing).await?;
         // Any existing connection has just failed to respond, so the new one replaces it.
-        let silent = self.peer(id).map(|peer| peer.name);
-        let greeted = self.exchange_hellos(id, connection, silent).await;
-        if let Err(DialError::Refused(refusal)) = &greeted {
-            self.gate.refused(id, refusal.clone());
+        let silent = self.peer(id).map(|peer| peer.connection_id);
+        let hello_result = self.exchange_hellos(id, connection, silent).await;
+        if let Err(DialError::Refused(refusal)) = &hello_result {
+            self.gate.on_refused(id, refusal.clone());
         }
-        self.install(greeted?);
+        self.install_connection(hello_result?);
         Ok(())
     }
 }

@@ -37,7 +37,7 @@ const JOIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct PreauthLimiter {
     start: Instant,
     handshakes: Arc<Mutex<HandshakeLimiter>>,
-    unproven: Arc<SlotPool>,
+    shared_slots: Arc<SlotPool>,
     /// Slots reserved for callers from member addresses.
     member_slots: Arc<SlotPool>,
     unverified_joins: Arc<SlotPool>,
@@ -49,7 +49,7 @@ pub(super) struct PreauthLimiter {
 #[derive(Debug)]
 struct JoinPermits {
     slots: Arc<Semaphore>,
-    turns: Arc<Semaphore>,
+    service_permits: Arc<Semaphore>,
 }
 
 impl PreauthLimiter {
@@ -57,53 +57,57 @@ impl PreauthLimiter {
         Self {
             start: Instant::now(),
             handshakes: Arc::new(Mutex::new(HandshakeLimiter::new(Duration::ZERO))),
-            unproven: SlotPool::new(UNPROVEN_MAX),
+            shared_slots: SlotPool::new(UNPROVEN_MAX),
             member_slots: SlotPool::new(UNPROVEN_MAX),
             unverified_joins: SlotPool::new(UNVERIFIED_JOINS_MAX),
             joins: Arc::new(JoinPermits {
                 slots: Arc::new(Semaphore::new(JOINS_MAX)),
-                turns: Arc::new(Semaphore::new(SERVED_MAX)),
+                service_permits: Arc::new(Semaphore::new(SERVED_MAX)),
             }),
         }
     }
 
     /// Admits one more handshake. Returns `None` if a limit is reached.
-    pub(super) fn enter(
+    pub(super) fn admit_handshake(
         &self,
         address: IpAddr,
-        is_members: impl Fn() -> bool,
+        is_from_member: impl Fn() -> bool,
     ) -> Option<(PreauthPermit, Arc<PreauthGuard>)> {
         let source = Source::from(address);
-        let among = lock(&self.handshakes).begin(source, &is_members, self.start.elapsed())?;
-        let open =
-            PreauthGuard { handshakes: self.handshakes.clone(), source, among: Some(among).into() };
+        let pool = lock_ignoring_poison(&self.handshakes).begin(
+            source,
+            &is_from_member,
+            self.start.elapsed(),
+        )?;
+        let guard =
+            PreauthGuard { handshakes: self.handshakes.clone(), source, pool: Some(pool).into() };
         // During a flood the shared slots are evicted quickly, so a caller from a member's address
         // tries the reserved slots first.
-        let alone = if is_members() { self.member_slots.take(source) } else { None };
-        let place = alone.or_else(|| self.unproven.take(source))?;
-        Some((place, Arc::new(open)))
+        let reserved = if is_from_member() { self.member_slots.acquire_slot(source) } else { None };
+        let permit = reserved.or_else(|| self.shared_slots.acquire_slot(source))?;
+        Some((permit, Arc::new(guard)))
     }
 
     /// Whether a caller from this address must first validate it with a QUIC Retry.
-    pub(super) fn is_crowded(&self, address: IpAddr) -> bool {
+    pub(super) fn needs_address_validation(&self, address: IpAddr) -> bool {
         let taken = |waiting: &SlotPool| waiting.lock().slots.taken();
-        taken(&self.unproven) + taken(&self.member_slots) >= RETRY_THRESHOLD
-            || lock(&self.handshakes).needs_address_validation(address.into())
+        taken(&self.shared_slots) + taken(&self.member_slots) >= RETRY_THRESHOLD
+            || lock_ignoring_poison(&self.handshakes).needs_address_validation(address.into())
     }
 
     /// Takes a slot for a join connection. Returns `None` if there are too many.
-    pub(super) fn enter_to_join(
+    pub(super) fn admit_join_connection(
         &self,
         address: IpAddr,
-        open: Arc<PreauthGuard>,
+        guard: Arc<PreauthGuard>,
     ) -> Option<PendingJoin> {
-        let place = self.unverified_joins.take(Source::from(address))?;
-        Some(PendingJoin { place, joins: self.joins.clone(), open })
+        let permit = self.unverified_joins.acquire_slot(Source::from(address))?;
+        Some(PendingJoin { permit, joins: self.joins.clone(), guard })
     }
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A guard that counts a connection against the limit on unauthenticated connections. The count
@@ -112,14 +116,14 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(super) struct PreauthGuard {
     handshakes: Arc<Mutex<HandshakeLimiter>>,
     source: Source,
-    among: Mutex<Option<PreauthPool>>,
+    pool: Mutex<Option<PreauthPool>>,
 }
 
 impl PreauthGuard {
     /// Stops counting the connection, because the caller has authenticated.
     pub(super) fn mark_authenticated(&self) {
-        if let Some(among) = lock(&self.among).take() {
-            lock(&self.handshakes).end(self.source, among);
+        if let Some(pool) = lock_ignoring_poison(&self.pool).take() {
+            lock_ignoring_poison(&self.handshakes).end(self.source, pool);
         }
     }
 }
@@ -141,26 +145,26 @@ struct SlotPoolState {
 }
 
 impl SlotPool {
-    fn new(most: usize) -> Arc<Self> {
+    fn new(capacity: usize) -> Arc<Self> {
         Arc::new(Self(Mutex::new(SlotPoolState {
-            slots: PreauthSlots::new(most),
+            slots: PreauthSlots::new(capacity),
             cancel_tokens: HashMap::new(),
         })))
     }
 
-    fn take(self: &Arc<Self>, source: Source) -> Option<PreauthPermit> {
-        let mut seats = self.lock();
-        let taken = seats.slots.take(source)?;
-        if let Some(end) = taken.instead_of.and_then(|place| seats.cancel_tokens.remove(&place)) {
+    fn acquire_slot(self: &Arc<Self>, source: Source) -> Option<PreauthPermit> {
+        let mut state = self.lock();
+        let taken = state.slots.take(source)?;
+        if let Some(end) = taken.instead_of.and_then(|permit| state.cancel_tokens.remove(&permit)) {
             end.cancel();
         }
-        let given_up = CancellationToken::new();
-        seats.cancel_tokens.insert(taken.place, given_up.clone());
-        Some(PreauthPermit { pool: self.clone(), slot: taken.place, evicted: given_up })
+        let eviction_token = CancellationToken::new();
+        state.cancel_tokens.insert(taken.place, eviction_token.clone());
+        Some(PreauthPermit { pool: self.clone(), slot: taken.place, evicted: eviction_token })
     }
 
     fn lock(&self) -> MutexGuard<'_, SlotPoolState> {
-        lock(&self.0)
+        lock_ignoring_poison(&self.0)
     }
 }
 
@@ -181,45 +185,48 @@ impl PreauthPermit {
 
 impl Drop for PreauthPermit {
     fn drop(&mut self) {
-        let mut seats = self.pool.lock();
-        seats.slots.leave(self.slot);
-        seats.cancel_tokens.remove(&self.slot);
+        let mut state = self.pool.lock();
+        state.slots.leave(self.slot);
+        state.cancel_tokens.remove(&self.slot);
     }
 }
 
 /// The slot of a joining node that has not yet presented a valid invitation.
-/// [`PendingJoin::into_turn`] exchanges it for a slot that cannot be evicted.
+/// [`PendingJoin::wait_for_join_permit`] exchanges it for a slot that cannot be evicted.
 #[derive(Debug)]
 pub struct PendingJoin {
-    place: PreauthPermit,
+    permit: PreauthPermit,
     joins: Arc<JoinPermits>,
-    open: Arc<PreauthGuard>,
+    guard: Arc<PreauthGuard>,
 }
 
 /// The permit to serve an authenticated joiner. Released on drop.
 #[derive(Debug)]
 pub struct JoinTurn {
-    _place: OwnedSemaphorePermit,
-    _turn: OwnedSemaphorePermit,
+    _queue_slot: OwnedSemaphorePermit,
+    _service_permit: OwnedSemaphorePermit,
 }
 
 impl PendingJoin {
     /// Returns a token that is cancelled if the joiner is evicted before its invitation is
     /// verified.
     pub(super) fn eviction_token(&self) -> CancellationToken {
-        self.place.evicted.clone()
+        self.permit.evicted.clone()
     }
 
     /// Moves a joiner with a valid invitation to a reserved slot and waits for its turn. Returns
     /// `None` if all such slots are taken or the wait times out.
-    pub async fn into_turn(self) -> Option<JoinTurn> {
-        let Self { place, joins, open } = self;
-        open.mark_authenticated();
+    pub async fn wait_for_join_permit(self) -> Option<JoinTurn> {
+        let Self { permit, joins, guard } = self;
+        guard.mark_authenticated();
         let held = joins.slots.clone().try_acquire_owned().ok()?;
-        drop(place);
-        let turn =
-            timeout(JOIN_QUEUE_TIMEOUT, joins.turns.clone().acquire_owned()).await.ok()?.ok()?;
-        Some(JoinTurn { _place: held, _turn: turn })
+        drop(permit);
+        let service_permit =
+            timeout(JOIN_QUEUE_TIMEOUT, joins.service_permits.clone().acquire_owned())
+                .await
+                .ok()?
+                .ok()?;
+        Some(JoinTurn { _queue_slot: held, _service_permit: service_permit })
     }
 }
 
@@ -229,7 +236,7 @@ mod tests {
 
     use super::*;
 
-    fn address(n: u8) -> IpAddr {
+    fn test_ip(n: u8) -> IpAddr {
         IpAddr::from([10, 0, 0, n])
     }
 
@@ -237,7 +244,7 @@ mod tests {
     #[tokio::test]
     async fn source_holding_all_slots_is_evicted_for_another() {
         let limiter = PreauthLimiter::new();
-        let enter = |n| limiter.enter(address(n), || false).map(|(place, _)| place);
+        let enter = |n| limiter.admit_handshake(test_ip(n), || false).map(|(permit, _)| permit);
         let mut inside: Vec<_> = (0..UNPROVEN_MAX).map(|_| enter(1).unwrap()).collect();
         assert!(enter(1).is_none());
         let other = enter(2).unwrap();
@@ -247,25 +254,25 @@ mod tests {
             "it is evicted"
         );
         drop(oldest);
-        assert_eq!(limiter.unproven.lock().slots.taken(), UNPROVEN_MAX);
+        assert_eq!(limiter.shared_slots.lock().slots.taken(), UNPROVEN_MAX);
         assert!(other.run_until_evicted(async {}).await.is_some());
-        assert!(limiter.is_crowded(address(3)));
+        assert!(limiter.needs_address_validation(test_ip(3)));
         drop((inside, other));
-        assert_eq!(limiter.unproven.lock().slots.taken(), 0);
-        assert!(limiter.unproven.lock().cancel_tokens.is_empty());
+        assert_eq!(limiter.shared_slots.lock().slots.taken(), 0);
+        assert!(limiter.shared_slots.lock().cancel_tokens.is_empty());
     }
 
     /// Closed connections use memory until QUIC frees them, so they must count against the limit
     /// until then.
     #[tokio::test]
-    async fn connection_counts_until_authenticated_or_freed() {
+    async fn preauth_limit_counts_connection_until_authenticated_or_freed() {
         let limiter = PreauthLimiter::new();
-        let enter = || limiter.enter(address(1), || false).map(|(_, open)| open);
-        let mut open: Vec<_> = (0..OPEN_CROWDED).map(|_| enter().unwrap()).collect();
+        let enter = || limiter.admit_handshake(test_ip(1), || false).map(|(_, guard)| guard);
+        let mut guard: Vec<_> = (0..OPEN_CROWDED).map(|_| enter().unwrap()).collect();
         assert!(enter().is_none(), "their places are given up, and their connections are there");
-        open[0].mark_authenticated();
-        let in_quic = open[1].clone();
-        open.drain(..2);
+        guard[0].mark_authenticated();
+        let in_quic = guard[1].clone();
+        guard.drain(..2);
         let one_more = enter();
         assert!(one_more.is_some() && enter().is_none(), "one is proven, one is in QUIC");
         drop(in_quic);
@@ -279,7 +286,7 @@ mod tests {
         let limiter = PreauthLimiter::new();
         let enter = |n: usize, is_member| {
             let address = IpAddr::from([10, 1, (n / 256) as u8, (n % 256) as u8]);
-            limiter.enter(address, || is_member).map(|(place, _)| place)
+            limiter.admit_handshake(address, || is_member).map(|(permit, _)| permit)
         };
         let unauthenticated: Vec<_> = (0..UNPROVEN_MAX).map(|n| enter(n, false).unwrap()).collect();
         assert!(enter(0, false).is_none(), "it has as many as anybody");
@@ -290,7 +297,7 @@ mod tests {
             "it is evicted"
         );
         drop((unauthenticated, newcomer));
-        assert_eq!(limiter.unproven.lock().slots.taken(), 0);
+        assert_eq!(limiter.shared_slots.lock().slots.taken(), 0);
     }
 
     /// At 500 handshakes per second every shared slot is evicted within half a second, so members
@@ -300,7 +307,7 @@ mod tests {
         let limiter = PreauthLimiter::new();
         let enter = |n: usize, is_member| {
             let address = IpAddr::from([10, 1, (n / 256) as u8, (n % 256) as u8]);
-            limiter.enter(address, || is_member).map(|(place, _)| place)
+            limiter.admit_handshake(address, || is_member).map(|(permit, _)| permit)
         };
         let mut unauthenticated: Vec<_> = (0..UNPROVEN_MAX / 2).map(|n| enter(n, false)).collect();
         let early = enter(2_000, true).unwrap();
@@ -320,21 +327,22 @@ mod tests {
     async fn verified_joiner_frees_its_unverified_slot() {
         let limiter = PreauthLimiter::new();
         let silent = |n| {
-            let (_, open) = limiter.enter(address(n), || false)?;
-            limiter.enter_to_join(address(n), open)
+            let (_, guard) = limiter.admit_handshake(test_ip(n), || false)?;
+            limiter.admit_join_connection(test_ip(n), guard)
         };
-        let waiting: Vec<_> =
-            (0..JOINS_MAX).map(|_| tokio::spawn(silent(1).unwrap().into_turn())).collect();
+        let waiting: Vec<_> = (0..JOINS_MAX)
+            .map(|_| tokio::spawn(silent(1).unwrap().wait_for_join_permit()))
+            .collect();
         while limiter.joins.slots.available_permits() > 0 {
             tokio::task::yield_now().await;
         }
         assert_eq!(limiter.unverified_joins.lock().slots.taken(), 0);
-        assert_eq!(limiter.joins.turns.available_permits(), 0);
-        assert!(silent(2).unwrap().into_turn().await.is_none());
+        assert_eq!(limiter.joins.service_permits.available_permits(), 0);
+        assert!(silent(2).unwrap().wait_for_join_permit().await.is_none());
         // The queued joiners are served one after another.
         for one in waiting {
             assert!(one.await.unwrap().is_some());
         }
-        assert!(silent(2).unwrap().into_turn().await.is_some());
+        assert!(silent(2).unwrap().wait_for_join_permit().await.is_some());
     }
 }

@@ -50,11 +50,16 @@ impl Mesh {
         let peer = self.pool.peer(peer).ok_or(RpcError::NotConnected)?;
         let sent = Instant::now();
         let exchange = async {
-            let opened = peer.open(kind).await;
-            exchange(opened.map_err(|_: OpenError| RpcError::NoAnswer)?, kind, request).await
+            let opened = peer.open_session(kind).await;
+            send_request_and_read_response(
+                opened.map_err(|_: OpenError| RpcError::NoAnswer)?,
+                kind,
+                request,
+            )
+            .await
         };
-        let answer = timeout(time_limit, exchange).await.unwrap_or(Err(RpcError::NoAnswer))?;
-        Ok((answer, sent.elapsed()))
+        let response = timeout(time_limit, exchange).await.unwrap_or(Err(RpcError::NoAnswer))?;
+        Ok((response, sent.elapsed()))
     }
 
     /// Like [`Mesh::request`], but dials first if there is no connection. The caller must apply a
@@ -69,7 +74,7 @@ impl Mesh {
         request: &[u8],
     ) -> Result<Bytes, RpcError> {
         let opened = self.open(peer, kind).await.map_err(|_: DialError| RpcError::NotConnected)?;
-        exchange(opened, kind, request).await
+        send_request_and_read_response(opened, kind, request).await
     }
 
     /// Returns whether a connected peer responds in time. A rejection counts as a response.
@@ -81,7 +86,7 @@ impl Mesh {
     /// Returns the direct or relayed path for a connection's remote address. The address alone is
     /// not enough, because a relayed connection has only a placeholder address.
     pub fn path_of(&self, remote: SocketAddr) -> Path {
-        self.pool.relays.path(remote)
+        self.pool.relays.path_for_address(remote)
     }
 
     /// Fetches the hello of `peer` at `address` over a temporary connection that neither side adds
@@ -92,21 +97,22 @@ impl Mesh {
         &self,
         peer: NodeId,
         address: SocketAddr,
-        beside: Option<BootId>,
+        other_boot: Option<BootId>,
         time_limit: Duration,
     ) -> Option<Hello> {
-        let ours = Hello { only_looks: true, beside, ..self.pool.gate.hello()? };
-        let looking = async {
-            let raced = self.pool.dialler.race(peer, ALPN_MEMBER, &[address.into()]).await;
+        let ours = Hello { only_looks: true, beside: other_boot, ..self.pool.gate.hello()? };
+        let fetch = async {
+            let raced =
+                self.pool.dialler.race_addresses(peer, ALPN_MEMBER, &[address.into()]).await;
             let connection = raced.ok()?;
-            let answer = send_hello(&connection, &ours).await;
+            let response = send_hello(&connection, &ours).await;
             connection.close(CloseCode::Done.number().into(), b"looked");
-            match answer.ok()? {
+            match response.ok()? {
                 HelloResponse::Hello(hello) => Some(hello),
                 HelloResponse::Refusal(_) => None,
             }
         };
-        timeout(time_limit, looking).await.ok()?
+        timeout(time_limit, fetch).await.ok()?
     }
 }
 
@@ -118,16 +124,16 @@ impl Mesh {
 pub async fn write_response(
     send: &mut SendStream,
     kind: StreamKind,
-    answer: &[u8],
+    response: &[u8],
 ) -> Result<(), FrameError> {
-    write_frame(send, answer, kind.frame_bytes_max()).await?;
+    write_frame(send, response, kind.frame_bytes_max()).await?;
     // This fails only if the stream is already closed.
     let _ = send.finish();
     Ok(())
 }
 
 /// Writes the request as one frame, finishes the stream and reads one response frame.
-async fn exchange(
+async fn send_request_and_read_response(
     (mut send, mut recv): (SendStream, RecvStream),
     kind: StreamKind,
     request: &[u8],
@@ -136,7 +142,7 @@ async fn exchange(
     let _ = write_frame(&mut send, request, kind.frame_bytes_max()).await;
     let _ = send.finish();
     match read_frame(&mut recv, kind.frame_bytes_max()).await {
-        Ok(Some(answer)) => Ok(answer),
+        Ok(Some(response)) => Ok(response),
         Ok(None) | Err(FrameError::CutShort | FrameError::TooLong { .. }) => {
             Err(RpcError::NoAnswer)
         }

@@ -47,21 +47,21 @@ impl LastMembership {
 #[doc(hidden)]
 impl JoinProgress {
     #[deprecated = "renamed to `record`"]
-    pub fn take(&self, word: &'static str, detail: impl Into<String>) {
-        self.record(word, detail);
+    pub fn take(&self, step_name: &'static str, detail: impl Into<String>) {
+        self.record(step_name, detail);
     }
 
-    #[deprecated = "renamed to `completed`"]
+    #[deprecated = "renamed to `completed_steps`"]
     pub fn taken(&self) -> Option<Vec<Step>> {
-        self.completed()
+        self.completed_steps()
     }
 }
 
 #[doc(hidden)]
 impl Backup {
     #[deprecated = "renamed to `restore_plan`"]
-    pub fn anew(&self, me: NodeId, name: &str, touch: &AuditStamp) -> ClusterRestorePlan {
-        self.restore_plan(me, name, touch)
+    pub fn anew(&self, me: NodeId, name: &str, audit_stamp: &AuditStamp) -> ClusterRestorePlan {
+        self.restore_plan(me, name, audit_stamp)
     }
 
     #[deprecated = "renamed to `require_undamaged`"]
@@ -83,8 +83,8 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     }
 
     #[deprecated = "renamed to `publish`"]
-    pub fn tell(&self, thing: T, at_ms: u64) {
-        self.publish(thing, at_ms);
+    pub fn tell(&self, item: T, at_ms: u64) {
+        self.publish(item, at_ms);
     }
 
     #[deprecated = "renamed to `publish_all`"]
@@ -95,17 +95,17 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
 
 #[doc(hidden)]
 impl FeedEvent {
-    #[deprecated = "renamed to `local`"]
+    #[deprecated = "renamed to `local_observation`"]
     pub fn here(kind: &'static str, name: &str, message: String) -> Self {
-        Self::local(kind, name, message)
+        Self::local_observation(kind, name, message)
     }
 }
 
 #[doc(hidden)]
 impl EventSink {
-    #[deprecated = "renamed to `publish_about`"]
+    #[deprecated = "renamed to `publish_member_event`"]
     pub fn tell_of(&self, member: &str, kind: &'static str, message: String) {
-        self.publish_about(member, kind, message);
+        self.publish_member_event(member, kind, message);
     }
 }
 
@@ -142,9 +142,9 @@ impl Members {
         self.active_view()
     }
 
-    #[deprecated = "renamed to `reachable`"]
+    #[deprecated = "renamed to `reachable_members`"]
     pub fn reached(&self) -> BTreeSet<NodeId> {
-        self.reachable()
+        self.reachable_members()
     }
 
     #[deprecated = "renamed to `status`"]
@@ -160,9 +160,14 @@ impl Members {
 
 #[doc(hidden)]
 impl MembershipRejections {
-    #[deprecated = "renamed to `persistent`"]
+    #[deprecated = "renamed to `rejection_reason`"]
+    pub fn of(&self, node: &NodeId) -> Option<&'static str> {
+        self.rejection_reason(node)
+    }
+
+    #[deprecated = "renamed to `persistent_rejections`"]
     pub fn standing(&self) -> Vec<RejectionReport> {
-        self.persistent()
+        self.persistent_rejections()
     }
 }
 
@@ -197,8 +202,8 @@ impl LivenessHandle {
     }
 
     #[deprecated = "renamed to `set_short_digest`"]
-    pub fn mark(&self, mark: u32) {
-        self.set_short_digest(mark);
+    pub fn mark(&self, short_digest: u32) {
+        self.set_short_digest(short_digest);
     }
 
     #[deprecated = "renamed to `on_connected`"]
@@ -263,8 +268,8 @@ impl Node {
     }
 
     #[deprecated = "renamed to `receive_backup_chunk`"]
-    pub async fn take_part(&self, at: u64, part: Vec<u8>) -> Result<u64, NodeError> {
-        self.receive_backup_chunk(at, part).await
+    pub async fn take_part(&self, at: u64, chunk: Vec<u8>) -> Result<u64, NodeError> {
+        self.receive_backup_chunk(at, chunk).await
     }
 }
 
@@ -293,32 +298,35 @@ impl Notices {
         self.set_silently(kind, state);
     }
 
-    #[deprecated = "renamed to `report_spread`"]
+    #[deprecated = "renamed to `report_newly_affected`"]
     pub fn spreads(&self, kind: NoticeKind, text: String) {
-        self.report_spread(kind, text);
+        self.report_newly_affected(kind, text);
     }
 }
 
 #[doc(hidden)]
 impl ReplicaHandle {
     #[deprecated = "renamed to `merge_peer_vector`"]
-    pub async fn absorb(&self, seen: ProvenVector) -> Result<bool, WriteFailure> {
-        self.merge_peer_vector(seen).await
+    pub async fn absorb(&self, peer_vector: ProvenVector) -> Result<bool, WriteFailure> {
+        self.merge_peer_vector(peer_vector).await
     }
 
     #[deprecated = "renamed to `add_gc_certificates`"]
-    pub async fn add(&self, cuts: Vec<GcCertificate>) -> Result<bool, WriteFailure> {
-        self.add_gc_certificates(cuts).await
+    pub async fn add(&self, certificates: Vec<GcCertificate>) -> Result<bool, WriteFailure> {
+        self.add_gc_certificates(certificates).await
     }
 
     #[deprecated = "renamed to `ack_gc_proposal`"]
-    pub async fn agree(&self, cut: GcProposal) -> Result<Result<GcAck, GcRejection>, WriteFailure> {
-        self.ack_gc_proposal(cut).await
+    pub async fn agree(
+        &self,
+        proposal: GcProposal,
+    ) -> Result<Result<GcAck, GcRejection>, WriteFailure> {
+        self.ack_gc_proposal(proposal).await
     }
 
     #[deprecated = "renamed to `apply_snapshot`"]
-    pub async fn take_over(&self, holdings: ReplicaSnapshot) -> Result<(), WriteFailure> {
-        self.apply_snapshot(holdings).await
+    pub async fn take_over(&self, snapshot: ReplicaSnapshot) -> Result<(), WriteFailure> {
+        self.apply_snapshot(snapshot).await
     }
 
     #[deprecated = "renamed to `wait_for_sync_turn`"]
@@ -340,13 +348,13 @@ impl ReplicaHandle {
 
 #[doc(hidden)]
 impl PendingReceipts {
-    #[deprecated = "renamed to `wait_until`"]
+    #[deprecated = "renamed to `wait_for_confirmations`"]
     pub async fn until(
         &self,
         deadline: Instant,
-        enough: impl Fn(&BTreeSet<NodeId>) -> bool,
+        is_enough: impl Fn(&BTreeSet<NodeId>) -> bool,
     ) -> BTreeSet<NodeId> {
-        self.wait_until(deadline, enough).await
+        self.wait_for_confirmations(deadline, is_enough).await
     }
 }
 

@@ -22,9 +22,9 @@ impl Agent {
         self.serve_authorized::<O>(caller, request).await
     }
 
-    #[deprecated = "renamed to `revision`"]
+    #[deprecated = "renamed to `state_revision`"]
     pub fn edition(&self) -> String {
-        self.revision()
+        self.state_revision()
     }
 
     #[deprecated = "renamed to `metrics`"]
@@ -50,12 +50,12 @@ impl Agent {
 
 #[doc(hidden)]
 impl<T> Lazy<T> {
-    #[deprecated = "renamed to `ready`"]
+    #[deprecated = "renamed to `from_value`"]
     pub fn made(value: T) -> Self
     where
         T: Send + 'static,
     {
-        Self::ready(value)
+        Self::from_value(value)
     }
 }
 

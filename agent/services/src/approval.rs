@@ -9,7 +9,7 @@ use peerage_node::membership::Membership;
 /// Checks that the destination to which the secrets of `path` would be sent is approved, and is
 /// still the one that the calling job read. `is_current` makes that comparison. It gets a catalog
 /// with the stored document and its `records`.
-pub(crate) async fn check(
+pub(crate) async fn check_secret_destination(
     membership: &Membership,
     path: String,
     records: Vec<Path>,

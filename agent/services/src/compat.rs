@@ -69,16 +69,21 @@ impl AcmeError {
     pub fn is_passing(&self) -> bool {
         self.is_transient()
     }
+
+    #[deprecated = "renamed to `retry_delay`"]
+    pub fn pause(&self) -> Option<Duration> {
+        self.retry_delay()
+    }
 }
 
 #[doc(hidden)]
 impl Client {
-    #[deprecated = "renamed to `renewal_window`"]
+    #[deprecated = "renamed to `fetch_renewal_window`"]
     pub async fn window(
         &mut self,
         id: &str,
     ) -> Result<Option<(Range<u64>, Option<Duration>)>, AcmeError> {
-        self.renewal_window(id).await
+        self.fetch_renewal_window(id).await
     }
 }
 
@@ -89,10 +94,10 @@ impl Programs {
         &self,
         node: &Arc<Node>,
         rights: &Rights,
-        meter: MetricsSource,
+        metrics_source: MetricsSource,
         dispatches: Receiver<Message>,
     ) {
-        self.start(node, rights, meter, dispatches);
+        self.start(node, rights, metrics_source, dispatches);
     }
 
     #[deprecated = "renamed to `test_target`"]
@@ -119,13 +124,13 @@ impl CertContext {
     }
 
     #[deprecated = "renamed to `emit_event`"]
-    pub fn tell(&self, name: &str, what: &str) {
-        self.emit_event(name, what);
+    pub fn tell(&self, name: &str, description: &str) {
+        self.emit_event(name, description);
     }
 
-    #[deprecated = "renamed to `wait_until`"]
-    pub async fn until(&self, is_wanted: impl Fn(&Fleet) -> bool) {
-        self.wait_until(is_wanted).await;
+    #[deprecated = "renamed to `wait_for_state`"]
+    pub async fn until(&self, condition: impl Fn(&Fleet) -> bool) {
+        self.wait_for_state(condition).await;
     }
 }
 
@@ -139,13 +144,13 @@ impl Certs {
 
 #[doc(hidden)]
 impl Vault {
-    #[deprecated = "renamed to `store`"]
+    #[deprecated = "renamed to `store_key_and_chain`"]
     pub async fn keep(
         &self,
         case: &CertCase<'_>,
         pair: KeyAndChain,
     ) -> Result<(Key, Material), String> {
-        self.store(case, pair).await
+        self.store_key_and_chain(case, pair).await
     }
 }
 
@@ -173,9 +178,9 @@ impl Egress {
 
 #[doc(hidden)]
 impl Guests {
-    #[deprecated = "renamed to `cached`"]
+    #[deprecated = "renamed to `cached_guests`"]
     pub fn glance(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeGuests> {
-        self.cached(nodes)
+        self.cached_guests(nodes)
     }
 
     #[deprecated = "renamed to `known_inventories`"]
@@ -193,9 +198,9 @@ impl Guests {
         Self::disabled(node, helper, data)
     }
 
-    #[deprecated = "renamed to `fetch`"]
+    #[deprecated = "renamed to `fetch_guests`"]
     pub async fn survey(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeGuests> {
-        self.fetch(nodes).await
+        self.fetch_guests(nodes).await
     }
 }
 

@@ -161,7 +161,7 @@ pub async fn assemble(context: HostEnv) -> anyhow::Result<AssembledAgent> {
     let node = Node::begin(parts, image).await?;
     tokio::spawn(serve_joiners(node.clone(), clock, bind, joiners));
     tokio::spawn(watch_disk(store.clone(), node.notices().clone()));
-    tokio::spawn(check_journal(store, node.notices().clone()));
+    tokio::spawn(verify_journal_periodically(store, node.notices().clone()));
     Ok(AssembledAgent { node, calls, dispatches, challenges, inquiries, breaks })
 }
 
@@ -174,7 +174,7 @@ fn next_boot_number(image: &RecoveredState, clock: Clock) -> u64 {
 }
 
 /// Verifies the journal periodically, to detect damage before the data is needed.
-async fn check_journal(store: Store, notices: Notices) {
+async fn verify_journal_periodically(store: Store, notices: Notices) {
     loop {
         tokio::time::sleep(SELF_CHECK_EVERY).await;
         let state = match store.self_check().await {
@@ -244,25 +244,25 @@ mod tests {
         let (store, owner) = Store::with_disk(disk, "/data/backup".into());
         tokio::spawn(owner.serve(|| Duration::ZERO));
         let (notices, events) = notices();
-        tokio::spawn(check_journal(store, notices.clone()));
+        tokio::spawn(verify_journal_periodically(store, notices.clone()));
         let days = |days| tokio::time::sleep(SELF_CHECK_EVERY * days + Duration::from_secs(1));
-        let standing = || -> Vec<_> {
+        let active_notices = || -> Vec<_> {
             let board = notices.subscribe().borrow().clone();
             board.active().map(|(kind, notice)| (kind, notice.message.clone())).collect()
         };
         days(2).await;
-        assert_eq!(standing(), []);
+        assert_eq!(active_notices(), []);
 
         rotten.store(true, Ordering::Relaxed);
         days(1).await;
 
-        let active = standing();
+        let active = active_notices();
         assert_eq!(active.len(), 1, "{active:?}");
         assert_eq!(active[0].0, NoticeKind::Journal);
         assert!(active[0].1.starts_with("the journal is damaged: "), "{active:?}");
         rotten.store(false, Ordering::Relaxed);
         days(1).await;
-        assert_eq!(standing(), []);
+        assert_eq!(active_notices(), []);
         let logged = emitted_events(&events).await;
         assert_eq!(logged.len(), 2, "{logged:?}");
         assert_eq!(logged[1], "journal the journal is intact again");

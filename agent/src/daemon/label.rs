@@ -21,10 +21,14 @@ const BOOT_WRITE_DELAY: Duration = Duration::from_secs(2);
 /// `stored_label` is the label on disk. If only its boot number (which identifies a run of the
 /// agent) is out of date, the write is delayed. A crash in between cannot cause a boot number to be
 /// reused, because new ones are never lower than the current time.
-pub(super) async fn maintain(node: Arc<Node>, store: Store, mut kept: Option<Label>) {
+pub(super) async fn keep_label_updated(
+    node: Arc<Node>,
+    store: Store,
+    mut stored_label: Option<Label>,
+) {
     let mut memberships = node.watch_membership();
-    let settled = sleep(BOOT_WRITE_DELAY);
-    tokio::pin!(settled);
+    let startup_delay = sleep(BOOT_WRITE_DELAY);
+    tokio::pin!(startup_delay);
     loop {
         let membership = memberships.borrow_and_update().clone();
         let roster = membership.as_ref().map(|membership| {
@@ -42,34 +46,36 @@ pub(super) async fn maintain(node: Arc<Node>, store: Store, mut kept: Option<Lab
         // same identity. Such a node has no membership, but its label should still name its
         // cluster.
         if membership.is_some() || !node.has_duplicate_identity() {
-            let label = label(&node, datacenter);
-            can_defer = !settled.is_elapsed()
-                && kept.as_ref().is_some_and(|kept| kept.has_same_names(&label));
-            if !can_defer && kept.as_ref() != Some(&label) {
+            let label = current_label(&node, datacenter);
+            can_defer = !startup_delay.is_elapsed()
+                && stored_label
+                    .as_ref()
+                    .is_some_and(|stored_label| stored_label.has_same_names(&label));
+            if !can_defer && stored_label.as_ref() != Some(&label) {
                 match store.label(label.clone()).await {
                     Err(StoreError::Closed) => return,
                     Err(error) => {
                         warn!(%error, "could not write the label of the data directory")
                     }
-                    Ok(()) => kept = Some(label),
+                    Ok(()) => stored_label = Some(label),
                 }
             }
         }
         drop(membership);
         tokio::select! {
             changed = memberships.changed() => if changed.is_err() { return },
-            () = changed(roster) => {}
-            () = &mut settled, if can_defer => {}
+            () = wait_for_roster_change(roster) => {}
+            () = &mut startup_delay, if can_defer => {}
         }
     }
 }
 
-fn label(node: &Node, datacenter: Option<(DataCenterId, String)>) -> Label {
+fn current_label(node: &Node, datacenter: Option<(DataCenterId, String)>) -> Label {
     Label { name: node.name(), boot: node.boot(), datacenter }
 }
 
 /// Waits for the roster to change. Never returns if there is no roster or its sender was dropped.
-async fn changed<T>(roster: Option<watch::Receiver<T>>) {
+async fn wait_for_roster_change<T>(roster: Option<watch::Receiver<T>>) {
     if let Some(mut roster) = roster
         && roster.changed().await.is_ok()
     {

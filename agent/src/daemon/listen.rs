@@ -17,7 +17,7 @@ use crate::store::RecoveredState;
 
 /// Binds the UDP socket for cluster traffic. If the configured port is 0, the port of the previous
 /// run is tried first, because other nodes still expect the agent there.
-pub(super) fn bind(listen: Listen, image: &RecoveredState) -> anyhow::Result<Underlay> {
+pub(super) fn bind_mesh_socket(listen: Listen, image: &RecoveredState) -> anyhow::Result<Underlay> {
     let port = image.meta.get(META_PORT).and_then(|port| port.as_slice().try_into().ok());
     let mut candidates = listen.candidates();
     if let (Some(port), Listen::At(address)) = (port.map(u16::from_be_bytes), listen)
@@ -30,8 +30,8 @@ pub(super) fn bind(listen: Listen, image: &RecoveredState) -> anyhow::Result<Und
         match Underlay::bind(address) {
             Ok(underlay) => return Ok(underlay),
             Err(error) => {
-                let words = bind_error_message(canonical(address), &error);
-                let error = anyhow::Error::new(error).context(words);
+                let message = bind_error_message(canonical(address), &error);
+                let error = anyhow::Error::new(error).context(message);
                 failure.get_or_insert(error);
             }
         }
@@ -40,7 +40,7 @@ pub(super) fn bind(listen: Listen, image: &RecoveredState) -> anyhow::Result<Und
 }
 
 /// Binds the port of the web UI. If that fails, the agent runs without a web UI.
-pub(super) async fn bind_web(
+pub(super) async fn bind_web_socket(
     config: &WebConfig,
     listen: Listen,
     mesh: SocketAddr,
@@ -61,9 +61,9 @@ pub(super) async fn bind_web(
             {
                 warn!("the web UI is not served until this is fixed: {error}");
             }
-            let standing = WebStatus::Serving { address, certificate: certificate.clone() };
+            let web_status = WebStatus::Serving { address, certificate: certificate.clone() };
             let proxies = config.trusted_proxies.iter().map(|proxy| proxy.to_canonical()).collect();
-            (standing, Some(Web { listener, certificate, proxies }))
+            (web_status, Some(Web { listener, certificate, proxies }))
         }
         Err(why) => {
             warn!("the web UI is not served: {why}");
@@ -102,7 +102,7 @@ mod tests {
         let mut image = RecoveredState::default();
         image.meta.insert(META_PORT.into(), former.to_be_bytes().to_vec());
         let port_at = |any: &str| {
-            let underlay = bind(Listen::At(any.parse().unwrap()), &image).unwrap();
+            let underlay = bind_mesh_socket(Listen::At(any.parse().unwrap()), &image).unwrap();
             underlay.local_address().unwrap().port()
         };
         assert_eq!(port_at("127.0.0.2:0"), former);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn bind_errors_are_distinguished() {
+    fn bind_error_message_names_the_cause() {
         let message = |address: &str, kind: io::ErrorKind| {
             bind_error_message(canonical(address.parse().unwrap()), &kind.into())
         };

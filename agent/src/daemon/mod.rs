@@ -44,7 +44,7 @@ use crate::membership::Membership;
 use crate::membership::node_meta::host::Sample;
 use crate::mesh::Underlay;
 use crate::monitoring;
-use crate::node::{KeyLocation, Node, OwnName, repair};
+use crate::node::{KeyLocation, Node, OwnName, repair_data_dir};
 use crate::notices::watch_descriptors;
 use crate::peer_auth::unattended;
 use crate::store::{DataDir, Folder, Store};
@@ -91,7 +91,7 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
         .build()
         .context("the runtime could not be started")?;
     let join = config.join.clone();
-    let ending = runtime.block_on(serve(config, reload));
+    let ending = runtime.block_on(run_until_shutdown(config, reload));
     // Limit the wait, because a blocking thread can be stuck in a DNS lookup.
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     match ending? {
@@ -106,26 +106,26 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
     }
 }
 
-async fn serve(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason> {
+async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason> {
     // Install the signal handlers first. Once other nodes can see this agent, a signal must make it
     // send a leave message instead of killing it.
     let mut signals = Signals::catch(reload).context("the signals cannot be caught")?;
     let clock = Clock::start();
     let folder = Arc::new(Folder::open(&config.data_dir)?);
-    let name = own_name(&config);
+    let name = default_node_name(&config);
     let mut home = DataDir::open(folder)?;
-    let repairs = repair(&mut home, name.read().ok(), clock.now()).await?;
+    let repairs = repair_data_dir(&mut home, name.read().ok(), clock.now()).await?;
     let DataDir { key, store, image, about, .. } = home;
     let socket = http::Socket::bind(&config.socket).await?;
-    let underlay = listen::bind(config.listen, &image)?;
+    let underlay = listen::bind_mesh_socket(config.listen, &image)?;
     let bound = underlay.local_address().context("the mesh's own address")?;
-    let kept = image.meta.get(META_LINKS).cloned();
-    let kept_web = image.meta.get(META_WEB).cloned();
-    let link_sources = LinkInputs { configured: config.links.clone(), kept, bound };
+    let stored_links = image.meta.get(META_LINKS).cloned();
+    let stored_certificate = image.meta.get(META_WEB).cloned();
+    let link_sources = LinkInputs { configured: config.links.clone(), kept: stored_links, bound };
     let links = LinksHandle::spawn(link_sources, store.clone(), clock);
 
     let addresses = links.addresses();
-    let (replaced, mut renewals) = mpsc::channel(1);
+    let (replaced, mut identity_resets) = mpsc::channel(1);
     let host_env = HostEnv {
         key,
         name,
@@ -140,15 +140,28 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason>
         image,
         key_place: Some(KeyLocation { folder: config.data_dir.clone(), replaced }),
     };
-    let AssembledAgent { node, calls, dispatches, challenges, inquiries, mut breaks } =
-        assemble(host_env).await?;
+    let AssembledAgent {
+        node,
+        calls,
+        dispatches,
+        challenges,
+        inquiries,
+        breaks: mut disk_failures,
+    } = assemble(host_env).await?;
     let shutdown = CancellationToken::new();
     let rights = Rights::new(node.clone(), config.group, GROUP_FILE.into());
     let sign_in = SignIn::new(node.clone(), rights);
-    let at = config.web.listen.address(config.listen, bound);
-    let certificate = certificate(&config.web, at, &node, kept_web.as_ref(), store.clone(), clock);
+    let web_address = config.web.listen.address(config.listen, bound);
+    let certificate = build_web_certificate(
+        &config.web,
+        web_address,
+        &node,
+        stored_certificate.as_ref(),
+        store.clone(),
+        clock,
+    );
     let (web_status, web) =
-        listen::bind_web(&config.web, config.listen, bound, certificate.clone()).await;
+        listen::bind_web_socket(&config.web, config.listen, bound, certificate.clone()).await;
     let web_port = web.as_ref().and_then(|web| Some(web.listener.local_addr().ok()?.port()));
     let helper = HelperClient::at(config.hands);
     let certs = certs::Certs::spawn(
@@ -177,7 +190,7 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason>
     let (notices, names) = (node.notices().clone(), node.mesh().names().clone());
 
     // Spawn the daemon's background tasks and HTTP servers.
-    tokio::spawn(label::maintain(node.clone(), store, about.map(|about| about.label)));
+    tokio::spawn(label::keep_label_updated(node.clone(), store, about.map(|about| about.label)));
     tokio::spawn(watch_descriptors(notices.clone(), socket.watch_fd_exhaustion()));
     let serving_web = match web {
         Some(web) => {
@@ -198,7 +211,7 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason>
     if let Some(port) = web_port {
         tokio::spawn(publish_web_port(node.watch_membership(), port));
     }
-    let supervised = tokio::spawn(supervision::report(node.clone()));
+    let supervised = tokio::spawn(supervision::report_to_systemd(node.clone()));
 
     if !repairs.is_empty() {
         let hint =
@@ -209,8 +222,8 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason>
 
     let (ending, cause) = tokio::select! {
         () = signals.stop() => (ShutdownReason::Stop, None),
-        Some(()) = renewals.recv() => (ShutdownReason::IdentityReset, None),
-        cause = breaks.recv() => (ShutdownReason::Stop, cause),
+        Some(()) = identity_resets.recv() => (ShutdownReason::IdentityReset, None),
+        cause = disk_failures.recv() => (ShutdownReason::Stop, cause),
     };
     if ending == ShutdownReason::Stop {
         supervision::notify_stopping();
@@ -245,10 +258,11 @@ async fn publish_web_port(mut memberships: watch::Receiver<Option<Arc<Membership
 
 /// Logs the node's name and addresses at startup. Warns if the configured name differs from the
 /// name that the node has in its cluster.
-fn log_started(node: &Node, configured: Option<NodeName>) {
+fn log_started(node: &Node, configured_name: Option<NodeName>) {
     let addresses: Vec<_> = node.addresses().iter().map(Address::to_string).collect();
     let is_member = node.membership().is_some();
-    if let Some(name) = configured.filter(|n| is_member && !is_same_name(n.as_str(), &node.name()))
+    if let Some(name) =
+        configured_name.filter(|n| is_member && !is_same_name(n.as_str(), &node.name()))
     {
         let is = node.name();
         warn!("{is} is this node's name in its cluster; `peerage rename {is} {name}` changes it");
@@ -259,11 +273,11 @@ fn log_started(node: &Node, configured: Option<NodeName>) {
 
 /// Builds the certificate of the web UI: the configured one, or a self-generated one for the node's
 /// names and addresses.
-fn certificate(
+fn build_web_certificate(
     web: &WebConfig,
-    at: Option<SocketAddr>,
+    web_address: Option<SocketAddr>,
     node: &Arc<Node>,
-    kept: Option<&Vec<u8>>,
+    stored_certificate: Option<&Vec<u8>>,
     store: Store,
     clock: Clock,
 ) -> WebCertificate {
@@ -271,21 +285,26 @@ fn certificate(
         Some((certificate, key)) => certs::Source::Files { certificate, key },
         None => {
             let node = node.clone();
-            certs::Source::Own(Box::new(move || certificate_names(&node, at)))
+            certs::Source::Own(Box::new(move || certificate_names(&node, web_address)))
         }
     };
-    WebCertificate::new(source, kept, store, clock)
+    WebCertificate::new(source, stored_certificate, store, clock)
 }
 
 /// Returns the DNS names and IP addresses to put in the certificate of the web UI, starting with
 /// the node's name.
-fn certificate_names(node: &Node, at: Option<SocketAddr>) -> Vec<String> {
+fn certificate_names(node: &Node, web_address: Option<SocketAddr>) -> Vec<String> {
     let mut names = vec![node.name()];
     // Skip a node name that contains `~`. That suffix distinguishes two nodes with the same name,
     // and is not valid in a hostname.
     names.retain(|name| !name.contains('~'));
     names.push(config::host_name());
-    names.extend(at.map(|at| at.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
+    names.extend(
+        web_address
+            .map(|web_address| web_address.ip())
+            .filter(|ip| !ip.is_unspecified())
+            .map(|ip| ip.to_string()),
+    );
     names.extend(node.addresses().iter().map(Address::host));
     names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
     let mut seen = BTreeSet::new();
@@ -294,6 +313,6 @@ fn certificate_names(node: &Node, at: Option<SocketAddr>) -> Vec<String> {
 }
 
 /// Returns the configured name, or else the hostname.
-fn own_name(config: &Config) -> OwnName {
+fn default_node_name(config: &Config) -> OwnName {
     config.name.clone().map_or(OwnName::OfHost(config::host_name), OwnName::Given)
 }

@@ -42,25 +42,25 @@ pub fn become_owner(folder: &Path) -> Result<(), ApiError> {
 /// # Errors
 /// Same as [`become_owner`], or if the backup cannot be read.
 pub fn become_owner_with(folder: &Path, backup: &Path) -> Result<(), ApiError> {
-    let found = folder.metadata().map_err(|error| {
+    let dir_metadata = folder.metadata().map_err(|error| {
         let message = format!("cannot access the data directory {}: {error}", folder.display());
         ApiError::new(ErrorCode::NotFound, message).hint(
             "the agent creates it when it starts: `systemctl start peerage`, then `systemctl stop \
              peerage`; `peerage config show` shows where it is",
         )
     })?;
-    if may_write_as_is(&found) {
+    if can_write_without_user_switch(&dir_metadata) {
         return Ok(());
     }
-    let unread = |error: io::Error| {
+    let read_error = |error: io::Error| {
         backup_error(&BackupError::from(match error.kind() {
             io::ErrorKind::NotFound => BackupReadError::Missing(backup.to_owned()),
             _ => BackupReadError::Failed { path: backup.to_owned(), error },
         }))
     };
-    let is_folder = fs::metadata(backup).map_err(unread)?.is_dir();
-    let file = if is_folder { None } else { Some(File::open(backup).map_err(unread)?) };
-    exec_as_owner(folder, &found, || {
+    let is_folder = fs::metadata(backup).map_err(read_error)?.is_dir();
+    let file = if is_folder { None } else { Some(File::open(backup).map_err(read_error)?) };
+    exec_as_owner(folder, &dir_metadata, || {
         let mut command = match file {
             Some(file) => reexec_command_with_file(backup, file),
             None => reexec_command(),
@@ -73,16 +73,16 @@ pub fn become_owner_with(folder: &Path, backup: &Path) -> Result<(), ApiError> {
 /// Executes `command` as the directory's owner, if this process is root and the owner is not.
 fn exec_as_owner(
     folder: &Path,
-    found: &Metadata,
+    dir_metadata: &Metadata,
     command: impl FnOnce() -> Command,
 ) -> Result<(), ApiError> {
-    if may_write_as_is(found) {
+    if can_write_without_user_switch(dir_metadata) {
         return Ok(());
     }
-    let owner = found.uid();
+    let owner = dir_metadata.uid();
     // When `uid` is set, `Command` also drops root's supplementary groups, so the new process keeps
     // no root privileges.
-    let error = command().uid(owner).gid(found.gid()).exec();
+    let error = command().uid(owner).gid(dir_metadata.gid()).exec();
     let message = format!("{} belongs to user {owner}: {error}", folder.display());
     Err(ApiError::new(ErrorCode::Failed, message)
         .hint(format!("run this command as that user: `sudo -u '#{owner}' peerage ...`")))
@@ -90,8 +90,8 @@ fn exec_as_owner(
 
 /// Returns whether this process can write to the data directory without switching user. Root must
 /// switch if another user owns the directory.
-fn may_write_as_is(found: &Metadata) -> bool {
-    !rustix::process::geteuid().is_root() || found.uid() == 0
+fn can_write_without_user_switch(dir_metadata: &Metadata) -> bool {
+    !rustix::process::geteuid().is_root() || dir_metadata.uid() == 0
 }
 
 /// Returns the name of the user who runs this command.
@@ -104,21 +104,21 @@ fn invoking_user() -> String {
 /// Checks that a directory contains an agent's data. An unreadable directory gives a different
 /// error than one without data.
 fn check_data_dir(folder: &Path) -> Result<Metadata, ApiError> {
-    let shown = folder.display();
+    let display_path = folder.display();
     let refused = |error: io::Error| match error.kind() {
         io::ErrorKind::NotFound => {
-            ApiError::new(ErrorCode::NotFound, format!("there is no directory {shown}"))
+            ApiError::new(ErrorCode::NotFound, format!("there is no directory {display_path}"))
                 .hint("`peerage config show` shows an agent's data_dir")
         }
         io::ErrorKind::PermissionDenied => {
-            let message = format!("you may not read {shown}, so its contents are unknown");
+            let message = format!("you may not read {display_path}, so its contents are unknown");
             ApiError::new(ErrorCode::Forbidden, message)
                 .hint("run this as root (sudo); it then acts as the directory's owner")
         }
         io::ErrorKind::NotADirectory => {
-            ApiError::new(ErrorCode::BadRequest, format!("{shown} is not a directory"))
+            ApiError::new(ErrorCode::BadRequest, format!("{display_path} is not a directory"))
         }
-        _ => ApiError::new(ErrorCode::Failed, format!("cannot read {shown}: {error}")),
+        _ => ApiError::new(ErrorCode::Failed, format!("cannot read {display_path}: {error}")),
     };
     let names = fs::read_dir(folder).and_then(|entries| {
         entries.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()
@@ -126,7 +126,7 @@ fn check_data_dir(folder: &Path) -> Result<Metadata, ApiError> {
     let names = names.map_err(refused)?;
     let ours = ["node.key", "journal", "node.about", "node.key.new"];
     if !names.iter().any(|name| ours.iter().any(|ours| name == *ours)) {
-        let message = format!("there is no agent's data in {shown}");
+        let message = format!("there is no agent's data in {display_path}");
         return Err(ApiError::new(ErrorCode::NotFound, message)
             .hint("`peerage config show` shows an agent's data_dir"));
     }

@@ -26,33 +26,33 @@ const TOKEN_BYTES_MAX: u64 = 64 * 1024;
 
 /// Returns a command that runs this program with the same arguments.
 pub fn reexec_command() -> Command {
-    self_command(std::env::args_os())
+    command_for_own_executable(std::env::args_os())
 }
 
 /// Returns a command that runs this program again with `file` as its stdin. The argument
 /// `path_argument` is replaced by `-`, and `--yes` is added.
-pub fn reexec_command_with_file(named: &Path, file: File) -> Command {
+pub fn reexec_command_with_file(path_argument: &Path, file: File) -> Command {
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
-    if let Some(at) = arguments.iter().rposition(|argument| argument == named.as_os_str()) {
+    if let Some(at) = arguments.iter().rposition(|argument| argument == path_argument.as_os_str()) {
         arguments[at] = ON_STDIN.into();
     }
     if !arguments.iter().any(|argument| argument == "--yes" || argument == "-y") {
         arguments.push("--yes".into());
     }
-    let mut again = self_command(arguments.into_iter());
-    again.stdin(file);
-    again
+    let mut command = command_for_own_executable(arguments.into_iter());
+    command.stdin(file);
+    command
 }
 
 /// Re-executes this program so that the join token no longer appears in its arguments: `token` is
 /// passed on stdin instead. Returns only on failure, in which case nothing has changed.
 pub fn reexec_with_token(token: &str) -> io::Error {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    let mut command = self_command(without_token(&arguments).into_iter());
+    let mut command = command_for_own_executable(arguments_without_token(&arguments).into_iter());
     // Pass the token on stdin only if it came from `--join`. A token from an environment variable
     // is inherited as it is.
-    if arguments.iter().any(|argument| is_join(argument)) {
-        match memory_file(token) {
+    if arguments.iter().any(|argument| is_join_option(argument)) {
+        match create_memory_file(token) {
             Ok(memory) => command.stdin(memory),
             Err(error) => return error,
         };
@@ -72,14 +72,14 @@ pub fn read_token_from_stdin() -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn self_command(mut arguments: impl Iterator<Item = OsString>) -> Command {
-    let mut again = Command::new("/proc/self/exe");
-    again.arg0(arguments.next().unwrap_or_else(|| "peerage".into())).args(arguments);
-    again
+fn command_for_own_executable(mut arguments: impl Iterator<Item = OsString>) -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0(arguments.next().unwrap_or_else(|| "peerage".into())).args(arguments);
+    command
 }
 
 /// Returns an in-memory file that contains `text`.
-fn memory_file(text: &str) -> io::Result<File> {
+fn create_memory_file(text: &str) -> io::Result<File> {
     let mut memory = File::from(memfd_create("peerage", MemfdFlags::CLOEXEC)?);
     memory.write_all(text.as_bytes())?;
     memory.rewind()?;
@@ -87,11 +87,11 @@ fn memory_file(text: &str) -> io::Result<File> {
 }
 
 /// Returns the arguments with the token replaced by [`ON_STDIN`].
-fn without_token(arguments: &[OsString]) -> Vec<OsString> {
+fn arguments_without_token(arguments: &[OsString]) -> Vec<OsString> {
     let mut is_token = false;
     let without = |argument: &OsString| {
         let before = std::mem::replace(&mut is_token, argument == JOIN);
-        match value_of_join(argument) {
+        match inline_join_token(argument) {
             _ if before => ON_STDIN.into(),
             Some(_) => OsString::from_vec([JOIN.as_bytes(), b"=", ON_STDIN.as_bytes()].concat()),
             None => argument.clone(),
@@ -100,12 +100,12 @@ fn without_token(arguments: &[OsString]) -> Vec<OsString> {
     arguments.iter().map(without).collect()
 }
 
-fn is_join(argument: &OsStr) -> bool {
-    argument == JOIN || value_of_join(argument).is_some()
+fn is_join_option(argument: &OsStr) -> bool {
+    argument == JOIN || inline_join_token(argument).is_some()
 }
 
 /// Returns the token in `--join=TOKEN`.
-fn value_of_join(argument: &OsStr) -> Option<&[u8]> {
+fn inline_join_token(argument: &OsStr) -> Option<&[u8]> {
     argument.as_bytes().strip_prefix(JOIN.as_bytes())?.strip_prefix(b"=")
 }
 
@@ -124,14 +124,14 @@ mod tests {
             ("agent", "agent"),
         ] {
             let words: Vec<OsString> = given.split(' ').map(Into::into).collect();
-            assert_eq!(without_token(&words).join(OsStr::new(" ")), left, "{given}");
+            assert_eq!(arguments_without_token(&words).join(OsStr::new(" ")), left, "{given}");
         }
     }
 
     #[test]
     fn memory_file_is_read_from_the_start() {
         let mut text = String::new();
-        memory_file("peerage1-x").unwrap().read_to_string(&mut text).unwrap();
+        create_memory_file("peerage1-x").unwrap().read_to_string(&mut text).unwrap();
         assert_eq!(text, "peerage1-x");
     }
 }

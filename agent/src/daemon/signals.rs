@@ -55,7 +55,7 @@ const SIGNALS: [(&str, Signal, SignalAction); 14] = [
 
 /// The signal handlers of this process.
 pub struct Signals {
-    caught: mpsc::Receiver<(&'static str, SignalAction)>,
+    receiver: mpsc::Receiver<(&'static str, SignalAction)>,
     reload: Reload,
     /// Whether the agent runs on a terminal. If so, SIGHUP stops it instead of reloading the
     /// configuration.
@@ -69,17 +69,17 @@ impl Signals {
     /// If the system is out of resources.
     pub fn catch(reload: Reload) -> io::Result<Self> {
         let (sender, caught) = mpsc::channel(SIGNALS.len());
-        for (name, signal, meaning) in SIGNALS {
+        for (name, signal, action) in SIGNALS {
             let signal = unix::signal(SignalKind::from_raw(signal.as_raw()))?;
-            tokio::spawn(forward(signal, name, meaning, sender.clone()));
+            tokio::spawn(forward_signals(signal, name, action, sender.clone()));
         }
-        Ok(Self { caught, reload, on_terminal: io::stderr().is_terminal() })
+        Ok(Self { receiver: caught, reload, on_terminal: io::stderr().is_terminal() })
     }
 
     /// Handles signals until one stops the agent.
     pub async fn stop(&mut self) {
-        while let Some((name, meaning)) = self.caught.recv().await {
-            match meaning {
+        while let Some((name, action)) = self.receiver.recv().await {
+            match action {
                 SignalAction::Stop => return info!("{name}: stopping"),
                 SignalAction::Hangup if self.on_terminal => {
                     return info!("{name}: the terminal is gone; stopping");
@@ -95,14 +95,14 @@ impl Signals {
     }
 }
 
-async fn forward(
+async fn forward_signals(
     mut signal: unix::Signal,
     name: &'static str,
-    meaning: SignalAction,
+    action: SignalAction,
     to: mpsc::Sender<(&'static str, SignalAction)>,
 ) {
     while signal.recv().await.is_some() {
-        if to.send((name, meaning)).await.is_err() {
+        if to.send((name, action)).await.is_err() {
             return;
         }
     }

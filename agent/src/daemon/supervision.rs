@@ -17,11 +17,11 @@ const STATUS_EVERY: Duration = Duration::from_secs(5);
 /// Notifies systemd that the agent is ready, then sends status updates and watchdog keep-alives
 /// until the task is aborted. Keep-alives are sent only while the settings replica responds, so
 /// systemd restarts an agent that hangs.
-pub(super) async fn report(node: Arc<Node>) {
+pub(super) async fn report_to_systemd(node: Arc<Node>) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
-    notify(&[NotifyState::Ready]);
+    notify_systemd(&[NotifyState::Ready]);
     let watchdog = sd_notify::watchdog_enabled().map(|limit| limit / 3);
     let every = watchdog.map_or(STATUS_EVERY, |feed| feed.min(STATUS_EVERY));
     let mut ticks = interval(every);
@@ -31,13 +31,13 @@ pub(super) async fn report(node: Arc<Node>) {
         ticks.tick().await;
         if watchdog.is_some() {
             match timeout(every, ping_replica(&node)).await {
-                Ok(()) => notify(&[NotifyState::Watchdog]),
+                Ok(()) => notify_systemd(&[NotifyState::Watchdog]),
                 Err(_) => warn!("the replica does not answer; the watchdog is not fed"),
             }
         }
-        let now = status(&node);
+        let now = status_line(&node);
         if now != before {
-            notify(&[NotifyState::Status(&now)]);
+            notify_systemd(&[NotifyState::Status(&now)]);
             before = now;
         }
     }
@@ -45,7 +45,7 @@ pub(super) async fn report(node: Arc<Node>) {
 
 /// Notifies systemd that the agent is stopping.
 pub(super) fn notify_stopping() {
-    notify(&[NotifyState::Stopping]);
+    notify_systemd(&[NotifyState::Stopping]);
 }
 
 async fn ping_replica(node: &Node) {
@@ -56,7 +56,7 @@ async fn ping_replica(node: &Node) {
     }
 }
 
-fn status(node: &Node) -> String {
+fn status_line(node: &Node) -> String {
     let Some(membership) = node.membership() else {
         return node.notice().map_or_else(|| "standalone".into(), |notice| notice.message);
     };
@@ -75,7 +75,7 @@ fn status(node: &Node) -> String {
     format!("{}: {alive} alive, {not} not{}", roster.datacenter_name, notice.unwrap_or_default())
 }
 
-fn notify(states: &[NotifyState<'_>]) {
+fn notify_systemd(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         warn!(%error, "could not notify systemd");
     }

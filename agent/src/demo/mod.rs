@@ -61,20 +61,20 @@ pub fn run(options: Options) -> anyhow::Result<()> {
     runtime.block_on(async {
         let mut stop = StopSignal::new()?;
         let mut demo = Demo::new(options.nodes)?;
-        let shown = tokio::select! {
-            shown = demo.run_steps() => shown.map(|()| !options.once),
-            () = stop.received() => Ok(false),
+        let outcome = tokio::select! {
+            outcome = demo.run_steps() => outcome.map(|()| !options.once),
+            () = stop.wait_for_signal() => Ok(false),
         };
-        if let Err(error) = &shown {
+        if let Err(error) = &outcome {
             eprintln!("\nThis step failed: {error:#}");
             demo.nodes.iter().for_each(Node::print_log_tail);
         }
-        if matches!(shown, Ok(true)) {
-            demo.print_usage().await?;
-            stop.received().await;
+        if matches!(outcome, Ok(true)) {
+            demo.print_usage_instructions().await?;
+            stop.wait_for_signal().await;
         }
-        demo.end().await;
-        shown.map(|_| ()).context("the demo did not go as promised")
+        demo.shut_down().await;
+        outcome.map(|_| ()).context("the demo did not go as promised")
     })
 }
 
@@ -111,39 +111,42 @@ impl Demo {
 
         let clock = StepTimer::start();
         for node in &mut self.nodes {
-            node.start()?;
+            node.start_process()?;
         }
         with_step_timeout(
             "all agents answer",
             try_join_all(self.nodes.iter_mut().map(Node::wait_ready)),
         )
         .await?;
-        let all = names(&self.nodes);
-        clock.step("start", format_args!("the agents {} answer", format_names(&all)));
+        let all = node_names(&self.nodes);
+        clock.print_step("start", format_args!("the agents {} answer", format_names(&all)));
 
         let [founder, others @ ..] = &self.nodes[..] else { bail!("a demo takes two agents") };
         let clock = StepTimer::start();
         founder.client().call(&Create { name: DATA_CENTER.to_owned() }).await?;
-        let what = format_args!("{} creates the cluster {DATA_CENTER:?}", founder.name());
-        clock.step("create", what);
+        let description = format_args!("{} creates the cluster {DATA_CENTER:?}", founder.name());
+        clock.print_step("create", description);
 
         let clock = StepTimer::start();
         let for_all = CreateInvite { uses: Uses::Any, ..CreateInvite::default() };
         let invite = founder.client().call(&for_all).await?;
-        clock.step(
+        clock.print_step(
             "invite",
-            format_args!("{} makes a token: {}", founder.name(), abbreviate(&invite.token)),
+            format_args!("{} makes a token: {}", founder.name(), abbreviate_token(&invite.token)),
         );
 
         let clock = StepTimer::start();
-        let joins = others.iter().map(|node| join(node, &invite.token));
+        let joins = others.iter().map(|node| join_cluster(node, &invite.token));
         with_step_timeout("all join", try_join_all(joins)).await?;
-        clock.step("join", format_args!("{} join with it, all at once", format_names(&all[1..])));
-        wait_for_state(&self.nodes, &all, MemberState::Alive).await?;
-        clock.step("members", "every node sees every node alive");
+        clock.print_step(
+            "join",
+            format_args!("{} join with it, all at once", format_names(&all[1..])),
+        );
+        wait_for_member_state(&self.nodes, &all, MemberState::Alive).await?;
+        clock.print_step("members", "every node sees every node alive");
 
         let writer = &others[0];
-        self.set_and_read(writer, DOCUMENTS[0], &self.nodes).await?;
+        self.write_and_await_replication(writer, DOCUMENTS[0], &self.nodes).await?;
 
         self.kill_founder_and_write().await?;
         self.restart_founder().await
@@ -155,35 +158,39 @@ impl Demo {
         let clock = StepTimer::start();
         self.nodes[0].kill().await?;
         let founder = self.nodes[0].name();
-        clock.step("kill", format_args!("{founder}, the founder, is killed (SIGKILL)"));
+        clock.print_step("kill", format_args!("{founder}, the founder, is killed (SIGKILL)"));
         let others = &self.nodes[1..];
-        wait_for_state(others, &[founder], MemberState::Down).await?;
-        clock.step("down", format_args!("{} see it down", format_names(&names(others))));
+        wait_for_member_state(others, &[founder], MemberState::Down).await?;
+        clock.print_step("down", format_args!("{} see it down", format_names(&node_names(others))));
         let writer = others.last().expect("a demo has two agents at least");
-        self.set_and_read(writer, DOCUMENTS[1], others).await
+        self.write_and_await_replication(writer, DOCUMENTS[1], others).await
     }
 
     /// Restarts the first node with its data on disk, and waits until it has caught up.
     async fn restart_founder(&mut self) -> anyhow::Result<()> {
         let clock = StepTimer::start();
-        self.nodes[0].start()?;
+        self.nodes[0].start_process()?;
         with_step_timeout("the founder answers", self.nodes[0].wait_ready()).await?;
         let founder = &self.nodes[0];
-        clock.step("return", format_args!("{} is started again, with no token", founder.name()));
-        let found = self.nodes.last().expect("a demo has agents").fields(DOCUMENTS[1]).await?;
+        clock.print_step(
+            "return",
+            format_args!("{} is started again, with no token", founder.name()),
+        );
+        let found =
+            self.nodes.last().expect("a demo has agents").document_fields(DOCUMENTS[1]).await?;
         poll_until("the founder has caught up", async || {
-            Ok(founder.fields(DOCUMENTS[1]).await? == found)
+            Ok(founder.document_fields(DOCUMENTS[1]).await? == found)
         })
         .await?;
-        let what = format_args!("it reads {} that it missed", DOCUMENTS[1]);
-        clock.step("caught up", what);
-        wait_for_state(&self.nodes, &names(&self.nodes), MemberState::Alive).await?;
-        clock.step("members", "every node sees every node alive");
+        let description = format_args!("it reads {} that it missed", DOCUMENTS[1]);
+        clock.print_step("caught up", description);
+        wait_for_member_state(&self.nodes, &node_names(&self.nodes), MemberState::Alive).await?;
+        clock.print_step("members", "every node sees every node alive");
         Ok(())
     }
 
     /// Sets a document on one node and reads it on each of `readers`.
-    async fn set_and_read(
+    async fn write_and_await_replication(
         &self,
         writer: &Node,
         path: &str,
@@ -197,21 +204,24 @@ impl Demo {
         let wanted = Some(set.set.clone());
         let clock = StepTimer::start();
         writer.client().call(&set).await?;
-        clock.step("set", format_args!("{} sets {path}; it is on its disk", writer.name()));
+        clock.print_step("set", format_args!("{} sets {path}; it is on its disk", writer.name()));
         poll_until("every node reads the document", async || {
             for reader in readers {
-                if reader.fields(path).await? != wanted {
+                if reader.document_fields(path).await? != wanted {
                     return Ok(false);
                 }
             }
             Ok(true)
         })
         .await?;
-        clock.step("read", format_args!("{} read the same", format_names(&names(readers))));
+        clock.print_step(
+            "read",
+            format_args!("{} read the same", format_names(&node_names(readers))),
+        );
         Ok(())
     }
 
-    async fn print_usage(&self) -> anyhow::Result<()> {
+    async fn print_usage_instructions(&self) -> anyhow::Result<()> {
         let binary = std::env::current_exe()?;
         print_line(
             "\nThe agents stay up. Open the web UI of any (each link signs you in once, within \
@@ -235,19 +245,23 @@ impl Demo {
     }
 
     /// Stops all agents, then removes the directory.
-    async fn end(mut self) {
+    async fn shut_down(mut self) {
         futures_util::future::join_all(self.nodes.iter_mut().map(Node::stop)).await;
     }
 }
 
-async fn join(node: &Node, token: &str) -> anyhow::Result<()> {
+async fn join_cluster(node: &Node, token: &str) -> anyhow::Result<()> {
     let join = Join { token: token.to_owned(), name: None, password: None, replace: false };
     let joined = node.client().call(&join).await;
     joined.map(|_| ()).with_context(|| format!("{} does not join", node.name()))
 }
 
 /// Waits until each of `nodes` sees all the named members in `state`.
-async fn wait_for_state(nodes: &[Node], names: &[&str], state: MemberState) -> anyhow::Result<()> {
+async fn wait_for_member_state(
+    nodes: &[Node],
+    names: &[&str],
+    state: MemberState,
+) -> anyhow::Result<()> {
     poll_until(&format!("all see {} {state}", format_names(names)), async || {
         for node in nodes {
             let members = node.members().await?;
@@ -263,11 +277,11 @@ async fn wait_for_state(nodes: &[Node], names: &[&str], state: MemberState) -> a
 
 /// Polls until `condition` returns true, for at most [`STEP_TIMEOUT`].
 async fn poll_until(
-    what: &str,
-    mut look: impl AsyncFnMut() -> anyhow::Result<bool>,
+    description: &str,
+    mut condition: impl AsyncFnMut() -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
-    with_step_timeout(what, async {
-        while !look().await? {
+    with_step_timeout(description, async {
+        while !condition().await? {
             tokio::time::sleep(POLL).await;
         }
         Ok(())
@@ -277,12 +291,12 @@ async fn poll_until(
 
 /// Awaits `work` with the step timeout.
 async fn with_step_timeout<T>(
-    what: &str,
+    description: &str,
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
     match tokio::time::timeout(STEP_TIMEOUT, work).await {
         Ok(done) => done,
-        Err(_) => bail!("not within {}: {what}", HumanDuration(STEP_TIMEOUT)),
+        Err(_) => bail!("not within {}: {description}", HumanDuration(STEP_TIMEOUT)),
     }
 }
 
@@ -294,9 +308,9 @@ impl StepTimer {
         Self(Instant::now())
     }
 
-    fn step(&self, word: &str, what: impl std::fmt::Display) {
+    fn print_step(&self, step_name: &str, description: impl std::fmt::Display) {
         let took_ms = self.0.elapsed().as_secs_f64() * 1000.0;
-        print_line(format_args!("  {took_ms:>8.1} ms  {word:<10} {what}"));
+        print_line(format_args!("  {took_ms:>8.1} ms  {step_name:<10} {description}"));
     }
 }
 
@@ -310,7 +324,7 @@ impl StopSignal {
         Ok(Self([interrupt?, terminate?, hangup?]))
     }
 
-    async fn received(&mut self) {
+    async fn wait_for_signal(&mut self) {
         let Self([interrupt, terminate, hangup]) = self;
         tokio::select! {
             _ = interrupt.recv() => {}
@@ -320,7 +334,7 @@ impl StopSignal {
     }
 }
 
-fn names(nodes: &[Node]) -> Vec<&str> {
+fn node_names(nodes: &[Node]) -> Vec<&str> {
     nodes.iter().map(Node::name).collect()
 }
 
@@ -333,7 +347,7 @@ fn format_names(names: &[&str]) -> String {
 }
 
 /// Abbreviates a token for display.
-fn abbreviate(token: &str) -> String {
+fn abbreviate_token(token: &str) -> String {
     let shown: String = token.chars().take(24).collect();
     format!("{shown}... ({} characters)", token.len())
 }

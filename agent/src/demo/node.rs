@@ -59,7 +59,7 @@ impl Node {
     }
 
     /// Starts the process without waiting until it is ready.
-    pub(super) fn start(&mut self) -> anyhow::Result<()> {
+    pub(super) fn start_process(&mut self) -> anyhow::Result<()> {
         fs::create_dir_all(&self.home)?;
         // Use a separate configuration, so that neither the host's configuration nor its privileged
         // helper is used.
@@ -68,7 +68,7 @@ impl Node {
             &config,
             format!("helper = {:?}\nguests = \"off\"\n", self.home.join("helper.sock")),
         )?;
-        let log = File::options().create(true).append(true).open(self.log())?;
+        let log = File::options().create(true).append(true).open(self.log_path())?;
         let mut command = Command::new(std::env::current_exe()?);
         for (variable, _) in std::env::vars_os() {
             if variable.to_string_lossy().starts_with("PEERAGE_") {
@@ -91,7 +91,7 @@ impl Node {
             // A Ctrl-C on the terminal must reach only the demo, which then stops all agents.
             .process_group(0)
             .kill_on_drop(true);
-        die_with_parent(&mut command);
+        kill_on_parent_exit(&mut command);
         self.child = Some(command.spawn().context("an agent cannot be started")?);
         Ok(())
     }
@@ -142,7 +142,7 @@ impl Node {
     }
 
     /// Returns the fields of a document, or `None` if it does not exist.
-    pub(super) async fn fields(&self, path: &str) -> Result<Option<Fields>, ApiError> {
+    pub(super) async fn document_fields(&self, path: &str) -> Result<Option<Fields>, ApiError> {
         let get = GetDocument { path: path.to_owned(), ..GetDocument::default() };
         match self.client().call(&get).await {
             Ok(document) => Ok(Some(document.fields)),
@@ -152,7 +152,7 @@ impl Node {
     }
 
     pub(super) fn print_log_tail(&self) {
-        let log = fs::read_to_string(self.log()).unwrap_or_default();
+        let log = fs::read_to_string(self.log_path()).unwrap_or_default();
         let lines: Vec<_> = log.lines().collect();
         eprintln!("\nThe end of the log of {}:", self.name);
         for line in &lines[lines.len().saturating_sub(LOG_TAIL_LINES)..] {
@@ -160,7 +160,7 @@ impl Node {
         }
     }
 
-    fn log(&self) -> PathBuf {
+    fn log_path(&self) -> PathBuf {
         self.home.join("agent.log")
     }
 }
@@ -168,7 +168,7 @@ impl Node {
 /// Arranges for the kernel to kill the child process when the thread that spawned it exits for any
 /// reason.
 #[allow(unsafe_code)]
-fn die_with_parent(command: &mut Command) {
+fn kill_on_parent_exit(command: &mut Command) {
     let bind = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
     // SAFETY: between fork and exec only async-signal-safe functions may run; this is one system
     // call without allocation or locks.

@@ -23,7 +23,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::{CliOutput, DEADLINE, Reply, exchange, request, run_on, until};
+use super::{
+    CliOutput, DEADLINE, Reply, build_http_request, run_cli_on_socket, send_and_read_reply,
+    wait_until,
+};
 use crate::access::{Rights, SignIn};
 use crate::api::{self, Calls, ReplyShape, Serve, WebStatus};
 use crate::apply::Programs;
@@ -62,15 +65,15 @@ pub(super) struct Agent {
     pub(super) socket: PathBuf,
     /// The HTTPS address.
     pub(super) web: SocketAddr,
-    served: api::Agent,
+    api_agent: api::Agent,
     /// Cancelled on drop. It stops the tasks, such as the HTTPS server, that keep running while the
     /// Unix socket is closed.
     lifetime: CancellationToken,
     shutdown: CancellationToken,
-    serving: Option<JoinHandle<()>>,
+    socket_server: Option<JoinHandle<()>>,
     /// The channel on which the node reports an identity reset, which would restart a real daemon.
     /// It is held only to keep the channel open.
-    _renewals: mpsc::Receiver<()>,
+    _identity_resets: mpsc::Receiver<()>,
     folder: tempfile::TempDir,
 }
 
@@ -86,41 +89,42 @@ impl Agent {
     }
 
     /// Starts an agent that has created the cluster `lab`.
-    pub(super) async fn founder() -> Self {
+    pub(super) async fn start_with_cluster() -> Self {
         let agent = Self::start().await;
-        agent.run_ok("create lab").await;
+        agent.run_cli_ok("create lab").await;
         agent
     }
 
     /// Starts two members of `lab`: `pve-1`, which created it, and `pve-2`. Each sees the other
     /// alive.
-    pub(super) async fn pair() -> (Self, Self) {
-        let first = Self::founder().await;
-        let second = first.with_member("pve-2").await;
+    pub(super) async fn start_pair() -> (Self, Self) {
+        let first = Self::start_with_cluster().await;
+        let second = first.add_member("pve-2").await;
         (first, second)
     }
 
     /// Starts another agent, joins it to this agent's cluster, and waits until both see all members
     /// as alive.
-    pub(super) async fn with_member(&self, name: &str) -> Self {
-        self.admit(Self::start_named(name, PathBuf::new(), Variant::Plain).await).await
+    pub(super) async fn add_member(&self, name: &str) -> Self {
+        self.admit_to_cluster(Self::start_named(name, PathBuf::new(), Variant::Plain).await).await
     }
 
-    /// Adds a member like [`with_member`](Self::with_member), but the new agent does not accept
+    /// Adds a member like [`add_member`](Self::add_member), but the new agent does not accept
     /// forwarded API calls.
-    pub(super) async fn with_older_member(&self, name: &str) -> Self {
-        self.admit(Self::start_named(name, PathBuf::new(), Variant::Older).await).await
+    pub(super) async fn add_older_member(&self, name: &str) -> Self {
+        self.admit_to_cluster(Self::start_named(name, PathBuf::new(), Variant::Older).await).await
     }
 
-    /// Adds a member like [`with_member`](Self::with_member), but the new agent has a stopped
+    /// Adds a member like [`add_member`](Self::add_member), but the new agent has a stopped
     /// guest, `lxc:web`.
-    pub(super) async fn with_host_of_guest(&self, name: &str) -> Self {
-        self.admit(Self::start_named(name, PathBuf::new(), Variant::WithGuest).await).await
+    pub(super) async fn add_member_with_guest(&self, name: &str) -> Self {
+        self.admit_to_cluster(Self::start_named(name, PathBuf::new(), Variant::WithGuest).await)
+            .await
     }
 
-    async fn admit(&self, joiner: Self) -> Self {
-        let token = self.run_ok("invite").await.out;
-        joiner.run_ok(&format!("join {}", token.trim())).await;
+    async fn admit_to_cluster(&self, joiner: Self) -> Self {
+        let token = self.run_cli_ok("invite").await.out;
+        joiner.run_cli_ok(&format!("join {}", token.trim())).await;
         let members = joiner.node.membership().unwrap().roster().count();
         for agent in [self, &joiner] {
             agent.wait_for_members(members, "alive").await;
@@ -134,25 +138,26 @@ impl Agent {
         // user.
         std::fs::set_permissions(folder.path(), PermissionsExt::from_mode(0o755)).unwrap();
         let (replaced, renewals) = mpsc::channel(1);
-        let place = KeyLocation { folder: folder.path().to_owned(), replaced };
+        let key_location = KeyLocation { folder: folder.path().to_owned(), replaced };
         let (AssembledAgent { node, calls, dispatches, challenges, inquiries, .. }, links, store) =
-            assemble_in_memory(name, place).await;
+            assemble_in_memory(name, key_location).await;
         let rights = Rights::new(node.clone(), "peerage".into(), groups);
         let source = certs::Source::Own(Box::new(|| vec!["localhost".into(), "127.0.0.1".into()]));
         let certificate = WebCertificate::new(source, None, store, Clock::start());
         let listener = http::bind_web((Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
         let web = listener.local_addr().unwrap();
-        let standing = WebStatus::Serving { address: web, certificate: certificate.clone() };
+        let web_status = WebStatus::Serving { address: web, certificate: certificate.clone() };
         let sign_in = SignIn::new(node.clone(), rights);
         let helper = HelperClient::at(folder.path().join("helper.sock"));
         let programs = Programs::new(None, None, helper.clone(), folder.path());
-        let mut places: EnginePaths = Engine::ALL.map(|engine| (engine, None)).into();
+        let mut engine_paths: EnginePaths = Engine::ALL.map(|engine| (engine, None)).into();
         if variant == Variant::WithGuest {
             std::fs::create_dir_all(folder.path().join("lxc/web")).unwrap();
             std::fs::write(folder.path().join("lxc/web/config"), "").unwrap();
-            places.insert(Engine::Lxc, Some(folder.path().join("lxc")));
+            engine_paths.insert(Engine::Lxc, Some(folder.path().join("lxc")));
         }
-        let guests = Guests::spawn(node.clone(), places, helper.clone(), folder.path(), inquiries);
+        let guests =
+            Guests::spawn(node.clone(), engine_paths, helper.clone(), folder.path(), inquiries);
         let certs = certs::Certs::spawn(
             node.clone(),
             helper,
@@ -164,7 +169,7 @@ impl Agent {
             node.clone(),
             links,
             sign_in,
-            standing,
+            web_status,
             programs.clone(),
             certs,
             guests,
@@ -185,34 +190,34 @@ impl Agent {
             http::with_security_layers(router, &["https://dc.example.org".to_owned()]).unwrap();
         tokio::spawn(http::serve_web(listening, guarded, whole_life.clone()));
         let mut agent = Self {
-            served,
+            api_agent: served,
             node,
             web,
             socket: folder.path().join("peerage.sock"),
             lifetime: whole_life,
             shutdown: CancellationToken::new(),
-            serving: None,
-            _renewals: renewals,
+            socket_server: None,
+            _identity_resets: renewals,
             folder,
         };
-        agent.serve().await;
+        agent.open_socket().await;
         agent
     }
 
     /// Opens the socket, or reopens it after [`close_socket`](Self::close_socket).
-    pub(super) async fn serve(&mut self) {
+    pub(super) async fn open_socket(&mut self) {
         self.shutdown = CancellationToken::new();
         let socket = Socket::bind(&self.socket).await.unwrap();
-        let pages = web::pages(self.served.clone());
-        let router = http::router(self.served.clone(), pages, self.shutdown.clone());
+        let pages = web::pages(self.api_agent.clone());
+        let router = http::router(self.api_agent.clone(), pages, self.shutdown.clone());
         let serving = http::serve(socket, router, self.shutdown.clone());
-        self.serving = Some(tokio::spawn(serving));
+        self.socket_server = Some(tokio::spawn(serving));
     }
 
     /// Closes the socket like a stopping agent. The node keeps running.
     pub(super) async fn close_socket(&mut self) {
         self.shutdown.cancel();
-        let serving = self.serving.take().expect("it is served before it hangs up");
+        let serving = self.socket_server.take().expect("it is served before it hangs up");
         tokio::time::timeout(DEADLINE, serving).await.expect("it stops in time").unwrap();
     }
 
@@ -229,7 +234,7 @@ impl Agent {
         api::Agent: Serve<O>,
     {
         let root = Process { uid: 0, gid: 0, user: None, groups: Vec::new(), session: None };
-        self.served.serve(&Caller::Process(root), operation).await.unwrap()
+        self.api_agent.serve(&Caller::Process(root), operation).await.unwrap()
     }
 
     /// Creates a conflict on a field by merging a concurrent write signed by `other`.
@@ -256,7 +261,7 @@ impl Agent {
     pub(super) async fn wait_for_members(&self, count: usize, state: &str) {
         let seen = async {
             loop {
-                let status = self.run_ok("status --json").await.json();
+                let status = self.run_cli_ok("status --json").await.json();
                 if status["members"][state] == count {
                     return;
                 }
@@ -271,13 +276,16 @@ impl Agent {
     pub(super) async fn wait_for_access_sync(&self, other: &Self) {
         let access =
             |agent: &Self| agent.node.membership().unwrap().replica.views().borrow().access.clone();
-        until("both know the same rights", || access(self) == access(other)).await;
+        wait_until("both know the same rights", || access(self) == access(other)).await;
     }
 
     /// Waits until `count` clients are watching the settings. The agent's own internal watcher is
     /// not counted.
     pub(super) async fn wait_for_watchers(&self, count: usize) {
-        until("the watchers are there", || self.node.changes().followers() == count + 1).await;
+        wait_until("the watchers are there", || {
+            self.node.changes().subscriber_count() == count + 1
+        })
+        .await;
     }
 
     /// Returns the agent's temporary directory, which is removed with it.
@@ -286,34 +294,40 @@ impl Agent {
     }
 
     /// Runs a command with empty stdin and asserts that it succeeds.
-    pub(super) async fn run_ok(&self, words: &str) -> CliOutput {
-        let output = self.run(words).await;
-        assert_eq!(output.exit, peerage_proto::api::Exit::Done, "{words}: {output:?}");
+    pub(super) async fn run_cli_ok(&self, command_line: &str) -> CliOutput {
+        let output = self.run_cli(command_line).await;
+        assert_eq!(output.exit, peerage_proto::api::Exit::Done, "{command_line}: {output:?}");
         output
     }
 
     /// Runs a command with empty stdin.
-    pub(super) async fn run(&self, words: &str) -> CliOutput {
-        self.run_with(words, "", Terminal::default()).await
+    pub(super) async fn run_cli(&self, command_line: &str) -> CliOutput {
+        self.run_cli_with_input(command_line, "", Terminal::default()).await
     }
 
     /// Runs a command. Arguments are split at spaces.
-    pub(super) async fn run_with(&self, words: &str, input: &str, terminal: Terminal) -> CliOutput {
-        let words: Vec<&str> = words.split(' ').filter(|word| !word.is_empty()).collect();
-        run_on(&self.socket, &words, input, terminal).await
+    pub(super) async fn run_cli_with_input(
+        &self,
+        command_line: &str,
+        input: &str,
+        terminal: Terminal,
+    ) -> CliOutput {
+        let command_line: Vec<&str> =
+            command_line.split(' ').filter(|word| !word.is_empty()).collect();
+        run_cli_on_socket(&self.socket, &command_line, input, terminal).await
     }
 
     /// Sends raw bytes and reads the whole response.
-    pub(super) async fn send(&self, request: impl Into<Vec<u8>>) -> Reply {
+    pub(super) async fn send_raw_request(&self, request: impl Into<Vec<u8>>) -> Reply {
         let (socket, request) = (self.socket.clone(), request.into());
-        let exchange = move || exchange(UnixStream::connect(socket).unwrap(), &request);
+        let exchange = move || send_and_read_reply(UnixStream::connect(socket).unwrap(), &request);
         tokio::task::spawn_blocking(exchange).await.unwrap()
     }
 
     /// Sends an HTTP request over the Unix socket and returns the response. `line` is the method
     /// and path, and `body` can be empty.
     pub(super) async fn request(&self, line: &str, body: &str) -> Reply {
-        self.send(request(line, &[], body)).await
+        self.send_raw_request(build_http_request(line, &[], body)).await
     }
 
     /// Sends a request and returns the response status. Uses no blocking thread, which would stall
@@ -321,7 +335,7 @@ impl Agent {
     pub(super) async fn request_status(&self, line_and_body: &str) -> u16 {
         let mut words = line_and_body.splitn(3, ' ');
         let line = [words.next(), words.next()].map(Option::unwrap_or_default).join(" ");
-        let request = request(&line, &[], words.next().unwrap_or_default());
+        let request = build_http_request(&line, &[], words.next().unwrap_or_default());
         let mut stream = tokio::net::UnixStream::connect(&self.socket).await.unwrap();
         stream.write_all(&request).await.unwrap();
         let mut answer = String::new();
@@ -331,7 +345,7 @@ impl Agent {
 
     /// Opens a stream and reads up to its first event id. The stream stays open.
     pub(super) async fn open_stream(&self, line: &str) -> UnixStream {
-        let (socket, request) = (self.socket.clone(), request(line, &[], ""));
+        let (socket, request) = (self.socket.clone(), build_http_request(line, &[], ""));
         let open = move || {
             let mut stream = UnixStream::connect(socket).unwrap();
             stream.set_read_timeout(Some(DEADLINE)).unwrap();
@@ -366,9 +380,9 @@ async fn decline_calls(mut calls: Calls) {
 /// Assembles an agent like the daemon does, on an in-memory disk and a loopback port.
 async fn assemble_in_memory(
     name: &str,
-    place: KeyLocation,
+    key_location: KeyLocation,
 ) -> (AssembledAgent, LinksHandle, Store) {
-    let backups = place.folder.join("backup");
+    let backups = key_location.folder.join("backup");
     let (store, owner) = Store::with_disk(MemoryDisk::default(), backups);
     tokio::spawn(owner.serve(|| Duration::ZERO));
     let clock = Clock::start();
@@ -395,7 +409,7 @@ async fn assemble_in_memory(
         bind: Arc::new(Underlay::bind),
         store: store.clone(),
         image: RecoveredState::default(),
-        key_place: Some(place),
+        key_place: Some(key_location),
     };
     (assemble(env).await.unwrap(), links, store)
 }

@@ -12,7 +12,7 @@ use tokio::runtime::Builder;
 
 use super::DEADLINE;
 use super::agent::Agent;
-use super::example::{Examples, example};
+use super::example::{Examples, example_request};
 use crate::api;
 use crate::cli::Client;
 
@@ -55,7 +55,7 @@ fn routes_are_unique_and_path_params_are_fields() {
             let line = (<$operation>::METHOD.name(), <$operation>::PATH);
             assert!(!seen.contains(&line), "{line:?}");
             seen.push(line);
-            let fields = serde_json::to_value(example::<$operation>(&Examples::default())).unwrap();
+            let fields = serde_json::to_value(example_request::<$operation>(&Examples::default())).unwrap();
             for name in <$operation>::PATH.split('/').filter_map(|s| s.strip_prefix('{')) {
                 let name = name.trim_start_matches('*').trim_end_matches('}');
                 assert!(fields.get(name).is_some(), "{line:?} names {name}");
@@ -74,37 +74,37 @@ async fn check_operation<O: Operation<Answer: CallableShape>>()
 where
     api::Agent: api::Serve<O>,
 {
-    let what = format!("{} {}", O::METHOD.name(), O::PATH);
-    let first = Agent::founder().await;
-    let second = first.with_host_of_guest("pve-2").await;
-    let examples = Examples::of(&first, &second).await;
-    for words in prerequisites(&what) {
-        first.run_ok(words).await;
+    let route = format!("{} {}", O::METHOD.name(), O::PATH);
+    let first = Agent::start_with_cluster().await;
+    let second = first.add_member_with_guest("pve-2").await;
+    let examples = Examples::create_in_cluster(&first, &second).await;
+    for words in setup_commands(&route) {
+        first.run_cli_ok(words).await;
     }
-    match call_example::<O>(&first, &examples).await {
-        Err(error) if NEED_CA_OR_HELPER.contains(&what.as_str()) => {
+    match call_with_example_request::<O>(&first, &examples).await {
+        Err(error) if NEED_CA_OR_HELPER.contains(&route.as_str()) => {
             assert!(
                 [ErrorCode::Refused, ErrorCode::Failed].contains(&error.code),
-                "{what}: {error:?}"
+                "{route}: {error:?}"
             );
         }
         // A member rejects operations that create or join a cluster, so retry on a standalone
         // agent.
         Err(error) if error.code == ErrorCode::Refused => {
             let alone = Agent::start().await;
-            let answered = call_example::<O>(&alone, &examples).await;
-            answered.unwrap_or_else(|error| panic!("{what}: {error:?}"));
+            let answered = call_with_example_request::<O>(&alone, &examples).await;
+            answered.unwrap_or_else(|error| panic!("{route}: {error:?}"));
         }
-        answered => drop(answered.unwrap_or_else(|error| panic!("{what}: {error:?}"))),
+        answered => drop(answered.unwrap_or_else(|error| panic!("{route}: {error:?}"))),
     }
 }
 
 /// Returns the commands that create the objects that a certificate operation refers to.
-fn prerequisites(what: &str) -> &'static [&'static str] {
-    match what {
+fn setup_commands(route: &str) -> &'static [&'static str] {
+    match route {
         "GET ca" | "POST ca/rotate" => &["ca init"],
-        _ if what.contains(" certs") => &["ca init", "cert add pve-7 db.internal --ca internal"],
-        _ if what.contains(" acme/") => &[
+        _ if route.contains(" certs") => &["ca init", "cert add pve-7 db.internal --ca internal"],
+        _ if route.contains(" acme/") => &[
             "settings set acme/accounts/pve-7 directory=https://ca.invalid/ deactivated=true",
             "acme plugin add pve-7 standalone self-check-timeout=0",
         ],
@@ -112,16 +112,16 @@ fn prerequisites(what: &str) -> &'static [&'static str] {
     }
 }
 
-async fn call_example<O: Operation<Answer: CallableShape>>(
+async fn call_with_example_request<O: Operation<Answer: CallableShape>>(
     agent: &Agent,
     examples: &Examples,
 ) -> Result<Output<O>, ApiError> {
-    O::Answer::ask::<O>(agent, &example(examples)).await
+    O::Answer::call_operation::<O>(agent, &example_request(examples)).await
 }
 
 /// A kind of API response (JSON, list, download or stream) that these tests know how to request.
 trait CallableShape: Shape + api::ReplyShape {
-    async fn ask<O: Operation<Answer = Self>>(
+    async fn call_operation<O: Operation<Answer = Self>>(
         agent: &Agent,
         operation: &O,
     ) -> Result<Output<O>, ApiError>;
@@ -130,7 +130,7 @@ trait CallableShape: Shape + api::ReplyShape {
 macro_rules! called {
     ($($shape:ident of $part:ident),*) => { $(
         impl<T: $part> CallableShape for $shape<T> {
-            async fn ask<O: Operation<Answer = Self>>(
+            async fn call_operation<O: Operation<Answer = Self>>(
                 agent: &Agent,
                 operation: &O,
             ) -> Result<Output<O>, ApiError> {
@@ -142,7 +142,7 @@ macro_rules! called {
 called!(JsonResponse of Part, Large of Part, Listed of Item);
 
 impl CallableShape for Raw {
-    async fn ask<O: Operation<Answer = Self>>(
+    async fn call_operation<O: Operation<Answer = Self>>(
         agent: &Agent,
         operation: &O,
     ) -> Result<(), ApiError> {
@@ -159,9 +159,12 @@ impl CallableShape for Raw {
 
 impl<T: Item> CallableShape for Streamed<T> {
     /// Opens the stream, changes a setting, and returns the first item that arrives.
-    async fn ask<O: Operation<Answer = Self>>(agent: &Agent, operation: &O) -> Result<T, ApiError> {
+    async fn call_operation<O: Operation<Answer = Self>>(
+        agent: &Agent,
+        operation: &O,
+    ) -> Result<T, ApiError> {
         let mut items = Client::new(&agent.socket).follow(operation).await?;
-        agent.run_ok("settings set storages/nas1 size=3").await;
+        agent.run_cli_ok("settings set storages/nas1 size=3").await;
         let first = tokio::time::timeout(DEADLINE, items.next()).await.expect("an item in time")?;
         match first {
             Some(peerage_proto::api::events::StreamEntry::Item(item)) => Ok(item),

@@ -9,7 +9,7 @@ use peerage_proto::api::settings::GetDocument;
 use serde_json::{Map, Value, json};
 
 use super::agent::Agent;
-use super::certs::self_signed;
+use super::certs::generate_self_signed_cert;
 use crate::cli::Client;
 
 /// Values for the fields of the requests.
@@ -28,7 +28,7 @@ pub(super) struct Examples {
     /// A backup, in Base64.
     backup: String,
     /// A certificate chain and its private key, in PEM.
-    pair: (String, String),
+    cert_and_key: (String, String),
     /// A UDP socket that acts as the Graphite server for the target `metrics/graphite`.
     _graphite: Option<UdpSocket>,
 }
@@ -36,10 +36,10 @@ pub(super) struct Examples {
 impl Examples {
     /// Creates the users, grants, documents and other objects that the example requests refer to,
     /// in a cluster of two members.
-    pub(super) async fn of(first: &Agent, second: &Agent) -> Self {
-        let token = second.run_ok("invite --uses any").await.out.trim().to_owned();
-        let invite = first.run_ok("invite --json").await.json();
-        first.run_ok("settings set storages/nas1 size=1").await;
+    pub(super) async fn create_in_cluster(first: &Agent, second: &Agent) -> Self {
+        let token = second.run_cli_ok("invite --uses any").await.out.trim().to_owned();
+        let invite = first.run_cli_ok("invite --json").await.json();
+        first.run_cli_ok("settings set storages/nas1 size=1").await;
         let get = GetDocument { path: "storages/nas1".into(), ..GetDocument::default() };
         let stamp = first.call_as_root(get).await.make().stamp;
         for words in [
@@ -50,11 +50,13 @@ impl Examples {
             "role add reader settings.audit",
             "token create ci --user alice",
         ] {
-            first.run_ok(words).await;
+            first.run_cli_ok(words).await;
         }
-        let grant = first.run_ok("grant add --to user:alice --role reader --path / --json").await;
+        let grant =
+            first.run_cli_ok("grant add --to user:alice --role reader --path / --json").await;
         let session = first.sign_in_as_root().await;
-        let sessions = first.request_as("GET /api/v1/access/sessions", &session, "").await.json();
+        let sessions =
+            first.request_with_auth("GET /api/v1/access/sessions", &session, "").await.json();
         first.inject_conflict(second, "storages/nas1", "size", json!(7)).await;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (grant, session) = (text(&grant.json()["id"]), text(&sessions[0]["id"]));
@@ -68,7 +70,7 @@ impl Examples {
         let graphite = UdpSocket::bind("127.0.0.1:0").unwrap();
         let port = graphite.local_addr().unwrap().port();
         first
-            .run_ok(&format!(
+            .run_cli_ok(&format!(
                 "settings set metrics/graphite type=graphite server=127.0.0.1 port={port}"
             ))
             .await;
@@ -79,13 +81,13 @@ impl Examples {
             grant,
             session,
             backup,
-            pair: self_signed(),
+            cert_and_key: generate_self_signed_cert(),
             _graphite: Some(graphite),
         }
     }
 
     /// Returns an example value for a field of an operation, or `None` if its default will do.
-    fn field(&self, operation: &str, name: &str) -> Option<Value> {
+    fn value_for_field(&self, operation: &str, name: &str) -> Option<Value> {
         let (is_access, is_new) = (operation.starts_with("access/"), !operation.contains('{'));
         Some(match name {
             "user" if operation == "access/sessions/{id}" || operation == "access/sessions" => {
@@ -106,8 +108,8 @@ impl Examples {
             "name" if is_access && is_new => json!("dora"),
             "name" if is_access => json!("other"),
             "name" if operation.ends_with("/import") => json!("shop"),
-            "chain" => json!(self.pair.0),
-            "key" if operation.ends_with("/import") => json!(self.pair.1),
+            "chain" => json!(self.cert_and_key.0),
+            "key" if operation.ends_with("/import") => json!(self.cert_and_key.1),
             "engine" => json!("lxc"),
             "key" if operation.starts_with("guests/") => json!("web"),
             "action" => json!("stop"),
@@ -138,7 +140,7 @@ impl Examples {
 }
 
 /// Builds an example request for an operation.
-pub(super) fn example<O: Operation>(examples: &Examples) -> O {
+pub(super) fn example_request<O: Operation>(examples: &Examples) -> O {
     let mut fields = Map::new();
     let least: O = loop {
         match serde_json::from_value(Value::Object(fields.clone())) {
@@ -147,7 +149,7 @@ pub(super) fn example<O: Operation>(examples: &Examples) -> O {
                 let words = error.to_string();
                 let name = words.strip_prefix("missing field `").and_then(|w| w.split('`').next());
                 let name = name.unwrap_or_else(|| panic!("{}: {words}", O::PATH));
-                let value = examples.field(O::PATH, name);
+                let value = examples.value_for_field(O::PATH, name);
                 let value = value.unwrap_or_else(|| panic!("no example of the field {name} yet"));
                 fields.insert(name.to_owned(), value);
             }
@@ -155,7 +157,7 @@ pub(super) fn example<O: Operation>(examples: &Examples) -> O {
     };
     let mut all = serde_json::to_value(&least).unwrap();
     for (name, value) in all.as_object_mut().unwrap() {
-        if let Some(example) = examples.field(O::PATH, name) {
+        if let Some(example) = examples.value_for_field(O::PATH, name) {
             *value = example;
         }
     }

@@ -10,8 +10,8 @@ use peerage_proto::api::settings::SetFields;
 use serde_json::{Value, json};
 
 use super::agent::Agent;
-use super::commands::{TERMINAL, argv};
-use super::{SharedBuffer, until};
+use super::commands::{TERMINAL, to_argv};
+use super::{SharedBuffer, wait_until};
 use crate::cli::{self, CommandLine, Console, Terminal};
 use crate::daemon::BACKUPS;
 
@@ -21,7 +21,7 @@ const LARGE_BYTES: usize = 900_000;
 
 #[tokio::test]
 async fn watch_resumes_when_the_agent_comes_back() {
-    let mut agent = Agent::founder().await;
+    let mut agent = Agent::start_with_cluster().await;
     let (out, err) = (SharedBuffer::default(), SharedBuffer::default());
     let mut console = Console::new(
         true,
@@ -31,24 +31,24 @@ async fn watch_resumes_when_the_agent_comes_back() {
         Terminal::default(),
     );
     let socket = agent.socket.clone();
-    let story = async {
+    let scenario = async {
         agent.wait_for_watchers(1).await;
-        agent.run_ok("settings set a x=1").await;
-        until("the first change is printed", || out.text().lines().count() == 1).await;
+        agent.run_cli_ok("settings set a x=1").await;
+        wait_until("the first change is printed", || out.text().lines().count() == 1).await;
         // Make a change while the agent's socket is closed.
         agent.close_socket().await;
-        agent.call_as_root(set(json!(2))).await;
-        agent.serve().await;
-        until("the second change is printed", || out.text().lines().count() == 2).await;
+        agent.call_as_root(set_field_request(json!(2))).await;
+        agent.open_socket().await;
+        wait_until("the second change is printed", || out.text().lines().count() == 2).await;
         agent.close_socket().await;
-        agent.serve().await;
-        agent.run_ok("settings unset a").await;
-        until("the third change is printed", || out.text().lines().count() == 3).await;
+        agent.open_socket().await;
+        agent.run_cli_ok("settings unset a").await;
+        wait_until("the third change is printed", || out.text().lines().count() == 3).await;
     };
-    let command = CommandLine::read(argv("settings watch --json")).unwrap().command.unwrap();
+    let command = CommandLine::read(to_argv("settings watch --json")).unwrap().command.unwrap();
     tokio::select! {
         exit = cli::run(command, &socket, None, BACKUPS, &mut console) => panic!("it ended with {exit:?}"),
-        () = story => {}
+        () = scenario => {}
     }
     let items: Vec<Value> =
         out.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -63,82 +63,88 @@ async fn watch_resumes_when_the_agent_comes_back() {
 }
 
 #[tokio::test]
-async fn watch_reports_a_gap_and_fails_unless_continuing() {
-    let mut agent = Agent::founder().await;
+async fn watch_reports_missed_changes_and_exits_unless_on_gap_continue() {
+    let mut agent = Agent::start_with_cluster().await;
     let socket = agent.socket.clone();
     let watches = [
-        WatchCommand::of("settings watch --json", Terminal::default(), false),
-        WatchCommand::of("settings watch", Terminal::default(), false),
-        WatchCommand::of("settings watch --json --on-gap continue", Terminal::default(), true),
-        WatchCommand::of("settings watch", TERMINAL, true),
-        WatchCommand::of("settings watch --on-gap stop", TERMINAL, false),
+        WatchCommand::new("settings watch --json", Terminal::default(), false),
+        WatchCommand::new("settings watch", Terminal::default(), false),
+        WatchCommand::new("settings watch --json --on-gap continue", Terminal::default(), true),
+        WatchCommand::new("settings watch", TERMINAL, true),
+        WatchCommand::new("settings watch --on-gap stop", TERMINAL, false),
     ];
-    let story = async {
+    let scenario = async {
         agent.wait_for_watchers(watches.len()).await;
-        agent.call_as_root(set(json!("the first"))).await;
+        agent.call_as_root(set_field_request(json!("the first"))).await;
         let has_begun = |watch: &WatchCommand| watch.out.text().ends_with('\n');
-        until("each has a stream position", || watches.iter().all(has_begun)).await;
+        wait_until("each has a stream position", || watches.iter().all(has_begun)).await;
         let from = agent.node.changes().latest();
         agent.close_socket().await;
         // Make eight changes during the outage. The agent buffers the last five.
         for letter in ["a", "b", "c", "d", "e", "f", "g"] {
-            agent.call_as_root(set(json!(letter.repeat(LARGE_BYTES)))).await;
+            agent.call_as_root(set_field_request(json!(letter.repeat(LARGE_BYTES)))).await;
         }
-        agent.call_as_root(set(json!("the last"))).await;
-        agent.serve().await;
-        let done =
-            |watch: &WatchCommand| watch.ended.get().is_some() || ends_with_last_change(&watch.out);
-        until("each has ended or printed the last change", || watches.iter().all(done)).await;
+        agent.call_as_root(set_field_request(json!("the last"))).await;
+        agent.open_socket().await;
+        let done = |watch: &WatchCommand| {
+            watch.exit_code.get().is_some() || ends_with_last_change(&watch.out)
+        };
+        wait_until("each has ended or printed the last change", || watches.iter().all(done)).await;
         from
     };
     let running = join_all(watches.iter().map(|watch| watch.run(&socket)));
     let from = tokio::select! {
         _ = running => panic!("all have ended"),
-        from = story => from,
+        from = scenario => from,
     };
-    for WatchCommand { words, out, err, continues: goes_on, ended, .. } in &watches {
-        assert_eq!(ended.get(), (!goes_on).then_some(Exit::Failed), "{words}: {}", err.text());
-        if words.contains("--json") {
+    for WatchCommand { command_line, out, err, continues, exit_code: ended, .. } in &watches {
+        assert_eq!(
+            ended.get(),
+            (!continues).then_some(Exit::Failed),
+            "{command_line}: {}",
+            err.text()
+        );
+        if command_line.contains("--json") {
             let second: Value = serde_json::from_str(out.text().lines().nth(1).unwrap()).unwrap();
             let gap = &second["gap"];
             assert_eq!((&gap["missed"], &gap["from"]), (&json!(3), &json!(from)));
         } else {
-            assert!(err.text().contains("3 are missed here"), "{words}: {}", err.text());
+            assert!(err.text().contains("3 are missed here"), "{command_line}: {}", err.text());
         }
-        assert_eq!(ends_with_last_change(out), *goes_on, "{words}");
+        assert_eq!(ends_with_last_change(out), *continues, "{command_line}");
     }
 }
 
 /// A running watch command, with its output and exit code.
 struct WatchCommand {
-    words: &'static str,
+    command_line: &'static str,
     terminal: Terminal,
     /// Whether the command is expected to keep running after it has missed changes.
     continues: bool,
     out: SharedBuffer,
     err: SharedBuffer,
-    ended: Cell<Option<Exit>>,
+    exit_code: Cell<Option<Exit>>,
 }
 
 impl WatchCommand {
-    fn of(words: &'static str, terminal: Terminal, goes_on: bool) -> Self {
+    fn new(command_line: &'static str, terminal: Terminal, continues: bool) -> Self {
         let (out, err) = (SharedBuffer::default(), SharedBuffer::default());
-        Self { words, terminal, continues: goes_on, out, err, ended: Cell::default() }
+        Self { command_line, terminal, continues, out, err, exit_code: Cell::default() }
     }
 
     async fn run(&self, socket: &Path) {
         let (out, err) = (Box::new(self.out.clone()), Box::new(self.err.clone()));
-        let json = self.words.contains("--json");
+        let json = self.command_line.contains("--json");
         let mut console = Console::new(json, out, err, Box::new(std::io::empty()), self.terminal);
-        let command = CommandLine::read(argv(self.words)).unwrap().command.unwrap();
-        self.ended.set(Some(cli::run(command, socket, None, BACKUPS, &mut console).await));
+        let command = CommandLine::read(to_argv(self.command_line)).unwrap().command.unwrap();
+        self.exit_code.set(Some(cli::run(command, socket, None, BACKUPS, &mut console).await));
     }
 }
 
 /// Returns whether the last line of the output is the test's final change. Only the tail of the
 /// output is examined, because earlier changes are very large.
-fn ends_with_last_change(page: &SharedBuffer) -> bool {
-    let text = page.0.lock().unwrap();
+fn ends_with_last_change(output: &SharedBuffer) -> bool {
+    let text = output.0.lock().unwrap();
     let end = String::from_utf8_lossy(&text[text.len().saturating_sub(500)..]).into_owned();
     let mut lines = end.rsplit('\n');
     let whole = lines.next() == Some("");
@@ -146,7 +152,7 @@ fn ends_with_last_change(page: &SharedBuffer) -> bool {
     whole && lines.next().is_some() && last.contains("the last")
 }
 
-fn set(value: Value) -> SetFields {
+fn set_field_request(value: Value) -> SetFields {
     let set = [("x".to_owned(), value)].into();
     SetFields { path: "a".into(), set, ..SetFields::default() }
 }

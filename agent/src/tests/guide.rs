@@ -18,7 +18,7 @@ const WRITE: &str = "PEERAGE_WRITE_GUIDE";
 ///
 /// # Panics
 /// If the file differs.
-fn assert_topic(topic: &str, text: &str) {
+fn assert_topic_is_up_to_date(topic: &str, text: &str) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("guide/{topic}.md"));
     if std::env::var_os(WRITE).is_some() {
         std::fs::write(&file, text).unwrap();
@@ -35,11 +35,11 @@ fn the_guide_lists_every_command_with_its_options() {
             .to_owned();
     let mut root = CommandLine::command();
     root.build();
-    options(root.get_arguments().filter(|option| option.is_global_set()), &mut text);
+    append_options_table(root.get_arguments().filter(|option| option.is_global_set()), &mut text);
     for command in root.get_subcommands() {
-        describe(command, &mut text);
+        append_command_docs(command, &mut text);
     }
-    assert_topic("commands", &text);
+    assert_topic_is_up_to_date("commands", &text);
 }
 
 /// Checks that the checked-in man page, which lists all commands, matches the one generated from
@@ -55,14 +55,14 @@ fn manual_page_lists_every_command() {
          guide` is the guide: how to begin, how to join hosts, what to do when something \
          fails.\n.SH OPTIONS\nAll commands take these.\n"
     );
-    manual_options(root.get_arguments().filter(|option| option.is_global_set()), &mut page);
+    append_man_options(root.get_arguments().filter(|option| option.is_global_set()), &mut page);
     page += ".SH COMMANDS\n";
     for command in root.get_subcommands() {
-        manual(command, &mut page);
+        append_man_command(command, &mut page);
     }
     page += &format!(
         ".SH EXIT STATUS\n{}\n",
-        roff(&root.get_after_help().unwrap_or_default().to_string())
+        escape_roff(&root.get_after_help().unwrap_or_default().to_string())
     );
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/peerage.1");
     if std::env::var_os(WRITE).is_some() {
@@ -72,19 +72,20 @@ fn manual_page_lists_every_command() {
     assert!(is == page, "deploy/peerage.1 is not up to date: {WRITE}=1 with this test writes it");
 }
 
-fn manual(command: &Command, page: &mut String) {
-    let says = command.get_long_about().or(command.get_about()).unwrap_or_default().to_string();
+fn append_man_command(command: &Command, page: &mut String) {
+    let about = command.get_long_about().or(command.get_about()).unwrap_or_default().to_string();
     if !command.is_subcommand_required_set() {
         let usage = command.clone().render_usage().to_string();
         let usage = usage.trim_start_matches("Usage: ").lines().next().unwrap_or_default();
-        *page += &format!(".SS {}\n{}.\n", roff(usage), roff(says.trim_end_matches('.')));
+        *page +=
+            &format!(".SS {}\n{}.\n", escape_roff(usage), escape_roff(about.trim_end_matches('.')));
         let own = command.get_arguments().filter(|o| !o.is_global_set() && o.get_id() != "help");
-        manual_options(own, page);
+        append_man_options(own, page);
     }
-    command.get_subcommands().for_each(|deeper| manual(deeper, page));
+    command.get_subcommands().for_each(|deeper| append_man_command(deeper, page));
 }
 
-fn manual_options<'a>(options: impl Iterator<Item = &'a Arg>, page: &mut String) {
+fn append_man_options<'a>(options: impl Iterator<Item = &'a Arg>, page: &mut String) {
     for option in options {
         let help = option.get_long_help().or(option.get_help()).unwrap_or_default().to_string();
         let name = option.get_long().map(|long| format!("--{long}"));
@@ -93,12 +94,12 @@ fn manual_options<'a>(options: impl Iterator<Item = &'a Arg>, page: &mut String)
         let takes = option.get_num_args().is_some_and(|taken| taken.takes_values());
         let name =
             [name, takes.then_some(values)].into_iter().flatten().collect::<Vec<_>>().join(" ");
-        *page += &format!(".TP\n.B {}\n{}\n", roff(&name), roff(&help));
+        *page += &format!(".TP\n.B {}\n{}\n", escape_roff(&name), escape_roff(&help));
     }
 }
 
 /// Escapes text for roff: no line starts with a dot or an apostrophe, and hyphens stay hyphens.
-fn roff(text: &str) -> String {
+fn escape_roff(text: &str) -> String {
     let text = text.replace('\\', "\\e").replace('-', "\\-");
     let line = |line: &str| match line.trim_start() {
         "" => ".PP".to_owned(),
@@ -109,26 +110,26 @@ fn roff(text: &str) -> String {
 }
 
 /// Appends the documentation of a command and its subcommands.
-fn describe(command: &Command, text: &mut String) {
+fn append_command_docs(command: &Command, text: &mut String) {
     let deeper: Vec<_> = command.get_subcommands().collect();
-    let says = command.get_long_about().or(command.get_about()).unwrap_or_default().to_string();
-    let says = says.trim_end_matches('.');
+    let about = command.get_long_about().or(command.get_about()).unwrap_or_default().to_string();
+    let about = about.trim_end_matches('.');
     let name = command.get_bin_name().unwrap_or_default();
-    *text += &format!("\n## {name}\n\n{says}.\n");
+    *text += &format!("\n## {name}\n\n{about}.\n");
     // A command that only groups subcommands has no options of its own.
     if !command.is_subcommand_required_set() {
         let usage = command.clone().render_usage().to_string();
         let usage = usage.trim_start_matches("Usage: ").lines().next().unwrap_or_default();
         *text += &format!("\n```text\n{usage}\n```\n\n");
         let own = command.get_arguments().filter(|o| !o.is_global_set() && o.get_id() != "help");
-        options(own, text);
+        append_options_table(own, text);
     }
     for command in deeper {
-        describe(command, text);
+        append_command_docs(command, text);
     }
 }
 
-fn options<'a>(options: impl Iterator<Item = &'a Arg>, text: &mut String) {
+fn append_options_table<'a>(options: impl Iterator<Item = &'a Arg>, text: &mut String) {
     let mut rows = String::new();
     for option in options {
         let names = option.get_value_names().unwrap_or_default();
@@ -152,13 +153,13 @@ fn options<'a>(options: impl Iterator<Item = &'a Arg>, text: &mut String) {
 }
 
 #[test]
-fn the_guide_lists_the_metrics_as_they_are() {
+fn guide_lists_every_metric() {
     let row = |metric: &Metric| {
         let label = metric.label.map(|label| format!("{{{label}}}")).unwrap_or_default();
         format!("| `{}{label}` | {} | {} |\n", metric.name, metric.kind.word(), metric.help)
     };
     let rows: String = METRICS.iter().map(row).collect();
-    assert_topic(
+    assert_topic_is_up_to_date(
         "metrics",
         &format!(
             "# All metrics\n\nWhat `/metrics` reports about a node, for Prometheus and similar \
@@ -181,18 +182,23 @@ fn the_guide_lists_the_fields_of_every_section() {
         };
         text += &format!("\n## {}\n\n{}. Path: `{path}`.\n", section.name, section.about);
         for one in &section.types {
-            text += &format!("\n**type = {}**: {}\n\n{}", one.name, one.about, fields(&one.fields));
+            text += &format!(
+                "\n**type = {}**: {}\n\n{}",
+                one.name,
+                one.about,
+                markdown_fields_table(&one.fields)
+            );
         }
         if !section.types.is_empty() {
             text += "\n**All types**\n";
         }
-        text += &format!("\n{}", fields(&section.fields));
+        text += &format!("\n{}", markdown_fields_table(&section.fields));
     }
-    assert_topic("sections", &text);
+    assert_topic_is_up_to_date("sections", &text);
 }
 
 /// Renders a Markdown table of fields.
-fn fields(fields: &[FieldInfo]) -> String {
+fn markdown_fields_table(fields: &[FieldInfo]) -> String {
     let row = |field: &FieldInfo| {
         let marks =
             [(field.required, "required"), (field.fixed, "fixed"), (field.secret, "secret")];

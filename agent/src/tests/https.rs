@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::agent::Agent;
-use super::{DEADLINE, Reply, parse_reply, request};
+use super::{DEADLINE, Reply, build_http_request, parse_reply};
 
 /// Accepts any certificate: these tests are not about certificate trust.
 #[derive(Debug)]
@@ -57,13 +57,13 @@ impl ServerCertVerifier for NoCertVerification {
 
 impl Agent {
     /// Connects to the agent's web UI.
-    pub(super) async fn connect(&self) -> TlsStream<TcpStream> {
-        self.connect_from(Ipv4Addr::LOCALHOST, &[]).await
+    pub(super) async fn connect_https(&self) -> TlsStream<TcpStream> {
+        self.connect_https_from(Ipv4Addr::LOCALHOST, &[]).await
     }
 
     /// Opens a TLS connection to the agent from the given loopback address, offering the given ALPN
     /// protocols.
-    pub(super) async fn connect_from(
+    pub(super) async fn connect_https_from(
         &self,
         address: Ipv4Addr,
         protocols: &[&[u8]],
@@ -84,10 +84,10 @@ impl Agent {
     }
 
     /// Sends a request over HTTPS, with these headers.
-    pub(super) async fn browse(&self, line: &str, headers: &[&str], body: &str) -> Reply {
-        let mut stream = self.connect().await;
+    pub(super) async fn request_https(&self, line: &str, headers: &[&str], body: &str) -> Reply {
+        let mut stream = self.connect_https().await;
         let exchange = async {
-            stream.write_all(&request(line, headers, body)).await.unwrap();
+            stream.write_all(&build_http_request(line, headers, body)).await.unwrap();
             let mut answer = Vec::new();
             // A read error is ignored, because the server can close the connection without a TLS
             // `close_notify`.
@@ -98,13 +98,18 @@ impl Agent {
     }
 
     /// Sends a request over HTTPS, authenticated by `auth_header` (a cookie or a bearer token).
-    pub(super) async fn request_as(&self, line: &str, who: &str, body: &str) -> Reply {
-        self.browse(line, &[who], body).await
+    pub(super) async fn request_with_auth(
+        &self,
+        line: &str,
+        auth_header: &str,
+        body: &str,
+    ) -> Reply {
+        self.request_https(line, &[auth_header], body).await
     }
 
     /// Signs in with a one-time link from `peerage ui`, and returns the session's cookie header.
     pub(super) async fn sign_in_as_root(&self) -> String {
-        let url = self.run_ok("ui --json").await.json()["url"].as_str().unwrap().to_owned();
+        let url = self.run_cli_ok("ui --json").await.json()["url"].as_str().unwrap().to_owned();
         let secret = url.split('#').nth(1).unwrap().to_owned();
         self.sign_in(&format!("link={secret}")).await.expect("the link is good")
     }
@@ -113,7 +118,7 @@ impl Agent {
     /// failed.
     pub(super) async fn sign_in(&self, form: &str) -> Result<String, Reply> {
         let kind = "content-type: application/x-www-form-urlencoded";
-        let reply = self.browse("POST /sign-in", &[kind], form).await;
+        let reply = self.request_https("POST /sign-in", &[kind], form).await;
         let set = reply.head.lines().find_map(|line| line.strip_prefix("set-cookie: "));
         match set.and_then(|cookie| cookie.split(';').next()) {
             Some(cookie) if reply.status == 303 => Ok(format!("cookie: {cookie}")),
@@ -122,8 +127,8 @@ impl Agent {
     }
 
     /// Creates a token for a user and returns its `Authorization` header.
-    pub(super) async fn bearer(&self, name: &str, user: &str, scope: &str) -> String {
-        let words = format!("token create {name} --user {user} --scope {scope}");
-        format!("authorization: Bearer {}", self.run_ok(&words).await.out.trim())
+    pub(super) async fn create_bearer_header(&self, name: &str, user: &str, scope: &str) -> String {
+        let command_line = format!("token create {name} --user {user} --scope {scope}");
+        format!("authorization: Bearer {}", self.run_cli_ok(&command_line).await.out.trim())
     }
 }

@@ -55,9 +55,14 @@ impl CliOutput {
     }
 }
 
-async fn run_on(socket: &Path, words: &[&str], input: &str, terminal: Terminal) -> CliOutput {
-    let line = std::iter::once("peerage").chain(words.iter().copied()).map(Into::into);
-    let line = CommandLine::read(line).unwrap_or_else(|exit| panic!("{words:?}: {exit:?}"));
+async fn run_cli_on_socket(
+    socket: &Path,
+    arguments: &[&str],
+    input: &str,
+    terminal: Terminal,
+) -> CliOutput {
+    let line = std::iter::once("peerage").chain(arguments.iter().copied()).map(Into::into);
+    let line = CommandLine::read(line).unwrap_or_else(|exit| panic!("{arguments:?}: {exit:?}"));
     let (out, err) = (SharedBuffer::default(), SharedBuffer::default());
     let input = Box::new(io::Cursor::new(input.to_owned()));
     let mut console =
@@ -102,7 +107,7 @@ impl Reply {
     }
 }
 
-fn request(line: &str, headers: &[&str], body: &str) -> Vec<u8> {
+fn build_http_request(line: &str, headers: &[&str], body: &str) -> Vec<u8> {
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     let length = body.len();
     format!(
@@ -111,7 +116,7 @@ fn request(line: &str, headers: &[&str], body: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-fn exchange(mut stream: UnixStream, request: &[u8]) -> Reply {
+fn send_and_read_reply(mut stream: UnixStream, request: &[u8]) -> Reply {
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
     stream.write_all(request).unwrap();
     let mut answer = Vec::new();
@@ -131,13 +136,16 @@ fn parse_reply(answer: &[u8]) -> Reply {
         None => line.to_owned(),
     });
     let head = lines.collect::<Vec<_>>().join("\n");
-    let body =
-        if head.contains("transfer-encoding: chunked") { dechunk(body) } else { body.into() };
+    let body = if head.contains("transfer-encoding: chunked") {
+        decode_chunked_body(body)
+    } else {
+        body.into()
+    };
     Reply { status: status.unwrap_or_else(|| panic!("no status in {answer:?}")), head, body }
 }
 
 /// Decodes a chunked body (RFC 9112, section 7.1).
-fn dechunk(mut chunks: &str) -> String {
+fn decode_chunked_body(mut chunks: &str) -> String {
     let mut body = String::new();
     while let Some((size, rest)) = chunks.split_once("\r\n") {
         let size = usize::from_str_radix(size, 16).expect("a chunk begins with its size");
@@ -148,17 +156,17 @@ fn dechunk(mut chunks: &str) -> String {
 }
 
 /// Returns the username under which an agent sees the user who runs the tests.
-fn own_name() -> String {
+fn current_username() -> String {
     let uid = rustix::process::geteuid().as_raw();
     HostUser::of(uid).map_or_else(|| format!("uid {uid}"), |user| user.name)
 }
 
 /// Polls until the condition holds.
-async fn until(what: &str, holds: impl Fn() -> bool) {
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let poll = async {
-        while !holds() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(DEADLINE, poll).await.unwrap_or_else(|_| panic!("never: {what}"));
+    tokio::time::timeout(DEADLINE, poll).await.unwrap_or_else(|_| panic!("never: {description}"));
 }

@@ -4,19 +4,19 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::agent::Agent;
-use super::request;
+use super::build_http_request;
 
 #[tokio::test]
 async fn every_documented_route_responds() {
-    let (agent, other) = Agent::pair().await;
-    let token = other.run_ok("invite --uses any").await.out;
+    let (agent, other) = Agent::start_pair().await;
+    let token = other.run_cli_ok("invite --uses any").await.out;
     let token = format!(r#"{{"token": "{}"}}"#, token.trim());
     other.stop().await;
     agent.wait_for_members(1, "down").await;
-    agent.run_ok("settings set storages/nas1 size=0").await;
-    let stamp = agent.run("settings history storages/nas1 --json").await.json();
+    agent.run_cli_ok("settings set storages/nas1 size=0").await;
+    let stamp = agent.run_cli("settings history storages/nas1 --json").await.json();
     let stamp = format!(r#"{{"stamp": {}}}"#, stamp[0]["stamp"]);
-    let invite = agent.run("invite --json").await.json();
+    let invite = agent.run_cli("invite --json").await.json();
     let revoke = format!("DELETE /api/v1/invites/{}", &invite["id"].as_str().unwrap()[..6]);
     for (line, body, status) in [
         ("POST /api/v1/create", r#"{"name": "other"}"#, 409),
@@ -62,8 +62,8 @@ async fn every_documented_route_responds() {
 #[tokio::test]
 async fn released_routes_and_their_aliases_respond_alike() {
     let agent = Agent::start().await;
-    agent.run_ok("create lab").await;
-    agent.run_ok("settings set hooks/web run=reload").await;
+    agent.run_cli_ok("create lab").await;
+    agent.run_cli_ok("settings set hooks/web run=reload").await;
     for (released, alias) in [
         ("POST /api/v1/meet", "POST /api/v1/reconnect"),
         ("POST /api/v1/settle/hooks/web", "POST /api/v1/resolve/hooks/web"),
@@ -84,19 +84,19 @@ async fn released_routes_and_their_aliases_respond_alike() {
     ] {
         for line in [released, alias] {
             let body = if line.starts_with("POST") { "language=en&theme=dark&to=/" } else { "" };
-            assert_eq!(agent.browse(line, &headers, body).await.status, status, "{line}");
+            assert_eq!(agent.request_https(line, &headers, body).await.status, status, "{line}");
         }
     }
 }
 
 #[tokio::test]
-async fn head_has_the_true_content_length_or_none() {
+async fn head_response_has_the_correct_content_length_or_none() {
     let agent = Agent::start().await;
     let length = agent.request("GET /api/v1/openapi.json", "").await.body.len();
     let plain = agent.request("HEAD /api/v1/openapi.json", "").await;
     assert!(plain.head.contains(&format!("content-length: {length}")), "{plain:?}");
-    let packed = request("HEAD /api/v1/openapi.json", &["accept-encoding: gzip"], "");
-    let packed = agent.send(packed).await;
+    let packed = build_http_request("HEAD /api/v1/openapi.json", &["accept-encoding: gzip"], "");
+    let packed = agent.send_raw_request(packed).await;
     assert!(packed.status == 200 && !packed.head.contains("content-length"), "{packed:?}");
 }
 
@@ -130,7 +130,7 @@ async fn malformed_request_gets_an_error_with_a_hint() {
 
 #[tokio::test]
 async fn lossy_number_is_rejected_with_its_location() {
-    let agent = Agent::founder().await;
+    let agent = Agent::start_with_cluster().await;
     let line = "PATCH /api/v1/settings/a";
     for (body, words) in [
         (
@@ -204,8 +204,8 @@ async fn unread_response_is_cut_off_after_30s() {
 }
 
 #[tokio::test]
-async fn a_path_is_decoded_once() {
-    let agent = Agent::founder().await;
+async fn url_path_is_percent_decoded_only_once() {
+    let agent = Agent::start_with_cluster().await;
     let line = "PATCH /api/v1/settings/a%40b/%C3%A9/c%2Fd";
     let reply = agent.request(line, r#"{"set": {"x": 1}}"#).await;
     assert_eq!(reply.json()["path"], "a@b/é/c/d", "{reply:?}");
@@ -219,7 +219,7 @@ async fn a_path_is_decoded_once() {
 
 #[tokio::test]
 async fn if_match_makes_a_write_conditional() {
-    let agent = Agent::founder().await;
+    let agent = Agent::start_with_cluster().await;
     let set = |value: u32| format!(r#"{{"set": {{"size": {value}}}}}"#);
     agent.request("PATCH /api/v1/settings/a", &set(1)).await;
     let seen = agent.request("GET /api/v1/settings/a", "").await;
@@ -227,9 +227,9 @@ async fn if_match_makes_a_write_conditional() {
     assert_eq!(tag, seen.json()["etag"].to_string(), "{seen:?}");
 
     let seen = format!("if-match: {tag}");
-    let bound = |value| request("PATCH /api/v1/settings/a", &[&seen], &set(value));
-    assert_eq!(agent.send(bound(2)).await.status, 200);
-    let late = agent.send(bound(3)).await;
+    let bound = |value| build_http_request("PATCH /api/v1/settings/a", &[&seen], &set(value));
+    assert_eq!(agent.send_raw_request(bound(2)).await.status, 200);
+    let late = agent.send_raw_request(bound(3)).await;
     assert_eq!((late.status, &late.json()["code"]), (412, &json!("changed")));
     let now = agent.request("GET /api/v1/settings/a", "").await.json();
     assert_eq!(now["fields"], json!({"size": 2}));
@@ -237,7 +237,7 @@ async fn if_match_makes_a_write_conditional() {
 
 #[tokio::test]
 async fn stream_resumes_after_the_last_event_id() {
-    let (agent, _other) = Agent::pair().await;
+    let (agent, _other) = Agent::start_pair().await;
     let all = agent.request("GET /api/v1/events?follow=false", "").await;
     assert!(all.head.contains("content-type: text/event-stream"), "{all:?}");
     // The stream starts with an id that has no data, which marks the starting position. So record
@@ -252,14 +252,16 @@ async fn stream_resumes_after_the_last_event_id() {
     assert!(with_data.len() >= 2, "{all:?}");
     let (last, before) = (with_data[with_data.len() - 1], with_data[with_data.len() - 2]);
     let line = "GET /api/v1/events?follow=false";
-    let rest = agent.send(request(line, &[&format!("last-event-id: {before}")], "")).await;
+    let rest = agent
+        .send_raw_request(build_http_request(line, &[&format!("last-event-id: {before}")], ""))
+        .await;
     let rest: Vec<_> = parse_events(&rest.body).into_iter().filter(|(_, data)| *data).collect();
     assert_eq!(rest, [(last.clone(), true)]);
 }
 
 #[tokio::test]
 async fn stream_ends_on_disconnect_and_on_shutdown() {
-    let mut agent = Agent::founder().await;
+    let mut agent = Agent::start_with_cluster().await;
     let reader = agent.open_stream("GET /api/v1/watch").await;
     agent.wait_for_watchers(1).await;
     drop(reader);

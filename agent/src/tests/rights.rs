@@ -10,14 +10,14 @@ use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use super::agent::Agent;
-use super::example::{Examples, example};
-use super::{DEADLINE, Reply, exchange, request};
+use super::example::{Examples, example_request};
+use super::{DEADLINE, Reply, build_http_request, send_and_read_reply};
 
 /// The uid and gid of `nobody` on Linux.
 const NOBODY: u32 = 65_534;
 
 /// The privilege that each operation is documented to require: method, route, privilege and
-/// permission path. The permission path is that of the example built by [`fill_params`]. `own`
+/// permission path. The permission path is that of the example built by [`fill_route_params`]. `own`
 /// means the caller's own account, and `any` means any path on which the caller has the privilege.
 /// A new operation needs a row here.
 const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
@@ -141,31 +141,31 @@ enum CallerKind {
     /// A user with the role SettingsEditor on `/settings/storages`.
     Editor,
     /// A user without any grants.
-    Newcomer,
+    WithoutGrants,
     /// A user with the role Administrator on `/`, and a deny rule for all settings.
-    Barred,
+    SettingsDenied,
     /// A read-only token of the administrator.
     Reader,
     /// A local process that is neither root nor in the `peerage` group.
-    Other,
+    UnprivilegedProcess,
 }
 
 impl CallerKind {
     /// Returns whether this caller has a privilege on a path.
-    fn may(self, verb: &str, on: &str) -> bool {
+    fn has_privilege(self, verb: &str, path: &str) -> bool {
         let audits = verb.ends_with(".audit");
         let is_key = verb == "access.keys" || verb == "access.audit";
-        let own = on == "own" || (on == "any" && is_key);
+        let own = path == "own" || (path == "any" && is_key);
         match self {
             Self::Administrator => true,
-            Self::Barred => !verb.starts_with("settings."),
-            Self::Auditor | Self::Other => audits || (own && is_key),
+            Self::SettingsDenied => !verb.starts_with("settings."),
+            Self::Auditor | Self::UnprivilegedProcess => audits || (own && is_key),
             Self::Reader => audits,
             Self::Editor => {
-                let part = on == "any" || on.starts_with("/settings/storages");
+                let part = path == "any" || path.starts_with("/settings/storages");
                 (verb.starts_with("settings.") && part) || (own && is_key)
             }
-            Self::Newcomer => own && is_key,
+            Self::WithoutGrants => own && is_key,
         }
     }
 }
@@ -179,7 +179,7 @@ fn each_operation_requires_its_documented_privilege() {
             let row = rows.iter().position(|row| (row.0, row.1) == (method, path));
             let row = row.unwrap_or_else(|| panic!("{method} {path} has no row in REQUIRED_PRIVILEGES"));
             let (_, _, verb, on) = rows.remove(row);
-            let operation = example::<$operation>(&Examples::default());
+            let operation = example_request::<$operation>(&Examples::default());
             assert_eq!(<$operation>::VERB.to_string(), verb, "{method} {path}");
             assert_eq!(operation.right().verb, <$operation>::VERB);
             let is = match operation.resource() {
@@ -203,7 +203,7 @@ fn each_operation_requires_its_documented_privilege() {
             // The `any` check passes if the caller has the privilege on some path. That is only
             // safe for an operation that then checks each list item or each part of the request
             // separately.
-            let in_items = [Kind::Listed, Kind::Streamed].contains(&kind::<$operation>());
+            let in_items = [Kind::Listed, Kind::Streamed].contains(&response_kind::<$operation>());
             assert!(in_items || !operation.parts().is_empty() || on != "any", "{path}");
         )* };
     }
@@ -211,19 +211,19 @@ fn each_operation_requires_its_documented_privilege() {
     assert!(rows.is_empty(), "rows without an operation: {rows:?}");
 }
 
-fn kind<O: Operation>() -> Kind {
+fn response_kind<O: Operation>() -> Kind {
     <O::Answer as Shape>::KIND
 }
 
 #[tokio::test]
 async fn permissions_hold_over_https_and_when_forwarded() {
-    check_truth_table(false).await;
+    check_permission_matrix(false).await;
 }
 
 /// Calls every operation as every kind of caller, and checks that it is allowed or denied as
 /// expected. `with_local_user` adds an unprivileged local user as a caller, which requires root.
-async fn check_truth_table(with_local_user: bool) {
-    let (first, second) = Agent::pair().await;
+async fn check_permission_matrix(with_local_user: bool) {
+    let (first, second) = Agent::start_pair().await;
     for words in [
         "user add ada",
         "user add audrey",
@@ -236,26 +236,28 @@ async fn check_truth_table(with_local_user: bool) {
         "grant add --to user:barry --role Administrator --path /",
         "grant add --to user:barry --role SettingsEditor --path / --forbid",
     ] {
-        first.run_ok(words).await;
+        first.run_cli_ok(words).await;
     }
     // Only the read-only caller uses an API token. The others sign in with a password, because a
     // session has all privileges of its user, whereas a token is limited by its scope.
-    let mut callers = vec![(CallerKind::Reader, first.bearer("reader", "ada", "read").await)];
+    let mut callers =
+        vec![(CallerKind::Reader, first.create_bearer_header("reader", "ada", "read").await)];
     for (who, name) in [
         (CallerKind::Administrator, "ada"),
         (CallerKind::Auditor, "audrey"),
         (CallerKind::Editor, "eddy"),
-        (CallerKind::Newcomer, "newt"),
-        (CallerKind::Barred, "barry"),
+        (CallerKind::WithoutGrants, "newt"),
+        (CallerKind::SettingsDenied, "barry"),
     ] {
         let run = format!("user passwd {name} --password-stdin");
-        let output = first.run_with(&run, "violet tram under cheese\n", Default::default()).await;
+        let output =
+            first.run_cli_with_input(&run, "violet tram under cheese\n", Default::default()).await;
         assert!(output.err.contains("a new password"), "{output:?}");
         let form = format!("name={name}&password=violet+tram+under+cheese");
         callers.push((who, first.sign_in(&form).await.unwrap()));
     }
     second.wait_for_access_sync(&first).await;
-    let mut asked = 0;
+    let mut request_count = 0;
     for (method, path, verb, on) in REQUIRED_PRIVILEGES {
         // Streaming operations get an invalid query, so that they return right after the permission
         // check instead of staying open.
@@ -265,7 +267,7 @@ async fn check_truth_table(with_local_user: bool) {
             "access/users/{user}/can" => "?right=settings.audit&path=/",
             _ => "",
         };
-        let path = fill_params(path) + query;
+        let path = fill_route_params(path) + query;
         // Send a malformed body, so that an allowed request changes nothing. The agent then only
         // checks whether the caller has the privilege on any path, which it does before it parses
         // the body.
@@ -274,7 +276,7 @@ async fn check_truth_table(with_local_user: bool) {
         let expect = |who: CallerKind, reply: &Reply, way: &str| {
             // Any status other than 403 counts as allowed. Most allowed requests fail with 400, but
             // the request for a sign-in link has no field that could be malformed.
-            let may = who.may(verb, on);
+            let may = who.has_privilege(verb, on);
             assert_eq!(reply.status != 403, may, "{who:?} {way} {method} {path}: {reply:?}");
             if !may {
                 let error = reply.json();
@@ -286,42 +288,44 @@ async fn check_truth_table(with_local_user: bool) {
         };
         for (who, header) in &callers {
             let line = format!("{method} /api/v1/{path}");
-            expect(*who, &first.request_as(&line, header, body).await, "over HTTPS");
+            expect(*who, &first.request_with_auth(&line, header, body).await, "over HTTPS");
             let line = format!("{method} /api/v1/nodes/pve-2/{path}");
-            expect(*who, &first.request_as(&line, header, body).await, "through pve-1");
-            asked += 2;
+            expect(*who, &first.request_with_auth(&line, header, body).await, "through pve-1");
+            request_count += 2;
         }
         if with_local_user {
             let line = format!("{method} /api/v1/{path}");
             expect(
-                CallerKind::Other,
-                &as_nobody(&first.socket, &line, body).await,
+                CallerKind::UnprivilegedProcess,
+                &request_as_nobody(&first.socket, &line, body).await,
                 "on the socket",
             );
             let line = format!("{method} /api/v1/nodes/pve-2/{path}");
-            let reply = as_nobody(&first.socket, &line, body).await;
-            expect(CallerKind::Other, &reply, "on the socket, through pve-1");
+            let reply = request_as_nobody(&first.socket, &line, body).await;
+            expect(CallerKind::UnprivilegedProcess, &reply, "on the socket, through pve-1");
         }
         let line = format!("{method} /api/v1/{path}");
-        let anonymous = first.browse(&line, &[], body).await;
+        let anonymous = first.request_https(&line, &[], body).await;
         assert_eq!(anonymous.status, 401, "{line}: {anonymous:?}");
     }
-    assert!(asked > 600, "{asked}");
+    assert!(request_count > 600, "{request_count}");
 }
 
 /// Backups are restricted because they contain all settings and, with `with_identity`, the private
 /// keys that let another host impersonate the node.
 #[tokio::test]
 async fn backup_needs_full_access_and_its_keys_need_root() {
-    let agent = Agent::founder().await;
-    agent.run_ok("user add ada").await;
-    agent.run_ok("grant add --to user:ada --role Administrator --path /").await;
-    let ada = agent.bearer("ci", "ada", "Administrator@/").await;
-    let ask = async |body: &str| agent.request_as("POST /api/v1/backup", &ada, body).await;
+    let agent = Agent::start_with_cluster().await;
+    agent.run_cli_ok("user add ada").await;
+    agent.run_cli_ok("grant add --to user:ada --role Administrator --path /").await;
+    let ada = agent.create_bearer_header("ci", "ada", "Administrator@/").await;
+    let ask = async |body: &str| agent.request_with_auth("POST /api/v1/backup", &ada, body).await;
     assert_eq!(ask("{}").await.status, 200);
     let keys = ask(r#"{"with_identity": true}"#).await;
     assert!(keys.status == 403 && keys.body.contains("only root of this host"), "{keys:?}");
-    agent.run_ok("grant add --to user:ada --role SettingsEditor --path /settings/x --forbid").await;
+    agent
+        .run_cli_ok("grant add --to user:ada --role SettingsEditor --path /settings/x --forbid")
+        .await;
     let barred = ask("{}").await;
     assert!(barred.status == 403 && barred.body.contains("settings.audit"), "{barred:?}");
 }
@@ -335,7 +339,7 @@ fn required_privileges_are_grantable() {
 }
 
 /// Returns the path with a value in place of each parameter.
-fn fill_params(path: &str) -> String {
+fn fill_route_params(path: &str) -> String {
     let path = path.replace("{engine}", "lxc");
     let words: Vec<&str> =
         path.split('/').map(|word| if word.starts_with('{') { "x" } else { word }).collect();
@@ -343,9 +347,9 @@ fn fill_params(path: &str) -> String {
 }
 
 /// Sends a request as an unprivileged local user.
-async fn as_nobody(socket: &Path, line: &str, body: &str) -> Reply {
-    let (stream, request) = (connect_as_nobody(socket).await, request(line, &[], body));
-    tokio::task::spawn_blocking(move || exchange(stream, &request)).await.unwrap()
+async fn request_as_nobody(socket: &Path, line: &str, body: &str) -> Reply {
+    let (stream, request) = (connect_as_nobody(socket).await, build_http_request(line, &[], body));
+    tokio::task::spawn_blocking(move || send_and_read_reply(stream, &request)).await.unwrap()
 }
 
 /// Connects as an unprivileged local user.
@@ -381,14 +385,14 @@ mod system {
 
     #[tokio::test]
     async fn permissions_hold_for_local_users_too() {
-        check_truth_table(true).await;
+        check_permission_matrix(true).await;
     }
 
     #[tokio::test]
-    async fn private_cluster_leaves_other_users_status_and_members() {
+    async fn private_cluster_shows_local_users_only_status_and_members() {
         let first = Agent::start().await;
-        first.run_ok("create lab --private").await;
-        let second = first.with_member("pve-2").await;
+        first.run_cli_ok("create lab --private").await;
+        let second = first.add_member("pve-2").await;
         let allowed = ["status", "members", "nodes/pve-1/status"];
         let refused = [
             "settings",
@@ -402,8 +406,9 @@ mod system {
             "access/sessions?user=x",
         ];
         for agent in [&first, &second] {
-            let get =
-                async |path| as_nobody(&agent.socket, &format!("GET /api/v1/{path}"), "").await;
+            let get = async |path| {
+                request_as_nobody(&agent.socket, &format!("GET /api/v1/{path}"), "").await
+            };
             for (paths, status) in [(&allowed[..], 200), (&refused, 403)] {
                 for path in paths {
                     assert_eq!(get(*path).await.status, status, "{path}");
@@ -417,11 +422,12 @@ mod system {
 
     #[tokio::test]
     async fn group_member_writes_and_is_recorded_as_the_actor() {
-        let (_folder, groups) = groups_file(&format!("peerage:x:{NOBODY}:\n"));
+        let (_folder, groups) = write_group_file(&format!("peerage:x:{NOBODY}:\n"));
         let agent = Agent::start_with_groups(groups).await;
-        let created = as_nobody(&agent.socket, "POST /api/v1/create", r#"{"name": "lab"}"#).await;
+        let created =
+            request_as_nobody(&agent.socket, "POST /api/v1/create", r#"{"name": "lab"}"#).await;
         assert_eq!(created.status, 200, "{created:?}");
-        as_nobody(&agent.socket, "PATCH /api/v1/settings/a", r#"{"set": {"x": 1}}"#).await;
+        request_as_nobody(&agent.socket, "PATCH /api/v1/settings/a", r#"{"set": {"x": 1}}"#).await;
         let history = agent.request("GET /api/v1/history/a", "").await.json();
         let actor = history[0]["actor"].as_str().unwrap();
         assert!(actor == "nobody" || actor == "uid 65534", "{history}");
@@ -431,15 +437,15 @@ mod system {
     /// is opened.
     #[tokio::test]
     async fn group_removal_applies_to_an_open_connection() {
-        let (_folder, groups) = groups_file("peerage:x:64999:\n");
+        let (_folder, groups) = write_group_file("peerage:x:64999:\n");
         let agent = Agent::start_with_groups(groups.clone()).await;
-        agent.run_ok("create lab").await;
+        agent.run_cli_ok("create lab").await;
         let mut open = connect_as_nobody(&agent.socket).await;
         for (id, status) in [(64_999, 403), (NOBODY, 200), (64_998, 403)] {
             std::fs::write(&groups, format!("peerage:x:{id}:\n")).unwrap();
             let line = "PATCH /api/v1/settings/a";
             let (received, back) = tokio::task::spawn_blocking(move || {
-                let received = request_on_open(&mut open, line, r#"{"set": {"x": 1}}"#);
+                let received = request_on_open_connection(&mut open, line, r#"{"set": {"x": 1}}"#);
                 (received, open)
             })
             .await
@@ -452,9 +458,11 @@ mod system {
     #[tokio::test]
     async fn lists_and_streams_are_filtered_by_permission() {
         let agent = Agent::start().await;
-        agent.run_ok("create lab").await;
-        agent.run_ok("grant remove default:others").await;
-        agent.run_ok("grant add --to local:others --role Auditor --path /settings/storages").await;
+        agent.run_cli_ok("create lab").await;
+        agent.run_cli_ok("grant remove default:others").await;
+        agent
+            .run_cli_ok("grant add --to local:others --role Auditor --path /settings/storages")
+            .await;
         let from = agent.node.changes().latest();
         for path in ["dns", "storages/nas1", "storages/nas2", "zone"] {
             let set = [("x".to_owned(), json!(1))].into();
@@ -466,7 +474,7 @@ mod system {
         };
         let all = agent.request("GET /api/v1/settings", "").await;
         assert_eq!(paths(&all), ["dns", "storages/nas1", "storages/nas2", "zone"]);
-        let seen = as_nobody(&agent.socket, "GET /api/v1/settings", "").await;
+        let seen = request_as_nobody(&agent.socket, "GET /api/v1/settings", "").await;
         assert_eq!(paths(&seen), ["storages/nas1", "storages/nas2"]);
         for (line, status) in [
             ("GET /api/v1/settings/storages/nas1", 200),
@@ -474,14 +482,15 @@ mod system {
             ("GET /api/v1/status", 403),
             ("PATCH /api/v1/settings/storages/nas1", 403),
         ] {
-            let reply = as_nobody(&agent.socket, line, "").await;
+            let reply = request_as_nobody(&agent.socket, line, "").await;
             assert_eq!(reply.status, status, "{line}: {reply:?}");
         }
-        let members = as_nobody(&agent.socket, "GET /api/v1/members", "").await;
+        let members = request_as_nobody(&agent.socket, "GET /api/v1/members", "").await;
         assert_eq!(members.body, "[]\n", "an auditor of other paths sees no member");
 
         let mut stream = connect_as_nobody(&agent.socket).await;
-        let watch = request("GET /api/v1/watch", &[&format!("last-event-id: {from}")], "");
+        let watch =
+            build_http_request("GET /api/v1/watch", &[&format!("last-event-id: {from}")], "");
         let received = tokio::task::spawn_blocking(move || {
             stream.write_all(&watch).unwrap();
             let (mut text, mut piece) = (String::new(), [0; 4096]);
@@ -503,7 +512,7 @@ mod system {
         );
     }
 
-    fn groups_file(text: &str) -> (tempfile::TempDir, PathBuf) {
+    fn write_group_file(text: &str) -> (tempfile::TempDir, PathBuf) {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("group");
         std::fs::write(&file, text).unwrap();
@@ -511,7 +520,7 @@ mod system {
     }
 
     /// Sends a request on a connection that stays open, and returns the response status.
-    fn request_on_open(stream: &mut UnixStream, line: &str, body: &str) -> u16 {
+    fn request_on_open_connection(stream: &mut UnixStream, line: &str, body: &str) -> u16 {
         let length = body.len();
         let text = format!("{line} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
         stream.write_all(text.as_bytes()).unwrap();

@@ -11,71 +11,75 @@ use super::agent::Agent;
 const DEADLINE: Duration = Duration::from_secs(20);
 
 async fn wait_for_value(agent: &Agent, path: &str, field: &str, value: &str) {
-    let looks = async {
-        while agent.run(&format!("settings get {path} {field}")).await.out.trim_end() != value {
+    let polling = async {
+        while agent.run_cli(&format!("settings get {path} {field}")).await.out.trim_end() != value {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let came = tokio::time::timeout(DEADLINE, looks).await;
-    assert!(came.is_ok(), "{path} {field} is not {value}: {:?}", agent.run("settings list").await);
+    let result = tokio::time::timeout(DEADLINE, polling).await;
+    assert!(
+        result.is_ok(),
+        "{path} {field} is not {value}: {:?}",
+        agent.run_cli("settings list").await
+    );
 }
 
 #[tokio::test]
-async fn trial_is_reverted_even_without_its_writer() {
-    let (first, second) = Agent::pair().await;
-    first.run_ok("settings set app/web port=80 name=shop --wait all").await;
+async fn trial_is_reverted_even_if_the_writing_node_stops() {
+    let (first, second) = Agent::start_pair().await;
+    first.run_cli_ok("settings set app/web port=80 name=shop --wait all").await;
     let output =
-        first.run_ok("settings try app/web port=81 --unset name --for 3s --wait all").await;
+        first.run_cli_ok("settings try app/web port=81 --unset name --for 3s --wait all").await;
     assert!(output.err.contains("settings confirm app/web"), "{output:?}");
-    let tried = second.run_ok("settings get app/web --json").await.json();
+    let tried = second.run_cli_ok("settings get app/web --json").await.json();
     assert_eq!(tried["fields"], json!({"port": 81}));
     assert_eq!(tried["tried"][0]["before"], json!({"name": "shop", "port": 80}));
     assert_eq!(tried["tried"][0]["fields"], json!(["name", "port"]));
     first.stop().await;
     wait_for_value(&second, "app/web", "port", "80").await;
-    let after = second.run_ok("settings get app/web --json").await.json();
+    let after = second.run_cli_ok("settings get app/web --json").await.json();
     assert_eq!((&after["fields"], after.get("tried")), (&tried["tried"][0]["before"], None));
     assert_ne!(after["etag"], tried["etag"]);
-    let events = second.run_ok("events").await.out;
+    let events = second.run_cli_ok("events").await.out;
     assert!(events.contains("as before again: nobody confirmed the trial"), "{events}");
-    let history = second.run_ok("settings history app/web").await.out;
+    let history = second.run_cli_ok("settings history app/web").await.out;
     assert!(history.contains("(tried until "), "{history}");
 }
 
 #[tokio::test]
 async fn confirmed_trial_is_kept() {
-    let agent = Agent::founder().await;
-    agent.run_ok("settings try app/web port=81 --for 2s").await;
-    agent.run_ok("settings try app/db port=5432 --for 2s").await;
-    agent.run_ok("settings confirm app/web").await;
-    let looks = async {
-        while agent.run("settings get app/db").await.exit != Exit::NotFound {
+    let agent = Agent::start_with_cluster().await;
+    agent.run_cli_ok("settings try app/web port=81 --for 2s").await;
+    agent.run_cli_ok("settings try app/db port=5432 --for 2s").await;
+    agent.run_cli_ok("settings confirm app/web").await;
+    let polling = async {
+        while agent.run_cli("settings get app/db").await.exit != Exit::NotFound {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(DEADLINE, looks).await.expect("the trial ends");
-    assert_eq!(agent.run_ok("settings get app/web port").await.out, "81\n");
+    tokio::time::timeout(DEADLINE, polling).await.expect("the trial ends");
+    assert_eq!(agent.run_cli_ok("settings get app/web port").await.out, "81\n");
     for (words, exit) in [
         ("settings confirm app/web", Exit::NotFound),
         ("settings try app/web port=82 --for 2d", Exit::Usage),
         ("settings try app/web port=82 --for 0s", Exit::Usage),
     ] {
-        let output = agent.run(words).await;
+        let output = agent.run_cli(words).await;
         assert_eq!(output.exit, exit, "{words}: {output:?}");
     }
 }
 
 #[tokio::test]
-async fn lag_shows_since_when_and_how_far_behind() {
-    let (first, second) = Agent::pair().await;
-    first.run_ok("settings set a x=0 --wait all").await;
+async fn lag_report_shows_start_time_and_missing_changes() {
+    let (first, second) = Agent::start_pair().await;
+    first.run_cli_ok("settings set a x=0 --wait all").await;
     second.stop().await;
     for n in 1..=3 {
-        first.run_ok(&format!("settings set a x={n}")).await;
+        first.run_cli_ok(&format!("settings set a x={n}")).await;
     }
-    let looks = async {
+    let polling = async {
         loop {
-            let lag = first.run_ok("settings lag --json").await.json();
+            let lag = first.run_cli_ok("settings lag --json").await.json();
             let late = &lag[1];
             // The lag can exceed three changes, because the stopped member might not have reported
             // its last state before it stopped.
@@ -85,7 +89,7 @@ async fn lag_shows_since_when_and_how_far_behind() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let came = tokio::time::timeout(DEADLINE, looks).await;
-    assert!(came.is_ok(), "{:?}", first.run("settings lag").await);
-    assert!(first.run_ok("settings lag").await.out.contains(" changes "));
+    let result = tokio::time::timeout(DEADLINE, polling).await;
+    assert!(result.is_ok(), "{:?}", first.run_cli("settings lag").await);
+    assert!(first.run_cli_ok("settings lag").await.out.contains(" changes "));
 }

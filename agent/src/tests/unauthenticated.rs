@@ -10,14 +10,14 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::agent::Agent;
-use super::{parse_reply, request};
+use super::{build_http_request, parse_reply};
 
 /// A second loopback address, which the agent sees as another host.
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
 #[tokio::test]
 async fn cross_site_writes_are_rejected() {
-    let agent = Agent::founder().await;
+    let agent = Agent::start_with_cluster().await;
     let cookie = agent.sign_in_as_root().await;
     let line = "PATCH /api/v1/settings/a";
     let body = r#"{"set": {"x": 1}}"#;
@@ -31,10 +31,10 @@ async fn cross_site_writes_are_rejected() {
         (vec![], 200),
     ] {
         let all: Vec<&str> = headers.iter().copied().chain([cookie.as_str()]).collect();
-        let reply = agent.browse(line, &all, body).await;
+        let reply = agent.request_https(line, &all, body).await;
         assert_eq!(reply.status, status, "{headers:?}: {reply:?}");
     }
-    let read = agent.browse("GET /", &["sec-fetch-site: cross-site", &cookie], "").await;
+    let read = agent.request_https("GET /", &["sec-fetch-site: cross-site", &cookie], "").await;
     assert_eq!(read.status, 200, "a link from elsewhere arrives signed in");
 }
 
@@ -42,16 +42,16 @@ async fn cross_site_writes_are_rejected() {
 async fn responses_have_security_headers_but_no_hsts() {
     let agent = Agent::start().await;
     for line in ["GET /sign-in", "GET /api/v1/status", "GET /nowhere"] {
-        let reply = agent.browse(line, &[], "").await;
+        let reply = agent.request_https(line, &[], "").await;
         for header in ["default-src 'none'", "nosniff", "no-referrer", "no-store", "same-origin"] {
             assert!(reply.head.contains(header), "{line} {header}: {reply:?}");
         }
         assert!(!reply.head.contains("strict-transport-security"), "{reply:?}");
     }
-    let page = agent.browse("GET /sign-in", &[], "").await.body;
+    let page = agent.request_https("GET /sign-in", &[], "").await.body;
     assert!(!page.contains("style=") && !page.contains("<script>"), "{page}");
     let style = page.split('"').find(|word| word.ends_with("peerage.css")).unwrap().to_owned();
-    let style = agent.browse(&format!("GET {style}"), &[], "").await;
+    let style = agent.request_https(&format!("GET {style}"), &[], "").await;
     assert!(style.status == 200 && style.head.contains("immutable"), "{style:?}");
 }
 
@@ -60,7 +60,7 @@ async fn plain_http_get_is_redirected_and_post_rejected() {
     let agent = Agent::start().await;
     let ask = async |line: &str| {
         let mut stream = TcpStream::connect(agent.web).await.unwrap();
-        stream.write_all(&request(line, &[], "")).await.unwrap();
+        stream.write_all(&build_http_request(line, &[], "")).await.unwrap();
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer).await.unwrap();
         parse_reply(&answer)
@@ -77,7 +77,7 @@ async fn plain_http_get_is_redirected_and_post_rejected() {
 #[tokio::test]
 async fn http2_is_negotiated_when_offered() {
     let agent = Agent::start().await;
-    let stream = agent.connect_from(Ipv4Addr::LOCALHOST, &[b"h2"]).await;
+    let stream = agent.connect_https_from(Ipv4Addr::LOCALHOST, &[b"h2"]).await;
     let handshake =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.unwrap();
@@ -93,7 +93,7 @@ async fn http2_is_negotiated_when_offered() {
 }
 
 /// Opens `count` connections from 127.0.0.1 and sends these bytes on each.
-async fn stall(agent: &Agent, count: usize, bytes: &[u8]) -> Vec<TcpStream> {
+async fn open_stalled_connections(agent: &Agent, count: usize, bytes: &[u8]) -> Vec<TcpStream> {
     let mut open = Vec::new();
     for _ in 0..count {
         let mut stream = TcpStream::connect(agent.web).await.unwrap();
@@ -109,10 +109,13 @@ async fn stalled_connections_do_not_block_other_clients() {
     let agent = Agent::start().await;
     // Some connections send nothing, others only the start of a TLS handshake.
     let handshake = [0x16, 3, 1, 2, 0, 1];
-    let (_silent, _half) = (stall(&agent, 300, &[]).await, stall(&agent, 300, &handshake).await);
+    let (_silent, _half) = (
+        open_stalled_connections(&agent, 300, &[]).await,
+        open_stalled_connections(&agent, 300, &handshake).await,
+    );
     let begun = Instant::now();
-    let mut stream = agent.connect_from(ELSEWHERE, &[]).await;
-    stream.write_all(&request("GET /sign-in", &[], "")).await.unwrap();
+    let mut stream = agent.connect_https_from(ELSEWHERE, &[]).await;
+    stream.write_all(&build_http_request("GET /sign-in", &[], "")).await.unwrap();
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer).await;
     assert_eq!(parse_reply(&answer).status, 200);
@@ -121,16 +124,16 @@ async fn stalled_connections_do_not_block_other_clients() {
 
 #[tokio::test]
 async fn password_guessing_is_limited_per_address() {
-    let agent = Agent::founder().await;
+    let agent = Agent::start_with_cluster().await;
     let add = "user add ada --password-stdin";
-    agent.run_with(add, "violet tram under cheese\n", Default::default()).await;
+    agent.run_cli_with_input(add, "violet tram under cheese\n", Default::default()).await;
     let form = "name=ada&password=guess";
     let kind = "content-type: application/x-www-form-urlencoded";
     let length = form.len();
     let one = format!(
         "POST /sign-in HTTP/1.1\r\nhost: x\r\n{kind}\r\ncontent-length: {length}\r\n\r\n{form}"
     );
-    let mut stream = agent.connect().await;
+    let mut stream = agent.connect_https().await;
     let begun = Instant::now();
     let (mut statuses, mut text, mut piece) = (Vec::new(), String::new(), [0; 16 * 1024]);
     for _ in 0..5_000 {
@@ -150,9 +153,9 @@ async fn password_guessing_is_limited_per_address() {
     assert_eq!(wrong + refused, 5_000);
 
     // The user can still sign in at once from another address.
-    let mut stream = agent.connect_from(ELSEWHERE, &[]).await;
+    let mut stream = agent.connect_https_from(ELSEWHERE, &[]).await;
     let right = "name=ada&password=violet+tram+under+cheese";
-    stream.write_all(&request("POST /sign-in", &[kind], right)).await.unwrap();
+    stream.write_all(&build_http_request("POST /sign-in", &[kind], right)).await.unwrap();
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer).await;
     assert_eq!(parse_reply(&answer).status, 303);
@@ -166,9 +169,9 @@ mod system {
     use super::*;
 
     #[tokio::test]
-    async fn unfinished_request_head_times_out() {
+    async fn incomplete_request_headers_time_out() {
         let agent = Agent::start().await;
-        let mut stream = agent.connect().await;
+        let mut stream = agent.connect_https().await;
         stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\nx-slow: ").await.unwrap();
         let mut answer = Vec::new();
         let ended = timeout(DEADLINE, stream.read_to_end(&mut answer)).await;

@@ -20,16 +20,16 @@ pub(super) const BACKUPS: &str = "backup";
 const PARTIAL: &str = ".partial";
 
 /// Copies the disk's contents into `backups/name`, then clears the replica.
-pub(super) fn archive(
+pub(super) fn archive_replica(
     disk: &mut impl Disk,
     backups: &Path,
     name: &str,
 ) -> Result<PathBuf, StoreError> {
-    let partial = write_partial(disk, backups)?;
-    let backup = publish(&partial, backups, name)?;
+    let partial = write_partial_backup(disk, backups)?;
+    let backup = publish_backup(&partial, backups, name)?;
     disk.commit(&[Write::ClearReplica])?;
     // The replica is already archived, so a failure to prune is only a warning.
-    if let Err(error) = prune(backups) {
+    if let Err(error) = prune_old_backups(backups) {
         tracing::warn!(%error, "an old backup could not be removed");
     }
     Ok(backup)
@@ -37,7 +37,7 @@ pub(super) fn archive(
 
 /// Durably copies the disk's contents into the temporary directory [`PARTIAL`], and returns its
 /// path. The copy is not yet listed as a backup.
-fn write_partial(disk: &mut impl Disk, backups: &Path) -> Result<PathBuf, StoreError> {
+fn write_partial_backup(disk: &mut impl Disk, backups: &Path) -> Result<PathBuf, StoreError> {
     let partial = backups.join(PARTIAL);
     ensure_backup_dir(backups)?;
     let attempt = || -> io::Result<()> {
@@ -48,7 +48,7 @@ fn write_partial(disk: &mut impl Disk, backups: &Path) -> Result<PathBuf, StoreE
         DirBuilder::new().recursive(true).mode(0o700).create(&partial)?;
         sync_parent_dir(backups)
     };
-    attempt().map_err(|e| StoreError::io("create", &partial, &e))?;
+    attempt().map_err(|e| StoreError::from_io("create", &partial, &e))?;
     disk.copy_to(&partial.join("journal"))?;
     Ok(partial)
 }
@@ -65,15 +65,15 @@ pub(super) fn ensure_backup_dir(backups: &Path) -> Result<(), StoreError> {
             }
         }
     };
-    attempt().map_err(|e| StoreError::io("use", backups, &e))
+    attempt().map_err(|e| StoreError::from_io("use", backups, &e))
 }
 
 /// Renames the finished copy to its final name, which makes it a backup.
-fn publish(partial: &Path, backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
-    let backup = unused_path(backups, name);
+fn publish_backup(partial: &Path, backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
+    let backup = unused_backup_path(backups, name);
     fs::rename(partial, &backup)
         .and_then(|()| sync_parent_dir(&backup))
-        .map_err(|e| StoreError::io("create", &backup, &e))?;
+        .map_err(|e| StoreError::from_io("create", &backup, &e))?;
     Ok(backup)
 }
 
@@ -86,7 +86,7 @@ pub(super) fn move_to_backup(
 ) -> Result<PathBuf, StoreError> {
     let backups = folder.join(BACKUPS);
     ensure_backup_dir(&backups)?;
-    let backup = unused_path(&backups, name);
+    let backup = unused_backup_path(&backups, name);
     let attempt = || -> io::Result<()> {
         DirBuilder::new().mode(0o700).create(&backup)?;
         sync_parent_dir(&backup)?;
@@ -99,24 +99,28 @@ pub(super) fn move_to_backup(
         sync_parent_dir(&backup.join(PARTIAL))?;
         sync_parent_dir(&backups)
     };
-    attempt().map_err(|e| StoreError::io("move into", &backup, &e))?;
-    if let Err(error) = prune(&backups) {
+    attempt().map_err(|e| StoreError::from_io("move into", &backup, &e))?;
+    if let Err(error) = prune_old_backups(&backups) {
         tracing::warn!(%error, "an old backup could not be removed");
     }
     Ok(backup)
 }
 
 /// Moves a directory that contains a journal into the backups.
-pub(super) fn adopt(folder: &Path, backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
-    let backup = publish(folder, backups, name)?;
-    if let Err(error) = prune(backups) {
+pub(super) fn move_dir_to_backups(
+    folder: &Path,
+    backups: &Path,
+    name: &str,
+) -> Result<PathBuf, StoreError> {
+    let backup = publish_backup(folder, backups, name)?;
+    if let Err(error) = prune_old_backups(backups) {
         tracing::warn!(%error, "an old backup could not be removed");
     }
     Ok(backup)
 }
 
 /// Returns an unused path for a backup.
-fn unused_path(backups: &Path, name: &str) -> PathBuf {
+fn unused_backup_path(backups: &Path, name: &str) -> PathBuf {
     // Prevent path traversal: the name derives from the cluster name, which any member can set.
     let name: String =
         name.chars().map(|c| if c.is_alphanumeric() || c == '-' { c } else { '_' }).collect();
@@ -129,23 +133,26 @@ fn unused_path(backups: &Path, name: &str) -> PathBuf {
 
 /// Returns the contents of all readable backups, newest first.
 pub(super) fn load_backups(backups: &Path) -> impl Iterator<Item = RecoveredState> + use<> {
-    let kept = by_age(backups).unwrap_or_default();
-    kept.into_iter().rev().filter_map(|path| journal::read(&path.join(journal::NAME)).ok())
+    let paths = backup_paths_by_age(backups).unwrap_or_default();
+    paths
+        .into_iter()
+        .rev()
+        .filter_map(|path| journal::read_journal_file(&path.join(journal::NAME)).ok())
 }
 
 /// Removes all but the newest [`BACKUPS_MAX`] backups.
-fn prune(backups: &Path) -> Result<(), StoreError> {
+fn prune_old_backups(backups: &Path) -> Result<(), StoreError> {
     let attempt = || -> io::Result<()> {
-        let mut kept = by_age(backups)?;
-        let surplus = kept.len().saturating_sub(BACKUPS_MAX);
-        kept.drain(..surplus).try_for_each(fs::remove_dir_all)
+        let mut paths = backup_paths_by_age(backups)?;
+        let surplus = paths.len().saturating_sub(BACKUPS_MAX);
+        paths.drain(..surplus).try_for_each(fs::remove_dir_all)
     };
-    attempt().map_err(|e| StoreError::io("tidy", backups, &e))
+    attempt().map_err(|e| StoreError::from_io("tidy", backups, &e))
 }
 
 /// Returns the backup paths, oldest first.
-fn by_age(backups: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut kept = Vec::new();
+fn backup_paths_by_age(backups: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
     for entry in fs::read_dir(backups)? {
         let entry = entry?;
         let path = entry.path();
@@ -155,18 +162,18 @@ fn by_age(backups: &Path) -> io::Result<Vec<PathBuf>> {
             // moves an old journal here, or none at all, so the journal's mtime alone would be too
             // old.
             let journal = fs::symlink_metadata(path.join("journal"));
-            let made = fs::symlink_metadata(&path)?.modified()?;
-            let written = journal.and_then(|journal| journal.modified()).unwrap_or(made);
-            kept.push((made.max(written), path));
+            let dir_mtime = fs::symlink_metadata(&path)?.modified()?;
+            let journal_mtime = journal.and_then(|journal| journal.modified()).unwrap_or(dir_mtime);
+            paths.push((dir_mtime.max(journal_mtime), path));
         }
     }
-    kept.sort();
-    Ok(kept.into_iter().map(|(_, path)| path).collect())
+    paths.sort();
+    Ok(paths.into_iter().map(|(_, path)| path).collect())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::suite::{change, change_bytes, journal};
+    use super::super::suite::{change_bytes, open_or_create_journal, put_change_op};
     use super::*;
 
     #[test]
@@ -174,14 +181,15 @@ mod tests {
         for steps in 0..=3 {
             let dir = tempfile::tempdir().unwrap();
             let backups = dir.path().join("backup");
-            let open = || journal(dir.path());
+            let open = || open_or_create_journal(dir.path());
             let mut disk = open();
-            disk.commit(&[change(1, 1), Write::Meta { name: "boot", value: vec![7] }]).unwrap();
+            disk.commit(&[put_change_op(1, 1), Write::Meta { name: "boot", value: vec![7] }])
+                .unwrap();
             let before = disk.load().unwrap();
             if steps >= 1 {
-                let partial = write_partial(&mut disk, &backups).unwrap();
+                let partial = write_partial_backup(&mut disk, &backups).unwrap();
                 if steps >= 2 {
-                    publish(&partial, &backups, "lab").unwrap();
+                    publish_backup(&partial, &backups, "lab").unwrap();
                 }
                 if steps >= 3 {
                     disk.commit(&[Write::ClearReplica]).unwrap();
@@ -197,7 +205,7 @@ mod tests {
                 assert_eq!(read_backup(&backups.join("lab")), before);
             }
             // Archiving works again, whatever the crash left.
-            let again = archive(&mut disk, &backups, "lab").unwrap();
+            let again = archive_replica(&mut disk, &backups, "lab").unwrap();
             assert!(again.exists() && !backups.join(PARTIAL).exists());
             assert!(disk.load().unwrap().changes.is_empty());
         }
@@ -207,11 +215,11 @@ mod tests {
     fn only_the_newest_backups_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         let backups = dir.path().join("backup");
-        let mut disk = journal(dir.path());
+        let mut disk = open_or_create_journal(dir.path());
         let mut made = Vec::new();
         for seq in 1..=BACKUPS_MAX as u64 + 2 {
-            disk.commit(&[change(1, seq)]).unwrap();
-            made.push(archive(&mut disk, &backups, "../lab").unwrap());
+            disk.commit(&[put_change_op(1, seq)]).unwrap();
+            made.push(archive_replica(&mut disk, &backups, "../lab").unwrap());
         }
         let left = fs::read_dir(&backups).unwrap().count();
         assert_eq!(left, BACKUPS_MAX);
@@ -225,6 +233,6 @@ mod tests {
     fn read_backup(backup: &Path) -> super::super::RecoveredState {
         let copy = tempfile::tempdir().unwrap();
         fs::copy(backup.join("journal"), copy.path().join("journal")).unwrap();
-        journal(copy.path()).load().unwrap()
+        open_or_create_journal(copy.path()).load().unwrap()
     }
 }

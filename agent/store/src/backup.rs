@@ -18,7 +18,7 @@ use super::archive::{self, BACKUPS};
 use super::header::{HEADER_LEN, Header};
 use super::key::{self, KeyFile};
 use super::record::Value;
-use super::scan::{ValueLocation, scan};
+use super::scan::{ValueLocation, scan_journal};
 use super::{Disk, RecoveredState, StoreError, files, journal};
 
 /// The metadata key of the node's private key in a backup.
@@ -128,9 +128,9 @@ impl Backup {
             return Err(BackupReadError::Format { path: path.to_owned(), found });
         }
         let bytes = metadata.len();
-        let replay = scan(&file, bytes, |value, _| value.into()).map_err(failed)?.replay;
+        let replay = scan_journal(&file, bytes, |value, _| value.into()).map_err(failed)?.replay;
         let (is_closed, owner) =
-            (replay.contents.marked && replay.end == bytes, replay.contents.owner);
+            (replay.contents.has_marker && replay.end == bytes, replay.contents.owner);
         let mut image = journal::into_recovered_state(replay.contents);
         image.damage.header = header == Header::Damaged;
         let damage = match (image.damage.is_none(), is_closed) {
@@ -138,9 +138,10 @@ impl Backup {
             (true, false) => Some("its end is missing".to_owned()),
             (false, _) => Some(image.damage.to_string()),
         };
-        let key = image.meta.remove(IDENTITY).and_then(|text| key::parse(&text));
-        let made = image.meta.remove(CREATED_AT).and_then(|made| String::from_utf8(made).ok());
-        Ok(Self { image, node: owner, key, made, damage, bytes, file })
+        let key = image.meta.remove(IDENTITY).and_then(|text| key::parse_key(&text));
+        let created_at =
+            image.meta.remove(CREATED_AT).and_then(|created_at| String::from_utf8(created_at).ok());
+        Ok(Self { image, node: owner, key, made: created_at, damage, bytes, file })
     }
 
     /// Writes the backup's journal and key to a temporary directory inside the data directory,
@@ -148,14 +149,20 @@ impl Backup {
     pub(super) fn stage_restore<'f>(
         &self,
         folder: &'f Path,
-        beside: &BTreeMap<String, Vec<u8>>,
+        extra_meta: &BTreeMap<String, Vec<u8>>,
     ) -> Result<StagedRestore<'f>, StoreError> {
         let key = self.key.as_ref().expect("the caller has looked for the key");
         let journal = create_temp_dir(&folder.join(BACKUPS), RESTORING)?;
         let staged = StagedRestore { folder, journal };
-        let keeps = |name: &str| ![IDENTITY, CREATED_AT].contains(&name);
-        copy_filtered(&self.file, &staged.journal, Some(key.node_id()), keeps, beside)?;
-        key::prepare(staged.journal.parent().expect("it lies in a folder"), key)?;
+        let keep_meta = |name: &str| ![IDENTITY, CREATED_AT].contains(&name);
+        copy_journal_filtered(
+            &self.file,
+            &staged.journal,
+            Some(key.node_id()),
+            keep_meta,
+            extra_meta,
+        )?;
+        key::write_pending_key(staged.journal.parent().expect("it lies in a folder"), key)?;
         Ok(staged)
     }
 }
@@ -170,11 +177,11 @@ pub(super) struct StagedRestore<'f> {
 impl StagedRestore<'_> {
     /// Moves the files into the data directory, which must no longer hold a node's data. The key is
     /// renamed last, as for a new node.
-    pub(super) fn publish(self) -> Result<(), StoreError> {
+    pub(super) fn move_into_place(self) -> Result<(), StoreError> {
         let key = self.journal.with_file_name(key::PENDING_NAME);
-        journal::rename(&key, &self.folder.join(key::PENDING_NAME))?;
-        journal::rename(&self.journal, &self.folder.join(journal::NAME))?;
-        key::publish(self.folder).map(drop)
+        journal::rename_durably(&key, &self.folder.join(key::PENDING_NAME))?;
+        journal::rename_durably(&self.journal, &self.folder.join(journal::NAME))?;
+        key::activate_pending_key(self.folder).map(drop)
     }
 }
 
@@ -185,13 +192,13 @@ impl Drop for StagedRestore<'_> {
 }
 
 /// Copies the disk's contents into an unlinked temporary file. Fails if any of them is damaged.
-pub(super) fn copy(disk: &mut impl Disk, backups: &Path) -> Result<File, StoreError> {
-    let place = create_temp_dir(backups, COPY)?;
-    let copied = disk.copy_to(&place).and_then(|lost| match lost.is_none() {
-        true => open_for_reading(&place),
+pub(super) fn copy_to_temp_file(disk: &mut impl Disk, backups: &Path) -> Result<File, StoreError> {
+    let journal_path = create_temp_dir(backups, COPY)?;
+    let copied = disk.copy_to(&journal_path).and_then(|lost| match lost.is_none() {
+        true => open_for_reading(&journal_path),
         false => Err(StoreError::Damaged(lost)),
     });
-    remove_temp_dir(&place);
+    remove_temp_dir(&journal_path);
     copied
 }
 
@@ -202,15 +209,16 @@ pub(super) fn build_backup(
     backups: &Path,
     node: &NodeId,
     key: Option<&Keypair>,
-    made: &str,
+    created_at: &str,
 ) -> Result<File, StoreError> {
-    let mut beside = BTreeMap::from([(CREATED_AT.to_owned(), made.into())]);
-    beside.extend(key.map(|key| (IDENTITY.to_owned(), key::serialize(key).into_bytes())));
-    let place = create_temp_dir(backups, FILTERED)?;
-    let sifted = copy_filtered(copy, &place, Some(*node), |_| key.is_some(), &beside)
-        .and_then(|()| open_for_reading(&place));
-    remove_temp_dir(&place);
-    sifted
+    let mut extra_meta = BTreeMap::from([(CREATED_AT.to_owned(), created_at.into())]);
+    extra_meta.extend(key.map(|key| (IDENTITY.to_owned(), key::serialize_key(key).into_bytes())));
+    let journal_path = create_temp_dir(backups, FILTERED)?;
+    let filtered =
+        copy_journal_filtered(copy, &journal_path, Some(*node), |_| key.is_some(), &extra_meta)
+            .and_then(|()| open_for_reading(&journal_path));
+    remove_temp_dir(&journal_path);
+    filtered
 }
 
 /// Appends a part to the backup upload at offset `at`; 0 starts a new upload. Returns the current
@@ -221,29 +229,29 @@ pub(super) fn build_backup(
 /// [`StoreError`]; earlier parts may remain.
 pub fn receive(folder: &Path, at: u64, part: &[u8]) -> Result<u64, StoreError> {
     let backups = folder.join(BACKUPS);
-    let place = match at {
+    let journal_path = match at {
         0 => create_temp_dir(&backups, RECEIVED)?,
-        _ => received_dir(folder).join(journal::NAME),
+        _ => backup_upload_dir(folder).join(journal::NAME),
     };
     let attempt = || -> io::Result<u64> {
         let mut options = OpenOptions::new();
         options.append(true).create(at == 0).mode(0o600);
-        let mut file = match files::open(&place, &mut options) {
+        let mut file = match files::open_regular_file(&journal_path, &mut options) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
             file => file?,
         };
-        let there = file.metadata()?.len();
-        if there != at || at + part.len() as u64 > RECEIVED_BYTES_MAX {
-            return Ok(there);
+        let current_len = file.metadata()?.len();
+        if current_len != at || at + part.len() as u64 > RECEIVED_BYTES_MAX {
+            return Ok(current_len);
         }
         file.write_all(part)?;
         Ok(at + part.len() as u64)
     };
-    attempt().map_err(|e| StoreError::io("write", &place, &e))
+    attempt().map_err(|e| StoreError::from_io("write", &journal_path, &e))
 }
 
 /// Returns the directory of the backup upload.
-pub fn received_dir(folder: &Path) -> PathBuf {
+pub fn backup_upload_dir(folder: &Path) -> PathBuf {
     folder.join(BACKUPS).join(RECEIVED)
 }
 
@@ -252,16 +260,16 @@ pub fn received_dir(folder: &Path) -> PathBuf {
 /// # Errors
 /// [`StoreError`]; the upload is then unchanged.
 pub fn strip_received(folder: &Path) -> Result<(), StoreError> {
-    let place = received_dir(folder).join(journal::NAME);
-    let fresh = place.with_file_name(journal::TEMP_NAME);
-    copy_filtered(
-        &open_for_reading(&place)?,
-        &fresh,
+    let journal_path = backup_upload_dir(folder).join(journal::NAME);
+    let temp_path = journal_path.with_file_name(journal::TEMP_NAME);
+    copy_journal_filtered(
+        &open_for_reading(&journal_path)?,
+        &temp_path,
         None,
         |name| name == CREATED_AT,
         &BTreeMap::new(),
     )?;
-    journal::rename(&fresh, &place)
+    journal::rename_durably(&temp_path, &journal_path)
 }
 
 /// Moves the uploaded backup into the data directory's backups under `name`, and returns its
@@ -270,12 +278,12 @@ pub fn strip_received(folder: &Path) -> Result<(), StoreError> {
 /// # Errors
 /// [`StoreError`]; the upload then stays where it is.
 pub fn keep_received(folder: &Path, name: &str) -> Result<PathBuf, StoreError> {
-    archive::adopt(&received_dir(folder), &folder.join(BACKUPS), name)
+    archive::move_dir_to_backups(&backup_upload_dir(folder), &folder.join(BACKUPS), name)
 }
 
 /// Deletes the uploaded backup.
 pub fn forget_received(folder: &Path) {
-    remove_temp_dir(&received_dir(folder).join(journal::NAME));
+    remove_temp_dir(&backup_upload_dir(folder).join(journal::NAME));
 }
 
 /// Removes the temporary copies and partial uploads that a crash left behind.
@@ -295,19 +303,19 @@ fn create_temp_dir(backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
             _ => DirBuilder::new().mode(0o700).create(&folder),
         }
     };
-    attempt().map_err(|e| StoreError::io("create", &folder, &e))?;
+    attempt().map_err(|e| StoreError::from_io("create", &folder, &e))?;
     Ok(folder.join(journal::NAME))
 }
 
-fn open_for_reading(place: &Path) -> Result<File, StoreError> {
-    let file = files::open(place, OpenOptions::new().read(true));
-    file.map_err(|e| StoreError::io("open", place, &e))
+fn open_for_reading(journal_path: &Path) -> Result<File, StoreError> {
+    let file = files::open_regular_file(journal_path, OpenOptions::new().read(true));
+    file.map_err(|e| StoreError::from_io("open", journal_path, &e))
 }
 
 /// Removes a directory created by [`create_temp_dir`], if it exists. If that fails, the next use of the name
 /// removes it.
-fn remove_temp_dir(place: &Path) {
-    if let Some(folder) = place.parent()
+fn remove_temp_dir(journal_path: &Path) {
+    if let Some(folder) = journal_path.parent()
         && let Err(error) = fs::remove_dir_all(folder)
         && error.kind() != io::ErrorKind::NotFound
     {
@@ -324,25 +332,25 @@ enum BackupValueSource {
 /// Copies the journal `from` to a new file, keeping the replica and only the metadata whose names
 /// satisfy `keep_meta`. `extra_meta` is added. The new file's owner is `node`, or else the owner of
 /// `from`.
-fn copy_filtered(
+fn copy_journal_filtered(
     from: &File,
     to: &Path,
     node: Option<NodeId>,
-    keeps: impl Fn(&str) -> bool,
-    beside: &BTreeMap<String, Vec<u8>>,
+    keep_meta: impl Fn(&str) -> bool,
+    extra_meta: &BTreeMap<String, Vec<u8>>,
 ) -> Result<(), StoreError> {
-    let scanned = from
-        .metadata()
-        .and_then(|found| scan(from, found.len(), |_, located| BackupValueSource::InFile(located)));
-    let replay = scanned.map_err(|e| StoreError::io("copy into", to, &e))?.replay;
+    let scanned = from.metadata().and_then(|found| {
+        scan_journal(from, found.len(), |_, located| BackupValueSource::InFile(located))
+    });
+    let replay = scanned.map_err(|e| StoreError::from_io("copy into", to, &e))?.replay;
     let mut contents = replay.contents;
     let node = node.or(contents.owner).unwrap_or(NodeId([0; 32]));
-    contents.meta.retain(|name, _| keeps(name));
-    let beside = beside
+    contents.meta.retain(|name, _| keep_meta(name));
+    let extra_meta = extra_meta
         .iter()
         .map(|(name, value)| (name.clone(), BackupValueSource::InMemory(value[..].into())));
-    contents.meta.extend(beside);
-    journal::create(to, &node, replay.commit, &contents, |source| match source {
+    contents.meta.extend(extra_meta);
+    journal::write_journal_file(to, &node, replay.commit, &contents, |source| match source {
         BackupValueSource::InMemory(value) => Ok(value.clone()),
         BackupValueSource::InFile(located) => {
             let mut bytes = vec![0; located.len];
@@ -360,17 +368,19 @@ fn open_nonblocking(path: &Path) -> io::Result<File> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::suite::{change, change_bytes, flip_bit, journal as on, open_data_dir};
+    use super::super::suite::{
+        change_bytes, flip_bit_in_file, open_data_dir, open_or_create_journal as on, put_change_op,
+    };
     use super::super::{DataDir, Folder, Write};
     use super::*;
 
     /// Returns a backup of a journal with two changes and one secret metadata value.
-    fn backup(folder: &Path, key: Option<&Keypair>) -> Vec<u8> {
+    fn sample_backup_bytes(folder: &Path, key: Option<&Keypair>) -> Vec<u8> {
         let mut disk = on(folder);
         let secret = Write::Meta { name: "web", value: b"a key".into() };
-        disk.commit(&[change(1, 1), change(1, 2), secret]).unwrap();
+        disk.commit(&[put_change_op(1, 1), put_change_op(1, 2), secret]).unwrap();
         let backups = folder.join(BACKUPS);
-        let copy = copy(&mut disk, &backups).unwrap();
+        let copy = copy_to_temp_file(&mut disk, &backups).unwrap();
         let node = key.map_or(NodeId([7; 32]), Keypair::node_id);
         let file = build_backup(&copy, &backups, &node, key, "now").unwrap();
         assert_eq!(fs::read_dir(&backups).unwrap().count(), 0, "nothing is left behind");
@@ -383,7 +393,7 @@ mod tests {
     fn backup_omits_node_secrets_by_default() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
-        fs::write(&path, backup(dir.path(), None)).unwrap();
+        fs::write(&path, sample_backup_bytes(dir.path(), None)).unwrap();
         let found = Backup::read(&path).unwrap();
         assert_eq!((found.damage, found.node), (None, Some(NodeId([7; 32]))));
         assert_eq!(found.image.changes.len(), 2);
@@ -400,21 +410,23 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let backups = dir.path().join(BACKUPS);
             let mut disk = on(dir.path());
-            disk.commit(&[change(1, 1)]).unwrap();
-            disk.commit(&[change(1, 2)]).unwrap();
-            flip_bit(&dir.path().join("journal"), &change_bytes(1, lost));
+            disk.commit(&[put_change_op(1, 1)]).unwrap();
+            disk.commit(&[put_change_op(1, 2)]).unwrap();
+            flip_bit_in_file(&dir.path().join("journal"), &change_bytes(1, lost));
             if is_rewritten {
                 disk.compact().unwrap();
             }
 
-            let refused = copy(&mut disk, &backups).unwrap_err();
+            let refused = copy_to_temp_file(&mut disk, &backups).unwrap_err();
 
             assert!(matches!(refused, StoreError::Damaged(_)), "{refused}");
             assert!(refused.remedy().contains("Restart the agent"));
             assert_eq!(fs::read_dir(&backups).unwrap().count(), 0, "nothing is left behind");
-            archive::archive(&mut disk, &backups, "left").expect("a node can leave all the same");
-            disk.commit(&[change(2, 1)]).unwrap();
-            copy(&mut disk, &backups).expect("what was lost was of the Data Center before");
+            archive::archive_replica(&mut disk, &backups, "left")
+                .expect("a node can leave all the same");
+            disk.commit(&[put_change_op(2, 1)]).unwrap();
+            copy_to_temp_file(&mut disk, &backups)
+                .expect("what was lost was of the Data Center before");
         }
     }
 
@@ -423,7 +435,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let key = Keypair::from_seed([3; 32]);
-        let whole = backup(dir.path(), Some(&key));
+        let whole = sample_backup_bytes(dir.path(), Some(&key));
         let is_whole = |bytes: &[u8]| {
             fs::write(&path, bytes).unwrap();
             Backup::read(&path).is_ok_and(|backup| backup.damage.is_none())
@@ -444,7 +456,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let key = Keypair::from_seed([3; 32]);
-        fs::write(&path, backup(dir.path(), Some(&key))).unwrap();
+        fs::write(&path, sample_backup_bytes(dir.path(), Some(&key))).unwrap();
         let there = tempfile::tempdir().unwrap();
         let found = Backup::read(&path).unwrap();
         let folder = std::sync::Arc::new(Folder::open(there.path()).unwrap());
@@ -465,7 +477,8 @@ mod tests {
     fn failed_restore_leaves_data_dir_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
-        fs::write(&path, backup(dir.path(), Some(&Keypair::from_seed([3; 32])))).unwrap();
+        fs::write(&path, sample_backup_bytes(dir.path(), Some(&Keypair::from_seed([3; 32]))))
+            .unwrap();
         let there = tempfile::tempdir().unwrap();
         let node = open_data_dir(there.path()).key.node_id();
         let folder = loop {
@@ -487,7 +500,7 @@ mod tests {
     fn uploaded_backup_is_kept_without_node_keys() {
         let dir = tempfile::tempdir().unwrap();
         let key = Keypair::from_seed([3; 32]);
-        receive(dir.path(), 0, &backup(dir.path(), Some(&key))).unwrap();
+        receive(dir.path(), 0, &sample_backup_bytes(dir.path(), Some(&key))).unwrap();
         strip_received(dir.path()).unwrap();
         let kept = keep_received(dir.path(), "restored").unwrap();
         let found = Backup::read(&kept).unwrap();
@@ -502,7 +515,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         receive(dir.path(), 0, b"abc").unwrap();
         let _home = open_data_dir(dir.path());
-        assert!(!received_dir(dir.path()).exists());
+        assert!(!backup_upload_dir(dir.path()).exists());
     }
 
     #[test]
@@ -516,6 +529,6 @@ mod tests {
         assert_eq!(fs::read(kept.join("journal")).unwrap(), b"abcde");
         assert_eq!(receive(dir.path(), 0, b"z").unwrap(), 1);
         forget_received(dir.path());
-        assert!(!received_dir(dir.path()).exists());
+        assert!(!backup_upload_dir(dir.path()).exists());
     }
 }

@@ -13,9 +13,9 @@ impl DataDir {
         folder: &Arc<Folder>,
         name: &str,
         backup: &Backup,
-        beside: &BTreeMap<String, Vec<u8>>,
+        extra_meta: &BTreeMap<String, Vec<u8>>,
     ) -> Result<Option<ArchivedNodeData>, StoreError> {
-        Self::restore_identity(folder, name, backup, beside)
+        Self::restore_identity(folder, name, backup, extra_meta)
     }
 
     #[deprecated = "renamed to `data_loss_error`"]

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use super::DataDir;
-use super::suite::{change, change_bytes, open_data_dir};
+use super::suite::{change_bytes, open_data_dir, put_change_op};
 
 /// The environment variable that passes the data directory to the child process.
 const CHILD: &str = "PEERAGE_TEST_STORE_CHILD";
@@ -71,7 +71,7 @@ fn write_until_killed(folder: &Path) -> ! {
             writers.spawn(async move {
                 let start = (1..).find(|seq| !changes.contains(&change_bytes(writer, *seq)));
                 for seq in start.expect("the numbers do not end").. {
-                    store.commit(vec![change(writer, seq)]).await.unwrap();
+                    store.commit(vec![put_change_op(writer, seq)]).await.unwrap();
                     let mut out = std::io::stdout().lock();
                     out.write_all(format!("\nkept {writer} {seq}.\n").as_bytes()).unwrap();
                 }

@@ -67,7 +67,7 @@ impl DataDir {
         let path = folder.path().to_owned();
         let about = NodeInfoFile::read(&path)?;
         let key = KeyFile::read(&path.join(key::NAME))?;
-        let has_journal = exists(&path.join(journal::NAME))?;
+        let has_journal = path_exists(&path.join(journal::NAME))?;
         if key.is_missing() && !has_journal && about == NodeInfoState::Missing {
             init_node(&folder)?;
             return Self::open(folder);
@@ -79,14 +79,15 @@ impl DataDir {
             return Err(missing_journal_error(&path, &key, &about));
         }
         let journal = Journal::open(folder);
-        let (mut journal, image) =
-            journal.map_err(|e| e.with_owner(owner::describe_owner(None, id_of(&key), &about)))?;
+        let (mut journal, image) = journal.map_err(|e| {
+            e.with_owner(owner::describe_owner(None, node_id_of_key_file(&key), &about))
+        })?;
         if journal.owner().is_none()
-            && let Some(node) = infer_owner(&image, &key, &about)
+            && let Some(node) = infer_journal_owner(&image, &key, &about)
         {
             journal.set_owner(node);
         }
-        let key = matching_key(&path, key, &journal, &image, &about)?;
+        let key = load_journal_owner_key(&path, key, &journal, &image, &about)?;
         let about = match about {
             NodeInfoState::Intact(about) if about.node == key.node_id() => Some(about),
             NodeInfoState::Missing => None,
@@ -98,10 +99,10 @@ impl DataDir {
                 None
             }
         };
-        let commits = journal.commits();
+        let commits = journal.commit_count();
         let is_behind =
             journal.is_truncated() || about.as_ref().is_some_and(|a| a.commit > commits);
-        warn_if_torn(&journal, &image, is_behind);
+        warn_about_incomplete_commit(&journal, &image, is_behind);
         backup::remove_temp_dirs(&path);
         let store = Store::start(journal, path.join(archive::BACKUPS))?;
         Ok(Self { key, store, image, about, is_behind, folder: path })
@@ -123,7 +124,8 @@ impl DataDir {
         let about = self.about.clone().map_or(NodeInfoState::Missing, NodeInfoState::Intact);
         let whose = owner::describe_owner(Some(&self.image), Some(self.key.node_id()), &about);
         let what = format!("{} is damaged: {what}", journal.display());
-        StoreError::inconsistent(&self.folder, what, RESTORE_JOURNAL_HINT).with_owner(whose)
+        StoreError::inconsistent_data_dir(&self.folder, what, RESTORE_JOURNAL_HINT)
+            .with_owner(whose)
     }
 
     /// Moves all of the node's files into a backup called `name`, even if they are damaged. The key
@@ -142,7 +144,7 @@ impl DataDir {
             NodeInfoState::Intact(about) => Some(about.node),
             _ => None,
         });
-        let was = owner.flatten().or(of_about).or(id_of(&key));
+        let was = owner.flatten().or(of_about).or(node_id_of_key_file(&key));
         let files = [
             journal::NAME,
             journal::TEMP_NAME,
@@ -153,18 +155,18 @@ impl DataDir {
             key::PENDING_NAME,
         ];
         let backup = archive::move_to_backup(path, name, &files)?;
-        let place = path.join(key::NAME);
-        if exists(&place)? {
+        let key_path = path.join(key::NAME);
+        if path_exists(&key_path)? {
             // The key is hard-linked into the backup if possible, because a copy could fail on a
             // full disk.
-            let copied = fs::symlink_metadata(&place).and_then(|found| match found.is_file() {
-                true => fs::hard_link(&place, backup.join(key::NAME))
-                    .or_else(|_| fs::copy(&place, backup.join(key::NAME)).map(drop)),
+            let copied = fs::symlink_metadata(&key_path).and_then(|found| match found.is_file() {
+                true => fs::hard_link(&key_path, backup.join(key::NAME))
+                    .or_else(|_| fs::copy(&key_path, backup.join(key::NAME)).map(drop)),
                 false => Ok(()),
             });
-            copied.map_err(|e| StoreError::io("copy", &place, &e))?;
+            copied.map_err(|e| StoreError::from_io("copy", &key_path, &e))?;
         }
-        Ok(ArchivedNodeData { was, backup, key: key::archive_current(path)?, image })
+        Ok(ArchivedNodeData { was, backup, key: key::archive_current_key(path)?, image })
     }
 
     /// Restores the backup's node, including its key, into the data directory. Existing data is
@@ -181,17 +183,17 @@ impl DataDir {
         folder: &Arc<Folder>,
         name: &str,
         backup: &Backup,
-        beside: &BTreeMap<String, Vec<u8>>,
+        extra_meta: &BTreeMap<String, Vec<u8>>,
     ) -> Result<Option<ArchivedNodeData>, StoreError> {
         let path = folder.path();
         let mut has_existing = false;
         for file in [key::NAME, key::PENDING_NAME, journal::NAME, node_info::NAME] {
-            has_existing |= exists(&path.join(file))?;
+            has_existing |= path_exists(&path.join(file))?;
         }
-        let staged = backup.stage_restore(path, beside)?;
-        let aside = has_existing.then(|| Self::archive_node(folder, name)).transpose()?;
-        staged.publish()?;
-        Ok(aside)
+        let staged = backup.stage_restore(path, extra_meta)?;
+        let archived = has_existing.then(|| Self::archive_node(folder, name)).transpose()?;
+        staged.move_into_place()?;
+        Ok(archived)
     }
 }
 
@@ -206,9 +208,9 @@ fn init_node(folder: &Folder) -> Result<(), StoreError> {
 }
 
 /// Returns the key of the journal's owner. Completes a key change that a crash interrupted.
-fn matching_key(
+fn load_journal_owner_key(
     path: &Path,
-    found: KeyFile,
+    key_file: KeyFile,
     journal: &Journal,
     image: &RecoveredState,
     about: &NodeInfoState,
@@ -217,19 +219,20 @@ fn matching_key(
     let file = path.join(key::NAME);
     let Some(owner) = journal.owner() else {
         let what = "it no longer identifies its node, and nothing else in the directory does";
-        return Err(journal.damaged_error(what).with_owner(whose(id_of(&found))));
+        return Err(journal.damaged_error(what).with_owner(whose(node_id_of_key_file(&key_file))));
     };
-    let fresh = path.join(key::PENDING_NAME);
-    if let Some(key) = found.key_of(&owner) {
-        files::remove(&fresh).map_err(|e| StoreError::io("remove", &fresh, &e))?;
+    let pending_path = path.join(key::PENDING_NAME);
+    if let Some(key) = key_file.key_for_node(&owner) {
+        files::remove_if_exists(&pending_path)
+            .map_err(|e| StoreError::from_io("remove", &pending_path, &e))?;
         return Ok(key.clone());
     }
-    if let Some(key) = KeyFile::read(&fresh)?.key_of(&owner) {
+    if let Some(key) = KeyFile::read(&pending_path)?.key_for_node(&owner) {
         warn!(node = %owner.short(), "a change of this host's key was interrupted, and is completed now");
-        key::publish(path)?;
+        key::activate_pending_key(path)?;
         return Ok(key.clone());
     }
-    let of_key = id_of(&found);
+    let of_key = node_id_of_key_file(&key_file);
     if let (NodeInfoState::Intact(about), Some(node)) = (about, of_key)
         && about.node == node
     {
@@ -239,11 +242,14 @@ fn matching_key(
             owner.short(),
             node.short()
         );
-        return Err(StoreError::inconsistent(path, what, RESTORE_JOURNAL_HINT).with_owner(
-            owner::describe_owner(None, of_key, &NodeInfoState::Intact(about.clone())),
-        ));
+        return Err(StoreError::inconsistent_data_dir(path, what, RESTORE_JOURNAL_HINT)
+            .with_owner(owner::describe_owner(
+                None,
+                of_key,
+                &NodeInfoState::Intact(about.clone()),
+            )));
     }
-    let what = match &found {
+    let what = match &key_file {
         KeyFile::Missing => format!("{} is missing, and the journal is there", file.display()),
         KeyFile::Intact(key) => format!(
             "{} and the journal beside it belong to different nodes: the key makes {}, the journal is \
@@ -254,13 +260,14 @@ fn matching_key(
         ),
         _ => format!("{} is damaged: its checksum does not hold", file.display()),
     };
-    Err(StoreError::inconsistent(path, what, RESTORE_KEY_HINT).with_owner(whose(Some(owner))))
+    Err(StoreError::inconsistent_data_dir(path, what, RESTORE_KEY_HINT)
+        .with_owner(whose(Some(owner))))
 }
 
 fn missing_journal_error(path: &Path, key: &KeyFile, about: &NodeInfoState) -> StoreError {
-    let whose = owner::describe_owner(None, id_of(key), about);
+    let whose = owner::describe_owner(None, node_id_of_key_file(key), about);
     let journal = path.join(journal::NAME);
-    let (what, bring) = match key {
+    let (what, remedy) = match key {
         KeyFile::Missing => (
             format!("node.key and the journal are missing in {}, and were there", path.display()),
             "Bring both back from a backup of this host",
@@ -274,12 +281,16 @@ fn missing_journal_error(path: &Path, key: &KeyFile, about: &NodeInfoState) -> S
             RESTORE_JOURNAL_HINT,
         ),
     };
-    StoreError::inconsistent(path, what, bring).with_owner(whose)
+    StoreError::inconsistent_data_dir(path, what, remedy).with_owner(whose)
 }
 
 /// Infers which node a journal belongs to when its owner record is lost. Returns the node of the
 /// key file, provided that `node.about` or the signed changes name that node too.
-fn infer_owner(image: &RecoveredState, key: &KeyFile, about: &NodeInfoState) -> Option<NodeId> {
+fn infer_journal_owner(
+    image: &RecoveredState,
+    key: &KeyFile,
+    about: &NodeInfoState,
+) -> Option<NodeId> {
     let KeyFile::Intact(key) = key else { return None };
     let node = key.node_id();
     let by_about = matches!(about, NodeInfoState::Intact(about) if about.node == node);
@@ -289,20 +300,20 @@ fn infer_owner(image: &RecoveredState, key: &KeyFile, about: &NodeInfoState) -> 
     (by_about || by_changes()).then_some(node)
 }
 
-fn id_of(key: &KeyFile) -> Option<NodeId> {
+fn node_id_of_key_file(key: &KeyFile) -> Option<NodeId> {
     match key {
         KeyFile::Intact(key) => Some(key.node_id()),
         _ => None,
     }
 }
 
-fn exists(path: &Path) -> Result<bool, StoreError> {
-    files::exists(path).map_err(|e| StoreError::io("look at", path, &e))
+fn path_exists(path: &Path) -> Result<bool, StoreError> {
+    files::exists(path).map_err(|e| StoreError::from_io("look at", path, &e))
 }
 
 /// Warns about an incomplete commit at the end of the journal, unless the journal is known to have
 /// lost acknowledged commits.
-fn warn_if_torn(journal: &Journal, image: &RecoveredState, is_behind: bool) {
+fn warn_about_incomplete_commit(journal: &Journal, image: &RecoveredState, is_behind: bool) {
     let (torn, changes) = (journal.torn_bytes(), image.changes.len());
     if torn > 0 && !is_behind {
         warn!(

@@ -179,16 +179,16 @@ impl StoreError {
     }
 
     /// Creates the error for an incomplete or inconsistent data directory.
-    pub(super) fn inconsistent(folder: &Path, what: String, bring: &'static str) -> Self {
-        Self::Unfit { folder: folder.to_owned(), what, whose: None, bring }
+    pub(super) fn inconsistent_data_dir(folder: &Path, what: String, remedy: &'static str) -> Self {
+        Self::Unfit { folder: folder.to_owned(), what, whose: None, bring: remedy }
     }
 
     /// Adds a description of the node that owns the data directory, unless the error already has
     /// one.
-    pub(super) fn with_owner(self, known: Option<String>) -> Self {
+    pub(super) fn with_owner(self, owner_description: Option<String>) -> Self {
         match self {
             Self::Unfit { folder, what, whose, bring } => {
-                Self::Unfit { folder, what, whose: whose.or(known), bring }
+                Self::Unfit { folder, what, whose: whose.or(owner_description), bring }
             }
             other => other,
         }
@@ -213,7 +213,7 @@ impl StoreError {
 
     /// Wraps an I/O error, with its chain of causes.
     #[doc(hidden)]
-    pub fn io(attempt: &'static str, path: &Path, error: &io::Error) -> Self {
+    pub fn from_io(attempt: &'static str, path: &Path, error: &io::Error) -> Self {
         let failure = match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Failure::Full,
             io::ErrorKind::FileTooLarge => Failure::TooLarge,
@@ -248,12 +248,12 @@ fn reset_hint(folder: &Path) -> String {
 
 /// Returns the remedy for a path that belongs to another user. If we run as root, it does not
 /// suggest `chown`, because the service user would then lose access to its files.
-fn wrong_owner_hint(path: &Path, owner: u32, us: u32) -> String {
-    if us == 0 {
+fn wrong_owner_hint(path: &Path, owner: u32, our_uid: u32) -> String {
+    if our_uid == 0 {
         format!("run it as that user, `sudo -u '#{owner}' peerage ...`")
     } else {
         format!(
-            "as root, give it to this one: `chown -R {us} {}`; or run it as that user",
+            "as root, give it to this one: `chown -R {our_uid} {}`; or run it as that user",
             path.display()
         )
     }
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn error_message_has_cause_and_remedy() {
         let full = io::Error::from(io::ErrorKind::StorageFull);
-        let text = StoreError::io("write", Path::new("/data/journal"), &full).to_string();
+        let text = StoreError::from_io("write", Path::new("/data/journal"), &full).to_string();
         assert!(text.starts_with("cannot write /data/journal: "), "{text}");
         assert!(text.contains("Free some space"), "{text}");
         let used = StoreError::InUse { folder: "/data".into(), pid: Some(7) }.to_string();

@@ -19,7 +19,7 @@ const SMALL_BYTES_MAX: u64 = 4096;
 ///
 /// # Errors
 /// Any I/O error; `ELOOP` for a symbolic link, and `InvalidInput` for a non-regular file.
-pub(super) fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
+pub(super) fn open_regular_file(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
     // Without NONBLOCK, a FIFO at this path would block the agent forever.
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits();
     let file = options.custom_flags(flags.cast_signed()).open(path)?;
@@ -30,8 +30,8 @@ pub(super) fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
 }
 
 /// Reads a small file, or returns `None` if it does not exist.
-pub(super) fn read_small(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    let file = match open(path, OpenOptions::new().read(true)) {
+pub(super) fn read_small_file(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let file = match open_regular_file(path, OpenOptions::new().read(true)) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
@@ -43,18 +43,18 @@ pub(super) fn read_small(path: &Path) -> io::Result<Option<Vec<u8>>> {
 
 /// Creates a new file with mode 0600 and syncs its contents. The caller must sync the directory to
 /// make the file name durable.
-pub(super) fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(super) fn write_new_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut options = OpenOptions::new();
-    let mut file = open(path, options.write(true).create_new(true).mode(0o600))?;
+    let mut file = open_regular_file(path, options.write(true).create_new(true).mode(0o600))?;
     file.write_all(bytes)?;
     file.sync_all()
 }
 
 /// Atomically replaces a file by writing to `temp_path` and renaming it.
-pub(super) fn replace(path: &Path, fresh: &Path, bytes: &[u8]) -> io::Result<()> {
-    remove(fresh)?;
-    write_new(fresh, bytes)?;
-    fs::rename(fresh, path)?;
+pub(super) fn replace_atomically(path: &Path, temp_path: &Path, bytes: &[u8]) -> io::Result<()> {
+    remove_if_exists(temp_path)?;
+    write_new_file(temp_path, bytes)?;
+    fs::rename(temp_path, path)?;
     sync_parent_dir(path)
 }
 
@@ -66,7 +66,7 @@ pub(super) fn sync_parent_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Removes a file if it exists.
-pub(super) fn remove(path: &Path) -> io::Result<()> {
+pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -129,11 +129,12 @@ mod tests {
         let (target, link) = (dir.path().join("target"), dir.path().join("link"));
         fs::write(&target, "kept").unwrap();
         std::os::unix::fs::symlink(&target, &link).unwrap();
-        let refused = open(&link, OpenOptions::new().read(true).write(true)).unwrap_err();
+        let refused =
+            open_regular_file(&link, OpenOptions::new().read(true).write(true)).unwrap_err();
         assert_eq!(refused.raw_os_error(), Some(rustix::io::Errno::LOOP.raw_os_error()));
         let pipe = dir.path().join("pipe");
         rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, 0o600.into()).unwrap();
-        assert_eq!(read_small(&pipe).unwrap_err().kind(), io::ErrorKind::InvalidInput);
-        assert!(write_new(&link, b"x").is_err() && fs::read(&target).unwrap() == b"kept");
+        assert_eq!(read_small_file(&pipe).unwrap_err().kind(), io::ErrorKind::InvalidInput);
+        assert!(write_new_file(&link, b"x").is_err() && fs::read(&target).unwrap() == b"kept");
     }
 }

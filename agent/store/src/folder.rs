@@ -36,26 +36,26 @@ impl Folder {
             .recursive(true)
             .mode(0o700)
             .create(path)
-            .map_err(|e| StoreError::io("create", path, &e))?;
-        enforce_private(path, 0)?;
+            .map_err(|e| StoreError::from_io("create", path, &e))?;
+        enforce_private_permissions(path, 0)?;
         let lock_path = path.join("lock");
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let mut lock = files::open(&lock_path, &mut options)
-            .map_err(|e| StoreError::io("open", &lock_path, &e))?;
+        let mut lock = files::open_regular_file(&lock_path, &mut options)
+            .map_err(|e| StoreError::from_io("open", &lock_path, &e))?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                let text = files::read_small(&lock_path).ok().flatten();
+                let text = files::read_small_file(&lock_path).ok().flatten();
                 let text = text.and_then(|text| String::from_utf8(text).ok());
                 let pid = text.and_then(|text| text.trim().parse().ok());
                 return Err(StoreError::InUse { folder: path.to_owned(), pid });
             }
-            Err(TryLockError::Error(e)) => return Err(StoreError::io("lock", &lock_path, &e)),
+            Err(TryLockError::Error(e)) => return Err(StoreError::from_io("lock", &lock_path, &e)),
         }
         lock.set_len(0)
             .and_then(|()| writeln!(lock, "{}", std::process::id()))
-            .map_err(|e| StoreError::io("write", &lock_path, &e))?;
+            .map_err(|e| StoreError::from_io("write", &lock_path, &e))?;
         Ok(Self { path: path.to_owned(), lock })
     }
 
@@ -77,8 +77,8 @@ impl Drop for Folder {
 
 /// Recursively removes group and other permissions, and fails if a file belongs to another user.
 /// Skips symbolic links, since the agent creates none.
-fn enforce_private(path: &Path, depth: usize) -> Result<(), StoreError> {
-    let fail = |attempt, error: io::Error| StoreError::io(attempt, path, &error);
+fn enforce_private_permissions(path: &Path, depth: usize) -> Result<(), StoreError> {
+    let fail = |attempt, error: io::Error| StoreError::from_io(attempt, path, &error);
     let metadata = fs::symlink_metadata(path).map_err(|e| fail("look at", e))?;
     if metadata.is_symlink() && depth > 0 {
         return Ok(());
@@ -97,7 +97,7 @@ fn enforce_private(path: &Path, depth: usize) -> Result<(), StoreError> {
         for entry in fs::read_dir(path).map_err(|e| fail("read", e))? {
             let entry = entry.map_err(|e| fail("read", e))?;
             if depth > 0 || entry.file_name() != LOST_AND_FOUND {
-                enforce_private(&entry.path(), depth + 1)?;
+                enforce_private_permissions(&entry.path(), depth + 1)?;
             }
         }
     }
@@ -108,7 +108,7 @@ fn enforce_private(path: &Path, depth: usize) -> Result<(), StoreError> {
 mod tests {
     use super::*;
 
-    fn mode(path: &Path) -> u32 {
+    fn permission_bits(path: &Path) -> u32 {
         fs::metadata(path).unwrap().mode() & 0o777
     }
 
@@ -136,9 +136,9 @@ mod tests {
         fs::set_permissions(path.join("backup/old/journal"), Permissions::from_mode(0o644))
             .unwrap();
         let _folder = Folder::open(&path).unwrap();
-        assert_eq!(mode(&path), 0o700);
-        assert_eq!(mode(&path.join("backup/old")), 0o700);
-        assert_eq!(mode(&path.join("backup/old/journal")), 0o600);
-        assert_eq!(mode(&path.join("lock")), 0o600);
+        assert_eq!(permission_bits(&path), 0o700);
+        assert_eq!(permission_bits(&path.join("backup/old")), 0o700);
+        assert_eq!(permission_bits(&path.join("backup/old/journal")), 0o600);
+        assert_eq!(permission_bits(&path.join("lock")), 0o600);
     }
 }

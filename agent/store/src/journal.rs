@@ -21,7 +21,7 @@ use super::live_bytes::LiveBytes;
 use super::node_info::{self, Label, NodeInfoFile};
 use super::record::{self, RecordPosition, RecordSubject, Value};
 use super::replay::{JournalContents, Replay};
-use super::scan::{ValueLocation, scan};
+use super::scan::{ValueLocation, scan_journal};
 use super::{Damage, Disk, Failure, RecoveredState, Report, StoreError, Write};
 
 /// Minimum file size for automatic compaction, in bytes.
@@ -65,28 +65,31 @@ pub struct Journal {
     damaged: bool,
     /// Corrupt records that compaction has dropped from the file since the agent started. They are
     /// remembered so that a backup can report that it is incomplete.
-    lost: Damage,
+    dropped_damage: Damage,
     /// The number of bytes after `end`: the remains of an unfinished commit, or of commits that the
     /// disk damaged.
-    torn: u64,
+    torn_tail_bytes: u64,
     /// Whether the file ends with a close marker.
-    is_marked: bool,
+    has_close_marker: bool,
     /// Whether the header is unreadable.
     is_header_damaged: bool,
     /// Whether the file is cut off within the records that were written when it was created.
     is_truncated: bool,
     /// The error that left the on-disk state unknown; all later commits fail with it. After a
     /// failed sync, the page cache can hold bytes that never reached the disk.
-    failed: Option<StoreError>,
+    fatal_error: Option<StoreError>,
 }
 
 impl Journal {
     /// Durably creates the journal in a data directory that has none.
     pub(super) fn create(folder: &Folder, owner: &NodeId) -> Result<(), StoreError> {
-        let (path, fresh) = (folder.path().join(NAME), folder.path().join(TEMP_NAME));
-        files::remove(&fresh).map_err(|e| StoreError::io("remove", &fresh, &e))?;
-        create(&fresh, owner, 0, &JournalContents::default(), |value: &Value| Ok(value.clone()))?;
-        rename(&fresh, &path)
+        let (path, temp_path) = (folder.path().join(NAME), folder.path().join(TEMP_NAME));
+        files::remove_if_exists(&temp_path)
+            .map_err(|e| StoreError::from_io("remove", &temp_path, &e))?;
+        write_journal_file(&temp_path, owner, 0, &JournalContents::default(), |value: &Value| {
+            Ok(value.clone())
+        })?;
+        rename_durably(&temp_path, &path)
     }
 
     /// Opens the journal of a data directory and returns it with its contents. The file is not
@@ -96,10 +99,11 @@ impl Journal {
     /// [`StoreError`] for an unsupported format, a file that is not a journal, or an I/O error.
     pub fn open(folder: Arc<Folder>) -> Result<(Self, RecoveredState), StoreError> {
         let path = folder.path().join(NAME);
-        let fail = |error: io::Error| StoreError::io("open", &path, &error);
-        let file = files::open(&path, OpenOptions::new().read(true).write(true)).map_err(fail)?;
+        let fail = |error: io::Error| StoreError::from_io("open", &path, &error);
+        let file = files::open_regular_file(&path, OpenOptions::new().read(true).write(true))
+            .map_err(fail)?;
         let mut header = [0; HEADER_LEN];
-        let read = read_up_to(&file, &mut header).map_err(fail)?;
+        let read = read_file_start(&file, &mut header).map_err(fail)?;
         let mut journal = Self {
             folder,
             path: path.clone(),
@@ -112,18 +116,19 @@ impl Journal {
             rewrite_threshold: COMPACT_BYTES_MIN,
             rewrite_failed: false,
             damaged: false,
-            lost: Damage::default(),
-            torn: 0,
-            is_marked: false,
+            dropped_damage: Damage::default(),
+            torn_tail_bytes: 0,
+            has_close_marker: false,
             is_truncated: false,
             is_header_damaged: false,
-            failed: None,
+            fatal_error: None,
         };
         let header = Header::parse(&header[..read]);
         if let Header::Format(found) = header {
             return Err(StoreError::unsupported_format(journal.folder.path(), path, found));
         }
-        let contents = journal.recover(|value, _| Value::from(value), |value| value.len())?;
+        let contents =
+            journal.scan_and_recover(|value, _| Value::from(value), |value| value.len())?;
         journal.owner = match header {
             Header::Current(node) => Some(node),
             _ => contents.owner,
@@ -136,16 +141,16 @@ impl Journal {
         }
         // A new file ends with a marker and is synced before it is renamed, so a file without any
         // marker has been truncated.
-        journal.is_truncated = !contents.marked && !journal.damaged;
+        journal.is_truncated = !contents.has_marker && !journal.damaged;
         journal.is_header_damaged = header == Header::Damaged;
         journal.damaged |= journal.is_header_damaged || contents.owner != journal.owner;
-        let image = journal.build_state(contents);
+        let image = journal.build_recovered_state(contents);
         Ok((journal, image))
     }
 
     /// Returns the error for a file with neither a header nor any record.
-    fn not_a_journal_error(&self, read: usize) -> StoreError {
-        match read {
+    fn not_a_journal_error(&self, bytes_read: usize) -> StoreError {
+        match bytes_read {
             0 => self.damaged_error("it is empty: all that it held is lost"),
             _ => self.damaged_error("it does not begin as a journal of peerage does"),
         }
@@ -153,7 +158,7 @@ impl Journal {
 
     pub(super) fn damaged_error(&self, what: &str) -> StoreError {
         let what = format!("{} is damaged: {what}", self.path.display());
-        StoreError::inconsistent(
+        StoreError::inconsistent_data_dir(
             self.folder.path(),
             what,
             "Bring the file back from a backup of this host",
@@ -162,35 +167,39 @@ impl Journal {
 
     /// Scans the file and positions the journal after its last valid commit. `convert_value`
     /// converts each value for storage, and `size` returns the length of a converted value.
-    fn recover<V>(
+    fn scan_and_recover<V>(
         &mut self,
-        keep: impl FnMut(&[u8], ValueLocation) -> V,
+        convert_value: impl FnMut(&[u8], ValueLocation) -> V,
         size: impl Fn(&V) -> usize,
     ) -> Result<JournalContents<V>, StoreError> {
         let len = self.file.metadata().map_err(|e| self.io_error("read", &e))?.len();
-        let scanned = scan(&self.file, len, keep).map_err(|e| self.io_error("read", &e))?;
+        let scanned =
+            scan_journal(&self.file, len, convert_value).map_err(|e| self.io_error("read", &e))?;
         let replay = scanned.replay;
-        self.torn = len.saturating_sub(replay.end);
+        self.torn_tail_bytes = len.saturating_sub(replay.end);
         self.end = replay.end;
         self.commit = replay.commit;
         self.damaged = !replay.contents.damage().is_none();
-        self.live = LiveBytes::of(&replay.contents, size);
-        self.is_marked = false;
+        self.live = LiveBytes::from_contents(&replay.contents, size);
+        self.has_close_marker = false;
         Ok(replay.contents)
     }
 
     /// Cuts off the incomplete commit at the end of the file, and saves its bytes to a separate
     /// file. They are saved because they could be an acknowledged commit that the disk corrupted.
     fn truncate_torn_tail(&mut self) -> Result<(), StoreError> {
-        if self.torn == 0 {
+        if self.torn_tail_bytes == 0 {
             return Ok(());
         }
-        let kept = self.folder.path().join(TORN);
+        let saved_path = self.folder.path().join(TORN);
         let keep = || -> io::Result<()> {
-            files::remove(&kept)?;
+            files::remove_if_exists(&saved_path)?;
             let mut options = OpenOptions::new();
-            let mut to = files::open(&kept, options.write(true).create_new(true).mode(0o600))?;
-            let mut from = files::open(&self.path, OpenOptions::new().read(true))?;
+            let mut to = files::open_regular_file(
+                &saved_path,
+                options.write(true).create_new(true).mode(0o600),
+            )?;
+            let mut from = files::open_regular_file(&self.path, OpenOptions::new().read(true))?;
             from.seek(SeekFrom::Start(self.end))?;
             io::copy(&mut from, &mut to)?;
             to.sync_all()
@@ -198,11 +207,11 @@ impl Journal {
         if let Err(error) = keep() {
             // The torn tail is not needed, so failing to save it on a full disk must not block the
             // commit.
-            tracing::warn!(%error, path = %kept.display(), "the torn end could not be kept");
+            tracing::warn!(%error, path = %saved_path.display(), "the torn end could not be kept");
         }
         self.file.set_len(self.end).map_err(|e| self.io_error("write", &e))?;
         self.file.sync_all().map_err(|e| self.io_error("write", &e))?;
-        self.torn = 0;
+        self.torn_tail_bytes = 0;
         Ok(())
     }
 
@@ -217,7 +226,7 @@ impl Journal {
     }
 
     /// Returns the number of commits, including compacted ones.
-    pub(super) fn commits(&self) -> u64 {
+    pub(super) fn commit_count(&self) -> u64 {
         self.commit
     }
 
@@ -229,52 +238,57 @@ impl Journal {
 
     /// Returns the number of bytes after the last valid commit.
     pub(super) fn torn_bytes(&self) -> u64 {
-        self.torn
+        self.torn_tail_bytes
     }
 
     /// Replaces the journal with a new file that holds only the live records. If the journal is
     /// damaged, a copy is kept for the operator.
-    fn rewrite(&mut self) -> Result<(), StoreError> {
+    fn rewrite_live_records(&mut self) -> Result<(), StoreError> {
         self.truncate_torn_tail()?;
-        let fresh = self.folder.path().join(TEMP_NAME);
-        files::remove(&fresh).map_err(|e| StoreError::io("remove", &fresh, &e))?;
-        let lost = self.copy_to(&fresh).inspect_err(|_| {
+        let temp_path = self.folder.path().join(TEMP_NAME);
+        files::remove_if_exists(&temp_path)
+            .map_err(|e| StoreError::from_io("remove", &temp_path, &e))?;
+        let lost = self.copy_to(&temp_path).inspect_err(|_| {
             // The partial copy would waste space on a disk that may be full.
-            let _ = files::remove(&fresh);
+            let _ = files::remove_if_exists(&temp_path);
         })?;
         if self.damaged {
-            let aside = self.folder.path().join(DAMAGED);
-            self.copy_damaged(&aside).map_err(|e| StoreError::io("write", &aside, &e))?;
+            let copy_path = self.folder.path().join(DAMAGED);
+            self.copy_damaged_journal(&copy_path)
+                .map_err(|e| StoreError::from_io("write", &copy_path, &e))?;
         }
         // After the rename the old file has no name. If the new file cannot be opened, the journal
         // must take no more commits.
-        let swapped = rename(&fresh, &self.path).and_then(|()| {
-            let file = files::open(&self.path, OpenOptions::new().read(true).write(true));
+        let swapped = rename_durably(&temp_path, &self.path).and_then(|()| {
+            let file =
+                files::open_regular_file(&self.path, OpenOptions::new().read(true).write(true));
             self.file = file.map_err(|e| self.io_error("open", &e))?;
             self.is_header_damaged = false;
-            self.lost = lost;
-            self.recover(|value, _| value.len(), |size| *size).map(drop)
+            self.dropped_damage = lost;
+            self.scan_and_recover(|value, _| value.len(), |size| *size).map(drop)
         });
-        self.failed = swapped.as_ref().err().cloned();
+        self.fatal_error = swapped.as_ref().err().cloned();
         swapped
     }
 
-    fn copy_damaged(&self, aside: &Path) -> io::Result<()> {
-        files::remove(aside)?;
-        let mut to =
-            files::open(aside, OpenOptions::new().write(true).create_new(true).mode(0o600))?;
-        let mut from = files::open(&self.path, OpenOptions::new().read(true))?;
+    fn copy_damaged_journal(&self, copy_path: &Path) -> io::Result<()> {
+        files::remove_if_exists(copy_path)?;
+        let mut to = files::open_regular_file(
+            copy_path,
+            OpenOptions::new().write(true).create_new(true).mode(0o600),
+        )?;
+        let mut from = files::open_regular_file(&self.path, OpenOptions::new().read(true))?;
         io::copy(&mut from, &mut to).map(drop)
     }
 
-    fn build_state(&self, contents: JournalContents<Value>) -> RecoveredState {
+    fn build_recovered_state(&self, contents: JournalContents<Value>) -> RecoveredState {
         let mut image = into_recovered_state(contents);
         image.damage.header = self.is_header_damaged;
         image
     }
 
     /// Returns the damage found by a scan of the file.
-    fn damage<V>(&self, replay: &Replay<V>) -> Damage {
+    fn damage_from_replay<V>(&self, replay: &Replay<V>) -> Damage {
         let mut damage = replay.contents.damage();
         // Every commit before `self.end` was acknowledged. If the scan stops earlier, the rest is
         // corrupt and not just an interrupted write.
@@ -283,7 +297,7 @@ impl Journal {
     }
 
     /// Writes `node.about` with the journal's owner and commit count.
-    fn write_about(&self, commit: u64) -> Result<(), StoreError> {
+    fn write_node_info_file(&self, commit: u64) -> Result<(), StoreError> {
         match (&self.label, self.owner) {
             (Some(label), Some(node)) => {
                 let about = NodeInfoFile { node, commit, label: label.clone() };
@@ -294,7 +308,7 @@ impl Journal {
     }
 
     /// Appends the encoded records of one commit and syncs them.
-    fn append(&mut self, out: &[u8]) -> Result<(), StoreError> {
+    fn append_commit(&mut self, out: &[u8]) -> Result<(), StoreError> {
         if let Err(error) = self.file.write_all_at(out, self.end) {
             let error = self.io_error("write", &error);
             // Running out of space is recoverable without a restart, provided that the partial
@@ -304,13 +318,13 @@ impl Journal {
                 StoreError::Failed { failure: Failure::Full | Failure::TooLarge, .. }
             );
             if !is_recoverable || self.file.set_len(self.end).is_err() {
-                self.failed = Some(error.clone());
+                self.fatal_error = Some(error.clone());
             }
             return Err(error);
         }
         if let Err(error) = self.file.sync_data() {
             let error = self.io_error("sync", &error);
-            self.failed = Some(error.clone());
+            self.fatal_error = Some(error.clone());
             return Err(error);
         }
         self.end += out.len() as u64;
@@ -319,7 +333,7 @@ impl Journal {
     }
 
     fn io_error(&self, attempt: &'static str, error: &io::Error) -> StoreError {
-        StoreError::io(attempt, &self.path, error)
+        StoreError::from_io(attempt, &self.path, error)
     }
 
     /// Returns the data directory.
@@ -330,13 +344,13 @@ impl Journal {
 
 impl Disk for Journal {
     fn load(&mut self) -> Result<RecoveredState, StoreError> {
-        let scanned = scan(&self.file, self.end, |value, _| value.into())
+        let scanned = scan_journal(&self.file, self.end, |value, _| value.into())
             .map_err(|e| self.io_error("read", &e))?;
-        Ok(self.build_state(scanned.replay.contents))
+        Ok(self.build_recovered_state(scanned.replay.contents))
     }
 
     fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
-        if let Some(error) = &self.failed {
+        if let Some(error) = &self.fatal_error {
             return Err(error.clone());
         }
         let Some(last) = writes.len().checked_sub(1) else { return Ok(()) };
@@ -345,28 +359,29 @@ impl Disk for Journal {
         let mut out = Vec::with_capacity(size);
         for (index, write) in writes.iter().enumerate() {
             let (subject, value) = record::subject_and_value(write)?;
-            let place = RecordPosition {
+            let position = RecordPosition {
                 commit: self.commit + 1,
                 index: u32::try_from(index).expect("a group is bounded by GROUP_BYTES_MAX"),
                 last: index == last,
             };
-            record::append(&mut out, self.end, place, &subject, &value);
+            record::append_record(&mut out, self.end, position, &subject, &value);
         }
-        self.is_marked = false;
-        self.append(&out)?;
+        self.has_close_marker = false;
+        self.append_commit(&out)?;
         writes.iter().for_each(|write| self.live.record_write(write));
         if writes.iter().any(|write| matches!(write, Write::Mended | Write::ClearReplica)) {
-            self.lost = Damage::default();
+            self.dropped_damage = Damage::default();
         }
         Ok(())
     }
 
     fn check(&mut self) -> Result<Report, StoreError> {
         let scanned =
-            scan(&self.file, self.end, |_, _| ()).map_err(|e| self.io_error("read", &e))?;
-        let mut damage = self.damage(&scanned.replay);
+            scan_journal(&self.file, self.end, |_, _| ()).map_err(|e| self.io_error("read", &e))?;
+        let mut damage = self.damage_from_replay(&scanned.replay);
         let mut header = [0; HEADER_LEN];
-        let read = read_up_to(&self.file, &mut header).map_err(|e| self.io_error("read", &e))?;
+        let read =
+            read_file_start(&self.file, &mut header).map_err(|e| self.io_error("read", &e))?;
         damage.header = match Header::parse(&header[..read]) {
             Header::Current(node) => Some(node) != self.owner,
             _ => true,
@@ -376,24 +391,30 @@ impl Disk for Journal {
 
     fn copy_to(&mut self, path: &Path) -> Result<Damage, StoreError> {
         let scanned =
-            scan(&self.file, self.end, |_, l| l).map_err(|e| self.io_error("read", &e))?;
+            scan_journal(&self.file, self.end, |_, l| l).map_err(|e| self.io_error("read", &e))?;
         let owner = self.owner.unwrap_or(NodeId([0; 32]));
-        create(path, &owner, self.commit, &scanned.replay.contents, |located: &ValueLocation| {
-            let mut bytes = vec![0; located.len];
-            self.file.read_exact_at(&mut bytes, located.at)?;
-            Ok(bytes.into())
-        })?;
-        let damage = self.damage(&scanned.replay);
-        Ok(if damage.is_none() { self.lost.clone() } else { damage })
+        write_journal_file(
+            path,
+            &owner,
+            self.commit,
+            &scanned.replay.contents,
+            |located: &ValueLocation| {
+                let mut bytes = vec![0; located.len];
+                self.file.read_exact_at(&mut bytes, located.at)?;
+                Ok(bytes.into())
+            },
+        )?;
+        let damage = self.damage_from_replay(&scanned.replay);
+        Ok(if damage.is_none() { self.dropped_damage.clone() } else { damage })
     }
 
     fn tidy(&mut self) -> Result<(), StoreError> {
         let grown = self.end > self.rewrite_threshold && self.end / 2 > self.live.bytes();
         let waits = self.rewrite_failed && self.end <= self.rewrite_threshold;
-        if self.failed.is_some() || waits || !(grown || self.damaged) {
+        if self.fatal_error.is_some() || waits || !(grown || self.damaged) {
             return Ok(());
         }
-        let rewritten = self.rewrite();
+        let rewritten = self.rewrite_live_records();
         self.rewrite_failed = rewritten.is_err();
         self.rewrite_threshold = match rewritten {
             Ok(()) => COMPACT_BYTES_MIN,
@@ -403,9 +424,9 @@ impl Disk for Journal {
     }
 
     fn compact(&mut self) -> Result<(), StoreError> {
-        match &self.failed {
+        match &self.fatal_error {
             Some(error) => Err(error.clone()),
-            None => self.rewrite(),
+            None => self.rewrite_live_records(),
         }
     }
 
@@ -415,67 +436,69 @@ impl Disk for Journal {
 
     fn label(&mut self, label: &Label) -> Result<(), StoreError> {
         self.label = Some(label.clone());
-        self.write_about(self.commit)
+        self.write_node_info_file(self.commit)
     }
 
     fn rebind(&mut self, node: &NodeId) -> Result<(), StoreError> {
         let before = self.owner.replace(*node);
-        let rebound = self.rewrite();
-        if rebound.is_err() && self.failed.is_none() {
+        let rebound = self.rewrite_live_records();
+        if rebound.is_err() && self.fatal_error.is_none() {
             self.owner = before;
         }
         // Drop the label and delete `node.about`, because both describe the previous owner.
         self.label = None;
         let about = self.folder.path().join(node_info::NAME);
-        rebound
-            .and_then(|()| files::remove(&about).map_err(|e| StoreError::io("remove", &about, &e)))
+        rebound.and_then(|()| {
+            files::remove_if_exists(&about).map_err(|e| StoreError::from_io("remove", &about, &e))
+        })
     }
 
     fn close(&mut self) -> Result<(), StoreError> {
-        if self.failed.is_none() && !self.is_marked {
+        if self.fatal_error.is_none() && !self.has_close_marker {
             self.truncate_torn_tail()?;
             let before = self.commit;
             let mut out = Vec::new();
-            let place = RecordPosition { commit: before + 1, index: 0, last: true };
-            record::append(&mut out, self.end, place, &RecordSubject::Mark, &[]);
-            self.append(&out)?;
-            self.is_marked = true;
+            let position = RecordPosition { commit: before + 1, index: 0, last: true };
+            record::append_record(&mut out, self.end, position, &RecordSubject::Mark, &[]);
+            self.append_commit(&out)?;
+            self.has_close_marker = true;
             // `node.about` gets the commit count without the close marker. Otherwise a lost marker
             // would be reported as a lost commit.
-            self.write_about(before)?;
+            self.write_node_info_file(before)?;
         }
         Ok(())
     }
 }
 
 /// Reads the contents of a journal file that is no longer written to.
-pub(super) fn read(path: &Path) -> io::Result<RecoveredState> {
-    let file = files::open(path, OpenOptions::new().read(true))?;
-    let scanned = scan(&file, file.metadata()?.len(), |value, _| value.into())?;
+pub(super) fn read_journal_file(path: &Path) -> io::Result<RecoveredState> {
+    let file = files::open_regular_file(path, OpenOptions::new().read(true))?;
+    let scanned = scan_journal(&file, file.metadata()?.len(), |value, _| value.into())?;
     Ok(into_recovered_state(scanned.replay.contents))
 }
 
 /// Durably writes a new journal file. Each record is its own commit, so that damage to one does not
 /// affect the others. A final marker shows that the file is complete. Commit numbers continue from
 /// `last_commit`, so they never decrease.
-pub(super) fn create<V>(
+pub(super) fn write_journal_file<V>(
     path: &Path,
     owner: &NodeId,
-    before: u64,
+    last_commit: u64,
     contents: &JournalContents<V>,
     mut fetch: impl FnMut(&V) -> io::Result<Value>,
 ) -> Result<(), StoreError> {
     let mut attempt = || -> io::Result<()> {
         let mut options = OpenOptions::new();
-        let file = files::open(path, options.write(true).create_new(true).mode(0o600))?;
+        let file =
+            files::open_regular_file(path, options.write(true).create_new(true).mode(0o600))?;
         let mut out = BufWriter::new(&file);
         out.write_all(&Header::encode(owner))?;
-        let (mut at, mut commit) = (HEADER_LEN as u64, before);
+        let (mut at, mut commit) = (HEADER_LEN as u64, last_commit);
         let mut put = |subject: RecordSubject, value: &[u8]| {
             let mut bytes = Vec::new();
             commit += 1;
-            let place = RecordPosition { commit, index: 0, last: true };
-            record::append(&mut bytes, at, place, &subject, value);
+            let position = RecordPosition { commit, index: 0, last: true };
+            record::append_record(&mut bytes, at, position, &subject, value);
             at += bytes.len() as u64;
             out.write_all(&bytes)
         };
@@ -487,10 +510,10 @@ pub(super) fn create<V>(
             put(RecordSubject::Put(*dot), &fetch(value)?)?;
         }
         let floor = contents.watermark(&mut fetch)?;
-        for (writer, seq) in contents.seen(&floor) {
+        for (writer, seq) in contents.version_vector(&floor) {
             put(RecordSubject::Seen(writer, seq), &[])?;
         }
-        for (writer, tally) in contents.tallies(&floor) {
+        for (writer, tally) in contents.signed_heads(&floor) {
             put(RecordSubject::Tally(*writer), &fetch(tally)?)?;
         }
         if floor != GcWatermark::default() {
@@ -504,15 +527,15 @@ pub(super) fn create<V>(
         file.sync_all()?;
         files::sync_parent_dir(path)
     };
-    attempt().map_err(|e| StoreError::io("create", path, &e))
+    attempt().map_err(|e| StoreError::from_io("create", path, &e))
 }
 
 /// Converts replayed contents into the recovered state.
 pub(super) fn into_recovered_state(contents: JournalContents<Value>) -> RecoveredState {
     let floor = contents.watermark(|value| Ok(value.clone())).unwrap_or_default();
     RecoveredState {
-        seen: contents.seen(&floor),
-        tallies: contents.tallies(&floor).map(|(_, tally)| tally.clone()).collect(),
+        seen: contents.version_vector(&floor),
+        tallies: contents.signed_heads(&floor).map(|(_, tally)| tally.clone()).collect(),
         floor,
         damage: contents.damage(),
         changes: contents.changes.into_values().collect(),
@@ -521,14 +544,14 @@ pub(super) fn into_recovered_state(contents: JournalContents<Value>) -> Recovere
 }
 
 /// Renames a file and syncs its directory.
-pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
+pub(super) fn rename_durably(from: &Path, to: &Path) -> Result<(), StoreError> {
     fs::rename(from, to)
         .and_then(|()| files::sync_parent_dir(to))
-        .map_err(|e| StoreError::io("create", to, &e))
+        .map_err(|e| StoreError::from_io("create", to, &e))
 }
 
 /// Reads from the start of a file until `bytes` is full or the file ends.
-fn read_up_to(file: &File, bytes: &mut [u8]) -> io::Result<usize> {
+fn read_file_start(file: &File, bytes: &mut [u8]) -> io::Result<usize> {
     let mut read = 0;
     loop {
         match file.read_at(&mut bytes[read..], read as u64)? {

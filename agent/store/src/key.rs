@@ -50,10 +50,11 @@ pub(super) enum KeyFile {
 impl KeyFile {
     /// Reads and classifies the key file at `path`.
     pub(super) fn read(path: &Path) -> Result<Self, StoreError> {
-        let bytes = files::read_small(path).map_err(|e| StoreError::io("read", path, &e))?;
+        let bytes =
+            files::read_small_file(path).map_err(|e| StoreError::from_io("read", path, &e))?;
         Ok(match bytes {
             None => Self::Missing,
-            Some(bytes) => match parse(&bytes) {
+            Some(bytes) => match parse_key(&bytes) {
                 Some(key) => Self::Intact(Box::new(key)),
                 None if is_legacy_format(&bytes) => Self::Legacy,
                 None => Self::Damaged,
@@ -62,7 +63,7 @@ impl KeyFile {
     }
 
     /// Returns the key if it is intact and belongs to `node`.
-    pub(super) fn key_of(&self, node: &NodeId) -> Option<&Keypair> {
+    pub(super) fn key_for_node(&self, node: &NodeId) -> Option<&Keypair> {
         match self {
             Self::Intact(key) if key.node_id() == *node => Some(key),
             _ => None,
@@ -90,10 +91,10 @@ impl NewKey {
         let mut seed = [0; 32];
         SystemRandom::new().fill(&mut seed).map_err(|_| {
             let none = io::Error::other("the operating system gave no random bytes");
-            StoreError::io("create", &folder.join(PENDING_NAME), &none)
+            StoreError::from_io("create", &folder.join(PENDING_NAME), &none)
         })?;
         let key = Keypair::from_seed(seed);
-        prepare(folder, &key)?;
+        write_pending_key(folder, &key)?;
         Ok(Self { key, folder: folder.to_owned() })
     }
 
@@ -108,49 +109,51 @@ impl NewKey {
     /// # Errors
     /// [`StoreError`]; the next start then completes the change.
     pub fn publish(self) -> Result<(Keypair, Option<PathBuf>), StoreError> {
-        let kept = publish(&self.folder)?;
-        Ok((self.key, kept))
+        let old_key_path = activate_pending_key(&self.folder)?;
+        Ok((self.key, old_key_path))
     }
 }
 
 /// Writes a key beside the current one, for [`publish`] to rename.
-pub(super) fn prepare(folder: &Path, key: &Keypair) -> Result<(), StoreError> {
+pub(super) fn write_pending_key(folder: &Path, key: &Keypair) -> Result<(), StoreError> {
     let path = folder.join(PENDING_NAME);
-    files::replace(&path, &folder.join(PARTIAL), serialize(key).as_bytes())
-        .map_err(|e| StoreError::io("create", &path, &e))
+    files::replace_atomically(&path, &folder.join(PARTIAL), serialize_key(key).as_bytes())
+        .map_err(|e| StoreError::from_io("create", &path, &e))
 }
 
 /// Renames the new key to its final name. The previous key is kept permanently under another name.
-pub(super) fn publish(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
-    let (path, fresh) = (folder.join(NAME), folder.join(PENDING_NAME));
-    let kept = archive_current(folder)?;
-    fs::rename(&fresh, &path)
+pub(super) fn activate_pending_key(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
+    let (path, pending_path) = (folder.join(NAME), folder.join(PENDING_NAME));
+    let old_key_path = archive_current_key(folder)?;
+    fs::rename(&pending_path, &path)
         .and_then(|()| files::sync_parent_dir(&path))
-        .map_err(|e| StoreError::io("create", &path, &e))?;
-    Ok(kept)
+        .map_err(|e| StoreError::from_io("create", &path, &e))?;
+    Ok(old_key_path)
 }
 
 /// Moves the key file, whatever its contents, to the first unused name for a replaced key.
-pub(super) fn archive_current(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
+pub(super) fn archive_current_key(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
     let path = folder.join(NAME);
-    let fail = |e: io::Error| StoreError::io("keep", &path, &e);
+    let fail = |e: io::Error| StoreError::from_io("keep", &path, &e);
     if !files::exists(&path).map_err(fail)? {
         return Ok(None);
     }
     for number in 1..=OLD_KEYS_MAX {
         let suffix = if number == 1 { String::new() } else { format!("-{number}") };
-        let kept = folder.join(format!("{OLD_NAME}{suffix}"));
-        if !files::exists(&kept).map_err(fail)? {
-            fs::rename(&path, &kept).and_then(|()| files::sync_parent_dir(&kept)).map_err(fail)?;
-            return Ok(Some(kept));
+        let old_key_path = folder.join(format!("{OLD_NAME}{suffix}"));
+        if !files::exists(&old_key_path).map_err(fail)? {
+            fs::rename(&path, &old_key_path)
+                .and_then(|()| files::sync_parent_dir(&old_key_path))
+                .map_err(fail)?;
+            return Ok(Some(old_key_path));
         }
     }
     let full = io::Error::other(format!("{OLD_KEYS_MAX} old keys are kept beside it: remove some"));
-    Err(StoreError::io("replace", &path, &full))
+    Err(StoreError::from_io("replace", &path, &full))
 }
 
 /// Serializes a key in the key file format.
-pub(super) fn serialize(key: &Keypair) -> String {
+pub(super) fn serialize_key(key: &Keypair) -> String {
     let seed = HEXLOWER.encode(&key.seed());
     let node = key.node_id();
     files::with_checksum(
@@ -160,7 +163,7 @@ pub(super) fn serialize(key: &Keypair) -> String {
 }
 
 /// Parses a key file, or returns `None` if its checksum is wrong.
-pub(super) fn parse(bytes: &[u8]) -> Option<Keypair> {
+pub(super) fn parse_key(bytes: &[u8]) -> Option<Keypair> {
     let text = files::verify_checksum(NAME, bytes)?;
     let seed = text.lines().find_map(|line| line.strip_prefix("seed "))?;
     let seed = HEXLOWER.decode(seed.as_bytes()).ok()?.try_into().ok()?;
@@ -184,12 +187,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::open(dir.path()).unwrap();
         fs::write(dir.path().join(PARTIAL), "half").unwrap();
-        let made = NewKey::prepare(folder.path()).unwrap();
+        let new_key = NewKey::prepare(folder.path()).unwrap();
         assert!(KeyFile::read(&dir.path().join(NAME)).unwrap().is_missing());
-        let (key, kept) = made.publish().unwrap();
+        let (key, kept) = new_key.publish().unwrap();
         assert_eq!(kept, None);
         let found = KeyFile::read(&dir.path().join(NAME)).unwrap();
-        assert_eq!(found.key_of(&key.node_id()).unwrap().seed(), key.seed());
+        assert_eq!(found.key_for_node(&key.node_id()).unwrap().seed(), key.seed());
         assert_eq!(fs::metadata(dir.path().join(NAME)).unwrap().mode() & 0o777, 0o600);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "the lock and the key");
     }
@@ -209,7 +212,7 @@ mod tests {
         }
         for (path, key) in &kept {
             let found = KeyFile::read(path).unwrap();
-            assert!(found.key_of(&key.node_id()).is_some(), "{}", path.display());
+            assert!(found.key_for_node(&key.node_id()).is_some(), "{}", path.display());
         }
     }
 
@@ -221,7 +224,7 @@ mod tests {
         NewKey::prepare(folder.path()).unwrap().publish().unwrap();
         let path = dir.path().join(NAME);
         let whole = fs::read(&path).unwrap();
-        let is_damaged = |bytes: &[u8]| parse(bytes).is_none() && !is_legacy_format(bytes);
+        let is_damaged = |bytes: &[u8]| parse_key(bytes).is_none() && !is_legacy_format(bytes);
         for bit in 0..whole.len() * 8 {
             let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -45,7 +45,8 @@ use peerage_types::id::NodeId;
 
 pub use archive::BACKUPS_MAX;
 pub use backup::{
-    Backup, BackupReadError, forget_received, keep_received, receive, received_dir, strip_received,
+    Backup, BackupReadError, backup_upload_dir, forget_received, keep_received, receive,
+    strip_received,
 };
 pub use data_dir::{ArchivedNodeData, DataDir};
 pub use error::{Failure, StoreError};

@@ -17,7 +17,7 @@ pub(super) struct LiveBytes {
     meta: HashMap<String, u64>,
     /// The size of the last record that holds the whole garbage-collection watermark. Incremental
     /// updates to the watermark are not counted, since compaction merges them.
-    floor: u64,
+    watermark_bytes: u64,
     bytes: u64,
 }
 
@@ -36,14 +36,17 @@ impl ChangeSizes {
         self.0.get_mut(&dot.writer)?.remove(&dot.seq).map(u64::from)
     }
 
-    fn sum(&self) -> u64 {
+    fn total_bytes(&self) -> u64 {
         self.0.values().flat_map(BTreeMap::values).copied().map(u64::from).sum()
     }
 }
 
 impl LiveBytes {
     /// Computes the live sizes from scanned contents. `len` returns the length of a value.
-    pub(super) fn of<V>(contents: &JournalContents<V>, len: impl Fn(&V) -> usize) -> Self {
+    pub(super) fn from_contents<V>(
+        contents: &JournalContents<V>,
+        len: impl Fn(&V) -> usize,
+    ) -> Self {
         let size = |value: &V| (HEAD_AND_KEY_MAX + len(value)) as u64;
         let mut changes = ChangeSizes::default();
         for (dot, value) in &contents.changes {
@@ -52,33 +55,37 @@ impl LiveBytes {
         let meta: HashMap<_, _> =
             contents.meta.iter().map(|(name, value)| (name.clone(), size(value))).collect();
         let floor = contents.watermark_record().map_or(0, size);
-        let bytes = changes.sum() + meta.values().sum::<u64>() + floor;
-        Self { changes, meta, floor, bytes }
+        let bytes = changes.total_bytes() + meta.values().sum::<u64>() + floor;
+        Self { changes, meta, watermark_bytes: floor, bytes }
     }
 
     /// Accounts for a committed write.
     pub(super) fn record_write(&mut self, write: &Write) {
         let size = |len: usize| (HEAD_AND_KEY_MAX + len) as u64;
         let mut put = |dot: Dot, len: usize| (size(len), self.changes.insert(dot, size(len)));
-        let (added, gone) = match write {
+        let (added, removed) = match write {
             Write::Replica(StoreOp::Put(change)) => put(change.dot, change.size_bytes()),
             Write::Replica(StoreOp::Forget(dot)) => (0, self.changes.remove(dot)),
             Write::Replica(StoreOp::Seen(..) | StoreOp::Tally(_) | StoreOp::Cut(_))
             | Write::Mended => (0, None),
             Write::Replica(StoreOp::Floor(floor)) => {
                 let size = size(floor.encode().len());
-                (size, Some(std::mem::replace(&mut self.floor, size)))
+                (size, Some(std::mem::replace(&mut self.watermark_bytes, size)))
             }
             Write::Meta { name, value } => {
                 let size = size(value.len());
                 (size, self.meta.insert((*name).to_owned(), size))
             }
             Write::MetaDelete { name } => (0, self.meta.remove(*name)),
-            Write::ClearReplica => {
-                (0, Some(mem::take(&mut self.changes).sum() + mem::take(&mut self.floor)))
-            }
+            Write::ClearReplica => (
+                0,
+                Some(
+                    mem::take(&mut self.changes).total_bytes()
+                        + mem::take(&mut self.watermark_bytes),
+                ),
+            ),
         };
-        self.bytes = self.bytes + added - gone.unwrap_or(0);
+        self.bytes = self.bytes + added - removed.unwrap_or(0);
     }
 
     /// Returns the total size of the live records, in bytes.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use peerage_types::id::NodeId;
 
-use super::journal::{create, into_recovered_state};
+use super::journal::{into_recovered_state, write_journal_file};
 use super::record::{self, Value};
 use super::replay::JournalContents;
 use super::{Damage, Disk, RecoveredState, Report, StoreError, Write};
@@ -53,7 +53,7 @@ impl Disk for MemoryDisk {
         }
         let mut state = self.lock();
         for (subject, value) in parts {
-            state.contents.apply(subject, Some((&*value).into()));
+            state.contents.apply_record(subject, Some((&*value).into()));
         }
         state.commits += 1;
         Ok(())
@@ -70,7 +70,9 @@ impl Disk for MemoryDisk {
         let state = self.lock();
         // The copy gets an all-zero node id as its owner. The owner only guards against mixed-up
         // data directories, which simulated hosts do not have.
-        create(path, &NodeId([0; 32]), state.commits, &state.contents, |value| Ok(value.clone()))?;
+        write_journal_file(path, &NodeId([0; 32]), state.commits, &state.contents, |value| {
+            Ok(value.clone())
+        })?;
         Ok(state.contents.damage())
     }
 

@@ -51,7 +51,8 @@ impl NodeInfoFile {
     /// Reads the file from the data directory. A missing or damaged file is not an error.
     pub(super) fn read(folder: &Path) -> Result<NodeInfoState, StoreError> {
         let path = folder.join(NAME);
-        let bytes = files::read_small(&path).map_err(|e| StoreError::io("read", &path, &e))?;
+        let bytes =
+            files::read_small_file(&path).map_err(|e| StoreError::from_io("read", &path, &e))?;
         Ok(match bytes {
             None => NodeInfoState::Missing,
             Some(bytes) => {
@@ -63,8 +64,8 @@ impl NodeInfoFile {
     /// Replaces the file atomically.
     pub(super) fn write(&self, folder: &Path) -> Result<(), StoreError> {
         let path = folder.join(NAME);
-        files::replace(&path, &folder.join(TEMP_NAME), self.to_text().as_bytes())
-            .map_err(|e| StoreError::io("write", &path, &e))
+        files::replace_atomically(&path, &folder.join(TEMP_NAME), self.to_text().as_bytes())
+            .map_err(|e| StoreError::from_io("write", &path, &e))
     }
 
     fn to_text(&self) -> String {

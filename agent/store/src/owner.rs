@@ -54,13 +54,14 @@ pub(super) fn describe_owner(
         _ => None,
     };
     let node = owner.or_else(|| about.map(|about| about.node))?;
-    let description = about.map(|NodeInfoFile { label, .. }| describe_from_label(&node, label));
+    let description =
+        about.map(|NodeInfoFile { label, .. }| describe_owner_from_label(&node, label));
     description
-        .or_else(|| Some(describe_from_changes(image?, &node)))
+        .or_else(|| Some(describe_owner_from_changes(image?, &node)))
         .or_else(|| Some(format!("node {}", node.short())))
 }
 
-fn describe_from_label(node: &NodeId, label: &Label) -> String {
+fn describe_owner_from_label(node: &NodeId, label: &Label) -> String {
     let at = match &label.datacenter {
         Some((id, name)) => format!("a member of the Data Center {name} ({})", id.short()),
         None => "in no Data Center".into(),
@@ -68,7 +69,7 @@ fn describe_from_label(node: &NodeId, label: &Label) -> String {
     format!("{} ({}), {at}", label.name, node.short())
 }
 
-fn describe_from_changes(image: &RecoveredState, node: &NodeId) -> String {
+fn describe_owner_from_changes(image: &RecoveredState, node: &NodeId) -> String {
     // Loading a replica requires a key pair. A dummy one is enough, because nothing is signed here.
     let reader = Keypair::from_seed([0; 32]);
     let now = Now { mono: std::time::Duration::ZERO, wall_ms: 0 };
@@ -78,7 +79,7 @@ fn describe_from_changes(image: &RecoveredState, node: &NodeId) -> String {
         Some((RecoveredCluster { replica, roster }, member)) => {
             let datacenter = (replica.datacenter(), roster.datacenter_name.clone());
             let was = Label { name: member.name.clone(), boot: 0, datacenter: Some(datacenter) };
-            describe_from_label(node, &was)
+            describe_owner_from_label(node, &was)
         }
         None => format!("node {}", node.short()),
     }

@@ -111,7 +111,7 @@ impl RecordHeader {
         let fixed = bytes.get(..HEAD_LEN)?;
         let (kind, last) = (Kind::parse(fixed[4])?, fixed[5]);
         let key_len = usize::from(u16::from_be_bytes([fixed[6], fixed[7]]));
-        let value_len = u32::from_be_bytes(array(&fixed[..4])) as usize;
+        let value_len = u32::from_be_bytes(to_byte_array(&fixed[..4])) as usize;
         // The cheap checks come before the checksum, because a scan calls this at every byte offset
         // of a damaged region.
         if last > 1 || value_len > VALUE_BYTES_MAX || !kind.is_valid_key_len(key_len) {
@@ -123,20 +123,20 @@ impl RecordHeader {
         }
         Some(Self {
             position: RecordPosition {
-                commit: u64::from_be_bytes(array(&fixed[8..16])),
-                index: u32::from_be_bytes(array(&fixed[16..20])),
+                commit: u64::from_be_bytes(to_byte_array(&fixed[8..16])),
+                index: u32::from_be_bytes(to_byte_array(&fixed[16..20])),
                 last: last == 1,
             },
             subject: RecordSubject::parse(kind, key)?,
             len: HEAD_LEN + key_len,
             value_len,
-            value_sum: array(&fixed[20..28]),
+            value_sum: to_byte_array(&fixed[20..28]),
         })
     }
 
     /// Returns whether `value` matches the value checksum.
-    pub(super) fn matches(&self, value: &[u8]) -> bool {
-        checksum(value) == self.value_sum
+    pub(super) fn matches_value_checksum(&self, value: &[u8]) -> bool {
+        value_checksum(value) == self.value_sum
     }
 }
 
@@ -186,7 +186,7 @@ impl RecordSubject {
             Kind::MetaDelete => Self::MetaDelete(String::from_utf8(key.to_vec()).ok()?),
             Kind::ClearReplica => Self::ClearReplica,
             Kind::Mark => Self::Mark,
-            Kind::Owner => Self::Owner(NodeId(array(key))),
+            Kind::Owner => Self::Owner(NodeId(to_byte_array(key))),
             Kind::Lost => Self::Lost(String::from_utf8(key.to_vec()).ok()?),
             Kind::Gap => Self::Gap,
             Kind::Repaired => Self::Repaired,
@@ -198,9 +198,9 @@ impl RecordSubject {
 
     fn kind_and_key(&self) -> (Kind, Vec<u8>) {
         match self {
-            Self::Put(dot) => (Kind::Put, dot_key(dot.writer, dot.seq)),
-            Self::Forget(dot) => (Kind::Forget, dot_key(dot.writer, dot.seq)),
-            Self::Seen(writer, seq) => (Kind::Seen, dot_key(*writer, *seq)),
+            Self::Put(dot) => (Kind::Put, encode_dot_key(dot.writer, dot.seq)),
+            Self::Forget(dot) => (Kind::Forget, encode_dot_key(dot.writer, dot.seq)),
+            Self::Seen(writer, seq) => (Kind::Seen, encode_dot_key(*writer, *seq)),
             Self::Meta(name) => (Kind::Meta, name.as_bytes().to_vec()),
             Self::MetaDelete(name) => (Kind::MetaDelete, name.as_bytes().to_vec()),
             Self::ClearReplica => (Kind::ClearReplica, Vec::new()),
@@ -211,7 +211,7 @@ impl RecordSubject {
             Self::Repaired => (Kind::Repaired, Vec::new()),
             Self::Floor => (Kind::Floor, Vec::new()),
             Self::Cut => (Kind::Cut, Vec::new()),
-            Self::Tally(writer) => (Kind::Tally, writer_key(*writer)),
+            Self::Tally(writer) => (Kind::Tally, encode_writer_key(*writer)),
         }
     }
 }
@@ -269,7 +269,7 @@ pub(super) fn estimate_size(write: &Write) -> Result<usize, StoreError> {
 }
 
 /// Appends a record to `out`, whose first byte will be at file offset `base`.
-pub(super) fn append(
+pub(super) fn append_record(
     out: &mut Vec<u8>,
     base: u64,
     position: RecordPosition,
@@ -287,7 +287,7 @@ pub(super) fn append(
     out.extend_from_slice(&key_len.to_be_bytes());
     out.extend_from_slice(&position.commit.to_be_bytes());
     out.extend_from_slice(&position.index.to_be_bytes());
-    out.extend_from_slice(&checksum(value));
+    out.extend_from_slice(&value_checksum(value));
     let head = header_checksum(at, &out[start..], &key);
     out.extend_from_slice(&head);
     out.extend_from_slice(&key);
@@ -299,31 +299,34 @@ pub(super) type Value = Arc<[u8]>;
 
 fn header_checksum(at: u64, fixed: &[u8], key: &[u8]) -> [u8; 8] {
     // Covering the format version keeps a record of one format from parsing as another.
-    array(&sha256(&[&FORMAT.to_be_bytes(), &at.to_be_bytes(), fixed, key])[..8])
+    to_byte_array(&sha256(&[&FORMAT.to_be_bytes(), &at.to_be_bytes(), fixed, key])[..8])
 }
 
-fn checksum(bytes: &[u8]) -> [u8; 8] {
-    array(&sha256(&[bytes])[..8])
+fn value_checksum(bytes: &[u8]) -> [u8; 8] {
+    to_byte_array(&sha256(&[bytes])[..8])
 }
 
-fn writer_key(writer: Writer) -> Vec<u8> {
+fn encode_writer_key(writer: Writer) -> Vec<u8> {
     [&writer.node.0[..], &writer.incarnation.to_be_bytes()].concat()
 }
 
 fn parse_writer(key: &[u8]) -> Writer {
-    let incarnation = u64::from_be_bytes(array(&key[32..WRITER_LEN]));
-    Writer { node: NodeId(array(&key[..32])), incarnation }
+    let incarnation = u64::from_be_bytes(to_byte_array(&key[32..WRITER_LEN]));
+    Writer { node: NodeId(to_byte_array(&key[..32])), incarnation }
 }
 
-fn dot_key(writer: Writer, seq: u64) -> Vec<u8> {
-    [&writer_key(writer)[..], &seq.to_be_bytes()].concat()
+fn encode_dot_key(writer: Writer, seq: u64) -> Vec<u8> {
+    [&encode_writer_key(writer)[..], &seq.to_be_bytes()].concat()
 }
 
 fn parse_dot(key: &[u8]) -> Dot {
-    Dot { writer: parse_writer(key), seq: u64::from_be_bytes(array(&key[WRITER_LEN..DOT_LEN])) }
+    Dot {
+        writer: parse_writer(key),
+        seq: u64::from_be_bytes(to_byte_array(&key[WRITER_LEN..DOT_LEN])),
+    }
 }
 
-fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
+fn to_byte_array<const N: usize>(bytes: &[u8]) -> [u8; N] {
     bytes.try_into().expect("the caller sliced as many bytes as it asks for")
 }
 
@@ -337,10 +340,12 @@ mod tests {
     fn record_parses_only_at_its_own_offset() {
         let position = RecordPosition { commit: 3, index: 1, last: true };
         let mut out = Vec::new();
-        append(&mut out, 100, position, &RecordSubject::Meta("boot".into()), b"7");
+        append_record(&mut out, 100, position, &RecordSubject::Meta("boot".into()), b"7");
         let head = RecordHeader::parse(&out, 100).unwrap();
         assert_eq!((head.position, &head.subject), (position, &RecordSubject::Meta("boot".into())));
-        assert!(head.matches(&out[head.len..]) && !head.matches(b"8"));
+        assert!(
+            head.matches_value_checksum(&out[head.len..]) && !head.matches_value_checksum(b"8")
+        );
         assert_eq!(RecordHeader::parse(&out, 101), None);
     }
 

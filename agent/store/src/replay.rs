@@ -24,18 +24,18 @@ pub(super) struct JournalContents<V> {
     pub(super) owner: Option<NodeId>,
     /// Whether a marker record was read. Every new journal ends with one, so a file without any has
     /// been truncated.
-    pub(super) marked: bool,
+    pub(super) has_marker: bool,
     seen: BTreeMap<Writer, u64>,
     /// For each writer whose latest change was discarded: the signed id and hash of that change.
-    tallies: BTreeMap<Writer, V>,
+    heads_by_writer: BTreeMap<Writer, V>,
     /// The last full GC watermark record.
     floor: Option<V>,
     /// The garbage-collection rounds recorded after the last full watermark record.
     gc_rounds: Vec<V>,
-    lost_floor: bool,
+    is_watermark_lost: bool,
     lost_changes: BTreeSet<Dot>,
     lost_meta: BTreeSet<String>,
-    unnamed: usize,
+    unidentified_regions: usize,
 }
 
 impl<V> Default for JournalContents<V> {
@@ -44,22 +44,22 @@ impl<V> Default for JournalContents<V> {
             changes: BTreeMap::new(),
             meta: BTreeMap::new(),
             owner: None,
-            marked: false,
+            has_marker: false,
             seen: BTreeMap::new(),
-            tallies: BTreeMap::new(),
+            heads_by_writer: BTreeMap::new(),
             floor: None,
             gc_rounds: Vec::new(),
-            lost_floor: false,
+            is_watermark_lost: false,
             lost_changes: BTreeSet::new(),
             lost_meta: BTreeSet::new(),
-            unnamed: 0,
+            unidentified_regions: 0,
         }
     }
 }
 
 impl<V> JournalContents<V> {
     /// Applies one record. `value` is `None` if its checksum is wrong.
-    pub(super) fn apply(&mut self, subject: RecordSubject, value: Option<V>) {
+    pub(super) fn apply_record(&mut self, subject: RecordSubject, value: Option<V>) {
         match (subject, value) {
             (RecordSubject::Put(dot), Some(value)) => {
                 self.lost_changes.remove(&dot);
@@ -91,7 +91,7 @@ impl<V> JournalContents<V> {
             (RecordSubject::ClearReplica, _) => {
                 self.changes.clear();
                 self.seen.clear();
-                self.tallies.clear();
+                self.heads_by_writer.clear();
                 self.lost_changes.clear();
                 self.clear_watermark();
             }
@@ -100,27 +100,29 @@ impl<V> JournalContents<V> {
                 self.floor = Some(value);
             }
             (RecordSubject::Cut, Some(value)) => self.gc_rounds.push(value),
-            (RecordSubject::Floor | RecordSubject::Cut, None) => self.lost_floor = true,
+            (RecordSubject::Floor | RecordSubject::Cut, None) => self.is_watermark_lost = true,
             // A corrupt record of this kind is dropped without reporting damage. It only proves to
             // peers that this node received a writer's latest change.
-            (RecordSubject::Tally(writer), Some(value)) => drop(self.tallies.insert(writer, value)),
-            (RecordSubject::Tally(writer), None) => drop(self.tallies.remove(&writer)),
-            (RecordSubject::Mark, _) => self.marked = true,
+            (RecordSubject::Tally(writer), Some(value)) => {
+                drop(self.heads_by_writer.insert(writer, value))
+            }
+            (RecordSubject::Tally(writer), None) => drop(self.heads_by_writer.remove(&writer)),
+            (RecordSubject::Mark, _) => self.has_marker = true,
             (RecordSubject::Owner(node), _) => self.owner = Some(node),
             (RecordSubject::Lost(name), _) => {
                 self.meta.remove(&name);
                 self.lost_meta.insert(name);
             }
-            (RecordSubject::Gap, _) => self.unnamed += 1,
+            (RecordSubject::Gap, _) => self.unidentified_regions += 1,
             (RecordSubject::Repaired, _) => {
-                self.seen = self.seen_before_damage().into_iter().collect();
+                self.seen = self.version_vector_before_damage().into_iter().collect();
                 if !self.is_watermark_valid() {
                     self.clear_watermark();
                 }
                 self.lost_changes.clear();
                 self.lost_meta.clear();
-                self.unnamed = 0;
-                self.marked = true;
+                self.unidentified_regions = 0;
+                self.has_marker = true;
             }
         }
     }
@@ -130,17 +132,17 @@ impl<V> JournalContents<V> {
     /// excludes them.
     pub(super) fn damage_records(&self) -> impl Iterator<Item = RecordSubject> {
         let lost = self.lost_meta.iter().cloned().map(RecordSubject::Lost);
-        lost.chain((self.unnamed > 0).then_some(RecordSubject::Gap))
+        lost.chain((self.unidentified_regions > 0).then_some(RecordSubject::Gap))
     }
 
     fn clear_watermark(&mut self) {
-        (self.floor, self.lost_floor) = (None, false);
+        (self.floor, self.is_watermark_lost) = (None, false);
         self.gc_rounds.clear();
     }
 
     /// Returns whether the GC watermark is valid, meaning that neither it nor any change is lost.
     fn is_watermark_valid(&self) -> bool {
-        !self.lost_floor && self.lost_changes.is_empty() && self.unnamed == 0
+        !self.is_watermark_lost && self.lost_changes.is_empty() && self.unidentified_regions == 0
     }
 
     /// Returns the last full GC watermark record.
@@ -154,37 +156,40 @@ impl<V> JournalContents<V> {
         &self,
         mut fetch: impl FnMut(&V) -> io::Result<Value>,
     ) -> io::Result<GcWatermark> {
-        let mut floor = GcWatermark::default();
+        let mut watermark = GcWatermark::default();
         if !self.is_watermark_valid() {
-            return Ok(floor);
+            return Ok(watermark);
         }
         let unreadable = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         if let Some(whole) = &self.floor {
-            floor = GcWatermark::decode(&fetch(whole)?).map_err(unreadable)?;
+            watermark = GcWatermark::decode(&fetch(whole)?).map_err(unreadable)?;
         }
         for cut in &self.gc_rounds {
-            floor.add(&GcCertificate::decode(&fetch(cut)?).map_err(unreadable)?);
+            watermark.add(&GcCertificate::decode(&fetch(cut)?).map_err(unreadable)?);
         }
-        Ok(floor)
+        Ok(watermark)
     }
 
     /// Returns the version vector, without the writers that the watermark has retired. Each entry
     /// stops before the writer's first lost change. The vector is empty if a damaged record could
     /// not be identified.
-    pub(super) fn seen(&self, floor: &GcWatermark) -> Vec<(Writer, u64)> {
-        let mut seen = self.seen_before_damage();
-        seen.retain(|(writer, _)| !floor.has_closed(writer));
+    pub(super) fn version_vector(&self, watermark: &GcWatermark) -> Vec<(Writer, u64)> {
+        let mut seen = self.version_vector_before_damage();
+        seen.retain(|(writer, _)| !watermark.has_closed(writer));
         seen
     }
 
     /// Returns the signed id and hash of each writer's discarded latest change. Writers that the
     /// watermark has retired are skipped.
-    pub(super) fn tallies(&self, floor: &GcWatermark) -> impl Iterator<Item = (&Writer, &V)> {
-        self.tallies.iter().filter(|(writer, _)| !floor.has_closed(writer))
+    pub(super) fn signed_heads(
+        &self,
+        watermark: &GcWatermark,
+    ) -> impl Iterator<Item = (&Writer, &V)> {
+        self.heads_by_writer.iter().filter(|(writer, _)| !watermark.has_closed(writer))
     }
 
-    fn seen_before_damage(&self) -> Vec<(Writer, u64)> {
-        if self.unnamed > 0 {
+    fn version_vector_before_damage(&self) -> Vec<(Writer, u64)> {
+        if self.unidentified_regions > 0 {
             return Vec::new();
         }
         let mut seen = self.seen.clone();
@@ -200,8 +205,8 @@ impl<V> JournalContents<V> {
         Damage {
             changes: self.lost_changes.iter().copied().collect(),
             meta: self.lost_meta.iter().cloned().collect(),
-            unnamed: self.unnamed,
-            floor: self.lost_floor,
+            unnamed: self.unidentified_regions,
+            floor: self.is_watermark_lost,
             header: false,
         }
     }
@@ -226,8 +231,8 @@ pub(super) struct Replay<V> {
 struct OpenCommit<V> {
     commit: u64,
     records: Vec<(RecordSubject, Option<V>)>,
-    whole: bool,
-    closed: bool,
+    is_intact: bool,
+    has_last_record: bool,
     gaps: usize,
     end: u64,
 }
@@ -240,34 +245,34 @@ impl<V> Replay<V> {
 
     /// Handles the next record, which spans the offsets `at` to `end`.
     pub(super) fn on_record(&mut self, at: u64, end: u64, head: RecordHeader, value: Option<V>) {
-        let place = head.position;
-        if self.open.as_ref().is_some_and(|open| open.commit != place.commit) {
+        let position = head.position;
+        if self.open.as_ref().is_some_and(|open| open.commit != position.commit) {
             self.apply_open_commit();
         }
         let open = self.open.get_or_insert_with(|| {
-            let whole = place.index == 0;
+            let whole = position.index == 0;
             if whole {
                 // Unreadable bytes before the first record of a commit count as damage, because
                 // they belonged to an earlier, acknowledged commit.
-                self.contents.unnamed += usize::from(self.gap);
+                self.contents.unidentified_regions += usize::from(self.gap);
                 self.end = at;
             }
             let gaps = usize::from(self.gap && !whole);
             self.gap = false;
             OpenCommit {
-                commit: place.commit,
+                commit: position.commit,
                 records: Vec::new(),
-                whole,
-                closed: false,
+                is_intact: whole,
+                has_last_record: false,
                 gaps,
                 end,
             }
         });
-        open.whole &= value.is_some() && place.index as usize == open.records.len();
-        open.closed = place.last;
+        open.is_intact &= value.is_some() && position.index as usize == open.records.len();
+        open.has_last_record = position.last;
         open.end = end;
         open.records.push((head.subject, value));
-        if open.whole && open.closed {
+        if open.is_intact && open.has_last_record {
             self.apply_open_commit();
         }
     }
@@ -276,7 +281,7 @@ impl<V> Replay<V> {
     pub(super) fn on_gap(&mut self) {
         match &mut self.open {
             Some(open) => {
-                open.whole = false;
+                open.is_intact = false;
                 open.gaps += 1;
             }
             None => self.gap = true,
@@ -288,10 +293,10 @@ impl<V> Replay<V> {
     fn apply_open_commit(&mut self) {
         let Some(open) = self.open.take() else { return };
         for (subject, value) in open.records {
-            self.contents.apply(subject, value);
+            self.contents.apply_record(subject, value);
         }
-        let missing = usize::from(!open.closed && open.gaps == 0);
-        self.contents.unnamed += open.gaps + missing;
+        let missing = usize::from(!open.has_last_record && open.gaps == 0);
+        self.contents.unidentified_regions += open.gaps + missing;
         self.end = open.end;
         self.commit = open.commit;
     }

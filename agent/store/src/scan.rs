@@ -28,25 +28,25 @@ pub(super) struct JournalScan<V> {
 
 /// Replays the first `len` bytes of the journal file. `convert_value` converts each intact value
 /// for storage.
-pub(super) fn scan<V>(
+pub(super) fn scan_journal<V>(
     file: &File,
     len: u64,
-    mut keep: impl FnMut(&[u8], ValueLocation) -> V,
+    mut convert_value: impl FnMut(&[u8], ValueLocation) -> V,
 ) -> io::Result<JournalScan<V>> {
     let start = HEADER_LEN as u64;
     let mut scanned = JournalScan { replay: Replay::new(start), records: 0 };
     let mut window = Window { file, len, at: start, bytes: Vec::new() };
     let mut at = start;
     while at < len {
-        let Some(head) = RecordHeader::parse(window.bytes(at, HEAD_AND_KEY_MAX)?, at) else {
+        let Some(head) = RecordHeader::parse(window.read_at(at, HEAD_AND_KEY_MAX)?, at) else {
             scanned.replay.on_gap();
-            at = next_head(&mut window, at + 1)?;
+            at = find_next_record_header(&mut window, at + 1)?;
             continue;
         };
         let value_at = at + head.len as u64;
         let located = ValueLocation { at: value_at, len: head.value_len };
-        let bytes = window.bytes(value_at, head.value_len)?;
-        let value = head.matches(bytes).then(|| keep(bytes, located));
+        let bytes = window.read_at(value_at, head.value_len)?;
+        let value = head.matches_value_checksum(bytes).then(|| convert_value(bytes, located));
         let end = len.min(value_at + head.value_len as u64);
         // The header checksum is valid, so the length is correct and the next record follows the
         // value, even a damaged one.
@@ -58,9 +58,9 @@ pub(super) fn scan<V>(
 }
 
 /// Returns the offset of the next record header at or after `at`, or the end of the file.
-fn next_head(window: &mut Window<'_>, mut at: u64) -> io::Result<u64> {
+fn find_next_record_header(window: &mut Window<'_>, mut at: u64) -> io::Result<u64> {
     while at < window.len {
-        if RecordHeader::parse(window.bytes(at, HEAD_AND_KEY_MAX)?, at).is_some() {
+        if RecordHeader::parse(window.read_at(at, HEAD_AND_KEY_MAX)?, at).is_some() {
             break;
         }
         at += 1;
@@ -78,16 +78,16 @@ struct Window<'a> {
 
 impl Window<'_> {
     /// Returns `count` bytes from offset `at`, or fewer at the end of the file.
-    fn bytes(&mut self, at: u64, wanted: usize) -> io::Result<&[u8]> {
+    fn read_at(&mut self, at: u64, count: usize) -> io::Result<&[u8]> {
         let left = usize::try_from(self.len.saturating_sub(at)).unwrap_or(usize::MAX);
-        let wanted = wanted.min(left);
+        let count = count.min(left);
         let end = self.at + self.bytes.len() as u64;
-        if at < self.at || at + wanted as u64 > end {
-            self.bytes.resize(wanted.max(WINDOW_BYTES).min(left), 0);
+        if at < self.at || at + count as u64 > end {
+            self.bytes.resize(count.max(WINDOW_BYTES).min(left), 0);
             self.at = at;
             self.file.read_exact_at(&mut self.bytes, at)?;
         }
         let from = usize::try_from(at - self.at).expect("the window holds it");
-        Ok(&self.bytes[from..from + wanted])
+        Ok(&self.bytes[from..from + count])
     }
 }

@@ -31,16 +31,26 @@ use super::{VALUE_BYTES_MAX, Write};
 
 #[test]
 fn committed_data_survives_a_crash() {
-    on_each_disk(|reopen| {
+    run_on_each_backend(|reopen| {
         let mut disk = reopen();
-        disk.commit(&[change(2, 1), change(1, 2), change(1, 1), seen(1, 2)]).unwrap();
-        disk.commit(&[meta("boot", b"1"), meta("name", b"pve1")]).unwrap();
-        disk.commit(&[meta("boot", b"2"), Write::MetaDelete { name: "name" }]).unwrap();
-        disk.commit(&[forget(1, 1), seen(1, 1), seen(2, 1)]).unwrap();
+        disk.commit(&[
+            put_change_op(2, 1),
+            put_change_op(1, 2),
+            put_change_op(1, 1),
+            set_version_op(1, 2),
+        ])
+        .unwrap();
+        disk.commit(&[set_meta_op("boot", b"1"), set_meta_op("name", b"pve1")]).unwrap();
+        disk.commit(&[set_meta_op("boot", b"2"), Write::MetaDelete { name: "name" }]).unwrap();
+        disk.commit(&[forget_change_op(1, 1), set_version_op(1, 1), set_version_op(2, 1)]).unwrap();
         drop(disk);
         let image = reopen().load().unwrap();
         assert_eq!(image.changes, vec![change_bytes(1, 2), change_bytes(2, 1)]);
-        assert_eq!(image.seen, vec![(writer(1), 1), (writer(2), 1)], "the last one holds");
+        assert_eq!(
+            image.seen,
+            vec![(test_writer(1), 1), (test_writer(2), 1)],
+            "the last one holds"
+        );
         assert_eq!(image.meta.into_iter().collect::<Vec<_>>(), vec![("boot".into(), b"2".into())]);
         assert!(image.damage.is_none());
     });
@@ -48,10 +58,16 @@ fn committed_data_survives_a_crash() {
 
 #[test]
 fn writes_in_a_commit_apply_in_order() {
-    on_each_disk(|reopen| {
+    run_on_each_backend(|reopen| {
         let mut disk = reopen();
-        disk.commit(&[change(1, 1), forget(1, 1), forget(1, 2), change(1, 2)]).unwrap();
-        disk.commit(&[meta("a", b"1"), Write::ClearReplica, change(3, 1)]).unwrap();
+        disk.commit(&[
+            put_change_op(1, 1),
+            forget_change_op(1, 1),
+            forget_change_op(1, 2),
+            put_change_op(1, 2),
+        ])
+        .unwrap();
+        disk.commit(&[set_meta_op("a", b"1"), Write::ClearReplica, put_change_op(3, 1)]).unwrap();
         drop(disk);
         let image = reopen().load().unwrap();
         assert_eq!(image.changes, vec![change_bytes(3, 1)]);
@@ -61,10 +77,10 @@ fn writes_in_a_commit_apply_in_order() {
 
 #[test]
 fn gc_watermark_survives_a_crash() {
-    on_each_disk(|reopen| {
+    run_on_each_backend(|reopen| {
         let mut disk = reopen();
-        disk.commit(&[change(9, 4), seen(9, 2), seen(1, 1)]).unwrap();
-        let agreed = |after| Write::Replica(StoreOp::Cut(Arc::new(gc_round(after))));
+        disk.commit(&[put_change_op(9, 4), set_version_op(9, 2), set_version_op(1, 1)]).unwrap();
+        let agreed = |after| Write::Replica(StoreOp::Cut(Arc::new(sample_gc_round(after))));
         disk.commit(&[agreed(0)]).unwrap();
         disk.compact().unwrap();
         disk.commit(&[agreed(1)]).unwrap();
@@ -72,9 +88,9 @@ fn gc_watermark_survives_a_crash() {
         let image = reopen().load().unwrap();
         assert_eq!(
             image.floor,
-            GcWatermark::default().with_round(&gc_round(0)).with_round(&gc_round(1))
+            GcWatermark::default().with_round(&sample_gc_round(0)).with_round(&sample_gc_round(1))
         );
-        assert_eq!(image.seen, vec![(writer(1), 1)], "a closed writer needs no number");
+        assert_eq!(image.seen, vec![(test_writer(1), 1)], "a closed writer needs no number");
         let mut disk = reopen();
         disk.commit(&[Write::ClearReplica]).unwrap();
         assert_eq!(disk.load().unwrap().floor, GcWatermark::default());
@@ -83,12 +99,12 @@ fn gc_watermark_survives_a_crash() {
 
 #[test]
 fn oversized_commit_is_rejected_atomically() {
-    on_each_disk(|reopen| {
+    run_on_each_backend(|reopen| {
         let mut disk = reopen();
         let large = Write::Meta { name: "a", value: vec![0; VALUE_BYTES_MAX + 1] };
-        let refused = disk.commit(&[change(1, 1), large]).unwrap_err();
+        let refused = disk.commit(&[put_change_op(1, 1), large]).unwrap_err();
         assert!(matches!(refused, StoreError::TooLarge { .. }), "{refused}");
-        disk.commit(&[meta("a", &vec![7; VALUE_BYTES_MAX])]).unwrap();
+        disk.commit(&[set_meta_op("a", &vec![7; VALUE_BYTES_MAX])]).unwrap();
         drop(disk);
         let image = reopen().load().unwrap();
         assert!(image.changes.is_empty());
@@ -98,21 +114,27 @@ fn oversized_commit_is_rejected_atomically() {
 
 #[test]
 fn copy_is_an_equivalent_journal() {
-    on_each_disk(|reopen| {
+    run_on_each_backend(|reopen| {
         let mut disk = reopen();
-        disk.commit(&[change(1, 1), change(1, 2), seen(1, 2), meta("boot", b"1")]).unwrap();
-        disk.commit(&[forget(1, 1)]).unwrap();
+        disk.commit(&[
+            put_change_op(1, 1),
+            put_change_op(1, 2),
+            set_version_op(1, 2),
+            set_meta_op("boot", b"1"),
+        ])
+        .unwrap();
+        disk.commit(&[forget_change_op(1, 1)]).unwrap();
         let dir = tempfile::tempdir().unwrap();
         disk.copy_to(&dir.path().join("journal")).unwrap();
-        assert_eq!(journal(dir.path()).load().unwrap(), disk.load().unwrap());
+        assert_eq!(open_or_create_journal(dir.path()).load().unwrap(), disk.load().unwrap());
     });
 }
 
-fn on_each_disk(test: impl Fn(&dyn Fn() -> Box<dyn Disk>)) {
+fn run_on_each_backend(test: impl Fn(&dyn Fn() -> Box<dyn Disk>)) {
     let memory = MemoryDisk::default();
     test(&|| Box::new(memory.clone()));
     let dir = tempfile::tempdir().unwrap();
-    test(&|| Box::new(journal(dir.path())));
+    test(&|| Box::new(open_or_create_journal(dir.path())));
 }
 
 // ---- Tests of the journal file.
@@ -121,21 +143,21 @@ fn on_each_disk(test: impl Fn(&dyn Fn() -> Box<dyn Disk>)) {
 fn commit_torn_at_any_byte_is_dropped_entirely() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
-    let mut disk = journal(dir.path());
-    disk.commit(&[change(1, 1), change(1, 2)]).unwrap();
+    let mut disk = open_or_create_journal(dir.path());
+    disk.commit(&[put_change_op(1, 1), put_change_op(1, 2)]).unwrap();
     let whole = fs::metadata(&path).unwrap().len();
-    disk.commit(&[change(2, 1), change(2, 2), meta("a", b"1")]).unwrap();
+    disk.commit(&[put_change_op(2, 1), put_change_op(2, 2), set_meta_op("a", b"1")]).unwrap();
     drop(disk);
     let bytes = fs::read(&path).unwrap();
     for cut in whole as usize..bytes.len() {
         fs::write(&path, &bytes[..cut]).unwrap();
-        let mut disk = journal(dir.path());
+        let mut disk = open_or_create_journal(dir.path());
         let image = disk.load().unwrap();
         assert_eq!(image.changes, vec![change_bytes(1, 1), change_bytes(1, 2)], "cut at {cut}");
         assert!(image.damage.is_none() && image.meta.is_empty());
-        disk.commit(&[change(3, 1)]).unwrap();
+        disk.commit(&[put_change_op(3, 1)]).unwrap();
         drop(disk);
-        assert_eq!(journal(dir.path()).load().unwrap().changes.len(), 3);
+        assert_eq!(open_or_create_journal(dir.path()).load().unwrap().changes.len(), 3);
     }
 }
 
@@ -143,11 +165,11 @@ fn commit_torn_at_any_byte_is_dropped_entirely() {
 fn last_commit_with_a_missing_page_is_dropped() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
-    let mut disk = journal(dir.path());
-    disk.commit(&[change(1, 1)]).unwrap();
+    let mut disk = open_or_create_journal(dir.path());
+    disk.commit(&[put_change_op(1, 1)]).unwrap();
     let whole = fs::metadata(&path).unwrap().len() as usize;
     let large = Write::Meta { name: "large", value: vec![9; 40_000] };
-    disk.commit(&[change(2, 1), large, change(2, 2)]).unwrap();
+    disk.commit(&[put_change_op(2, 1), large, put_change_op(2, 2)]).unwrap();
     drop(disk);
     let bytes = fs::read(&path).unwrap();
     for page in (0..bytes.len()).step_by(4096) {
@@ -155,7 +177,7 @@ fn last_commit_with_a_missing_page_is_dropped() {
         let mut torn = bytes.clone();
         torn[from..to].fill(0);
         fs::write(&path, &torn).unwrap();
-        let mut disk = journal(dir.path());
+        let mut disk = open_or_create_journal(dir.path());
         let image = disk.load().unwrap();
         assert_eq!(image.changes, vec![change_bytes(1, 1)], "without the page at {page}");
         assert!(image.meta.is_empty() && image.damage.is_none());
@@ -163,28 +185,37 @@ fn last_commit_with_a_missing_page_is_dropped() {
 }
 
 #[test]
-fn earlier_damage_is_reported_and_excluded_from_vector() {
+fn corrupt_record_is_reported_and_left_out_of_version_vector() {
     let dir = tempfile::tempdir().unwrap();
-    let mut disk = journal(dir.path());
+    let mut disk = open_or_create_journal(dir.path());
     let value = change_bytes(1, 2);
-    disk.commit(&[change(1, 1), change(1, 2), change(2, 1), meta("name", b"a name")]).unwrap();
-    disk.commit(&[seen(1, 9), seen(2, 9)]).unwrap();
+    disk.commit(&[
+        put_change_op(1, 1),
+        put_change_op(1, 2),
+        put_change_op(2, 1),
+        set_meta_op("name", b"a name"),
+    ])
+    .unwrap();
+    disk.commit(&[set_version_op(1, 9), set_version_op(2, 9)]).unwrap();
     assert!(disk.check().unwrap().damage.is_none());
-    flip_bit(&dir.path().join("journal"), &value);
-    flip_bit(&dir.path().join("journal"), b"a name");
-    let expected =
-        Damage { changes: vec![dot(1, 2)], meta: vec!["name".into()], ..Damage::default() };
+    flip_bit_in_file(&dir.path().join("journal"), &value);
+    flip_bit_in_file(&dir.path().join("journal"), b"a name");
+    let expected = Damage {
+        changes: vec![test_change_id(1, 2)],
+        meta: vec!["name".into()],
+        ..Damage::default()
+    };
     assert_eq!(disk.check().unwrap().damage, expected, "the self-check finds it");
     drop(disk);
-    let mut disk = journal(dir.path());
+    let mut disk = open_or_create_journal(dir.path());
     let image = disk.load().unwrap();
     assert_eq!(image.damage, expected);
     assert_eq!(image.changes, vec![change_bytes(1, 1), change_bytes(2, 1)]);
-    assert_eq!(image.seen, vec![(writer(1), 1), (writer(2), 9)]);
+    assert_eq!(image.seen, vec![(test_writer(1), 1), (test_writer(2), 9)]);
     assert!(image.meta.is_empty());
     // Committing a lost change again repairs it. Lost metadata stays reported until `Write::Mended`
     // is committed.
-    disk.commit(&[change(1, 2)]).unwrap();
+    disk.commit(&[put_change_op(1, 2)]).unwrap();
     assert_eq!(disk.load().unwrap().damage.changes, vec![]);
     disk.tidy().unwrap();
     let lost = Damage { meta: vec!["name".into()], ..Damage::default() };
@@ -203,14 +234,14 @@ fn earlier_damage_is_reported_and_excluded_from_vector() {
 #[test]
 fn lost_change_invalidates_the_gc_watermark() {
     let dir = tempfile::tempdir().unwrap();
-    let mut disk = journal(dir.path());
-    let agreed = Write::Replica(StoreOp::Cut(Arc::new(gc_round(0))));
-    disk.commit(&[change(1, 1), change(9, 2), agreed]).unwrap();
-    disk.commit(&[meta("boot", b"1")]).unwrap();
-    flip_bit(&dir.path().join("journal"), &change_bytes(9, 2));
+    let mut disk = open_or_create_journal(dir.path());
+    let agreed = Write::Replica(StoreOp::Cut(Arc::new(sample_gc_round(0))));
+    disk.commit(&[put_change_op(1, 1), put_change_op(9, 2), agreed]).unwrap();
+    disk.commit(&[set_meta_op("boot", b"1")]).unwrap();
+    flip_bit_in_file(&dir.path().join("journal"), &change_bytes(9, 2));
     assert_eq!(disk.load().unwrap().floor, GcWatermark::default());
     disk.commit(&[Write::Mended]).unwrap();
-    disk.commit(&[change(9, 2)]).unwrap();
+    disk.commit(&[put_change_op(9, 2)]).unwrap();
     assert_eq!(disk.load().unwrap().floor, GcWatermark::default(), "it has to resync first");
 }
 
@@ -218,15 +249,15 @@ fn lost_change_invalidates_the_gc_watermark() {
 fn unidentified_damage_empties_the_version_vector() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
-    let mut disk = journal(dir.path());
-    disk.commit(&[change(1, 1), seen(1, 9)]).unwrap();
+    let mut disk = open_or_create_journal(dir.path());
+    disk.commit(&[put_change_op(1, 1), set_version_op(1, 9)]).unwrap();
     let (from, seq) = (fs::metadata(&path).unwrap().len(), 2);
-    disk.commit(&[change(1, seq)]).unwrap();
-    disk.commit(&[change(1, 3)]).unwrap();
+    disk.commit(&[put_change_op(1, seq)]).unwrap();
+    disk.commit(&[put_change_op(1, 3)]).unwrap();
     drop(disk);
     // Corrupt the record header of the second commit.
     fs::File::options().write(true).open(&path).unwrap().write_all_at(&[0xff; 8], from).unwrap();
-    let image = journal(dir.path()).load().unwrap();
+    let image = open_or_create_journal(dir.path()).load().unwrap();
     assert_eq!(image.changes, vec![change_bytes(1, 1), change_bytes(1, 3)]);
     assert_eq!((image.seen, image.damage.unnamed), (vec![], 1));
 }
@@ -245,7 +276,7 @@ fn foreign_file_is_rejected_and_not_overwritten() {
 fn unsupported_format_error_gives_version_and_remedy() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
-    drop(journal(dir.path()));
+    drop(open_or_create_journal(dir.path()));
     let ours = fs::read(&path).unwrap();
     let refused = |format| {
         fs::write(&path, Header::with_format(format, &ours)).unwrap();
@@ -256,8 +287,8 @@ fn unsupported_format_error_gives_version_and_remedy() {
         (0, ["journal has format 0", "older version", "reset --identity --data-dir"]),
         (2, ["journal has format 2", "reads formats up to 1", "install the newer version again"]),
     ] {
-        let words = refused(format);
-        parts.iter().for_each(|part| assert!(words.contains(part), "{words}"));
+        let message = refused(format);
+        parts.iter().for_each(|part| assert!(message.contains(part), "{message}"));
     }
 }
 
@@ -268,7 +299,7 @@ fn journal_format_matches_golden_file() {
     let golden = data_encoding::HEXLOWER.decode(golden.as_bytes()).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
-    let mut disk = journal(dir.path());
+    let mut disk = open_or_create_journal(dir.path());
     for commit in golden_commits() {
         disk.commit(&commit).unwrap();
     }
@@ -278,25 +309,27 @@ fn journal_format_matches_golden_file() {
     fs::write(&path, &golden).unwrap();
     let expected = RecoveredState {
         changes: vec![change_bytes(2, 1), change_bytes(3, 1)],
-        seen: vec![(writer(1), 5), (writer(2), 1)],
-        tallies: vec![signed_head().encode().into()],
+        seen: vec![(test_writer(1), 5), (test_writer(2), 1)],
+        tallies: vec![sample_signed_head().encode().into()],
         meta: [("boot".to_owned(), b"2".to_vec())].into(),
-        floor: GcWatermark::default().with_round(&gc_round(0)).with_round(&gc_round(1)),
+        floor: GcWatermark::default()
+            .with_round(&sample_gc_round(0))
+            .with_round(&sample_gc_round(1)),
         damage: Damage::default(),
     };
-    assert_eq!(journal(dir.path()).load().unwrap(), expected);
+    assert_eq!(open_or_create_journal(dir.path()).load().unwrap(), expected);
 }
 
 /// Returns a garbage-collection round that retires test writer 9.
-fn gc_round(after: u64) -> GcCertificate {
-    let closing = ClosedWriter { writer: writer(9), seen: 2, beyond: vec![4] };
-    let vector = VersionVector::from(vec![(writer(1), 1)]);
+fn sample_gc_round(after: u64) -> GcCertificate {
+    let closing = ClosedWriter { writer: test_writer(9), seen: 2, beyond: vec![4] };
+    let vector = VersionVector::from(vec![(test_writer(1), 1)]);
     let cut = GcProposal { after, vector, closes: vec![closing], forgets: Vec::new(), members: 0 };
     GcCertificate { cut, consents: Vec::new() }
 }
 
 /// Returns the signed head of change 5 of writer 1.
-fn signed_head() -> SignedHead {
+fn sample_signed_head() -> SignedHead {
     #[derive(serde::Serialize)]
     struct Parts {
         d: Dot,
@@ -305,21 +338,27 @@ fn signed_head() -> SignedHead {
     }
     let signature = [&[1, 0][..], &[8; 64]].concat();
     let (h, s) = (ByteArray::new([7; 32]), ByteBuf::from(signature));
-    SignedHead::decode(&codec::encode(&Parts { d: dot(1, 5), h, s })).unwrap()
+    SignedHead::decode(&codec::encode(&Parts { d: test_change_id(1, 5), h, s })).unwrap()
 }
 
 fn golden_commits() -> [Vec<Write>; 5] {
     [
-        vec![change(1, 1), meta("boot", b"1"), meta("name", b"pve1")],
+        vec![put_change_op(1, 1), set_meta_op("boot", b"1"), set_meta_op("name", b"pve1")],
         vec![Write::ClearReplica],
-        vec![change(2, 1), change(3, 1), change(1, 5), seen(1, 5), seen(2, 1)],
-        vec![forget(1, 5), meta("boot", b"2"), Write::MetaDelete { name: "name" }],
+        vec![
+            put_change_op(2, 1),
+            put_change_op(3, 1),
+            put_change_op(1, 5),
+            set_version_op(1, 5),
+            set_version_op(2, 1),
+        ],
+        vec![forget_change_op(1, 5), set_meta_op("boot", b"2"), Write::MetaDelete { name: "name" }],
         vec![
             Write::Replica(StoreOp::Floor(Arc::new(
-                GcWatermark::default().with_round(&gc_round(0)),
+                GcWatermark::default().with_round(&sample_gc_round(0)),
             ))),
-            Write::Replica(StoreOp::Cut(Arc::new(gc_round(1)))),
-            Write::Replica(StoreOp::Tally(Arc::new(signed_head()))),
+            Write::Replica(StoreOp::Cut(Arc::new(sample_gc_round(1)))),
+            Write::Replica(StoreOp::Tally(Arc::new(sample_signed_head()))),
         ],
     ]
 }
@@ -328,19 +367,19 @@ fn golden_commits() -> [Vec<Write>; 5] {
 fn repeated_overwrites_keep_the_file_bounded() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
-    let mut disk = journal(dir.path());
-    disk.commit(&[change(1, 1), seen(1, 1)]).unwrap();
+    let mut disk = open_or_create_journal(dir.path());
+    disk.commit(&[put_change_op(1, 1), set_version_op(1, 1)]).unwrap();
     for round in 0..30u8 {
-        disk.commit(&[meta("large", &vec![round; 1024 * 1024])]).unwrap();
+        disk.commit(&[set_meta_op("large", &vec![round; 1024 * 1024])]).unwrap();
         disk.tidy().unwrap();
         assert!(fs::metadata(&path).unwrap().len() <= COMPACT_BYTES_MIN + 2 * 1024 * 1024);
     }
-    disk.commit(&[change(1, 2)]).unwrap();
+    disk.commit(&[put_change_op(1, 2)]).unwrap();
     let before = disk.load().unwrap();
     assert_eq!(before.changes, vec![change_bytes(1, 1), change_bytes(1, 2)]);
     assert_eq!(before.meta["large"][0], 29);
     drop(disk);
-    assert_eq!(journal(dir.path()).load().unwrap(), before);
+    assert_eq!(open_or_create_journal(dir.path()).load().unwrap(), before);
     assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
 }
 
@@ -350,14 +389,14 @@ fn repeated_overwrites_keep_the_file_bounded() {
 fn changes_discarded_after_startup_are_compacted() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
-    let mut writer = replica();
-    let mut disk = journal(dir.path());
+    let mut writer = new_test_replica();
+    let mut disk = open_or_create_journal(dir.path());
     for _ in 0..24 {
         let text = "7".repeat(1000 * 1024);
         disk.commit(&[Write::Replica(StoreOp::Put(write_change(&mut writer, text)))]).unwrap();
     }
     drop(disk);
-    let mut disk = journal(dir.path());
+    let mut disk = open_or_create_journal(dir.path());
     disk.tidy().unwrap();
     assert_eq!(disk.size_bytes(), fs::metadata(&path).unwrap().len());
     assert!(disk.size_bytes() > 23 * 1024 * 1024, "all of it counts");
@@ -372,7 +411,7 @@ fn changes_discarded_after_startup_are_compacted() {
     assert!(fs::metadata(&path).unwrap().len() < 5 * 1024 * 1024);
     assert_eq!(disk.load().unwrap().changes.len(), 4);
     drop(disk);
-    assert_eq!(journal(dir.path()).load().unwrap().changes.len(), 4);
+    assert_eq!(open_or_create_journal(dir.path()).load().unwrap().changes.len(), 4);
 }
 
 // ---- Tests of `Store`.
@@ -383,7 +422,7 @@ async fn queued_commits_share_the_next_group_in_order() {
     let store = Store::start(disk.clone(), "/nowhere".into()).unwrap();
     let mut first = Box::pin(commit_change(&store, 1));
     assert!(futures_util::poll!(&mut first).is_pending());
-    script.entered.recv().unwrap();
+    script.commit_started.recv().unwrap();
     // The disk is now blocked in the first commit. Polling each further commit once puts it in the
     // queue, in this order.
     let mut rest = VecDeque::new();
@@ -392,8 +431,8 @@ async fn queued_commits_share_the_next_group_in_order() {
         assert!(futures_util::poll!(&mut commit).is_pending());
         rest.push_back(commit);
     }
-    script.go.send(Ok(())).unwrap();
-    script.go.send(Ok(())).unwrap();
+    script.commit_results.send(Ok(())).unwrap();
+    script.commit_results.send(Ok(())).unwrap();
     first.await.unwrap();
     for commit in rest {
         commit.await.unwrap();
@@ -409,7 +448,7 @@ async fn failed_group_fails_all_callers_and_next_may_succeed() {
         let store = Store::start(disk.clone(), "/nowhere".into()).unwrap();
         let mut first = Box::pin(commit_change(&store, 1));
         assert!(futures_util::poll!(&mut first).is_pending());
-        script.entered.recv().unwrap();
+        script.commit_started.recv().unwrap();
         let mut second = Box::pin(commit_change(&store, 2));
         let mut third = Box::pin(commit_change(&store, 3));
         assert!(futures_util::poll!(&mut second).is_pending());
@@ -420,9 +459,9 @@ async fn failed_group_fails_all_callers_and_next_may_succeed() {
             failure: Failure::Full,
             cause: "no space".into(),
         };
-        script.go.send(Ok(())).unwrap();
-        script.go.send(Err((full.clone(), after_effect))).unwrap();
-        script.go.send(Ok(())).unwrap();
+        script.commit_results.send(Ok(())).unwrap();
+        script.commit_results.send(Err((full.clone(), after_effect))).unwrap();
+        script.commit_results.send(Ok(())).unwrap();
         assert_eq!(first.await, Ok(()));
         assert_eq!((second.await, third.await), (Err(full.clone()), Err(full)));
         let held = store.load().await.unwrap().changes.len();
@@ -439,7 +478,7 @@ async fn close_unlocks_data_dir_and_idle_store_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let DataDir { store, image, .. } = open_data_dir(dir.path());
     assert_eq!(image, RecoveredState::default());
-    store.commit(vec![change(1, 1), seen(1, 1)]).await.unwrap();
+    store.commit(vec![put_change_op(1, 1), set_version_op(1, 1)]).await.unwrap();
     let path = dir.path().join("journal");
     let len = fs::metadata(&path).unwrap().len();
     store.commit(vec![]).await.unwrap();
@@ -447,7 +486,7 @@ async fn close_unlocks_data_dir_and_idle_store_writes_nothing() {
     assert_eq!(fs::metadata(&path).unwrap().len(), len);
     assert!(matches!(Folder::open(dir.path()), Err(StoreError::InUse { .. })));
     store.close().await;
-    assert_eq!(store.commit(vec![change(1, 2)]).await, Err(StoreError::Closed));
+    assert_eq!(store.commit(vec![put_change_op(1, 2)]).await, Err(StoreError::Closed));
     let DataDir { store, image, .. } = open_data_dir(dir.path());
     assert_eq!(image.changes, vec![change_bytes(1, 1)]);
     let backup = store.archive("lab").await.unwrap();
@@ -462,7 +501,7 @@ fn commit_change(
     seq: u64,
 ) -> impl Future<Output = Result<(), StoreError>> + Send + use<> {
     let store = store.clone();
-    async move { store.commit(vec![change(1, seq)]).await }
+    async move { store.commit(vec![put_change_op(1, seq)]).await }
 }
 
 /// A disk that notifies the test when a commit begins, and lets the test choose its outcome.
@@ -470,16 +509,16 @@ fn commit_change(
 struct ScriptedDisk {
     memory: MemoryDisk,
     groups: Arc<Mutex<Vec<Vec<u64>>>>,
-    entered: mpsc::Sender<()>,
-    go: Arc<Mutex<mpsc::Receiver<ScriptedCommitResult>>>,
+    commit_started: mpsc::Sender<()>,
+    commit_results: Arc<Mutex<mpsc::Receiver<ScriptedCommitResult>>>,
 }
 
 /// The outcome of a commit. An error includes whether the commit took effect anyway.
 type ScriptedCommitResult = Result<(), (StoreError, bool)>;
 
 struct Script {
-    entered: mpsc::Receiver<()>,
-    go: mpsc::Sender<ScriptedCommitResult>,
+    commit_started: mpsc::Receiver<()>,
+    commit_results: mpsc::Sender<ScriptedCommitResult>,
 }
 
 impl ScriptedDisk {
@@ -488,10 +527,10 @@ impl ScriptedDisk {
         let disk = Self {
             memory: MemoryDisk::default(),
             groups: Arc::default(),
-            entered: enter,
-            go: Arc::new(Mutex::new(gone)),
+            commit_started: enter,
+            commit_results: Arc::new(Mutex::new(gone)),
         };
-        (disk, Script { entered, go })
+        (disk, Script { commit_started: entered, commit_results: go })
     }
 }
 
@@ -506,9 +545,9 @@ impl Disk for ScriptedDisk {
             _ => None,
         });
         self.groups.lock().unwrap().push(seqs.collect());
-        self.entered.send(()).unwrap();
-        let verdict = self.go.lock().unwrap().recv().unwrap();
-        match verdict {
+        self.commit_started.send(()).unwrap();
+        let result = self.commit_results.lock().unwrap().recv().unwrap();
+        match result {
             Ok(()) => self.memory.commit(writes),
             Err((error, took_effect)) => {
                 if took_effect {
@@ -542,15 +581,15 @@ impl Disk for ScriptedDisk {
 
 // ---- Fixtures.
 
-pub(super) fn writer(n: u8) -> Writer {
-    Writer { node: NodeId([n; 32]), incarnation: u64::from(n) << 48 }
+pub(super) fn test_writer(writer_index: u8) -> Writer {
+    Writer { node: NodeId([writer_index; 32]), incarnation: u64::from(writer_index) << 48 }
 }
 
-pub(super) fn dot(n: u8, seq: u64) -> Dot {
-    Dot { writer: writer(n), seq }
+pub(super) fn test_change_id(writer_index: u8, seq: u64) -> Dot {
+    Dot { writer: test_writer(writer_index), seq }
 }
 
-fn replica() -> Replica {
+fn new_test_replica() -> Replica {
     Replica::new(DataCenterId([7; 16]), Keypair::from_seed([1; 32]), Limits::default())
 }
 
@@ -564,30 +603,33 @@ fn write_change(replica: &mut Replica, text: String) -> SignedChange {
 
 /// Returns an encoded change of the given test writer. Its signature is invalid, which does not
 /// matter because a disk does not check signatures.
-pub(super) fn change_bytes(n: u8, seq: u64) -> Arc<[u8]> {
+pub(super) fn change_bytes(writer_index: u8, seq: u64) -> Arc<[u8]> {
     static SAMPLE: LazyLock<Change> =
-        LazyLock::new(|| Change::clone(&write_change(&mut replica(), "x".to_owned())));
+        LazyLock::new(|| Change::clone(&write_change(&mut new_test_replica(), "x".to_owned())));
     let mut change = SAMPLE.clone();
-    (change.dot, change.before) = (dot(n, seq), (seq > 1).then(|| ByteArray::new([n; 16])));
-    change.path = format!("{n}/{seq}").parse().unwrap();
+    (change.dot, change.before) =
+        (test_change_id(writer_index, seq), (seq > 1).then(|| ByteArray::new([writer_index; 16])));
+    change.path = format!("{writer_index}/{seq}").parse().unwrap();
     let body = codec::encode(&change);
     let length = u32::try_from(body.len()).unwrap().to_be_bytes();
-    [&[1, 1, 0][..], &[n; 64], &length, &body].concat().into()
+    [&[1, 1, 0][..], &[writer_index; 64], &length, &body].concat().into()
 }
 
-pub(super) fn change(n: u8, seq: u64) -> Write {
-    Write::Replica(StoreOp::Put(SignedChange::decode_trusted(change_bytes(n, seq)).unwrap()))
+pub(super) fn put_change_op(writer_index: u8, seq: u64) -> Write {
+    Write::Replica(StoreOp::Put(
+        SignedChange::decode_trusted(change_bytes(writer_index, seq)).unwrap(),
+    ))
 }
 
-fn forget(n: u8, seq: u64) -> Write {
-    Write::Replica(StoreOp::Forget(dot(n, seq)))
+fn forget_change_op(writer_index: u8, seq: u64) -> Write {
+    Write::Replica(StoreOp::Forget(test_change_id(writer_index, seq)))
 }
 
-fn seen(n: u8, seq: u64) -> Write {
-    Write::Replica(StoreOp::Seen(writer(n), seq))
+fn set_version_op(writer_index: u8, seq: u64) -> Write {
+    Write::Replica(StoreOp::Seen(test_writer(writer_index), seq))
 }
 
-fn meta(name: &'static str, value: &[u8]) -> Write {
+fn set_meta_op(name: &'static str, value: &[u8]) -> Write {
     Write::Meta { name, value: value.to_vec() }
 }
 
@@ -596,7 +638,7 @@ pub(super) fn open_data_dir(dir: &Path) -> DataDir {
 }
 
 /// Opens the journal in `dir`, creating it if needed.
-pub(super) fn journal(dir: &Path) -> Journal {
+pub(super) fn open_or_create_journal(dir: &Path) -> Journal {
     let folder = Arc::new(Folder::open(dir).unwrap());
     if !dir.join("journal").exists() {
         Journal::create(&folder, &NodeId([1; 32])).unwrap();
@@ -605,7 +647,7 @@ pub(super) fn journal(dir: &Path) -> Journal {
 }
 
 /// Flips one bit in the only occurrence of `needle` in the file.
-pub(super) fn flip_bit(path: &Path, needle: &[u8]) {
+pub(super) fn flip_bit_in_file(path: &Path, needle: &[u8]) {
     let mut bytes = fs::read(path).unwrap();
     let at = bytes.windows(needle.len()).position(|window| window == needle).unwrap();
     bytes[at + 1] ^= 1;

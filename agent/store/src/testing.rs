@@ -13,7 +13,7 @@ pub struct RecordLayout {
 }
 
 /// Lists the records of an undamaged journal.
-pub fn records(bytes: &[u8]) -> Vec<RecordLayout> {
+pub fn record_layouts(bytes: &[u8]) -> Vec<RecordLayout> {
     let (mut at, mut records) = (HEADER_LEN, Vec::new());
     while at < bytes.len() {
         let head = RecordHeader::parse(&bytes[at..], at as u64).expect("the journal is sound");

@@ -15,7 +15,7 @@ use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
-use super::archive::archive;
+use super::archive::archive_replica;
 use super::backup;
 use super::record::{self, VALUE_BYTES_MAX};
 use super::{Disk, Label, RecoveredState, Report, StoreError, Write};
@@ -79,8 +79,8 @@ impl Store {
         let (store, owner) = Self::with_disk(disk, backups);
         thread::Builder::new()
             .name("store".into())
-            .spawn(move || owner.run())
-            .map_err(|e| StoreError::io("start a thread for", &path, &e))?;
+            .spawn(move || owner.run_blocking())
+            .map_err(|e| StoreError::from_io("start a thread for", &path, &e))?;
         Ok(store)
     }
 
@@ -90,8 +90,8 @@ impl Store {
         let (jobs, queue) = mpsc::channel(QUEUE_MAX);
         let (health_sender, health) = watch::channel(Health::default());
         let size_bytes = Arc::new(AtomicU64::new(disk.size_bytes()));
-        let place = Arc::new(Mutex::new(backups.clone()));
-        let store = Self { jobs, health, size_bytes: size_bytes.clone(), backups: place };
+        let shared_backups = Arc::new(Mutex::new(backups.clone()));
+        let store = Self { jobs, health, size_bytes: size_bytes.clone(), backups: shared_backups };
         (store, DiskOwner { disk, backups, queue, next: None, health: health_sender, size_bytes })
     }
 
@@ -114,7 +114,7 @@ impl Store {
         for write in &writes {
             record::estimate_size(write)?;
         }
-        self.request(|answer| Job::Commit(writes, answer)).await
+        self.submit_job(|reply_sender| Job::Commit(writes, reply_sender)).await
     }
 
     /// Returns all committed and acknowledged state. Callers recover from this after a failed
@@ -123,7 +123,7 @@ impl Store {
     /// # Errors
     /// [`StoreError`] if the disk cannot be read.
     pub async fn load(&self) -> Result<RecoveredState, StoreError> {
-        self.request(Job::Load).await
+        self.submit_job(Job::Load).await
     }
 
     /// Reads the whole file and verifies every checksum, without writing. Blocks commits while it
@@ -132,7 +132,7 @@ impl Store {
     /// # Errors
     /// [`StoreError`] if the disk cannot be read.
     pub async fn self_check(&self) -> Result<Report, StoreError> {
-        self.request(Job::Check).await
+        self.submit_job(Job::Check).await
     }
 
     /// Rewrites the journal without its superseded records. Blocks commits while it runs.
@@ -140,7 +140,7 @@ impl Store {
     /// # Errors
     /// [`StoreError`]; committed data is unaffected.
     pub async fn compact(&self) -> Result<(), StoreError> {
-        self.request(Job::Compact).await
+        self.submit_job(Job::Compact).await
     }
 
     /// Probes the disk by writing `bytes` bytes and deleting them again. The result also updates
@@ -157,15 +157,15 @@ impl Store {
         // The probe exceeds the size limit of one value, so it is written in parts. Each part grows
         // the journal, and the compaction at the end frees the space again.
         let mut left = bytes;
-        let mut taken = Ok(());
-        while left > 0 && taken.is_ok() {
+        let mut write_result = Ok(());
+        while left > 0 && write_result.is_ok() {
             let part = left.min(VALUE_BYTES_MAX);
-            taken = self.commit(vec![trial(part)]).await;
+            write_result = self.commit(vec![trial(part)]).await;
             left -= part;
         }
         let cleared = self.commit(vec![over()]).await;
         let rewritten = self.compact().await;
-        taken.and(cleared).and(rewritten)
+        write_result.and(cleared).and(rewritten)
     }
 
     /// Returns the size on disk in bytes, as of the last completed job. Does not block.
@@ -185,7 +185,7 @@ impl Store {
     /// be gone after the next start, but the backup is complete.
     pub async fn archive(&self, name: &str) -> Result<PathBuf, StoreError> {
         let name = name.to_owned();
-        self.request(|answer| Job::Archive(name, answer)).await
+        self.submit_job(|reply_sender| Job::Archive(name, reply_sender)).await
     }
 
     /// Creates a backup file for [`super::Backup`] to read. It contains the replica, and if `key`
@@ -201,7 +201,7 @@ impl Store {
         made: String,
     ) -> Result<File, StoreError> {
         let backups = self.backups.clone().lock_owned().await;
-        let copy = self.request(Job::Copy).await?;
+        let copy = self.submit_job(Job::Copy).await?;
         let task = tokio::task::spawn_blocking(move || {
             backup::build_backup(&copy, &backups, &node, key.as_ref(), &made)
         });
@@ -213,7 +213,7 @@ impl Store {
     /// # Errors
     /// [`StoreError`]; the previous label may remain.
     pub async fn label(&self, label: Label) -> Result<(), StoreError> {
-        self.request(|answer| Job::Label(label, answer)).await
+        self.submit_job(|reply_sender| Job::Label(label, reply_sender)).await
     }
 
     /// Transfers the journal to another node, for a host that takes a new identity.
@@ -221,27 +221,27 @@ impl Store {
     /// # Errors
     /// [`StoreError`]; the journal's owner after the next start is then unknown.
     pub async fn rebind(&self, node: NodeId) -> Result<(), StoreError> {
-        self.request(|answer| Job::Rebind(node, answer)).await
+        self.submit_job(|reply_sender| Job::Rebind(node, reply_sender)).await
     }
 
     /// Finishes the queued requests and unlocks the data directory, so that another agent can open
     /// it on return. Later calls on any handle fail with [`StoreError::Closed`].
     pub async fn close(&self) {
-        let (answer, closed) = oneshot::channel();
-        if self.jobs.send(Job::Close(answer)).await.is_ok() {
+        let (reply_sender, closed) = oneshot::channel();
+        if self.jobs.send(Job::Close(reply_sender)).await.is_ok() {
             // The result is ignored, because a dropped sender also means that the store's thread
             // has ended.
             let _ = closed.await;
         }
     }
 
-    async fn request<T>(
+    async fn submit_job<T>(
         &self,
         job: impl FnOnce(StoreReplySender<T>) -> Job,
     ) -> Result<T, StoreError> {
-        let (answer, answered) = oneshot::channel();
-        self.jobs.send(job(answer)).await.map_err(|_| StoreError::Closed)?;
-        answered.await.map_err(|_| StoreError::Closed)?
+        let (reply_sender, reply_receiver) = oneshot::channel();
+        self.jobs.send(job(reply_sender)).await.map_err(|_| StoreError::Closed)?;
+        reply_receiver.await.map_err(|_| StoreError::Closed)?
     }
 }
 
@@ -262,11 +262,11 @@ type Reply = Box<dyn FnOnce() + Send>;
 
 impl<D: Disk> DiskOwner<D> {
     /// Runs the blocking job loop on a dedicated thread.
-    fn run(self) {
+    fn run_blocking(self) {
         let mut owner = Some(self);
         while let Some(mut this) = owner.take() {
             let Some(job) = this.next.take().or_else(|| this.queue.blocking_recv()) else { return };
-            let (rest, reply) = this.perform(job);
+            let (rest, reply) = this.run_job(job);
             reply();
             owner = rest.map(Self::compact_if_needed);
         }
@@ -286,7 +286,7 @@ impl<D: Disk> DiskOwner<D> {
             };
             let Some(job) = next else { return };
             tokio::time::sleep(pause()).await;
-            let (rest, reply) = this.perform(job);
+            let (rest, reply) = this.run_job(job);
             tokio::time::sleep(pause()).await;
             reply();
             owner = rest.map(Self::compact_if_needed);
@@ -295,14 +295,14 @@ impl<D: Disk> DiskOwner<D> {
 
     /// Runs a job. A commit is grouped with the commits queued behind it. Returns `self`, or `None`
     /// if the job closed the store, and the reply to send.
-    fn perform(mut self, job: Job) -> (Option<Self>, Reply) {
+    fn run_job(mut self, job: Job) -> (Option<Self>, Reply) {
         let reply: Reply = match job {
-            Job::Commit(writes, answer) => {
+            Job::Commit(writes, reply_sender) => {
                 let mut group = CommitGroup::default();
-                group.add(writes, answer);
+                group.add(writes, reply_sender);
                 while group.bytes < GROUP_BYTES_MAX {
                     match self.queue.try_recv() {
-                        Ok(Job::Commit(writes, answer)) => group.add(writes, answer),
+                        Ok(Job::Commit(writes, reply_sender)) => group.add(writes, reply_sender),
                         Ok(other) => {
                             self.next = Some(other);
                             break;
@@ -312,24 +312,29 @@ impl<D: Disk> DiskOwner<D> {
                 }
                 group.commit(&mut self.disk, &self.health)
             }
-            Job::Load(answer) => deferred_reply(answer, self.disk.load()),
-            Job::Check(answer) => deferred_reply(answer, self.disk.check()),
-            Job::Archive(name, answer) => {
-                deferred_reply(answer, archive(&mut self.disk, &self.backups, &name))
+            Job::Load(reply_sender) => deferred_reply(reply_sender, self.disk.load()),
+            Job::Check(reply_sender) => deferred_reply(reply_sender, self.disk.check()),
+            Job::Archive(name, reply_sender) => {
+                deferred_reply(reply_sender, archive_replica(&mut self.disk, &self.backups, &name))
             }
-            Job::Copy(answer) => {
-                deferred_reply(answer, backup::copy(&mut self.disk, &self.backups))
+            Job::Copy(reply_sender) => deferred_reply(
+                reply_sender,
+                backup::copy_to_temp_file(&mut self.disk, &self.backups),
+            ),
+            Job::Label(label, reply_sender) => {
+                deferred_reply(reply_sender, self.disk.label(&label))
             }
-            Job::Label(label, answer) => deferred_reply(answer, self.disk.label(&label)),
-            Job::Rebind(node, answer) => deferred_reply(answer, self.disk.rebind(&node)),
-            Job::Compact(answer) => deferred_reply(answer, self.disk.compact()),
-            Job::Close(answer) => {
+            Job::Rebind(node, reply_sender) => {
+                deferred_reply(reply_sender, self.disk.rebind(&node))
+            }
+            Job::Compact(reply_sender) => deferred_reply(reply_sender, self.disk.compact()),
+            Job::Close(reply_sender) => {
                 if let Err(error) = self.disk.close() {
                     tracing::warn!(%error, "the journal was closed without a mark");
                 }
                 drop(self);
                 let reply = move || {
-                    let _ = answer.send(());
+                    let _ = reply_sender.send(());
                 };
                 return (None, Box::new(reply));
             }
@@ -349,32 +354,32 @@ impl<D: Disk> DiskOwner<D> {
 }
 
 fn deferred_reply<T: Send + 'static>(
-    answer: StoreReplySender<T>,
+    reply_sender: StoreReplySender<T>,
     result: Result<T, StoreError>,
 ) -> Reply {
-    Box::new(move || drop(answer.send(result)))
+    Box::new(move || drop(reply_sender.send(result)))
 }
 
 /// The commits that share a sync.
 #[derive(Default)]
 struct CommitGroup {
     writes: Vec<Write>,
-    answers: Vec<StoreReplySender<()>>,
+    reply_senders: Vec<StoreReplySender<()>>,
     bytes: usize,
 }
 
 impl CommitGroup {
-    fn add(&mut self, writes: Vec<Write>, answer: StoreReplySender<()>) {
+    fn add(&mut self, writes: Vec<Write>, reply_sender: StoreReplySender<()>) {
         self.bytes +=
             writes.iter().map(|write| record::estimate_size(write).unwrap_or(0)).sum::<usize>();
         self.writes.extend(writes);
-        self.answers.push(answer);
+        self.reply_senders.push(reply_sender);
     }
 
     fn commit(self, disk: &mut impl Disk, health: &watch::Sender<Health>) -> Reply {
         let result = disk.commit(&self.writes);
         if let Err(error) = &result {
-            tracing::debug!(%error, waiting = self.answers.len(), "a commit failed");
+            tracing::debug!(%error, waiting = self.reply_senders.len(), "a commit failed");
         }
         health.send_if_modified(|health| {
             match &result {
@@ -394,8 +399,8 @@ impl CommitGroup {
             }
         });
         Box::new(move || {
-            for answer in self.answers {
-                drop(answer.send(result.clone()));
+            for reply_sender in self.reply_senders {
+                drop(reply_sender.send(result.clone()));
             }
         })
     }

@@ -10,14 +10,14 @@ use super::view::View;
 
 impl View {
     /// Formats a duration in the user's language.
-    pub(super) fn duration(&self, seconds: u64) -> String {
+    pub(super) fn format_duration(&self, seconds: u64) -> String {
         HumanDuration(Duration::from_secs(seconds)).to_localized(self.messages().shell.units)
     }
 
     /// Renders an elapsed time using its two largest units, such as hours and minutes.
-    pub(super) fn age(&self, seconds: f64) -> Markup {
+    pub(super) fn render_age(&self, seconds: f64) -> Markup {
         let seconds = seconds.max(0.0) as u64;
-        html! { span data-age=(seconds) { (self.duration(seconds)) } }
+        html! { span data-age=(seconds) { (self.format_duration(seconds)) } }
     }
 
     /// Returns the seconds until a time: 0 if it has passed, `None` if it cannot be parsed.
@@ -27,8 +27,8 @@ impl View {
     }
 
     /// Renders an RFC 3339 time relative to now, with the exact UTC time as a tooltip.
-    pub(super) fn time(&self, rfc3339: &str) -> Markup {
-        let words = &self.messages().shell;
+    pub(super) fn render_relative_time(&self, rfc3339: &str) -> Markup {
+        let labels = &self.messages().shell;
         let exact = rfc3339.get(..16).map(|minute| minute.replace('T', " ") + " UTC");
         let at = humantime::parse_rfc3339(rfc3339).ok();
         let at = at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
@@ -37,8 +37,8 @@ impl View {
         html! {
             time datetime=(rfc3339) title=(exact) {
                 @match now.checked_sub(at) {
-                    Some(ago) => { (self.age(ago.as_secs_f64())) (words.ago) }
-                    None => { ((words.until_then)(&self.duration((at - now).as_secs()))) }
+                    Some(ago) => { (self.render_age(ago.as_secs_f64())) (labels.ago) }
+                    None => { ((labels.until_then)(&self.format_duration((at - now).as_secs()))) }
                 }
             }
         }

@@ -9,18 +9,18 @@ use peerage_api::text::url_encoded;
 use peerage_model::access::{Area, Resource, Verb};
 use serde::Deserialize;
 
-use super::settings::page_of;
+use super::settings::document_url;
 use super::value::format_value;
 use super::view::View;
 
 /// Renders the notice that the destination of a document's secrets awaits approval. Empty if the
 /// document needs no approval.
-pub(super) async fn notice(view: &View, path: &str) -> Markup {
+pub(super) async fn render_approval_notice(view: &View, path: &str) -> Markup {
     let all = view.visible_items(ListPendingApprovals { prefix: path.to_owned() }).await;
     let Some(pending) = all.into_iter().find(|pending| pending.path == path) else {
         return Markup::default();
     };
-    let words = &view.messages().settings;
+    let labels = &view.messages().settings;
     let can_write =
         view.denial_reason(Verb::modify(Area::Settings).on(Resource::Setting(path))).is_none();
     let can_approve = can_write
@@ -29,7 +29,7 @@ pub(super) async fn notice(view: &View, path: &str) -> Markup {
         div.notice.warned {
             i.g.conflict aria-hidden="true" {}
             div {
-                p { (words.withheld) " " span lang="en" { (pending.secrets.join(", ")) } }
+                p { (labels.withheld) " " span lang="en" { (pending.secrets.join(", ")) } }
                 dl.kv {
                     @for (field, value) in &pending.destination {
                         dt { code { (field) } }
@@ -39,10 +39,10 @@ pub(super) async fn notice(view: &View, path: &str) -> Markup {
                 @if can_approve {
                     form method="post" action={ "/approve/" (url_encoded(path, true)) } {
                         input type="hidden" name="etag" value=(pending.etag);
-                        button.btn { (words.approve) }
+                        button.btn { (labels.approve) }
                     }
                 } @else {
-                    p { (words.who_approves) }
+                    p { (labels.who_approves) }
                 }
             }
         }
@@ -55,14 +55,14 @@ pub(super) struct ApprovalForm {
     etag: String,
 }
 
-pub(super) async fn approve(
+pub(super) async fn approve_destination(
     view: View,
     Path(path): Path<String>,
     Form(form): Form<ApprovalForm>,
 ) -> Response {
     let request = ApproveDestination { path, if_match: Some(form.etag), ..Default::default() };
     match view.call(request).await {
-        Ok(approved) => Redirect::to(&page_of(&approved.path)).into_response(),
-        Err(error) => view.error_page(&error),
+        Ok(approved) => Redirect::to(&document_url(&approved.path)).into_response(),
+        Err(error) => view.render_error_page(&error),
     }
 }

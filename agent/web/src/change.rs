@@ -14,7 +14,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_server::api::{ApiResult, Lazy};
 use serde::Deserialize;
 
-use super::settings::{crumbs, page_of};
+use super::settings::{document_url, render_document_breadcrumbs};
 use super::value::format_value;
 use super::view::View;
 
@@ -49,14 +49,14 @@ pub(super) async fn fetch_document(view: &View, path: &str) -> ApiResult<Option<
 
 /// Redirects to the document's page, with the confirmation of the write.
 pub(super) fn redirect_after_write(path: &str, written: &WriteOutcome) -> Response {
-    let page = page_of(path);
+    let page = document_url(path);
     // Show no confirmation if the write changed nothing, because the returned stamp then identifies
     // an older change.
-    let way = match written.changed {
+    let url = match written.changed {
         true => format!("{page}?saved={}", url_encoded(&written.stamp, false)),
         false => page,
     };
-    Redirect::to(&way).into_response()
+    Redirect::to(&url).into_response()
 }
 
 /// How to undo a change.
@@ -79,7 +79,7 @@ async fn find_own_change(
     let latest = changes.next()?;
     let is_latest = latest.stamp == stamp;
     let change = if is_latest { latest } else { changes.find(|change| change.stamp == stamp)? };
-    if change.actor != view.asking.who.as_ref().ok()?.actor().who {
+    if change.actor != view.request_context.who.as_ref().ok()?.actor().who {
         return None;
     }
     if !is_latest {
@@ -101,15 +101,19 @@ async fn find_own_change(
 }
 
 /// Renders the confirmation of the user's write, with its replication status.
-pub(super) async fn receipt(view: &View, path: &str, written: &AfterWriteQuery) -> Option<Markup> {
+pub(super) async fn render_write_confirmation(
+    view: &View,
+    path: &str,
+    written: &AfterWriteQuery,
+) -> Option<Markup> {
     let stamp = written.saved.as_ref()?;
     let (change, undo) = find_own_change(view, path, stamp).await?;
-    let words = &view.messages().settings;
+    let labels = &view.messages().settings;
     let title = match (&written.undone, change.removed) {
-        (Some(_), _) => (words.undone)(path),
-        (None, true) => (words.is_removed)(path),
-        (None, false) if change.tried_until.is_some() => (words.is_tried)(path),
-        (None, false) => (words.saved)(path),
+        (Some(_), _) => (labels.undone)(path),
+        (None, true) => (labels.is_removed)(path),
+        (None, false) if change.tried_until.is_some() => (labels.is_tried)(path),
+        (None, false) => (labels.saved)(path),
     };
     Some(html! {
         section.panel.receipt aria-live="polite" {
@@ -118,16 +122,16 @@ pub(super) async fn receipt(view: &View, path: &str, written: &AfterWriteQuery) 
                 @if undo.is_some() {
                     form method="post" action={ "/undo/" (url_encoded(path, true)) } {
                         input type="hidden" name="stamp" value=(stamp);
-                        button.btn.s-btn { (words.undo) }
+                        button.btn.s-btn { (labels.undo) }
                     }
                 } @else {
                     // Offer the history instead of an undo, which could also revert other changes.
-                    a.btn.s-btn href={ "/history/" (url_encoded(path, true)) } { (words.history) }
+                    a.btn.s-btn href={ "/history/" (url_encoded(path, true)) } { (labels.history) }
                 }
             }
             div.body {
-                (view.replication_status())
-                @if change.tried_until.is_none() { p.small.soft { (words.no_need_to_stay) } }
+                (view.render_replication_status())
+                @if change.tried_until.is_none() { p.small.soft { (labels.no_need_to_stay) } }
             }
         }
     })
@@ -149,7 +153,7 @@ pub(super) struct KeepTrialForm {
 }
 
 /// Undoes a change if it is still the latest.
-pub(super) async fn undo(
+pub(super) async fn undo_change(
     view: View,
     Path(path): Path<String>,
     Form(StampForm { stamp }): Form<StampForm>,
@@ -157,12 +161,12 @@ pub(super) async fn undo(
     // Read the ETag first, so that the undo fails instead of overwriting a concurrent change.
     let if_match = match fetch_document(&view, &path).await {
         Ok(document) => document.map(|document| document.etag),
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
     let Some((_, Some(undo))) = find_own_change(&view, &path, &stamp).await else {
         let message = "this change is not the latest any more, so that it is not undone";
         let hint = "the history of the document shows what each change wrote, and goes back to it";
-        return view.error_page(&ApiError::new(ErrorCode::Changed, message).hint(hint));
+        return view.render_error_page(&ApiError::new(ErrorCode::Changed, message).hint(hint));
     };
     let undone = match undo {
         Undo::Revert(stamp) => revert_document(&view, &path, stamp, if_match).await,
@@ -171,15 +175,15 @@ pub(super) async fn undo(
     match undone {
         Ok(written) => {
             let stamp = url_encoded(&written.stamp, false);
-            let way = format!("{}?saved={stamp}&undone=true", page_of(&path));
-            Redirect::to(&way).into_response()
+            let url = format!("{}?saved={stamp}&undone=true", document_url(&path));
+            Redirect::to(&url).into_response()
         }
-        Err(error) => view.error_page(&error),
+        Err(error) => view.render_error_page(&error),
     }
 }
 
 /// Confirms a document's trial, which makes it permanent.
-pub(super) async fn confirm(
+pub(super) async fn confirm_trial(
     view: View,
     Path(path): Path<String>,
     Form(KeepTrialForm { etag }): Form<KeepTrialForm>,
@@ -188,13 +192,13 @@ pub(super) async fn confirm(
         ConfirmTrial { path: path.clone(), if_match: Some(etag), ..ConfirmTrial::default() };
     match view.call(request).await {
         Ok(written) => redirect_after_write(&path, &written),
-        Err(error) => view.error_page(&error),
+        Err(error) => view.render_error_page(&error),
     }
 }
 
 /// Renders a document's active trials: their deadlines, and the values that will be restored.
-pub(super) fn trial_notice(view: &View, document: Option<&StampedDocument>) -> Markup {
-    let words = &view.messages().settings;
+pub(super) fn render_trial_notice(view: &View, document: Option<&StampedDocument>) -> Markup {
+    let labels = &view.messages().settings;
     let Some(document) = document.filter(|document| !document.tried.is_empty()) else {
         return Markup::default();
     };
@@ -206,7 +210,7 @@ pub(super) fn trial_notice(view: &View, document: Option<&StampedDocument>) -> M
             i.g.pending aria-hidden="true" {}
             div {
                 @for tried in &document.tried {
-                    p { ((words.tried_until)(&tried.fields.join(", "), &tried.until)) }
+                    p { ((labels.tried_until)(&tried.fields.join(", "), &tried.until)) }
                     dl.diff {
                         @for field in &tried.fields {
                             dt { (field) }
@@ -219,7 +223,7 @@ pub(super) fn trial_notice(view: &View, document: Option<&StampedDocument>) -> M
                 }
                 form method="post" action={ "/confirm/" (url_encoded(&document.path, true)) } {
                     input type="hidden" name="etag" value=(document.etag);
-                    button.btn.primary { (words.keep) }
+                    button.btn.primary { (labels.keep) }
                 }
             }
         }
@@ -227,14 +231,14 @@ pub(super) fn trial_notice(view: &View, document: Option<&StampedDocument>) -> M
 }
 
 /// Reverts a document to its state after an earlier change.
-pub(super) async fn revert(
+pub(super) async fn handle_revert_form(
     view: View,
     Path(path): Path<String>,
     Form(StampForm { stamp }): Form<StampForm>,
 ) -> Response {
     match revert_document(&view, &path, stamp, None).await {
         Ok(written) => redirect_after_write(&path, &written),
-        Err(error) => view.error_page(&error),
+        Err(error) => view.render_error_page(&error),
     }
 }
 
@@ -258,24 +262,24 @@ async fn remove_document(
 }
 
 /// Shows a confirmation page on GET, and removes the document on POST.
-pub(super) async fn remove(view: View, Path(path): Path<String>) -> Response {
+pub(super) async fn confirm_or_remove_document(view: View, Path(path): Path<String>) -> Response {
     if view.is_form_response {
         return match remove_document(&view, &path, None).await {
             Ok(written) => redirect_after_write(&path, &written),
-            Err(error) => view.error_page(&error),
+            Err(error) => view.render_error_page(&error),
         };
     }
-    let words = &view.messages().settings;
-    let title = (words.remove_title)(&path);
+    let labels = &view.messages().settings;
+    let title = (labels.remove_title)(&path);
     let content = html! {
-        (crumbs(&view, &path))
+        (render_document_breadcrumbs(&view, &path))
         header.head { h1 { (title) } }
         div.stack.page-narrow {
             form.panel method="post" action={ "/remove-document/" (url_encoded(&path, true)) } {
-                div.body { p { (words.remove_means) } }
+                div.body { p { (labels.remove_means) } }
                 div.foot {
                     button.btn.danger.primary { (title) }
-                    a.btn href=(page_of(&path)) { (view.messages().shell.cancel) }
+                    a.btn href=(document_url(&path)) { (view.messages().shell.cancel) }
                 }
             }
         }

@@ -10,8 +10,8 @@ use peerage_server::api::{ApiResult, Lazy};
 use serde::Deserialize;
 
 use super::datacenter::Tab;
-use super::page::{error_notice, with_error_status};
-use super::settings::page_of;
+use super::page::{render_error_notice, with_error_status};
+use super::settings::document_url;
 use super::value::{format_inline, format_value, truncate};
 use super::view::View;
 
@@ -23,8 +23,8 @@ const VALUE_CHARS_MAX: usize = 2000;
 /// conflicting edits.
 const OTHER: &str = "other";
 
-pub(super) async fn show(view: View) -> Response {
-    page(&view, None, &ConflictForm::default()).await
+pub(super) async fn show_conflicts(view: View) -> Response {
+    render_conflicts_page(&view, None, &ConflictForm::default()).await
 }
 
 /// The form that resolves one conflict.
@@ -38,19 +38,19 @@ pub(super) struct ConflictForm {
     value: String,
 }
 
-pub(super) async fn resolve(view: View, Form(choice): Form<ConflictForm>) -> Response {
-    let settled = match to_request(&choice) {
+pub(super) async fn resolve_conflict(view: View, Form(choice): Form<ConflictForm>) -> Response {
+    let settled = match to_resolve_request(&choice) {
         Ok(request) => view.call(request).await.map(drop),
         Err(error) => Err(error),
     };
     match settled {
         Ok(()) => Redirect::to(Tab::Conflicts.path()).into_response(),
-        Err(error) => page(&view, Some(&error), &choice).await,
+        Err(error) => render_conflicts_page(&view, Some(&error), &choice).await,
     }
 }
 
 /// Converts the form to a request. A typed value is valid only if no edit is selected.
-fn to_request(choice: &ConflictForm) -> ApiResult<SettleConflict> {
+fn to_resolve_request(choice: &ConflictForm) -> ApiResult<SettleConflict> {
     let ConflictForm { path, field, take, value } = choice.clone();
     let request = SettleConflict { path, field, ..SettleConflict::default() };
     let refused = |message: String| Err(ApiError::new(ErrorCode::BadRequest, message));
@@ -69,54 +69,63 @@ fn to_request(choice: &ConflictForm) -> ApiResult<SettleConflict> {
     }
 }
 
-async fn page(view: &View, error: Option<&ApiError>, choice: &ConflictForm) -> Response {
+async fn render_conflicts_page(
+    view: &View,
+    error: Option<&ApiError>,
+    choice: &ConflictForm,
+) -> Response {
     let listed = view.call(ListConflicts {}).await;
-    let (list, sight) = match listed.and_then(|list| Ok((list, view.visibility()?))) {
+    let (list, visibility) = match listed.and_then(|list| Ok((list, view.visibility_filter()?))) {
         Ok(found) => found,
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
-    let conflicts = list.into_iter().map(Lazy::make).filter(|conflict| sight.is_visible(conflict));
+    let conflicts =
+        list.into_iter().map(Lazy::make).filter(|conflict| visibility.is_visible(conflict));
     let conflicts: Vec<Conflict> = conflicts.take(SHOWN_MAX).collect();
-    let words = &view.messages().settings;
+    let labels = &view.messages().settings;
     let content = html! {
-        @if let Some(error) = error { (error_notice(error)) }
+        @if let Some(error) = error { (render_error_notice(error)) }
         @if conflicts.is_empty() {
-            section.panel.nil { h2 { (words.no_conflicts) } p { (words.no_conflicts_how) } }
+            section.panel.nil { h2 { (labels.no_conflicts) } p { (labels.no_conflicts_how) } }
         } @else {
-            p.lead { (words.conflicts_lead) }
-            div.stack { @for conflict in &conflicts { (conflict_panel(view, conflict, choice)) } }
+            p.lead { (labels.conflicts_lead) }
+            div.stack { @for conflict in &conflicts { (render_conflict_panel(view, conflict, choice)) } }
         }
     };
-    with_error_status(error, view.tab_page(Tab::Conflicts, &Markup::default(), &content).await)
+    with_error_status(
+        error,
+        view.render_tab_page(Tab::Conflicts, &Markup::default(), &content).await,
+    )
 }
 
-fn conflict_panel(view: &View, conflict: &Conflict, choice: &ConflictForm) -> Markup {
-    let words = &view.messages().settings;
+fn render_conflict_panel(view: &View, conflict: &Conflict, choice: &ConflictForm) -> Markup {
+    let labels = &view.messages().settings;
     let Conflict { path, field, winner, losers } = conflict;
-    let may_not = view.denied_notice(Verb::modify(Area::Settings).on(Resource::Setting(path)));
+    let may_not =
+        view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Setting(path)));
     let id = format!("{path} {field}");
     let typed = (choice.path == *path && choice.field == *field).then_some(&choice.value);
     html! {
         form.panel method="post" action=(Tab::Conflicts.path()) data-key=(id) {
-            header { h2 { span.s.conflict { a href=(page_of(path)) { (path) } " · " (field) } } }
+            header { h2 { span.s.conflict { a href=(document_url(path)) { (path) } " · " (field) } } }
             div.body {
                 input type="hidden" name="path" value=(path);
                 input type="hidden" name="field" value=(field);
                 div.sides {
-                    (side_panel(view, winner, None, &id))
-                    @for loser in losers { (side_panel(view, &loser.edit, Some(&loser.change), &id)) }
+                    (render_competing_edit(view, winner, None, &id))
+                    @for loser in losers { (render_competing_edit(view, &loser.edit, Some(&loser.change), &id)) }
                 }
                 @if may_not.is_none() {
                     div.neither {
-                        label.check { input type="radio" name="take" value=(OTHER); span { (words.neither) } }
-                        input.mono name="value" value=[typed] aria-label=(words.value) spellcheck="false" autocomplete="off";
+                        label.check { input type="radio" name="take" value=(OTHER); span { (labels.neither) } }
+                        input.mono name="value" value=[typed] aria-label=(labels.value) spellcheck="false" autocomplete="off";
                     }
                 }
             }
             div.foot {
                 @match may_not {
                     Some(why) => (why),
-                    None => { button.btn.primary { (words.settle) } span.why { (words.settle_means) } }
+                    None => { button.btn.primary { (labels.settle) } span.why { (labels.settle_means) } }
                 }
             }
         }
@@ -125,25 +134,30 @@ fn conflict_panel(view: &View, conflict: &Conflict, choice: &ConflictForm) -> Ma
 
 /// Renders one of the competing edits of a conflict. `change` is `None` for the winning edit, whose
 /// value is currently in effect.
-fn side_panel(view: &View, edit: &Edit, change: Option<&WrittenChange>, of: &str) -> Markup {
-    let words = &view.messages().settings;
+fn render_competing_edit(
+    view: &View,
+    edit: &Edit,
+    change: Option<&WrittenChange>,
+    conflict_id: &str,
+) -> Markup {
+    let labels = &view.messages().settings;
     let shows = change.is_none();
-    let id = format!("{of} {}", edit.stamp);
+    let id = format!("{conflict_id} {}", edit.stamp);
     html! {
         section.side.shows[shows] {
             header {
                 input type="radio" id=(id) name="take" value=(edit.stamp);
-                label for=(id) { b { (if shows { words.shows_now } else { words.does_not_show }) } }
+                label for=(id) { b { (if shows { labels.shows_now } else { labels.does_not_show }) } }
             }
             div.body {
                 p.value {
-                    @match &edit.value { Some(value) => (truncate(&format_value(value), VALUE_CHARS_MAX)), None => (words.taken_away) }
+                    @match &edit.value { Some(value) => (truncate(&format_value(value), VALUE_CHARS_MAX)), None => (labels.taken_away) }
                 }
                 dl.kv {
-                    dt { (words.who) } dd { (edit.actor) }
-                    dt { (words.when) } dd { (view.time(&edit.at)) (view.messages().shell.comma) ((words.by_clock_of)(&edit.writer)) }
+                    dt { (labels.who) } dd { (edit.actor) }
+                    dt { (labels.when) } dd { (view.render_relative_time(&edit.at)) (view.messages().shell.comma) ((labels.by_clock_of)(&edit.writer)) }
                     @if let Some(change) = change.filter(|change| change.set.len() > 1) {
-                        dt { (words.along_with) } dd { code { (format_inline(&change.set, VALUE_CHARS_MAX)) } }
+                        dt { (labels.along_with) } dd { code { (format_inline(&change.set, VALUE_CHARS_MAX)) } }
                     }
                 }
             }

@@ -13,7 +13,7 @@ use peerage_api::node::RenameDataCenter;
 use peerage_api::settings::ListDocuments;
 use peerage_model::access::{Resource, Verb};
 
-use super::identicon::sprite_icon;
+use super::identicon::render_sprite_icon;
 use super::page::with_inline_code;
 use super::view::View;
 
@@ -82,23 +82,23 @@ impl Tab {
         }
     }
 
-    fn name(self, view: &View) -> &'static str {
-        let words = &view.messages().shell;
+    fn label(self, view: &View) -> &'static str {
+        let labels = &view.messages().shell;
         match self {
-            Self::Summary => words.summary,
-            Self::Nodes => words.nodes,
+            Self::Summary => labels.summary,
+            Self::Nodes => labels.nodes,
             Self::Guests => view.messages().guests.guests,
-            Self::Settings => words.settings,
-            Self::Conflicts => words.conflicts,
+            Self::Settings => labels.settings,
+            Self::Conflicts => labels.conflicts,
             Self::Certs => view.messages().certs.certs,
-            Self::Reachability => words.reachability,
-            Self::Permissions => words.permissions,
-            Self::Events => words.events,
+            Self::Reachability => labels.reachability,
+            Self::Permissions => labels.permissions,
+            Self::Events => labels.events,
         }
     }
 
     /// Returns the privilege that the tab requires.
-    fn verb(self) -> Verb {
+    fn required_privilege(self) -> Verb {
         match self {
             Self::Summary | Self::Nodes => ListMembers::VERB,
             Self::Settings | Self::Conflicts => ListDocuments::VERB,
@@ -111,7 +111,7 @@ impl Tab {
     }
 
     /// The topic of the guide that explains the page.
-    fn topic(self) -> &'static str {
+    fn guide_topic(self) -> &'static str {
         match self {
             Self::Summary | Self::Nodes => "nodes",
             Self::Settings | Self::Conflicts => "settings",
@@ -126,14 +126,21 @@ impl Tab {
 
 impl View {
     /// Returns the tabs that the user may see.
-    pub(super) fn tabs(&self) -> impl Iterator<Item = Tab> {
-        let shows = |tab: &Tab| self.denial_reason(tab.verb().on(Resource::Anywhere)).is_none();
+    pub(super) fn visible_tabs(&self) -> impl Iterator<Item = Tab> {
+        let shows = |tab: &Tab| {
+            self.denial_reason(tab.required_privilege().on(Resource::Anywhere)).is_none()
+        };
         Tab::ALL.into_iter().filter(shows)
     }
 
     /// Renders the page of a tab, with `facts` about the cluster below the heading.
-    pub(super) async fn tab_page(&self, tab: Tab, facts: &Markup, content: &Markup) -> Response {
-        let (datacenter, words) = (self.datacenter(), &self.messages().shell);
+    pub(super) async fn render_tab_page(
+        &self,
+        tab: Tab,
+        facts: &Markup,
+        content: &Markup,
+    ) -> Response {
+        let (datacenter, labels) = (self.cluster_name(), &self.messages().shell);
         let conflicts = self.status().await.map_or(0, |status| status.settings.conflicts);
         let invites = [Tab::Summary, Tab::Nodes].contains(&tab)
             && self.denial_reason(Verb::INVITE.on(Resource::Anywhere)).is_none();
@@ -146,22 +153,22 @@ impl View {
                     div.acts {
                         @if renames { a.btn href="/rename" { (self.messages().nodes.rename) } }
                         @if invites {
-                            a.btn.primary href=(JOIN_INFORMATION) { (sprite_icon("plus", "")) (words.invite) }
+                            a.btn.primary href=(JOIN_INFORMATION) { (render_sprite_icon("plus", "")) (labels.invite) }
                         }
                     }
                 }
             }
             nav.tabs aria-label=(datacenter) {
-                @for other in self.tabs() {
+                @for other in self.visible_tabs() {
                     a href=(other.path()) aria-current=[(other == tab).then_some("page")] {
-                        (other.name(self))
+                        (other.label(self))
                         @if other == Tab::Conflicts && conflicts > 0 { span.n.rift { (conflicts) } }
                     }
                 }
             }
             (content)
         };
-        self.page_with_sidebar(tab.name(self), tab.topic(), None, &content)
+        self.page_with_sidebar(tab.label(self), tab.guide_topic(), None, &content)
     }
 
     /// Renders a page with the sidebar tree. `current` is the ID of the member to highlight.
@@ -172,20 +179,20 @@ impl View {
         current: Option<&str>,
         content: &Markup,
     ) -> Response {
-        let title = format!("{title} · {}", self.datacenter());
+        let title = format!("{title} · {}", self.cluster_name());
         let body = html! {
-            (self.top_bar(Some(topic)))
-            (self.tree(current))
-            main #main { (self.banners()) (content) }
-            (self.activity())
+            (self.render_top_bar(Some(topic)))
+            (self.render_sidebar_tree(current))
+            main #main { (self.render_banners()) (content) }
+            (self.render_activity_panel())
         };
-        self.document(&title, "", &body)
+        self.render_html_document(&title, "", &body)
     }
 
     /// Renders the latest user actions, and how many nodes are in sync.
-    fn activity(&self) -> Markup {
-        let words = &self.messages().shell;
-        let caller = self.asking.who.as_ref().ok();
+    fn render_activity_panel(&self) -> Markup {
+        let labels = &self.messages().shell;
+        let caller = self.request_context.who.as_ref().ok();
         let acts = caller.and_then(|caller| {
             let is_act = |kind: &str| ACTIVITY_KINDS.contains(&kind);
             self.agent.latest_events(caller, ACTIVITY_MAX, |event| is_act(event.kind)).ok()
@@ -200,14 +207,14 @@ impl View {
         html! {
             details.act {
                 summary {
-                    b { (words.activity) }
-                    @if all > 0 { span.s.(glyph) { ((words.in_step)(held, all)) } }
+                    b { (labels.activity) }
+                    @if all > 0 { span.s.(glyph) { ((labels.in_step)(held, all)) } }
                     span.latest.soft lang="en" {
                         @if let Some(latest) = acts.first() { (with_inline_code(&latest.message)) }
                     }
                 }
                 @if acts.is_empty() {
-                    p.body.soft { (words.no_activity) }
+                    p.body.soft { (labels.no_activity) }
                 } @else {
                     table lang="en" {
                         tbody {

@@ -19,12 +19,13 @@ use peerage_server::api::ApiResult;
 use peerage_types::sealing::is_sealed;
 
 use super::change::{
-    AfterWriteQuery, TRY_SECONDS, fetch_document, receipt, redirect_after_write, trial_notice,
+    AfterWriteQuery, TRY_SECONDS, fetch_document, redirect_after_write, render_trial_notice,
+    render_write_confirmation,
 };
 use super::datacenter::Tab;
-use super::page::{error_notice, panel, with_error_status};
+use super::page::{render_error_notice, render_panel, with_error_status};
 use super::section::{self, FormSchema, format_field, parse_form_value};
-use super::settings::{crumbs, page_of};
+use super::settings::{document_url, render_document_breadcrumbs};
 use super::value::{HIDDEN, truncate};
 use super::view::View;
 
@@ -40,20 +41,22 @@ const LONG_CHARS: usize = 60;
 const ROWS_MAX: usize = 500;
 const VALUES_BYTES_MAX: usize = 256 * 1024;
 
-pub(super) async fn show(
+pub(super) async fn show_document(
     view: View,
     Path(path): Path<String>,
     Query(written): Query<AfterWriteQuery>,
 ) -> Response {
     let document = match fetch_document(&view, &path).await {
         Ok(document) => document,
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
     let rows = document.iter().flat_map(|document| &document.fields);
-    let row = |(field, value): (&String, _)| Row::of(field, &format_field(&path, field, value));
+    let row = |(field, value): (&String, _)| {
+        Row::from_stored_value(field, &format_field(&path, field, value))
+    };
     let rows: Vec<Row> = rows.map(row).collect();
-    let receipt = receipt(&view, &path, &written).await.unwrap_or_default();
-    page(&view, &path, document.as_ref(), &rows, None, &receipt).await
+    let receipt = render_write_confirmation(&view, &path, &written).await.unwrap_or_default();
+    render_document_page(&view, &path, document.as_ref(), &rows, None, &receipt).await
 }
 
 /// One row of the form.
@@ -61,26 +64,26 @@ pub(super) async fn show(
 pub(super) struct Row {
     pub(super) field: String,
     /// The value when the page was rendered. `None` for a new field.
-    was: Option<String>,
+    original: Option<String>,
     pub(super) value: String,
 }
 
 impl Row {
-    pub(super) fn of(field: &str, text: &str) -> Self {
-        Self { field: field.to_owned(), was: Some(text.to_owned()), value: text.to_owned() }
+    pub(super) fn from_stored_value(field: &str, text: &str) -> Self {
+        Self { field: field.to_owned(), original: Some(text.to_owned()), value: text.to_owned() }
     }
 
     fn is_changed(&self) -> bool {
-        self.before() != self.value
+        self.original_value() != self.value
     }
 
-    pub(super) fn before(&self) -> &str {
-        self.was.as_deref().unwrap_or_default()
+    pub(super) fn original_value(&self) -> &str {
+        self.original.as_deref().unwrap_or_default()
     }
 
     /// Returns whether this is an untouched blank row.
     fn is_blank(&self) -> bool {
-        self.was.is_none() && self.field.is_empty() && self.value.is_empty()
+        self.original.is_none() && self.field.is_empty() && self.value.is_empty()
     }
 }
 
@@ -91,7 +94,7 @@ pub(super) fn parse_rows(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<S
         let text = text.replace("\r\n", "\n");
         match (name.as_str(), rows.last_mut()) {
             ("field", _) => rows.push(Row { field: text.trim().to_owned(), ..Row::default() }),
-            ("was", Some(row)) => row.was = Some(text),
+            ("was", Some(row)) => row.original = Some(text),
             ("value", Some(row)) => row.value = text,
             _ => drop(others.insert(name, text)),
         }
@@ -101,9 +104,12 @@ pub(super) fn parse_rows(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<S
 }
 
 /// Returns a row for each field of the schema, in form order, followed by the remaining rows.
-pub(super) fn rows_with_schema(rows: &[Row], offer: &FormSchema) -> Vec<Row> {
+pub(super) fn rows_with_schema(rows: &[Row], schema: &FormSchema) -> Vec<Row> {
     let of = |name: &str| rows.iter().find(|row| row.field == name).cloned();
-    let named: Vec<Row> = offer.names().map(|name| of(name).unwrap_or(Row::of(name, ""))).collect();
+    let named: Vec<Row> = schema
+        .field_names()
+        .map(|name| of(name).unwrap_or(Row::from_stored_value(name, "")))
+        .collect();
     let others = rows.iter().filter(|row| !named.iter().any(|named| named.field == row.field));
     named.iter().chain(others).cloned().collect()
 }
@@ -138,35 +144,44 @@ pub(super) fn changed_fields(path: &str, rows: &[Row]) -> ApiResult<(Fields, Vec
 }
 
 /// Handles the form: shows a preview first, and writes once it is confirmed.
-pub(super) async fn save(
+pub(super) async fn preview_or_save_document(
     view: View,
     Path(path): Path<String>,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Response {
     let document = match fetch_document(&view, &path).await {
         Ok(document) => document,
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
     let (rows, others) = parse_rows(fields);
     let (set, unset) = match changed_fields(&path, &rows) {
         Ok(wanted) => wanted,
         Err(error) => {
             let none = Markup::default();
-            return page(&view, &path, document.as_ref(), &rows, Some(&error), &none).await;
+            return render_document_page(
+                &view,
+                &path,
+                document.as_ref(),
+                &rows,
+                Some(&error),
+                &none,
+            )
+            .await;
         }
     };
     if others.contains_key("again") || (set.is_empty() && unset.is_empty()) {
-        let words = &view.messages().settings;
+        let labels = &view.messages().settings;
         let notice = html! {
-            @if !others.contains_key("again") { p.soft role="status" { (words.unchanged) } }
+            @if !others.contains_key("again") { p.soft role="status" { (labels.unchanged) } }
         };
-        return page(&view, &path, document.as_ref(), &rows, None, &notice).await;
+        return render_document_page(&view, &path, document.as_ref(), &rows, None, &notice).await;
     }
-    let is_overtaken =
-        |row: &Row| row.is_changed() && stored_text(&path, document.as_ref(), row) != row.before();
+    let is_overtaken = |row: &Row| {
+        row.is_changed() && stored_text(&path, document.as_ref(), row) != row.original_value()
+    };
     let is_seen = ["seen", "try"].iter().any(|button| others.contains_key(*button));
     if !is_seen || rows.iter().any(is_overtaken) {
-        return preview(&view, &path, document.as_ref(), &rows, None).await;
+        return render_write_preview(&view, &path, document.as_ref(), &rows, None).await;
     }
     let if_match = document.as_ref().map(|document| document.etag.clone());
     let try_for = others.contains_key("try").then(|| Span::seconds(TRY_SECONDS));
@@ -177,13 +192,15 @@ pub(super) async fn save(
         // A concurrent write changed the document. Show the preview again, based on the new values.
         Err(error) if error.code == ErrorCode::Changed => {
             let document = fetch_document(&view, &path).await.ok().flatten();
-            preview(&view, &path, document.as_ref(), &rows, None).await
+            render_write_preview(&view, &path, document.as_ref(), &rows, None).await
         }
-        Err(error) => preview(&view, &path, document.as_ref(), &rows, Some(&error)).await,
+        Err(error) => {
+            render_write_preview(&view, &path, document.as_ref(), &rows, Some(&error)).await
+        }
     }
 }
 
-async fn page(
+async fn render_document_page(
     view: &View,
     path: &str,
     document: Option<&StampedDocument>,
@@ -191,61 +208,62 @@ async fn page(
     error: Option<&ApiError>,
     receipt: &Markup,
 ) -> Response {
-    let words = &view.messages().settings;
-    let may_not = view.denied_notice(Verb::modify(Area::Settings).on(Resource::Setting(path)));
+    let labels = &view.messages().settings;
+    let may_not =
+        view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Setting(path)));
     let contested = view.conflicting_fields(path).await;
     let can_reveal = document.is_some_and(|document| document.fields.values().any(is_sealed))
         && view.denial_reason(Verb::audit(Area::Secrets).on(Resource::Setting(path))).is_none();
-    let withheld = super::approval::notice(view, path).await;
+    let withheld = super::approval::render_approval_notice(view, path).await;
     let facts = html! {
         @match document {
             Some(document) => {
                 @let latest = document.meta.iter().flat_map(|meta| meta.values());
                 @if let Some(latest) = latest.max_by(|a, b| a.stamp.cmp(&b.stamp)) {
-                    li { (words.changed) " " ((words.by_on)(&latest.actor, &latest.writer)) }
+                    li { (labels.changed) " " ((labels.by_on)(&latest.actor, &latest.writer)) }
                 }
             }
-            None => { li { (words.is_new) } }
+            None => { li { (labels.is_new) } }
         }
     };
     let content = html! {
-        (crumbs(view, path))
+        (render_document_breadcrumbs(view, path))
         header.head {
             div { h1 { (path) } ul.facts { (facts) } }
             div.acts {
                 @if document.is_some() {
-                    a.btn href={ "/apply-status/" (url_encoded(path, true)) } { (words.effects) }
+                    a.btn href={ "/apply-status/" (url_encoded(path, true)) } { (labels.effects) }
                 }
                 @if can_reveal {
-                    form method="post" action={ "/reveal/" (url_encoded(path, true)) } { button.btn { (words.reveal) } }
+                    form method="post" action={ "/reveal/" (url_encoded(path, true)) } { button.btn { (labels.reveal) } }
                 }
-                a.btn href={ "/history/" (url_encoded(path, true)) } { (words.history) }
+                a.btn href={ "/history/" (url_encoded(path, true)) } { (labels.history) }
                 @if document.is_some() && may_not.is_none() {
-                    a.btn.danger href={ "/remove-document/" (url_encoded(path, true)) } { (words.remove) }
+                    a.btn.danger href={ "/remove-document/" (url_encoded(path, true)) } { (labels.remove) }
                 }
             }
         }
         div.stack {
             (receipt)
-            @if let Some(error) = error { (error_notice(error)) }
-            (section::violations_notice(view, document))
+            @if let Some(error) = error { (render_error_notice(error)) }
+            (section::render_violations_notice(view, document))
             (withheld)
-            (trial_notice(view, document))
+            (render_trial_notice(view, document))
             @if !contested.is_empty() {
                 div.notice.warned {
                     i.g.conflict aria-hidden="true" {}
                     div {
-                        p { ((words.contested)(&contested.join(", "))) }
+                        p { ((labels.contested)(&contested.join(", "))) }
                         p { a href=(Tab::Conflicts.path()) { (view.messages().shell.conflicts) } }
                     }
                 }
             }
             @match may_not {
-                Some(why) => (read_only_panel(view, rows, &why)),
+                Some(why) => (render_read_only_fields(view, rows, &why)),
                 None if is_too_large(rows) => {
-                    (read_only_panel(view, rows, &html! { p.soft { (words.too_large) } }))
+                    (render_read_only_fields(view, rows, &html! { p.soft { (labels.too_large) } }))
                 }
-                None => (form(view, path, document, rows, &contested)),
+                None => (render_document_form(view, path, document, rows, &contested)),
             }
         }
     };
@@ -254,15 +272,15 @@ async fn page(
 
 /// Returns whether a document is too large for a form.
 fn is_too_large(rows: &[Row]) -> bool {
-    let known = || rows.iter().filter_map(|row| row.was.as_ref());
+    let known = || rows.iter().filter_map(|row| row.original.as_ref());
     known().count() > ROWS_MAX || known().map(String::len).sum::<usize>() > VALUES_BYTES_MAX
 }
 
 /// Renders the fields read-only, with the reason.
-fn read_only_panel(view: &View, rows: &[Row], why: &Markup) -> Markup {
-    let words = &view.messages().settings;
-    panel(
-        words.fields,
+fn render_read_only_fields(view: &View, rows: &[Row], why: &Markup) -> Markup {
+    let labels = &view.messages().settings;
+    render_panel(
+        labels.fields,
         &html! {
             dl.kv { @for row in rows { dt { code { (row.field) } } dd { code.break data-mark { (row.value) } } } }
             (why)
@@ -270,60 +288,60 @@ fn read_only_panel(view: &View, rows: &[Row], why: &Markup) -> Markup {
     )
 }
 
-fn form(
+fn render_document_form(
     view: &View,
     path: &str,
     document: Option<&StampedDocument>,
     rows: &[Row],
     contested: &[String],
 ) -> Markup {
-    let words = &view.messages().settings;
+    let labels = &view.messages().settings;
     let secret = |field: &str| {
         let stored = document.and_then(|document| document.fields.get(field));
         match stored.is_some_and(is_sealed) {
-            true => Some(words.secret_set),
-            false => is_secret(path, field).then_some(words.secret_new),
+            true => Some(labels.secret_set),
+            false => is_secret(path, field).then_some(labels.secret_new),
         }
     };
     let type_of = rows.iter().find(|row| row.field == TYPE).map(|row| row.value.as_str());
-    let offer = FormSchema::of(path, type_of);
-    let rows = match &offer {
-        Some(offer) => rows_with_schema(rows, offer),
+    let schema = FormSchema::for_document(path, type_of);
+    let rows = match &schema {
+        Some(schema) => rows_with_schema(rows, schema),
         None => rows.to_vec(),
     };
-    let further = rows.iter().filter(|row| row.was.is_none());
+    let further = rows.iter().filter(|row| row.original.is_none());
     let blank = Row::default();
-    let blanks = if offer.is_some() { 0 } else { BLANK_ROWS };
+    let blanks = if schema.is_some() { 0 } else { BLANK_ROWS };
     let further = further.chain(std::iter::repeat_n(&blank, blanks));
     html! {
-        form.panel method="post" action=(page_of(path)) {
-            header { h2 { (words.fields) } }
+        form.panel method="post" action=(document_url(path)) {
+            header { h2 { (labels.fields) } }
             div.body.fields {
                 @for row in &rows {
-                    @if let Some(was) = &row.was {
-                        (field_input(view, row, was, contested.contains(&row.field), offer.as_ref(), secret(&row.field)))
+                    @if let Some(was) = &row.original {
+                        (render_field_input(view, row, was, contested.contains(&row.field), schema.as_ref(), secret(&row.field)))
                     }
                 }
                 @for (index, row) in further.enumerate() {
                     div.join-in.further data-key={ "further-" (index) } {
-                        input.mono name="field" value=(row.field) aria-label=(words.field)
-                            placeholder=(words.another) spellcheck="false" autocomplete="off";
-                        input.mono name="value" value=(row.value) aria-label=(words.value)
-                            placeholder=(words.value) spellcheck="false" autocomplete="off";
+                        input.mono name="field" value=(row.field) aria-label=(labels.field)
+                            placeholder=(labels.another) spellcheck="false" autocomplete="off";
+                        input.mono name="value" value=(row.value) aria-label=(labels.value)
+                            placeholder=(labels.value) spellcheck="false" autocomplete="off";
                     }
                 }
-                @match &offer {
-                    None => { p.help { (words.value_help) } }
-                    Some(offer) if offer.lacks_type => { p.help { (words.choose_type) } }
+                @match &schema {
+                    None => { p.help { (labels.value_help) } }
+                    Some(schema) if schema.lacks_type => { p.help { (labels.choose_type) } }
                     Some(_) => {}
                 }
             }
             div.foot {
-                @let lacks_type = offer.is_some_and(|offer| offer.lacks_type);
-                @if lacks_type { button.btn.primary name="again" value="true" { (words.next) } }
+                @let lacks_type = schema.is_some_and(|schema| schema.lacks_type);
+                @if lacks_type { button.btn.primary name="again" value="true" { (labels.next) } }
                 // Offer the preview for an existing document even if its `type` field is missing,
                 // as it can be in old documents.
-                @if !lacks_type || document.is_some() { button.btn.primary { (words.preview) } }
+                @if !lacks_type || document.is_some() { button.btn.primary { (labels.preview) } }
             }
         }
     }
@@ -331,26 +349,27 @@ fn form(
 
 /// Renders the input for an existing or schema-defined field. Live page updates do not overwrite it
 /// while the user types.
-pub(super) fn field_input(
+pub(super) fn render_field_input(
     view: &View,
     row: &Row,
     was: &str,
     is_contested: bool,
-    offer: Option<&FormSchema>,
+    schema: Option<&FormSchema>,
     secret: Option<&str>,
 ) -> Markup {
-    let words = &view.messages().settings;
+    let labels = &view.messages().settings;
     let id = format!("field-{}", row.field);
-    let choices = offer.and_then(|offer| offer.choices(view, &id, &row.field, &row.value));
-    let has_lines = offer.is_some_and(|offer| offer.is_multiline(&row.field));
+    let choices =
+        schema.and_then(|schema| schema.render_choice_input(view, &id, &row.field, &row.value));
+    let has_lines = schema.is_some_and(|schema| schema.is_multiline(&row.field));
     let example =
-        offer.map(|offer| offer.example(&row.field)).filter(|example| !example.is_empty());
+        schema.map(|schema| schema.example_value(&row.field)).filter(|example| !example.is_empty());
     html! {
         div.field data-key=(id) data-whole {
             label for=(id) {
                 code { (row.field) }
-                @if offer.is_some_and(|offer| offer.requires(&row.field)) { " " span.soft { (words.required) } }
-                @if is_contested { " " span.s.conflict { (words.in_conflict) } }
+                @if schema.is_some_and(|schema| schema.is_field_required(&row.field)) { " " span.soft { (labels.required) } }
+                @if is_contested { " " span.s.conflict { (labels.in_conflict) } }
             }
             input type="hidden" name="field" value=(row.field);
             input type="hidden" name="was" value=(was);
@@ -367,8 +386,8 @@ pub(super) fn field_input(
                 input.mono id=(id) name="value" value=(row.value) placeholder=[example]
                     spellcheck="false" autocomplete="off";
             }
-            @if let Some(offer) = offer { (offer.help(view, &row.field)) }
-            p.meanwhile role="status" { span.s.warn { (words.meanwhile) } }
+            @if let Some(schema) = schema { (schema.render_field_help(view, &row.field)) }
+            p.meanwhile role="status" { span.s.warn { (labels.meanwhile) } }
         }
     }
 }
@@ -386,24 +405,24 @@ fn can_disconnect_hosts(path: &str) -> bool {
 }
 
 /// Renders the preview of a write.
-async fn preview(
+async fn render_write_preview(
     view: &View,
     path: &str,
     document: Option<&StampedDocument>,
     rows: &[Row],
     error: Option<&ApiError>,
 ) -> Response {
-    let words = &view.messages().settings;
+    let labels = &view.messages().settings;
     let changed: Vec<&Row> = rows.iter().filter(|row| row.is_changed()).collect();
     let contested = view.conflicting_fields(path).await;
     let now = |row: &Row| stored_text(path, document, row);
     let content = html! {
-        (crumbs(view, path))
+        (render_document_breadcrumbs(view, path))
         header.head { h1 { (path) } }
         div.stack {
-            @if let Some(error) = error { (error_notice(error)) }
-            form.panel method="post" action=(page_of(path)) {
-                header { h2 { (words.would_change) } }
+            @if let Some(error) = error { (render_error_notice(error)) }
+            form.panel method="post" action=(document_url(path)) {
+                header { h2 { (labels.would_change) } }
                 div.body {
                     dl.diff {
                         @for row in &changed {
@@ -414,8 +433,8 @@ async fn preview(
                                     || document.and_then(|d| d.fields.get(&row.field)).is_some_and(is_sealed);
                                 @if is_secret { ins { (HIDDEN) } }
                                 @else if !row.value.is_empty() { ins { (row.value) } }
-                                @if now(row) != row.before() { span.s.warn { (words.meanwhile) } }
-                                @if contested.contains(&row.field) { span.s.conflict { (words.settles) } }
+                                @if now(row) != row.original_value() { span.s.warn { (labels.meanwhile) } }
+                                @if contested.contains(&row.field) { span.s.conflict { (labels.settles) } }
                             }
                         }
                     }
@@ -426,20 +445,20 @@ async fn preview(
                         @let now = now(row);
                         @let value = if row.is_changed() { &row.value } else { &now };
                         input type="hidden" name="field" value=(row.field);
-                        @if row.was.is_some() || !now.is_empty() { input type="hidden" name="was" value=(now); }
+                        @if row.original.is_some() || !now.is_empty() { input type="hidden" name="was" value=(now); }
                         input type="hidden" name="value" value=(value);
                     }
                 }
                 div.foot {
-                    @let save = (words.save)(view.current_members().count());
+                    @let save = (labels.save)(view.current_members().count());
                     @if can_disconnect_hosts(path) {
-                        button.btn.primary name="try" value="true" { (words.try_out) }
+                        button.btn.primary name="try" value="true" { (labels.try_out) }
                         button.btn name="seen" value="true" { (save) }
                     } @else {
                         button.btn.primary name="seen" value="true" { (save) }
-                        button.btn name="try" value="true" { (words.try_out) }
+                        button.btn name="try" value="true" { (labels.try_out) }
                     }
-                    button.btn name="again" value="true" { (words.go_back) }
+                    button.btn name="again" value="true" { (labels.go_back) }
                 }
             }
         }

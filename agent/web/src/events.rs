@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use super::datacenter::Tab;
 use super::filter::Filter;
-use super::summary::event_row;
+use super::summary::render_event_row;
 use super::view::View;
 
 /// The keys that the filter supports.
@@ -53,7 +53,7 @@ pub(super) struct EventListQuery {
     most: Option<usize>,
 }
 
-pub(super) async fn show(view: View, Query(query): Query<EventListQuery>) -> Response {
+pub(super) async fn show_events(view: View, Query(query): Query<EventListQuery>) -> Response {
     let filter = Filter::parse(&query.q, &KEYS);
     let fits = |event: &FeedEvent| {
         is_in_group(&query.of, event)
@@ -66,47 +66,47 @@ pub(super) async fn show(view: View, Query(query): Query<EventListQuery>) -> Res
             )
     };
     let most = query.most.unwrap_or(PAGE_SIZE).clamp(1, 4096);
-    let latest = match &view.asking.who {
+    let latest = match &view.request_context.who {
         Ok(caller) => view.agent.latest_events(caller, most, fits),
         Err(_) => Ok(Vec::new()),
     };
     let events = match latest {
         Ok(events) => events,
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
-    let words = &view.messages().events;
+    let labels = &view.messages().events;
     let content = html! {
         section.panel {
             form.tools role="search" {
                 input type="hidden" name="of" value=(query.of);
                 div.query {
-                    input type="search" name="q" value=(query.q) placeholder=(words.filter)
-                        aria-label=(words.filter_label) spellcheck="false";
+                    input type="search" name="q" value=(query.q) placeholder=(labels.filter)
+                        aria-label=(labels.filter_label) spellcheck="false";
                 }
                 button.btn { (view.messages().nodes.apply) }
-                (group_links(&view, &query))
+                (render_event_group_links(&view, &query))
             }
             @if events.is_empty() {
-                div.nil { h2 { (words.none) } p { (words.since) } }
+                div.nil { h2 { (labels.none) } p { (labels.since) } }
             } @else {
                 // While the user is reading, the script does not insert new events but shows this
                 // button, which reveals them.
-                button.more-new type="button" hidden data-new=(words.new) {}
-                div lang="en" { (events_by_day(&events)) }
+                button.more-new type="button" hidden data-new=(labels.new) {}
+                div lang="en" { (render_events_by_day(&events)) }
             }
             div.foot {
-                span.why { (words.since) }
+                span.why { (labels.since) }
                 @if events.len() == most {
                     a.push href={
                         (Tab::Events.path()) "?q=" (url_encoded(&query.q, false))
                         "&of=" (url_encoded(&query.of, false)) "&most=" (most + PAGE_SIZE)
-                    } { (words.older) }
+                    } { (labels.older) }
                 }
             }
         }
     };
-    let facts = html! { li { ((words.fact)(&view.agent.names().0)) } };
-    view.tab_page(Tab::Events, &facts, &content).await
+    let facts = html! { li { ((labels.fact)(&view.agent.names().0)) } };
+    view.render_tab_page(Tab::Events, &facts, &content).await
 }
 
 fn is_in_group(group: &str, event: &FeedEvent) -> bool {
@@ -119,17 +119,17 @@ fn is_in_group(group: &str, event: &FeedEvent) -> bool {
     }
 }
 
-fn group_links(view: &View, query: &EventListQuery) -> Markup {
-    let words = &view.messages().events;
+fn render_event_group_links(view: &View, query: &EventListQuery) -> Markup {
+    let labels = &view.messages().events;
     let groups = [
-        ("", words.all),
-        ("trouble", words.problems),
-        ("nodes", words.nodes),
-        ("settings", words.settings),
-        ("rights", words.rights),
+        ("", labels.all),
+        ("trouble", labels.problems),
+        ("nodes", labels.nodes),
+        ("settings", labels.settings),
+        ("rights", labels.rights),
     ];
     html! {
-        nav.sub.flat aria-label=(words.filter_label) {
+        nav.sub.flat aria-label=(labels.filter_label) {
             @for (group, name) in groups {
                 a href={ (Tab::Events.path()) "?of=" (group) "&q=" (url_encoded(&query.q, false)) }
                     aria-current=[(query.of == group).then_some("page")] { (name) }
@@ -139,7 +139,7 @@ fn group_links(view: &View, query: &EventListQuery) -> Markup {
 }
 
 /// Renders events grouped by day, newest first.
-fn events_by_day(events: &[Event]) -> Markup {
+fn render_events_by_day(events: &[Event]) -> Markup {
     let mut days: BTreeMap<&str, Vec<&Event>> = BTreeMap::new();
     for event in events {
         days.entry(event.at.get(..10).unwrap_or_default()).or_default().push(event);
@@ -148,7 +148,7 @@ fn events_by_day(events: &[Event]) -> Markup {
         @for (day, events) in days.iter().rev() {
             section data-key=(day) {
                 p.day { (day) " UTC" }
-                ol.ev data-calm { @for event in events { (event_row(event)) } }
+                ol.ev data-calm { @for event in events { (render_event_row(event)) } }
             }
         }
     }

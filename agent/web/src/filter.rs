@@ -23,10 +23,14 @@ impl<'f> Filter<'f> {
 
     /// Returns whether an item matches. `text` returns its searchable text, and `of` its value for
     /// a key. Values match by prefix and words by substring, ignoring case.
-    pub(super) fn matches(&self, text: impl Fn() -> String, of: impl Fn(&str) -> String) -> bool {
+    pub(super) fn matches(
+        &self,
+        text: impl Fn() -> String,
+        value_for_key: impl Fn(&str) -> String,
+    ) -> bool {
         let all = OnceCell::new();
         self.0.iter().all(|(key, wanted)| match key {
-            Some(key) => of(key).to_lowercase().starts_with(wanted),
+            Some(key) => value_for_key(key).to_lowercase().starts_with(wanted),
             None => all.get_or_init(|| text().to_lowercase()).contains(wanted),
         })
     }

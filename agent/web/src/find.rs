@@ -9,10 +9,10 @@ use serde::Deserialize;
 use tokio::task::yield_now;
 
 use super::filter::Filter;
-use super::guests::search_results;
-use super::identicon::node_link;
+use super::guests::render_guest_search_results;
+use super::identicon::render_node_link;
 use super::page::short_id;
-use super::settings::{matches_filter, page_of};
+use super::settings::{document_url, matches_filter};
 use super::value::format_inline;
 use super::view::View;
 
@@ -25,7 +25,7 @@ pub(super) struct SearchQuery {
     q: String,
 }
 
-pub(super) async fn show(view: View, Query(query): Query<SearchQuery>) -> Response {
+pub(super) async fn show_search_results(view: View, Query(query): Query<SearchQuery>) -> Response {
     let filter = Filter::parse(&query.q, &[]);
     let nodes: Vec<_> = view
         .members()
@@ -45,11 +45,12 @@ pub(super) async fn show(view: View, Query(query): Query<SearchQuery>) -> Respon
     // Ignore a failure to list the documents: a user without access to the settings just gets no
     // document results.
     let listed = view.call(ListDocuments::default()).await;
-    if let (false, Ok(list), Ok(sight)) = (filter.is_empty(), listed, view.visibility()) {
+    if let (false, Ok(list), Ok(visibility)) = (filter.is_empty(), listed, view.visibility_filter())
+    {
         for document in list {
             let document = document.make();
             if documents.len() < SHOWN_MAX
-                && sight.is_visible(&document)
+                && visibility.is_visible(&document)
                 && matches_filter(&filter, &document)
             {
                 documents.push(document);
@@ -58,14 +59,14 @@ pub(super) async fn show(view: View, Query(query): Query<SearchQuery>) -> Respon
             yield_now().await;
         }
     }
-    let words = &view.messages().events;
+    let labels = &view.messages().events;
     let shell = &view.messages().shell;
     let title = match query.q.is_empty() {
         true => shell.find.to_owned(),
-        false => (words.found)(&query.q),
+        false => (labels.found)(&query.q),
     };
     let content = html! {
-        header.head { div { h1 { (title) } p.lead { (words.find_what) } } }
+        header.head { div { h1 { (title) } p.lead { (labels.find_what) } } }
         form.tools action="/find" {
             div.query {
                 input type="search" name="q" value=(query.q) placeholder=(shell.find) aria-label=(shell.find)
@@ -75,7 +76,7 @@ pub(super) async fn show(view: View, Query(query): Query<SearchQuery>) -> Respon
         }
         div.stack {
             @if !query.q.is_empty() && nodes.is_empty() && guests.is_empty() && documents.is_empty() {
-                section.panel.nil { h2 { (words.nothing) } }
+                section.panel.nil { h2 { (labels.nothing) } }
             }
             @if !nodes.is_empty() {
                 section.panel {
@@ -84,8 +85,8 @@ pub(super) async fn show(view: View, Query(query): Query<SearchQuery>) -> Respon
                         tbody {
                             @for node in nodes {
                                 tr {
-                                    td.lead-c { (node_link(&node.id, &node.name)) }
-                                    td { (view.state(&node.state)) }
+                                    td.lead-c { (render_node_link(&node.id, &node.name)) }
+                                    td { (view.render_member_state(&node.state)) }
                                     td { code { (short_id(&node.id)) } }
                                     td { @for address in &node.addresses { code { (address) } " " } }
                                 }
@@ -94,15 +95,15 @@ pub(super) async fn show(view: View, Query(query): Query<SearchQuery>) -> Respon
                     }
                 }
             }
-            @if !guests.is_empty() { (search_results(&view, &guests)) }
+            @if !guests.is_empty() { (render_guest_search_results(&view, &guests)) }
             @if !documents.is_empty() {
                 section.panel {
-                    header { h2 { (words.documents) } }
+                    header { h2 { (labels.documents) } }
                     table.cards {
                         tbody {
                             @for document in &documents {
                                 tr {
-                                    td.lead-c { a href=(page_of(&document.path)) { b { (document.path) } } }
+                                    td.lead-c { a href=(document_url(&document.path)) { b { (document.path) } } }
                                     td.break { code { (format_inline(&document.fields, 200)) } }
                                 }
                             }

@@ -11,7 +11,7 @@ use super::page::{Width, with_inline_code};
 use super::view::View;
 
 /// Shows the table of contents.
-pub(super) async fn contents(view: View) -> Response {
+pub(super) async fn show_table_of_contents(view: View) -> Response {
     let title = view.messages().shell.guide;
     let content = html! {
         header.head { h1 { (title) } }
@@ -26,15 +26,15 @@ pub(super) async fn contents(view: View) -> Response {
             }
         }
     };
-    view.page(title, Width::Wide, &content)
+    view.render_page(title, Width::Wide, &content)
 }
 
 /// Shows one topic.
-pub(super) async fn topic(view: View, Path(name): Path<String>) -> Response {
+pub(super) async fn show_topic(view: View, Path(name): Path<String>) -> Response {
     let Some(topic) = Topic::named(&name) else {
         let message = format!("the guide has no topic {name:?}");
         let error = ApiError::new(ErrorCode::NotFound, message);
-        return view.error_page(&error.hint("/guide lists what there is"));
+        return view.render_error_page(&error.hint("/guide lists what there is"));
     };
     let content = html! {
         div.guide {
@@ -47,7 +47,7 @@ pub(super) async fn topic(view: View, Path(name): Path<String>) -> Response {
             article lang="en" { (render_markdown(topic.text)) }
         }
     };
-    view.page(topic.title(), Width::Wide, &content)
+    view.render_page(topic.title(), Width::Wide, &content)
 }
 
 /// Renders Markdown as HTML. The text is trusted, but raw HTML in it is dropped anyway.

@@ -28,17 +28,17 @@ pub(super) const SPRITE: PreEscaped<&str> = PreEscaped(concat!(
 ));
 
 /// Renders a symbol from the [`SPRITE`].
-pub(super) fn sprite_icon(id: &str, class: &str) -> Markup {
+pub(super) fn render_sprite_icon(id: &str, class: &str) -> Markup {
     html! { svg class=(class) aria-hidden="true" { use href={ "#" (id) } {} } }
 }
 
 /// Renders the identicon for a hexadecimal node ID.
-pub(super) fn identicon(id: &str, is_large: bool) -> Markup {
+pub(super) fn render_identicon(id: &str, is_large: bool) -> Markup {
     let byte = |at: usize| id.get(at..at + 2).and_then(|two| u8::from_str_radix(two, 16).ok());
     let (hue, division) = (byte(0).unwrap_or(0) % HUES, byte(2).unwrap_or(0));
     let division = DIVISIONS[usize::from(division) % DIVISIONS.len()];
     let size = if is_large { "l " } else { "" };
-    sprite_icon(&format!("c-{division}"), &format!("crest {size}h{hue}"))
+    render_sprite_icon(&format!("c-{division}"), &format!("crest {size}h{hue}"))
 }
 
 /// Returns the CSS class of a node's colour.
@@ -48,13 +48,13 @@ pub(super) fn hue_class(id: &str) -> String {
 }
 
 /// Renders a node's identicon and name as a link to its page.
-pub(super) fn node_link(id: &str, name: &str) -> Markup {
-    html! { a.named href={ "/nodes/" (id) } { (identicon(id, false)) (name) } }
+pub(super) fn render_node_link(id: &str, name: &str) -> Markup {
+    html! { a.named href={ "/nodes/" (id) } { (render_identicon(id, false)) (name) } }
 }
 
 /// Renders a node's identicon and name.
-pub(super) fn node_label(id: &str, name: &str) -> Markup {
-    html! { span.named { (identicon(id, false)) (name) } }
+pub(super) fn render_node_label(id: &str, name: &str) -> Markup {
+    html! { span.named { (render_identicon(id, false)) (name) } }
 }
 
 #[cfg(test)]
@@ -67,8 +67,8 @@ mod tests {
             assert!(SPRITE.0.contains(&format!("id=\"c-{division}\"")), "{division}");
         }
         let crests: Vec<_> =
-            ["00ff", "01ff", "00fe"].map(|id| identicon(id, false).into_string()).into();
+            ["00ff", "01ff", "00fe"].map(|id| render_identicon(id, false).into_string()).into();
         assert!(crests[0] != crests[1] && crests[0] != crests[2], "{crests:?}");
-        assert!(identicon("?", true).into_string().contains("h0"));
+        assert!(render_identicon("?", true).into_string().contains("h0"));
     }
 }

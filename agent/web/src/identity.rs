@@ -6,45 +6,45 @@ use peerage_api::ApiError;
 use peerage_api::node::{IdentityReset, ResetIdentity};
 use peerage_model::access::{Area, Resource, Verb};
 
-use super::page::{Width, error_notice, with_error_status};
+use super::page::{Width, render_error_notice, with_error_status};
 use super::view::View;
 
 /// URL path of the page.
 pub(super) const PATH: &str = "/new-identity";
 
 /// Shows the confirmation form.
-pub(super) async fn show(view: View) -> Response {
+pub(super) async fn show_reset_form(view: View) -> Response {
     match view.agent.names().1 {
         // A node in a cluster must leave it before resetting its identity, so redirect to the start
         // page.
         Some(_) => Redirect::to("/").into_response(),
-        None => confirm_page(&view, None),
+        None => render_reset_confirmation(&view, None),
     }
 }
 
-pub(super) async fn reset(view: View) -> Response {
+pub(super) async fn reset_identity(view: View) -> Response {
     match view.call(ResetIdentity { identity: true }).await {
-        Ok(reset) => result_page(&view, &reset),
-        Err(error) => confirm_page(&view, Some(&error)),
+        Ok(reset) => render_reset_result(&view, &reset),
+        Err(error) => render_reset_confirmation(&view, Some(&error)),
     }
 }
 
-fn confirm_page(view: &View, error: Option<&ApiError>) -> Response {
-    let words = &view.messages().start;
+fn render_reset_confirmation(view: &View, error: Option<&ApiError>) -> Response {
+    let labels = &view.messages().start;
     let content = html! {
         div.stack {
-            @if let Some(error) = error { (error_notice(error)) }
-            @match view.denied_notice(Verb::modify(Area::Node).on(Resource::ThisNode)) {
+            @if let Some(error) = error { (render_error_notice(error)) }
+            @match view.render_denied_notice(Verb::modify(Area::Node).on(Resource::ThisNode)) {
                 Some(why) => (why),
                 None => {
                     form.panel method="post" action=(PATH) {
-                        header { h1 { (words.take_identity) } }
+                        header { h1 { (labels.take_identity) } }
                         div.body {
-                            p { (words.identity_means) }
-                            p { (words.identity_restarts) }
+                            p { (labels.identity_means) }
+                            p { (labels.identity_restarts) }
                         }
                         div.foot {
-                            button.btn.danger.primary { (words.take_identity) }
+                            button.btn.danger.primary { (labels.take_identity) }
                             a.btn href="/" { (view.messages().shell.cancel) }
                         }
                     }
@@ -52,31 +52,31 @@ fn confirm_page(view: &View, error: Option<&ApiError>) -> Response {
             }
         }
     };
-    with_error_status(error, view.page(words.take_identity, Width::Narrow, &content))
+    with_error_status(error, view.render_page(labels.take_identity, Width::Narrow, &content))
 }
 
 /// Renders the result of an identity reset. The agent restarts with the new identity right
 /// afterwards.
-fn result_page(view: &View, reset: &IdentityReset) -> Response {
-    let words = &view.messages().start;
+fn render_reset_result(view: &View, reset: &IdentityReset) -> Response {
+    let labels = &view.messages().start;
     let content = html! {
         div.stack {
-            header.head { h1 { (words.identity_taken) } }
+            header.head { h1 { (labels.identity_taken) } }
             section.panel {
                 div.body {
-                    p { (words.sign_in_again) }
-                    div.cmd { code #command { "peerage ui" } (view.copy_button("command")) }
+                    p { (labels.sign_in_again) }
+                    div.cmd { code #command { "peerage ui" } (view.render_copy_button("command")) }
                     dl.kv {
                         @if let Some(backup) = &reset.backup {
-                            dt { (words.former_data) } dd { code { (backup) } }
+                            dt { (labels.former_data) } dd { code { (backup) } }
                         }
                         @if let Some(old_key) = &reset.old_key {
-                            dt { (words.former_key) } dd { code { (old_key) } }
+                            dt { (labels.former_key) } dd { code { (old_key) } }
                         }
                     }
                 }
             }
         }
     };
-    view.page(words.identity_taken, Width::Narrow, &content)
+    view.render_page(labels.identity_taken, Width::Narrow, &content)
 }

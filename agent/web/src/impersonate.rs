@@ -19,20 +19,20 @@ const IMPERSONATION_COOKIE: &str = "__Host-eyes";
 
 /// Returns the effective request context and, during impersonation, the real caller.
 pub(super) fn effective_caller(
-    asking: RequestContext,
+    context: RequestContext,
     agent: &Agent,
     headers: &HeaderMap,
 ) -> (RequestContext, Option<Arc<Caller>>) {
     let Some(id) = cookie_value(headers, IMPERSONATION_COOKIE).filter(|id| !id.is_empty()) else {
-        return (asking, None);
+        return (context, None);
     };
-    let Ok(caller) = asking.who.clone() else { return (asking, None) };
+    let Ok(caller) = context.who.clone() else { return (context, None) };
     let policy = agent.sign_in().rights().policy();
     match can_impersonate(&policy, &caller).then(|| impersonated_caller(&policy, id)).flatten() {
-        Some(user) => (RequestContext { who: Ok(Arc::new(user)), ..asking }, Some(caller)),
+        Some(user) => (RequestContext { who: Ok(Arc::new(user)), ..context }, Some(caller)),
         // The impersonated user no longer exists, or the caller is no longer an administrator. Stay
         // read-only, so that a page that is still open cannot act with the caller's own privileges.
-        None => (asking, Some(caller)),
+        None => (context, Some(caller)),
     }
 }
 
@@ -64,7 +64,7 @@ pub(super) fn read_only_error() -> ApiError {
 }
 
 /// Returns the `Set-Cookie` value that impersonates `user`. An empty string ends the impersonation.
-pub(super) fn cookie(user: &str) -> Option<HeaderValue> {
+pub(super) fn impersonation_cookie(user: &str) -> Option<HeaderValue> {
     let id: String = user.chars().filter(char::is_ascii_alphanumeric).collect();
     let lasts = if id.is_empty() { "; Max-Age=0" } else { "" };
     let cookie =

@@ -13,11 +13,11 @@ use peerage_api::node::{CheckJoin, GetStatus, Join, JoinCheck, JoinChecks, JoinS
 use peerage_server::api::ApiResult;
 use tokio::time::timeout;
 
-use super::identicon::node_label;
+use super::identicon::render_node_label;
 use super::own_addresses::OwnAddresses;
 use super::page::{
-    Width, checkbox, error_notice, field, panel, short_id, to_sentence, validation_notice,
-    with_error_status, with_inline_code,
+    Width, render_checkbox, render_error_notice, render_field, render_panel,
+    render_validation_error, short_id, to_sentence, with_error_status, with_inline_code,
 };
 use super::start::{self, StartPageInput};
 use super::token_input;
@@ -37,7 +37,7 @@ struct JoinForm {
     /// The addresses that this node will advertise.
     addresses: OwnAddresses,
     /// Whether the user has reviewed the invitation and pressed Join.
-    joins: bool,
+    is_confirmed: bool,
 }
 
 /// The outcome of the pre-join checks.
@@ -58,72 +58,91 @@ struct JoinFailure {
 
 impl JoinForm {
     fn parse(fields: Vec<(String, String)>) -> Self {
-        let mut joining = Self::default();
+        let mut join_form = Self::default();
         for (name, text) in fields {
             let given = Some(text.trim().to_owned()).filter(|text| !text.is_empty());
             match (name.as_str(), given) {
-                ("token", Some(pasted)) => joining.token = token_input::extract_token(&pasted),
-                ("name", given) => joining.name = given,
-                ("password", given) => joining.password = given,
-                ("link", Some(address)) => joining.addresses.choose(address),
-                ("shown", Some(address)) => joining.addresses.record_shown(address),
-                ("replace", Some(_)) => joining.replace = true,
-                ("join", Some(_)) => joining.joins = true,
+                ("token", Some(pasted)) => join_form.token = token_input::extract_token(&pasted),
+                ("name", given) => join_form.name = given,
+                ("password", given) => join_form.password = given,
+                ("link", Some(address)) => join_form.addresses.add_chosen_address(address),
+                ("shown", Some(address)) => join_form.addresses.record_shown_address(address),
+                ("replace", Some(_)) => join_form.replace = true,
+                ("join", Some(_)) => join_form.is_confirmed = true,
                 _ => {}
             }
         }
-        joining
+        join_form
     }
 
     /// Returns a localized validation error for the form, if there is one.
     fn validation_error(&self, view: &View, inspection: &Inspection) -> Option<&'static str> {
-        let words = &view.messages().join;
+        let labels = &view.messages().join;
         match &self.password {
             Some(password)
                 if !inspection.secret && !token_input::password_matches(&self.token, password) =>
             {
-                Some(words.wrong_password)
+                Some(labels.wrong_password)
             }
-            _ => self.addresses.are_all_unchecked().then_some(words.no_address),
+            _ => self.addresses.are_all_unchecked().then_some(labels.no_address),
         }
     }
 }
 
-pub(super) async fn join(view: View, Form(fields): Form<Vec<(String, String)>>) -> Response {
-    let joining = JoinForm::parse(fields);
-    let inspection = match view.call(Inspect { token: joining.token.clone() }).await {
+pub(super) async fn handle_join_form(
+    view: View,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> Response {
+    let join_form = JoinForm::parse(fields);
+    let inspection = match view.call(Inspect { token: join_form.token.clone() }).await {
         Ok(inspection) => inspection,
         Err(error) => {
-            let mistake = token_input::validation_error(&joining.token, view.messages());
-            let typed =
-                StartPageInput { token: &joining.token, mistake, ..StartPageInput::default() };
-            return start::show(&view, typed, Some(&error)).await;
+            let input_error = token_input::validation_error(&join_form.token, view.messages());
+            let typed = StartPageInput {
+                token: &join_form.token,
+                mistake: input_error,
+                ..StartPageInput::default()
+            };
+            return start::render_start_page(&view, typed, Some(&error)).await;
         }
     };
     let links = view.call(GetLinks {}).await.ok();
-    let mistake = joining.validation_error(&view, &inspection);
+    let input_error = join_form.validation_error(&view, &inspection);
     let mut failure = None;
-    if joining.joins && mistake.is_none() {
-        match set_addresses_and_join(&view, &joining, links.as_ref()).await {
+    if join_form.is_confirmed && input_error.is_none() {
+        match set_addresses_and_join(&view, &join_form, links.as_ref()).await {
             Ok(()) => return Redirect::to("/").into_response(),
             Err(why) => failure = Some(why),
         }
     }
-    let is_ready =
-        inspection.valid && mistake.is_none() && (inspection.secret || joining.password.is_some());
-    let checks =
-        if is_ready { run_checks(&view, &joining).await } else { JoinCheckOutcome::NotYet };
-    page(&view, &joining, &inspection, links.as_ref(), &checks, mistake, failure.as_ref())
+    let is_ready = inspection.valid
+        && input_error.is_none()
+        && (inspection.secret || join_form.password.is_some());
+    let checks = if is_ready {
+        run_pre_join_checks(&view, &join_form).await
+    } else {
+        JoinCheckOutcome::NotYet
+    };
+    render_join_page(
+        &view,
+        &join_form,
+        &inspection,
+        links.as_ref(),
+        &checks,
+        input_error,
+        failure.as_ref(),
+    )
 }
 
 /// Applies the chosen addresses, then joins.
 async fn set_addresses_and_join(
     view: &View,
-    joining: &JoinForm,
+    join_form: &JoinForm,
     links: Option<&Links>,
 ) -> Result<(), JoinFailure> {
-    let request = links
-        .and_then(|known| joining.addresses.to_request(&known.links, known.tried_until.is_some()));
+    let request = links.and_then(|known| {
+        join_form.addresses.to_set_links_request(&known.links, known.tried_until.is_some())
+    });
     let has_addresses = request.is_some();
     if let Some(request) = request {
         let set = view.call(request).await;
@@ -134,13 +153,13 @@ async fn set_addresses_and_join(
             has_addresses: false,
         })?;
     }
-    let JoinForm { token, name, password, replace, .. } = joining.clone();
+    let JoinForm { token, name, password, replace, .. } = join_form.clone();
     let joined = view.call(Join { token, name, password, replace }).await;
     joined.map(drop).map_err(|error| JoinFailure { error, has_addresses })
 }
 
-async fn run_checks(view: &View, joining: &JoinForm) -> JoinCheckOutcome {
-    let JoinForm { token, name, password, replace, addresses, .. } = joining.clone();
+async fn run_pre_join_checks(view: &View, join_form: &JoinForm) -> JoinCheckOutcome {
+    let JoinForm { token, name, password, replace, addresses, .. } = join_form.clone();
     let addresses = addresses.chosen;
     let checking = view.call(CheckJoin { token, name, password, replace, addresses });
     timeout(CHECK_TIMEOUT, checking)
@@ -148,42 +167,42 @@ async fn run_checks(view: &View, joining: &JoinForm) -> JoinCheckOutcome {
         .map_or(JoinCheckOutcome::TimedOut, JoinCheckOutcome::Done)
 }
 
-fn page(
+fn render_join_page(
     view: &View,
-    joining: &JoinForm,
+    join_form: &JoinForm,
     inspection: &Inspection,
     links: Option<&Links>,
     checks: &JoinCheckOutcome,
-    mistake: Option<&str>,
+    input_error: Option<&str>,
     failure: Option<&JoinFailure>,
 ) -> Response {
-    let words = &view.messages().join;
-    let title = (words.title)(&inspection.datacenter.name);
+    let labels = &view.messages().join;
+    let title = (labels.title)(&inspection.datacenter.name);
     let content = html! {
         p.crumb { a href="/" { (view.messages().start.title) } }
         header.head { div { h1 { (title) } } }
         ol.stages {
-            li.did data-n="1" { (words.paste) }
-            li data-n="2" aria-current="step" { (words.check_step) }
-            li data-n="3" { (words.join_it) }
+            li.did data-n="1" { (labels.paste) }
+            li data-n="2" aria-current="step" { (labels.check_step) }
+            li data-n="3" { (labels.join_it) }
         }
         div.stack {
-            @if let Some(mistake) = mistake { (validation_notice(mistake)) }
-            @if let Some(failure) = failure { (failure_notice(view, failure, checks)) }
+            @if let Some(input_error) = input_error { (render_validation_error(input_error)) }
+            @if let Some(failure) = failure { (render_failure_notice(view, failure, checks)) }
             form.grid method="post" action="/join" data-steps="steps" {
                 div.w7.stack {
-                    (invitation_panel(view, inspection))
-                    (panel(words.this_node, &node_fields(view, joining, inspection, links)))
+                    (render_invitation_panel(view, inspection))
+                    (render_panel(labels.this_node, &render_node_fields(view, join_form, inspection, links)))
                 }
                 section.panel.w5 {
-                    header { h2 { (words.checks) } }
-                    (checklist(view, joining, checks))
+                    header { h2 { (labels.checks) } }
+                    (render_checklist(view, join_form, checks))
                     @if let Some(message) = inspection.message.as_ref().filter(|_| !inspection.valid) {
                         div.body {
                             div.notice.warned {
                                 i.g.warn aria-hidden="true" {}
                                 div {
-                                    p { b { (words.unusable) } }
+                                    p { b { (labels.unusable) } }
                                     p lang="en" { (with_inline_code(&to_sentence(message))) }
                                 }
                             }
@@ -191,21 +210,21 @@ fn page(
                     }
                     div #steps aria-live="polite" {}
                     div.foot {
-                        button.btn.primary name="join" value="true" { (words.join_it) }
-                        button.btn { (words.check_again) }
-                        span.why { (words.takes) }
+                        button.btn.primary name="join" value="true" { (labels.join_it) }
+                        button.btn { (labels.check_again) }
+                        span.why { (labels.takes) }
                     }
                 }
             }
         }
     };
     let error = failure.map(|failure| &failure.error);
-    with_error_status(error, view.page(&title, Width::Wide, &content))
+    with_error_status(error, view.render_page(&title, Width::Wide, &content))
 }
 
 /// Renders why joining failed. If a check fails, the hint appears next to that check instead.
-fn failure_notice(view: &View, failure: &JoinFailure, checks: &JoinCheckOutcome) -> Markup {
-    let words = &view.messages().join;
+fn render_failure_notice(view: &View, failure: &JoinFailure, checks: &JoinCheckOutcome) -> Markup {
+    let labels = &view.messages().join;
     let is_shown_at_check = match checks {
         JoinCheckOutcome::Done(Ok(checks)) => !checks.passes,
         JoinCheckOutcome::Done(Err(_)) => true,
@@ -215,39 +234,39 @@ fn failure_notice(view: &View, failure: &JoinFailure, checks: &JoinCheckOutcome)
         div.notice.bad role="alert" {
             i.g.fail aria-hidden="true" {}
             div {
-                p { b { (words.not_joined) } }
+                p { b { (labels.not_joined) } }
                 p lang="en" { (with_inline_code(&to_sentence(&failure.error.message))) }
-                @if is_shown_at_check { p { (words.see_checks) } }
+                @if is_shown_at_check { p { (labels.see_checks) } }
                 @else if let Some(hint) = &failure.error.hint { p lang="en" { (with_inline_code(&to_sentence(hint))) } }
-                @if failure.has_addresses { p { (words.has_addresses) } }
+                @if failure.has_addresses { p { (labels.has_addresses) } }
             }
         }
     }
 }
 
-fn invitation_panel(view: &View, inspection: &Inspection) -> Markup {
-    let words = &view.messages().join;
+fn render_invitation_panel(view: &View, inspection: &Inspection) -> Markup {
+    let labels = &view.messages().join;
     html! {
         section.panel {
-            header { h2 { (words.says) } a href="/" { (words.another) } }
+            header { h2 { (labels.says) } a href="/" { (labels.another) } }
             div.body {
                 dl.kv {
-                    dt { (words.datacenter) }
+                    dt { (labels.datacenter) }
                     dd { b { (inspection.datacenter.name) } " " code.soft { (short_id(&inspection.datacenter.id)) } }
-                    dt { (words.made_by) } dd { (inspection.issuer) }
-                    dt { (words.ends) } dd { (view.time(&inspection.expires)) }
-                    dt { (words.admits) } dd { ((words.nodes)(inspection.uses, inspection.node_name.as_deref())) }
-                    dt { (words.secret) }
-                    dd { (if inspection.secret { words.secret_inside } else { words.secret_apart }) }
+                    dt { (labels.made_by) } dd { (inspection.issuer) }
+                    dt { (labels.ends) } dd { (view.render_relative_time(&inspection.expires)) }
+                    dt { (labels.admits) } dd { ((labels.nodes)(inspection.uses, inspection.node_name.as_deref())) }
+                    dt { (labels.secret) }
+                    dd { (if inspection.secret { labels.secret_inside } else { labels.secret_apart }) }
                 }
             }
             table.cards {
-                thead { tr { th { (words.seed) } th { (words.addresses) } } }
+                thead { tr { th { (labels.seed) } th { (labels.addresses) } } }
                 tbody {
                     @for seed in &inspection.seeds {
                         tr {
-                            td.lead-c { span title=(seed.id) { (node_label(&seed.id, short_id(&seed.id))) } }
-                            td data-th=(words.addresses) {
+                            td.lead-c { span title=(seed.id) { (render_node_label(&seed.id, short_id(&seed.id))) } }
+                            td data-th=(labels.addresses) {
                                 @for address in &seed.addresses { code { (address) } " " }
                             }
                         }
@@ -258,54 +277,56 @@ fn invitation_panel(view: &View, inspection: &Inspection) -> Markup {
     }
 }
 
-fn node_fields(
+fn render_node_fields(
     view: &View,
-    joining: &JoinForm,
+    join_form: &JoinForm,
     inspection: &Inspection,
     links: Option<&Links>,
 ) -> Markup {
-    let words = &view.messages().join;
-    let name = joining.name.clone().unwrap_or_else(|| view.agent.names().0);
+    let labels = &view.messages().join;
+    let name = join_form.name.clone().unwrap_or_else(|| view.agent.names().0);
     let name =
         html! { input #name name="name" value=(name) autocomplete="off" spellcheck="false"; };
     let password = html! {
         input #password name="password" type="password" required autocomplete="off"
-            value=(joining.password.as_deref().unwrap_or_default());
+            value=(join_form.password.as_deref().unwrap_or_default());
     };
     html! {
-        input type="hidden" name="token" value=(joining.token);
-        (field("name", words.name, "", &name))
-        @if !inspection.secret { (field("password", words.password, words.password_help, &password)) }
-        @if let Some(links) = links { (joining.addresses.fields(view, links)) }
-        (checkbox("replace", words.replace, words.replace_help, joining.replace))
+        input type="hidden" name="token" value=(join_form.token);
+        (render_field("name", labels.name, "", &name))
+        @if !inspection.secret { (render_field("password", labels.password, labels.password_help, &password)) }
+        @if let Some(links) = links { (join_form.addresses.render_address_fields(view, links)) }
+        (render_checkbox("replace", labels.replace, labels.replace_help, join_form.replace))
     }
 }
 
-fn checklist(view: &View, joining: &JoinForm, checks: &JoinCheckOutcome) -> Markup {
-    let words = &view.messages().join;
+fn render_checklist(view: &View, join_form: &JoinForm, checks: &JoinCheckOutcome) -> Markup {
+    let labels = &view.messages().join;
     let checks = match checks {
-        JoinCheckOutcome::NotYet => return html! { div.body { p.soft { (words.not_checked) } } },
-        JoinCheckOutcome::TimedOut => return html! { div.body { p.soft { (words.slow) } } },
-        JoinCheckOutcome::Done(Err(error)) => return html! { div.body { (error_notice(error)) } },
+        JoinCheckOutcome::NotYet => return html! { div.body { p.soft { (labels.not_checked) } } },
+        JoinCheckOutcome::TimedOut => return html! { div.body { p.soft { (labels.slow) } } },
+        JoinCheckOutcome::Done(Err(error)) => {
+            return html! { div.body { (render_error_notice(error)) } };
+        }
         JoinCheckOutcome::Done(Ok(checks)) => checks,
     };
     // The API's hints name CLI commands, so use hints that refer to the web UI.
     let to_do = |check: &JoinCheck| match &*check.check {
-        "seed" => Some(words.seed_hint),
-        "clock" => Some(words.clock_hint),
-        "invitation" => Some(words.invitation_hint),
-        "name" if joining.replace => Some(words.replace_hint),
-        "name" => Some(words.name_hint),
-        "way_back" => Some(words.way_back_hint),
+        "seed" => Some(labels.seed_hint),
+        "clock" => Some(labels.clock_hint),
+        "invitation" => Some(labels.invitation_hint),
+        "name" if join_form.replace => Some(labels.replace_hint),
+        "name" => Some(labels.name_hint),
+        "way_back" => Some(labels.way_back_hint),
         _ => None,
     };
     let name = |check: &'_ JoinCheck| match &*check.check {
-        "seed" => words.seed_answers.to_owned(),
-        "proof" => words.proof.to_owned(),
-        "clock" => words.clock.to_owned(),
-        "invitation" => words.invitation.to_owned(),
-        "name" => words.name_free.to_owned(),
-        "way_back" => words.way_back.to_owned(),
+        "seed" => labels.seed_answers.to_owned(),
+        "proof" => labels.proof.to_owned(),
+        "clock" => labels.clock.to_owned(),
+        "invitation" => labels.invitation.to_owned(),
+        "name" => labels.name_free.to_owned(),
+        "way_back" => labels.way_back.to_owned(),
         newer => newer.to_owned(),
     };
     html! {
@@ -336,14 +357,14 @@ fn checklist(view: &View, joining: &JoinForm, checks: &JoinCheckOutcome) -> Mark
 
 /// Returns the completed steps of a running join as HTML. The page's script polls this, because the
 /// join form's response arrives only when the join has finished.
-pub(super) async fn steps(view: View) -> Response {
+pub(super) async fn show_join_progress(view: View) -> Response {
     let taken = view.call(GetStatus {}).await.ok().and_then(|status| status.joining);
-    let words = &view.messages().join;
+    let labels = &view.messages().join;
     let name = |step: &JoinStep| match &*step.step {
-        "reached" => words.reached.to_owned(),
-        "welcome" => words.welcome.to_owned(),
-        "settings" => words.settings.to_owned(),
-        "admitted" => words.admitted.to_owned(),
+        "reached" => labels.reached.to_owned(),
+        "welcome" => labels.welcome.to_owned(),
+        "settings" => labels.settings.to_owned(),
+        "admitted" => labels.admitted.to_owned(),
         newer => newer.to_owned(),
     };
     let list = html! {
@@ -355,7 +376,7 @@ pub(super) async fn steps(view: View) -> Response {
                     small { (step.after_ms) "\u{a0}ms" }
                 }
             }
-            li { i.g.turning aria-hidden="true" {} div { (words.going_on) } }
+            li { i.g.turning aria-hidden="true" {} div { (labels.going_on) } }
         }
     };
     Html(list.into_string()).into_response()

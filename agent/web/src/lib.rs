@@ -75,11 +75,11 @@ async fn redirect_home() -> Redirect {
 
 /// Middleware that redirects unauthenticated users to the sign-in page, with a return URL.
 async fn require_sign_in(
-    Extension(asking): Extension<RequestContext>,
+    Extension(context): Extension<RequestContext>,
     request: Request,
     next: Next,
 ) -> Response {
-    if asking.who.is_ok() {
+    if context.who.is_ok() {
         return next.run(request).await;
     }
     let here = request.uri().path_and_query().filter(|_| request.method() == Method::GET);
@@ -98,44 +98,68 @@ async fn require_cluster(State(agent): State<Agent>, request: Request, next: Nex
 /// Returns the routes that require cluster membership.
 fn cluster_routes(agent: &Agent) -> Router<Agent> {
     Router::new()
-        .route("/nodes", get(nodes::show))
-        .route("/nodes/{node}", get(node::show))
-        .route("/nodes/{node}/rename", get(membership::show_rename).post(membership::rename))
-        .route("/nodes/{node}/accept", post(membership::accept).get(redirect_home))
-        .route("/nodes/{node}/audit", get(audit::show).post(audit::revert))
-        .route("/nodes/{node}/deeds", get(audit::show).post(audit::revert)) // Old URL, kept for compatibility.
-        .route("/nodes/{node}/confirm", post(membership::confirm).get(redirect_home))
-        .route(own_links::PATH, get(own_links::show).post(own_links::change))
-        .route("/rename", get(membership::show_rename_cluster).post(membership::rename_cluster))
-        .route("/remove", get(membership::show_remove).post(membership::remove))
-        .route("/leave", get(membership::show_leave).post(membership::leave))
-        .route("/settings", get(settings::show))
-        .route("/settings/{*path}", get(document::show).post(document::save))
-        .route("/remove-document/{*path}", get(change::remove).post(change::remove))
-        .route("/revert/{*path}", post(change::revert).get(redirect_home))
-        .route("/undo/{*path}", post(change::undo).get(redirect_home))
-        .route("/confirm/{*path}", post(change::confirm).get(redirect_home))
-        .route("/approve/{*path}", post(approval::approve).get(redirect_home))
-        .route("/history/{*path}", get(history::show))
-        .route("/apply-status/{*path}", get(apply_status::show).post(apply_status::test))
-        .route("/effects/{*path}", get(apply_status::show).post(apply_status::test)) // Old URL, kept for compatibility.
-        .route("/reveal/{*path}", post(reveal::reveal).get(redirect_home))
-        .route(import::PATH, get(import::show).post(import::apply))
-        .route(rollback::PATH, get(rollback::show).post(rollback::roll_back))
-        .route(checks::PATH, get(checks::show).post(checks::verify))
-        .route(backup::PATH, post(backup::download).get(redirect_home))
-        .route("/conflicts", get(conflicts::show).post(conflicts::resolve))
-        .route("/reachability", get(reachability::show))
-        .route("/permissions", get(permissions::show))
-        .route("/permissions/{what}", post(permissions::change).get(redirect_home))
+        .route("/nodes", get(nodes::show_node_list))
+        .route("/nodes/{node}", get(node::show_node))
+        .route(
+            "/nodes/{node}/rename",
+            get(membership::show_rename_member_form).post(membership::rename_member),
+        )
+        .route("/nodes/{node}/accept", post(membership::accept_member).get(redirect_home))
+        .route("/nodes/{node}/audit", get(audit::show_audit_log).post(audit::revert_node_changes))
+        .route("/nodes/{node}/deeds", get(audit::show_audit_log).post(audit::revert_node_changes)) // Old URL, kept for compatibility.
+        .route("/nodes/{node}/confirm", post(membership::confirm_member_removal).get(redirect_home))
+        .route(own_links::PATH, get(own_links::show_links_form).post(own_links::handle_links_form))
+        .route(
+            "/rename",
+            get(membership::show_rename_cluster_form).post(membership::rename_cluster),
+        )
+        .route("/remove", get(membership::show_removal_form).post(membership::remove_members))
+        .route("/leave", get(membership::show_leave_form).post(membership::leave_cluster))
+        .route("/settings", get(settings::show_settings_list))
+        .route(
+            "/settings/{*path}",
+            get(document::show_document).post(document::preview_or_save_document),
+        )
+        .route(
+            "/remove-document/{*path}",
+            get(change::confirm_or_remove_document).post(change::confirm_or_remove_document),
+        )
+        .route("/revert/{*path}", post(change::handle_revert_form).get(redirect_home))
+        .route("/undo/{*path}", post(change::undo_change).get(redirect_home))
+        .route("/confirm/{*path}", post(change::confirm_trial).get(redirect_home))
+        .route("/approve/{*path}", post(approval::approve_destination).get(redirect_home))
+        .route("/history/{*path}", get(history::show_history))
+        .route(
+            "/apply-status/{*path}",
+            get(apply_status::show_apply_status).post(apply_status::send_test_message),
+        )
+        .route(
+            "/effects/{*path}",
+            get(apply_status::show_apply_status).post(apply_status::send_test_message),
+        ) // Old URL, kept for compatibility.
+        .route("/reveal/{*path}", post(reveal::reveal_secrets).get(redirect_home))
+        .route(import::PATH, get(import::show_import_form).post(import::preview_or_import))
+        .route(
+            rollback::PATH,
+            get(rollback::show_rollback_form).post(rollback::preview_or_roll_back),
+        )
+        .route(checks::PATH, get(checks::show_checks).post(checks::verify_signatures))
+        .route(backup::PATH, post(backup::download_backup).get(redirect_home))
+        .route("/conflicts", get(conflicts::show_conflicts).post(conflicts::resolve_conflict))
+        .route("/reachability", get(reachability::show_reachability))
+        .route("/permissions", get(permissions::show_permissions_overview))
+        .route("/permissions/{what}", post(permissions::handle_permissions_form).get(redirect_home))
         .route("/permissions/{what}/{id}", get(permissions::show_confirmation))
-        .route("/users/{id}", get(permissions::user))
-        .route("/groups/{id}", get(permissions::group))
-        .route("/roles/{id}", get(permissions::role))
-        .route("/events", get(events::show))
-        .route("/find", get(find::show))
-        .route(datacenter::JOIN_INFORMATION, get(invitations::show).post(invitations::create))
-        .route("/join-information/revoke", post(invitations::revoke).get(redirect_home))
+        .route("/users/{id}", get(permissions::show_user))
+        .route("/groups/{id}", get(permissions::show_group))
+        .route("/roles/{id}", get(permissions::show_role))
+        .route("/events", get(events::show_events))
+        .route("/find", get(find::show_search_results))
+        .route(
+            datacenter::JOIN_INFORMATION,
+            get(invitations::show_invitations).post(invitations::create_invitation),
+        )
+        .route("/join-information/revoke", post(invitations::revoke_invitation).get(redirect_home))
         .merge(certs::routes())
         .merge(guests::routes())
         .route_layer(from_fn_with_state(agent.clone(), require_cluster))
@@ -144,23 +168,23 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
 /// Returns the routes of the web UI.
 pub fn pages(agent: Agent) -> Router {
     let of_the_signed_in = cluster_routes(&agent)
-        .route("/", get(summary::show))
-        .route("/create", post(start::create).get(redirect_home))
-        .route("/join", post(join::join).get(redirect_home))
-        .route(identity::PATH, get(identity::show).post(identity::reset))
-        .route("/account", get(account::show).post(account::change))
-        .route(totp::PATH, get(totp::show).post(totp::change))
-        .route("/impersonate", post(permissions::impersonate).get(redirect_home))
-        .route("/eyes", post(permissions::impersonate).get(redirect_home)) // Old URL, kept for compatibility.
-        .route("/api", get(operations::show))
+        .route("/", get(summary::show_front_page))
+        .route("/create", post(start::create_cluster).get(redirect_home))
+        .route("/join", post(join::handle_join_form).get(redirect_home))
+        .route(identity::PATH, get(identity::show_reset_form).post(identity::reset_identity))
+        .route("/account", get(account::show_account).post(account::handle_account_form))
+        .route(totp::PATH, get(totp::show_totp_enrollment).post(totp::enable_or_disable_totp))
+        .route("/impersonate", post(permissions::set_impersonated_user).get(redirect_home))
+        .route("/eyes", post(permissions::set_impersonated_user).get(redirect_home)) // Old URL, kept for compatibility.
+        .route("/api", get(operations::show_api_reference))
         .route_layer(from_fn(require_sign_in));
     Router::new()
-        .route("/joining", get(join::steps))
-        .route("/guide", get(guide::contents))
-        .route("/guide/{topic}", get(guide::topic))
-        .route("/preferences", post(preferences::save))
-        .route("/look", post(preferences::save)) // Old URL, kept for compatibility.
-        .route("/sign-in", get(sign_in::show).post(sign_in::sign_in))
+        .route("/joining", get(join::show_join_progress))
+        .route("/guide", get(guide::show_table_of_contents))
+        .route("/guide/{topic}", get(guide::show_topic))
+        .route("/preferences", post(preferences::save_preferences))
+        .route("/look", post(preferences::save_preferences)) // Old URL, kept for compatibility.
+        .route("/sign-in", get(sign_in::show_sign_in_form).post(sign_in::sign_in))
         .route("/sign-out", post(sign_in::sign_out))
         .merge(of_the_signed_in)
         .with_state(agent)

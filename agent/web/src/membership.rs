@@ -14,10 +14,11 @@ use peerage_server::http::session_cookie;
 use serde::Deserialize;
 
 use super::datacenter::Tab;
-use super::identicon::node_label;
-use super::node::member_header;
+use super::identicon::render_node_label;
+use super::node::render_member_header;
 use super::page::{
-    Width, checkbox, error_notice, field, notice_items, validation_notice, with_error_status,
+    Width, render_checkbox, render_error_notice, render_field, render_notice_items,
+    render_validation_error, with_error_status,
 };
 use super::view::View;
 
@@ -27,11 +28,11 @@ pub(super) struct RenameForm {
 }
 
 /// Shows the form that renames a member.
-pub(super) async fn show_rename(view: View, Path(node): Path<String>) -> Response {
-    rename_page(&view, &node, None, None)
+pub(super) async fn show_rename_member_form(view: View, Path(node): Path<String>) -> Response {
+    render_rename_member_page(&view, &node, None, None)
 }
 
-pub(super) async fn rename(
+pub(super) async fn rename_member(
     view: View,
     Path(node): Path<String>,
     Form(renaming): Form<RenameForm>,
@@ -39,30 +40,35 @@ pub(super) async fn rename(
     let name = renaming.name.trim().to_owned();
     match view.call(RenameMember { node: node.clone(), name }).await {
         Ok(renamed) => Redirect::to(&format!("/nodes/{}", renamed.name)).into_response(),
-        Err(error) => rename_page(&view, &node, Some(&renaming.name), Some(&error)),
+        Err(error) => render_rename_member_page(&view, &node, Some(&renaming.name), Some(&error)),
     }
 }
 
-fn rename_page(view: &View, node: &str, typed: Option<&str>, error: Option<&ApiError>) -> Response {
-    let member = match view.member(node) {
+fn render_rename_member_page(
+    view: &View,
+    node: &str,
+    typed: Option<&str>,
+    error: Option<&ApiError>,
+) -> Response {
+    let member = match view.find_member(node) {
         Ok(member) => member,
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
-    let words = &view.messages().nodes;
-    let title = (words.rename_title)(&member.name);
+    let labels = &view.messages().nodes;
+    let title = (labels.rename_title)(&member.name);
     let typed = typed.unwrap_or(&member.name);
     let name = html! {
         input #name name="name" value=(typed) required maxlength="63" autocomplete="off" spellcheck="false";
     };
     let content = html! {
-        (member_header(view, member, &Markup::default()))
+        (render_member_header(view, member, &Markup::default()))
         div.stack.page-narrow {
-            @if let Some(error) = error { (error_notice(error)) }
+            @if let Some(error) = error { (render_error_notice(error)) }
             form.panel method="post" action={ "/nodes/" (member.id) "/rename" } {
                 header { h2 { (title) } }
-                div.body { (field("name", words.new_name, "", &name)) p.soft { (words.rename_means) } }
+                div.body { (render_field("name", labels.new_name, "", &name)) p.soft { (labels.rename_means) } }
                 div.foot {
-                    button.btn.primary { (words.rename_it) }
+                    button.btn.primary { (labels.rename_it) }
                     a.btn href={ "/nodes/" (member.id) } { (view.messages().shell.cancel) }
                 }
             }
@@ -71,46 +77,50 @@ fn rename_page(view: &View, node: &str, typed: Option<&str>, error: Option<&ApiE
     with_error_status(error, view.page_with_sidebar(&title, "nodes", Some(&member.id), &content))
 }
 
-pub(super) async fn accept(view: View, Path(node): Path<String>) -> Response {
+pub(super) async fn accept_member(view: View, Path(node): Path<String>) -> Response {
     match view.call(AcceptMember { node: node.clone() }).await {
         Ok(accepted) => Redirect::to(&format!("/nodes/{}", accepted.name)).into_response(),
-        Err(error) => view.error_page(&error),
+        Err(error) => view.render_error_page(&error),
     }
 }
 
-pub(super) async fn confirm(view: View, Path(node): Path<String>) -> Response {
+pub(super) async fn confirm_member_removal(view: View, Path(node): Path<String>) -> Response {
     match view.call(RemoveMember { node, confirm: true, ..RemoveMember::default() }).await {
         Ok(_) => Redirect::to(Tab::Nodes.path()).into_response(),
-        Err(error) => view.error_page(&error),
+        Err(error) => view.render_error_page(&error),
     }
 }
 
 /// Shows the form that renames the cluster.
-pub(super) async fn show_rename_cluster(view: View) -> Response {
-    rename_cluster_page(&view, None, None)
+pub(super) async fn show_rename_cluster_form(view: View) -> Response {
+    render_rename_cluster_page(&view, None, None)
 }
 
 pub(super) async fn rename_cluster(view: View, Form(renaming): Form<RenameForm>) -> Response {
     match view.call(RenameDataCenter { name: renaming.name.clone() }).await {
         Ok(_) => Redirect::to(Tab::Summary.path()).into_response(),
-        Err(error) => rename_cluster_page(&view, Some(&renaming.name), Some(&error)),
+        Err(error) => render_rename_cluster_page(&view, Some(&renaming.name), Some(&error)),
     }
 }
 
-fn rename_cluster_page(view: &View, typed: Option<&str>, error: Option<&ApiError>) -> Response {
-    let (words, datacenter) = (&view.messages().nodes, view.datacenter());
-    let title = (words.rename_title)(&datacenter);
+fn render_rename_cluster_page(
+    view: &View,
+    typed: Option<&str>,
+    error: Option<&ApiError>,
+) -> Response {
+    let (labels, datacenter) = (&view.messages().nodes, view.cluster_name());
+    let title = (labels.rename_title)(&datacenter);
     let name = html! {
         input #name name="name" value=(typed.unwrap_or(&datacenter)) required maxlength="64" autocomplete="off";
     };
     let content = html! {
         header.head { h1 { (title) } }
         div.stack.page-narrow {
-            @if let Some(error) = error { (error_notice(error)) }
+            @if let Some(error) = error { (render_error_notice(error)) }
             form.panel method="post" action="/rename" {
-                div.body { (field("name", words.new_name, "", &name)) p.soft { (words.rename_whole_means) } }
+                div.body { (render_field("name", labels.new_name, "", &name)) p.soft { (labels.rename_whole_means) } }
                 div.foot {
-                    button.btn.primary { (words.rename_it) }
+                    button.btn.primary { (labels.rename_it) }
                     a.btn href="/" { (view.messages().shell.cancel) }
                 }
             }
@@ -123,13 +133,13 @@ fn rename_cluster_page(view: &View, typed: Option<&str>, error: Option<&ApiError
 type RemovalFields = Vec<(String, String)>;
 
 /// Shows the form that confirms the removal of members.
-pub(super) async fn show_remove(view: View, Query(fields): Query<RemovalFields>) -> Response {
-    remove_page(&view, &selected_nodes(&fields), None)
+pub(super) async fn show_removal_form(view: View, Query(fields): Query<RemovalFields>) -> Response {
+    render_removal_page(&view, &selected_nodes(&fields), None)
 }
 
-pub(super) async fn remove(view: View, Form(fields): Form<RemovalFields>) -> Response {
+pub(super) async fn remove_members(view: View, Form(fields): Form<RemovalFields>) -> Response {
     let nodes = selected_nodes(&fields);
-    let first = nodes.first().and_then(|node| view.member(node).ok());
+    let first = nodes.first().and_then(|node| view.find_member(node).ok());
     let value = |name: &str| fields.iter().find(|field| field.0 == name).map(|field| &*field.1);
     let expected = match &nodes[..] {
         [_] => first.map(|member| member.name.clone()).unwrap_or_default(),
@@ -137,7 +147,7 @@ pub(super) async fn remove(view: View, Form(fields): Form<RemovalFields>) -> Res
     };
     if !value("typed").is_some_and(|typed| typed.trim().eq_ignore_ascii_case(&expected)) {
         let error = ApiError::new(ErrorCode::BadRequest, view.messages().nodes.mistyped);
-        return remove_page(&view, &nodes, Some(&error));
+        return render_removal_page(&view, &nodes, Some(&error));
     }
     let force = value("force").is_some();
     for (done, node) in nodes.iter().enumerate() {
@@ -146,7 +156,7 @@ pub(super) async fn remove(view: View, Form(fields): Form<RemovalFields>) -> Res
         {
             // The nodes before this one were removed successfully, so show the form again for the
             // remaining nodes only.
-            return remove_page(&view, &nodes[done..], Some(&error));
+            return render_removal_page(&view, &nodes[done..], Some(&error));
         }
     }
     Redirect::to(Tab::Nodes.path()).into_response()
@@ -154,18 +164,18 @@ pub(super) async fn remove(view: View, Form(fields): Form<RemovalFields>) -> Res
 
 /// Renders an error. Form validation errors are localized, API errors are in English.
 fn render_error(view: &View, error: &ApiError) -> Markup {
-    let words = &view.messages().nodes;
+    let labels = &view.messages().nodes;
     match error.code {
-        ErrorCode::BadRequest if error.message == words.mistyped => {
-            validation_notice(words.mistyped)
+        ErrorCode::BadRequest if error.message == labels.mistyped => {
+            render_validation_error(labels.mistyped)
         }
         // Replace the API's hint, which names the CLI's `--force` flag, with a pointer to this
         // page's checkbox.
         ErrorCode::NeedsForce => html! {
-            (error_notice(&ApiError { hint: None, ..error.clone() }))
-            p { (words.tick_below) }
+            (render_error_notice(&ApiError { hint: None, ..error.clone() }))
+            p { (labels.tick_below) }
         },
-        _ => error_notice(error),
+        _ => render_error_notice(error),
     }
 }
 
@@ -174,34 +184,34 @@ fn selected_nodes(fields: &RemovalFields) -> Vec<String> {
     named.map(|(_, node)| node.clone()).collect()
 }
 
-fn remove_page(view: &View, nodes: &[String], error: Option<&ApiError>) -> Response {
-    let words = &view.messages().nodes;
+fn render_removal_page(view: &View, nodes: &[String], error: Option<&ApiError>) -> Response {
+    let labels = &view.messages().nodes;
     let members: Result<Vec<&Member>, ApiError> =
-        nodes.iter().map(|node| view.member(node)).collect();
+        nodes.iter().map(|node| view.find_member(node)).collect();
     let members = match members {
         Ok(members) if members.is_empty() => {
             let content = html! {
                 div.stack.page-narrow {
-                    (validation_notice(words.nothing_selected))
+                    (render_validation_error(labels.nothing_selected))
                     a.btn href=(Tab::Nodes.path()) { (view.messages().shell.nodes) }
                 }
             };
-            return view.page_with_sidebar(words.nothing_selected, "nodes", None, &content);
+            return view.page_with_sidebar(labels.nothing_selected, "nodes", None, &content);
         }
         Ok(members) => members,
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
     let title = match &members[..] {
-        [member] => (words.remove_title_one)(&member.name),
-        many => (words.remove_title)(many.len()),
+        [member] => (labels.remove_title_one)(&member.name),
+        many => (labels.remove_title)(many.len()),
     };
     let there = members.iter().filter(|member| member.state == MemberState::Alive);
     let there: Vec<&str> = there.map(|member| member.name.as_str()).collect();
     let needs_force = error.is_some_and(|error| error.code == ErrorCode::NeedsForce);
-    let ask = if members.len() == 1 { words.type_name } else { words.type_count };
+    let ask = if members.len() == 1 { labels.type_name } else { labels.type_count };
     let typed = html! { input #typed name="typed" required autocomplete="off" spellcheck="false"; };
     let content = html! {
-        @if let [member] = &members[..] { (member_header(view, member, &Markup::default())) }
+        @if let [member] = &members[..] { (render_member_header(view, member, &Markup::default())) }
         div.stack.page-narrow {
             @if let Some(error) = error { (render_error(view, error)) }
             form.panel method="post" action="/remove" {
@@ -210,25 +220,25 @@ fn remove_page(view: &View, nodes: &[String], error: Option<&ApiError>) -> Respo
                     ul.count {
                         @for member in &members {
                             li {
-                                (node_label(&member.id, &member.name)) "\u{a0}" (view.state(&member.state))
+                                (render_node_label(&member.id, &member.name)) "\u{a0}" (view.render_member_state(&member.state))
                                 input type="hidden" name="node" value=(member.id);
                             }
                         }
                     }
-                    p { (words.stays_out) }
-                    @if there.is_empty() { p.soft { (words.may_come_back) } }
+                    p { (labels.stays_out) }
+                    @if there.is_empty() { p.soft { (labels.may_come_back) } }
                     @else {
                         div.notice.warned {
                             i.g.warn aria-hidden="true" {}
-                            div { p { ((words.still_there)(&there.join(", "))) } }
+                            div { p { ((labels.still_there)(&there.join(", "))) } }
                         }
                     }
-                    (field("typed", ask, "", &typed))
-                    @if needs_force { (checkbox("force", words.force, words.force_help, false)) }
+                    (render_field("typed", ask, "", &typed))
+                    @if needs_force { (render_checkbox("force", labels.force, labels.force_help, false)) }
                 }
                 div.foot {
                     button.btn.danger.primary {
-                        @match &members[..] { [member] => ((words.remove)(&member.name)), _ => (title) }
+                        @match &members[..] { [member] => ((labels.remove)(&member.name)), _ => (title) }
                     }
                     a.btn href=(Tab::Nodes.path()) { (view.messages().shell.cancel) }
                 }
@@ -246,71 +256,71 @@ pub(super) struct LeaveForm {
 }
 
 /// Shows the form that confirms leaving the cluster.
-pub(super) async fn show_leave(view: View) -> Response {
-    leave_page(&view, None)
+pub(super) async fn show_leave_form(view: View) -> Response {
+    render_leave_page(&view, None)
 }
 
-pub(super) async fn leave(view: View, Form(asked): Form<LeaveForm>) -> Response {
-    if !asked.typed.trim().eq_ignore_ascii_case(&view.agent.names().0) {
+pub(super) async fn leave_cluster(view: View, Form(submitted): Form<LeaveForm>) -> Response {
+    if !submitted.typed.trim().eq_ignore_ascii_case(&view.agent.names().0) {
         let error = ApiError::new(ErrorCode::BadRequest, view.messages().nodes.mistyped);
-        return leave_page(&view, Some(&error));
+        return render_leave_page(&view, Some(&error));
     }
-    match view.call(Leave { force: asked.force.is_some() }).await {
-        Ok(departure) => left_page(&view, &departure),
-        Err(error) => leave_page(&view, Some(&error)),
+    match view.call(Leave { force: submitted.force.is_some() }).await {
+        Ok(departure) => render_leave_result(&view, &departure),
+        Err(error) => render_leave_page(&view, Some(&error)),
     }
 }
 
 /// Renders the result of leaving. A user who signed in as a Unix user of this host stays signed in.
-fn left_page(view: &View, departure: &Departure) -> Response {
-    let words = &view.messages().nodes;
-    let title = (words.departed)(&view.agent.names().0, &departure.datacenter.name);
-    let ticket = view.asking.ticket.as_ref();
+fn render_leave_result(view: &View, departure: &Departure) -> Response {
+    let labels = &view.messages().nodes;
+    let title = (labels.departed)(&view.agent.names().0, &departure.datacenter.name);
+    let ticket = view.request_context.ticket.as_ref();
     let stays = ticket.and_then(|ticket| view.agent.sign_in().reissue_after_leaving(ticket));
-    let is_known = stays.is_some() || view.asking.from.is_none();
+    let is_known = stays.is_some() || view.request_context.from.is_none();
     let content = html! {
         div.stack {
             header.head { h1 { (title) } }
             section.panel {
                 div.body {
-                    p { (words.departed_means) }
-                    dl.kv { dt { (words.former_data) } dd { code { (departure.backup) } } }
-                    @if !is_known { p { (words.signs_out) } }
+                    p { (labels.departed_means) }
+                    dl.kv { dt { (labels.former_data) } dd { code { (departure.backup) } } }
+                    @if !is_known { p { (labels.signs_out) } }
                 }
-                div.foot { a.btn.primary href="/" { (words.go_on) } }
+                div.foot { a.btn.primary href="/" { (labels.go_on) } }
             }
-            @if let Some(notice) = &departure.notice { ul.todo.panel { (notice_items(from_ref(notice))) } }
+            @if let Some(notice) = &departure.notice { ul.todo.panel { (render_notice_items(from_ref(notice))) } }
         }
     };
-    let mut response = view.page(&title, Width::Narrow, &content);
+    let mut response = view.render_page(&title, Width::Narrow, &content);
     if let Some(stays) = stays {
         response.headers_mut().append(SET_COOKIE, session_cookie(&stays));
     }
     response
 }
 
-fn leave_page(view: &View, error: Option<&ApiError>) -> Response {
-    let words = &view.messages().nodes;
-    let member = match view.member(&view.agent.id()) {
+fn render_leave_page(view: &View, error: Option<&ApiError>) -> Response {
+    let labels = &view.messages().nodes;
+    let member = match view.find_member(&view.agent.id()) {
         Ok(member) => member,
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
-    let title = (words.leave_title)(&view.datacenter());
+    let title = (labels.leave_title)(&view.cluster_name());
     let needs_force = error.is_some_and(|error| error.code == ErrorCode::NeedsForce);
     let typed = html! { input #typed name="typed" required autocomplete="off" spellcheck="false"; };
     let content = html! {
-        (member_header(view, member, &Markup::default()))
+        (render_member_header(view, member, &Markup::default()))
         div.stack.page-narrow {
             @if let Some(error) = error { (render_error(view, error)) }
             form.panel method="post" action="/leave" {
                 header { h2 { (title) } }
                 div.body {
-                    p { (words.leave_means) }
-                    (field("typed", words.type_name, "", &typed))
-                    @if needs_force { (checkbox("force", words.leave_force, words.leave_force_help, false)) }
+                    p { (labels.leave_means) }
+                    (render_field("typed", labels.type_name, "", &typed))
+                    @if needs_force { (render_checkbox("force", labels.leave_force, labels.leave_force_help, false)) }
                 }
                 div.foot {
-                    button.btn.danger.primary { ((words.leave_it)(&member.name)) }
+                    button.btn.danger.primary { ((labels.leave_it)(&member.name)) }
                     a.btn href={ "/nodes/" (member.id) } { (view.messages().shell.cancel) }
                 }
             }

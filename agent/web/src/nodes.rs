@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::datacenter::Tab;
 use super::filter::Filter;
-use super::identicon::node_link;
+use super::identicon::render_node_link;
 use super::page::{to_sentence, with_inline_code};
 use super::view::View;
 
@@ -28,8 +28,8 @@ pub(super) struct NodeListQuery {
     former: Option<String>,
 }
 
-pub(super) async fn show(view: View, Query(query): Query<NodeListQuery>) -> Response {
-    let words = &view.messages().nodes;
+pub(super) async fn show_node_list(view: View, Query(query): Query<NodeListQuery>) -> Response {
+    let labels = &view.messages().nodes;
     let (own, terms): (Vec<&str>, Vec<&str>) =
         query.q.split_whitespace().partition(|term| term.starts_with("path:"));
     // Match IDs and versions by prefix, since the web UI shows only the start of an ID.
@@ -52,63 +52,63 @@ pub(super) async fn show(view: View, Query(query): Query<NodeListQuery>) -> Resp
     let facts = html! {
         @for state in states {
             @let count = view.current_members().filter(|member| member.state == state).count();
-            @if count > 0 { li { ((words.states)(view.state_label(&state), count)) } }
+            @if count > 0 { li { ((labels.states)(view.state_label(&state), count)) } }
         }
     };
     let content = html! {
         section.panel {
             form.tools role="search" {
                 div.query {
-                    input type="search" name="q" value=(query.q) placeholder=(words.filter)
-                        aria-label=(words.filter_label) spellcheck="false";
+                    input type="search" name="q" value=(query.q) placeholder=(labels.filter)
+                        aria-label=(labels.filter_label) spellcheck="false";
                 }
                 label.check {
                     input type="checkbox" name="former" value="1" checked[query.former.is_some()];
-                    span.small { (words.with_former) }
+                    span.small { (labels.with_former) }
                 }
-                button.btn { (words.apply) }
-                span role="status" { ((words.matching)(matching.len(), all.count())) }
+                button.btn { (labels.apply) }
+                span role="status" { ((labels.matching)(matching.len(), all.count())) }
             }
             @if matching.is_empty() {
                 div.nil {
-                    h2 { (words.none_fits) }
+                    h2 { (labels.none_fits) }
                     @if let Err(why) = &target { p.soft lang="en" { (to_sentence(why)) } }
-                    a.btn href=(Tab::Nodes.path()) { (words.take_off) }
+                    a.btn href=(Tab::Nodes.path()) { (labels.take_off) }
                 }
             } @else {
-                (table(&view, &matching))
+                (render_node_table(&view, &matching))
             }
         }
     };
-    view.tab_page(Tab::Nodes, &facts, &content).await
+    view.render_tab_page(Tab::Nodes, &facts, &content).await
 }
 
-fn table(view: &View, members: &[&Member]) -> Markup {
-    let words = &view.messages().nodes;
+fn render_node_table(view: &View, members: &[&Member]) -> Markup {
+    let labels = &view.messages().nodes;
     let modifies = Verb::modify(Area::Member).on(Resource::Anywhere);
-    let may_not = view.denied_notice(modifies);
-    let picks = may_not.is_none();
+    let may_not = view.render_denied_notice(modifies);
+    let selectable = may_not.is_none();
     html! {
         form action="/remove" {
             table.cards.rows {
                 thead {
                     tr {
-                        @if picks {
+                        @if selectable {
                             th.pick {
-                                input.js-only type="checkbox" data-all="node" aria-label=(words.select_all);
+                                input.js-only type="checkbox" data-all="node" aria-label=(labels.select_all);
                             }
                         }
-                        th { (words.node) } th { (words.state) } th.num { (words.heard) } th { (words.path) }
-                        th.num { (words.round_trip) } th.wide { (words.version) } th.num.wide { (words.uptime) }
-                        th.num.wide { (words.load) } th { (words.addresses) }
+                        th { (labels.node) } th { (labels.state) } th.num { (labels.heard) } th { (labels.path) }
+                        th.num { (labels.round_trip) } th.wide { (labels.version) } th.num.wide { (labels.uptime) }
+                        th.num.wide { (labels.load) } th { (labels.addresses) }
                     }
                 }
                 tbody data-calm {
                     @for member in members {
-                        (row(view, member, picks))
+                        (render_node_row(view, member, selectable))
                         @if let Some(message) = &member.message {
                             tr.note data-key={ (member.id) "-note" } {
-                                @if picks { td {} }
+                                @if selectable { td {} }
                                 td colspan="9" lang="en" { (with_inline_code(&to_sentence(message))) }
                             }
                         }
@@ -119,9 +119,9 @@ fn table(view: &View, members: &[&Member]) -> Markup {
                 Some(why) => { div.foot { (why) } }
                 None => {
                     div.bulk {
-                        b.js-only { span data-count="node" { "0" } " " (words.selected) }
-                        span.acts.push { button.btn.danger { (words.remove_selected) } }
-                        span.why { (with_inline_code(words.remove_why)) }
+                        b.js-only { span data-count="node" { "0" } " " (labels.selected) }
+                        span.acts.push { button.btn.danger { (labels.remove_selected) } }
+                        span.why { (with_inline_code(labels.remove_why)) }
                     }
                 }
             }
@@ -129,36 +129,36 @@ fn table(view: &View, members: &[&Member]) -> Markup {
     }
 }
 
-fn row(view: &View, member: &Member, picks: bool) -> Markup {
-    let words = &view.messages().nodes;
+fn render_node_row(view: &View, member: &Member, selectable: bool) -> Markup {
+    let labels = &view.messages().nodes;
     // Hide the load of a node that is not online, because the value is outdated.
     let is_alive = member.state == MemberState::Alive;
     let load = member.load.filter(|_| is_alive);
     html! {
         tr data-key=(member.id) {
-            @if picks {
+            @if selectable {
                 td.pick {
                     @if !member.is_self && member.state != MemberState::Removed {
                         input type="checkbox" name="node" value=(member.id)
-                            aria-label=((words.select)(&member.name));
+                            aria-label=((labels.select)(&member.name));
                     }
                 }
             }
-            td.lead-c { (node_link(&member.id, &member.name)) @for tag in &member.tags { " " span.tag { (tag) } } }
-            td { (view.state(&member.state)) @if member.maintenance.is_some() { " " span.tag { (view.messages().guests.maintenance) } } }
-            td.num data-th=(words.heard) {
-                @if let Some(seen_s) = member.seen_s.filter(|_| !member.is_self) { (view.age(seen_s)) }
+            td.lead-c { (render_node_link(&member.id, &member.name)) @for tag in &member.tags { " " span.tag { (tag) } } }
+            td { (view.render_member_state(&member.state)) @if member.maintenance.is_some() { " " span.tag { (view.messages().guests.maintenance) } } }
+            td.num data-th=(labels.heard) {
+                @if let Some(seen_s) = member.seen_s.filter(|_| !member.is_self) { (view.render_age(seen_s)) }
             }
-            td data-th=(words.path) { (view.path_of(member)) }
-            td.num data-th=(words.round_trip) {
+            td data-th=(labels.path) { (view.describe_network_path(member)) }
+            td.num data-th=(labels.round_trip) {
                 @if let Some(rtt) = member.rtt_ms { (format!("{rtt:.1}\u{a0}ms")) }
             }
-            td.wide data-th=(words.version) { (member.version.as_deref().unwrap_or_default()) }
-            td.num.wide data-th=(words.uptime) {
-                @if let Some(uptime_s) = member.uptime_s { (view.age(uptime_s as f64)) }
+            td.wide data-th=(labels.version) { (member.version.as_deref().unwrap_or_default()) }
+            td.num.wide data-th=(labels.uptime) {
+                @if let Some(uptime_s) = member.uptime_s { (view.render_age(uptime_s as f64)) }
             }
-            td.num.wide data-th=(words.load) { @if let Some(load) = load { (format!("{load:.1}")) } }
-            td data-th=(words.addresses) {
+            td.num.wide data-th=(labels.load) { @if let Some(load) = load { (format!("{load:.1}")) } }
+            td data-th=(labels.addresses) {
                 @for address in &member.addresses { code { (address) } " " }
             }
         }

@@ -11,10 +11,10 @@ use peerage_api::openapi::OPENAPI;
 use peerage_api::{Kind, ParamLocation};
 use serde_json::{Map, Value};
 
-use super::page::{Width, panel, with_inline_code};
+use super::page::{Width, render_panel, with_inline_code};
 use super::view::View;
 
-pub(super) async fn show(view: View, request: Request) -> Response {
+pub(super) async fn show_api_reference(view: View, request: Request) -> Response {
     // HTTP/2 puts the host in the URI, HTTP/1.1 in a header.
     let authority_text = request.uri().authority().map(|authority| authority.as_str());
     let authority_text = authority_text.or_else(|| request.headers().get(HOST)?.to_str().ok());
@@ -43,18 +43,18 @@ pub(super) async fn show(view: View, request: Request) -> Response {
             }
         } }
         @for area in areas {
-            (panel(area, &html! {
+            (render_panel(area, &html! {
                 @for operation in operations.iter().filter(|o| o.verb.area.as_str() == area) {
-                    (operation_details(operation, host))
+                    (render_operation_details(operation, host))
                 }
             }))
         }
         }
     };
-    view.page("API", Width::Wide, &content)
+    view.render_page("API", Width::Wide, &content)
 }
 
-fn operation_details(operation: &Description, host: &str) -> Markup {
+fn render_operation_details(operation: &Description, host: &str) -> Markup {
     html! {
         details id=(operation.name) {
             summary {
@@ -68,16 +68,16 @@ fn operation_details(operation: &Description, host: &str) -> Markup {
                 div.scroll {
                     table {
                         thead { tr { th { "Field" } th { "In" } th { "Description" } } }
-                        tbody { @for field in &operation.fields { (row(field)) } }
+                        tbody { @for field in &operation.fields { (render_field_row(field)) } }
                     }
                 }
             }
-            pre.token { code { (example(operation, host)) } }
+            pre.token { code { (example_curl_command(operation, host)) } }
         }
     }
 }
 
-fn row(field: &Field) -> Markup {
+fn render_field_row(field: &Field) -> Markup {
     let place = match field.place {
         ParamLocation::Path => "the path",
         ParamLocation::Query => "the query",
@@ -94,7 +94,7 @@ fn row(field: &Field) -> Markup {
 }
 
 /// Builds an example curl command for an operation, with placeholders in capitals.
-fn example(operation: &Description, host: &str) -> String {
+fn example_curl_command(operation: &Description, host: &str) -> String {
     let mut path = operation.path.clone();
     let mut query = Vec::new();
     let mut body = Map::new();
@@ -145,7 +145,7 @@ mod tests {
         let operations = Descriptions::new().operations;
         let of = |name: &str| {
             let operation = operations.iter().find(|operation| operation.name == name).unwrap();
-            example(operation, "pve-1:4748")
+            example_curl_command(operation, "pve-1:4748")
         };
         let token = "curl -H \"Authorization: Bearer $TOKEN\"";
         assert_eq!(

@@ -19,14 +19,14 @@ pub(super) struct OwnAddresses {
 impl OwnAddresses {
     /// Adds an address that the user checked or typed. Stores up to one more than the allowed
     /// number, so that later validation reports the excess instead of silently dropping it.
-    pub(super) fn choose(&mut self, address: String) {
+    pub(super) fn add_chosen_address(&mut self, address: String) {
         if self.chosen.len() <= ADDRESSES_MAX && !self.chosen.contains(&address) {
             self.chosen.push(address);
         }
     }
 
     /// Records an address that the form showed.
-    pub(super) fn record_shown(&mut self, address: String) {
+    pub(super) fn record_shown_address(&mut self, address: String) {
         if self.shown.len() < 2 * ADDRESSES_MAX && !self.shown.contains(&address) {
             self.shown.push(address);
         }
@@ -40,14 +40,19 @@ impl OwnAddresses {
     /// Returns the request that sets this node's links to the chosen addresses. Returns `None` if
     /// the node already has those links permanently (not as an unconfirmed trial). Existing links
     /// keep their priority and name.
-    pub(super) fn to_request(&self, known: &[OwnLink], are_tried: bool) -> Option<SetLinks> {
-        let is_same = !are_tried && self.chosen.iter().eq(known.iter().map(|link| &link.address));
+    pub(super) fn to_set_links_request(
+        &self,
+        current_links: &[OwnLink],
+        is_trial: bool,
+    ) -> Option<SetLinks> {
+        let is_same =
+            !is_trial && self.chosen.iter().eq(current_links.iter().map(|link| &link.address));
         let to_spec = |address: &String| {
-            let known = known.iter().find(|link| link.address == *address);
+            let current_links = current_links.iter().find(|link| link.address == *address);
             RequestedLink {
                 address: address.clone(),
-                priority: known.map(|link| link.priority),
-                name: known.and_then(|link| link.name.clone()),
+                priority: current_links.map(|link| link.priority),
+                name: current_links.and_then(|link| link.name.clone()),
             }
         };
         (!is_same && !self.chosen.is_empty())
@@ -55,16 +60,17 @@ impl OwnAddresses {
     }
 
     /// Renders the address fields.
-    pub(super) fn fields(&self, view: &View, known: &Links) -> Markup {
-        let words = &view.messages().join;
-        let known = &known.links;
-        let is_known = |address: &&String| known.iter().any(|link| link.address == **address);
+    pub(super) fn render_address_fields(&self, view: &View, current_links: &Links) -> Markup {
+        let labels = &view.messages().join;
+        let current_links = &current_links.links;
+        let is_known =
+            |address: &&String| current_links.iter().any(|link| link.address == **address);
         // An invalid address stays in the text field, so that the user can correct it.
-        let (typed, wrong): (Vec<_>, Vec<_>) = (self.chosen.iter())
+        let (typed, invalid): (Vec<_>, Vec<_>) = (self.chosen.iter())
             .filter(|address| !is_known(address))
             .partition(|address| address.parse::<LinkAddress>().is_ok());
         let further =
-            self.shown.iter().filter(|address| !is_known(address) && !wrong.contains(address));
+            self.shown.iter().filter(|address| !is_known(address) && !invalid.contains(address));
         let mut further: Vec<&String> = further.collect();
         further.extend(typed.into_iter().filter(|address| !self.shown.contains(address)));
         let is_on = |address: &String| self.shown.is_empty() || self.chosen.contains(address);
@@ -79,12 +85,12 @@ impl OwnAddresses {
         };
         html! {
             fieldset.field {
-                legend.label { b.small { (words.reached_at) } }
-                @for link in known { (tick(&link.address, link.interface.as_deref())) }
+                legend.label { b.small { (labels.reached_at) } }
+                @for link in current_links { (tick(&link.address, link.interface.as_deref())) }
                 @for address in further { (tick(address, None)) }
-                input.mono name="link" aria-label=(words.another_address) placeholder=(words.another_address)
-                    value=[wrong.first()] autocomplete="off" spellcheck="false";
-                p.help { (words.reached_at_help) }
+                input.mono name="link" aria-label=(labels.another_address) placeholder=(labels.another_address)
+                    value=[invalid.first()] autocomplete="off" spellcheck="false";
+                p.help { (labels.reached_at_help) }
             }
         }
     }
@@ -94,7 +100,7 @@ impl OwnAddresses {
 mod tests {
     use super::*;
 
-    fn link(address: &str, priority: u64, name: Option<&str>) -> OwnLink {
+    fn sample_link(address: &str, priority: u64, name: Option<&str>) -> OwnLink {
         OwnLink {
             address: address.into(),
             rank: 1,
@@ -107,21 +113,30 @@ mod tests {
 
     #[test]
     fn existing_link_keeps_its_priority_and_name() {
-        let known = [link("10.0.0.1:4747", 1, None), link("10.0.1.1:4747", 2, Some("storage"))];
+        let current_links = [
+            sample_link("10.0.0.1:4747", 1, None),
+            sample_link("10.0.1.1:4747", 2, Some("storage")),
+        ];
         let mut addresses = OwnAddresses::default();
-        assert_eq!(addresses.to_request(&known, false), None, "nothing was chosen");
-        addresses.record_shown("10.0.0.1:4747".into());
+        assert_eq!(
+            addresses.to_set_links_request(&current_links, false),
+            None,
+            "nothing was chosen"
+        );
+        addresses.record_shown_address("10.0.0.1:4747".into());
         assert!(addresses.are_all_unchecked());
-        addresses.choose("10.0.1.1:4747".into());
-        addresses.choose("192.0.2.1".into());
-        let links = addresses.to_request(&known, false).unwrap().links;
+        addresses.add_chosen_address("10.0.1.1:4747".into());
+        addresses.add_chosen_address("192.0.2.1".into());
+        let links = addresses.to_set_links_request(&current_links, false).unwrap().links;
         assert_eq!((links[0].priority, links[0].name.as_deref()), (Some(2), Some("storage")));
         assert_eq!(
             links[1],
             RequestedLink { address: "192.0.2.1".into(), ..RequestedLink::default() }
         );
-        let same =
-            OwnAddresses { chosen: known.iter().map(|k| k.address.clone()).collect(), ..addresses };
-        assert_eq!(same.to_request(&known, false), None);
+        let same = OwnAddresses {
+            chosen: current_links.iter().map(|k| k.address.clone()).collect(),
+            ..addresses
+        };
+        assert_eq!(same.to_set_links_request(&current_links, false), None);
     }
 }

@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::change::TRY_SECONDS;
 use super::datacenter::Tab;
-use super::page::{error_notice, field, with_error_status, with_inline_code};
+use super::page::{render_error_notice, render_field, with_error_status, with_inline_code};
 use super::view::View;
 
 /// URL path of the page.
@@ -39,36 +39,36 @@ enum LinksAction {
     Auto,
 }
 
-pub(super) async fn show(view: View) -> Response {
-    page(&view, None).await
+pub(super) async fn show_links_form(view: View) -> Response {
+    render_links_page(&view, None).await
 }
 
-pub(super) async fn change(view: View, Form(typed): Form<LinksForm>) -> Response {
-    match apply_form(&view, &typed).await {
+pub(super) async fn handle_links_form(view: View, Form(submitted): Form<LinksForm>) -> Response {
+    match apply_form(&view, &submitted).await {
         Ok(_) => Redirect::to(PATH).into_response(),
-        Err(error) => page(&view, Some((&typed.links, &error))).await,
+        Err(error) => render_links_page(&view, Some((&submitted.links, &error))).await,
     }
 }
 
-async fn apply_form(view: &View, typed: &LinksForm) -> ApiResult<Links> {
-    let try_for = match typed.what {
+async fn apply_form(view: &View, submitted: &LinksForm) -> ApiResult<Links> {
+    let try_for = match submitted.what {
         LinksAction::Keep => return view.call(ConfirmLinks {}).await,
         LinksAction::Auto => return view.call(ResetLinks {}).await,
         LinksAction::Try => Some(Span::seconds(TRY_SECONDS)),
         LinksAction::Set => None,
     };
-    let known = view.call(GetLinks {}).await?;
-    let links = parse_links(&typed.links, &known);
+    let current_links = view.call(GetLinks {}).await?;
+    let links = parse_links(&submitted.links, &current_links);
     let links = links.map_err(|error| ApiError::new(ErrorCode::BadRequest, error))?;
     view.call(SetLinks { links, try_for }).await
 }
 
 /// Parses one link per line. Existing links keep their names.
-fn parse_links(lines: &str, known: &Links) -> Result<Vec<RequestedLink>, String> {
+fn parse_links(lines: &str, current_links: &Links) -> Result<Vec<RequestedLink>, String> {
     let lines = lines.lines().map(str::trim).filter(|line| !line.is_empty());
     let spec = |line: &str| {
         let spec: RequestedLink = line.parse()?;
-        let same = known.links.iter().find(|link| link.address == spec.address);
+        let same = current_links.links.iter().find(|link| link.address == spec.address);
         Ok(RequestedLink { name: same.and_then(|link| link.name.clone()), ..spec })
     };
     lines.map(spec).collect()
@@ -85,56 +85,57 @@ fn format_links(links: &Links) -> String {
     links.map(line).collect::<Vec<_>>().join("\n")
 }
 
-async fn page(view: &View, refused: Option<(&str, &ApiError)>) -> Response {
+async fn render_links_page(view: &View, rejected: Option<(&str, &ApiError)>) -> Response {
     let links = match view.call(GetLinks {}).await {
         Ok(links) => links,
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
-    let words = &view.messages().nodes;
-    let title = (words.links_of)(&view.agent.names().0);
+    let labels = &view.messages().nodes;
+    let title = (labels.links_of)(&view.agent.names().0);
     // Show the rejected input again, unless it is empty: the button that keeps a trial is in a
     // separate form and submits no addresses.
-    let typed = refused.map(|(typed, _)| typed).filter(|typed| !typed.is_empty());
-    let typed = typed.map_or_else(|| format_links(&links), str::to_owned);
+    let submitted =
+        rejected.map(|(submitted, _)| submitted).filter(|submitted| !submitted.is_empty());
+    let submitted = submitted.map_or_else(|| format_links(&links), str::to_owned);
     let content = html! {
         p.crumb {
-            a href="/" { (view.datacenter()) }
+            a href="/" { (view.cluster_name()) }
             a href=(Tab::Nodes.path()) { (view.messages().shell.nodes) }
         }
         header.head { h1 { (title) } }
         div.stack.page-narrow {
-            @if let Some((_, error)) = refused { (error_notice(error)) }
+            @if let Some((_, error)) = rejected { (render_error_notice(error)) }
             @if let Some(until) = &links.tried_until {
                 // The page polls, so that it shows the restored links when the trial expires.
                 div.notice.warned data-again[view.seconds_until(until).is_some_and(|left| left <= TRY_SECONDS)] {
                     i.g.due aria-hidden="true" {}
                     form method="post" action=(PATH) {
-                        p { ((words.links_tried)(until)) }
+                        p { ((labels.links_tried)(until)) }
                         button.btn.primary name="what" value="keep" { (view.messages().settings.keep) }
                     }
                 }
             }
-            @match view.denied_notice(SetLinks::VERB.on(Resource::ThisNode)) {
+            @match view.render_denied_notice(SetLinks::VERB.on(Resource::ThisNode)) {
                 Some(why) => {
                     section.panel { div.body { pre { (format_links(&links)) } (why) } }
                 }
                 None => {
                     form.panel method="post" action=(PATH) {
                         div.body {
-                            p { (if links.source == "set" { words.links_set } else { words.links_found }) }
-                            (field("links", words.links, words.links_help, &html! {
+                            p { (if links.source == "set" { labels.links_set } else { labels.links_found }) }
+                            (render_field("links", labels.links, labels.links_help, &html! {
                                 // Browsers drop the first newline in a textarea.
                                 textarea.mono id="links" name="links" rows="5" spellcheck="false" required {
-                                    "\n" (typed)
+                                    "\n" (submitted)
                                 }
                             }))
-                            p.help { (with_inline_code(words.links_mean)) }
+                            p.help { (with_inline_code(labels.links_mean)) }
                         }
                         div.foot {
                             button.btn.primary name="what" value="try" { (view.messages().settings.try_out) }
                             button.btn name="what" value="set" { ((view.messages().settings.save)(1)) }
                             @if links.source == "set" {
-                                button.btn name="what" value="auto" formnovalidate { (words.links_auto) }
+                                button.btn name="what" value="auto" formnovalidate { (labels.links_auto) }
                             }
                         }
                     }
@@ -142,7 +143,7 @@ async fn page(view: &View, refused: Option<(&str, &ApiError)>) -> Response {
             }
         }
     };
-    let error = refused.map(|(_, error)| error);
+    let error = rejected.map(|(_, error)| error);
     with_error_status(error, view.page_with_sidebar(&title, "nodes", None, &content))
 }
 
@@ -163,7 +164,7 @@ mod tests {
             peers_in: 0,
         };
         let links = vec![link("10.0.0.1:4747", 1, None), link("10.0.1.1:4747", 2, Some("storage"))];
-        let known = Links {
+        let current_links = Links {
             source: "set".to_owned(),
             layer: None,
             overruled: None,
@@ -171,10 +172,11 @@ mod tests {
             links,
             peers: Vec::new(),
         };
-        let shown = format_links(&known);
+        let shown = format_links(&current_links);
         assert_eq!(shown, "10.0.0.1:4747\n10.0.1.1:4747@2");
         let parsed =
-            parse_links(&format!("{}\r\n\r\n", shown.replace('\n', "\r\n")), &known).unwrap();
+            parse_links(&format!("{}\r\n\r\n", shown.replace('\n', "\r\n")), &current_links)
+                .unwrap();
         let parts = |spec: &RequestedLink| (spec.address.clone(), spec.name.clone());
         let parts: Vec<_> = parsed.iter().map(parts).collect();
         let expected = [("10.0.0.1:4747", None), ("10.0.1.1:4747", Some("storage".to_owned()))];

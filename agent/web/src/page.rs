@@ -12,7 +12,7 @@ use peerage_model::access::Right;
 
 use super::assets::{ICON, SCRIPT, STYLE};
 use super::i18n::Language;
-use super::identicon::{SPRITE, identicon, sprite_icon};
+use super::identicon::{SPRITE, render_identicon, render_sprite_icon};
 use super::view::{LANGUAGE, THEME, Theme, View};
 
 /// Maximum number of nodes listed in the maintenance banner.
@@ -28,7 +28,7 @@ pub(super) enum Width {
 }
 
 impl Width {
-    fn class(self) -> &'static str {
+    fn css_class(self) -> &'static str {
         match self {
             Self::Wide => "solo",
             Self::Narrow => "solo narrow",
@@ -38,27 +38,28 @@ impl Width {
 
 impl View {
     /// Renders a page without a sidebar.
-    pub(super) fn page(&self, title: &str, width: Width, content: &Markup) -> Response {
-        let body = html! { (self.top_bar(None)) main #main { (self.banners()) (content) } };
-        self.document(title, width.class(), &body)
+    pub(super) fn render_page(&self, title: &str, width: Width, content: &Markup) -> Response {
+        let body =
+            html! { (self.render_top_bar(None)) main #main { (self.render_banners()) (content) } };
+        self.render_html_document(title, width.css_class(), &body)
     }
 
     /// Returns whether the page updates live. A response to a form does not, because it can contain
     /// a secret that is shown only once. Pages without cluster state do not either.
     fn is_live(&self) -> bool {
         let is_still =
-            ["/guide", "/api", "/account"].iter().any(|still| self.here.starts_with(still));
-        !self.is_form_response && !is_still && self.asking.who.is_ok()
+            ["/guide", "/api", "/account"].iter().any(|still| self.current_url.starts_with(still));
+        !self.is_form_response && !is_still && self.request_context.who.is_ok()
     }
 
     /// Renders a complete HTML document.
-    pub(super) fn document(&self, title: &str, class: &str, body: &Markup) -> Response {
-        let (node, words) = (self.agent.names().0, &self.messages().shell);
+    pub(super) fn render_html_document(&self, title: &str, class: &str, body: &Markup) -> Response {
+        let (node, labels) = (self.agent.names().0, &self.messages().shell);
         let edition = self.is_live().then_some(&self.revision);
         let markup = html! {
             (DOCTYPE)
             html lang=(self.language.tag()) data-theme=[self.theme.map(Theme::as_str)]
-                data-units=(words.units) data-edition=[edition]
+                data-units=(labels.units) data-edition=[edition]
             {
                 head {
                     meta charset="utf-8";
@@ -70,7 +71,7 @@ impl View {
                 }
                 body class=(class) {
                     svg.sprite aria-hidden="true" { (SPRITE) }
-                    a.skip href="#main" { (words.skip) }
+                    a.skip href="#main" { (labels.skip) }
                     (body)
                 }
             }
@@ -79,103 +80,104 @@ impl View {
     }
 
     /// Renders the top bar. `guide` is the topic of the guide that explains the page.
-    pub(super) fn top_bar(&self, guide: Option<&str>) -> Markup {
-        let ((node, datacenter), words) = (self.agent.names(), &self.messages().shell);
-        let is_member = datacenter.is_some() && self.asking.who.is_ok();
+    pub(super) fn render_top_bar(&self, guide: Option<&str>) -> Markup {
+        let ((node, datacenter), labels) = (self.agent.names(), &self.messages().shell);
+        let is_member = datacenter.is_some() && self.request_context.who.is_ok();
         let seat = html! {
-            (identicon(&self.agent.id(), false))
-            span { small { (if is_member { words.seen_from } else { words.this_is }) } " " (node) }
+            (render_identicon(&self.agent.id(), false))
+            span { small { (if is_member { labels.seen_from } else { labels.this_is }) } " " (node) }
         };
         html! {
             header.bar {
                 @if guide.is_some() {
-                    button.icon.menu popovertarget="tree" aria-label=(words.show_tree) {}
+                    button.icon.menu popovertarget="tree" aria-label=(labels.show_tree) {}
                 }
                 a.brand href="/" {
-                    (sprite_icon("mark", "mark"))
+                    (render_sprite_icon("mark", "mark"))
                     span { (datacenter.as_deref().unwrap_or("peerage")) }
                 }
                 @if is_member {
                     form.find role="search" action="/find" {
-                        input type="search" name="q" placeholder=(words.find) aria-label=(words.find);
+                        input type="search" name="q" placeholder=(labels.find) aria-label=(labels.find);
                         kbd.js-only aria-hidden="true" { "/" }
                     }
                     // Without JavaScript, offer a reload link.
                     @if self.is_live() {
                         span.live #live {
-                            a.no-js href=(self.here) { (words.reload) }
-                            span.s.alive.js-only data-old=(words.old) { (words.live) }
+                            a.no-js href=(self.current_url) { (labels.reload) }
+                            span.s.alive.js-only data-old=(labels.old) { (labels.live) }
                         }
                     }
                     a.seat href={ "/nodes/" (self.agent.id()) } { (seat) }
                 } @else {
                     span.seat.push { (seat) }
                 }
-                a.icon href={ "/guide/" (guide.unwrap_or(TOPICS[0].name)) } title=(words.about_this)
-                    aria-label=(words.about_this) { "?" }
-                (self.user_menu())
+                a.icon href={ "/guide/" (guide.unwrap_or(TOPICS[0].name)) } title=(labels.about_this)
+                    aria-label=(labels.about_this) { "?" }
+                (self.render_user_menu())
             }
         }
     }
 
     /// Renders the banners for impersonation and for nodes in maintenance. Also renders hidden
     /// templates that the script shows when the connection or the session is lost.
-    pub(super) fn banners(&self) -> Markup {
-        let (node, words) = (self.agent.names().0, &self.messages().shell);
+    pub(super) fn render_banners(&self) -> Markup {
+        let (node, labels) = (self.agent.names().0, &self.messages().shell);
         let others = self.current_members().filter(|member| !member.is_self);
         let mut others = others.filter_map(|member| Some((member, member.web.as_ref()?)));
         html! {
-            @if let (Some(_), Ok(user)) = (&self.impersonator, &self.asking.who) {
+            @if let (Some(_), Ok(user)) = (&self.impersonator, &self.request_context.who) {
                 div.banner {
-                    p { b { ((words.as_other)(&user.to_string())) } }
+                    p { b { ((labels.as_other)(&user.to_string())) } }
                     form.acts method="post" action="/impersonate" {
                         input type="hidden" name="user" value="";
-                        button.btn { (words.own_view) }
+                        button.btn { (labels.own_view) }
                     }
                 }
             }
-            (self.maintenance_banner())
+            (self.render_maintenance_banner())
             template #lost {
                 div.banner role="alert" {
                     p {
-                        b { ((words.lost)(&node)) time data-silent {} (words.lost_rest) } " "
-                        span.soft { (words.lost_kept) }
+                        b { ((labels.lost)(&node)) time data-silent {} (labels.lost_rest) } " "
+                        span.soft { (labels.lost_kept) }
                     }
                     @if let Some((member, web)) = others.next() {
-                        span.acts { a.btn.primary href={ (web.trim_end_matches('/')) (self.here) } { ((words.go_on)(&member.name)) } }
+                        span.acts { a.btn.primary href={ (web.trim_end_matches('/')) (self.current_url) } { ((labels.go_on)(&member.name)) } }
                     }
                 }
             }
             template #signed-out {
                 div.banner role="alert" {
-                    p { b { (words.signed_out) } }
-                    span.acts { a.btn.primary href="/sign-in" target="_blank" { (words.sign_in) } }
+                    p { b { (labels.signed_out) } }
+                    span.acts { a.btn.primary href="/sign-in" target="_blank" { (labels.sign_in) } }
                 }
             }
         }
     }
 
     /// Renders the banner of the nodes in maintenance, with details if it concerns a single node.
-    fn maintenance_banner(&self) -> Markup {
-        let words = &self.messages().guests;
+    fn render_maintenance_banner(&self) -> Markup {
+        let labels = &self.messages().guests;
         let all: Vec<_> =
             self.current_members().filter_map(|it| Some((it, it.maintenance.as_ref()?))).collect();
         let names: Vec<&str> =
             all.iter().take(BANNER_NODES_MAX).map(|(member, _)| &*member.name).collect();
         let names = names.join(", ") + if all.len() > BANNER_NODES_MAX { ", …" } else { "" };
-        let alone = all.iter().find(|(member, _)| all.len() == 1 || self.here.contains(&member.id));
+        let alone =
+            all.iter().find(|(member, _)| all.len() == 1 || self.current_url.contains(&member.id));
         html! {
             @if !all.is_empty() {
                 div.banner.calm #maintenance {
                     p {
-                        a href="/nodes?q=state:maintenance" { b { ((words.in_maintenance)(&names)) } }
+                        a href="/nodes?q=state:maintenance" { b { ((labels.in_maintenance)(&names)) } }
                         @if let Some((_, maintenance)) = alone {
                             " " (match maintenance.phase {
-                                Phase::Marked => words.marked,
-                                Phase::Draining => words.draining,
-                                Phase::Drained => words.drained,
-                                Phase::Resuming => words.resuming,
-                                Phase::Incomplete => words.incomplete,
+                                Phase::Marked => labels.marked,
+                                Phase::Draining => labels.draining,
+                                Phase::Drained => labels.drained,
+                                Phase::Resuming => labels.resuming,
+                                Phase::Incomplete => labels.incomplete,
                             })
                             " " span.soft { (maintenance.by) @if !maintenance.reason.is_empty() { ": " (maintenance.reason) } }
                         }
@@ -186,9 +188,9 @@ impl View {
     }
 
     /// Renders the user menu.
-    fn user_menu(&self) -> Markup {
-        let words = &self.messages().shell;
-        let who = self.asking.who.as_ref().ok();
+    fn render_user_menu(&self) -> Markup {
+        let labels = &self.messages().shell;
+        let who = self.request_context.who.as_ref().ok();
         let choice = |name: &str, value: &str, text: &str, is_now: bool| {
             html! {
                 button name=(name) value=(value) aria-pressed=(is_now) { (text) }
@@ -201,28 +203,28 @@ impl View {
                 }
                 div {
                     @if who.is_some() {
-                        a.on-phone href="/find" { (words.find) }
-                        a href="/account" { (words.account) }
-                        a href="/api" { (words.programs) }
+                        a.on-phone href="/find" { (labels.find) }
+                        a href="/account" { (labels.account) }
+                        a href="/api" { (labels.programs) }
                     }
-                    a href="/guide" { (words.guide) }
+                    a href="/guide" { (labels.guide) }
                     // Hide the preferences in a response to a form. Changing one reloads the page,
                     // which would lose content such as a secret that is shown only once.
                     @if !self.is_form_response {
                     form method="post" action="/preferences" {
-                        input type="hidden" name="to" value=(self.here);
-                        p.small.soft { (words.language) }
+                        input type="hidden" name="to" value=(self.current_url);
+                        p.small.soft { (labels.language) }
                         @for language in Language::ALL {
                             (choice(LANGUAGE, language.tag(), language.name(), language == self.language))
                         }
-                        p.small.soft { (words.theme) }
-                        (choice(THEME, "", words.as_system, self.theme.is_none()))
-                        (choice(THEME, "light", words.light, self.theme == Some(Theme::Light)))
-                        (choice(THEME, "dark", words.dark, self.theme == Some(Theme::Dark)))
+                        p.small.soft { (labels.theme) }
+                        (choice(THEME, "", labels.as_system, self.theme.is_none()))
+                        (choice(THEME, "light", labels.light, self.theme == Some(Theme::Light)))
+                        (choice(THEME, "dark", labels.dark, self.theme == Some(Theme::Dark)))
                     }
                     }
                     @if who.is_some() {
-                        form method="post" action="/sign-out" { button { (words.sign_out) } }
+                        form method="post" action="/sign-out" { button { (labels.sign_out) } }
                     }
                 }
             }
@@ -230,24 +232,24 @@ impl View {
     }
 
     /// Renders an error page in place of the requested page.
-    pub(super) fn error_page(&self, error: &ApiError) -> Response {
-        let words = &self.messages().shell;
+    pub(super) fn render_error_page(&self, error: &ApiError) -> Response {
+        let labels = &self.messages().shell;
         let content = html! {
-            header.head { h1 { (words.not_shown) } }
+            header.head { h1 { (labels.not_shown) } }
             div.stack.page-narrow {
-                (error_notice(error))
+                (render_error_notice(error))
                 div.acts {
-                    @if self.here != "/" { a.btn href="/" { (words.summary) } }
-                    @if self.asking.who.is_ok() { a.btn href="/account" { (words.account) } }
+                    @if self.current_url != "/" { a.btn href="/" { (labels.summary) } }
+                    @if self.request_context.who.is_ok() { a.btn href="/account" { (labels.account) } }
                 }
             }
         };
-        with_error_status(Some(error), self.page(words.not_shown, Width::Narrow, &content))
+        with_error_status(Some(error), self.render_page(labels.not_shown, Width::Narrow, &content))
     }
 
     /// Renders a notice that explains why the user lacks a privilege, to be shown instead of a
     /// form. Returns `None` if the user has the privilege.
-    pub(super) fn denied_notice(&self, right: Right<'_>) -> Option<Markup> {
+    pub(super) fn render_denied_notice(&self, right: Right<'_>) -> Option<Markup> {
         let reason = self.denial_reason(right)?;
         Some(html! {
             div.why {
@@ -259,11 +261,11 @@ impl View {
 
     /// Renders a button that copies the text of the element with this ID. Without JavaScript it is
     /// hidden.
-    pub(super) fn copy_button(&self, what: &str) -> Markup {
-        let words = &self.messages().shell;
+    pub(super) fn render_copy_button(&self, element_id: &str) -> Markup {
+        let labels = &self.messages().shell;
         html! {
-            button.btn.js-only type="button" data-copy=(what) data-done=(words.copied) {
-                (sprite_icon("copy", "")) (words.copy)
+            button.btn.js-only type="button" data-copy=(element_id) data-done=(labels.copied) {
+                (render_sprite_icon("copy", "")) (labels.copy)
             }
         }
     }
@@ -279,7 +281,7 @@ pub(super) fn with_error_status(error: Option<&ApiError>, mut page: Response) ->
 }
 
 /// Renders an API error and its hint, marked as English.
-pub(super) fn error_notice(error: &ApiError) -> Markup {
+pub(super) fn render_error_notice(error: &ApiError) -> Markup {
     html! {
         div.notice.bad role="alert" {
             i.g.fail aria-hidden="true" {}
@@ -292,7 +294,7 @@ pub(super) fn error_notice(error: &ApiError) -> Markup {
 }
 
 /// Renders a localized validation error.
-pub(super) fn validation_notice(message: &str) -> Markup {
+pub(super) fn render_validation_error(message: &str) -> Markup {
     html! {
         div.notice.bad role="alert" {
             i.g.fail aria-hidden="true" {}
@@ -333,7 +335,7 @@ pub(super) fn with_inline_code(text: &str) -> Markup {
 }
 
 /// Renders a node's notices as list items.
-pub(super) fn notice_items(notices: &[Notice]) -> Markup {
+pub(super) fn render_notice_items(notices: &[Notice]) -> Markup {
     html! {
         @for notice in notices {
             li {
@@ -353,12 +355,12 @@ pub(super) fn short_id(id: &str) -> &str {
 }
 
 /// Renders a panel with a heading.
-pub(super) fn panel(heading: &str, body: &Markup) -> Markup {
+pub(super) fn render_panel(heading: &str, body: &Markup) -> Markup {
     html! { section.panel { header { h2 { (heading) } } div.body { (body) } } }
 }
 
 /// Renders a labelled form field. `help` may be empty.
-pub(super) fn field(id: &str, label: &str, help: &str, control: &Markup) -> Markup {
+pub(super) fn render_field(id: &str, label: &str, help: &str, control: &Markup) -> Markup {
     html! {
         div.field {
             label for=(id) { (label) }
@@ -369,7 +371,7 @@ pub(super) fn field(id: &str, label: &str, help: &str, control: &Markup) -> Mark
 }
 
 /// Renders a checkbox with a label and a help text.
-pub(super) fn checkbox(name: &str, label: &str, help: &str, is_on: bool) -> Markup {
+pub(super) fn render_checkbox(name: &str, label: &str, help: &str, is_on: bool) -> Markup {
     html! {
         label.check {
             input type="checkbox" name=(name) value="true" checked[is_on];

@@ -21,9 +21,10 @@ pub(super) struct PreferencesForm {
     to: Option<String>,
 }
 
-pub(super) async fn save(Form(choice): Form<PreferencesForm>) -> Response {
-    let mut response = Redirect::to(SignInRedirect::to(choice.to).path()).into_response();
-    let language = choice.language.as_deref().and_then(Language::of_tag).map(Language::tag);
+pub(super) async fn save_preferences(Form(choice): Form<PreferencesForm>) -> Response {
+    let mut response =
+        Redirect::to(SignInRedirect::from_target(choice.to).safe_target_path()).into_response();
+    let language = choice.language.as_deref().and_then(Language::from_tag).map(Language::tag);
     // An unknown value selects the system theme.
     let theme = choice.theme.map(|word| Theme::parse(&word).map_or("", Theme::as_str));
     for (name, value) in [(LANGUAGE, language), (THEME, theme)] {

@@ -51,7 +51,7 @@ enum ReachabilityCell {
 }
 
 impl ReachabilityCell {
-    fn of(to: &Reached) -> Self {
+    fn from_report(to: &Reached) -> Self {
         match (&to.state, to.path.strip_prefix("via ")) {
             (MemberState::Down, _) => Self::Unreachable,
             (_, Some(other)) => Self::Via(other.to_owned()),
@@ -70,7 +70,7 @@ struct ReachabilityMatrix<'m> {
 }
 
 impl ReachabilityMatrix<'_> {
-    fn cell(&self, from: &Member, to: &Member) -> ReachabilityCell {
+    fn cell_between(&self, from: &Member, to: &Member) -> ReachabilityCell {
         let cell = self.cells.get(&(from.id.clone(), to.id.clone()));
         cell.cloned().unwrap_or(ReachabilityCell::Unknown)
     }
@@ -84,7 +84,10 @@ impl ReachabilityMatrix<'_> {
     }
 }
 
-pub(super) async fn show(view: View, Query(query): Query<ReachabilityQuery>) -> Response {
+pub(super) async fn show_reachability(
+    view: View,
+    Query(query): Query<ReachabilityQuery>,
+) -> Response {
     let after = query.after.clone().unwrap_or_default();
     let limit = NonZeroU32::new(PAGE_SIZE);
     let asked =
@@ -95,66 +98,66 @@ pub(super) async fn show(view: View, Query(query): Query<ReachabilityQuery>) -> 
         let page = format!("{}?after={}", Tab::Reachability.path(), url_encoded(&after, false));
         return Redirect::to(&page).into_response();
     }
-    let rows = match asked.and_then(|rows| Ok((rows.all(), view.visibility()?))) {
+    let rows = match asked.and_then(|rows| Ok((rows.all(), view.visibility_filter()?))) {
         Ok((rows, visibility)) => {
             rows.into_iter().filter(|row| visibility.is_visible(row)).collect::<Vec<_>>()
         }
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
     let nodes = view.current_members().filter(|member| member.name > after);
     let nodes: Vec<&Member> = nodes.take(PAGE_SIZE as usize).collect();
     let cells = rows.iter().flat_map(|Reach { id, to, .. }| {
-        to.iter().map(|to| ((id.clone(), to.id.clone()), ReachabilityCell::of(to)))
+        to.iter().map(|to| ((id.clone(), to.id.clone()), ReachabilityCell::from_report(to)))
     });
     let map = ReachabilityMatrix { cells: cells.collect(), nodes };
-    let words = &view.messages().reachability;
+    let labels = &view.messages().reachability;
     let is_more =
         view.current_members().filter(|member| member.name > after).count() > map.nodes.len();
     let content = html! {
         div.stack {
-            (findings(&view, &map))
+            (render_connectivity_problems(&view, &map))
             section.panel {
                 header {
-                    h2 { (words.matrix) }
+                    h2 { (labels.matrix) }
                     span.acts {
                         @if map.is_partly_unmeasured() {
                             a.btn.s-btn href={ (Tab::Reachability.path()) "?measure=true&after=" (url_encoded(&after, false)) } {
-                                (words.measure)
+                                (labels.measure)
                             }
                         }
                         @if !after.is_empty() {
-                            a.btn.s-btn href=(Tab::Reachability.path()) { (words.first) }
+                            a.btn.s-btn href=(Tab::Reachability.path()) { (labels.first) }
                         }
                         @if let Some(last) = map.nodes.last().filter(|_| is_more) {
                             a.btn.s-btn href={ (Tab::Reachability.path()) "?after=" (url_encoded(&last.name, false)) } {
-                                (words.next)
+                                (labels.next)
                             }
                         }
                     }
                 }
-                div.body { (matrix(&view, &map)) }
+                div.body { (render_matrix(&view, &map)) }
             }
         }
     };
-    view.tab_page(Tab::Reachability, &html! { li { (words.fact) } }, &content).await
+    view.render_tab_page(Tab::Reachability, &html! { li { (labels.fact) } }, &content).await
 }
 
 /// Renders the connectivity problems. Nodes that are offline for everyone are reported on other
 /// pages.
-fn findings(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
-    let words = &view.messages().reachability;
+fn render_connectivity_problems(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
+    let labels = &view.messages().reachability;
     let is_there = |node: &&&Member| node.state != MemberState::Down;
     let there: Vec<&Member> = map.nodes.iter().filter(is_there).copied().collect();
     let (mut one_way, mut apart, mut relayed) = (Vec::new(), Vec::new(), Vec::new());
     for (index, one) in there.iter().enumerate() {
         for other in &there[index + 1..] {
             let named = |from: &Member, to: &Member| {
-                ((words.one_way)(&from.name, &to.name), (words.one_way_how)(&to.name))
+                ((labels.one_way)(&from.name, &to.name), (labels.one_way_how)(&to.name))
             };
-            match (map.cell(one, other), map.cell(other, one)) {
+            match (map.cell_between(one, other), map.cell_between(other, one)) {
                 (ReachabilityCell::Unreachable, ReachabilityCell::Unreachable) => {
-                    let found = (words.apart)(&one.name, &other.name);
-                    apart.push((found, words.apart_how.to_owned()));
+                    let found = (labels.apart)(&one.name, &other.name);
+                    apart.push((found, labels.apart_how.to_owned()));
                 }
                 (
                     ReachabilityCell::Unreachable,
@@ -165,8 +168,8 @@ fn findings(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
                     ReachabilityCell::Unreachable,
                 ) => one_way.push(named(other, one)),
                 (ReachabilityCell::Via(via), _) | (_, ReachabilityCell::Via(via)) => {
-                    let found = (words.relayed)(&one.name, &other.name, &via);
-                    relayed.push((found, (words.relayed_how)(&via)));
+                    let found = (labels.relayed)(&one.name, &other.name, &via);
+                    relayed.push((found, (labels.relayed_how)(&via)));
                 }
                 _ => {}
             }
@@ -178,14 +181,14 @@ fn findings(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
         .map(|node| node.name.as_str())
         .collect();
     let silent = (!silent.is_empty() && there.len() > 1)
-        .then(|| ((words.silent)(&silent.join(", ")), words.silent_how.to_owned()));
+        .then(|| ((labels.silent)(&silent.join(", ")), labels.silent_how.to_owned()));
     let kinds =
         [("fail", one_way), ("down", apart), ("warn", relayed), ("stale", Vec::from_iter(silent))];
     let count: usize = kinds.iter().map(|(_, found)| found.len()).sum();
     html! {
         section.panel {
-            header { h2 { (words.found) } @if count > 0 { span.n.bad { (count) } } }
-            @if count == 0 { div.body { p { span.s.pass { (words.all_well) } } } }
+            header { h2 { (labels.found) } @if count > 0 { span.n.bad { (count) } } }
+            @if count == 0 { div.body { p { span.s.pass { (labels.all_well) } } } }
             @else {
                 ul.todo {
                     @for (glyph, found) in &kinds {
@@ -193,7 +196,7 @@ fn findings(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
                             li { i.g.(glyph) aria-hidden="true" {} div { p.say { (what) } p { (how) } } }
                         }
                         @if found.len() > FINDINGS_MAX {
-                            li { i.g.(glyph) aria-hidden="true" {} div { p { ((words.more)(found.len() - FINDINGS_MAX)) } } }
+                            li { i.g.(glyph) aria-hidden="true" {} div { p { ((labels.more)(found.len() - FINDINGS_MAX)) } } }
                         }
                     }
                 }
@@ -202,16 +205,16 @@ fn findings(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
     }
 }
 
-fn matrix(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
-    let words = &view.messages().reachability;
+fn render_matrix(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
+    let labels = &view.messages().reachability;
     html! {
         div.stack {
-            div.scroll tabindex="0" role="region" aria-label=(words.caption) {
+            div.scroll tabindex="0" role="region" aria-label=(labels.caption) {
                 table.matrix {
-                    caption.vh { (words.caption) }
+                    caption.vh { (labels.caption) }
                     thead {
                         tr {
-                            td.soft { (words.from) }
+                            td.soft { (labels.from) }
                             @for to in &map.nodes { th scope="col" { (to.name) } }
                         }
                     }
@@ -219,16 +222,16 @@ fn matrix(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
                         @for from in &map.nodes {
                             tr data-key=(from.id) {
                                 th scope="row" { (from.name) }
-                                @for to in &map.nodes { (cell(map, from, to)) }
+                                @for to in &map.nodes { (render_matrix_cell(map, from, to)) }
                             }
                         }
                     }
                 }
             }
             ul.key {
-                li { i.r1 { "0.4" } (words.fast) } li { i.r2 { "2.1" } (words.slow) }
-                li { i.r3 { "7.5" } (words.slower) } li { i.via { "via" } (words.through) }
-                li { i.no { "×" } (words.unreached) } li { i.old { "?" } (words.unknown) }
+                li { i.r1 { "0.4" } (labels.fast) } li { i.r2 { "2.1" } (labels.slow) }
+                li { i.r3 { "7.5" } (labels.slower) } li { i.via { "via" } (labels.through) }
+                li { i.no { "×" } (labels.unreached) } li { i.old { "?" } (labels.unknown) }
                 @if map.is_partly_unmeasured() {
                     li { i { "–" } (view.messages().state.unmeasured) }
                 }
@@ -237,11 +240,11 @@ fn matrix(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
     }
 }
 
-fn cell(map: &ReachabilityMatrix<'_>, from: &Member, to: &Member) -> Markup {
+fn render_matrix_cell(map: &ReachabilityMatrix<'_>, from: &Member, to: &Member) -> Markup {
     if from.id == to.id {
         return html! { td.me { "·" } };
     }
-    match map.cell(from, to) {
+    match map.cell_between(from, to) {
         ReachabilityCell::Direct(Some(rtt)) if rtt >= SLOWER_MS => {
             html! { td.r3 { (format!("{rtt:.1}")) } }
         }

@@ -6,25 +6,25 @@ use axum::response::Response;
 use maud::html;
 use peerage_api::settings::GetDocument;
 
-use super::page::panel;
-use super::settings::{crumbs, page_of};
+use super::page::render_panel;
+use super::settings::{document_url, render_document_breadcrumbs};
 use super::value::format_value;
 use super::view::View;
 
-pub(super) async fn reveal(view: View, Path(path): Path<String>) -> Response {
+pub(super) async fn reveal_secrets(view: View, Path(path): Path<String>) -> Response {
     // Refuse during impersonation, because the audit event would be attributed to the impersonated
     // user.
     if view.impersonator.is_some() {
-        return view.error_page(&super::impersonate::read_only_error());
+        return view.render_error_page(&super::impersonate::read_only_error());
     }
     let document = match view
         .call(GetDocument { path: path.clone(), reveal: true, ..GetDocument::default() })
         .await
     {
         Ok(document) => document.make(),
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
-    let words = &view.messages().settings;
+    let labels = &view.messages().settings;
     let fields = html! {
         dl.kv {
             @for (field, value) in &document.fields {
@@ -37,9 +37,9 @@ pub(super) async fn reveal(view: View, Path(path): Path<String>) -> Response {
         }
     };
     let content = html! {
-        (crumbs(&view, &path))
-        header.head { h1 { (path) } div.acts { a.btn href=(page_of(&path)) { (words.to_form) } } }
-        div.stack { (panel(words.fields, &fields)) }
+        (render_document_breadcrumbs(&view, &path))
+        header.head { h1 { (path) } div.acts { a.btn href=(document_url(&path)) { (labels.to_form) } } }
+        div.stack { (render_panel(labels.fields, &fields)) }
     };
     view.page_with_sidebar(&path, "settings", None, &content)
 }

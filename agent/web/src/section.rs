@@ -31,7 +31,7 @@ pub(super) struct FormSchema {
 impl FormSchema {
     /// Returns the fields allowed at `path`, or `None` if it is not in a section. `type_of` is the
     /// current value of the `type` field.
-    pub(super) fn of(path: &str, type_of: Option<&str>) -> Option<Self> {
+    pub(super) fn for_document(path: &str, type_of: Option<&str>) -> Option<Self> {
         let section = Section::of(path)?;
         let of_type = type_of.and_then(|name| section.of_type(name));
         let lacks_type = !section.types.is_empty() && type_of.is_none_or(str::is_empty);
@@ -40,34 +40,34 @@ impl FormSchema {
     }
 
     /// Returns the field names in form order.
-    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
+    pub(super) fn field_names(&self) -> impl Iterator<Item = &'static str> {
         let of_type = (!self.section.types.is_empty()).then_some(TYPE);
         of_type.into_iter().chain(self.rules.iter().map(|rule| rule.name))
     }
 
     /// Returns whether the field is required.
-    pub(super) fn requires(&self, field: &str) -> bool {
+    pub(super) fn is_field_required(&self, field: &str) -> bool {
         (field == TYPE && !self.section.types.is_empty())
             || self.rules.iter().any(|rule| rule.name == field && rule.required)
     }
 
     /// Renders the help text of a field, including its default.
-    pub(super) fn help(&self, view: &View, field: &str) -> Markup {
+    pub(super) fn render_field_help(&self, view: &View, field: &str) -> Markup {
         let Some(rule) = self.rules.iter().find(|rule| rule.name == field) else {
             return Markup::default();
         };
-        let words = &view.messages().settings;
+        let labels = &view.messages().settings;
         html! {
             p.help {
-                (with_inline_code(localized_help(rule.help, view.language))) (words.stop)
-                @if let Some(default) = rule.default { " " ((words.default)(default)) }
-                @if rule.fixed { " " (words.fixed) }
+                (with_inline_code(localized_help(rule.help, view.language))) (labels.stop)
+                @if let Some(default) = rule.default { " " ((labels.default)(default)) }
+                @if rule.fixed { " " (labels.fixed) }
             }
         }
     }
 
     /// Renders a drop-down list for the field, or returns `None` if it takes free text.
-    pub(super) fn choices(
+    pub(super) fn render_choice_input(
         &self,
         view: &View,
         id: &str,
@@ -112,7 +112,7 @@ impl FormSchema {
     }
 
     /// Returns a valid example value, for use as a placeholder.
-    pub(super) fn example(&self, field: &str) -> String {
+    pub(super) fn example_value(&self, field: &str) -> String {
         let rule = self.rules.iter().find(|rule| rule.name == field && !is_free_text(&rule.kind));
         rule.map(|rule| format_list(&parse_example(&rule.kind.example()))).unwrap_or_default()
     }
@@ -187,8 +187,8 @@ fn format_list(value: &Value) -> String {
 }
 
 /// Renders the schema violations of a document and its last valid state.
-pub(super) fn violations_notice(view: &View, document: Option<&StampedDocument>) -> Markup {
-    let words = &view.messages().settings;
+pub(super) fn render_violations_notice(view: &View, document: Option<&StampedDocument>) -> Markup {
+    let labels = &view.messages().settings;
     let Some(document) = document.filter(|document| !document.faults.is_empty()) else {
         return Markup::default();
     };
@@ -196,11 +196,11 @@ pub(super) fn violations_notice(view: &View, document: Option<&StampedDocument>)
         div.notice.warned {
             i.g.conflict aria-hidden="true" {}
             div {
-                p { (words.unfit) }
+                p { (labels.unfit) }
                 ul { @for fault in &document.faults { li { (fault) } } }
                 @match &document.in_force {
-                    Some(fields) if fields.is_empty() => { p { (words.nothing_in_force) } }
-                    Some(fields) => { p { (words.in_force) " " code.break { (format_inline(fields, IN_FORCE_CHARS_MAX)) } } }
+                    Some(fields) if fields.is_empty() => { p { (labels.nothing_in_force) } }
+                    Some(fields) => { p { (labels.in_force) " " code.break { (format_inline(fields, IN_FORCE_CHARS_MAX)) } } }
                     None => {}
                 }
             }

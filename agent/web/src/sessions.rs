@@ -6,27 +6,31 @@ use peerage_api::access::Session;
 use super::view::View;
 
 /// Renders these sessions. `end` renders the control that ends one.
-pub(super) fn table(view: &View, sessions: &[Session], end: impl Fn(&Session) -> Markup) -> Markup {
-    let words = &view.messages().account;
+pub(super) fn render_sessions_table(
+    view: &View,
+    sessions: &[Session],
+    end: impl Fn(&Session) -> Markup,
+) -> Markup {
+    let labels = &view.messages().account;
     html! {
         table.cards {
             thead {
                 tr {
-                    th { (words.last_used) } th { (words.on) } th { (words.from) } th { (words.browser) }
-                    th { span.vh { (words.end_it) } }
+                    th { (labels.last_used) } th { (labels.on) } th { (labels.from) } th { (labels.browser) }
+                    th { span.vh { (labels.end_it) } }
                 }
             }
             tbody {
                 @for session in sessions {
                     tr data-key=(session.id) {
-                        td.lead-c data-th=(words.last_used) {
-                            (view.time(&session.used))
-                            @if session.current { " " span.tag { (words.this_one) } }
+                        td.lead-c data-th=(labels.last_used) {
+                            (view.render_relative_time(&session.used))
+                            @if session.current { " " span.tag { (labels.this_one) } }
                         }
-                        td data-th=(words.on) { b { (session.node) } }
-                        td data-th=(words.from) { (session.address.as_deref().unwrap_or_default()) }
+                        td data-th=(labels.on) { b { (session.node) } }
+                        td data-th=(labels.from) { (session.address.as_deref().unwrap_or_default()) }
                         @let browser = session.browser.as_deref().unwrap_or_default();
-                        td.soft data-th=(words.browser) title=(browser) { (browser_name(browser)) }
+                        td.soft data-th=(labels.browser) title=(browser) { (browser_name(browser)) }
                         td.num { @if !session.current { (end(session)) } }
                     }
                 }
@@ -36,9 +40,9 @@ pub(super) fn table(view: &View, sessions: &[Session], end: impl Fn(&Session) ->
 }
 
 /// Returns a short browser and OS name for a `User-Agent` header.
-fn browser_name(agent: &str) -> String {
+fn browser_name(user_agent: &str) -> String {
     let named = |names: &[(&str, &'static str)]| {
-        names.iter().find(|(mark, _)| agent.contains(mark)).map(|(_, name)| *name)
+        names.iter().find(|(mark, _)| user_agent.contains(mark)).map(|(_, name)| *name)
     };
     // Order matters: most user agents also contain the names of the browsers listed later.
     let browser = named(&[
@@ -58,6 +62,6 @@ fn browser_name(agent: &str) -> String {
     match (browser, system) {
         (Some(browser), Some(system)) => format!("{browser}, {system}"),
         (Some(browser), None) => browser.to_owned(),
-        _ => agent.to_owned(),
+        _ => user_agent.to_owned(),
     }
 }

@@ -17,7 +17,7 @@ use tokio::task::yield_now;
 
 use super::datacenter::Tab;
 use super::filter::Filter;
-use super::page::{field, with_inline_code};
+use super::page::{render_field, with_inline_code};
 use super::section::localized_help;
 use super::value::format_inline;
 use super::view::View;
@@ -45,16 +45,16 @@ pub(super) struct SettingsListQuery {
 }
 
 /// Returns the URL of a document's page.
-pub(super) fn page_of(path: &str) -> String {
+pub(super) fn document_url(path: &str) -> String {
     format!("{}/{}", Tab::Settings.path(), url_encoded(path, true))
 }
 
 /// Renders the breadcrumbs of a document's page.
-pub(super) fn crumbs(view: &View, path: &str) -> Markup {
-    let section = section(path);
+pub(super) fn render_document_breadcrumbs(view: &View, path: &str) -> Markup {
+    let section = section_of_path(path);
     html! {
         p.crumb {
-            a href="/" { (view.datacenter()) }
+            a href="/" { (view.cluster_name()) }
             a href=(Tab::Settings.path()) { (view.messages().shell.settings) }
             a href={ (Tab::Settings.path()) "?section=" (url_encoded(section, false)) } { (section) }
         }
@@ -63,7 +63,7 @@ pub(super) fn crumbs(view: &View, path: &str) -> Markup {
 
 impl View {
     /// Returns the conflicting fields as (document path, field) pairs.
-    async fn conflicts(&self) -> impl Iterator<Item = (String, String)> {
+    async fn list_conflicts(&self) -> impl Iterator<Item = (String, String)> {
         let conflicts = self.call(ListConflicts {}).await;
         let conflicts = conflicts.into_iter().flatten().map(Lazy::make);
         conflicts.map(|Conflict { path, field, .. }| (path, field))
@@ -71,21 +71,25 @@ impl View {
 
     /// Returns the conflicting fields of one document.
     pub(super) async fn conflicting_fields(&self, path: &str) -> Vec<String> {
-        let conflicts = self.conflicts().await;
+        let conflicts = self.list_conflicts().await;
         conflicts.filter(|(of, _)| of == path).map(|(_, field)| field).collect()
     }
 }
 
-pub(super) async fn show(view: View, Query(query): Query<SettingsListQuery>) -> Response {
+pub(super) async fn show_settings_list(
+    view: View,
+    Query(query): Query<SettingsListQuery>,
+) -> Response {
     if let Some(path) = query.path.as_deref().map(str::trim).filter(|path| !path.is_empty()) {
-        return Redirect::to(&page_of(path)).into_response();
+        return Redirect::to(&document_url(path)).into_response();
     }
     let listed = view.call(ListDocuments { full: true, ..ListDocuments::default() }).await;
-    let (documents, visibility) = match listed.and_then(|list| Ok((list, view.visibility()?))) {
-        Ok(found) => found,
-        Err(error) => return view.error_page(&error),
-    };
-    let words = &view.messages().settings;
+    let (documents, visibility) =
+        match listed.and_then(|list| Ok((list, view.visibility_filter()?))) {
+            Ok(found) => found,
+            Err(error) => return view.render_error_page(&error),
+        };
+    let labels = &view.messages().settings;
     let filter = Filter::parse(&query.q, &[]);
     let (mut sections, mut shown, mut all, mut matching) = (BTreeMap::new(), Vec::new(), 0, 0);
     // Build the documents one at a time and keep only those shown, to bound memory.
@@ -95,7 +99,7 @@ pub(super) async fn show(view: View, Query(query): Query<SettingsListQuery>) -> 
             continue;
         }
         all += 1;
-        let section = section(&document.path).to_owned();
+        let section = section_of_path(&document.path).to_owned();
         let is_in = query.section.is_empty() || section == query.section;
         *sections.entry(section).or_insert(0) += 1;
         // Yield, so that a long list does not starve other tasks.
@@ -107,47 +111,47 @@ pub(super) async fn show(view: View, Query(query): Query<SettingsListQuery>) -> 
             }
         }
     }
-    let contested = view.conflicts().await.map(|(path, _)| path).collect();
-    let facts = html! { li { ((words.documents)(all)) } };
+    let contested = view.list_conflicts().await.map(|(path, _)| path).collect();
+    let facts = html! { li { ((labels.documents)(all)) } };
     let content = html! {
-        @if all > 0 { (section_nav(&view, &query, &sections, all)) }
+        @if all > 0 { (render_section_nav(&view, &query, &sections, all)) }
         div.stack {
-            (exposed_secrets_notice(&view).await)
+            (render_exposed_secrets_notice(&view).await)
             section.panel {
                 @if all == 0 {
                     div.nil {
-                        h2 { (words.none) }
-                        p { (words.none_how) }
+                        h2 { (labels.none) }
+                        p { (labels.none_how) }
                         div.cmd { code { "peerage settings list" } }
                     }
                 } @else {
                     form.tools role="search" {
                         input type="hidden" name="section" value=(query.section);
                         div.query {
-                            input type="search" name="q" value=(query.q) placeholder=(words.filter)
-                                aria-label=(words.filter_label) spellcheck="false";
+                            input type="search" name="q" value=(query.q) placeholder=(labels.filter)
+                                aria-label=(labels.filter_label) spellcheck="false";
                         }
                         button.btn { (view.messages().nodes.apply) }
                         span role="status" { ((view.messages().nodes.matching)(matching, all)) }
                     }
-                    @if shown.is_empty() { div.nil { h2 { (words.none_fits) } } }
-                    @else { (table(&view, &shown, &contested)) }
+                    @if shown.is_empty() { div.nil { h2 { (labels.none_fits) } } }
+                    @else { (render_document_table(&view, &shown, &contested)) }
                     @if matching > shown.len() {
-                        div.foot { span.why { ((words.more)(matching - shown.len())) } }
+                        div.foot { span.why { ((labels.more)(matching - shown.len())) } }
                     }
                 }
             }
-            (new_document_form(&view))
-            (all_settings::panel(&view))
-            (backup::panel(&view))
+            (render_new_document_form(&view))
+            (all_settings::render_links_panel(&view))
+            (backup::render_backup_panel(&view))
         }
     };
-    view.tab_page(Tab::Settings, &facts, &content).await
+    view.render_tab_page(Tab::Settings, &facts, &content).await
 }
 
 /// Renders a warning about secrets that former members still know.
-async fn exposed_secrets_notice(view: &View) -> Markup {
-    let words = &view.messages().settings;
+async fn render_exposed_secrets_notice(view: &View) -> Markup {
+    let labels = &view.messages().settings;
     let exposed: Vec<ExposedSecret> = view.visible_items(ListExposed {}).await;
     if exposed.is_empty() {
         return Markup::default();
@@ -156,14 +160,14 @@ async fn exposed_secrets_notice(view: &View) -> Markup {
         div.notice.warned {
             i.g.warn aria-hidden="true" {}
             div {
-                p { b { ((words.exposed)(exposed.len())) } " " (words.exposed_means) }
+                p { b { ((labels.exposed)(exposed.len())) } " " (labels.exposed_means) }
                 ul {
                     @for ExposedSecret { path, field, known_to } in exposed.iter().take(SHOWN_MAX) {
                         li {
                             a href=(rotation_url(path)) { (path) } " " code { (field) } ": "
-                            @if known_to.is_empty() { (words.known_to_none) }
-                            @else { ((words.known_to)(&known_to.join(", "))) }
-                            @if let Some(remedy) = rotation_hint(view, path, field) { (words.stop) " " (with_inline_code(&remedy)) }
+                            @if known_to.is_empty() { (labels.known_to_none) }
+                            @else { ((labels.known_to)(&known_to.join(", "))) }
+                            @if let Some(remedy) = rotation_hint(view, path, field) { (labels.stop) " " (with_inline_code(&remedy)) }
                         }
                     }
                 }
@@ -175,10 +179,10 @@ async fn exposed_secrets_notice(view: &View) -> Markup {
 /// Returns a hint with the command that replaces an exposed key of an ACME account or of the
 /// internal CA. Returns `None` for other secrets.
 fn rotation_hint(view: &View, path: &str, field: &str) -> Option<String> {
-    let words = &view.messages().certs;
+    let labels = &view.messages().certs;
     match path.strip_prefix(ACCOUNTS) {
-        Some(name) => (field == "key").then(|| (words.exposed_account)(name)),
-        None => (path == AUTHORITY).then(|| words.exposed_ca.to_owned()),
+        Some(name) => (field == "key").then(|| (labels.exposed_account)(name)),
+        None => (path == AUTHORITY).then(|| labels.exposed_ca.to_owned()),
     }
 }
 
@@ -187,7 +191,7 @@ fn rotation_url(path: &str) -> String {
     match path.starts_with(USER_PATH_PREFIX) {
         true => "/permissions".to_owned(),
         false if path == AUTHORITY => "/ca".to_owned(),
-        false => page_of(path),
+        false => document_url(path),
     }
 }
 
@@ -199,22 +203,22 @@ pub(super) fn matches_filter(filter: &Filter<'_>, document: &Document) -> bool {
 }
 
 /// Returns the part of a path before the first `/`.
-fn section(path: &str) -> &str {
+fn section_of_path(path: &str) -> &str {
     path.split('/').next().unwrap_or(path)
 }
 
-fn section_nav(
+fn render_section_nav(
     view: &View,
     query: &SettingsListQuery,
     sections: &BTreeMap<String, usize>,
     all: usize,
 ) -> Markup {
-    let words = &view.messages().settings;
+    let labels = &view.messages().settings;
     let current = |is: bool| is.then_some("page");
     html! {
         nav.sub aria-label=(view.messages().shell.settings) {
             a href=(Tab::Settings.path()) aria-current=[current(query.section.is_empty())] {
-                (words.everything) " " small { (all) }
+                (labels.everything) " " small { (all) }
             }
             @for (section, count) in sections.iter().take(24) {
                 a href={ (Tab::Settings.path()) "?section=" (url_encoded(section, false)) }
@@ -225,25 +229,29 @@ fn section_nav(
     }
 }
 
-fn table(view: &View, documents: &[Document], contested: &BTreeSet<String>) -> Markup {
-    let words = &view.messages().settings;
+fn render_document_table(
+    view: &View,
+    documents: &[Document],
+    contested: &BTreeSet<String>,
+) -> Markup {
+    let labels = &view.messages().settings;
     html! {
         table.cards.rows {
-            thead { tr { th { (words.document) } th { (words.fields) } th { (words.changed) } } }
+            thead { tr { th { (labels.document) } th { (labels.fields) } th { (labels.changed) } } }
             tbody data-calm {
                 @for document in documents {
                     @let latest = document.meta.iter().flat_map(|meta| meta.values());
                     @let latest = latest.max_by(|a, b| a.stamp.cmp(&b.stamp));
                     tr data-key=(document.path) {
                         td.lead-c {
-                            a href=(page_of(&document.path)) { b { (document.path) } }
-                            @if contested.contains(&document.path) { " " span.s.conflict { (words.in_conflict) } }
+                            a href=(document_url(&document.path)) { b { (document.path) } }
+                            @if contested.contains(&document.path) { " " span.s.conflict { (labels.in_conflict) } }
                         }
-                        td.break data-th=(words.fields) {
+                        td.break data-th=(labels.fields) {
                             code data-mark { (format_inline(&document.fields, FIELDS_CHARS_MAX)) }
                         }
-                        td.soft data-th=(words.changed) {
-                            @if let Some(latest) = latest { ((words.by_on)(&latest.actor, &latest.writer)) }
+                        td.soft data-th=(labels.changed) {
+                            @if let Some(latest) = latest { ((labels.by_on)(&latest.actor, &latest.writer)) }
                         }
                     }
                 }
@@ -252,20 +260,20 @@ fn table(view: &View, documents: &[Document], contested: &BTreeSet<String>) -> M
     }
 }
 
-fn new_document_form(view: &View) -> Markup {
-    let words = &view.messages().settings;
+fn render_new_document_form(view: &View) -> Markup {
+    let labels = &view.messages().settings;
     let path = html! {
         input.mono #path name="path" required autocomplete="off" spellcheck="false" placeholder="storage/nas1";
     };
     html! {
         form.panel action=(Tab::Settings.path()) {
-            header { h2 { (words.new) } }
-            @match view.denied_notice(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
+            header { h2 { (labels.new) } }
+            @match view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
                 Some(why) => { div.body { (why) } }
                 None => {
                     div.body {
-                        (field("path", words.path, words.new_help, &path))
-                        p.help { (words.sections) }
+                        (render_field("path", labels.path, labels.new_help, &path))
+                        p.help { (labels.sections) }
                         ul.help {
                             @for section in SECTIONS {
                                 @let single = section.id.is_none();
@@ -276,7 +284,7 @@ fn new_document_form(view: &View) -> Markup {
                             }
                         }
                     }
-                    div.foot { button.btn { (words.open) } }
+                    div.foot { button.btn { (labels.open) } }
                 }
             }
         }

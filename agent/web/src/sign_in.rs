@@ -10,9 +10,9 @@ use peerage_server::http::{expired_session_cookie, session_cookie};
 use peerage_services::access::{SignInError, UnauthenticatedReason};
 use serde::Deserialize;
 
-use super::identicon::identicon;
+use super::identicon::render_identicon;
 use super::impersonate;
-use super::page::{Width, field, to_sentence};
+use super::page::{Width, render_field, to_sentence};
 use super::view::View;
 
 /// Maximum length of the redirect target, in bytes.
@@ -26,12 +26,12 @@ pub(super) struct SignInRedirect {
 }
 
 impl SignInRedirect {
-    pub(super) fn to(to: Option<String>) -> Self {
+    pub(super) fn from_target(to: Option<String>) -> Self {
         Self { to }
     }
 
     /// Returns the target if it is a path on this node, otherwise `/`, to prevent an open redirect.
-    pub(super) fn path(&self) -> &str {
+    pub(super) fn safe_target_path(&self) -> &str {
         let to = self.to.as_deref().unwrap_or("/");
         // Reject whitespace and backslashes too. Browsers strip tabs and line breaks and treat a
         // backslash as a slash, so these could disguise a `//host` URL.
@@ -55,26 +55,34 @@ pub(super) struct SignInForm {
     to: Option<String>,
 }
 
-pub(super) async fn show(view: View, Query(redirect): Query<SignInRedirect>) -> Response {
-    match &view.asking.who {
-        Ok(_) if redirect.to.is_some() => Redirect::to(redirect.path()).into_response(),
+pub(super) async fn show_sign_in_form(
+    view: View,
+    Query(redirect): Query<SignInRedirect>,
+) -> Response {
+    match &view.request_context.who {
+        Ok(_) if redirect.to.is_some() => Redirect::to(redirect.safe_target_path()).into_response(),
         // Show the form even to a signed-in user, who might have opened a sign-in link to switch to
         // another user.
-        Ok(_) | Err(UnauthenticatedReason::Silent) => form(&view, &redirect, "", None),
-        Err(UnauthenticatedReason::Refused(why)) => form(&view, &redirect, "", Some(why)),
+        Ok(_) | Err(UnauthenticatedReason::Silent) => {
+            render_sign_in_page(&view, &redirect, "", None)
+        }
+        Err(UnauthenticatedReason::Refused(why)) => {
+            render_sign_in_page(&view, &redirect, "", Some(why))
+        }
     }
 }
 
-pub(super) async fn sign_in(view: View, Form(sent): Form<SignInForm>) -> Response {
-    let redirect = SignInRedirect { to: sent.to };
+pub(super) async fn sign_in(view: View, Form(submitted): Form<SignInForm>) -> Response {
+    let redirect = SignInRedirect { to: submitted.to };
     // A request over the Unix socket is already authenticated, and has no browser to store a
     // session cookie.
-    let Some(from) = &view.asking.from else {
-        return Redirect::to(redirect.path()).into_response();
+    let Some(from) = &view.request_context.from else {
+        return Redirect::to(redirect.safe_target_path()).into_response();
     };
     let given = |text: Option<String>| text.filter(|text| !text.is_empty());
-    let typed = sent.name.clone().unwrap_or_default();
-    let signed_in = match (given(sent.link), given(sent.name), given(sent.password)) {
+    let user_name = submitted.name.clone().unwrap_or_default();
+    let signed_in = match (given(submitted.link), given(submitted.name), given(submitted.password))
+    {
         (Some(link), _, _) => {
             // Accept the whole sign-in link as well as the bare secret, which is the part after
             // `#`.
@@ -82,23 +90,23 @@ pub(super) async fn sign_in(view: View, Form(sent): Form<SignInForm>) -> Respons
             view.agent.sign_in().by_link(secret, from)
         }
         (None, Some(name), Some(password)) => {
-            let code = given(sent.code);
+            let code = given(submitted.code);
             view.agent.sign_in().by_password(&name, password, code.as_deref(), from).await
         }
-        _ => return form(&view, &redirect, &typed, None),
+        _ => return render_sign_in_page(&view, &redirect, &user_name, None),
     };
     match signed_in {
         Ok(signed_in) => {
             // 303 makes the browser follow with GET, so the form is not submitted twice.
-            let mut response = Redirect::to(redirect.path()).into_response();
+            let mut response = Redirect::to(redirect.safe_target_path()).into_response();
             response.headers_mut().append(SET_COOKIE, session_cookie(&signed_in));
             response
                 .headers_mut()
-                .extend(impersonate::cookie("").map(|cookie| (SET_COOKIE, cookie)));
+                .extend(impersonate::impersonation_cookie("").map(|cookie| (SET_COOKIE, cookie)));
             response
         }
         Err(why) => {
-            let mut response = form(&view, &redirect, &typed, Some(&why));
+            let mut response = render_sign_in_page(&view, &redirect, &user_name, Some(&why));
             *response.status_mut() = match why {
                 SignInError::TooMany(_) => StatusCode::TOO_MANY_REQUESTS,
                 SignInError::Crowded(_) => StatusCode::SERVICE_UNAVAILABLE,
@@ -110,26 +118,29 @@ pub(super) async fn sign_in(view: View, Form(sent): Form<SignInForm>) -> Respons
 }
 
 pub(super) async fn sign_out(view: View) -> Response {
-    if let Some(caller) = view.impersonator.as_ref().or(view.asking.who.as_ref().ok()) {
+    if let Some(caller) = view.impersonator.as_ref().or(view.request_context.who.as_ref().ok()) {
         view.agent.sign_out(caller).await;
     }
     let mut response = Redirect::to("/sign-in").into_response();
     response.headers_mut().append(SET_COOKIE, expired_session_cookie());
-    response.headers_mut().extend(impersonate::cookie("").map(|cookie| (SET_COOKIE, cookie)));
+    response
+        .headers_mut()
+        .extend(impersonate::impersonation_cookie("").map(|cookie| (SET_COOKIE, cookie)));
     response
 }
 
-fn form(
+fn render_sign_in_page(
     view: &View,
     redirect: &SignInRedirect,
-    typed: &str,
-    why_not: Option<&SignInError>,
+    user_name: &str,
+    error: Option<&SignInError>,
 ) -> Response {
-    let words = &view.messages().sign_in;
+    let labels = &view.messages().sign_in;
     let (node, datacenter) = view.agent.names();
     let is_alone = datacenter.is_none();
-    let to = || html! { input type="hidden" name="to" value=(redirect.path()); };
-    let name = html! { input #name name="name" value=(typed) required autocomplete="username"; };
+    let to = || html! { input type="hidden" name="to" value=(redirect.safe_target_path()); };
+    let name =
+        html! { input #name name="name" value=(user_name) required autocomplete="username"; };
     let password = html! {
         input #password name="password" type="password" required autocomplete="current-password";
     };
@@ -142,17 +153,17 @@ fn form(
     let content = html! {
         div.stack {
             header.head {
-                (identicon(&view.agent.id(), true))
+                (render_identicon(&view.agent.id(), true))
                 div {
-                    h1 { (words.title) }
-                    p.soft { (datacenter.unwrap_or_default()) " " ((words.on)(&node)) }
+                    h1 { (labels.title) }
+                    p.soft { (datacenter.unwrap_or_default()) " " ((labels.on)(&node)) }
                 }
             }
-            @match why_not {
+            @match error {
                 // Show this as information rather than an error: the session ended because the node
                 // left or joined a cluster.
                 Some(SignInError::Ticket(TicketError::Elsewhere)) => {
-                    div.notice { i.g.info aria-hidden="true" {} div { p { (words.elsewhere) } } }
+                    div.notice { i.g.info aria-hidden="true" {} div { p { (labels.elsewhere) } } }
                 }
                 Some(why) => {
                     div.notice.bad role="alert" {
@@ -162,12 +173,12 @@ fn form(
                 }
                 None => {}
             }
-            @if let Ok(caller) = &view.asking.who {
+            @if let Ok(caller) = &view.request_context.who {
                 div.notice {
                     i.g.info aria-hidden="true" {}
                     div {
-                        p { ((words.already)(&caller.to_string())) }
-                        p { a href="/" { (words.to_summary) } }
+                        p { ((labels.already)(&caller.to_string())) }
+                        p { a href="/" { (labels.to_summary) } }
                     }
                 }
             }
@@ -177,26 +188,26 @@ fn form(
                 form.panel method="post" action="/sign-in" {
                     div.body.fields {
                         (to())
-                        (field("name", words.user, "", &name))
-                        (field("password", words.password, "", &password))
-                        (field("code", words.code, words.code_help, &code))
-                        button.btn.primary { (words.title) }
+                        (render_field("name", labels.user, "", &name))
+                        (render_field("password", labels.password, "", &password))
+                        (render_field("code", labels.code, labels.code_help, &code))
+                        button.btn.primary { (labels.title) }
                     }
                 }
             }
             form.panel method="post" action="/sign-in" {
-                @if !is_alone { header { h2 { (words.without) } } }
+                @if !is_alone { header { h2 { (labels.without) } } }
                 div.body {
                     (to())
-                    p.soft { (if is_alone { words.run_alone } else { words.run_this }) }
+                    p.soft { (if is_alone { labels.run_alone } else { labels.run_this }) }
                     div.cmd { code { "peerage ui" } }
-                    (field("link", words.link, words.link_help, &link))
-                    button.btn.(if is_alone { "primary" } else { "" }) { (words.by_link) }
+                    (render_field("link", labels.link, labels.link_help, &link))
+                    button.btn.(if is_alone { "primary" } else { "" }) { (labels.by_link) }
                 }
             }
         }
     };
-    view.page(words.title, Width::Narrow, &content)
+    view.render_page(labels.title, Width::Narrow, &content)
 }
 
 #[cfg(test)]
@@ -205,7 +216,8 @@ mod tests {
 
     #[test]
     fn redirect_target_stays_on_this_host() {
-        let redirect = |to: &str| SignInRedirect { to: Some(to.into()) }.path().to_owned();
+        let redirect =
+            |to: &str| SignInRedirect { to: Some(to.into()) }.safe_target_path().to_owned();
         assert_eq!(redirect("/nodes/pve-1?x=%20"), "/nodes/pve-1?x=%20");
         assert_eq!(redirect(&format!("/{}", "x".repeat(TO_BYTES_MAX))), "/");
         for evil in [

@@ -7,11 +7,11 @@ use peerage_api::ApiError;
 use peerage_api::node::{CreateDataCenter, GetStatus, Status};
 use serde::Deserialize;
 
-use super::identicon::identicon;
+use super::identicon::render_identicon;
 use super::identity;
 use super::page::{
-    Width, checkbox, error_notice, field, notice_items, panel, short_id, validation_notice,
-    with_error_status, with_inline_code,
+    Width, render_checkbox, render_error_notice, render_field, render_notice_items, render_panel,
+    render_validation_error, short_id, with_error_status, with_inline_code,
 };
 use super::view::View;
 
@@ -26,100 +26,100 @@ pub(super) struct StartPageInput<'t> {
 }
 
 /// Renders the start page, with the error of the previous attempt, if any.
-pub(super) async fn show(
+pub(super) async fn render_start_page(
     view: &View,
-    typed: StartPageInput<'_>,
+    submitted: StartPageInput<'_>,
     error: Option<&ApiError>,
 ) -> Response {
     if let (Some(error), (_, Some(_))) = (error, view.agent.names()) {
         // The node has joined a cluster since the form was shown, so show only the error instead of
         // the start page.
-        return view.error_page(error);
+        return view.render_error_page(error);
     }
     let status = match view.call(GetStatus {}).await {
         Ok(status) => status,
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
-    let words = &view.messages().start;
+    let labels = &view.messages().start;
     let content = html! {
         header.head {
-            (identicon(&status.node.id, true))
-            div { h1 { ((words.alone)(&status.node.name)) } p.lead { (words.lead) } }
+            (render_identicon(&status.node.id, true))
+            div { h1 { ((labels.alone)(&status.node.name)) } p.lead { (labels.lead) } }
         }
         div.stack {
-            @match (typed.mistake, error) {
-                (Some(mistake), _) => (validation_notice(mistake)),
-                (None, Some(error)) => (error_notice(error)),
+            @match (submitted.mistake, error) {
+                (Some(mistake), _) => (render_validation_error(mistake)),
+                (None, Some(error)) => (render_error_notice(error)),
                 (None, None) => {}
             }
             @if !status.notices.is_empty() {
                 section.panel {
                     header { h2 { (view.messages().summary.needs_you) } }
-                    ul.todo { (notice_items(&status.notices)) }
+                    ul.todo { (render_notice_items(&status.notices)) }
                     // Offer an identity reset if the node's key was permanently removed from its
                     // cluster, or is in use by another host.
                     @if matches!(&*status.node.state, "removed" | "refused") {
                         div.foot {
-                            a.btn href=(identity::PATH) { (words.new_identity) }
-                            span.why { (words.why_new_identity) }
+                            a.btn href=(identity::PATH) { (labels.new_identity) }
+                            span.why { (labels.why_new_identity) }
                         }
                     }
                 }
             }
-            div.two-ways { (create_form(view, typed.name, typed.private)) (join_form(view, typed.token)) }
-            (panel(words.this_host, &this_host(view, &status)))
+            div.two-ways { (render_create_cluster_form(view, submitted.name, submitted.private)) (render_join_form(view, submitted.token)) }
+            (render_panel(labels.this_host, &render_host_details(view, &status)))
         }
     };
-    with_error_status(error, view.page(words.title, Width::Wide, &content))
+    with_error_status(error, view.render_page(labels.title, Width::Wide, &content))
 }
 
-fn create_form(view: &View, typed: &str, private: bool) -> Markup {
-    let words = &view.messages().start;
+fn render_create_cluster_form(view: &View, submitted: &str, private: bool) -> Markup {
+    let labels = &view.messages().start;
     let name = html! {
-        input #name name="name" value=(typed) required maxlength="64" autocomplete="off";
+        input #name name="name" value=(submitted) required maxlength="64" autocomplete="off";
     };
     html! {
         form.panel method="post" action="/create" {
-            header { h2 { (words.create) } }
+            header { h2 { (labels.create) } }
             div.body {
-                p.soft { (words.for_first) }
-                (field("name", words.name, words.name_help, &name))
-                (checkbox("private", words.private, words.private_help, private))
-                ul.dots.small { li { (words.no_quorum) } li { (words.no_role) } }
-                p.soft.small { (with_inline_code(words.from_backup)) }
+                p.soft { (labels.for_first) }
+                (render_field("name", labels.name, labels.name_help, &name))
+                (render_checkbox("private", labels.private, labels.private_help, private))
+                ul.dots.small { li { (labels.no_quorum) } li { (labels.no_role) } }
+                p.soft.small { (with_inline_code(labels.from_backup)) }
             }
-            div.foot { button.btn.primary { (words.create_it) } }
+            div.foot { button.btn.primary { (labels.create_it) } }
         }
     }
 }
 
-fn join_form(view: &View, typed: &str) -> Markup {
-    let words = &view.messages().start;
+fn render_join_form(view: &View, submitted: &str) -> Markup {
+    let labels = &view.messages().start;
     let token = html! {
         textarea #token name="token" rows="4" required spellcheck="false" autocomplete="off" data-sends {
-            (typed)
+            (submitted)
         }
     };
     html! {
         form.panel method="post" action="/join" {
-            header { h2 { (words.join) } }
+            header { h2 { (labels.join) } }
             div.body {
-                p.soft { (words.for_others) }
-                (field("token", words.information, words.where_from, &token))
+                p.soft { (labels.for_others) }
+                (render_field("token", labels.information, labels.where_from, &token))
             }
-            div.foot { button.btn.primary { (words.read_it) } span.why { (words.next) } }
+            div.foot { button.btn.primary { (labels.read_it) } span.why { (labels.next) } }
         }
     }
 }
 
-fn this_host(view: &View, status: &Status) -> Markup {
-    let words = &view.messages().start;
+fn render_host_details(view: &View, status: &Status) -> Markup {
+    let labels = &view.messages().start;
     html! {
         dl.kv {
-            dt { (words.host_name) } dd { (status.node.name) }
-            dt { (words.reached_at) }
+            dt { (labels.host_name) } dd { (status.node.name) }
+            dt { (labels.reached_at) }
             dd { @for address in &status.addresses { code { (address) } " " } }
-            dt { (words.agent) }
+            dt { (labels.agent) }
             dd { "peerage " (status.version) ", " code { (short_id(&status.node.id)) } }
         }
     }
@@ -132,12 +132,12 @@ pub(super) struct CreateClusterForm {
     private: bool,
 }
 
-pub(super) async fn create(view: View, Form(form): Form<CreateClusterForm>) -> Response {
+pub(super) async fn create_cluster(view: View, Form(form): Form<CreateClusterForm>) -> Response {
     let CreateClusterForm { name, private } = form;
     match view.call(CreateDataCenter { name: name.clone(), private }).await {
         Ok(_) => Redirect::to("/").into_response(),
         Err(error) => {
-            show(
+            render_start_page(
                 &view,
                 StartPageInput { name: &name, private, ..StartPageInput::default() },
                 Some(&error),

@@ -12,58 +12,58 @@ impl View {
     /// Returns the localized label of a member state. An unknown state from a newer version is
     /// returned verbatim.
     pub(super) fn state_label<'s>(&self, state: &'s MemberState) -> &'s str {
-        let words = &self.messages().state;
+        let labels = &self.messages().state;
         match state {
-            MemberState::Alive => words.alive,
-            MemberState::Suspect => words.suspect,
-            MemberState::Down => words.down,
-            MemberState::Left => words.left,
-            MemberState::Removed => words.removed,
+            MemberState::Alive => labels.alive,
+            MemberState::Suspect => labels.suspect,
+            MemberState::Down => labels.down,
+            MemberState::Left => labels.left,
+            MemberState::Removed => labels.removed,
             MemberState::Other(word) => word,
         }
     }
 
     /// Returns the localized label of a guest state.
     pub(super) fn guest_state_label(&self, state: State) -> &'static str {
-        let words = &self.messages().guests;
+        let labels = &self.messages().guests;
         match state {
-            State::Running => words.running,
-            State::Starting => words.starting,
-            State::Stopping => words.stopping,
-            State::Stopped => words.stopped,
-            State::Paused => words.paused,
-            State::Crashed => words.crashed,
-            State::Unknown => words.unknown,
+            State::Running => labels.running,
+            State::Starting => labels.starting,
+            State::Stopping => labels.stopping,
+            State::Stopped => labels.stopped,
+            State::Paused => labels.paused,
+            State::Crashed => labels.crashed,
+            State::Unknown => labels.unknown,
         }
     }
 
     /// Renders a state with its icon.
-    pub(super) fn state(&self, state: &MemberState) -> Markup {
-        html! { span.s.(class(state)) data-mark { (self.state_label(state)) } }
+    pub(super) fn render_member_state(&self, state: &MemberState) -> Markup {
+        html! { span.s.(member_state_class(state)) data-mark { (self.state_label(state)) } }
     }
 
     /// Describes how a member is reached.
-    pub(super) fn path_of(&self, member: &Member) -> String {
-        let words = &self.messages().state;
+    pub(super) fn describe_network_path(&self, member: &Member) -> String {
+        let labels = &self.messages().state;
         match member.path.strip_prefix("via ") {
-            Some(other) => (words.via)(other),
-            None if member.is_self => words.itself.to_owned(),
-            None if member.path == "direct" => words.direct.to_owned(),
-            None if member.state == MemberState::Alive => words.unmeasured.to_owned(),
+            Some(other) => (labels.via)(other),
+            None if member.is_self => labels.itself.to_owned(),
+            None if member.path == "direct" => labels.direct.to_owned(),
+            None if member.state == MemberState::Alive => labels.unmeasured.to_owned(),
             None => String::new(),
         }
     }
 
     /// Renders a row with one mark per member, coloured by its state, in the order of the sidebar
     /// tree.
-    pub(super) fn status_strip(&self) -> Markup {
+    pub(super) fn render_status_strip(&self) -> Markup {
         let alive =
             self.current_members().filter(|member| member.state == MemberState::Alive).count();
         let output = (self.messages().state.roll)(alive, self.current_members().count());
         html! {
             div.roll.big role="img" aria-label=(output) {
                 @for member in self.current_members() {
-                    @if member.state == MemberState::Alive { i {} } @else { i.(class(&member.state)) {} }
+                    @if member.state == MemberState::Alive { i {} } @else { i.(member_state_class(&member.state)) {} }
                 }
             }
         }
@@ -71,7 +71,7 @@ impl View {
 }
 
 /// Returns the CSS class of a member state. A state from a newer version is styled as unknown.
-pub(super) fn class(state: &MemberState) -> &str {
+pub(super) fn member_state_class(state: &MemberState) -> &str {
     match state {
         MemberState::Other(_) => "stale",
         known => known.as_str(),
@@ -79,7 +79,7 @@ pub(super) fn class(state: &MemberState) -> &str {
 }
 
 /// Returns the CSS class of a guest state.
-pub(super) fn guest_class(state: State) -> &'static str {
+pub(super) fn guest_state_class(state: State) -> &'static str {
     match state {
         State::Starting | State::Stopping => "turning",
         State::Unknown => "stale",
@@ -88,11 +88,11 @@ pub(super) fn guest_class(state: State) -> &'static str {
 }
 
 /// Returns the URL path of a guest's page.
-pub(super) fn page_of_guest(guest: &Guest) -> String {
+pub(super) fn guest_url(guest: &Guest) -> String {
     format!("/guests/{}/{}/{}", guest.node_id, guest.engine, url_encoded(&guest.key, false))
 }
 
 /// Renders the icon of a state.
-pub(super) fn glyph(state: &MemberState) -> Markup {
-    html! { i.g.(class(state)) aria-hidden="true" {} }
+pub(super) fn render_state_icon(state: &MemberState) -> Markup {
+    html! { i.g.(member_state_class(state)) aria-hidden="true" {} }
 }

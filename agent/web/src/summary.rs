@@ -12,18 +12,18 @@ use peerage_types::notice::NoticeKind;
 
 use super::certs::CertAlerts;
 use super::datacenter::{Tab, time_of_day};
-use super::page::{notice_items, panel, short_id, to_sentence, with_inline_code};
+use super::page::{render_notice_items, render_panel, short_id, to_sentence, with_inline_code};
 use super::start::StartPageInput;
-use super::state::{class, glyph};
+use super::state::{member_state_class, render_state_icon};
 use super::view::View;
 
 /// Maximum number of recent events shown.
 const EVENTS_MAX: usize = 8;
 
 /// Renders the front page: the start page on a standalone node, otherwise the summary.
-pub(super) async fn show(view: View) -> Response {
+pub(super) async fn show_front_page(view: View) -> Response {
     if view.agent.names().1.is_none() {
-        return super::start::show(&view, StartPageInput::default(), None).await;
+        return super::start::render_start_page(&view, StartPageInput::default(), None).await;
     }
     // Report an error only if the user can see no member at all. Being unable to view this node
     // itself does not prevent the summary.
@@ -31,36 +31,36 @@ pub(super) async fn show(view: View) -> Response {
         && let Err(error) = view.call(ListMembers {}).await
     {
         // Redirect a user who is not allowed to view any node to the first tab that they can use.
-        return match view.tabs().next() {
+        return match view.visible_tabs().next() {
             Some(tab) => Redirect::to(tab.path()).into_response(),
-            None => view.error_page(&error),
+            None => view.render_error_page(&error),
         };
     }
     let status = view.status().await;
-    let certs = CertAlerts::of(&view, &view.visible_items(ListCerts {}).await).await;
-    let words = &view.messages().summary;
+    let certs = CertAlerts::collect_alerts(&view, &view.visible_items(ListCerts {}).await).await;
+    let labels = &view.messages().summary;
     let facts = html! {
-        li { ((words.nodes)(view.current_members().count())) }
+        li { ((labels.nodes)(view.current_members().count())) }
         @if let Some(known) = status.and_then(|status| status.datacenter.as_ref()) {
-            li { (words.id) " " code { (short_id(&known.id)) } }
+            li { (labels.id) " " code { (short_id(&known.id)) } }
         }
     };
     let content = html! {
         div.grid.even {
-            (health_panel(&view, status, &certs))
-            (nodes_panel(&view))
-            (settings_panel(&view, status))
-            (guests_panel(&view))
-            (events_panel(&view))
+            (render_health_panel(&view, status, &certs))
+            (render_nodes_panel(&view))
+            (render_settings_panel(&view, status))
+            (render_guests_panel(&view))
+            (render_events_panel(&view))
         }
     };
-    view.tab_page(Tab::Summary, &facts, &content).await
+    view.render_tab_page(Tab::Summary, &facts, &content).await
 }
 
 /// Renders the Health panel: notices from all nodes, unresponsive members, certificate problems and
 /// conflicts.
-fn health_panel(view: &View, status: Option<&Status>, certs: &CertAlerts) -> Markup {
-    let words = &view.messages().summary;
+fn render_health_panel(view: &View, status: Option<&Status>, certs: &CertAlerts) -> Markup {
+    let labels = &view.messages().summary;
     // If this panel already lists certificates that need attention, drop the nodes' notices about
     // certificates, which would repeat them.
     let is_unlisted = |kind: &str| certs.count == 0 || kind != NoticeKind::Certificates.as_str();
@@ -81,28 +81,31 @@ fn health_panel(view: &View, status: Option<&Status>, certs: &CertAlerts) -> Mar
         local_notices.len() + silent.len() + reported.len() + unaccepted.len() + certs.count;
     if count == 0 && conflicts == 0 {
         if view.current_members().count() == 1 {
-            return panel(words.first_steps, &html! { p.soft { (words.first_steps_how) } });
+            return render_panel(
+                labels.first_steps,
+                &html! { p.soft { (labels.first_steps_how) } },
+            );
         }
-        return panel(words.needs_you, &html! { p.soft { (words.nothing) } });
+        return render_panel(labels.needs_you, &html! { p.soft { (labels.nothing) } });
     }
     let look = |name: &str| {
         html! {
-            div.acts { a.btn.s-btn href={ "/nodes/" (name) } { ((words.look_at)(name)) } }
+            div.acts { a.btn.s-btn href={ "/nodes/" (name) } { ((labels.look_at)(name)) } }
         }
     };
     html! {
         section.panel {
-            header { h2 { (words.needs_you) } span.n.bad { (count + usize::from(conflicts > 0)) } }
+            header { h2 { (labels.needs_you) } span.n.bad { (count + usize::from(conflicts > 0)) } }
             ul.todo {
-                (notice_items(&local_notices))
+                (render_notice_items(&local_notices))
                 @for member in silent {
                     li data-key=(member.id) {
-                        (glyph(&member.state))
+                        (render_state_icon(&member.state))
                         div {
                             p.say {
-                                ((words.is_down)(&member.name, view.state_label(&member.state)))
+                                ((labels.is_down)(&member.name, view.state_label(&member.state)))
                                 @if let Some(seen_s) = member.seen_s {
-                                    (words.last_heard) (view.age(seen_s)) (view.messages().shell.ago)
+                                    (labels.last_heard) (view.render_age(seen_s)) (view.messages().shell.ago)
                                 }
                             }
                             @if let Some(message) = &member.message {
@@ -133,8 +136,8 @@ fn health_panel(view: &View, status: Option<&Status>, certs: &CertAlerts) -> Mar
                 @if conflicts > 0 {
                     li {
                         i.g.conflict aria-hidden="true" {}
-                        div { p.say { ((words.conflicts)(conflicts)) } p { (words.one_shows) } }
-                        div.acts { a.btn.s-btn href=(Tab::Conflicts.path()) { (words.settle) } }
+                        div { p.say { ((labels.conflicts)(conflicts)) } p { (labels.one_shows) } }
+                        div.acts { a.btn.s-btn href=(Tab::Conflicts.path()) { (labels.settle) } }
                     }
                 }
             }
@@ -142,16 +145,16 @@ fn health_panel(view: &View, status: Option<&Status>, certs: &CertAlerts) -> Mar
     }
 }
 
-fn nodes_panel(view: &View) -> Markup {
-    let words = &view.messages().summary;
+fn render_nodes_panel(view: &View) -> Markup {
+    let labels = &view.messages().summary;
     let mut names = view.current_members().map(|member| &member.name);
     let counts = [MemberState::Alive, MemberState::Suspect, MemberState::Down];
     html! {
         section.panel.w7 {
-            header { h2 { (words.nodes_panel) } a href=(Tab::Reachability.path()) { (words.who_reaches) } }
+            header { h2 { (labels.nodes_panel) } a href=(Tab::Reachability.path()) { (labels.who_reaches) } }
             div.body {
                 div {
-                    (view.status_strip())
+                    (view.render_status_strip())
                     @if let (Some(first), Some(last)) = (names.next(), names.last()) {
                         p.ends { span { (first) } span { (last) } }
                     }
@@ -162,7 +165,7 @@ fn nodes_panel(view: &View) -> Markup {
                         @if count > 0 {
                             li {
                                 a href={ (Tab::Nodes.path()) "?q=state:" (state.as_str()) } {
-                                    span.s.(class(&state)) { b { (count) } " " (view.state_label(&state)) }
+                                    span.s.(member_state_class(&state)) { b { (count) } " " (view.state_label(&state)) }
                                 }
                             }
                         }
@@ -174,8 +177,8 @@ fn nodes_panel(view: &View) -> Markup {
 }
 
 /// Renders the guest counts from the node metadata of the online nodes.
-fn guests_panel(view: &View) -> Markup {
-    let words = &view.messages().guests;
+fn render_guests_panel(view: &View) -> Markup {
+    let labels = &view.messages().guests;
     let summaries = || {
         view.current_members()
             .filter(|it| it.state == MemberState::Alive)
@@ -185,16 +188,16 @@ fn guests_panel(view: &View) -> Markup {
     let (vms, containers, crashed) =
         (sum(|it| it.vms), sum(|it| it.containers), sum(|it| it.crashed));
     html! {
-        @if summaries().next().is_some() && view.tabs().any(|tab| tab == Tab::Guests) {
+        @if summaries().next().is_some() && view.visible_tabs().any(|tab| tab == Tab::Guests) {
             section.panel {
-                header { h2 { (words.guests) } a href=(Tab::Guests.path()) { ((words.count)(vms + containers)) } }
+                header { h2 { (labels.guests) } a href=(Tab::Guests.path()) { ((labels.count)(vms + containers)) } }
                 div.body {
                     ul.count {
-                        li { a href="/guests?q=state:running" { span.s.running { b { (sum(|it| it.running)) } " " (words.running) } } }
+                        li { a href="/guests?q=state:running" { span.s.running { b { (sum(|it| it.running)) } " " (labels.running) } } }
                         @if crashed > 0 {
-                            li { a href="/guests?q=state:crashed" { span.s.crashed { b { (crashed) } " " (words.crashed) } } }
+                            li { a href="/guests?q=state:crashed" { span.s.crashed { b { (crashed) } " " (labels.crashed) } } }
                         }
-                        li.soft { ((words.kinds)(vms, containers)) }
+                        li.soft { ((labels.kinds)(vms, containers)) }
                     }
                 }
             }
@@ -202,45 +205,45 @@ fn guests_panel(view: &View) -> Markup {
     }
 }
 
-fn settings_panel(view: &View, status: Option<&Status>) -> Markup {
-    let words = &view.messages().summary;
+fn render_settings_panel(view: &View, status: Option<&Status>) -> Markup {
+    let labels = &view.messages().summary;
     html! {
         section.panel.w5 {
             header {
-                h2 { (words.settings_panel) }
+                h2 { (labels.settings_panel) }
                 @if let Some(status) = status {
-                    a href=(Tab::Settings.path()) { ((words.documents)(status.settings.documents)) }
+                    a href=(Tab::Settings.path()) { ((labels.documents)(status.settings.documents)) }
                 }
             }
-            div.body { (view.replication_status()) }
+            div.body { (view.render_replication_status()) }
         }
     }
 }
 
-fn events_panel(view: &View) -> Markup {
-    let words = &view.messages().summary;
-    let caller = view.asking.who.as_ref().ok();
+fn render_events_panel(view: &View) -> Markup {
+    let labels = &view.messages().summary;
+    let caller = view.request_context.who.as_ref().ok();
     let latest =
         caller.and_then(|caller| view.agent.latest_events(caller, EVENTS_MAX, |_| true).ok());
     let Some(latest) = latest else { return Markup::default() };
     html! {
         section.panel {
             header {
-                h2 { (words.events_panel) }
+                h2 { (labels.events_panel) }
                 span.age { "UTC" }
-                a href=(Tab::Events.path()) { (words.all_events) }
+                a href=(Tab::Events.path()) { (labels.all_events) }
             }
-            ul.ev lang="en" { @for event in &latest { (event_row(event)) } }
+            ul.ev lang="en" { @for event in &latest { (render_event_row(event)) } }
         }
     }
 }
 
 /// Renders an event as one line.
-pub(super) fn event_row(event: &Event) -> Markup {
+pub(super) fn render_event_row(event: &Event) -> Markup {
     html! {
         li data-key=(event.id) {
             time datetime=(event.at) { (time_of_day(&event.at)) }
-            i.g.(event_icon(event)) role="img" aria-label=(event.kind) {}
+            i.g.(event_icon_class(event)) role="img" aria-label=(event.kind) {}
             @match &event.node {
                 Some(node) => { a href={ "/nodes/" (node) } { (node) } }
                 None => { span {} }
@@ -257,7 +260,7 @@ pub(super) fn event_row(event: &Event) -> Markup {
 }
 
 /// Returns the icon class for an event, by its kind.
-fn event_icon(event: &Event) -> &'static str {
+fn event_icon_class(event: &Event) -> &'static str {
     match &*event.kind {
         "alive" => "alive",
         "suspect" => "suspect",

@@ -56,14 +56,14 @@ fn token_at_start(text: &str) -> Option<String> {
 }
 
 /// Returns a localized message for invalid Join Information, or `None` if it is valid.
-pub(super) fn validation_error(token: &str, words: &MessageCatalog) -> Option<&'static str> {
-    let words = &words.join;
+pub(super) fn validation_error(token: &str, catalog: &MessageCatalog) -> Option<&'static str> {
+    let catalog = &catalog.join;
     Some(match JoinInformation::parse(token).err()? {
-        TokenError::NotJoinInformation => words.not_information,
-        TokenError::Version => words.other_version,
-        TokenError::Damaged => words.damaged,
-        TokenError::Forged => words.forged,
-        TokenError::Password => words.wrong_password,
+        TokenError::NotJoinInformation => catalog.not_information,
+        TokenError::Version => catalog.other_version,
+        TokenError::Damaged => catalog.damaged,
+        TokenError::Forged => catalog.forged,
+        TokenError::Password => catalog.wrong_password,
     })
 }
 

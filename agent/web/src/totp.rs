@@ -7,7 +7,7 @@ use peerage_api::ApiError;
 use peerage_api::access::{CallerInfo, SetTotp, TotpStatus};
 use serde::Deserialize;
 
-use super::page::{Width, error_notice, field, panel, with_error_status};
+use super::page::{Width, render_error_notice, render_field, render_panel, with_error_status};
 use super::qr::render_qr;
 use super::view::View;
 
@@ -25,18 +25,24 @@ pub(super) struct TotpForm {
 }
 
 /// Shows a new key for the authenticator app.
-pub(super) async fn show(view: View) -> Response {
+pub(super) async fn show_totp_enrollment(view: View) -> Response {
     match view.call(SetTotp { user: user_name(&view), ..SetTotp::default() }).await {
-        Ok(new) => {
-            enroll_page(&view, &new.key.unwrap_or_default(), &new.url.unwrap_or_default(), None)
-        }
-        Err(error) => view.error_page(&error),
+        Ok(new) => render_enrollment_page(
+            &view,
+            &new.key.unwrap_or_default(),
+            &new.url.unwrap_or_default(),
+            None,
+        ),
+        Err(error) => view.render_error_page(&error),
     }
 }
 
 /// Activates the submitted key, or disables TOTP if there is none.
-pub(super) async fn change(view: View, Form(typed): Form<TotpForm>) -> Response {
-    let TotpForm { key, url, code, current } = typed;
+pub(super) async fn enable_or_disable_totp(
+    view: View,
+    Form(submitted): Form<TotpForm>,
+) -> Response {
+    let TotpForm { key, url, code, current } = submitted;
     let off = key.is_none();
     let request = SetTotp {
         user: user_name(&view),
@@ -47,103 +53,103 @@ pub(super) async fn change(view: View, Form(typed): Form<TotpForm>) -> Response 
     };
     match (view.call(request).await, key) {
         (Ok(_), None) => Redirect::to("/account").into_response(),
-        (Ok(set), Some(_)) => recovery_codes_page(&view, &set),
+        (Ok(set), Some(_)) => render_recovery_codes_page(&view, &set),
         // Enabling TOTP failed. Show the same key again, because the user has already added it to
         // the authenticator app.
-        (Err(error), Some(key)) => enroll_page(&view, &key, &url, Some(&error)),
-        (Err(error), None) => view.error_page(&error),
+        (Err(error), Some(key)) => render_enrollment_page(&view, &key, &url, Some(&error)),
+        (Err(error), None) => view.render_error_page(&error),
     }
 }
 
 fn user_name(view: &View) -> String {
-    view.asking.who.as_ref().map(ToString::to_string).unwrap_or_default()
+    view.request_context.who.as_ref().map(ToString::to_string).unwrap_or_default()
 }
 
-fn code_field(view: &View, help: &str) -> Markup {
+fn render_code_field(view: &View, help: &str) -> Markup {
     let input = html! {
         input.mono #code name="code" required autocomplete="one-time-code" spellcheck="false";
     };
-    field("code", view.messages().account.code, help, &input)
+    render_field("code", view.messages().account.code, help, &input)
 }
 
-fn current_password_field(view: &View) -> Markup {
+fn render_current_password_field(view: &View) -> Markup {
     let input = html! {
         input #current name="current" type="password" required autocomplete="current-password";
     };
-    field("current", view.messages().account.current, "", &input)
+    render_field("current", view.messages().account.current, "", &input)
 }
 
-fn enroll_page(view: &View, key: &str, url: &str, error: Option<&ApiError>) -> Response {
-    let words = &view.messages().account;
+fn render_enrollment_page(view: &View, key: &str, url: &str, error: Option<&ApiError>) -> Response {
+    let labels = &view.messages().account;
     // Split the key into groups of four characters, for users who type it instead of scanning it.
     let groups: Vec<String> =
         key.as_bytes().chunks(4).map(|part| String::from_utf8_lossy(part).into_owned()).collect();
     let content = html! {
-        header.head { h1 { (words.codes) } }
+        header.head { h1 { (labels.codes) } }
         div.stack {
-            @if let Some(error) = error { (error_notice(error)) }
+            @if let Some(error) = error { (render_error_notice(error)) }
             form.panel method="post" action=(PATH) {
                 div.body {
                     input type="hidden" name="key" value=(key);
                     input type="hidden" name="url" value=(url);
                     div.with-qr {
                         div.stack {
-                            p { (words.scan) }
-                            p { (words.or_type) }
-                            div.cmd { code #key { (groups.join(" ")) } (view.copy_button("key")) }
+                            p { (labels.scan) }
+                            p { (labels.or_type) }
+                            div.cmd { code #key { (groups.join(" ")) } (view.render_copy_button("key")) }
                         }
                         (render_qr(url))
                     }
                     div.fields.two {
-                        (code_field(view, words.code_help))
-                        (current_password_field(view))
+                        (render_code_field(view, labels.code_help))
+                        (render_current_password_field(view))
                     }
                 }
                 div.foot {
-                    button.btn.primary { (words.take_up) }
+                    button.btn.primary { (labels.take_up) }
                     a.btn.quiet href="/account" { (view.messages().shell.cancel) }
-                    span.why { (words.signs_out) }
+                    span.why { (labels.signs_out) }
                 }
             }
         }
     };
-    with_error_status(error, view.page_with_sidebar(words.codes, "rights", None, &content))
+    with_error_status(error, view.page_with_sidebar(labels.codes, "rights", None, &content))
 }
 
 /// Renders the recovery codes, which are shown only once.
-fn recovery_codes_page(view: &View, set: &TotpStatus) -> Response {
-    let words = &view.messages().account;
+fn render_recovery_codes_page(view: &View, set: &TotpStatus) -> Response {
+    let labels = &view.messages().account;
     let codes = html! {
-        p { (words.recovery) }
+        p { (labels.recovery) }
         pre.mono #recovery { (set.recovery.join("\n")) }
-        div.acts.first { (view.copy_button("recovery")) }
-        p { a.btn href="/account" { (words.have_them) } }
+        div.acts.first { (view.render_copy_button("recovery")) }
+        p { a.btn href="/account" { (labels.have_them) } }
     };
     let content = html! {
-        header.head { h1 { (words.codes) } }
-        div.stack { (panel(words.in_force, &codes)) }
+        header.head { h1 { (labels.codes) } }
+        div.stack { (render_panel(labels.in_force, &codes)) }
     };
-    view.page(words.codes, Width::Wide, &content)
+    view.render_page(labels.codes, Width::Wide, &content)
 }
 
 /// Renders the TOTP panel of the account page.
-pub(super) fn status_panel(view: &View, myself: &CallerInfo) -> Markup {
-    let words = &view.messages().account;
+pub(super) fn render_totp_panel(view: &View, myself: &CallerInfo) -> Markup {
+    let labels = &view.messages().account;
     html! {
         section.panel {
-            header { h2 { (words.codes) } }
+            header { h2 { (labels.codes) } }
             @match myself.codes {
                 None => {
-                    div.body { p { (words.without_codes) } }
-                    div.foot { a.btn href=(PATH) { (words.take_up) } }
+                    div.body { p { (labels.without_codes) } }
+                    div.foot { a.btn href=(PATH) { (labels.take_up) } }
                 }
                 Some(left) => {
                     form method="post" action=(PATH) {
                         div.body {
-                            p { ((words.with_codes)(left)) }
-                            div.fields.two { (code_field(view, words.any_code)) (current_password_field(view)) }
+                            p { ((labels.with_codes)(left)) }
+                            div.fields.two { (render_code_field(view, labels.any_code)) (render_current_password_field(view)) }
                         }
-                        div.foot { button.btn.danger { (words.give_up) } }
+                        div.foot { button.btn.danger { (labels.give_up) } }
                     }
                 }
             }

@@ -7,8 +7,8 @@ use peerage_api::guests::{Branch, Guest};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::target::Target;
 
-use super::identicon::sprite_icon;
-use super::state::{class, glyph, guest_class, page_of_guest};
+use super::identicon::render_sprite_icon;
+use super::state::{guest_state_class, guest_url, member_state_class, render_state_icon};
 use super::view::View;
 
 /// Cluster size above which the sidebar tree is compacted: adjacent healthy members are collapsed
@@ -42,8 +42,8 @@ struct Tree<'t> {
 
 impl View {
     /// Renders the tree. `current` is the id of the member that the page is about.
-    pub(super) fn tree(&self, current: Option<&str>) -> Markup {
-        let (words, count) = (&self.messages().shell, self.current_members().count());
+    pub(super) fn render_sidebar_tree(&self, current: Option<&str>) -> Markup {
+        let (labels, count) = (&self.messages().shell, self.current_members().count());
         let branches = self.branches.get_or_init(|| self.cached_branches(current, count));
         let is_small = count <= COLLAPSE_THRESHOLD
             && branches.iter().map(|it| it.guests.len()).sum::<usize>() <= OPEN_MAX;
@@ -65,29 +65,29 @@ impl View {
                 && current != Some(&member.id)
         };
         html! {
-            nav.tree #tree popover aria-label=(words.tree) {
-                input.js-only type="search" placeholder=(words.filter_tree)
-                    aria-label=(words.filter_tree) data-filters="branches";
+            nav.tree #tree popover aria-label=(labels.tree) {
+                input.js-only type="search" placeholder=(labels.filter_tree)
+                    aria-label=(labels.filter_tree) data-filters="branches";
                 ul {
                     li {
                         a href="/" aria-current=[current.is_none().then_some("page")] {
-                            (sprite_icon("mark", "mark"))
-                            span { (self.datacenter()) }
+                            (render_sprite_icon("mark", "mark"))
+                            span { (self.cluster_name()) }
                             small { (count) }
                         }
                         ul #branches {
                             @for part in group_entries(&members, is_healthy) {
                                 @match part {
-                                    SidebarEntry::Leaf(member) => (tree.node(member)),
+                                    SidebarEntry::Leaf(member) => (tree.render_node(member)),
                                     SidebarEntry::Run(run) => {
                                         li.fold data-key={ "run-" (run[0].id) } {
                                             details {
                                                 summary {
-                                                    (glyph(&MemberState::Alive))
+                                                    (render_state_icon(&MemberState::Alive))
                                                     span { (run[0].name) " – " (run[run.len() - 1].name) }
-                                                    small { ((words.alive_more)(run.len())) }
+                                                    small { ((labels.alive_more)(run.len())) }
                                                 }
-                                                ul { @for member in run { (tree.node(member)) } }
+                                                ul { @for member in run { (tree.render_node(member)) } }
                                             }
                                         }
                                     }
@@ -106,19 +106,19 @@ impl View {
             _ if members <= COLLAPSE_THRESHOLD => Some(Target::default()),
             current => current.and_then(|id| Target::of_guests(&format!("node:{id}")).ok()),
         };
-        let asked = self.asking.who.as_ref().ok().zip(target);
+        let asked = self.request_context.who.as_ref().ok().zip(target);
         asked.map(|(caller, target)| self.agent.cached_tree(caller, &target)).unwrap_or_default()
     }
 }
 
 impl Tree<'_> {
-    fn node(&self, member: &Member) -> Markup {
+    fn render_node(&self, member: &Member) -> Markup {
         let (view, guests) = (self.view, self.open.get(&*member.id).copied().unwrap_or_default());
-        let is_here = self.current == Some(&member.id) && !view.here.starts_with("/guests/");
+        let is_here = self.current == Some(&member.id) && !view.current_url.starts_with("/guests/");
         html! {
             li data-key=(member.id) {
                 a href={ "/nodes/" (member.id) } aria-current=[is_here.then_some("page")] {
-                    i.g.(class(&member.state)) role="img" aria-label=(view.state_label(&member.state)) {}
+                    i.g.(member_state_class(&member.state)) role="img" aria-label=(view.state_label(&member.state)) {}
                     span { (member.name) }
                     @if member.maintenance.is_some() {
                         small { (view.messages().guests.maintenance) }
@@ -132,7 +132,7 @@ impl Tree<'_> {
                 }
                 @if !guests.is_empty() {
                     ul.guests {
-                        @for guest in guests.iter().take(GUESTS_MAX) { (self.guest(guest)) }
+                        @for guest in guests.iter().take(GUESTS_MAX) { (self.render_guest(guest)) }
                         @if guests.len() > GUESTS_MAX {
                             li { a.soft href={ "/guests?q=node:" (member.name) } { ((view.messages().guests.more)(guests.len() - GUESTS_MAX)) } }
                         }
@@ -142,17 +142,17 @@ impl Tree<'_> {
         }
     }
 
-    fn guest(&self, guest: &Guest) -> Markup {
-        let (view, page) = (self.view, page_of_guest(guest));
+    fn render_guest(&self, guest: &Guest) -> Markup {
+        let (view, page) = (self.view, guest_url(guest));
         html! {
             li data-key=(page) {
-                a href=(page) aria-current=[(view.here == page).then_some("page")] {
-                    i.g.(if guest.age_s.is_some() { "stale" } else { guest_class(guest.state) }) role="img" aria-label=(view.guest_state_label(guest.state)) {}
+                a href=(page) aria-current=[(view.current_url == page).then_some("page")] {
+                    i.g.(if guest.age_s.is_some() { "stale" } else { guest_state_class(guest.state) }) role="img" aria-label=(view.guest_state_label(guest.state)) {}
                     span { (guest.name) }
-                    small { @match guest.age_s { Some(age_s) => { (view.age(age_s)) (view.messages().shell.ago) } None => (guest.engine) } }
+                    small { @match guest.age_s { Some(age_s) => { (view.render_age(age_s)) (view.messages().shell.ago) } None => (guest.engine) } }
                 }
                 @if let Some(inside) = view.current_members().find(|member| Some(&member.name) == guest.member.as_ref()) {
-                    ul.inside { (self.node(inside)) }
+                    ul.inside { (self.render_node(inside)) }
                 }
             }
         }

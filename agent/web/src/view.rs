@@ -48,14 +48,14 @@ impl Theme {
 /// The context of a page request: the caller and their display preferences.
 pub(super) struct View {
     pub(super) agent: Agent,
-    pub(super) asking: RequestContext,
+    pub(super) request_context: RequestContext,
     /// The user who actually signed in. Set only while that user is impersonating another user.
     pub(super) impersonator: Option<Arc<Caller>>,
     pub(super) language: Language,
     /// The theme that the user chose, or `None` to follow the browser's light or dark setting.
     pub(super) theme: Option<Theme>,
     /// The path and the query of the page.
-    pub(super) here: String,
+    pub(super) current_url: String,
     /// Whether the page is the response to a form submission.
     pub(super) is_form_response: bool,
     /// The revision of the agent's state, read before the page is rendered.
@@ -71,19 +71,20 @@ impl FromRequestParts<Agent> for View {
     type Rejection = ExtensionRejection;
 
     async fn from_request_parts(parts: &mut Parts, agent: &Agent) -> Result<Self, Self::Rejection> {
-        let Extension(asking) = Extension::from_request_parts(parts, agent).await?;
-        let chosen = cookie_value(&parts.headers, LANGUAGE).and_then(Language::of_tag);
+        let Extension(request_context) = Extension::from_request_parts(parts, agent).await?;
+        let chosen = cookie_value(&parts.headers, LANGUAGE).and_then(Language::from_tag);
         let accepted = parts.headers.get(ACCEPT_LANGUAGE).and_then(|value| value.to_str().ok());
-        let (asking, really) = impersonate::effective_caller(asking, agent, &parts.headers);
+        let (request_context, impersonator) =
+            impersonate::effective_caller(request_context, agent, &parts.headers);
         Ok(Self {
-            revision: agent.revision(),
+            revision: agent.state_revision(),
             agent: agent.clone(),
-            asking,
-            impersonator: really,
+            request_context,
+            impersonator,
             language: chosen
                 .unwrap_or_else(|| Language::from_accept_language(accepted.unwrap_or_default())),
             theme: cookie_value(&parts.headers, THEME).and_then(Theme::parse),
-            here: parts.uri.path_and_query().map_or("/", |here| here.as_str()).to_owned(),
+            current_url: parts.uri.path_and_query().map_or("/", |here| here.as_str()).to_owned(),
             is_form_response: parts.method != Method::GET,
             branches: OnceLock::new(),
             members: OnceLock::new(),
@@ -104,7 +105,9 @@ impl View {
         O: Operation<Answer: ReplyShape>,
         Agent: Serve<O>,
     {
-        self.agent.serve_authorized(&*self.caller_for(O::METHOD.is_read_only())?, operation).await
+        self.agent
+            .serve_authorized(&*self.authorized_caller(O::METHOD.is_read_only())?, operation)
+            .await
     }
 
     /// Like [`call`](Self::call), but the future does not borrow the view and may complete after the
@@ -117,22 +120,23 @@ impl View {
         O: Operation<Answer: ReplyShape>,
         Agent: Serve<O>,
     {
-        let (agent, caller) = (self.agent.clone(), self.caller_for(O::METHOD.is_read_only()));
+        let (agent, caller) =
+            (self.agent.clone(), self.authorized_caller(O::METHOD.is_read_only()));
         async move { agent.serve_authorized(&*caller?, operation).await }
     }
 
-    fn caller_for(&self, read_only: bool) -> ApiResult<Arc<Caller>> {
+    fn authorized_caller(&self, read_only: bool) -> ApiResult<Arc<Caller>> {
         if self.is_form_response && self.impersonator.is_some() && !read_only {
             return Err(impersonate::read_only_error());
         }
-        require_caller(&self.asking)
+        require_caller(&self.request_context)
     }
 
     /// Returns the filter that selects the items of a list or stream that the user may see.
-    pub(super) fn visibility(&self) -> ApiResult<VisibilityFilter> {
+    pub(super) fn visibility_filter(&self) -> ApiResult<VisibilityFilter> {
         Ok(VisibilityFilter::new(
             self.agent.sign_in().rights().policy(),
-            require_caller(&self.asking)?,
+            require_caller(&self.request_context)?,
         ))
     }
 
@@ -144,7 +148,8 @@ impl View {
         Agent: Serve<O>,
     {
         let listed: ApiResult<List<T>> = self.call(operation).await;
-        let Ok((list, filter)) = listed.and_then(|list| Ok((list, self.visibility()?))) else {
+        let Ok((list, filter)) = listed.and_then(|list| Ok((list, self.visibility_filter()?)))
+        else {
             return Vec::new();
         };
         let mut items = list.all();
@@ -155,7 +160,7 @@ impl View {
     /// Returns why the user is denied `right`, or `None` if it is allowed.
     pub(super) fn denial_reason(&self, right: Right<'_>) -> Option<String> {
         let policy = self.agent.sign_in().rights().policy();
-        let caller = self.asking.who.as_ref().ok()?;
+        let caller = self.request_context.who.as_ref().ok()?;
         let decision = decide(&policy, caller, right);
         (!decision.allows()).then(|| decision.reason(&policy))
     }
@@ -163,7 +168,7 @@ impl View {
     /// Returns the cluster members that the user may see, sorted by name, with former members last.
     pub(super) fn members(&self) -> &[Member] {
         self.members.get_or_init(|| {
-            let caller = self.asking.who.as_ref().ok();
+            let caller = self.request_context.who.as_ref().ok();
             caller.and_then(|caller| self.agent.members_for(caller).ok()).unwrap_or_default()
         })
     }
@@ -180,7 +185,7 @@ impl View {
     }
 
     /// Returns the cluster name, or an empty string on a standalone node.
-    pub(super) fn datacenter(&self) -> String {
+    pub(super) fn cluster_name(&self) -> String {
         self.agent.names().1.unwrap_or_default()
     }
 }

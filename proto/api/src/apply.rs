@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::settings::{Document, Fields, write_timeout};
-use super::{JsonResponse, Method, Operation, Span, Wait, WaitOutcome, flag};
+use super::{JsonResponse, Method, Operation, Span, Wait, WaitOutcome, deserialize_flag};
 
 /// Maximum size of one request's JSON, in bytes.
 pub const APPLY_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -24,7 +24,7 @@ pub struct ApplyDocuments {
     /// Removes the documents at or below this path that are not in the request.
     pub prune: Option<String>,
     /// Whether to only report the changes, without writing them.
-    #[serde(deserialize_with = "flag")]
+    #[serde(deserialize_with = "deserialize_flag")]
     pub dry_run: bool,
     /// How many nodes must have the commit before the response is sent.
     pub wait: Wait,

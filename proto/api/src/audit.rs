@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::settings::{WrittenChange, write_timeout};
 use super::{
-    Item, JsonResponse, Listed, Method, Named, Operation, Since, Span, Wait, WaitOutcome, flag,
+    Item, JsonResponse, Listed, Method, Named, Operation, Since, Span, Wait, WaitOutcome,
+    deserialize_flag,
 };
 
 /// Lists the changes that a node has signed, newest first: settings writes, member admissions and
@@ -108,7 +109,7 @@ pub struct RevertNodeChanges {
     #[schemars(example = "storage/nas1")]
     pub path: Option<String>,
     /// Whether to only report the changes, without writing them.
-    #[serde(default, deserialize_with = "flag")]
+    #[serde(default, deserialize_with = "deserialize_flag")]
     pub dry_run: bool,
     /// How many nodes must have the revert before the response is sent.
     #[serde(default)]

@@ -10,7 +10,7 @@ use peerage_model::access::{Area, Resource, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{JsonResponse, Method, Named, Operation, Raw, flag};
+use super::{JsonResponse, Method, Named, Operation, Raw, deserialize_flag};
 
 /// Maximum number of backup bytes per request, before Base64 encoding adds a third.
 pub const PART_BYTES_MAX: usize = 1024 * 1024;
@@ -25,7 +25,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(300);
 pub struct MakeBackup {
     /// Whether to include this node's private keys, which restore its identity on a host. Only root
     /// on the local socket may request them.
-    #[serde(deserialize_with = "flag")]
+    #[serde(deserialize_with = "deserialize_flag")]
     pub with_identity: bool,
 }
 

@@ -22,9 +22,9 @@ impl Method {
 
 #[doc(hidden)]
 impl Outline {
-    #[deprecated = "renamed to `location`"]
+    #[deprecated = "renamed to `param_location`"]
     pub fn place(&self, field: &str) -> ParamLocation {
-        self.location(field)
+        self.param_location(field)
     }
 }
 

@@ -81,7 +81,7 @@ impl Descriptions {
             .into_generator();
         let mut described = Vec::new();
         macro_rules! each {
-            ($($operation:ty),*) => { $(described.push(Description::of::<$operation>(&mut schemas));)* };
+            ($($operation:ty),*) => { $(described.push(Description::for_operation::<$operation>(&mut schemas));)* };
         }
         operations!(each);
         // Errors and stream gaps are not part of any operation's output type, so their schemas are
@@ -101,9 +101,9 @@ impl Default for Descriptions {
 }
 
 impl Description {
-    fn of<O: Operation>(schemas: &mut SchemaGenerator) -> Self {
+    fn for_operation<O: Operation>(schemas: &mut SchemaGenerator) -> Self {
         let request = request_schema::<O>();
-        let text = text_of(&request);
+        let text = description_text(&request);
         Self {
             name: O::schema_name().into_owned(),
             method: O::METHOD,
@@ -111,7 +111,7 @@ impl Description {
             verb: O::VERB,
             summary: first_sentence(&text).to_owned(),
             text,
-            fields: request_fields(&request, |name| Outline::of::<O>().location(name)),
+            fields: request_fields(&request, |name| Outline::of::<O>().param_location(name)),
             kind: O::Answer::KIND,
             output: schemas.subschema_for::<<O::Answer as Shape>::Output>().to_value(),
             may_be_on_its_way: O::IS_ON_ITS_WAY.is_some(),
@@ -122,7 +122,7 @@ impl Description {
     /// Returns the error codes that the agent may return for this operation.
     pub fn errors(&self) -> Vec<ErrorCode> {
         let is_conditional = self.fields.iter().any(|field| field.name == IF_MATCH);
-        let may = |code: &ErrorCode| match code {
+        let is_possible = |code: &ErrorCode| match code {
             ErrorCode::Changed => is_conditional,
             ErrorCode::TooLarge => self.method.has_body(),
             ErrorCode::Full | ErrorCode::NeedsForce => !self.method.is_read_only(),
@@ -130,7 +130,7 @@ impl Description {
             ErrorCode::MethodNotAllowed => false,
             _ => true,
         };
-        ErrorCode::OF_AGENTS.into_iter().filter(may).collect()
+        ErrorCode::OF_AGENTS.into_iter().filter(is_possible).collect()
     }
 }
 
@@ -146,25 +146,26 @@ fn request_schema<O: Operation>() -> Value {
 }
 
 /// Extracts the fields from a request schema, sorted by location.
-fn request_fields(request: &Value, place: fn(&str) -> ParamLocation) -> Vec<Field> {
+fn request_fields(request: &Value, location: fn(&str) -> ParamLocation) -> Vec<Field> {
     let required = request["required"].as_array().map(Vec::as_slice).unwrap_or_default();
     let properties = request["properties"].as_object().into_iter().flatten();
     let mut fields: Vec<Field> = properties
         .map(|(name, schema)| {
-            let (place, text, mut schema) = (place(name), text_of(schema), schema.clone());
+            let (location, text, mut schema) =
+                (location(name), description_text(schema), schema.clone());
             if let Some(schema) = schema.as_object_mut() {
                 schema.remove("description");
-                if place != ParamLocation::Body {
+                if location != ParamLocation::Body {
                     strip_null(schema);
                 }
-                if place == ParamLocation::Path {
+                if location == ParamLocation::Path {
                     schema.remove("default");
                     schema.insert("minLength".into(), 1.into());
                 }
             }
             let is_required =
-                place == ParamLocation::Path || required.iter().any(|field| field == name);
-            Field { name: name.clone(), place, is_required, text, schema }
+                location == ParamLocation::Path || required.iter().any(|field| field == name);
+            Field { name: name.clone(), place: location, is_required, text, schema }
         })
         .collect();
     fields.sort_by_key(|field| field.place);
@@ -191,7 +192,7 @@ fn strip_null(schema: &mut Map<String, Value>) {
     }
 }
 
-fn text_of(schema: &Value) -> String {
+fn description_text(schema: &Value) -> String {
     schema["description"].as_str().unwrap_or_default().to_owned()
 }
 
@@ -278,10 +279,10 @@ mod tests {
     #[test]
     fn url_fields_are_never_nullable() {
         let operation = description_of("SetFields");
-        let places: Vec<_> =
+        let locations: Vec<_> =
             operation.fields.iter().map(|field| (field.name.as_str(), field.place)).collect();
         assert_eq!(
-            places,
+            locations,
             [
                 ("path", ParamLocation::Path),
                 ("timeout", ParamLocation::Query),

@@ -16,7 +16,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::settings::Fields;
-use super::{Item, Method, Operation, Span, Streamed, count, flag};
+use super::{
+    Item, Method, Operation, Span, Streamed, deserialize_flag, deserialize_positive_count,
+};
 
 /// Interval between keep-alives on an idle stream.
 pub const HEARTBEAT: Duration = Duration::from_secs(5);
@@ -96,7 +98,7 @@ impl Gap {
 #[serde(default, deny_unknown_fields)]
 pub struct FollowEvents {
     /// Whether to keep streaming new events. Otherwise the stream ends after the buffered ones.
-    #[serde(deserialize_with = "flag")]
+    #[serde(deserialize_with = "deserialize_flag")]
     pub follow: bool,
     /// Resumes after this event. Without it, the stream starts with all buffered events.
     pub last_event_id: Option<String>,
@@ -104,7 +106,7 @@ pub struct FollowEvents {
     #[serde(rename = "for")]
     pub lasts: Option<Span>,
     /// The number of items after which the stream ends; `None` for no limit.
-    #[serde(deserialize_with = "count")]
+    #[serde(deserialize_with = "deserialize_positive_count")]
     pub limit: Option<NonZeroU32>,
 }
 
@@ -186,7 +188,7 @@ pub struct WatchSettings {
     #[serde(rename = "for")]
     pub lasts: Option<Span>,
     /// The number of items after which the stream ends; `None` for no limit.
-    #[serde(deserialize_with = "count")]
+    #[serde(deserialize_with = "deserialize_positive_count")]
     pub limit: Option<NonZeroU32>,
 }
 

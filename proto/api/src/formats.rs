@@ -51,7 +51,7 @@ impl DocumentFileFormat {
             }
             Self::Toml => {
                 let table: toml::Table = toml::from_str(text).map_err(|e| parse_error(name, &e))?;
-                from_toml(toml::Value::Table(table))
+                toml_to_json(toml::Value::Table(table))
             }
             Self::Yaml => serde_saphyr::from_str_with_options(text, yaml_options())
                 .map_err(|e| parse_error(name, &e))?,
@@ -117,7 +117,7 @@ fn json_error(error: JsonInputError, name: &str) -> ApiError {
 }
 
 /// Converts a TOML value to JSON. A datetime becomes a string.
-pub fn from_toml(value: toml::Value) -> Value {
+pub fn toml_to_json(value: toml::Value) -> Value {
     match value {
         toml::Value::String(text) => Value::String(text),
         toml::Value::Integer(number) => number.into(),
@@ -127,10 +127,10 @@ pub fn from_toml(value: toml::Value) -> Value {
         }
         toml::Value::Boolean(is) => is.into(),
         toml::Value::Datetime(time) => time.to_string().into(),
-        toml::Value::Array(values) => values.into_iter().map(from_toml).collect(),
-        toml::Value::Table(table) => {
-            Value::Object(table.into_iter().map(|(key, value)| (key, from_toml(value))).collect())
-        }
+        toml::Value::Array(values) => values.into_iter().map(toml_to_json).collect(),
+        toml::Value::Table(table) => Value::Object(
+            table.into_iter().map(|(key, value)| (key, toml_to_json(value))).collect(),
+        ),
     }
 }
 
@@ -146,15 +146,15 @@ mod tests {
         let map = "# which clocks\n{\"time\": {\"servers\": [\"a\", \"b\"], \"zone\": \"UTC\"}}";
         let toml = "# which clocks\n[time]\nservers = [\"a\", \"b\"]\nzone = \"UTC\"\n";
         let yaml = "time:\n  servers: [a, b]\n  zone: UTC\n";
-        let read = |form: DocumentFileFormat, text| form.read(text, "x").unwrap();
+        let read = |format: DocumentFileFormat, text| format.read(text, "x").unwrap();
         let expected = read(DocumentFileFormat::Json, json);
         assert_eq!(expected[0].fields["servers"], json!(["a", "b"]));
-        for (form, text) in [
+        for (format, text) in [
             (DocumentFileFormat::Json, map),
             (DocumentFileFormat::Toml, toml),
             (DocumentFileFormat::Yaml, yaml),
         ] {
-            assert_eq!(read(form, text), expected, "{text}");
+            assert_eq!(read(format, text), expected, "{text}");
         }
         let yaml = "storage/nas1:\n  port: 8007\n  note: 'no'\n  on: no\n  version: 1.10\n";
         let fields = &read(DocumentFileFormat::Yaml, yaml)[0].fields;
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn parse_errors_name_the_file() {
-        for (form, text) in [
+        for (format, text) in [
             (DocumentFileFormat::Json, "{\"time\": 3}"),
             (DocumentFileFormat::Json, "[1]"),
             (DocumentFileFormat::Toml, "time = 3"),
@@ -175,7 +175,7 @@ mod tests {
             (DocumentFileFormat::Yaml, ""),
             (DocumentFileFormat::Toml, "# nothing"),
         ] {
-            let error = form.read(text, "x.file").unwrap_err();
+            let error = format.read(text, "x.file").unwrap_err();
             assert!(error.message.starts_with("x.file"), "{error}");
         }
     }

@@ -11,7 +11,9 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{Item, JsonResponse, Listed, Method, Named, Operation, READ_TIMEOUT, Span, flag};
+use super::{
+    Item, JsonResponse, Listed, Method, Named, Operation, READ_TIMEOUT, Span, deserialize_flag,
+};
 
 pub use peerage_cluster::invitation::{Progress, progress};
 
@@ -142,10 +144,10 @@ pub struct CreateInvite {
     pub node_name: Option<String>,
     /// Whether this node must confirm each admission, so that `uses` is enforced even during a
     /// partition.
-    #[serde(deserialize_with = "flag")]
+    #[serde(deserialize_with = "deserialize_flag")]
     pub strict: bool,
     /// Whether to omit the secret from the token and return it separately, as a password.
-    #[serde(deserialize_with = "flag")]
+    #[serde(deserialize_with = "deserialize_flag")]
     pub no_secret: bool,
 }
 
@@ -329,8 +331,8 @@ mod tests {
         ] {
             assert_eq!(read(body.clone()).unwrap(), uses, "{body}");
         }
-        for wrong in [json!(0), json!("0"), json!("all"), json!(-1), json!(4_294_967_296_u64)] {
-            let error = read(json!({ "uses": wrong })).unwrap_err().to_string();
+        for invalid in [json!(0), json!("0"), json!("all"), json!(-1), json!(4_294_967_296_u64)] {
+            let error = read(json!({ "uses": invalid })).unwrap_err().to_string();
             assert!(error.contains("a number of nodes from 1 on, or \"any\""), "{error}");
         }
         for uses in [Uses::Any, Uses::default()] {

@@ -93,7 +93,7 @@ pub const BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
 pub const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 /// Deserializes a flag, which is a JSON boolean in a body and a string in a query.
-fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+fn deserialize_flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
     struct Flag;
     impl Visitor<'_> for Flag {
         type Value = bool;
@@ -119,7 +119,9 @@ fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
 }
 
 /// Deserializes a positive integer, which is a JSON number in a body and a string in a query.
-fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<NonZeroU32>, D::Error> {
+fn deserialize_positive_count<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<NonZeroU32>, D::Error> {
     struct Count;
     impl Visitor<'_> for Count {
         type Value = Option<NonZeroU32>;

@@ -8,7 +8,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::members::MemberState;
-use super::{Item, JsonResponse, Listed, Method, Operation, Span, count, flag};
+use super::{
+    Item, JsonResponse, Listed, Method, Operation, Span, deserialize_flag,
+    deserialize_positive_count,
+};
 
 /// Returns this node's links, and the link in use with each member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -203,11 +206,11 @@ pub struct ListReach {
     /// Starts with the member after this one, in name order; `None` starts with the first.
     pub after: Option<String>,
     /// The number of members; `None` is 48, which is also the maximum.
-    #[serde(deserialize_with = "count")]
+    #[serde(deserialize_with = "deserialize_positive_count")]
     pub limit: Option<NonZeroU32>,
     /// Whether to first connect members that have no connection to each other. Otherwise the path
     /// between them is reported as `-`.
-    #[serde(deserialize_with = "flag")]
+    #[serde(deserialize_with = "deserialize_flag")]
     pub measure: bool,
 }
 
@@ -269,8 +272,8 @@ mod tests {
         assert_eq!(read("10.0.1.5"), Ok(("10.0.1.5".into(), None)));
         assert_eq!(read("10.0.1.5:99@2"), Ok(("10.0.1.5:99".into(), Some(2))));
         assert_eq!(read("[2001:db8::5]:99@255"), Ok(("[2001:db8::5]:99".into(), Some(255))));
-        for wrong in ["10.0.1.5@", "10.0.1.5@best", "10.0.1.5@-1"] {
-            assert!(read(wrong).unwrap_err().contains("@PRIORITY"), "{wrong}");
+        for invalid in ["10.0.1.5@", "10.0.1.5@best", "10.0.1.5@-1"] {
+            assert!(read(invalid).unwrap_err().contains("@PRIORITY"), "{invalid}");
         }
     }
 }

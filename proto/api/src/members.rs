@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::target::{Key, Subject};
-use super::{Item, JsonResponse, Listed, Method, Operation, flag};
+use super::{Item, JsonResponse, Listed, Method, Operation, deserialize_flag};
 
 /// Lists the members, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -165,18 +165,21 @@ pub struct Member {
 }
 
 impl Subject for Member {
-    fn has(&self, key: Option<Key>, fits: &dyn Fn(&str) -> bool) -> bool {
+    fn has(&self, key: Option<Key>, predicate: &dyn Fn(&str) -> bool) -> bool {
         match key {
-            Some(Key::Name) => fits(&self.name),
-            Some(Key::Id) => fits(&self.id),
-            Some(Key::Node) => fits(&self.name) || fits(&self.id),
+            Some(Key::Name) => predicate(&self.name),
+            Some(Key::Id) => predicate(&self.id),
+            Some(Key::Node) => predicate(&self.name) || predicate(&self.id),
             Some(Key::State) => {
-                fits(self.state.as_str()) || (self.maintenance.is_some() && fits("maintenance"))
+                predicate(self.state.as_str())
+                    || (self.maintenance.is_some() && predicate("maintenance"))
             }
-            Some(Key::Tag) => self.tags.iter().any(|tag| fits(tag)),
-            Some(Key::Version) => self.version.as_deref().is_some_and(fits),
+            Some(Key::Tag) => self.tags.iter().any(|tag| predicate(tag)),
+            Some(Key::Version) => self.version.as_deref().is_some_and(predicate),
             Some(_) => false,
-            None => fits(&self.name) || self.addresses.iter().any(|address| fits(address)),
+            None => {
+                predicate(&self.name) || self.addresses.iter().any(|address| predicate(address))
+            }
         }
     }
 }
@@ -266,10 +269,10 @@ pub struct RemoveMember {
     /// The member to remove.
     pub node: String,
     /// Whether to remove the member even if this node reaches too few members.
-    #[serde(default, deserialize_with = "flag")]
+    #[serde(default, deserialize_with = "deserialize_flag")]
     pub force: bool,
     /// Whether this confirms a removal that another node requested. Refused if there is none.
-    #[serde(default, deserialize_with = "flag")]
+    #[serde(default, deserialize_with = "deserialize_flag")]
     pub confirm: bool,
 }
 

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::settings::SettingsUsage;
-use super::{JsonResponse, Method, Named, Operation, flag};
+use super::{JsonResponse, Method, Named, Operation, deserialize_flag};
 
 /// Returns the status of this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -431,7 +431,7 @@ pub struct UnreachedSeed {
 #[serde(default, deny_unknown_fields)]
 pub struct Leave {
     /// Whether to leave even if data is lost.
-    #[serde(deserialize_with = "flag")]
+    #[serde(deserialize_with = "deserialize_flag")]
     pub force: bool,
 }
 

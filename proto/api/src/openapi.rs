@@ -24,9 +24,9 @@ const ABOUT: &str = "Every node of a cluster serves these operations, also on be
 pub fn document(version: &str) -> Value {
     let Descriptions { operations, schemas } = Descriptions::new();
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
-    for described in &operations {
-        let path = paths.entry(&described.path).or_default();
-        path.insert(described.method.name().to_lowercase(), operation(described));
+    for description in &operations {
+        let path = paths.entry(&description.path).or_default();
+        path.insert(description.method.name().to_lowercase(), operation_object(description));
     }
     let responses = error_responses(&schemas);
     json!({
@@ -60,33 +60,33 @@ pub fn document(version: &str) -> Value {
     })
 }
 
-fn operation(described: &Description) -> Value {
+fn operation_object(description: &Description) -> Value {
     let (in_body, elsewhere): (Vec<_>, Vec<_>) =
-        described.fields.iter().partition(|field| field.place == ParamLocation::Body);
+        description.fields.iter().partition(|field| field.place == ParamLocation::Body);
     let mut operation = json!({
-        "operationId": described.name,
-        "summary": described.summary,
-        "description": format!("{}\n\nIt takes the right `{}`.", described.text, described.verb),
-        "tags": [described.verb.area.as_str()],
-        "x-required-right": described.verb.to_string(),
-        "parameters": elsewhere.into_iter().map(parameter).collect::<Vec<_>>(),
-        "responses": operation_responses(described),
+        "operationId": description.name,
+        "summary": description.summary,
+        "description": format!("{}\n\nIt takes the right `{}`.", description.text, description.verb),
+        "tags": [description.verb.area.as_str()],
+        "x-required-right": description.verb.to_string(),
+        "parameters": elsewhere.into_iter().map(parameter_object).collect::<Vec<_>>(),
+        "responses": operation_responses(description),
     });
     if !in_body.is_empty() {
-        operation["requestBody"] = body(&in_body);
+        operation["requestBody"] = request_body_object(&in_body);
     }
     operation
 }
 
-fn parameter(field: &Field) -> Value {
-    let (place, name) = match field.place {
+fn parameter_object(field: &Field) -> Value {
+    let (location, name) = match field.place {
         ParamLocation::Path => ("path", field.name.as_str()),
         ParamLocation::Header(name) => ("header", name),
         ParamLocation::Query | ParamLocation::Body => ("query", field.name.as_str()),
     };
     let mut parameter = json!({
         "name": name,
-        "in": place,
+        "in": location,
         "required": field.is_required,
         "description": field.text,
         "schema": field.schema,
@@ -98,7 +98,7 @@ fn parameter(field: &Field) -> Value {
     parameter
 }
 
-fn body(fields: &[&Field]) -> Value {
+fn request_body_object(fields: &[&Field]) -> Value {
     let required = fields.iter().filter(|field| field.is_required).map(|field| &field.name);
     let required: Vec<_> = required.collect();
     let properties = fields.iter().map(|field| {
@@ -118,34 +118,35 @@ fn body(fields: &[&Field]) -> Value {
 }
 
 /// Returns an operation's responses, by HTTP status.
-fn operation_responses(described: &Description) -> Map<String, Value> {
-    let mut answers = Map::new();
-    let mut done = json!({"description": "Success.", "content": content(described)});
-    if described.has_stamp {
+fn operation_responses(description: &Description) -> Map<String, Value> {
+    let mut responses = Map::new();
+    let mut done =
+        json!({"description": "Success.", "content": response_content_object(description)});
+    if description.has_stamp {
         done["headers"] = json!({"ETag": {
             "description": "The `etag` of the response, in quotes. Pass it as `If-Match`.",
             "schema": {"type": "string"},
         }});
     }
-    if described.may_be_on_its_way {
+    if description.may_be_on_its_way {
         let mut accepted = done.clone();
         accepted["description"] = "The change is on this node's disk, and on its way to the nodes \
                                    that `wait` asked for."
             .into();
-        answers.insert("202".into(), accepted);
+        responses.insert("202".into(), accepted);
     }
-    answers.insert("200".into(), done);
-    for code in described.errors() {
+    responses.insert("200".into(), done);
+    for code in description.errors() {
         let response = json!({"$ref": format!("#/components/responses/{}", response_name(code))});
-        answers.insert(code.http_status().to_string(), response);
+        responses.insert(code.http_status().to_string(), response);
     }
-    answers
+    responses
 }
 
-fn content(described: &Description) -> Value {
-    match described.kind {
+fn response_content_object(description: &Description) -> Value {
+    match description.kind {
         Kind::Whole | Kind::Large | Kind::Listed => {
-            json!({"application/json": {"schema": described.output}})
+            json!({"application/json": {"schema": description.output}})
         }
         Kind::Raw => json!({"application/octet-stream": {}}),
         // The schema describes one event, with the fields of the HTML standard, section 9.2.
@@ -161,7 +162,7 @@ fn content(described: &Description) -> Value {
                     "description": "An item, or a gap for items that this reader has missed.",
                     "contentMediaType": "application/json",
                     "contentSchema": {"anyOf": [
-                        described.output,
+                        description.output,
                         {
                             "type": "object",
                             "properties": {"gap": {"$ref": "#/components/schemas/Gap"}},
@@ -180,7 +181,9 @@ fn error_responses(schemas: &Map<String, Value>) -> Map<String, Value> {
     for code in ErrorCode::OF_AGENTS {
         let same = |other: &ErrorCode| other.http_status() == code.http_status();
         let codes = ErrorCode::OF_AGENTS.into_iter().filter(same).map(code_name);
-        let texts = codes.map(|word| format!("`{word}`: {}", code_description(&word, schemas)));
+        let texts = codes.map(|name_of_code| {
+            format!("`{name_of_code}`: {}", code_description(&name_of_code, schemas))
+        });
         let response = json!({
             "description": texts.collect::<Vec<_>>().join("\n\n"),
             "content": {"application/json": {"schema": {"$ref": "#/components/schemas/ApiError"}}},
@@ -203,9 +206,9 @@ fn code_name(code: ErrorCode) -> String {
 }
 
 /// Returns the description of an error code from the `ErrorCode` schema.
-fn code_description<'s>(word: &str, schemas: &'s Map<String, Value>) -> &'s str {
+fn code_description<'s>(name_of_code: &str, schemas: &'s Map<String, Value>) -> &'s str {
     let codes = schemas.get("ErrorCode").and_then(|codes| codes["oneOf"].as_array());
-    let code = codes.into_iter().flatten().find(|code| code["const"] == word);
+    let code = codes.into_iter().flatten().find(|code| code["const"] == name_of_code);
     code.and_then(|code| code["description"].as_str()).unwrap_or_default()
 }
 

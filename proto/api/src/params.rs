@@ -34,7 +34,7 @@ impl Outline {
 
     /// Returns whether a request field is sent in the path, the query, a header or the body. The
     /// rules are in [`api`](super).
-    pub fn location(&self, field: &str) -> ParamLocation {
+    pub fn param_location(&self, field: &str) -> ParamLocation {
         let mut named = self.path.split('/').filter_map(|s| s.strip_prefix('{')?.strip_suffix('}'));
         if named.any(|name| name.trim_start_matches('*') == field) {
             return ParamLocation::Path;
@@ -68,14 +68,14 @@ mod tests {
 
     #[test]
     fn each_field_maps_to_one_location() {
-        for (field, place) in [
+        for (field, location) in [
             ("path", ParamLocation::Path),
             ("if_match", ParamLocation::Header("If-Match")),
             ("wait", ParamLocation::Query),
             ("set", ParamLocation::Body),
         ] {
-            assert_eq!(Outline::of::<SetFields>().location(field), place, "{field}");
+            assert_eq!(Outline::of::<SetFields>().param_location(field), location, "{field}");
         }
-        assert_eq!(Outline::of::<ListDocuments>().location("full"), ParamLocation::Query);
+        assert_eq!(Outline::of::<ListDocuments>().param_location("full"), ParamLocation::Query);
     }
 }

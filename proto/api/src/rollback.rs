@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::audit::{LostField, RevertedDocument};
 use super::settings::write_timeout;
-use super::{JsonResponse, Method, Operation, Since, Span, Wait, WaitOutcome, flag};
+use super::{JsonResponse, Method, Operation, Since, Span, Wait, WaitOutcome, deserialize_flag};
 
 /// Rolls all settings back to a point in time. Documents created since then are removed. The
 /// rollback consists of ordinary changes, so it can be reverted too.
@@ -22,7 +22,7 @@ pub struct RevertSettings {
     #[schemars(example = "storage/nas1")]
     pub path: Option<String>,
     /// Whether to only report the changes, without writing them.
-    #[serde(default, deserialize_with = "flag")]
+    #[serde(default, deserialize_with = "deserialize_flag")]
     pub dry_run: bool,
     /// How many nodes must have the rollback before the response is sent.
     #[serde(default)]

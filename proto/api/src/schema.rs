@@ -103,25 +103,25 @@ impl SectionInfo {
             name: section.name.to_owned(),
             about: section.help.english.to_owned(),
             id,
-            types: section.types.iter().map(TypeInfo::of).collect(),
-            fields: section.fields.iter().map(FieldInfo::of).collect(),
+            types: section.types.iter().map(TypeInfo::from_type).collect(),
+            fields: section.fields.iter().map(FieldInfo::from_rule).collect(),
             json_schema: settings::json_schema(section),
         }
     }
 }
 
 impl TypeInfo {
-    fn of(one: &'static Type) -> Self {
+    fn from_type(doc_type: &'static Type) -> Self {
         Self {
-            name: one.name.to_owned(),
-            about: one.help.english.to_owned(),
-            fields: one.fields.iter().copied().flatten().map(FieldInfo::of).collect(),
+            name: doc_type.name.to_owned(),
+            about: doc_type.help.english.to_owned(),
+            fields: doc_type.fields.iter().copied().flatten().map(FieldInfo::from_rule).collect(),
         }
     }
 }
 
 impl FieldInfo {
-    fn of(rule: &'static Rule) -> Self {
+    fn from_rule(rule: &'static Rule) -> Self {
         Self {
             name: rule.name.to_owned(),
             about: rule.help.english.to_owned(),
@@ -140,7 +140,7 @@ pub fn sections_help() -> String {
     let format_section = |section: &peerage_model::settings::Section| {
         let (what, names) = match section.types {
             [] => ("fields", Vec::from_iter(section.fields.iter().map(|rule| rule.name))),
-            types => ("types", Vec::from_iter(types.iter().map(|one| one.name))),
+            types => ("types", Vec::from_iter(types.iter().map(|doc_type| doc_type.name))),
         };
         let id = if section.id.is_some() { "/ID" } else { "" };
         format!(

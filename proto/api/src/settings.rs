@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{
     Item, JsonResponse, Large, Listed, Method, Operation, Since, Span, WAIT_DEFAULT, WRITE_TIMEOUT,
-    Wait, WaitOutcome, flag,
+    Wait, WaitOutcome, deserialize_flag,
 };
 
 /// The fields of a document, as JSON values by name.
@@ -25,7 +25,7 @@ pub struct ListDocuments {
     /// `gateway/lan`, and `storage/` everything under storage.
     pub prefix: String,
     /// Whether to include who wrote each field and when.
-    #[serde(deserialize_with = "flag")]
+    #[serde(deserialize_with = "deserialize_flag")]
     pub full: bool,
     /// Lists the documents as of this time, or this long ago, as far as history is kept. `None` is
     /// now.
@@ -89,11 +89,11 @@ pub struct GetDocument {
     /// Reads the document as of the change with this stamp; `None` is now.
     pub at: Option<String>,
     /// Whether to include who wrote each field and when.
-    #[serde(deserialize_with = "flag")]
+    #[serde(deserialize_with = "deserialize_flag")]
     pub full: bool,
     /// Whether to decrypt the secrets. Requires the privilege `secrets.audit`, and is logged as an
     /// event.
-    #[serde(deserialize_with = "flag", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "deserialize_flag", skip_serializing_if = "std::ops::Not::not")]
     pub reveal: bool,
 }
 
@@ -179,7 +179,7 @@ pub struct SetFields {
     pub try_for: Option<Span>,
     /// Whether to store the values as secrets. Not needed for fields that the schema declares
     /// secret, or that were secret before.
-    #[serde(deserialize_with = "flag", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "deserialize_flag", skip_serializing_if = "std::ops::Not::not")]
     pub secret: bool,
 }
 
@@ -210,7 +210,7 @@ pub struct RemoveDocument {
     pub path: String,
     /// Whether to also remove the documents that refer to this one. Otherwise the removal is
     /// refused if there are any.
-    #[serde(deserialize_with = "flag")]
+    #[serde(deserialize_with = "deserialize_flag")]
     pub force: bool,
     /// Removes only if the document still has this `etag`.
     pub if_match: Option<String>,

@@ -57,7 +57,7 @@ const NODE_STATES: [&str; 6] = ["alive", "suspect", "down", "left", "removed", "
 pub trait Subject {
     /// Returns whether any of the item's values for `key` satisfies the predicate. Without a key,
     /// tests the values used for free-text search.
-    fn has(&self, key: Option<Key>, fits: &dyn Fn(&str) -> bool) -> bool;
+    fn has(&self, key: Option<Key>, predicate: &dyn Fn(&str) -> bool) -> bool;
 }
 
 /// A parsed node or guest selector.
@@ -78,8 +78,8 @@ impl Target {
     pub fn of_guests(text: &str) -> Result<Self, String> {
         Self::parse(text, GUEST_KEYS, |key, value| match key {
             Key::Engine => value.parse().map(|engine: Engine| engine.as_str().to_owned()),
-            Key::State => one_of("state", value, &State::ALL.map(State::as_str)),
-            Key::Kind => one_of("kind", value, &["vm", "container"]),
+            Key::State => require_one_of("state", value, &State::ALL.map(State::as_str)),
+            Key::Kind => require_one_of("kind", value, &["vm", "container"]),
             _ => Ok(value.to_owned()),
         })
     }
@@ -90,7 +90,7 @@ impl Target {
     /// A key or value is misspelt, which would otherwise silently match nothing.
     pub fn of_nodes(text: &str) -> Result<Self, String> {
         Self::parse(text, NODE_KEYS, |key, value| match key {
-            Key::State => one_of("state", value, &NODE_STATES),
+            Key::State => require_one_of("state", value, &NODE_STATES),
             _ => Ok(value.to_owned()),
         })
     }
@@ -126,7 +126,7 @@ impl Target {
     fn parse(
         text: &str,
         keys: &[(&str, Key)],
-        checked: impl Fn(Key, &str) -> Result<String, String>,
+        validate_value: impl Fn(Key, &str) -> Result<String, String>,
     ) -> Result<Self, String> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(format!("a target has at most {TEXT_BYTES_MAX} bytes"));
@@ -142,12 +142,15 @@ impl Target {
                 return Ok(Term { key: None, values: vec![WildMatch::new(&format!("*{word}*"))] });
             };
             let Some(&(_, key)) = keys.iter().find(|(known, _)| *known == name) else {
-                let all: Vec<&str> = keys.iter().map(|(known, _)| *known).collect();
-                return Err(format!("a target has no key \"{name}\"; it has: {}", all.join(", ")));
+                let choices: Vec<&str> = keys.iter().map(|(known, _)| *known).collect();
+                return Err(format!(
+                    "a target has no key \"{name}\"; it has: {}",
+                    choices.join(", ")
+                ));
             };
             let value = |value: &str| match value {
                 "" => Err(format!("\"{word}\" lacks a value")),
-                value => checked(key, value).map(|value| WildMatch::new(&value)),
+                value => validate_value(key, value).map(|value| WildMatch::new(&value)),
             };
             Ok(Term {
                 key: Some(key),
@@ -160,15 +163,19 @@ impl Target {
 
 impl Term {
     fn matches(&self, text: &str) -> bool {
-        let fits = |text: &str| self.values.iter().any(|value| value.matches(text));
-        if text.chars().any(char::is_uppercase) { fits(&text.to_lowercase()) } else { fits(text) }
+        let predicate = |text: &str| self.values.iter().any(|value| value.matches(text));
+        if text.chars().any(char::is_uppercase) {
+            predicate(&text.to_lowercase())
+        } else {
+            predicate(text)
+        }
     }
 }
 
-fn one_of(key: &str, value: &str, all: &[&str]) -> Result<String, String> {
-    match all.contains(&value) {
+fn require_one_of(key: &str, value: &str, choices: &[&str]) -> Result<String, String> {
+    match choices.contains(&value) {
         true => Ok(value.to_owned()),
-        false => Err(format!("there is no {key} \"{value}\"; there are: {}", all.join(", "))),
+        false => Err(format!("there is no {key} \"{value}\"; there are: {}", choices.join(", "))),
     }
 }
 
@@ -179,13 +186,13 @@ mod tests {
     struct Web;
 
     impl Subject for Web {
-        fn has(&self, key: Option<Key>, fits: &dyn Fn(&str) -> bool) -> bool {
+        fn has(&self, key: Option<Key>, predicate: &dyn Fn(&str) -> bool) -> bool {
             match key {
-                Some(Key::Name) => fits("Web-1"),
-                Some(Key::State) => fits("running"),
-                Some(Key::Engine) => fits("incus"),
-                Some(Key::Tag) => fits("prod") || fits("edge"),
-                None => fits("Web-1") || fits("fd00::7"),
+                Some(Key::Name) => predicate("Web-1"),
+                Some(Key::State) => predicate("running"),
+                Some(Key::Engine) => predicate("incus"),
+                Some(Key::Tag) => predicate("prod") || predicate("edge"),
+                None => predicate("Web-1") || predicate("fd00::7"),
                 _ => false,
             }
         }
@@ -212,11 +219,11 @@ mod tests {
 
     #[test]
     fn misspelt_term_error_lists_valid_choices() {
-        for (text, words) in
+        for (text, expected) in
             [("stat:running", "state, tag"), ("state:up", "running, "), ("tag:", "lacks")]
         {
             let error = Target::of_guests(text).unwrap_err();
-            assert!(error.contains(words), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
         assert!(Target::of_nodes("engine:docker").is_err());
     }

@@ -25,11 +25,11 @@ pub enum Wait {
 impl Wait {
     /// Returns how many nodes must have the write in a cluster of the given size; at least one. If
     /// the result exceeds the cluster size, the wait cannot succeed.
-    pub fn needed(self, of: u32) -> u32 {
+    pub fn needed(self, member_count: u32) -> u32 {
         match self {
             Self::Local => 1,
-            Self::Majority => of / 2 + 1,
-            Self::All => of.max(1),
+            Self::Majority => member_count / 2 + 1,
+            Self::All => member_count.max(1),
             Self::Nodes(n) => n.max(1),
         }
     }

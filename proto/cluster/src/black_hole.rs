@@ -47,7 +47,7 @@ pub struct UnackedPeriod {
 /// Observes successive [`UnackedPeriod`]s and detects one that has stalled.
 #[derive(Debug, Default)]
 pub struct BlackHoleDetector {
-    wait: Option<UnackedPeriod>,
+    unacked: Option<UnackedPeriod>,
     /// The time of the last [`BlackHoleDetector::poll_stalled`] call.
     last_poll: Duration,
     received: u64,
@@ -65,20 +65,20 @@ impl BlackHoleDetector {
     pub fn poll_stalled(
         &mut self,
         now: Duration,
-        wait: Option<UnackedPeriod>,
+        unacked: Option<UnackedPeriod>,
         received: u64,
         timeout: Duration,
     ) -> bool {
-        let Some(current) = wait else {
+        let Some(current) = unacked else {
             *self = Self::default();
             return false;
         };
-        if self.wait != wait {
+        if self.unacked != unacked {
             // A new unacknowledged period has begun. The peer acknowledged the previous data, so
             // count it as active up to now.
             let audible = now.saturating_sub(current.since).min(PEER_ACTIVE_FOR);
             *self = Self {
-                wait,
+                unacked,
                 last_poll: now,
                 received,
                 received_at: Some(now),
@@ -145,7 +145,7 @@ mod tests {
     const STEP: Duration = Duration::from_millis(100);
     const TIMEOUT: Duration = Duration::from_millis(600);
 
-    fn ms(millis: u64) -> Duration {
+    fn from_ms(millis: u64) -> Duration {
         Duration::from_millis(millis)
     }
 
@@ -156,10 +156,10 @@ mod tests {
         waits: impl Fn(u64) -> Option<u64>,
         received: impl Fn(u64) -> u64,
     ) -> Option<u64> {
-        let mut watch = BlackHoleDetector::default();
+        let mut detector = BlackHoleDetector::default();
         (0..until).step_by(100).find(|at| {
-            let wait = waits(*at).map(|since| UnackedPeriod { since: ms(since) });
-            watch.poll_stalled(ms(*at), wait, received(*at), TIMEOUT)
+            let wait = waits(*at).map(|since| UnackedPeriod { since: from_ms(since) });
+            detector.poll_stalled(from_ms(*at), wait, received(*at), TIMEOUT)
         })
     }
 
@@ -188,34 +188,34 @@ mod tests {
 
     #[test]
     fn black_hole_is_reported_once_after_threshold() {
-        let mut trials = BlackHoleProbes::new(ms(0));
-        assert!(!trials.record_failure(ms(1_000), true));
-        assert!(!trials.record_failure(ms(2_000), true));
-        assert!(!trials.record_failure(ms(3_000), true), "too soon");
-        assert!(trials.record_failure(ms(5_000), true));
-        assert!(!trials.record_failure(ms(9_000), true), "once");
+        let mut probes = BlackHoleProbes::new(from_ms(0));
+        assert!(!probes.record_failure(from_ms(1_000), true));
+        assert!(!probes.record_failure(from_ms(2_000), true));
+        assert!(!probes.record_failure(from_ms(3_000), true), "too soon");
+        assert!(probes.record_failure(from_ms(5_000), true));
+        assert!(!probes.record_failure(from_ms(9_000), true), "once");
     }
 
     #[test]
     fn lost_small_probes_prevent_a_report() {
-        let mut trials = BlackHoleProbes::new(ms(0));
+        let mut probes = BlackHoleProbes::new(from_ms(0));
         for at in 1..100 {
-            assert!(!trials.record_failure(ms(at * 1_000), false));
-            assert!(!trials.record_failure(ms(at * 1_000 + 500), at % 3 == 0));
+            assert!(!probes.record_failure(from_ms(at * 1_000), false));
+            assert!(!probes.record_failure(from_ms(at * 1_000 + 500), at % 3 == 0));
         }
     }
 
     #[test]
     fn probe_backoff_is_bounded() {
-        let mut trials = BlackHoleProbes::new(ms(0));
+        let mut probes = BlackHoleProbes::new(from_ms(0));
         for _ in 0..QUICK_PROBES {
-            assert_eq!(trials.wait(), PROBE_DELAY);
-            trials.record_failure(ms(0), true);
+            assert_eq!(probes.wait(), PROBE_DELAY);
+            probes.record_failure(from_ms(0), true);
         }
         for _ in 0..1000 {
-            trials.record_failure(ms(0), true);
+            probes.record_failure(from_ms(0), true);
         }
-        assert_eq!(trials.wait(), PROBE_DELAY_MAX);
+        assert_eq!(probes.wait(), PROBE_DELAY_MAX);
     }
 
     proptest! {
@@ -230,27 +230,27 @@ mod tests {
                 state ^= state << 17;
                 state % 100 < 25
             };
-            let (mut watch, mut since, mut received) = (BlackHoleDetector::default(), 0, 0);
+            let (mut detector, mut since, mut received) = (BlackHoleDetector::default(), 0, 0);
             let mut run = 0;
             for at in (0..300_000).step_by(100) {
                 if lost() { run += 1 } else { (since, run) = (at, 0) }
                 received += u64::from(!lost());
-                let wait = Some(UnackedPeriod { since: ms(since) });
-                let still = watch.poll_stalled(ms(at), wait, received, TIMEOUT);
-                prop_assert!(!still || run as u128 >= TIMEOUT.as_millis() / STEP.as_millis());
+                let wait = Some(UnackedPeriod { since: from_ms(since) });
+                let is_stalled = detector.poll_stalled(from_ms(at), wait, received, TIMEOUT);
+                prop_assert!(!is_stalled || run as u128 >= TIMEOUT.as_millis() / STEP.as_millis());
             }
         }
 
         /// No probe sequence causes a report before [`TIME_MIN`], or with fewer than
         /// [`FAILURES_MIN`] consecutive failures.
         #[test]
-        fn black_hole_is_never_reported_early(trials in prop::collection::vec((0u64..4_000, any::<bool>()), 0..50)) {
-            let (mut rule, mut now, mut in_a_row) = (BlackHoleProbes::new(ms(0)), 0, 0);
-            for (after, small) in trials {
+        fn black_hole_is_never_reported_early(probes in prop::collection::vec((0u64..4_000, any::<bool>()), 0..50)) {
+            let (mut rule, mut now, mut in_a_row) = (BlackHoleProbes::new(from_ms(0)), 0, 0);
+            for (after, small) in probes {
                 now += after;
                 in_a_row = if small { in_a_row + 1 } else { 0 };
-                if rule.record_failure(ms(now), small) {
-                    prop_assert!(in_a_row >= FAILURES_MIN && ms(now) >= TIME_MIN);
+                if rule.record_failure(from_ms(now), small) {
+                    prop_assert!(in_a_row >= FAILURES_MIN && from_ms(now) >= TIME_MIN);
                 }
             }
         }

@@ -48,11 +48,11 @@ impl BlackHoleDetector {
     pub fn look(
         &mut self,
         now: Duration,
-        wait: Option<UnackedPeriod>,
+        unacked: Option<UnackedPeriod>,
         received: u64,
         timeout: Duration,
     ) -> bool {
-        self.poll_stalled(now, wait, received, timeout)
+        self.poll_stalled(now, unacked, received, timeout)
     }
 }
 
@@ -83,31 +83,36 @@ impl Terms {
 #[doc(hidden)]
 impl AdaptiveTimeout {
     #[deprecated = "renamed to `relay_delay`"]
-    pub fn before_detours(&self, lateness: u32) -> Duration {
-        self.relay_delay(lateness)
+    pub fn before_detours(&self, overload_factor: u32) -> Duration {
+        self.relay_delay(overload_factor)
     }
 
     #[deprecated = "renamed to `timeout`"]
-    pub fn with(&self, rtt: Duration, lateness: u32) -> Duration {
-        self.timeout(rtt, lateness)
+    pub fn with(&self, rtt: Duration, overload_factor: u32) -> Duration {
+        self.timeout(rtt, overload_factor)
     }
 }
 
 #[doc(hidden)]
 impl Attempts {
-    #[deprecated = "renamed to `after_upgrade`"]
+    #[deprecated = "renamed to `record_upgrade_result`"]
     pub fn after_betterment(&mut self, has_moved: bool) {
-        self.after_upgrade(has_moved);
+        self.record_upgrade_result(has_moved);
     }
 
-    #[deprecated = "renamed to `after_failover`"]
-    pub fn after_rescue(&mut self, is_reached: bool, draw: f64) -> Option<Duration> {
-        self.after_failover(is_reached, draw)
+    #[deprecated = "renamed to `record_failover_result`"]
+    pub fn after_rescue(&mut self, is_reached: bool, jitter: f64) -> Option<Duration> {
+        self.record_failover_result(is_reached, jitter)
     }
 
     #[deprecated = "renamed to `upgrade_delay`"]
-    pub fn before_betterment(&self, wait_max: Duration, falls: u32, draw: f64) -> Duration {
-        self.upgrade_delay(wait_max, falls, draw)
+    pub fn before_betterment(
+        &self,
+        wait_max: Duration,
+        early_failures: u32,
+        jitter: f64,
+    ) -> Duration {
+        self.upgrade_delay(wait_max, early_failures, jitter)
     }
 }
 
@@ -130,18 +135,18 @@ impl Precedence {
 #[doc(hidden)]
 impl Routes {
     #[deprecated = "renamed to `order_relays`"]
-    pub fn detours(&self, id: NodeId, through: Vec<NodeId>, rng: &mut impl Rng) -> Vec<NodeId> {
-        self.order_relays(id, through, rng)
+    pub fn detours(&self, id: NodeId, candidates: Vec<NodeId>, rng: &mut impl Rng) -> Vec<NodeId> {
+        self.order_relays(id, candidates, rng)
     }
 
-    #[deprecated = "renamed to `retry_if_back`"]
+    #[deprecated = "renamed to `retry_dial_if_node_returned`"]
     pub fn dials_again(&mut self, id: NodeId, now: Duration) -> bool {
-        self.retry_if_back(id, now)
+        self.retry_dial_if_node_returned(id, now)
     }
 
-    #[deprecated = "renamed to `relay_dial_failed`"]
+    #[deprecated = "renamed to `record_relay_dial_failure`"]
     pub fn failed_to_carry(&mut self, id: NodeId) {
-        self.relay_dial_failed(id);
+        self.record_relay_dial_failure(id);
     }
 
     #[deprecated = "renamed to `flap_count`"]
@@ -161,9 +166,9 @@ impl Routes {
         advertised: &[Address],
         roster: RosterAddrs,
         value: Condition,
-        known: impl Fn(&[Address]) -> Vec<SocketAddr>,
+        resolve_ips: impl Fn(&[Address]) -> Vec<SocketAddr>,
     ) {
-        self.record_hello(id, advertised, roster, value, known);
+        self.record_hello(id, advertised, roster, value, resolve_ips);
     }
 
     #[deprecated = "renamed to `set_relay_hint`"]
@@ -187,9 +192,9 @@ impl Routes {
         id: NodeId,
         condition: Condition,
         roster: RosterAddrs,
-        known: impl Fn(&[Address]) -> Vec<SocketAddr>,
+        resolve_ips: impl Fn(&[Address]) -> Vec<SocketAddr>,
     ) -> PathAction {
-        self.path_action(id, condition, roster, known)
+        self.path_action(id, condition, roster, resolve_ips)
     }
 }
 
@@ -204,8 +209,8 @@ impl HandshakeLimiter {
 #[doc(hidden)]
 impl HostKey {
     #[deprecated = "renamed to `publish_edit`"]
-    pub fn publishing(self, number: u32) -> Edit {
-        self.publish_edit(number)
+    pub fn publishing(self, nonce: u32) -> Edit {
+        self.publish_edit(nonce)
     }
 }
 
@@ -322,9 +327,9 @@ impl Epochs {
 
 #[doc(hidden)]
 impl KeyWrapJob {
-    #[deprecated = "renamed to `wrap`"]
+    #[deprecated = "renamed to `wrap_key`"]
     pub fn wrapped(&self, rng: &mut impl CryptoRng) -> Option<(peerage_crdt::Path, Field, Value)> {
-        self.wrap(rng)
+        self.wrap_key(rng)
     }
 }
 

@@ -138,8 +138,8 @@ fn format_count(n: usize, noun: &str) -> String {
 /// Formats the first few names and the number of remaining ones.
 fn format_names(names: &[String]) -> String {
     let more = names.len().saturating_sub(NAMED_MAX);
-    let shown = names[..names.len() - more].join(", ");
-    if more == 0 { shown } else { format!("{shown} and {more} more") }
+    let listed = names[..names.len() - more].join(", ");
+    if more == 0 { listed } else { format!("{listed} and {more} more") }
 }
 
 #[cfg(test)]
@@ -154,39 +154,39 @@ mod tests {
     use super::*;
     use crate::roster::{datacenter_path, member_path};
 
-    fn key(n: u8) -> Keypair {
-        Keypair::from_seed([n; 32])
+    fn node_key(node_index: u8) -> Keypair {
+        Keypair::from_seed([node_index; 32])
     }
 
-    fn write(replica: &mut Replica, path: Path, edit: Edit) {
+    fn write_and_commit(replica: &mut Replica, path: Path, edit: Edit) {
         let actor = Actor { who: "root".into(), via: "test".into() };
         let now = Now { mono: Duration::ZERO, wall_ms: 1_000 };
         let (_, outputs) = replica.write(&path, edit, actor, 1, now).expect("within the bounds");
         replica.committed(&outputs.commit);
     }
 
-    fn set(replica: &mut Replica, path: &str) {
+    fn write_setting(replica: &mut Replica, path: &str) {
         let set = [("x".parse().unwrap(), 1.into())].into();
-        write(replica, path.parse().unwrap(), Edit { set, ..Edit::default() });
+        write_and_commit(replica, path.parse().unwrap(), Edit { set, ..Edit::default() });
     }
 
     /// Builds the replica of `pve-1` in a cluster with `members` members.
-    fn member_of(members: u8) -> Replica {
-        let mut replica = Replica::new(DataCenterId([1; 16]), key(1), Limits::default());
-        write(&mut replica, datacenter_path(), Roster::create_cluster_edit("north", 1));
+    fn replica_with_members(members: u8) -> Replica {
+        let mut replica = Replica::new(DataCenterId([1; 16]), node_key(1), Limits::default());
+        write_and_commit(&mut replica, datacenter_path(), Roster::create_cluster_edit("north", 1));
         for n in 1..=members {
-            let id = key(n).node_id();
+            let id = node_key(n).node_id();
             let name = format!("pve-{n}").parse().unwrap();
             let edit = Roster::of(&replica).admission(&id, &name, &[], None, 1);
-            write(&mut replica, member_path(&id), edit);
+            write_and_commit(&mut replica, member_path(&id), edit);
         }
         replica
     }
 
     #[test]
     fn last_member_is_warned_that_the_cluster_ends() {
-        let mut last = member_of(1);
-        set(&mut last, "storage/nas1");
+        let mut last = replica_with_members(1);
+        write_setting(&mut last, "storage/nas1");
         // The `confirmed` flag is ignored, because there is no other member that could have
         // confirmed.
         let loss = Loss::of(&last, &[], true, &VersionVector::default()).expect("all is lost");
@@ -200,8 +200,8 @@ mod tests {
 
     #[test]
     fn nothing_is_lost_after_a_peer_confirms() {
-        let replica = member_of(3);
-        let reached = [key(2).node_id()];
+        let replica = replica_with_members(3);
+        let reached = [node_key(2).node_id()];
         assert_eq!(Loss::of(&replica, &reached, true, &VersionVector::default()), None);
         let loss =
             Loss::of(&replica, &reached, false, &VersionVector::default()).expect("unconfirmed");
@@ -210,10 +210,10 @@ mod tests {
 
     #[test]
     fn unreplicated_documents_are_listed() {
-        let mut replica = member_of(3);
-        set(&mut replica, "dns");
+        let mut replica = replica_with_members(3);
+        write_setting(&mut replica, "dns");
         let seen = replica.durable_vector().clone();
-        (0..7).for_each(|n| set(&mut replica, &format!("storage/nas{n}")));
+        (0..7).for_each(|n| write_setting(&mut replica, &format!("storage/nas{n}")));
         let loss = Loss::of(&replica, &[], false, &seen).expect("nobody is reached");
         assert_eq!(
             loss.to_string(),

@@ -139,28 +139,28 @@ pub struct HandshakeLimiter {
 struct OpenConnections {
     /// Total number of open connections. Always equals the sum of the per-network counts.
     all: usize,
-    of_network: BTreeMap<Source, usize>,
+    by_network: BTreeMap<Source, usize>,
 }
 
 impl OpenConnections {
     /// Whether `source` may open another connection, given that at most `limit` can be open in
     /// total.
-    fn has_capacity(&self, source: Source, most: usize) -> bool {
-        let own = self.of_network.get(&source.network()).copied().unwrap_or(0);
-        self.all < most && (self.all < OPEN_CROWDED || own < OPEN_EACH_MAX)
+    fn has_capacity(&self, source: Source, limit: usize) -> bool {
+        let own = self.by_network.get(&source.network()).copied().unwrap_or(0);
+        self.all < limit && (self.all < OPEN_CROWDED || own < OPEN_EACH_MAX)
     }
 
-    fn enter(&mut self, source: Source) {
+    fn add_connection(&mut self, source: Source) {
         self.all += 1;
-        *self.of_network.entry(source.network()).or_default() += 1;
+        *self.by_network.entry(source.network()).or_default() += 1;
     }
 
-    fn leave(&mut self, source: Source) {
-        if let Some(own) = self.of_network.get_mut(&source.network()) {
+    fn remove_connection(&mut self, source: Source) {
+        if let Some(own) = self.by_network.get_mut(&source.network()) {
             self.all -= 1;
             *own -= 1;
             if *own == 0 {
-                self.of_network.remove(&source.network());
+                self.by_network.remove(&source.network());
             }
         }
     }
@@ -196,7 +196,7 @@ impl HandshakeLimiter {
     pub fn begin(
         &mut self,
         source: Source,
-        is_members: impl FnOnce() -> bool,
+        is_member_address: impl FnOnce() -> bool,
         now: Duration,
     ) -> Option<PreauthPool> {
         self.general.refill(IN_ALL, now);
@@ -211,11 +211,11 @@ impl HandshakeLimiter {
             return None;
         }
         let has_capacity = |most| self.open_general.has_capacity(source, most);
-        let (shared, among) = if self.general.has_one() && has_capacity(OPEN_MAX - OPEN_FOR_FIRST) {
+        let (shared, pool) = if self.general.has_one() && has_capacity(OPEN_MAX - OPEN_FOR_FIRST) {
             (&mut self.general, PreauthPool::Strangers)
         } else if self.members.has_one()
             && self.open_members.has_capacity(source, OPEN_OF_MEMBERS_MAX)
-            && is_members()
+            && is_member_address()
         {
             (&mut self.members, PreauthPool::Members)
         } else if self.first.has_one() && own.first.has_one() && has_capacity(OPEN_MAX) {
@@ -226,17 +226,17 @@ impl HandshakeLimiter {
         shared.take();
         own.all.take();
         own.first.take_at_most_one();
-        self.open(among).enter(source);
-        Some(among)
+        self.open_connections_mut(pool).add_connection(source);
+        Some(pool)
     }
 
     /// Releases a connection, after it has authenticated or QUIC has drained it.
-    pub fn end(&mut self, source: Source, among: PreauthPool) {
-        self.open(among).leave(source);
+    pub fn end(&mut self, source: Source, pool: PreauthPool) {
+        self.open_connections_mut(pool).remove_connection(source);
     }
 
-    fn open(&mut self, among: PreauthPool) -> &mut OpenConnections {
-        match among {
+    fn open_connections_mut(&mut self, pool: PreauthPool) -> &mut OpenConnections {
+        match pool {
             PreauthPool::Strangers => &mut self.open_general,
             PreauthPool::Members => &mut self.open_members,
         }
@@ -272,9 +272,9 @@ impl HandshakeLimiter {
 /// could evict slots continuously, so members have separate slots.
 #[derive(Debug)]
 pub struct PreauthSlots {
-    most: usize,
+    limit: usize,
     next: u64,
-    taken: BTreeMap<u64, Source>,
+    occupied: BTreeMap<u64, Source>,
     of_source: BTreeMap<Source, usize>,
 }
 
@@ -289,40 +289,40 @@ pub struct AcquiredSlot {
 
 impl PreauthSlots {
     /// Creates `limit` free slots.
-    pub fn new(most: usize) -> Self {
-        Self { most, next: 0, taken: BTreeMap::new(), of_source: BTreeMap::new() }
+    pub fn new(limit: usize) -> Self {
+        Self { limit, next: 0, occupied: BTreeMap::new(), of_source: BTreeMap::new() }
     }
 
     /// Returns the number of slots in use.
     pub fn taken(&self) -> usize {
-        self.taken.len()
+        self.occupied.len()
     }
 
     /// Acquires a slot for `source`. Returns `None` if all are in use and no source holds more than
     /// this one.
     pub fn take(&mut self, source: Source) -> Option<AcquiredSlot> {
         let mut instead_of = None;
-        if self.taken.len() >= self.most {
+        if self.occupied.len() >= self.limit {
             let own = self.of_source.get(&source).copied().unwrap_or(0);
             let most = self.of_source.values().copied().max()?;
             if most <= own {
                 return None;
             }
             let mut theirs =
-                self.taken.iter().filter(|(_, source)| self.of_source[*source] == most);
-            instead_of = theirs.next().map(|(place, _)| *place);
+                self.occupied.iter().filter(|(_, source)| self.of_source[*source] == most);
+            instead_of = theirs.next().map(|(slot_id, _)| *slot_id);
             self.leave(instead_of?);
         }
-        let place = self.next;
+        let slot_id = self.next;
         self.next += 1;
-        self.taken.insert(place, source);
+        self.occupied.insert(slot_id, source);
         *self.of_source.entry(source).or_default() += 1;
-        Some(AcquiredSlot { place, instead_of })
+        Some(AcquiredSlot { place: slot_id, instead_of })
     }
 
     /// Releases a slot. Does nothing if it is already released.
-    pub fn leave(&mut self, place: u64) {
-        let Some(source) = self.taken.remove(&place) else { return };
+    pub fn leave(&mut self, slot_id: u64) {
+        let Some(source) = self.occupied.remove(&slot_id) else { return };
         if let Some(held) = self.of_source.get_mut(&source) {
             *held -= 1;
             if *held == 0 {
@@ -344,7 +344,7 @@ mod tests {
         Source::from(IpAddr::from(Ipv4Addr::from_bits(0x0a00_0000 + n)))
     }
 
-    fn at(ms: u64) -> Duration {
+    fn millis(ms: u64) -> Duration {
         Duration::from_millis(ms)
     }
 
@@ -352,12 +352,12 @@ mod tests {
     fn try_handshake(
         handshakes: &mut HandshakeLimiter,
         source: Source,
-        is_members: bool,
+        is_member_address: bool,
         now: Duration,
     ) -> bool {
-        let begun = handshakes.begin(source, || is_members, now);
-        if let Some(among) = begun {
-            handshakes.end(source, among);
+        let begun = handshakes.begin(source, || is_member_address, now);
+        if let Some(pool) = begun {
+            handshakes.end(source, pool);
         }
         begun.is_some()
     }
@@ -367,8 +367,8 @@ mod tests {
     /// grow the agent's memory by 58 MB.
     #[test]
     fn unauthenticated_connections_count_until_drained() {
-        let mut handshakes = HandshakeLimiter::new(at(0));
-        let mut begin = |n, is_member| handshakes.begin(source(n), || is_member, at(0));
+        let mut handshakes = HandshakeLimiter::new(millis(0));
+        let mut begin = |n, is_member| handshakes.begin(source(n), || is_member, millis(0));
         let of_one = (0..290).filter(|_| begin(1, false).is_some()).count();
         assert_eq!(of_one, OPEN_CROWDED);
         let of_two = (0..290).filter(|_| begin(2, false).is_some()).count();
@@ -377,8 +377,8 @@ mod tests {
         assert_eq!(of_one + of_two + of_many, OPEN_MAX);
         assert_eq!(begin(5_000, true), Some(PreauthPool::Members));
         handshakes.end(source(1), PreauthPool::Strangers);
-        assert!(handshakes.begin(source(5_001), || false, at(0)).is_some());
-        assert!(handshakes.begin(source(5_002), || false, at(0)).is_none());
+        assert!(handshakes.begin(source(5_001), || false, millis(0)).is_some());
+        assert!(handshakes.begin(source(5_002), || false, millis(0)).is_none());
     }
 
     /// The number of open connections must trigger address validation too. A peer with a spoofed
@@ -386,10 +386,10 @@ mod tests {
     /// round trip.
     #[test]
     fn quarter_of_connections_triggers_address_validation() {
-        let mut handshakes = HandshakeLimiter::new(at(0));
+        let mut handshakes = HandshakeLimiter::new(millis(0));
         for n in 0..OPEN_MAX / 4 {
             assert!(!handshakes.needs_address_validation(source(9_000)), "{n}");
-            let ms = at(n as u64 * 1_000);
+            let ms = millis(n as u64 * 1_000);
             assert!(handshakes.begin(source(n as u32), || false, ms).is_some());
         }
         assert!(handshakes.needs_address_validation(source(9_000)));
@@ -397,32 +397,33 @@ mod tests {
 
     #[test]
     fn connections_are_counted_per_ipv6_site() {
-        let mut handshakes = HandshakeLimiter::new(at(0));
+        let mut handshakes = HandshakeLimiter::new(millis(0));
         let host =
             |site: u16, n: u16| Source::from(IpAddr::from([0x2001, 0xdb8, site, n, 0, 0, 0, 1]));
-        let of_one = (0..300).filter(|n| handshakes.begin(host(1, *n), || false, at(0)).is_some());
+        let of_one =
+            (0..300).filter(|n| handshakes.begin(host(1, *n), || false, millis(0)).is_some());
         assert_eq!(of_one.count(), OPEN_CROWDED);
-        assert!(handshakes.begin(host(2, 0), || false, at(0)).is_some());
+        assert!(handshakes.begin(host(2, 0), || false, millis(0)).is_some());
         handshakes.end(host(1, 9), PreauthPool::Strangers);
         assert_eq!(handshakes.open_general.all, OPEN_CROWDED);
     }
 
     #[test]
     fn new_source_gets_a_reserved_connection() {
-        let mut handshakes = HandshakeLimiter::new(at(0));
+        let mut handshakes = HandshakeLimiter::new(millis(0));
         let mut held = Vec::new();
         for n in 0..1_000 {
-            let among = handshakes.begin(source(n % 50), || false, at(0));
-            held.extend(among.map(|among| (source(n % 50), among)));
+            let pool = handshakes.begin(source(n % 50), || false, millis(0));
+            held.extend(pool.map(|pool| (source(n % 50), pool)));
         }
         assert_eq!(held.len(), OPEN_MAX - OPEN_FOR_FIRST);
-        assert!(handshakes.begin(source(9_000), || false, at(0)).is_some());
-        assert!(handshakes.begin(source(0), || false, at(0)).is_none());
-        for (source, among) in held {
-            handshakes.end(source, among);
+        assert!(handshakes.begin(source(9_000), || false, millis(0)).is_some());
+        assert!(handshakes.begin(source(0), || false, millis(0)).is_none());
+        for (source, pool) in held {
+            handshakes.end(source, pool);
         }
         assert_eq!(handshakes.open_general.all, 1);
-        assert_eq!(handshakes.open_general.of_network.len(), 1);
+        assert_eq!(handshakes.open_general.by_network.len(), 1);
     }
 
     #[test]
@@ -438,8 +439,8 @@ mod tests {
     /// One address must not be able to exhaust the global limit of 400 handshakes per second.
     #[test]
     fn one_source_cannot_exhaust_the_global_limit() {
-        let mut handshakes = HandshakeLimiter::new(at(0));
-        let mut begin = |n, ms| try_handshake(&mut handshakes, source(n), false, at(ms));
+        let mut handshakes = HandshakeLimiter::new(millis(0));
+        let mut begin = |n, ms| try_handshake(&mut handshakes, source(n), false, millis(ms));
         let greedy = (0..60_000).filter(|ms| begin(1, *ms)).count();
         assert!((6200..=6400).contains(&greedy), "{greedy}");
         assert!((0..100).all(|n| begin(100 + n, 60_000)), "the others come in all the same");
@@ -447,14 +448,15 @@ mod tests {
 
     #[test]
     fn members_are_admitted_when_global_limit_is_exhausted() {
-        let mut handshakes = HandshakeLimiter::new(at(0));
+        let mut handshakes = HandshakeLimiter::new(millis(0));
         assert!(!handshakes.needs_address_validation(source(1)));
-        let admitted =
-            (0..5000).filter(|n| try_handshake(&mut handshakes, source(*n), false, at(0))).count();
+        let admitted = (0..5000)
+            .filter(|n| try_handshake(&mut handshakes, source(*n), false, millis(0)))
+            .count();
         assert_eq!(admitted, (IN_ALL.burst + FIRST_IN_ALL.burst) as usize);
         assert!(handshakes.needs_address_validation(source(9999)));
         let members = (5000..9000)
-            .filter(|n| try_handshake(&mut handshakes, source(*n), true, at(0)))
+            .filter(|n| try_handshake(&mut handshakes, source(*n), true, millis(0)))
             .count();
         assert_eq!(members, IN_ALL.burst as usize);
         assert!(handshakes.sources.len() <= SOURCES_MAX);
@@ -463,16 +465,16 @@ mod tests {
     /// 200 addresses that exhaust the global limit must not lock out a joiner with an invitation.
     #[test]
     fn new_source_has_priority_over_repeat_sources() {
-        let mut handshakes = HandshakeLimiter::new(at(0));
+        let mut handshakes = HandshakeLimiter::new(millis(0));
         let mut turned_away = 0;
         for ms in 0..60_000 {
             for n in 0..5 {
                 let again = source(((ms * 5 + n) % 200) as u32);
-                turned_away += u64::from(!try_handshake(&mut handshakes, again, false, at(ms)));
+                turned_away += u64::from(!try_handshake(&mut handshakes, again, false, millis(ms)));
             }
             if ms % 100 == 99 {
                 let newcomer = source(1_000 + ms as u32);
-                assert!(try_handshake(&mut handshakes, newcomer, false, at(ms)), "at {ms} ms");
+                assert!(try_handshake(&mut handshakes, newcomer, false, millis(ms)), "at {ms} ms");
             }
         }
         assert!(turned_away > 200_000, "{turned_away}");
@@ -480,42 +482,42 @@ mod tests {
 
     #[test]
     fn busy_sources_survive_eviction() {
-        let mut handshakes = HandshakeLimiter::new(at(0));
-        while try_handshake(&mut handshakes, source(0), true, at(0)) {}
+        let mut handshakes = HandshakeLimiter::new(millis(0));
+        while try_handshake(&mut handshakes, source(0), true, millis(0)) {}
         for n in 1..20_000 {
-            try_handshake(&mut handshakes, source(n), true, at(1));
+            try_handshake(&mut handshakes, source(n), true, millis(1));
         }
-        assert!(!try_handshake(&mut handshakes, source(0), true, at(1)));
+        assert!(!try_handshake(&mut handshakes, source(0), true, millis(1)));
         assert!(handshakes.sources.len() <= SOURCES_MAX);
     }
 
     #[test]
-    fn largest_holder_loses_its_oldest_slot() {
-        let mut places = PreauthSlots::new(4);
-        let of = |places: &mut PreauthSlots, n| places.take(source(n));
-        let first: Vec<u64> = (0..4).map(|_| of(&mut places, 1).unwrap().place).collect();
-        assert_eq!(of(&mut places, 1), None, "it takes none from itself");
-        assert_eq!(of(&mut places, 2).unwrap().instead_of, Some(first[0]));
-        assert_eq!(of(&mut places, 3).unwrap().instead_of, Some(first[1]));
-        assert_eq!(of(&mut places, 1), None);
-        assert_eq!(of(&mut places, 4).unwrap().instead_of, Some(first[2]));
-        places.leave(first[0]);
-        assert_eq!(places.taken(), 4, "it was given up before");
-        places.leave(first[3]);
-        assert_eq!(of(&mut places, 5).unwrap().instead_of, None);
+    fn source_with_most_slots_loses_its_oldest() {
+        let mut slots = PreauthSlots::new(4);
+        let of = |slots: &mut PreauthSlots, n| slots.take(source(n));
+        let first: Vec<u64> = (0..4).map(|_| of(&mut slots, 1).unwrap().place).collect();
+        assert_eq!(of(&mut slots, 1), None, "it takes none from itself");
+        assert_eq!(of(&mut slots, 2).unwrap().instead_of, Some(first[0]));
+        assert_eq!(of(&mut slots, 3).unwrap().instead_of, Some(first[1]));
+        assert_eq!(of(&mut slots, 1), None);
+        assert_eq!(of(&mut slots, 4).unwrap().instead_of, Some(first[2]));
+        slots.leave(first[0]);
+        assert_eq!(slots.taken(), 4, "it was given up before");
+        slots.leave(first[3]);
+        assert_eq!(of(&mut slots, 5).unwrap().instead_of, None);
     }
 
     /// Sources that fill all slots with one each must not lock out everyone else.
     #[test]
     fn oldest_slot_is_evicted_when_sources_are_tied() {
-        let mut places = PreauthSlots::new(4);
-        let first: Vec<u64> = (0..4).map(|n| places.take(source(n)).unwrap().place).collect();
-        assert_eq!(places.take(source(3)), None, "it has as many as anybody");
+        let mut slots = PreauthSlots::new(4);
+        let first: Vec<u64> = (0..4).map(|n| slots.take(source(n)).unwrap().place).collect();
+        assert_eq!(slots.take(source(3)), None, "it has as many as anybody");
         for (n, oldest) in first.iter().enumerate() {
-            let taken = places.take(source(10 + n as u32)).unwrap();
+            let taken = slots.take(source(10 + n as u32)).unwrap();
             assert_eq!(taken.instead_of, Some(*oldest));
         }
-        assert_eq!(places.taken(), 4);
+        assert_eq!(slots.taken(), 4);
     }
 
     proptest! {
@@ -523,18 +525,18 @@ mod tests {
         fn slot_count_is_bounded_and_consistent(
             steps in prop::collection::vec((0u32..5, any::<bool>(), any::<prop::sample::Index>()), 0..200),
         ) {
-            let mut places = PreauthSlots::new(7);
+            let mut slots = PreauthSlots::new(7);
             let mut held: Vec<u64> = Vec::new();
             for (n, leaves, which) in steps {
                 if leaves && !held.is_empty() {
-                    places.leave(held.swap_remove(which.index(held.len())));
-                } else if let Some(taken) = places.take(source(n)) {
-                    held.retain(|place| Some(*place) != taken.instead_of);
+                    slots.leave(held.swap_remove(which.index(held.len())));
+                } else if let Some(taken) = slots.take(source(n)) {
+                    held.retain(|slot_id| Some(*slot_id) != taken.instead_of);
                     held.push(taken.place);
                 }
-                prop_assert_eq!(places.taken(), held.len());
+                prop_assert_eq!(slots.taken(), held.len());
                 prop_assert!(held.len() <= 7);
-                prop_assert_eq!(places.of_source.values().sum::<usize>(), held.len());
+                prop_assert_eq!(slots.of_source.values().sum::<usize>(), held.len());
             }
         }
     }

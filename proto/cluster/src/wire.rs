@@ -99,7 +99,7 @@ pub struct Hello {
     #[serde(rename = "w")]
     pub wall_ms: u64,
     /// Where the sender can be reached, at most [`ADDRESSES_MAX`].
-    #[serde(rename = "a", default, deserialize_with = "address::known")]
+    #[serde(rename = "a", default, deserialize_with = "address::deserialize_known_addresses")]
     pub addresses: Vec<Address>,
     /// Signed changes that prove the sender's membership to a node that does not know it yet.
     #[serde(rename = "p", default)]
@@ -167,11 +167,11 @@ impl Hello {
     /// [`DecodeError`] if the input is malformed or a field exceeds its limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let hello: Self = codec::decode(bytes, HELLO_BYTES_MAX)?;
-        hello.check()?;
+        hello.check_field_lengths()?;
         Ok(hello)
     }
 
-    fn check(&self) -> Result<(), DecodeError> {
+    fn check_field_lengths(&self) -> Result<(), DecodeError> {
         check_len(self.name.len(), NAME_BYTES_MAX)?;
         check_len(self.machine.as_ref().map_or(0, |m| m.len()), MACHINE_BYTES_MAX)?;
         check_len(self.addresses.len(), ADDRESSES_MAX)?;
@@ -205,7 +205,7 @@ impl HelloResponse {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut answer: Self = codec::decode(bytes, HELLO_BYTES_MAX)?;
         match &mut answer {
-            Self::Hello(hello) => hello.check()?,
+            Self::Hello(hello) => hello.check_field_lengths()?,
             Self::Refusal(refusal) => {
                 refusal.message.truncate(truncate_message(&refusal.message).len())
             }
@@ -380,7 +380,7 @@ pub enum StreamKind {
     /// Unidirectional: padding that probes the path MTU. No node serves this kind; the receiver
     /// stops the stream, which shows the sender that it arrived.
     Trial,
-    /// Unidirectional: one notification message, a `peerage_model::notify::Dispatch`.
+    /// Unidirectional: one notification message, a `peerage_model::notify_systemd::Dispatch`.
     Notify,
     /// Bidirectional: an anti-entropy session.
     Sync,
@@ -393,9 +393,9 @@ pub enum StreamKind {
     /// Bidirectional: a forwarded API call. A frame that identifies the caller
     /// (`peerage_model::access::CallHead`), an empty frame when the peer accepts it, then HTTP/1.1.
     Call,
-    /// Bidirectional: a `peerage_model::certs::challenge::ChallengeRequest` about ACME challenges.
+    /// Bidirectional: a `peerage_model::cert_completer::challenge_member::ChallengeRequest` about ACME challenges.
     Challenge,
-    /// Bidirectional: a `peerage_model::guests::GuestRpcRequest` about guests.
+    /// Bidirectional: a `peerage_model::list_guests::GuestRpcRequest` about guests.
     Guests,
 }
 
@@ -505,7 +505,7 @@ mod tests {
     use super::*;
     use crate::strategies::address;
 
-    fn hello() -> impl Strategy<Value = Hello> {
+    fn arbitrary_hello() -> impl Strategy<Value = Hello> {
         let bytes = || prop::collection::vec(any::<u8>(), 0..64).prop_map(ByteBuf::from);
         (
             any::<(u16, [u8; 16], u64, u64)>(),
@@ -545,7 +545,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn hello_and_responses_round_trip(hello in hello(), code in any::<u32>()) {
+        fn hello_and_responses_round_trip(hello in arbitrary_hello(), code in any::<u32>()) {
             prop_assert_eq!(&Hello::decode(&hello.encode()).unwrap(), &hello);
             let refusal = HelloResponse::Refusal(Refusal {
                 code: RefusalCode::from(u64::from(code % 16)),
@@ -565,7 +565,7 @@ mod tests {
         }
 
         #[test]
-        fn corrupted_hello_does_not_panic(hello in hello(), at in any::<usize>(), byte in any::<u8>()) {
+        fn corrupted_hello_does_not_panic(hello in arbitrary_hello(), at in any::<usize>(), byte in any::<u8>()) {
             let mut bytes = hello.encode();
             let at = at % bytes.len();
             bytes[at] = byte;

@@ -90,7 +90,7 @@ impl AuditScope {
             (signer == self.node || self.others.contains(&signer))
                 && !replica.change(&change.dot).is_some_and(|kept| kept.is_same_change(change))
         };
-        let quoted = quoting.filter_map(SignedChange::quoted).filter(is_theirs);
+        let quoted = quoting.filter_map(SignedChange::quoted_change).filter(is_theirs);
         signed
             .chain(BTreeMap::from_iter(quoted.map(|change| (change.hash(), change))).into_values())
     }
@@ -108,8 +108,8 @@ impl AuditScope {
         };
         let paths: BTreeSet<&Path> = paths.filter(is_selected).collect();
         paths.into_iter().filter_map(|path| {
-            let undoing = replica.document(path)?.undo_plan(|dot| self.contains(dot));
-            (undoing != UndoPlan::default()).then_some((path, undoing))
+            let plan = replica.document(path)?.undo_plan(|dot| self.contains(dot));
+            (plan != UndoPlan::default()).then_some((path, plan))
         })
     }
 
@@ -119,20 +119,20 @@ impl AuditScope {
         &self,
         replica: &Replica,
         below: Option<&Path>,
-        others: usize,
+        reserved_changes: usize,
     ) -> Vec<(Path, Edit)> {
-        let edits = self.undo_plans(replica, below).filter_map(|(path, undoing)| {
-            let edit = undoing.into_edit();
+        let edits = self.undo_plans(replica, below).filter_map(|(path, plan)| {
+            let edit = plan.into_edit();
             edit.map(|edit| (path.clone(), edit))
         });
-        take_one_commit(edits, others)
+        take_one_commit(edits, reserved_changes)
     }
 }
 
 /// Takes as many of `edits` as fit in one commit, reserving space for `others` more changes.
 pub fn take_one_commit(
     edits: impl Iterator<Item = (Path, Edit)>,
-    others: usize,
+    reserved_changes: usize,
 ) -> Vec<(Path, Edit)> {
     let mut bytes = 0;
     let fits = |(_, edit): &(Path, Edit)| {
@@ -140,7 +140,7 @@ pub fn take_one_commit(
         bytes += CHANGE_OVERHEAD_BYTES + values.sum::<usize>();
         bytes <= COMMIT_BYTES_MAX / 2
     };
-    edits.take(COMMIT_CHANGES_MAX.saturating_sub(others)).take_while(fits).collect()
+    edits.take(COMMIT_CHANGES_MAX.saturating_sub(reserved_changes)).take_while(fits).collect()
 }
 
 impl UndoPlan {
@@ -176,7 +176,10 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::{Value, json};
 
-    use super::super::laws::{actor, field, history, key, now, path, replica, set, steps};
+    use super::super::laws::{
+        arbitrary_steps, new_replica, node_key, run_steps, set_field_edit, test_actor, test_field,
+        test_path, time_at_ms,
+    };
     use super::*;
     use crate::{Change, Document, Field};
 
@@ -185,22 +188,22 @@ mod tests {
     const LATER_MS: u64 = 2_100_000_000;
 
     /// Returns the live fields of the test document.
-    fn fields(replica: &Replica) -> BTreeMap<Field, Value> {
-        let fields = replica.document(&path()).into_iter().flat_map(Document::fields);
+    fn live_fields(replica: &Replica) -> BTreeMap<Field, Value> {
+        let fields = replica.document(&test_path()).into_iter().flat_map(Document::fields);
         fields.map(|(field, value, _)| (field.clone(), value.clone())).collect()
     }
 
     /// Writes to the test document and returns the time for the next write.
-    fn write(replica: &mut Replica, edit: Edit, at_ms: u64) -> u64 {
-        let _ = replica.write(&path(), edit, actor(), 1, now(at_ms));
+    fn write_test_document(replica: &mut Replica, edit: Edit, at_ms: u64) -> u64 {
+        let _ = replica.write(&test_path(), edit, test_actor(), 1, time_at_ms(at_ms));
         at_ms + 1
     }
 
     /// Merges all changes that `from` stores.
     fn merge_from(to: &mut Replica, from: &Replica) {
         for node in 0..4 {
-            for change in from.signed_by(key(node).node_id()) {
-                let _ = to.merge(change.clone(), false, now(LATER_MS));
+            for change in from.signed_by(node_key(node).node_id()) {
+                let _ = to.merge(change.clone(), false, time_at_ms(LATER_MS));
             }
         }
     }
@@ -208,11 +211,11 @@ mod tests {
     /// Reverts the writes of `node` in one commit on `replica`. Returns the fields that cannot be
     /// restored.
     fn revert_node(replica: &mut Replica, node: u8, since_ms: u64) -> BTreeSet<Field> {
-        let scope = AuditScope::of(replica, key(node).node_id(), since_ms, LATER_MS);
-        let lost = scope.undo_plans(replica, None).flat_map(|(_, undoing)| undoing.lost).collect();
+        let scope = AuditScope::of(replica, node_key(node).node_id(), since_ms, LATER_MS);
+        let lost = scope.undo_plans(replica, None).flat_map(|(_, plan)| plan.lost).collect();
         let edits = scope.undo_edits(replica, None, 0);
         if !edits.is_empty() {
-            let _ = replica.write_all(edits, actor(), 9, now(LATER_MS)).unwrap();
+            let _ = replica.write_all(edits, test_actor(), 9, time_at_ms(LATER_MS)).unwrap();
         }
         lost
     }
@@ -221,29 +224,29 @@ mod tests {
         /// Reverting one node's writes preserves the other nodes' values, for any writers, order
         /// and causal history.
         #[test]
-        fn revert_keeps_and_restores_other_nodes_values(steps in steps(), node in 0u8..3) {
-            let mut auditor = replica(3);
-            for change in history(&steps) {
-                let _ = auditor.merge(change, false, now(LATER_MS));
+        fn revert_keeps_and_restores_other_nodes_values(steps in arbitrary_steps(), node in 0u8..3) {
+            let mut auditor = new_replica(3);
+            for change in run_steps(&steps) {
+                let _ = auditor.merge(change, false, time_at_ms(LATER_MS));
             }
-            let id = key(node).node_id();
+            let id = node_key(node).node_id();
             let of_others: BTreeMap<Field, Value> = auditor
-                .document(&path())
+                .document(&test_path())
                 .into_iter()
                 .flat_map(Document::fields)
                 .filter(|(_, _, change)| change.dot.writer.node != id)
                 .map(|(field, value, _)| (field.clone(), value.clone()))
                 .collect();
-            let said_by_others: Vec<SignedChange> =
-                history(&steps).into_iter().filter(|c| c.dot.writer.node != id).collect();
+            let written_by_others: Vec<SignedChange> =
+                run_steps(&steps).into_iter().filter(|c| c.dot.writer.node != id).collect();
             let lost = revert_node(&mut auditor, node, 0);
             prop_assert!(lost.is_empty(), "{lost:?}");
-            let after = fields(&auditor);
+            let after = live_fields(&auditor);
             for (field, value) in &of_others {
                 prop_assert_eq!(after.get(field), Some(value));
             }
             for (field, value) in &after {
-                let is_theirs = said_by_others.iter().any(|c| c.set.get(field) == Some(value));
+                let is_theirs = written_by_others.iter().any(|c| c.set.get(field) == Some(value));
                 prop_assert!(is_theirs, "{field} = {value}");
             }
             let actions = AuditScope::of(&auditor, id, 0, LATER_MS);
@@ -253,62 +256,66 @@ mod tests {
         /// The compromised node has seen every change and makes arbitrary writes.
         #[test]
         fn revert_restores_state_before_compromise(
-            before in steps(),
+            before in arbitrary_steps(),
             actions in prop::collection::vec((0u8..4, 0u8..3, 0u8..4), 1..20),
         ) {
-            let mut compromised = replica(0);
+            let mut compromised = new_replica(0);
             let mut at_ms = 2_000_000_000;
-            for change in history(&before) {
-                let _ = compromised.merge(change, false, now(at_ms));
+            for change in run_steps(&before) {
+                let _ = compromised.merge(change, false, time_at_ms(at_ms));
             }
-            let was = fields(&compromised);
+            let was = live_fields(&compromised);
             let since_ms = at_ms;
             for (what, f, value) in actions {
                 let edit = match what {
                     0 => Edit { remove: true, ..Edit::default() },
-                    1 => Edit { unset: [field(f)].into(), ..Edit::default() },
-                    _ => set(f, 100 + value),
+                    1 => Edit { unset: [test_field(f)].into(), ..Edit::default() },
+                    _ => set_field_edit(f, 100 + value),
                 };
-                at_ms = write(&mut compromised, edit, at_ms);
+                at_ms = write_test_document(&mut compromised, edit, at_ms);
             }
-            let mut auditor = replica(3);
+            let mut auditor = new_replica(3);
             merge_from(&mut auditor, &compromised);
             let lost = revert_node(&mut auditor, 0, since_ms);
             prop_assert!(lost.is_empty(), "{lost:?}");
-            prop_assert_eq!(fields(&auditor), was);
+            prop_assert_eq!(live_fields(&auditor), was);
         }
     }
 
     #[test]
     fn revert_reports_evicted_values_as_lost() {
-        let (mut honest, mut compromised) = (replica(0), replica(1));
-        write(&mut honest, set(0, 1), 1_000);
+        let (mut honest, mut compromised) = (new_replica(0), new_replica(1));
+        write_test_document(&mut honest, set_field_edit(0, 1), 1_000);
         merge_from(&mut compromised, &honest);
-        write(&mut compromised, set(0, 66), 2_000);
-        write(&mut compromised, set(1, 67), 2_001);
+        write_test_document(&mut compromised, set_field_edit(0, 66), 2_000);
+        write_test_document(&mut compromised, set_field_edit(1, 67), 2_001);
         // The first value is superseded, so it is the only history to evict.
         let outputs = compromised.compact();
         compromised.committed(&outputs.commit);
-        let mut auditor = replica(3);
+        let mut auditor = new_replica(3);
         merge_from(&mut auditor, &compromised);
-        assert_eq!(revert_node(&mut auditor, 1, 0), [field(0)].into());
-        assert_eq!(fields(&auditor), [(field(0), json!(66))].into());
+        assert_eq!(revert_node(&mut auditor, 1, 0), [test_field(0)].into());
+        assert_eq!(live_fields(&auditor), [(test_field(0), json!(66))].into());
     }
 
     /// A compromised host backdates its changes. They still count as no older than the changes that
     /// they supersede.
     #[test]
     fn backdated_change_is_bounded_by_causality() {
-        let (mut honest, mut compromised) = (replica(0), replica(1));
-        write(&mut honest, set(0, 1), 5_000);
+        let (mut honest, mut compromised) = (new_replica(0), new_replica(1));
+        write_test_document(&mut honest, set_field_edit(0, 1), 5_000);
         merge_from(&mut compromised, &honest);
-        write(&mut compromised, set(0, 66), 7_000);
-        write(&mut compromised, set(1, 67), 7_001);
-        for (change, at_ms) in compromised.signed_by(key(1).node_id()).zip(10..) {
+        write_test_document(&mut compromised, set_field_edit(0, 66), 7_000);
+        write_test_document(&mut compromised, set_field_edit(1, 67), 7_001);
+        for (change, at_ms) in compromised.signed_by(node_key(1).node_id()).zip(10..) {
             let backdated = Change { at: Hlc::at(at_ms), ..Change::clone(change) };
-            let _ = honest.merge(SignedChange::sign(backdated, &key(1)), false, now(LATER_MS));
+            let _ = honest.merge(
+                SignedChange::sign(backdated, &node_key(1)),
+                false,
+                time_at_ms(LATER_MS),
+            );
         }
-        let since = |ms| AuditScope::of(&honest, key(1).node_id(), ms, LATER_MS);
+        let since = |ms| AuditScope::of(&honest, node_key(1).node_id(), ms, LATER_MS);
         assert_eq!(since(5_000).changes(&honest).count(), 2);
         assert_eq!(since(6_000).changes(&honest).count(), 0);
     }

@@ -88,8 +88,8 @@ pub(super) struct DetachedValue {
 }
 
 impl DetachedValue {
-    fn of(value: &[u8]) -> Self {
-        Self { hash: hash(value), weight: bytes_saved_by_omitting(value.len()) }
+    fn from_encoded(value: &[u8]) -> Self {
+        Self { hash: value_hash(value), weight: bytes_saved_by_omitting(value.len()) }
     }
 }
 
@@ -144,9 +144,9 @@ impl Actor {
 
     /// Interns the actor, so that consecutive changes share one allocation.
     pub(super) fn intern(self) -> Arc<Self> {
-        let known = |known: &Arc<Self>| **known == self;
+        let cached = |cached: &Arc<Self>| **cached == self;
         let new = || Ok::<_, Infallible>(Arc::new(self.clone()));
-        let Ok(actor) = ACTORS.with_borrow_mut(|actors| actors.get_or_try_insert(known, new));
+        let Ok(actor) = ACTORS.with_borrow_mut(|actors| actors.get_or_try_insert(cached, new));
         actor
     }
 }
@@ -172,7 +172,11 @@ pub struct Change {
     pub path: Path,
     /// The fields that the change sets. A field is missing here if its superseded value was dropped
     /// from this copy. Only small values are serialized in the body.
-    #[serde(default, skip_serializing_if = "has_no_small", serialize_with = "only_small")]
+    #[serde(
+        default,
+        skip_serializing_if = "has_no_inline_values",
+        serialize_with = "serialize_inline_values"
+    )]
     pub set: SmallMap<Field, Value>,
     /// Hashes of the large values that are stored after the signed body. A hash stays even if its
     /// value was dropped.
@@ -209,31 +213,36 @@ pub struct Change {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trial: Option<Box<PendingConfirm>>,
     /// The user who requested the change.
-    #[serde(serialize_with = "plain", deserialize_with = "shared")]
+    #[serde(serialize_with = "serialize_actor", deserialize_with = "deserialize_interned_actor")]
     pub actor: Arc<Actor>,
 }
 
-fn plain<S: Serializer>(actor: &Arc<Actor>, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_actor<S: Serializer>(actor: &Arc<Actor>, serializer: S) -> Result<S::Ok, S::Error> {
     actor.as_ref().serialize(serializer)
 }
 
-fn shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<Actor>, D::Error> {
+fn deserialize_interned_actor<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Arc<Actor>, D::Error> {
     Actor::deserialize(deserializer).map(Actor::intern)
 }
 
 /// Returns whether a value is small enough to be stored inline in the body.
-fn is_small(value: &Value) -> bool {
+fn is_inline_value(value: &Value) -> bool {
     value.as_str().is_none_or(|text| text.len() < INLINE_BYTES_MAX)
         && codec::fits(value, &mut [0; INLINE_BYTES_MAX])
 }
 
-fn has_no_small(set: &SmallMap<Field, Value>) -> bool {
-    !set.values().any(is_small)
+fn has_no_inline_values(set: &SmallMap<Field, Value>) -> bool {
+    !set.values().any(is_inline_value)
 }
 
-fn only_small<S: Serializer>(set: &SmallMap<Field, Value>, to: S) -> Result<S::Ok, S::Error> {
-    let small: Vec<_> = set.iter().filter(|(_, value)| is_small(value)).collect();
-    to.collect_map(small)
+fn serialize_inline_values<S: Serializer>(
+    set: &SmallMap<Field, Value>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    let small: Vec<_> = set.iter().filter(|(_, value)| is_inline_value(value)).collect();
+    serializer.collect_map(small)
 }
 
 /// The only field of a member, invitation or cluster record that may be unset. Otherwise one member
@@ -309,7 +318,7 @@ impl SignedHead {
     /// Returns whether the writer's signature is valid for this cluster.
     pub fn is_signed(&self, datacenter: DataCenterId) -> bool {
         self.signature
-            .check(datacenter, &self.dot, &self.body, &mut SignatureCache::default())
+            .verify_change(datacenter, &self.dot, &self.body, &mut SignatureCache::default())
             .is_ok()
     }
 
@@ -371,7 +380,7 @@ pub(super) fn sign_all(changes: &[SignedChange], key: &Keypair) {
 
 /// Re-signs this node's changes with as few signatures as possible. A change is identified by its
 /// body alone, so all nodes treat the old and new forms as the same change.
-pub(super) fn sign_again(changes: &[SignedChange], key: &Keypair) -> Vec<SignedChange> {
+pub(super) fn sign_again_in_batches(changes: &[SignedChange], key: &Keypair) -> Vec<SignedChange> {
     let unsigned = |SignedChange(old): &SignedChange| {
         let (change, bytes, quoted) = (old.change.clone(), old.bytes.clone(), old.quoted.clone());
         let (hash, size, signature) = (old.hash, old.size, OnceLock::new());
@@ -388,12 +397,12 @@ pub(super) fn sign_again(changes: &[SignedChange], key: &Keypair) -> Vec<SignedC
 impl SignedChange {
     /// Wraps a new change, which must have all of its values. Sign it later with [`sign_all`].
     pub(super) fn unsigned(mut change: Change) -> Self {
-        let large = change.set.iter().filter(|(_, value)| !is_small(value));
-        let apart = |value| DetachedValue::of(&codec::encode(value));
+        let large = change.set.iter().filter(|(_, value)| !is_inline_value(value));
+        let apart = |value| DetachedValue::from_encoded(&codec::encode(value));
         change.apart = large.map(|(field, value)| (field.clone(), apart(value))).collect();
         let body = codec::encode(&change);
-        let (hash, size) = (body_hash(&body), size(&body, &change));
-        let (signature, quoted) = (OnceLock::new(), change.read_quoted());
+        let (hash, size) = (body_hash(&body), encoded_size(&body, &change));
+        let (signature, quoted) = (OnceLock::new(), change.decode_quoted_change());
         Self(Arc::new(SignedChangeInner { change, hash, signature, size, bytes: None, quoted }))
     }
 
@@ -416,7 +425,7 @@ impl SignedChange {
         bytes: &[u8],
     ) -> Self {
         // Fields unknown to this version count towards the size too.
-        let size = size(envelope.body, &change);
+        let size = encoded_size(envelope.body, &change);
         let is_as_ours = |(field, bytes): (&Field, &DetachedBytes)| {
             change
                 .set
@@ -430,7 +439,7 @@ impl SignedChange {
             && change.apart.keys().zip(values).all(is_as_ours);
         let signature = envelope.signature.into();
         let bytes = (!is_same).then(|| bytes.into());
-        let quoted = change.read_quoted();
+        let quoted = change.decode_quoted_change();
         Self(Arc::new(SignedChangeInner { change, hash, signature, size, bytes, quoted }))
     }
 
@@ -446,19 +455,19 @@ impl SignedChange {
     ///
     /// # Errors
     /// [`ChangeError`] if the change is invalid. No input causes a panic.
-    pub fn verify_next(bytes: &[u8], checked: &mut SignatureCache) -> Result<Self, ChangeError> {
-        let (envelope, values) = Envelope::split(bytes)?;
+    pub fn verify_next(bytes: &[u8], cache: &mut SignatureCache) -> Result<Self, ChangeError> {
+        let (envelope, values) = Envelope::split_from_values(bytes)?;
         let (change, values) = decode_parts(envelope.body, values)?;
         let body = body_hash(envelope.body);
-        envelope.signature.check(change.datacenter, &change.dot, &body, checked)?;
+        envelope.signature.verify_change(change.datacenter, &change.dot, &body, cache)?;
         let is_other = |(detached, value): (&DetachedValue, &DetachedBytes)| {
-            value.as_ref().is_some_and(|value| detached.hash != hash(value))
+            value.as_ref().is_some_and(|value| detached.hash != value_hash(value))
         };
         if change.apart.values().zip(&values).any(is_other) {
             return Err(ChangeError::Content("a value does not match its signed hash"));
         }
         let change = Self::from_parts(change, envelope, &values, body, bytes);
-        change.check()?;
+        change.check_limits()?;
         Ok(change)
     }
 
@@ -466,9 +475,9 @@ impl SignedChange {
     ///
     /// # Errors
     /// [`ChangeError`] naming the limit that is exceeded.
-    pub(super) fn check(&self) -> Result<(), ChangeError> {
+    pub(super) fn check_limits(&self) -> Result<(), ChangeError> {
         let change = &**self;
-        check(change)?;
+        check_well_formed(change)?;
         let size_max = match is_small_record(&change.path) {
             true if change.is_equivocation_evidence() => 2 * RECORD_CHANGE_BYTES_MAX,
             true => RECORD_CHANGE_BYTES_MAX,
@@ -499,7 +508,7 @@ impl SignedChange {
     /// # Errors
     /// [`ChangeError`] if the bytes cannot be decoded.
     pub fn decode_trusted(bytes: Arc<[u8]>) -> Result<Self, ChangeError> {
-        let (envelope, values) = Envelope::split(&bytes)?;
+        let (envelope, values) = Envelope::split_from_values(&bytes)?;
         let (change, values) = decode_parts(envelope.body, values)?;
         let body = body_hash(envelope.body);
         Ok(Self::from_parts(change, envelope, &values, body, &bytes))
@@ -508,19 +517,19 @@ impl SignedChange {
     /// Returns an abridged copy that omits the values of `fields`. Inline values cannot be omitted.
     pub(super) fn without_values(&self, fields: &BTreeSet<Field>) -> Self {
         let bytes = self.bytes();
-        let (envelope, values) = Envelope::split(&bytes).expect("it was read before");
+        let (envelope, values) = Envelope::split_from_values(&bytes).expect("it was read before");
         let (_, mut values) = decode_parts(envelope.body, values).expect("it was read before");
         for (field, value) in self.apart.keys().zip(&mut values) {
             if fields.contains(field) {
                 *value = None;
             }
         }
-        Self::decode_trusted(envelope.encode_with(&values).into())
+        Self::decode_trusted(envelope.encode_with_values(&values).into())
             .expect("any of the values can be left out")
     }
 
     /// Returns the change that is embedded in this one as evidence that its writer equivocated.
-    pub(super) fn quoted(&self) -> Option<&Self> {
+    pub(super) fn quoted_change(&self) -> Option<&Self> {
         self.0.quoted.as_ref()
     }
 
@@ -581,7 +590,7 @@ impl SignedChange {
         }
         let mut bytes = Vec::with_capacity(self.size_bytes() + PATH_BYTES_MAX);
         let body = |bytes: &mut Vec<u8>| codec::append(bytes, &self.0.change);
-        append(&mut bytes, self.signature(), body, &encode_detached_values(self));
+        append_encoded_change(&mut bytes, self.signature(), body, &encode_detached_values(self));
         bytes
     }
 
@@ -592,7 +601,7 @@ impl SignedChange {
 }
 
 /// Returns the encoded size of a change in bytes, without the signature's Merkle audit path.
-fn size(body: &[u8], change: &Change) -> u32 {
+fn encoded_size(body: &[u8], change: &Change) -> u32 {
     // The size of the array header depends on the number of values. See "array format family" in
     // the MessagePack specification.
     let head = match change.apart.len() {
@@ -643,10 +652,10 @@ struct Envelope<'a> {
 
 impl<'a> Envelope<'a> {
     /// Splits an encoded change into the envelope and the detached values.
-    fn split(bytes: &'a [u8]) -> Result<(Self, &'a [u8]), ChangeError> {
+    fn split_from_values(bytes: &'a [u8]) -> Result<(Self, &'a [u8]), ChangeError> {
         let parts = || {
             let (&VERSION, rest) = bytes.split_first()? else { return None };
-            let (signature, rest) = Signature::split(rest)?;
+            let (signature, rest) = Signature::parse_prefix(rest)?;
             let (length, rest) = rest.split_first_chunk()?;
             let (body, values) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
             Some((Self { signature, body }, values))
@@ -656,22 +665,27 @@ impl<'a> Envelope<'a> {
     }
 
     /// Encodes this envelope followed by `values`.
-    fn encode_with(&self, values: &[DetachedBytes]) -> Vec<u8> {
+    fn encode_with_values(&self, values: &[DetachedBytes]) -> Vec<u8> {
         let mut bytes = Vec::new();
-        append(&mut bytes, &self.signature, |bytes| bytes.extend_from_slice(self.body), values);
+        append_encoded_change(
+            &mut bytes,
+            &self.signature,
+            |bytes| bytes.extend_from_slice(self.body),
+            values,
+        );
         bytes
     }
 }
 
 /// Appends an encoded change to `bytes`. The `body` callback writes the body.
-fn append(
+fn append_encoded_change(
     bytes: &mut Vec<u8>,
     signature: &Signature,
     body: impl FnOnce(&mut Vec<u8>),
     values: &[impl Serialize],
 ) {
     bytes.push(VERSION);
-    signature.append(bytes);
+    signature.append_to(bytes);
     bytes.extend_from_slice(&[0; 4]);
     let start = bytes.len();
     body(bytes);
@@ -716,12 +730,12 @@ fn decode_parts<'b>(
         }
     }
     change.set = set.into_iter().collect();
-    check(&change)?;
+    check_well_formed(&change)?;
     Ok((change, values))
 }
 
 /// Checks that the content of a change is well-formed.
-fn check(change: &Change) -> Result<(), ChangeError> {
+fn check_well_formed(change: &Change) -> Result<(), ChangeError> {
     if !has_valid_context(change) {
         return Err(ChangeError::Content("its causal context is invalid"));
     }
@@ -776,7 +790,7 @@ fn truncate_hash(hash: &Hash) -> ChangeHash {
     ByteArray::new(*hash.first_chunk().expect("a SHA-256 has 32 bytes"))
 }
 
-fn hash(value: &[u8]) -> ByteArray<32> {
+fn value_hash(value: &[u8]) -> ByteArray<32> {
     ByteArray::new(sha256(&[value]))
 }
 
@@ -799,7 +813,7 @@ mod tests {
 
     use super::*;
 
-    pub(super) fn sample(key: &Keypair) -> Change {
+    pub(super) fn sample_change(key: &Keypair) -> Change {
         Change {
             datacenter: DataCenterId([9; 16]),
             dot: Dot { writer: Writer { node: key.node_id(), incarnation: 5 }, seq: 3 },
@@ -826,7 +840,7 @@ mod tests {
     #[test]
     fn change_round_trips_and_detects_tampering() {
         let key = Keypair::from_seed([1; 32]);
-        let signed = SignedChange::sign(sample(&key), &key);
+        let signed = SignedChange::sign(sample_change(&key), &key);
         let read = SignedChange::verify(signed.bytes()).unwrap();
         assert_eq!(*read, *signed);
         assert!(read.0.bytes.is_none() && signed.0.bytes.is_none(), "a change is kept once");
@@ -846,13 +860,13 @@ mod tests {
             colour: &'static str,
         }
         let key = Keypair::from_seed([1; 32]);
-        let mut change = sample(&key);
+        let mut change = sample_change(&key);
         change.set = change.set.into_iter().filter(|(_, value)| value.is_object()).collect();
         let body = codec::encode(&Newer { change: change.clone(), colour: "blue" });
         let hashes = [body_hash(&body)];
         let mut signature = Signature::sign_batch(&key, change.datacenter, &change.dot, &hashes);
         let signature = signature.pop().unwrap();
-        let bytes: Arc<[u8]> = Envelope { signature, body: &body }.encode_with(&[]).into();
+        let bytes: Arc<[u8]> = Envelope { signature, body: &body }.encode_with_values(&[]).into();
         let read = SignedChange::verify(bytes.clone()).unwrap();
         assert_eq!(*read, change);
         assert_eq!(read.bytes(), bytes);
@@ -867,7 +881,7 @@ mod tests {
     #[test]
     fn encoding_matches_golden_file() {
         let key = Keypair::from_seed([1; 32]);
-        let first = SignedChange::unsigned(sample(&key));
+        let first = SignedChange::unsigned(sample_change(&key));
         let named = Dot { writer: Writer { node: NodeId([2; 32]), incarnation: 6 }, seq: 4 };
         let second = SignedChange::unsigned(Change {
             dot: Dot { seq: first.dot.seq + 1, ..first.dot },
@@ -879,7 +893,7 @@ mod tests {
             removals_seen: Box::from([named]),
             takes_over: Some(Box::default()),
             commit: Some((3, 4).into()),
-            ..sample(&key)
+            ..sample_change(&key)
         });
         let changes = [first, second];
         sign_all(&changes, &key);
@@ -897,13 +911,13 @@ mod tests {
     #[test]
     fn signed_but_malformed_change_is_rejected() {
         let key = Keypair::from_seed([1; 32]);
-        let mut late = sample(&key);
+        let mut late = sample_change(&key);
         late.at = Hlc(u64::MAX);
-        let mut last = sample(&key);
+        let mut last = sample_change(&key);
         last.dot.seq = u64::MAX;
-        let mut none = sample(&key);
+        let mut none = sample_change(&key);
         none.dot.seq = 0;
-        let mut other = sample(&key);
+        let mut other = sample_change(&key);
         other.commit = Some((4, 5).into());
         for change in [late, last, none, other] {
             let bytes = SignedChange::sign(change, &key).bytes();
@@ -914,7 +928,7 @@ mod tests {
     #[test]
     fn abridged_change_still_verifies() {
         let key = Keypair::from_seed([1; 32]);
-        let whole = SignedChange::sign(sample(&key), &key);
+        let whole = SignedChange::sign(sample_change(&key), &key);
         let (small, large): (Field, Field) = ("server".parse().unwrap(), "export".parse().unwrap());
         let weight = whole.omittable_bytes(&large);
         assert!(weight > 100 && whole.omittable_bytes(&small) == 0);
@@ -934,7 +948,7 @@ mod tests {
     fn size_bytes_matches_encoded_length() {
         let key = Keypair::from_seed([1; 32]);
         for (count, length) in [(0, 0), (1, 70), (15, 300), (16, 70), (40, 20_000)] {
-            let mut change = sample(&key);
+            let mut change = sample_change(&key);
             let value = |n| (format!("f{n}").parse().unwrap(), json!("x".repeat(length)));
             change.set = (0..count).map(value).collect();
             let whole = SignedChange::sign(change, &key);
@@ -948,12 +962,12 @@ mod tests {
     #[test]
     fn unsigned_values_are_rejected() {
         let key = Keypair::from_seed([1; 32]);
-        let whole = SignedChange::sign(sample(&key), &key);
+        let whole = SignedChange::sign(sample_change(&key), &key);
         let bytes = whole.bytes();
-        let (envelope, _) = Envelope::split(&bytes).unwrap();
+        let (envelope, _) = Envelope::split_from_values(&bytes).unwrap();
         let other = codec::encode(&json!("other"));
         for values in [vec![Some(Bytes::new(&other))], vec![], vec![None, None]] {
-            let bytes = envelope.encode_with(&values).into();
+            let bytes = envelope.encode_with_values(&values).into();
             assert!(matches!(SignedChange::verify(bytes), Err(ChangeError::Content(_))));
         }
     }

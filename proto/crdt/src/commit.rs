@@ -38,7 +38,7 @@ pub struct CommitRange {
 
 impl CommitRange {
     /// Returns the range of `count` changes starting at `first`, or `None` for a single change.
-    pub(super) fn of(first: u64, count: usize) -> Option<Self> {
+    pub(super) fn from_count(first: u64, count: usize) -> Option<Self> {
         (count > 1).then(|| Self { first, last: first + count as u64 - 1 })
     }
 
@@ -74,35 +74,36 @@ pub(super) struct HoldbackQueue(BTreeMap<Writer, BTreeMap<u64, PartialCommit>>);
 #[derive(Debug)]
 struct PartialCommit {
     /// Monotonic arrival time of the first change.
-    first: Duration,
+    first_arrival: Duration,
     /// Monotonic arrival time of the most recent change.
-    latest: Duration,
+    latest_arrival: Duration,
     seqs: BTreeSet<u64>,
 }
 
 impl PartialCommit {
     /// Returns the monotonic time at which these changes become overdue.
     fn deadline(&self) -> Duration {
-        (self.latest + HOLD_MAX).min(self.first + HOLD_TOTAL_MAX)
+        (self.latest_arrival + HOLD_MAX).min(self.first_arrival + HOLD_TOTAL_MAX)
     }
 }
 
 impl HoldbackQueue {
     /// Holds back a change of the commit that ends at sequence number `last`.
-    pub(super) fn hold(&mut self, dot: Dot, last: u64, now: Duration) {
+    pub(super) fn hold_change(&mut self, dot: Dot, last: u64, now: Duration) {
         let commits = self.0.entry(dot.writer).or_default();
-        let new = || PartialCommit { first: now, latest: now, seqs: BTreeSet::new() };
+        let new =
+            || PartialCommit { first_arrival: now, latest_arrival: now, seqs: BTreeSet::new() };
         let waiting = commits.entry(last).or_insert_with(new);
-        waiting.latest = now;
+        waiting.latest_arrival = now;
         waiting.seqs.insert(dot.seq);
     }
 
     /// Releases the changes whose commits are complete, given that all of the writer's changes up
     /// to `seen` have arrived.
-    pub(super) fn take_completed(&mut self, writer: Writer, seen: u64) -> Vec<Dot> {
+    pub(super) fn take_completed(&mut self, writer: Writer, seen_seq: u64) -> Vec<Dot> {
         let Some(commits) = self.0.get_mut(&writer) else { return Vec::new() };
         let mut complete = Vec::new();
-        while let Some(first) = commits.first_entry().filter(|first| *first.key() <= seen) {
+        while let Some(first) = commits.first_entry().filter(|first| *first.key() <= seen_seq) {
             complete.extend(first.remove().seqs);
         }
         if commits.is_empty() {
@@ -112,7 +113,7 @@ impl HoldbackQueue {
     }
 
     /// Releases one change even if its commit is incomplete. Returns whether it was held.
-    pub(super) fn release(&mut self, dot: &Dot) -> bool {
+    pub(super) fn release_change(&mut self, dot: &Dot) -> bool {
         let Some(commits) = self.0.get_mut(&dot.writer) else { return false };
         commits.values_mut().any(|waiting| waiting.seqs.remove(&dot.seq))
     }
@@ -169,38 +170,38 @@ mod tests {
         assert!(!fits(0, 1, 1) && !fits(1, 1, 1) && !fits(3, 2, 2) && !fits(1, SEQ_MAX + 1, 1));
         let many = COMMIT_CHANGES_MAX as u64;
         assert!(fits(1, many, 1) && !fits(1, many + 1, 1));
-        assert_eq!(CommitRange::of(5, 1), None);
-        assert_eq!(CommitRange::of(5, 3), Some(CommitRange { first: 5, last: 7 }));
+        assert_eq!(CommitRange::from_count(5, 1), None);
+        assert_eq!(CommitRange::from_count(5, 3), Some(CommitRange { first: 5, last: 7 }));
     }
 
     #[test]
     fn changes_are_held_until_commit_is_complete() {
-        let (mut held, at) = (HoldbackQueue::default(), Duration::from_secs);
-        held.hold(dot(5), 6, at(0));
-        held.hold(dot(2), 3, at(1));
-        held.hold(dot(3), 3, at(1));
-        assert_eq!(seqs(&held.take_completed(dot(1).writer, 2)), [0; 0]);
-        assert_eq!(seqs(&held.take_completed(dot(1).writer, 5)), [2, 3]);
-        assert_eq!(seqs(&held.take_completed(dot(1).writer, 6)), [5]);
-        assert_eq!(held.next_deadline(), None);
+        let (mut queue, at) = (HoldbackQueue::default(), Duration::from_secs);
+        queue.hold_change(dot(5), 6, at(0));
+        queue.hold_change(dot(2), 3, at(1));
+        queue.hold_change(dot(3), 3, at(1));
+        assert_eq!(seqs(&queue.take_completed(dot(1).writer, 2)), [0; 0]);
+        assert_eq!(seqs(&queue.take_completed(dot(1).writer, 5)), [2, 3]);
+        assert_eq!(seqs(&queue.take_completed(dot(1).writer, 6)), [5]);
+        assert_eq!(queue.next_deadline(), None);
     }
 
     #[test]
     fn new_arrival_extends_the_hold_up_to_a_limit() {
-        let mut held = HoldbackQueue::default();
-        held.hold(dot(1), 3, Duration::ZERO);
-        held.hold(dot(2), 3, HOLD_MAX / 2);
-        assert_eq!(held.next_deadline(), Some(HOLD_MAX + HOLD_MAX / 2));
-        assert!(held.take_overdue(HOLD_MAX).is_empty());
-        assert_eq!(seqs(&held.take_overdue(HOLD_MAX + HOLD_MAX / 2)), [1, 2]);
-        assert_eq!(held.next_deadline(), None);
+        let mut queue = HoldbackQueue::default();
+        queue.hold_change(dot(1), 3, Duration::ZERO);
+        queue.hold_change(dot(2), 3, HOLD_MAX / 2);
+        assert_eq!(queue.next_deadline(), Some(HOLD_MAX + HOLD_MAX / 2));
+        assert!(queue.take_overdue(HOLD_MAX).is_empty());
+        assert_eq!(seqs(&queue.take_overdue(HOLD_MAX + HOLD_MAX / 2)), [1, 2]);
+        assert_eq!(queue.next_deadline(), None);
         // New arrivals cannot extend the wait indefinitely.
         let every = HOLD_MAX * 59 / 60;
         let times = (0..).map(|n| every * n).take_while(|at| *at < HOLD_TOTAL_MAX);
         for (seq, at) in (1..).zip(times) {
-            assert!(held.take_overdue(at).is_empty());
-            held.hold(dot(seq), 1000, at);
+            assert!(queue.take_overdue(at).is_empty());
+            queue.hold_change(dot(seq), 1000, at);
         }
-        assert!(seqs(&held.take_overdue(HOLD_TOTAL_MAX)).len() > 5);
+        assert!(seqs(&queue.take_overdue(HOLD_TOTAL_MAX)).len() > 5);
     }
 }

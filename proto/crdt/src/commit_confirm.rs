@@ -18,7 +18,7 @@ pub(super) struct TrialDeadlines {
     /// dot.
     deadlines: BTreeMap<(u64, Dot), Path>,
     /// The monotonic time of the next clock check.
-    due: Option<Duration>,
+    next_check: Option<Duration>,
 }
 
 impl TrialDeadlines {
@@ -44,7 +44,7 @@ impl TrialDeadlines {
 
     fn schedule_check(&mut self, now: Now) {
         let first = self.deadlines.first_key_value().map(|((until_ms, _), _)| *until_ms);
-        self.due = first.map(|until_ms| {
+        self.next_check = first.map(|until_ms| {
             let left = Duration::from_millis(until_ms.saturating_sub(now.wall_ms));
             now.mono + left.min(CLOCK_CHECK_INTERVAL)
         });
@@ -55,7 +55,7 @@ impl Replica {
     /// Returns the monotonic time at which to call [`end_trials`](Self::end_trials), or `None` if
     /// no trial is pending.
     pub fn trials_due(&self) -> Option<Duration> {
-        self.trials.due
+        self.trials.next_check
     }
 
     /// Expires the trials that are due by this node's clock, which restores their fields' previous
@@ -80,53 +80,67 @@ mod tests {
 
     use serde_json::{Value, json};
 
-    use super::super::laws::{DC, actor, field, key, now, path, replica, set};
+    use super::super::laws::{
+        DC, new_replica, node_key, set_field_edit, test_actor, test_field, test_path, time_at_ms,
+    };
     use super::super::{
         Edit, GcWatermark, Limits, PendingConfirm, Replica, SmallMap, TrialMode, VersionVector,
     };
     use super::*;
 
-    fn write(node: &mut Replica, edit: Edit, at_ms: u64) -> SignedChange {
-        let written = node.write(&path(), edit, actor(), 1, now(at_ms)).expect("within all bounds");
+    fn write_edit(node: &mut Replica, edit: Edit, at_ms: u64) -> SignedChange {
+        let written = node
+            .write(&test_path(), edit, test_actor(), 1, time_at_ms(at_ms))
+            .expect("within all bounds");
         written.0.change.expect("it says something new")
     }
 
-    fn value(node: &Replica) -> Option<Value> {
-        node.document(&path())?.value("a").cloned()
+    fn current_value(node: &Replica) -> Option<Value> {
+        node.document(&test_path())?.value("a").cloned()
     }
 
     fn trial_edit(value: u8, until_ms: u64) -> Edit {
-        Edit { until_ms: Some(until_ms), ..set(0, value) }
+        Edit { until_ms: Some(until_ms), ..set_field_edit(0, value) }
     }
 
     #[test]
     fn each_node_expires_a_trial_by_its_own_clock() {
-        let (mut writer, mut other) = (replica(0), replica(1));
-        let first = write(&mut writer, set(0, 1), 1000);
-        let trial = write(&mut writer, trial_edit(2, 61_000), 1000);
+        let (mut writer, mut other) = (new_replica(0), new_replica(1));
+        let first = write_edit(&mut writer, set_field_edit(0, 1), 1000);
+        let trial = write_edit(&mut writer, trial_edit(2, 61_000), 1000);
         for change in [&first, &trial] {
-            let _ = other.merge(change.clone(), false, now(1000));
+            let _ = other.merge(change.clone(), false, time_at_ms(1000));
         }
-        assert_eq!(value(&other), Some(json!(2)));
-        assert_eq!(other.document(&path()).unwrap().trials().len(), 1);
+        assert_eq!(current_value(&other), Some(json!(2)));
+        assert_eq!(other.document(&test_path()).unwrap().trials().len(), 1);
         assert_eq!(other.trials_due(), Some(Duration::from_millis(6000)), "the clock may be set");
-        let tag = other.document(&path()).unwrap().tag();
-        assert!(other.end_trials(now(60_999)).ended.is_empty());
-        let ended = other.end_trials(now(61_000)).ended;
+        let tag = other.document(&test_path()).unwrap().tag();
+        assert!(other.end_trials(time_at_ms(60_999)).ended.is_empty());
+        let ended = other.end_trials(time_at_ms(61_000)).ended;
         assert_eq!(ended.iter().map(|change| change.dot).collect::<Vec<_>>(), [trial.dot]);
-        assert_eq!((value(&other), value(&writer)), (Some(json!(1)), Some(json!(2))));
-        assert_ne!(other.document(&path()).unwrap().tag(), tag, "expiry changes the tag");
+        assert_eq!(
+            (current_value(&other), current_value(&writer)),
+            (Some(json!(1)), Some(json!(2)))
+        );
+        assert_ne!(other.document(&test_path()).unwrap().tag(), tag, "expiry changes the tag");
         assert_eq!((other.trials_due(), other.conflicts().count()), (None, 0));
 
         // A node that receives the trial late, or reloads from disk, reaches the same state.
-        let mut late = replica(2);
-        let _ = late.merge(trial.clone(), false, now(70_000));
+        let mut late = new_replica(2);
+        let _ = late.merge(trial.clone(), false, time_at_ms(70_000));
         let (limits, seen) = (Limits::default(), VersionVector::default());
         let disk = [first, trial];
-        let back =
-            Replica::load(DC, key(0), limits, disk, seen, GcWatermark::default(), now(70_000));
-        assert_eq!((value(&late), value(&back)), (Some(json!(1)), Some(json!(1))));
-        let document = back.document(&path()).unwrap();
+        let back = Replica::load(
+            DC,
+            node_key(0),
+            limits,
+            disk,
+            seen,
+            GcWatermark::default(),
+            time_at_ms(70_000),
+        );
+        assert_eq!((current_value(&late), current_value(&back)), (Some(json!(1)), Some(json!(1))));
+        let document = back.document(&test_path()).unwrap();
         let then = |trials| document.at_time(60_000, 70_000, trials).0.get("a").cloned();
         assert_eq!(
             (then(TrialMode::AsThen), then(TrialMode::Over)),
@@ -136,63 +150,68 @@ mod tests {
 
     #[test]
     fn rewrite_confirms_a_trial_even_after_expiry() {
-        let (mut writer, mut other) = (replica(0), replica(1));
-        let changes =
-            [write(&mut writer, set(0, 1), 1000), write(&mut writer, trial_edit(2, 61_000), 1000)];
-        let confirmed = write(&mut writer, set(0, 2), 60_000);
+        let (mut writer, mut other) = (new_replica(0), new_replica(1));
+        let changes = [
+            write_edit(&mut writer, set_field_edit(0, 1), 1000),
+            write_edit(&mut writer, trial_edit(2, 61_000), 1000),
+        ];
+        let confirmed = write_edit(&mut writer, set_field_edit(0, 2), 60_000);
         for change in changes {
-            let _ = other.merge(change, false, now(1000));
+            let _ = other.merge(change, false, time_at_ms(1000));
         }
         for node in [&mut writer, &mut other] {
-            let _ = node.end_trials(now(61_000));
+            let _ = node.end_trials(time_at_ms(61_000));
         }
-        assert_eq!((value(&writer), value(&other)), (Some(json!(2)), Some(json!(1))));
-        let _ = other.merge(confirmed, false, now(62_000));
-        let mut late = replica(2);
+        assert_eq!(
+            (current_value(&writer), current_value(&other)),
+            (Some(json!(2)), Some(json!(1)))
+        );
+        let _ = other.merge(confirmed, false, time_at_ms(62_000));
+        let mut late = new_replica(2);
         let all = writer.changes().cloned().collect::<Vec<_>>();
-        let news = all.into_iter().map(|change| late.merge(change, false, now(63_000)));
+        let news = all.into_iter().map(|change| late.merge(change, false, time_at_ms(63_000)));
         assert!(news.into_iter().all(|outputs| outputs.ended.is_empty()), "nothing was taken back");
-        assert_eq!((value(&other), other.conflicts().count()), (Some(json!(2)), 0));
+        assert_eq!((current_value(&other), other.conflicts().count()), (Some(json!(2)), 0));
     }
 
     #[test]
     fn stacked_trials_revert_to_the_original_value() {
-        let mut node = replica(0);
-        write(&mut node, set(0, 1), 1000);
-        write(&mut node, trial_edit(2, 61_000), 1000);
-        write(&mut node, trial_edit(3, 91_000), 2000);
-        let _ = node.end_trials(now(61_000));
-        assert_eq!(value(&node), Some(json!(3)));
+        let mut node = new_replica(0);
+        write_edit(&mut node, set_field_edit(0, 1), 1000);
+        write_edit(&mut node, trial_edit(2, 61_000), 1000);
+        write_edit(&mut node, trial_edit(3, 91_000), 2000);
+        let _ = node.end_trials(time_at_ms(61_000));
+        assert_eq!(current_value(&node), Some(json!(3)));
         let removal = Edit { remove: true, until_ms: Some(95_000), ..Edit::default() };
-        write(&mut node, removal, 62_000);
-        assert!(!node.document(&path()).unwrap().exists());
-        let _ = node.end_trials(now(95_000));
-        assert_eq!(value(&node), Some(json!(1)));
+        write_edit(&mut node, removal, 62_000);
+        assert!(!node.document(&test_path()).unwrap().exists());
+        let _ = node.end_trials(time_at_ms(95_000));
+        assert_eq!(current_value(&node), Some(json!(1)));
         // A field that a trial created is unset again.
-        let new = Edit { until_ms: Some(99_000), ..set(1, 7) };
-        write(&mut node, new, 96_000);
-        assert!(node.document(&path()).unwrap().value("b").is_some());
-        let _ = node.end_trials(now(99_000));
-        let document = node.document(&path()).unwrap();
+        let new = Edit { until_ms: Some(99_000), ..set_field_edit(1, 7) };
+        write_edit(&mut node, new, 96_000);
+        assert!(node.document(&test_path()).unwrap().value("b").is_some());
+        let _ = node.end_trials(time_at_ms(99_000));
+        let document = node.document(&test_path()).unwrap();
         let fields: BTreeSet<_> = document.fields().map(|(field, ..)| field.clone()).collect();
-        assert_eq!(fields, [field(0)].into());
+        assert_eq!(fields, [test_field(0)].into());
     }
 
     /// A write that is concurrent with a trial (a change that reverts unless confirmed) conflicts
     /// with it at first, and wins once the trial expires.
     #[test]
     fn expired_trial_causes_no_conflict() {
-        let (mut a, mut b) = (replica(0), replica(1));
-        let first = write(&mut a, set(0, 1), 1000);
-        let _ = b.merge(first, false, now(1000));
-        let other = write(&mut b, set(0, 5), 2000);
-        let trial = write(&mut a, trial_edit(2, 61_000), 3000);
-        let _ = a.merge(other, false, now(3000));
-        let _ = b.merge(trial, false, now(3000));
-        assert_eq!((value(&a), a.conflicts().count()), (Some(json!(2)), 1));
+        let (mut a, mut b) = (new_replica(0), new_replica(1));
+        let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
+        let _ = b.merge(first, false, time_at_ms(1000));
+        let other = write_edit(&mut b, set_field_edit(0, 5), 2000);
+        let trial = write_edit(&mut a, trial_edit(2, 61_000), 3000);
+        let _ = a.merge(other, false, time_at_ms(3000));
+        let _ = b.merge(trial, false, time_at_ms(3000));
+        assert_eq!((current_value(&a), a.conflicts().count()), (Some(json!(2)), 1));
         for node in [&mut a, &mut b] {
-            let _ = node.end_trials(now(61_000));
-            assert_eq!((value(node), node.conflicts().count()), (Some(json!(5)), 0));
+            let _ = node.end_trials(time_at_ms(61_000));
+            assert_eq!((current_value(node), node.conflicts().count()), (Some(json!(5)), 0));
         }
     }
 
@@ -200,59 +219,60 @@ mod tests {
     /// as live and not as a tombstone.
     #[test]
     fn trial_fallback_value_survives_compaction() {
-        let mut node = replica(0);
-        write(&mut node, set(0, 1), 1000);
-        write(&mut node, set(1, 1), 1000);
-        let gone = Edit { unset: [field(0)].into(), until_ms: Some(61_000), ..Edit::default() };
-        let trial = write(&mut node, gone, 1000);
-        assert_eq!(value(&node), None);
+        let mut node = new_replica(0);
+        write_edit(&mut node, set_field_edit(0, 1), 1000);
+        write_edit(&mut node, set_field_edit(1, 1), 1000);
+        let gone =
+            Edit { unset: [test_field(0)].into(), until_ms: Some(61_000), ..Edit::default() };
+        let trial = write_edit(&mut node, gone, 1000);
+        assert_eq!(current_value(&node), None);
         let outputs = node.compact();
         node.committed(&outputs.commit);
-        assert!(node.document(&path()).unwrap().sizes().live >= trial.size_bytes());
-        let _ = node.end_trials(now(61_000));
-        assert_eq!(value(&node), Some(json!(1)));
+        assert!(node.document(&test_path()).unwrap().sizes().live >= trial.size_bytes());
+        let _ = node.end_trials(time_at_ms(61_000));
+        assert_eq!(current_value(&node), Some(json!(1)));
     }
 
     /// A second trial overwrites both the first trial and a permanent write that conflicts with it.
     /// On expiry, the field must revert to the permanent write.
     #[test]
     fn trial_on_a_conflict_reverts_to_the_permanent_write() {
-        let (mut a, mut b) = (replica(0), replica(1));
-        let first = write(&mut a, set(0, 1), 1000);
-        let _ = b.merge(first, false, now(1000));
-        let other = write(&mut b, set(0, 5), 2000);
-        write(&mut a, trial_edit(2, 61_000), 3000);
-        let _ = a.merge(other, false, now(3000));
-        write(&mut a, trial_edit(3, 62_000), 4000);
-        let _ = a.end_trials(now(62_000));
-        assert_eq!(value(&a), Some(json!(5)));
+        let (mut a, mut b) = (new_replica(0), new_replica(1));
+        let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
+        let _ = b.merge(first, false, time_at_ms(1000));
+        let other = write_edit(&mut b, set_field_edit(0, 5), 2000);
+        write_edit(&mut a, trial_edit(2, 61_000), 3000);
+        let _ = a.merge(other, false, time_at_ms(3000));
+        write_edit(&mut a, trial_edit(3, 62_000), 4000);
+        let _ = a.end_trials(time_at_ms(62_000));
+        assert_eq!(current_value(&a), Some(json!(5)));
     }
 
     #[test]
     fn expired_trial_does_not_resurrect_a_removed_document() {
-        let (mut a, mut b) = (replica(0), replica(1));
-        let first = write(&mut a, set(0, 1), 1000);
-        let _ = b.merge(first, false, now(1000));
-        let removal = write(&mut b, Edit { remove: true, ..Edit::default() }, 2000);
-        write(&mut a, trial_edit(2, 61_000), 3000);
-        let _ = a.merge(removal, false, now(3000));
-        let _ = a.end_trials(now(61_000));
-        assert_eq!((value(&a), a.conflicts().count()), (None, 0));
+        let (mut a, mut b) = (new_replica(0), new_replica(1));
+        let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
+        let _ = b.merge(first, false, time_at_ms(1000));
+        let removal = write_edit(&mut b, Edit { remove: true, ..Edit::default() }, 2000);
+        write_edit(&mut a, trial_edit(2, 61_000), 3000);
+        let _ = a.merge(removal, false, time_at_ms(3000));
+        let _ = a.end_trials(time_at_ms(61_000));
+        assert_eq!((current_value(&a), a.conflicts().count()), (None, 0));
         assert!(a.usage().settings.live > 0);
-        write(&mut a, Edit { remove: true, ..Edit::default() }, 62_000);
+        write_edit(&mut a, Edit { remove: true, ..Edit::default() }, 62_000);
         assert_eq!(a.usage().settings.live, 0);
     }
 
     #[test]
     fn invalid_trial_is_rejected() {
-        let key = key(0);
-        let mut node = replica(0);
-        let honest = write(&mut node, trial_edit(2, 61_000), 1000);
+        let key = node_key(0);
+        let mut node = new_replica(0);
+        let honest = write_edit(&mut node, trial_edit(2, 61_000), 1000);
         let lasts = |until_ms| Box::new(PendingConfirm { until_ms, before: SmallMap::default() });
         let mut long = (*honest).clone();
         long.trial = Some(lasts(u64::MAX));
         let mut beyond = (*honest).clone();
-        let before = [(field(1), json!(1))].into_iter().collect();
+        let before = [(test_field(1), json!(1))].into_iter().collect();
         beyond.trial = Some(Box::new(PendingConfirm { until_ms: 61_000, before }));
         for change in [long, beyond] {
             assert!(SignedChange::verify(SignedChange::sign(change, &key).bytes()).is_err());
@@ -263,32 +283,33 @@ mod tests {
     /// attribute the value to that node.
     #[test]
     fn restored_value_is_attributed_to_its_original_writer() {
-        let (mut good, mut bad) = (replica(0), replica(1));
-        let first = write(&mut good, set(0, 1), 1000);
-        let _ = bad.merge(first, false, now(1000));
-        let malicious = write(&mut bad, set(0, 6), 2000);
-        let _ = good.merge(malicious.clone(), false, now(2000));
-        write(&mut good, trial_edit(7, 61_000), 3000);
-        let _ = good.end_trials(now(61_000));
-        assert_eq!(value(&good), Some(json!(6)));
-        let undoing = good.document(&path()).unwrap().undo_plan(|dot| *dot == malicious.dot);
-        assert_eq!(undoing.set, [(field(0), json!(1))].into());
+        let (mut good, mut bad) = (new_replica(0), new_replica(1));
+        let first = write_edit(&mut good, set_field_edit(0, 1), 1000);
+        let _ = bad.merge(first, false, time_at_ms(1000));
+        let malicious = write_edit(&mut bad, set_field_edit(0, 6), 2000);
+        let _ = good.merge(malicious.clone(), false, time_at_ms(2000));
+        write_edit(&mut good, trial_edit(7, 61_000), 3000);
+        let _ = good.end_trials(time_at_ms(61_000));
+        assert_eq!(current_value(&good), Some(json!(6)));
+        let undoing = good.document(&test_path()).unwrap().undo_plan(|dot| *dot == malicious.dot);
+        assert_eq!(undoing.set, [(test_field(0), json!(1))].into());
     }
 
     /// GC must not drop a removal while a concurrent trial still holds a fallback value that the
     /// removal hides.
     #[test]
     fn removal_concurrent_with_expired_trial_is_kept() {
-        let (mut a, mut b) = (replica(0), replica(1));
-        let first = write(&mut a, set(0, 1), 1000);
-        let _ = b.merge(first, false, now(1000));
-        let removal = write(&mut b, Edit { remove: true, ..Edit::default() }, 2000);
-        let gone = Edit { unset: [field(0)].into(), until_ms: Some(61_000), ..Edit::default() };
-        write(&mut a, gone, 3000);
-        let _ = a.merge(removal.clone(), false, now(3000));
-        let _ = a.end_trials(now(61_000));
-        assert_eq!(value(&a), None);
-        let markers = a.document(&path()).unwrap().tombstone_view();
+        let (mut a, mut b) = (new_replica(0), new_replica(1));
+        let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
+        let _ = b.merge(first, false, time_at_ms(1000));
+        let removal = write_edit(&mut b, Edit { remove: true, ..Edit::default() }, 2000);
+        let gone =
+            Edit { unset: [test_field(0)].into(), until_ms: Some(61_000), ..Edit::default() };
+        write_edit(&mut a, gone, 3000);
+        let _ = a.merge(removal.clone(), false, time_at_ms(3000));
+        let _ = a.end_trials(time_at_ms(61_000));
+        assert_eq!(current_value(&a), None);
+        let markers = a.document(&test_path()).unwrap().tombstone_view();
         assert!(!markers.can_drop(&removal, &|_| true));
     }
 }

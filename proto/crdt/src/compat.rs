@@ -32,9 +32,9 @@ impl AuditScope {
         &self,
         replica: &Replica,
         below: Option<&Path>,
-        others: usize,
+        reserved_changes: usize,
     ) -> Vec<(Path, Edit)> {
-        self.undo_edits(replica, below, others)
+        self.undo_edits(replica, below, reserved_changes)
     }
 
     #[deprecated = "renamed to `contains`"]
@@ -91,8 +91,8 @@ impl Document {
 #[doc(hidden)]
 impl GcAck {
     #[deprecated = "renamed to `is_valid_for`"]
-    pub fn is_of(&self, member: &NodeId, cut: &GcProposal) -> bool {
-        self.is_valid_for(member, cut)
+    pub fn is_of(&self, member: &NodeId, proposal: &GcProposal) -> bool {
+        self.is_valid_for(member, proposal)
     }
 }
 
@@ -128,8 +128,8 @@ impl GcWatermark {
 
     #[deprecated = "renamed to `with_round`"]
     #[must_use]
-    pub fn with(&self, agreed: &GcCertificate) -> Self {
-        self.with_round(agreed)
+    pub fn with(&self, certificate: &GcCertificate) -> Self {
+        self.with_round(certificate)
     }
 }
 
@@ -152,13 +152,13 @@ impl QuotaUsage {
 #[doc(hidden)]
 impl Replica {
     #[deprecated = "renamed to `apply_gc`"]
-    pub fn add(&mut self, agreed: &GcCertificate) -> Option<Outputs> {
-        self.apply_gc(agreed)
+    pub fn add(&mut self, certificate: &GcCertificate) -> Option<Outputs> {
+        self.apply_gc(certificate)
     }
 
     #[deprecated = "renamed to `ack_gc`"]
-    pub fn agree(&mut self, cut: &GcProposal) -> Result<GcAck, GcRejection> {
-        self.ack_gc(cut)
+    pub fn agree(&mut self, proposal: &GcProposal) -> Result<GcAck, GcRejection> {
+        self.ack_gc(proposal)
     }
 
     #[deprecated = "renamed to `gc_round_count`"]
@@ -182,8 +182,8 @@ impl Replica {
     }
 
     #[deprecated = "renamed to `has_lost_acked_changes`"]
-    pub fn has_lost(&self, agreed: &GcCertificate) -> bool {
-        self.has_lost_acked_changes(agreed)
+    pub fn has_lost(&self, certificate: &GcCertificate) -> bool {
+        self.has_lost_acked_changes(certificate)
     }
 
     #[deprecated = "renamed to `snapshot`"]
@@ -210,18 +210,18 @@ impl Replica {
     pub fn proposal(
         &self,
         members: &Membership,
-        before: &VersionVector,
-        writing: &BTreeSet<Writer>,
-        all: bool,
+        earlier_vector: &VersionVector,
+        active_writers: &BTreeSet<Writer>,
+        ignore_retention: bool,
         now: Now,
     ) -> Option<GcProposal> {
-        self.propose_gc(members, before, writing, all, now)
+        self.propose_gc(members, earlier_vector, active_writers, ignore_retention, now)
     }
 
     #[deprecated = "renamed to `resync_from`"]
     #[must_use]
-    pub fn returned(&self, theirs: ReplicaSnapshot, now: Now) -> Resync {
-        self.resync_from(theirs, now)
+    pub fn returned(&self, snapshot: ReplicaSnapshot, now: Now) -> Resync {
+        self.resync_from(snapshot, now)
     }
 
     #[deprecated = "renamed to `usage`"]
@@ -256,8 +256,8 @@ impl Replica {
 
     #[deprecated = "renamed to `with_signed_heads`"]
     #[must_use]
-    pub fn with_tallies(self, tallies: impl IntoIterator<Item = SignedHead>) -> Self {
-        self.with_signed_heads(tallies)
+    pub fn with_tallies(self, heads: impl IntoIterator<Item = SignedHead>) -> Self {
+        self.with_signed_heads(heads)
     }
 }
 
@@ -314,13 +314,13 @@ impl PushBatcher {
 #[doc(hidden)]
 impl<R> WritePipeline<R> {
     #[deprecated = "renamed to `apply_gc`"]
-    pub fn add(&mut self, agreed: &GcCertificate) -> bool {
-        self.apply_gc(agreed)
+    pub fn add(&mut self, certificate: &GcCertificate) -> bool {
+        self.apply_gc(certificate)
     }
 
     #[deprecated = "renamed to `ack_gc`"]
-    pub fn agree(&mut self, cut: &GcProposal) -> Result<GcAck, GcRejection> {
-        self.ack_gc(cut)
+    pub fn agree(&mut self, proposal: &GcProposal) -> Result<GcAck, GcRejection> {
+        self.ack_gc(proposal)
     }
 
     #[deprecated = "renamed to `reply_after_commit`"]
@@ -328,10 +328,10 @@ impl<R> WritePipeline<R> {
         self.reply_after_commit(reply);
     }
 
-    #[deprecated = "renamed to `gate_read_reply`"]
+    #[deprecated = "renamed to `release_or_hold_read_reply`"]
     #[must_use]
     pub fn answer_read(&mut self, reply: R) -> Option<R> {
-        self.gate_read_reply(reply)
+        self.release_or_hold_read_reply(reply)
     }
 
     #[deprecated = "renamed to `commit_in_flight`"]
@@ -350,8 +350,8 @@ impl<R> WritePipeline<R> {
     }
 
     #[deprecated = "renamed to `request_resync`"]
-    pub fn take_over(&mut self, holdings: ReplicaSnapshot, now: Now, reply: R) {
-        self.request_resync(holdings, now, reply);
+    pub fn take_over(&mut self, snapshot: ReplicaSnapshot, now: Now, reply: R) {
+        self.request_resync(snapshot, now, reply);
     }
 
     #[deprecated = "renamed to `take_early_notifications`"]
@@ -369,9 +369,9 @@ impl<R> WritePipeline<R> {
         self.write_equivocation_evidence(incarnation, now)
     }
 
-    #[deprecated = "renamed to `drain_batch`"]
-    pub fn unbundle(&self, bundle: &mut PushBatcher, now: Duration) -> Vec<SignedChange> {
-        self.drain_batch(bundle, now)
+    #[deprecated = "renamed to `drain_push_batch`"]
+    pub fn unbundle(&self, batcher: &mut PushBatcher, now: Duration) -> Vec<SignedChange> {
+        self.drain_push_batch(batcher, now)
     }
 }
 

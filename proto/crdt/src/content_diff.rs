@@ -28,8 +28,8 @@ impl Replica {
         let mut parts = vec![0_u64; DIFF_BUCKETS];
         for (path, document) in &self.documents {
             let part = &mut parts[bucket_of(path)];
-            for (change, counts) in document.history() {
-                if counts || self.equivocators.contains_key(&change.dot.writer.node) {
+            for (change, is_in_effect) in document.history() {
+                if is_in_effect || self.equivocators.contains_key(&change.dot.writer.node) {
                     *part = part.wrapping_add(change.salted_fingerprint(salt));
                 }
             }
@@ -53,13 +53,13 @@ impl Replica {
             .map(|(at, ours)| theirs.get(at) != Some(ours))
             .collect();
         let documents = self.documents.iter().filter(|(path, _)| differs[bucket_of(path)]);
-        let kept = documents.flat_map(|(_, document)| document.history());
-        let kept = kept.filter(|(_, counts)| *counts).map(|(change, _)| change);
+        let stored = documents.flat_map(|(_, document)| document.history());
+        let stored = stored.filter(|(_, is_in_effect)| *is_in_effect).map(|(change, _)| change);
         // If any bucket differs, also send all changes of nodes that equivocated. The peer's change
         // with the same dot can be in a different document, and so in a different bucket.
         let twice = self.equivocators.keys().filter(|_| differs.contains(&true));
         let twice = twice.flat_map(|node| self.signed_by(*node));
-        let mut changes: Vec<SignedChange> = kept
+        let mut changes: Vec<SignedChange> = stored
             .chain(twice)
             .filter(|change| !self.undurable.contains(&change.dot))
             .filter(|change| is_seen(seen, &self.watermark, &change.dot))

@@ -31,7 +31,7 @@ use super::path::{Field, Path};
 use super::register::{ContextScope, LazyRegister, Register, RegisterKind, TrackedChange};
 use super::sizes::{Role, Sizes};
 use super::small_map::SmallMap;
-use super::vector::{Dot, Writer, digest};
+use super::vector::{Dot, Writer, hex_digest};
 
 pub use commit_confirm::{ActiveTrial, TrialMode};
 pub use undo::UndoPlan;
@@ -96,11 +96,11 @@ pub(super) enum Evictable {
 }
 
 impl Evictable {
-    fn of(kept: &TrackedChange) -> Option<Self> {
-        let (stamp, dot) = (kept.change.stamp(), kept.change.dot);
-        match kept.role() {
+    fn from_tracked_change(tracked: &TrackedChange) -> Option<Self> {
+        let (stamp, dot) = (tracked.change.stamp(), tracked.change.dot);
+        match tracked.storage_role() {
             Role::History => Some(Self::Whole(stamp, dot)),
-            _ => kept.can_be_abridged().then_some(Self::Part(stamp, dot)),
+            _ => tracked.can_be_abridged().then_some(Self::Part(stamp, dot)),
         }
     }
 }
@@ -126,7 +126,7 @@ pub struct Document {
     /// are not fully superseded.
     tag: u64,
     /// The fields that have a conflict.
-    contested: SmallMap<Field, ()>,
+    conflicted_fields: SmallMap<Field, ()>,
     /// Whether a register might reference changes that have not arrived yet.
     has_unresolved: bool,
     /// Whether any change to this document has ever been a trial (a change that reverts unless
@@ -146,9 +146,9 @@ impl Document {
     pub(super) fn merge(
         &mut self,
         change: SignedChange,
-        known: &dyn Fn(&Writer) -> u64,
+        seen_seq: &dyn Fn(&Writer) -> u64,
     ) -> Vec<Evictable> {
-        let (evictable, is_removal) = self.merge_without_refresh(change.clone(), known);
+        let (evictable, is_removal) = self.merge_without_refresh(change.clone(), seen_seq);
         if is_removal {
             self.refresh_all_fields();
         } else {
@@ -167,46 +167,60 @@ impl Document {
     pub(super) fn merge_without_refresh(
         &mut self,
         change: SignedChange,
-        known: &dyn Fn(&Writer) -> u64,
+        seen_seq: &dyn Fn(&Writer) -> u64,
     ) -> (Vec<Evictable>, bool) {
         let stamp = change.stamp();
         self.add_to_history(change.clone());
-        self.has_unresolved |= change.references().any(|dot| known(&dot.writer) < dot.seq);
+        self.has_unresolved |= change.references().any(|dot| seen_seq(&dot.writer) < dot.seq);
         let mut touched = vec![stamp];
         for field in change.set.keys().chain(&change.unset) {
             if merge_policy(&change.path, field) == MergePolicy::Terminal {
-                self.merge_terminal(field, &change);
-            } else if self.fields.entry(field).insert(&change, RegisterKind::Field(field)) {
-                self.acquire_sibling(stamp, Some(field));
+                self.merge_write_once_field(field, &change);
+            } else if self
+                .fields
+                .get_or_insert_default(field)
+                .insert_unless_superseded(&change, RegisterKind::Field(field))
+            {
+                self.mark_as_sibling(stamp, Some(field));
             }
         }
         for (field, seen) in &change.based_on {
             if merge_policy(&change.path, field) == MergePolicy::LastWriterWins {
                 let part = RegisterKind::Field(field);
-                let gone = self.fields.entry(field).supersede(&change, seen, part, known);
-                self.release_siblings(gone, Some(field), &mut touched);
+                let gone = self
+                    .fields
+                    .get_or_insert_default(field)
+                    .supersede_siblings(&change, seen, part, seen_seq);
+                self.unmark_siblings(gone, Some(field), &mut touched);
             }
         }
         if change.remove {
             let held = [
-                self.removals.insert(&change, RegisterKind::Removals),
-                self.tombstones.insert(&change, RegisterKind::Tombstones),
+                self.removals.insert_unless_superseded(&change, RegisterKind::Removals),
+                self.tombstones.insert_unless_superseded(&change, RegisterKind::Tombstones),
             ];
-            held.into_iter().filter(|held| *held).for_each(|_| self.acquire_sibling(stamp, None));
+            held.into_iter().filter(|held| *held).for_each(|_| self.mark_as_sibling(stamp, None));
             let over = change.takes_over.as_ref().unwrap_or(&change.removals_seen);
-            let gone = self.tombstones.supersede(&change, over, RegisterKind::Tombstones, known);
-            self.release_siblings(gone, None, &mut touched);
+            let gone = self.tombstones.supersede_siblings(
+                &change,
+                over,
+                RegisterKind::Tombstones,
+                seen_seq,
+            );
+            self.unmark_siblings(gone, None, &mut touched);
         }
         let gone = match &change.removals_seen[..] {
             [] => Vec::new(),
-            seen => self.removals.supersede(&change, seen, RegisterKind::Removals, known),
+            seen => {
+                self.removals.supersede_siblings(&change, seen, RegisterKind::Removals, seen_seq)
+            }
         };
         let is_removal = change.remove || !gone.is_empty();
-        self.release_siblings(gone, None, &mut touched);
+        self.unmark_siblings(gone, None, &mut touched);
         touched.sort_unstable();
         touched.dedup();
-        let kept = touched.iter().filter_map(|stamp| self.history.get(stamp));
-        (kept.filter_map(Evictable::of).collect(), is_removal)
+        let tracked = touched.iter().filter_map(|stamp| self.history.get(stamp));
+        (tracked.filter_map(Evictable::from_tracked_change).collect(), is_removal)
     }
 
     /// Returns whether a change references others that have not arrived.
@@ -223,7 +237,7 @@ impl Document {
 
     /// Resolves the causal references that were waiting for missing changes. `known` returns the
     /// sequence number up to which all of a writer's changes have arrived.
-    pub(super) fn resolve_references(&mut self, known: &dyn Fn(&Writer) -> u64) {
+    pub(super) fn resolve_references(&mut self, seen_seq: &dyn Fn(&Writer) -> u64) {
         if !mem::take(&mut self.has_unresolved) {
             return;
         }
@@ -233,7 +247,7 @@ impl Document {
             .filter(|register| register.has_unresolved_references())
             .map(|register| &mut **register);
         for register in fields.chain(removals) {
-            register.resolve_references(known);
+            register.resolve_references(seen_seq);
             self.has_unresolved |= register.has_unresolved_references();
         }
     }
@@ -246,8 +260,10 @@ impl Document {
 
     /// Recomputes a field's cached size and conflict state.
     fn refresh_field(&mut self, field: &Field) {
-        let is_contested =
-            self.fields.get(field).is_some_and(|register| self.conflict(field, register).is_some());
+        let is_contested = self
+            .fields
+            .get(field)
+            .is_some_and(|register| self.field_conflict(field, register).is_some());
         let bytes =
             self.value_and_change(field).map_or(0, |(value, _)| field_json_bytes(field, value));
         let Some(register) = self.fields.get_mut(field) else { return };
@@ -255,9 +271,9 @@ impl Document {
         self.live_fields = self.live_fields + u32::from(bytes > 0) - u32::from(before > 0);
         self.live_json_bytes = self.live_json_bytes + bytes as usize - before as usize;
         if is_contested {
-            self.contested.insert(field.clone(), ());
+            self.conflicted_fields.insert(field.clone(), ());
         } else {
-            self.contested.remove(field);
+            self.conflicted_fields.remove(field);
         }
     }
 
@@ -271,9 +287,11 @@ impl Document {
         change.omitted_fields().all(seen)
     }
 
-    fn merge_terminal(&mut self, field: &Field, change: &SignedChange) {
-        if change.set.contains_key(field) && self.fields.entry(field).insert_terminal(change) {
-            self.acquire_sibling(change.stamp(), Some(field));
+    fn merge_write_once_field(&mut self, field: &Field, change: &SignedChange) {
+        if change.set.contains_key(field)
+            && self.fields.get_or_insert_default(field).insert_terminal(change)
+        {
+            self.mark_as_sibling(change.stamp(), Some(field));
         }
     }
 
@@ -281,45 +299,45 @@ impl Document {
     /// current value.
     fn add_to_history(&mut self, change: SignedChange) {
         self.has_trials |= change.trial.is_some();
-        let (stamp, kept) = (change.stamp(), TrackedChange::new(change));
-        self.sizes += kept.sizes();
-        self.history.insert(stamp, kept);
+        let (stamp, tracked) = (change.stamp(), TrackedChange::new(change));
+        self.sizes += tracked.sizes();
+        self.history.insert(stamp, tracked);
         self.superseded.insert(stamp, ());
     }
 
     /// Records that a change became a sibling of `field`, or of a removal register if `field` is
     /// `None`.
-    fn acquire_sibling(&mut self, stamp: Stamp, field: Option<&Field>) {
-        self.update_entry(stamp, |kept| kept.acquire(field));
+    fn mark_as_sibling(&mut self, stamp: Stamp, field: Option<&Field>) {
+        self.update_history_entry(stamp, |tracked| tracked.add_register_ref(field));
     }
 
     /// Records that these changes are no longer siblings of `field`, or of a removal register if
     /// `field` is `None`.
-    fn release_siblings(
+    fn unmark_siblings(
         &mut self,
-        gone: Vec<Stamp>,
+        superseded: Vec<Stamp>,
         field: Option<&Field>,
         touched: &mut Vec<Stamp>,
     ) {
-        for stamp in &gone {
-            self.update_entry(*stamp, |kept| kept.release(field));
+        for stamp in &superseded {
+            self.update_history_entry(*stamp, |tracked| tracked.remove_register_ref(field));
         }
-        touched.extend(gone);
+        touched.extend(superseded);
     }
 
-    fn update_entry(&mut self, stamp: Stamp, step: impl FnOnce(&mut TrackedChange)) {
-        let Some(kept) = self.history.get_mut(&stamp) else { return };
-        let was_needed = kept.role() != Role::History;
-        self.sizes -= kept.sizes();
-        step(kept);
-        self.sizes += kept.sizes();
-        match (was_needed, kept.role() != Role::History) {
+    fn update_history_entry(&mut self, stamp: Stamp, update: impl FnOnce(&mut TrackedChange)) {
+        let Some(tracked) = self.history.get_mut(&stamp) else { return };
+        let was_needed = tracked.storage_role() != Role::History;
+        self.sizes -= tracked.sizes();
+        update(tracked);
+        self.sizes += tracked.sizes();
+        match (was_needed, tracked.storage_role() != Role::History) {
             (false, true) => {
-                self.tag = self.tag.wrapping_add(kept.change.fingerprint());
+                self.tag = self.tag.wrapping_add(tracked.change.fingerprint());
                 self.superseded.remove(&stamp);
             }
             (true, false) => {
-                self.tag = self.tag.wrapping_sub(kept.change.fingerprint());
+                self.tag = self.tag.wrapping_sub(tracked.change.fingerprint());
                 self.superseded.insert(stamp, ());
             }
             _ => {}
@@ -345,7 +363,7 @@ impl Document {
             }
         }
         let freed = |(stamp, fields): (&Stamp, &Vec<_>)| {
-            self.history.get(stamp).map_or(0, |kept| kept.bytes_freed_by_overwriting(fields))
+            self.history.get(stamp).map_or(0, |tracked| tracked.bytes_freed_by_overwriting(fields))
         };
         gone.iter().map(freed).sum()
     }
@@ -368,13 +386,15 @@ impl Document {
     }
 
     /// Evicts a fully superseded change. Returns `false` if there is no such change.
-    pub(super) fn evict(&mut self, stamp: Stamp, dot: Dot) -> bool {
-        let is_it = |kept: &TrackedChange| kept.change.dot == dot && kept.role() == Role::History;
+    pub(super) fn evict_change(&mut self, stamp: Stamp, dot: Dot) -> bool {
+        let is_it = |tracked: &TrackedChange| {
+            tracked.change.dot == dot && tracked.storage_role() == Role::History
+        };
         if !self.history.get(&stamp).is_some_and(is_it) {
             return false;
         }
-        if let Some(kept) = self.history.remove(&stamp) {
-            self.sizes -= kept.sizes();
+        if let Some(tracked) = self.history.remove(&stamp) {
+            self.sizes -= tracked.sizes();
             self.superseded.remove(&stamp);
         }
         true
@@ -382,16 +402,20 @@ impl Document {
 
     /// Drops the superseded values from a partly superseded change. Returns the abridged change if
     /// any value was dropped.
-    pub(super) fn abridge(&mut self, stamp: Stamp, dot: Dot) -> Option<SignedChange> {
-        let kept = self.history.get(&stamp)?;
-        if kept.change.dot != dot || !kept.can_be_abridged() {
+    pub(super) fn drop_superseded_values(
+        &mut self,
+        stamp: Stamp,
+        dot: Dot,
+    ) -> Option<SignedChange> {
+        let tracked = self.history.get(&stamp)?;
+        if tracked.change.dot != dot || !tracked.can_be_abridged() {
             return None;
         }
         let is_needed =
             |field| self.fields.get(field).is_some_and(|register| register.has_sibling(&dot));
-        let idle = kept.change.set.keys().filter(|field| !is_needed(*field)).cloned().collect();
-        let abridged = kept.change.without_values(&idle);
-        self.update_entry(stamp, |kept| kept.abridge(abridged.clone()));
+        let idle = tracked.change.set.keys().filter(|field| !is_needed(*field)).cloned().collect();
+        let abridged = tracked.change.without_values(&idle);
+        self.update_history_entry(stamp, |tracked| tracked.replace_with_abridged(abridged.clone()));
         for field in abridged.touched_fields() {
             let register = self.fields.get_mut(field);
             register.into_iter().for_each(|register| register.replace_with_abridged(&abridged));
@@ -479,7 +503,7 @@ impl Document {
                 .get_key_value(field)
                 .is_some_and(|(field, _)| is_terminal(&change.path, field))
         };
-        self.siblings(QUOTED_FIELD).filter_map(SignedChange::quoted).filter(sets)
+        self.siblings(QUOTED_FIELD).filter_map(SignedChange::quoted_change).filter(sets)
     }
 
     /// Returns whether the document has any live field.
@@ -506,12 +530,12 @@ impl Document {
 
     /// Rebuilds the document without the change `dot`. `known` returns the sequence number up to
     /// which all of a writer's changes have arrived.
-    pub(super) fn without_change(&self, dot: &Dot, known: &dyn Fn(&Writer) -> u64) -> Self {
+    pub(super) fn without_change(&self, dot: &Dot, seen_seq: &dyn Fn(&Writer) -> u64) -> Self {
         let mut document = Self::default();
-        for kept in self.history.values().filter(|kept| kept.change.dot != *dot) {
-            document.merge_without_refresh(kept.change.clone(), &|_| 0);
+        for tracked in self.history.values().filter(|tracked| tracked.change.dot != *dot) {
+            document.merge_without_refresh(tracked.change.clone(), &|_| 0);
         }
-        document.resolve_references(known);
+        document.resolve_references(seen_seq);
         document.refresh_all_fields();
         document.copy_trial_expiry(self);
         document
@@ -519,7 +543,7 @@ impl Document {
 
     /// Returns all history that can be evicted.
     pub(super) fn evictable_history(&self) -> Vec<Evictable> {
-        self.history.values().filter_map(Evictable::of).collect()
+        self.history.values().filter_map(Evictable::from_tracked_change).collect()
     }
 
     /// Returns the fingerprint on which the [`tag`](Self::tag) is based.
@@ -532,7 +556,7 @@ impl Document {
     /// document has changed since.
     pub fn tag(&self) -> String {
         let ended = if self.has_trials { self.expired_trials_fingerprint() } else { 0 };
-        digest(&self.tag.wrapping_add(ended))
+        hex_digest(&self.tag.wrapping_add(ended))
     }
 
     /// Returns the stamp of the [`latest`](Self::latest) change.
@@ -543,9 +567,9 @@ impl Document {
     /// Returns the newest change that is not fully superseded, or the newest of all if there is
     /// none.
     pub fn latest(&self) -> Option<&SignedChange> {
-        let mut kept = self.history.values().rev();
-        let held = kept.find(|kept| kept.role() != Role::History);
-        held.or_else(|| self.history.values().next_back()).map(|kept| &kept.change)
+        let mut tracked = self.history.values().rev();
+        let held = tracked.find(|tracked| tracked.storage_role() != Role::History);
+        held.or_else(|| self.history.values().next_back()).map(|tracked| &tracked.change)
     }
 
     /// Returns the newest stamp of all stored changes.
@@ -556,7 +580,9 @@ impl Document {
     /// Returns the stored changes, oldest first, each with `false` if it is fully superseded and
     /// `true` otherwise.
     pub fn history(&self) -> impl Iterator<Item = (&SignedChange, bool)> {
-        self.history.values().map(|kept| (&kept.change, kept.role() != Role::History))
+        self.history
+            .values()
+            .map(|tracked| (&tracked.change, tracked.storage_role() != Role::History))
     }
 
     /// Returns the causal context for a write to `fields`: for each field, the dots of the changes
@@ -564,11 +590,11 @@ impl Document {
     pub(super) fn causal_context<'a>(
         &self,
         fields: impl Iterator<Item = &'a Field>,
-        known: &dyn Fn(&Writer) -> u64,
-        extent: ContextScope,
+        seen_seq: &dyn Fn(&Writer) -> u64,
+        scope: ContextScope,
     ) -> SmallMap<Field, Box<[Dot]>> {
         let held = fields.filter_map(|field| {
-            let dots = self.fields.get(field)?.causal_context(known, extent);
+            let dots = self.fields.get(field)?.causal_context(seen_seq, scope);
             (!dots.is_empty()).then(|| (field.clone(), dots))
         });
         held.collect()
@@ -580,8 +606,8 @@ impl Document {
     /// With a reduced scope, returns only fields that have a value or can get one back, up to
     /// [`REMOVAL_FIELDS_MAX`]. The removal is newer and so hides the unlisted fields too, but is
     /// reported as conflicting with them.
-    pub(super) fn touched_fields(&self, extent: ContextScope) -> impl Iterator<Item = &Field> {
-        let is_all = extent == ContextScope::All;
+    pub(super) fn touched_fields(&self, scope: ContextScope) -> impl Iterator<Item = &Field> {
+        let is_all = scope == ContextScope::All;
         let sets = move |field: &Field, register: &Register| {
             is_all || register.siblings().iter().any(|change| change.sets_or_restores(field))
         };
@@ -592,20 +618,20 @@ impl Document {
     /// Returns the removals that a write must reference as seen.
     pub(super) fn removals_seen(
         &self,
-        known: &dyn Fn(&Writer) -> u64,
-        extent: ContextScope,
+        seen_seq: &dyn Fn(&Writer) -> u64,
+        scope: ContextScope,
     ) -> Box<[Dot]> {
-        self.removals.causal_context(known, extent)
+        self.removals.causal_context(seen_seq, scope)
     }
 
     /// Returns the dots of the earlier removals that a new removal replaces. These are the removals
     /// merged into this document, plus any that they had replaced.
     pub(super) fn removals_to_replace(
         &self,
-        known: &dyn Fn(&Writer) -> u64,
-        extent: ContextScope,
+        seen_seq: &dyn Fn(&Writer) -> u64,
+        scope: ContextScope,
     ) -> Box<[Dot]> {
-        self.tombstones.causal_context(known, extent)
+        self.tombstones.causal_context(seen_seq, scope)
     }
 
     /// Returns whether writing `value` to `field` would neither change it nor resolve a conflict.
@@ -635,16 +661,17 @@ impl Document {
 
     /// Returns the fields that have concurrent writes with different values.
     pub fn conflicts(&self) -> Vec<Conflict> {
-        let registers = self.contested.keys().filter_map(|field| self.fields.get_key_value(field));
-        registers.filter_map(|(field, register)| self.conflict(field, register)).collect()
+        let registers =
+            self.conflicted_fields.keys().filter_map(|field| self.fields.get_key_value(field));
+        registers.filter_map(|(field, register)| self.field_conflict(field, register)).collect()
     }
 
     /// Returns whether any field has a conflict.
     pub(super) fn has_conflicts(&self) -> bool {
-        !self.contested.is_empty()
+        !self.conflicted_fields.is_empty()
     }
 
-    fn conflict(&self, field: &Field, register: &Register) -> Option<Conflict> {
+    fn field_conflict(&self, field: &Field, register: &Register) -> Option<Conflict> {
         let (siblings, removals) = (register.siblings(), self.removals.siblings());
         let latest = siblings.last()?;
         if merge_policy(&latest.path, field) == MergePolicy::Terminal {
@@ -660,7 +687,7 @@ impl Document {
         };
         let removal = |change: &SignedChange| ConflictSide { value: None, change: change.clone() };
         let winner = match self.winning_change(field, register) {
-            Some(speaker) => side(speaker),
+            Some(winning) => side(winning),
             // No write wins, because a concurrent removal of the document hides them all.
             None => removal(hidden?),
         };
@@ -691,7 +718,7 @@ impl Document {
         now_ms: u64,
         trials: TrialMode,
     ) -> (BTreeMap<Field, Value>, BTreeSet<&Field>) {
-        let changes = || self.history.values().map(|kept| &kept.change);
+        let changes = || self.history.values().map(|tracked| &tracked.change);
         let (past, later): (Vec<_>, Vec<_>) =
             changes().partition(|change| change.at.wall_ms() <= at_ms);
         let mut past_state = Self::default();
@@ -712,7 +739,8 @@ impl Document {
         past: &[&'d SignedChange],
         later: &[&'d SignedChange],
     ) -> BTreeSet<&'d Field> {
-        let known: BTreeSet<Dot> = self.history.values().map(|kept| kept.change.dot).collect();
+        let stored_dots: BTreeSet<Dot> =
+            self.history.values().map(|tracked| tracked.change.dot).collect();
         let mut unknown = BTreeSet::new();
         for change in past {
             if change.remove {
@@ -727,7 +755,7 @@ impl Document {
         // time.
         let is_accounted_for = |field: &Field, dot: &Dot| {
             let mut seen = past.iter().filter_map(|change| change.based_on.get(field)).flatten();
-            known.contains(dot) || seen.any(|seen| seen.covers(dot))
+            stored_dots.contains(dot) || seen.any(|seen| seen.covers(dot))
         };
         let seen = later.iter().flat_map(|change| &change.based_on);
         let lost =
@@ -752,14 +780,14 @@ impl Document {
 
     /// Returns the change whose stamp is displayed as `stamp_text`.
     fn find_by_stamp(&self, stamp_text: &str) -> Option<&SignedChange> {
-        let kept = self.history.iter().find(|(stamp, _)| stamp.to_string() == stamp_text);
-        kept.map(|(_, kept)| &kept.change)
+        let tracked = self.history.iter().find(|(stamp, _)| stamp.to_string() == stamp_text);
+        tracked.map(|(_, tracked)| &tracked.change)
     }
 
     /// Splits the history into the changes up to and including `until`, and those after it. Causal
     /// order comes first, and concurrent changes are ordered by stamp.
     fn split_history_at(&self, until: &SignedChange) -> (Vec<&SignedChange>, Vec<&SignedChange>) {
-        let changes = self.history.values().map(|kept| &kept.change);
+        let changes = self.history.values().map(|tracked| &tracked.change);
         changes.partition(|change| {
             let is_it = change.dot == until.dot;
             let in_time = change.stamp() <= until.stamp() && !has_seen(change, &until.dot);
@@ -770,29 +798,29 @@ impl Document {
     /// Evicts superseded changes, oldest first, always keeping the newest `keep`. A change is
     /// evicted if `forgettable` allows it, and it is older than `before_ms` or the document's
     /// changes exceed `bytes`. Returns the evicted changes.
-    pub(super) fn prune(
+    pub(super) fn prune_history(
         &mut self,
         keep: usize,
         before_ms: u64,
         bytes: usize,
-        forgettable: impl Fn(&Dot) -> bool,
+        can_evict: impl Fn(&Dot) -> bool,
     ) -> Vec<SignedChange> {
         let mut excess = self.superseded.len().saturating_sub(keep);
         let mut size = self.sizes.total();
-        let mut forgotten = Vec::new();
+        let mut evicted = Vec::new();
         for stamp in self.superseded.keys() {
-            let Some(kept) = self.history.get(stamp) else { continue };
+            let Some(tracked) = self.history.get(stamp) else { continue };
             if excess == 0 || (stamp.at.wall_ms() >= before_ms && size <= bytes) {
                 break;
             }
-            if forgettable(&kept.change.dot) {
+            if can_evict(&tracked.change.dot) {
                 excess -= 1;
-                size -= kept.sizes().total();
-                forgotten.push(kept.change.clone());
+                size -= tracked.sizes().total();
+                evicted.push(tracked.change.clone());
             }
         }
-        forgotten.retain(|change| self.evict(change.stamp(), change.dot));
-        forgotten
+        evicted.retain(|change| self.evict_change(change.stamp(), change.dot));
+        evicted
     }
 
     /// Returns the document's own copy of a field name, if any stored change touches that field.
@@ -801,44 +829,47 @@ impl Document {
     }
 
     /// Returns the number of live fields.
-    pub(super) fn count(&self) -> usize {
+    pub(super) fn live_field_count(&self) -> usize {
         self.live_fields as usize
     }
 
     /// Like [`count`](Self::count), as if an edit were applied.
-    pub(super) fn count_with(
+    pub(super) fn field_count_after_edit(
         &self,
         set: &BTreeMap<Field, Value>,
         unset: &BTreeSet<Field>,
     ) -> usize {
-        let shows = |field: &&Field| self.bytes_of(field) > 0;
+        let shows = |field: &&Field| self.live_field_bytes(field) > 0;
         let new = set.keys().filter(|field| !shows(field)).count();
         let gone = unset.iter().filter(shows).filter(|field| !set.contains_key(*field)).count();
-        self.count() + new - gone
+        self.live_field_count() + new - gone
     }
 
     /// Returns the JSON size of the live fields, including their names.
-    pub(super) fn size(&self) -> usize {
+    pub(super) fn live_json_size(&self) -> usize {
         self.live_json_bytes
     }
 
-    /// Like [`size`](Self::size), as if an edit were applied.
-    pub(super) fn size_with<'a>(
+    /// Like [`live_json_size`](Self::live_json_size), as if an edit were applied.
+    pub(super) fn json_size_after_edit<'a>(
         &self,
         set: impl Iterator<Item = (&'a Field, &'a Value)> + Clone,
         unset: impl Iterator<Item = &'a Field>,
     ) -> usize {
         let gone: BTreeSet<&Field> = set.clone().map(|(field, _)| field).chain(unset).collect();
-        let gone: usize = gone.into_iter().map(|field| self.bytes_of(field)).sum();
+        let gone: usize = gone.into_iter().map(|field| self.live_field_bytes(field)).sum();
         let new: usize = set.map(|(field, value)| field_json_bytes(field, value) as usize).sum();
-        self.size() - gone + new
+        self.live_json_size() - gone + new
     }
 
     /// Returns whether the cached counters match a full recomputation.
     #[cfg(test)]
     pub(super) fn has_consistent_counters(&self) -> bool {
         let contested = |field: &&Field| {
-            self.fields.get(*field).and_then(|register| self.conflict(field, register)).is_some()
+            self.fields
+                .get(*field)
+                .and_then(|register| self.field_conflict(field, register))
+                .is_some()
         };
         let sizes: Vec<usize> = self
             .fields()
@@ -846,7 +877,7 @@ impl Document {
             .collect();
         let live = self.history().filter(|(_, is_live)| *is_live);
         let superseded = self.history().filter(|(_, is_live)| !is_live);
-        self.contested.keys().eq(self.fields.keys().filter(contested))
+        self.conflicted_fields.keys().eq(self.fields.keys().filter(contested))
             && (self.live_fields, self.live_json_bytes) == (sizes.len() as u32, sizes.iter().sum())
             && self.superseded.keys().copied().eq(superseded.map(|(change, _)| change.stamp()))
             && self.tag
@@ -854,7 +885,7 @@ impl Document {
     }
 
     /// Returns the JSON size of a field including its name, or 0 if it is not live.
-    fn bytes_of(&self, field: &Field) -> usize {
+    fn live_field_bytes(&self, field: &Field) -> usize {
         self.fields.get(field).map_or(0, |register| register.json_bytes as usize)
     }
 }

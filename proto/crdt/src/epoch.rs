@@ -2,7 +2,7 @@
 //! generation of the cluster's encryption key.
 //!
 //! Each epoch is stored as the document `@epoch/<id>`. It has one field `key:<node id>` for each
-//! node that the key was wrapped for. `peerage_cluster::secrets` decides which nodes those are.
+//! node that the key was wrapped for. `peerage_cluster::list_exposed_secrets` decides which nodes those are.
 
 use peerage_types::id::NodeId;
 use peerage_types::sealing::{EpochId, EpochKey, SecretLocation, epoch_of};
@@ -42,7 +42,7 @@ pub fn epoch_key(replica: &Replica, id: &EpochId, epoch: &Document) -> Option<Ep
     ring.key(id, || {
         let changes: Vec<_> = epoch.history().map(|(change, _)| change).collect();
         let wraps = changes.iter().rev().filter_map(|change| change.set.get(&field)?.as_str());
-        let open = |wrap| ring.own().unwrap(replica.datacenter(), &me, id, wrap);
+        let open = |wrap| ring.own().unwrap_epoch_key(replica.datacenter(), &me, id, wrap);
         wraps.into_iter().find_map(open)
     })
 }
@@ -61,11 +61,11 @@ impl Replica {
             named.filter(|node| *node != self.node_id()).collect()
         };
         let key = epoch_key(self, &id, document).ok_or_else(|| DecryptError::NoKey(others()))?;
-        let place = SecretLocation {
+        let location = SecretLocation {
             datacenter: self.datacenter(),
             path: path.as_str(),
             field: field.as_str(),
         };
-        key.open(place, value).ok_or(DecryptError::Strange)
+        key.open(location, value).ok_or(DecryptError::Strange)
     }
 }

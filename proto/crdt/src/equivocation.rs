@@ -18,8 +18,8 @@ use super::{Dot, Edit, Outputs, Path, Replica, SignedChange, Writer, seen_up_to}
 impl Replica {
     /// Returns the hash of a change, from the stored change or from its signed head.
     pub(super) fn hash_of(&self, dot: &Dot) -> Option<ChangeHash> {
-        let tally = || self.signed_heads.get(&dot.writer).filter(|tally| tally.dot == *dot);
-        self.change(dot).map(|change| change.hash()).or_else(|| Some(tally()?.hash()))
+        let head = || self.signed_heads.get(&dot.writer).filter(|head| head.dot == *dot);
+        self.change(dot).map(|change| change.hash()).or_else(|| Some(head()?.hash()))
     }
 
     /// Marks the writer of `change` as an equivocator if the change does not fit the hash chain of
@@ -44,28 +44,30 @@ impl Replica {
     /// whichever arrived first.
     pub(super) fn resolve_equivocation(
         &mut self,
-        held: SignedChange,
+        stored: SignedChange,
         change: SignedChange,
         now: Now,
     ) -> Outputs {
-        self.equivocators.entry(held.dot.writer.node).or_insert(held.dot.seq);
+        self.equivocators.entry(stored.dot.writer.node).or_insert(stored.dot.seq);
         // The stored change may be a local one that is not signed yet.
-        self.sign();
-        self.retire_writer_on_rollback(&held);
-        let record = Path::of_member(&held.dot.writer.node);
+        self.sign_pending_changes();
+        self.retire_writer_on_rollback(&stored);
+        let record = Path::of_member(&stored.dot.writer.node);
         let proof = self.document(&record).map(|_| {
-            (record, single_field_edit(EQUIVOCATION_FIELD, held.equivocation_proof(&change)))
+            (record, single_field_edit(EQUIVOCATION_FIELD, stored.equivocation_proof(&change)))
         });
         let mut outputs = Outputs::default();
-        if change.fingerprint() < held.fingerprint() {
-            self.remove_from_log(&held.dot);
-            self.unmerge(&held);
-            self.update_indexes(&held.path);
-            outputs = self.accept(change, false, now);
-            outputs.testimony.extend(preserving_edit(&held).map(|edit| (held.path.clone(), edit)));
+        if change.fingerprint() < stored.fingerprint() {
+            self.remove_from_log(&stored.dot);
+            self.unmerge_change(&stored);
+            self.update_indexes(&stored.path);
+            outputs = self.apply_new_change(change, false, now);
+            outputs.testimony.extend(
+                edit_preserving_terminal_fields(&stored).map(|edit| (stored.path.clone(), edit)),
+            );
             // Notify watchers about the dropped change's system record too, because derived views
             // are rebuilt only on notification.
-            outputs.notify.extend(Some(held).filter(|held| held.path.is_reserved()));
+            outputs.notify.extend(Some(stored).filter(|stored| stored.path.is_reserved()));
         }
         outputs.testimony.extend(proof);
         outputs.testimony.retain(|(path, edit)| self.lacks_evidence(path, edit));
@@ -90,15 +92,15 @@ impl Replica {
     }
 
     /// Rebuilds the document of `change` as if that change had never been merged.
-    fn unmerge(&mut self, change: &SignedChange) {
+    fn unmerge_change(&mut self, change: &SignedChange) {
         let Some(document) = self.documents.remove(&change.path) else { return };
-        let floor = self.watermark.clone();
-        let known = |writer: &Writer| seen_up_to(&self.vector, &floor, writer);
-        let mut rebuilt = document.without_change(&change.dot, &known);
+        let watermark = self.watermark.clone();
+        let seen_seq = |writer: &Writer| seen_up_to(&self.vector, &watermark, writer);
+        let mut rebuilt = document.without_change(&change.dot, &seen_seq);
         if rebuilt.has_unresolved_references() {
             self.unresolved.insert(change.path.clone());
         }
-        rebuilt.trim_causal_context(&|dot| floor.covers(dot));
+        rebuilt.trim_causal_context(&|dot| watermark.covers(dot));
         let pool = if change.path.is_reserved() { &mut self.records } else { &mut self.settings };
         document.history().for_each(|(kept, _)| pool.remove_evictable(kept));
         pool.update_sizes(document.sizes(), rebuilt.sizes());
@@ -115,13 +117,13 @@ impl Replica {
 
 /// Returns an edit that preserves what a dropped change wrote to terminal fields of a member
 /// record, if it wrote any.
-fn preserving_edit(dropped: &SignedChange) -> Option<Edit> {
+fn edit_preserving_terminal_fields(dropped: &SignedChange) -> Option<Edit> {
     if dropped.is_equivocation_evidence() {
         return Some(Edit { set: dropped.set.clone().into_iter().collect(), ..Edit::default() });
     }
     let lasts = dropped.path.is_member_record()
         && dropped.set.keys().any(|field| is_terminal(&dropped.path, field));
-    lasts.then(|| single_field_edit(QUOTED_FIELD, dropped.quotation()))
+    lasts.then(|| single_field_edit(QUOTED_FIELD, dropped.to_quotation()))
 }
 
 fn single_field_edit(field: &str, value: Value) -> Edit {

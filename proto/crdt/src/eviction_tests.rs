@@ -7,40 +7,44 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::laws::{DC, actor, field, key, now, path, render_state, replica, set};
+use super::laws::{
+    DC, new_replica, node_key, render_state, set_field_edit, test_actor, test_field, test_path,
+    time_at_ms,
+};
 use super::*;
 
 /// Returns a replica that keeps no superseded changes, except those beyond its version vector.
-fn replica_without_history(n: u8) -> Replica {
+fn replica_without_history(node_index: u8) -> Replica {
     let limits = Limits {
         history_changes: 0,
         history_age: Duration::ZERO,
         history_bytes: 0,
         ..Limits::default()
     };
-    Replica::new(DC, key(n), limits)
+    Replica::new(DC, node_key(node_index), limits)
 }
 
 /// Merges changes into a node and commits them.
-fn merge_stored(node: &mut Replica, changes: &[SignedChange]) {
+fn merge_and_commit(node: &mut Replica, changes: &[SignedChange]) {
     for change in changes {
-        let outputs = node.merge(change.clone(), false, now(9000));
+        let outputs = node.merge(change.clone(), false, time_at_ms(9000));
         node.committed(&outputs.commit);
     }
 }
 
-fn write_stored(node: &mut Replica, edit: Edit, wall_ms: u64) -> SignedChange {
-    let (written, outputs) = node.write(&path(), edit, actor(), 1, now(wall_ms)).unwrap();
+fn write_and_commit(node: &mut Replica, edit: Edit, wall_ms: u64) -> SignedChange {
+    let (written, outputs) =
+        node.write(&test_path(), edit, test_actor(), 1, time_at_ms(wall_ms)).unwrap();
     node.committed(&outputs.commit);
     written.change.expect("the write says something new")
 }
 
 /// Syncs `late` from `from`, which may have evicted its history.
-fn catch_up(late: &mut Replica, from: &Replica) {
-    let (changes, seen) = from.delta(late.durable_vector());
-    merge_stored(late, &changes);
-    let outputs = late.absorb(&seen);
-    late.committed(&outputs.commit);
+fn sync_from(lagging: &mut Replica, source: &Replica) {
+    let (changes, seen) = source.delta(lagging.durable_vector());
+    merge_and_commit(lagging, &changes);
+    let outputs = lagging.absorb(&seen);
+    lagging.committed(&outputs.commit);
 }
 
 /// Three sequential writes go to one field, and a node evicts the middle one. The third write must
@@ -48,27 +52,30 @@ fn catch_up(late: &mut Replica, from: &Replica) {
 /// node itself after a restart.
 #[test]
 fn evicted_middle_write_causes_no_conflict() {
-    let both = Edit { set: [(field(0), json!(1)), (field(1), json!(1))].into(), ..Edit::default() };
-    let (mut x, mut y, mut z) = (replica(0), replica(1), replica(2));
-    let first = write_stored(&mut x, both, 1000);
-    merge_stored(&mut y, std::slice::from_ref(&first));
-    let second = write_stored(&mut y, set(0, 2), 2000);
-    merge_stored(&mut z, &[first.clone(), second.clone()]);
-    let third = write_stored(&mut z, set(0, 3), 3000);
+    let both = Edit {
+        set: [(test_field(0), json!(1)), (test_field(1), json!(1))].into(),
+        ..Edit::default()
+    };
+    let (mut x, mut y, mut z) = (new_replica(0), new_replica(1), new_replica(2));
+    let first = write_and_commit(&mut x, both, 1000);
+    merge_and_commit(&mut y, std::slice::from_ref(&first));
+    let second = write_and_commit(&mut y, set_field_edit(0, 2), 2000);
+    merge_and_commit(&mut z, &[first.clone(), second.clone()]);
+    let third = write_and_commit(&mut z, set_field_edit(0, 3), 3000);
     let (mut whole, mut late) = (replica_without_history(3), replica_without_history(4));
-    merge_stored(&mut whole, &[first.clone(), second.clone(), third]);
+    merge_and_commit(&mut whole, &[first.clone(), second.clone(), third]);
     assert!(whole.change(&second.dot).is_none(), "the second is forgotten");
-    merge_stored(&mut late, &[first]);
-    catch_up(&mut late, &whole);
+    merge_and_commit(&mut late, &[first]);
+    sync_from(&mut late, &whole);
     let (kept, seen) = whole.delta(&VersionVector::default());
     let again = Replica::load(
         DC,
-        key(3),
+        node_key(3),
         Limits::default(),
         kept,
         seen.vector,
         GcWatermark::default(),
-        now(9000),
+        time_at_ms(9000),
     );
     for node in [&whole, &late, &again] {
         assert_eq!(node.conflicts().count(), 0);
@@ -81,17 +88,17 @@ fn evicted_middle_write_causes_no_conflict() {
 #[test]
 fn evicted_removal_causes_no_conflict() {
     let remove = || Edit { remove: true, ..Edit::default() };
-    let (mut x, mut y, mut z) = (replica(0), replica(1), replica(2));
-    let first = write_stored(&mut x, set(0, 1), 1000);
-    merge_stored(&mut y, std::slice::from_ref(&first));
-    let removal = write_stored(&mut y, remove(), 2000);
-    let other = write_stored(&mut z, set(1, 1), 2500);
-    let other_removal = write_stored(&mut z, remove(), 3000);
+    let (mut x, mut y, mut z) = (new_replica(0), new_replica(1), new_replica(2));
+    let first = write_and_commit(&mut x, set_field_edit(0, 1), 1000);
+    merge_and_commit(&mut y, std::slice::from_ref(&first));
+    let removal = write_and_commit(&mut y, remove(), 2000);
+    let other = write_and_commit(&mut z, set_field_edit(1, 1), 2500);
+    let other_removal = write_and_commit(&mut z, remove(), 3000);
     let (mut whole, mut late) = (replica_without_history(3), replica_without_history(4));
-    merge_stored(&mut whole, &[first.clone(), removal, other, other_removal]);
-    let _ = write_stored(&mut whole, set(2, 1), 4000);
-    merge_stored(&mut late, &[first]);
-    catch_up(&mut late, &whole);
+    merge_and_commit(&mut whole, &[first.clone(), removal, other, other_removal]);
+    let _ = write_and_commit(&mut whole, set_field_edit(2, 1), 4000);
+    merge_and_commit(&mut late, &[first]);
+    sync_from(&mut late, &whole);
     assert_eq!(render_state(&late), render_state(&whole));
     assert_eq!(late.conflicts().count(), 0);
 }
@@ -102,17 +109,17 @@ fn evicted_removal_causes_no_conflict() {
 #[test]
 fn removal_does_not_replace_an_unreceived_removal() {
     let remove = || Edit { remove: true, ..Edit::default() };
-    let (mut x, mut y) = (replica(0), replica(1));
-    let first = write_stored(&mut x, set(0, 1), 1000);
-    let removal = write_stored(&mut x, remove(), 2000);
-    let after = write_stored(&mut x, set(1, 1), 3000);
-    let other = write_stored(&mut y, set(0, 2), 4000);
-    merge_stored(&mut y, std::slice::from_ref(&after));
-    let again = write_stored(&mut y, remove(), 5000);
+    let (mut x, mut y) = (new_replica(0), new_replica(1));
+    let first = write_and_commit(&mut x, set_field_edit(0, 1), 1000);
+    let removal = write_and_commit(&mut x, remove(), 2000);
+    let after = write_and_commit(&mut x, set_field_edit(1, 1), 3000);
+    let other = write_and_commit(&mut y, set_field_edit(0, 2), 4000);
+    merge_and_commit(&mut y, std::slice::from_ref(&after));
+    let again = write_and_commit(&mut y, remove(), 5000);
     let (mut whole, mut late) = (replica_without_history(3), replica_without_history(4));
-    merge_stored(&mut whole, &[first.clone(), removal, after, other, again]);
-    merge_stored(&mut late, &[first]);
-    catch_up(&mut late, &whole);
+    merge_and_commit(&mut whole, &[first.clone(), removal, after, other, again]);
+    merge_and_commit(&mut late, &[first]);
+    sync_from(&mut late, &whole);
     assert_eq!(render_state(&late), render_state(&whole));
     assert_eq!(late.conflicts().count(), 0);
 }
@@ -123,8 +130,9 @@ fn removal_does_not_replace_an_unreceived_removal() {
 #[test]
 fn change_is_synced_until_its_successor_is_durable() {
     let mut node = replica_without_history(0);
-    let first = write_stored(&mut node, set(0, 1), 1000);
-    let (_, outputs) = node.write(&path(), set(0, 2), actor(), 1, now(2000)).unwrap();
+    let first = write_and_commit(&mut node, set_field_edit(0, 1), 1000);
+    let (_, outputs) =
+        node.write(&test_path(), set_field_edit(0, 2), test_actor(), 1, time_at_ms(2000)).unwrap();
     let dots = |node: &Replica| -> Vec<Dot> {
         node.delta(&VersionVector::default()).0.iter().map(|change| change.dot).collect()
     };
@@ -140,14 +148,14 @@ fn change_is_synced_until_its_successor_is_durable() {
 /// without it.
 #[test]
 fn change_after_a_gap_affects_the_digest() {
-    let mut lost = replica(0);
-    let _ = write_stored(&mut lost, set(0, 1), 1000);
-    let second = write_stored(&mut lost, set(1, 1), 2000);
-    let (mut has, mut lacks) = (replica(1), replica(2));
-    merge_stored(&mut has, &[second]);
+    let mut lost = new_replica(0);
+    let _ = write_and_commit(&mut lost, set_field_edit(0, 1), 1000);
+    let second = write_and_commit(&mut lost, set_field_edit(1, 1), 2000);
+    let (mut has, mut lacks) = (new_replica(1), new_replica(2));
+    merge_and_commit(&mut has, &[second]);
     assert_eq!(has.durable_vector(), lacks.durable_vector());
     assert_ne!(has.digest(), lacks.digest());
-    catch_up(&mut lacks, &has);
+    sync_from(&mut lacks, &has);
     assert_eq!(has.digest(), lacks.digest());
     assert_eq!(render_state(&has), render_state(&lacks));
 }
@@ -156,19 +164,24 @@ fn change_after_a_gap_affects_the_digest() {
 fn run_gc_round(nodes: &mut [&mut Replica]) -> GcCertificate {
     let current = nodes.iter().map(|node| node.node_id()).collect();
     let members = Membership { current, ..Membership::default() };
-    let cut =
-        nodes[0].propose_gc(&members, nodes[0].durable_vector(), &BTreeSet::new(), true, now(9000));
-    let cut = cut.expect("there is something to forget");
+    let round = nodes[0].propose_gc(
+        &members,
+        nodes[0].durable_vector(),
+        &BTreeSet::new(),
+        true,
+        time_at_ms(9000),
+    );
+    let round = round.expect("there is something to forget");
     let consents = nodes.iter_mut().map(|node| {
-        let consent = node.ack_gc(&cut).expect("it holds the same");
-        (node.node_id(), consent)
+        let ack = node.ack_gc(&round).expect("it holds the same");
+        (node.node_id(), ack)
     });
     let consents = consents.collect();
-    GcCertificate { cut, consents }
+    GcCertificate { cut: round, consents }
 }
 
-fn apply_gc(node: &mut Replica, agreed: &GcCertificate) {
-    let outputs = node.apply_gc(agreed).expect("it has agreed");
+fn apply_gc(node: &mut Replica, certificate: &GcCertificate) {
+    let outputs = node.apply_gc(certificate).expect("it has agreed");
     node.committed(&outputs.commit);
 }
 
@@ -176,29 +189,32 @@ fn apply_gc(node: &mut Replica, agreed: &GcCertificate) {
 /// applied the GC round would treat such a write as concurrent with the removal, and hide it.
 #[test]
 fn write_after_gc_is_visible_once_round_is_applied() {
-    let (mut x, mut y) = (replica(0), replica(1));
-    let first = write_stored(&mut x, set(0, 1), 8000);
-    let removal = write_stored(&mut x, Edit { remove: true, ..Edit::default() }, 8000);
-    merge_stored(&mut y, &[first, removal]);
-    let cut = run_gc_round(&mut [&mut x, &mut y]);
-    assert_eq!(cut.cut.forgets.len(), 1);
-    apply_gc(&mut x, &cut);
-    assert!(x.document(&path()).is_none() && x.bytes() == 0, "nothing is left of it");
+    let (mut x, mut y) = (new_replica(0), new_replica(1));
+    let first = write_and_commit(&mut x, set_field_edit(0, 1), 8000);
+    let removal = write_and_commit(&mut x, Edit { remove: true, ..Edit::default() }, 8000);
+    merge_and_commit(&mut y, &[first, removal]);
+    let round = run_gc_round(&mut [&mut x, &mut y]);
+    assert_eq!(round.cut.forgets.len(), 1);
+    apply_gc(&mut x, &round);
+    assert!(x.document(&test_path()).is_none() && x.bytes() == 0, "nothing is left of it");
     // The third node has a slow clock and has never seen the document.
-    let mut late = replica(2).resync_from(x.snapshot(), now(1000)).replica;
-    let again = write_stored(&mut late, set(0, 2), 1000);
+    let mut late = new_replica(2).resync_from(x.snapshot(), time_at_ms(1000)).replica;
+    let again = write_and_commit(&mut late, set_field_edit(0, 2), 1000);
     assert!(again.removals_seen.is_empty());
-    let mut deaf = y.resync_from(ReplicaSnapshot::default(), now(9000)).replica;
-    merge_stored(&mut deaf, std::slice::from_ref(&again));
-    assert!(!deaf.document(&path()).unwrap().exists(), "without the GC round the write is hidden");
+    let mut without_round = y.resync_from(ReplicaSnapshot::default(), time_at_ms(9000)).replica;
+    merge_and_commit(&mut without_round, std::slice::from_ref(&again));
+    assert!(
+        !without_round.document(&test_path()).unwrap().exists(),
+        "without the GC round the write is hidden"
+    );
     assert!(
         !y.gc_watermark().descends_from(late.stored_gc_watermark().version().id),
         "it takes no push from there yet"
     );
-    apply_gc(&mut y, &cut);
+    apply_gc(&mut y, &round);
     assert!(y.gc_watermark().descends_from(late.stored_gc_watermark().version().id));
-    merge_stored(&mut y, &[again]);
-    assert_eq!(y.document(&path()).unwrap().value("a"), Some(&json!(2)));
+    merge_and_commit(&mut y, &[again]);
+    assert_eq!(y.document(&test_path()).unwrap().value("a"), Some(&json!(2)));
     assert_eq!(y.conflicts().count(), 0);
 }
 
@@ -206,28 +222,31 @@ fn write_after_gc_is_visible_once_round_is_applied() {
 /// and garbage-collected. A resync must not bring the document back.
 #[test]
 fn resync_does_not_resurrect_collected_documents() {
-    let (mut x, mut y) = (replica(0), replica(1));
-    let first = write_stored(&mut x, set(0, 1), 1000);
-    merge_stored(&mut y, std::slice::from_ref(&first));
+    let (mut x, mut y) = (new_replica(0), new_replica(1));
+    let first = write_and_commit(&mut x, set_field_edit(0, 1), 1000);
+    merge_and_commit(&mut y, std::slice::from_ref(&first));
     let image = y.snapshot();
-    let removal = write_stored(&mut x, Edit { remove: true, ..Edit::default() }, 2000);
-    merge_stored(&mut y, &[removal]);
-    let cut = run_gc_round(&mut [&mut x, &mut y]);
-    apply_gc(&mut x, &cut);
+    let removal = write_and_commit(&mut x, Edit { remove: true, ..Edit::default() }, 2000);
+    merge_and_commit(&mut y, &[removal]);
+    let round = run_gc_round(&mut [&mut x, &mut y]);
+    apply_gc(&mut x, &round);
     let ReplicaSnapshot { changes, vector, floor, .. } = image;
-    let mut old = Replica::load(DC, key(1), Limits::default(), changes, vector, floor, now(9000));
+    let mut old =
+        Replica::load(DC, node_key(1), Limits::default(), changes, vector, floor, time_at_ms(9000));
     let elsewhere = "b".parse().unwrap();
-    let (written, outputs) = old.write(&elsewhere, set(1, 7), actor(), 2, now(9000)).unwrap();
+    let (written, outputs) =
+        old.write(&elsewhere, set_field_edit(1, 7), test_actor(), 2, time_at_ms(9000)).unwrap();
     old.committed(&outputs.commit);
-    assert!(old.apply_gc(&cut).is_none(), "it does not hold what all agreed on");
-    let Resync { replica: mut back, commit, news } = old.resync_from(x.snapshot(), now(9000));
-    assert!(back.document(&path()).is_none(), "the removed document stays removed");
+    assert!(old.apply_gc(&round).is_none(), "it does not hold what all agreed on");
+    let Resync { replica: mut back, commit, news } =
+        old.resync_from(x.snapshot(), time_at_ms(9000));
+    assert!(back.document(&test_path()).is_none(), "the removed document stays removed");
     assert_eq!(back.document(&elsewhere).unwrap().value("b"), Some(&json!(7)));
     assert!(commit.ops.iter().any(|op| matches!(op, StoreOp::Forget(dot) if *dot == first.dot)));
     assert!(news.is_empty(), "{news:?}");
     // The others receive the change that only the rolled-back node has.
-    catch_up(&mut x, &back);
-    catch_up(&mut back, &x);
+    sync_from(&mut x, &back);
+    sync_from(&mut back, &x);
     assert!(x.change(&written.change.unwrap().dot).is_some());
     assert_eq!(x.digest(), back.digest());
 }
@@ -236,19 +255,24 @@ fn resync_does_not_resurrect_collected_documents() {
 /// it would grow by 54 bytes per start, so references below the GC watermark must be dropped.
 #[test]
 fn write_omits_references_below_the_watermark() {
-    let mut node = replica(0);
-    let mut last = write_stored(&mut node, set(0, 0), 1000);
+    let mut node = new_replica(0);
+    let mut last = write_and_commit(&mut node, set_field_edit(0, 0), 1000);
     for start in 1..40u8 {
         let ReplicaSnapshot { changes, vector, floor, .. } = node.snapshot();
         let limits = Limits::default();
-        node = Replica::load(DC, key(0), limits, changes, vector, floor, now(1000));
-        let written =
-            node.write(&path(), set(0, start), actor(), 100 + u64::from(start), now(1000));
+        node = Replica::load(DC, node_key(0), limits, changes, vector, floor, time_at_ms(1000));
+        let written = node.write(
+            &test_path(),
+            set_field_edit(0, start),
+            test_actor(),
+            100 + u64::from(start),
+            time_at_ms(1000),
+        );
         let (written, outputs) = written.unwrap();
         node.committed(&outputs.commit);
         last = written.change.unwrap();
-        let cut = run_gc_round(&mut [&mut node]);
-        apply_gc(&mut node, &cut);
+        let round = run_gc_round(&mut [&mut node]);
+        apply_gc(&mut node, &round);
     }
     assert!(last.based_on.values().all(|seen| seen.len() == 1), "{:?}", last.based_on);
     assert_eq!((node.durable_vector().len(), node.gc_watermark().closed_count()), (1, 39));

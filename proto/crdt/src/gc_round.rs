@@ -13,7 +13,7 @@ use super::gc_watermark::{
     ClosedWriter, GcAck, GcCertificate, GcProposal, GcWatermark, OPEN_WRITERS_MAX, TOMBSTONES_MAX,
 };
 use super::path::Path;
-use super::vector::{Dot, VersionVector, Writer, hash};
+use super::vector::{Dot, VersionVector, Writer, short_hash};
 use super::{Outputs, Replica, StoreOp};
 
 /// Maximum number of changes that can follow a gap in a writer's sequence numbers. A GC round does
@@ -40,7 +40,7 @@ pub struct Membership {
 impl Membership {
     /// Returns a 64-bit hash of the set of current members.
     pub fn fingerprint(&self) -> u64 {
-        u64::from_be_bytes(hash(&self.current))
+        u64::from_be_bytes(short_hash(&self.current))
     }
 }
 
@@ -89,43 +89,45 @@ impl Replica {
     pub fn propose_gc(
         &self,
         members: &Membership,
-        before: &VersionVector,
-        writing: &BTreeSet<Writer>,
-        all: bool,
+        earlier_vector: &VersionVector,
+        active_writers: &BTreeSet<Writer>,
+        ignore_retention: bool,
         now: Now,
     ) -> Option<GcProposal> {
         let age_ms = self.limits.history_age.as_millis() as u64;
-        let (keep, before_ms) = match all {
+        let (keep, before_ms) = match ignore_retention {
             true => (0, u64::MAX),
             false => (self.limits.history_changes, now.wall_ms.saturating_sub(age_ms)),
         };
         if self.watermark.version() != self.stored_watermark.version() {
             return None;
         }
-        let lately = now.wall_ms.saturating_sub(age_ms)..now.wall_ms.saturating_add(age_ms);
-        let closes = self.closable_writers(members, before, writing, &lately);
+        let recent_ms = now.wall_ms.saturating_sub(age_ms)..now.wall_ms.saturating_add(age_ms);
+        let closes = self.closable_writers(members, earlier_vector, active_writers, &recent_ms);
         let closed: BTreeSet<&Writer> = closes.iter().map(|closing| &closing.writer).collect();
         let stays_open = |(writer, seq): &(&Writer, &u64)| {
             !closed.contains(writer) && self.durable.seen(writer) >= **seq
         };
-        let named = before.iter().filter(stays_open).take(OPEN_WRITERS_MAX);
+        let named = earlier_vector.iter().filter(stays_open).take(OPEN_WRITERS_MAX);
         let vector =
             VersionVector::from(named.map(|(writer, seq)| (*writer, *seq)).collect::<Vec<_>>());
         let (after, members) = (self.watermark.version().id, members.fingerprint());
-        let mut cut = GcProposal { after, vector, closes, forgets: vec![], members };
-        let held = covered_with(self.watermark.clone(), &cut);
+        let mut proposal = GcProposal { after, vector, closes, forgets: vec![], members };
+        let is_stable = coverage_after_round(self.watermark.clone(), &proposal);
         let mut forgets = Vec::new();
         for document in self.documents.values().filter(|document| document.sizes().markers > 0) {
-            let markers = document.tombstone_view();
-            let old = markers.expired(keep, before_ms).into_iter();
-            forgets.extend(old.filter(|marker| markers.can_drop(marker, &held)).map(|m| m.dot));
+            let tombstones = document.tombstone_view();
+            let old = tombstones.expired_tombstones(keep, before_ms).into_iter();
+            forgets.extend(
+                old.filter(|tombstone| tombstones.can_drop(tombstone, &is_stable)).map(|m| m.dot),
+            );
             if forgets.len() >= TOMBSTONES_MAX {
                 forgets.truncate(TOMBSTONES_MAX);
                 break;
             }
         }
-        cut.forgets = forgets;
-        (!cut.closes.is_empty() || !cut.forgets.is_empty()).then_some(cut)
+        proposal.forgets = forgets;
+        (!proposal.closes.is_empty() || !proposal.forgets.is_empty()).then_some(proposal)
     }
 
     /// Returns the writers that appear inactive and can be closed by a GC round: all writers of
@@ -136,9 +138,9 @@ impl Replica {
     fn closable_writers(
         &self,
         members: &Membership,
-        before: &VersionVector,
-        writing: &BTreeSet<Writer>,
-        lately: &Range<u64>,
+        earlier_vector: &VersionVector,
+        active_writers: &BTreeSet<Writer>,
+        recent_ms: &Range<u64>,
     ) -> Vec<ClosedWriter> {
         let mut by_node: BTreeMap<NodeId, BTreeSet<Writer>> = BTreeMap::new();
         for writer in self.durable.iter().map(|(writer, _)| writer).chain(self.log.keys()) {
@@ -151,7 +153,7 @@ impl Replica {
         let mut closes = Vec::new();
         for (node, mut writers) in by_node {
             if members.current.contains(&node) {
-                let in_use = writing.iter().chain(&self.writer);
+                let in_use = active_writers.iter().chain(&self.writer);
                 let in_use: Vec<Writer> = in_use.filter(|w| w.node == node).copied().collect();
                 match in_use.is_empty() {
                     true => {
@@ -163,9 +165,9 @@ impl Replica {
             } else if members.objecting.contains(&node) {
                 continue;
             } else if !members.ended.contains(&node) {
-                writers.retain(|w| !last(&w).is_some_and(|at| lately.contains(&at.wall_ms())));
+                writers.retain(|w| !last(&w).is_some_and(|at| recent_ms.contains(&at.wall_ms())));
             }
-            let rests = |writer: &Writer| before.seen(writer) == self.durable.seen(writer);
+            let rests = |writer: &Writer| earlier_vector.seen(writer) == self.durable.seen(writer);
             let resting = writers.into_iter().filter(rests);
             closes.extend(resting.filter_map(|writer| self.closing_summary(writer)));
         }
@@ -175,7 +177,7 @@ impl Replica {
             beyond <= AFTER_GAP_TOTAL_MAX
         };
         let fitting = closes.into_iter().take_while(fits);
-        fitting.take(self.watermark.closing_capacity()).collect()
+        fitting.take(self.watermark.max_writers_to_close()).collect()
     }
 
     /// Returns the sequence numbers of a writer's changes, as listed in a GC proposal that closes
@@ -198,32 +200,32 @@ impl Replica {
     ///
     /// # Errors
     /// [`GcRejection`] if this node rejects the proposal.
-    pub fn ack_gc(&mut self, cut: &GcProposal) -> Result<GcAck, GcRejection> {
-        self.gc_rejection(cut).map_or(Ok(()), Err)?;
+    pub fn ack_gc(&mut self, proposal: &GcProposal) -> Result<GcAck, GcRejection> {
+        self.gc_rejection(proposal).map_or(Ok(()), Err)?;
         self.gc_rounds += 1;
-        Ok(GcAck::sign(cut, &self.key))
+        Ok(GcAck::sign(proposal, &self.key))
     }
 
     /// Returns why this node rejects a GC proposal, or `None` if it accepts it.
-    fn gc_rejection(&self, cut: &GcProposal) -> Option<GcRejection> {
-        let in_use = cut.closes.iter().find(|closing| Some(closing.writer) == self.writer);
+    fn gc_rejection(&self, proposal: &GcProposal) -> Option<GcRejection> {
+        let in_use = proposal.closes.iter().find(|closing| Some(closing.writer) == self.writer);
         if let Some(closing) = in_use {
             return Some(GcRejection::Writes(closing.writer));
         }
-        let holds = self.watermark.descends_from(cut.after) && self.matches_proposal(cut);
+        let holds = self.watermark.descends_from(proposal.after) && self.matches_proposal(proposal);
         (!holds).then_some(GcRejection::Differs)
     }
 
     /// Returns whether this node has lost data: it acknowledged this GC round, but now lacks
     /// changes that the round covers. Having additional changes does not count.
-    pub fn has_lost_acked_changes(&self, agreed: &GcCertificate) -> bool {
+    pub fn has_lost_acked_changes(&self, certificate: &GcCertificate) -> bool {
         let me = self.node_id();
-        let own = agreed.consents.iter().find(|(member, _)| *member == me);
-        own.is_some_and(|(_, consent)| consent.is_valid_for(&me, &agreed.cut))
-            && self.lacks_changes_of(&agreed.cut)
+        let own = certificate.consents.iter().find(|(member, _)| *member == me);
+        own.is_some_and(|(_, ack)| ack.is_valid_for(&me, &certificate.cut))
+            && self.lacks_changes_in_proposal(&certificate.cut)
     }
 
-    fn lacks_changes_of(&self, cut: &GcProposal) -> bool {
+    fn lacks_changes_in_proposal(&self, proposal: &GcProposal) -> bool {
         let knows = |writer: &Writer, seq: u64| {
             self.watermark.has_closed(writer) || self.durable.seen(writer) >= seq
         };
@@ -231,106 +233,111 @@ impl Replica {
             let beyond = closing.beyond.iter().map(|seq| Dot { writer: closing.writer, seq: *seq });
             knows(&closing.writer, closing.seen) && beyond.into_iter().all(|dot| self.knows(&dot))
         };
-        let named = cut.vector.iter().all(|(writer, seq)| knows(writer, *seq));
-        !(named && cut.closes.iter().all(has_all))
+        let named = proposal.vector.iter().all(|(writer, seq)| knows(writer, *seq));
+        !(named && proposal.closes.iter().all(has_all))
     }
 
     /// Returns whether this node's state matches everything that the proposal claims.
-    fn matches_proposal(&self, cut: &GcProposal) -> bool {
-        let floor = &self.watermark;
+    fn matches_proposal(&self, proposal: &GcProposal) -> bool {
+        let watermark = &self.watermark;
         let has = |(writer, seq): (&Writer, &u64)| {
-            self.durable.seen(writer) >= *seq || floor.has_closed(writer)
+            self.durable.seen(writer) >= *seq || watermark.has_closed(writer)
         };
         let is_same = |closing: &ClosedWriter| {
-            floor.has_closed(&closing.writer)
+            watermark.has_closed(&closing.writer)
                 || self.closing_summary(closing.writer).as_ref() == Some(closing)
         };
-        cut.vector.iter().all(has)
-            && cut.closes.iter().all(is_same)
-            && self.can_drop_tombstones(cut)
+        proposal.vector.iter().all(has)
+            && proposal.closes.iter().all(is_same)
+            && self.can_drop_tombstones(proposal)
     }
 
     /// Returns whether the tombstones in the proposal can be dropped without affecting any stored
     /// change.
-    fn can_drop_tombstones(&self, cut: &GcProposal) -> bool {
-        let held = covered_with(self.watermark.clone(), cut);
+    fn can_drop_tombstones(&self, proposal: &GcProposal) -> bool {
+        let is_stable = coverage_after_round(self.watermark.clone(), proposal);
         let mut by_path: BTreeMap<&Path, Vec<_>> = BTreeMap::new();
-        for dot in &cut.forgets {
+        for dot in &proposal.forgets {
             match self.change(dot) {
                 Some(change) => by_path.entry(&change.path).or_default().push(change),
-                None if held(dot) => {}
+                None if is_stable(dot) => {}
                 None => return false,
             }
         }
         by_path.into_iter().all(|(path, changes)| {
             let Some(document) = self.documents.get(path) else { return true };
-            let markers = document.tombstone_view();
-            changes.into_iter().all(|change| markers.can_drop(change, &held))
+            let tombstones = document.tombstone_view();
+            changes.into_iter().all(|change| tombstones.can_drop(change, &is_stable))
         })
     }
 
     /// Applies a GC round that all members have acknowledged. The caller must have checked that
     /// with [`GcCertificate::is_unanimous`]. Returns `None` if this node's state does not match the round, in
     /// which case it must resync.
-    pub fn apply_gc(&mut self, agreed: &GcCertificate) -> Option<Outputs> {
-        let cut = &agreed.cut;
-        if self.watermark.has_recent_round(cut) {
+    pub fn apply_gc(&mut self, certificate: &GcCertificate) -> Option<Outputs> {
+        let proposal = &certificate.cut;
+        if self.watermark.has_recent_round(proposal) {
             return Some(Outputs::default());
         }
-        if self.gc_rejection(cut).is_some() {
+        if self.gc_rejection(proposal).is_some() {
             return None;
         }
         self.gc_rounds += 1;
-        self.watermark = Arc::new(self.watermark.with_round(agreed));
+        self.watermark = Arc::new(self.watermark.with_round(certificate));
         let mut outputs = Outputs::default();
-        for ClosedWriter { writer, .. } in &cut.closes {
-            let dots = self.held.take_completed(*writer, u64::MAX);
-            outputs.notify.extend(self.collect_released(&dots));
+        for ClosedWriter { writer, .. } in &proposal.closes {
+            let dots = self.holdback.take_completed(*writer, u64::MAX);
+            outputs.notify.extend(self.collect_released_changes(&dots));
         }
-        let closed: BTreeSet<&Writer> = cut.closes.iter().map(|closing| &closing.writer).collect();
+        let closed: BTreeSet<&Writer> =
+            proposal.closes.iter().map(|closing| &closing.writer).collect();
         self.vector.retain(|writer, _| !closed.contains(writer));
         self.stored_seen.retain(|writer, _| !closed.contains(writer));
-        for dot in &cut.forgets {
+        for dot in &proposal.forgets {
             self.drop_tombstone(dot, &mut outputs);
         }
         self.trim_stable_state();
         // Closing a writer also makes its superseded changes after a sequence gap evictable, so
         // enforce the quota again.
         self.evict_over_quota(&mut outputs.commit);
-        outputs.commit.ops.push(StoreOp::Cut(Arc::new(agreed.clone())));
+        outputs.commit.ops.push(StoreOp::Cut(Arc::new(certificate.clone())));
         Some(outputs)
     }
 
     fn drop_tombstone(&mut self, dot: &Dot, outputs: &mut Outputs) {
-        let Some(marker) = self.change(dot).cloned() else { return };
-        let Some(document) = self.documents.get_mut(&marker.path) else { return };
-        let floor = self.watermark.clone();
-        let (before, mark) = (document.sizes(), document.fingerprint());
-        let forgotten = document.drop_tombstone(&marker, &|dot| floor.covers(dot));
-        self.fingerprint = self.fingerprint.wrapping_sub(mark).wrapping_add(document.fingerprint());
+        let Some(tombstone) = self.change(dot).cloned() else { return };
+        let Some(document) = self.documents.get_mut(&tombstone.path) else { return };
+        let watermark = self.watermark.clone();
+        let (before, old_fingerprint) = (document.sizes(), document.fingerprint());
+        let dropped = document.drop_tombstone(&tombstone, &|dot| watermark.covers(dot));
+        self.fingerprint =
+            self.fingerprint.wrapping_sub(old_fingerprint).wrapping_add(document.fingerprint());
         let after = document.sizes();
-        let reserved = marker.path.is_reserved();
-        self.record_evictions(reserved, before, after, &forgotten, &mut outputs.commit);
+        let reserved = tombstone.path.is_reserved();
+        self.record_evictions(reserved, before, after, &dropped, &mut outputs.commit);
     }
 
     /// Trims causal contexts below the GC watermark, so that later writes reference fewer changes,
     /// and drops empty documents.
     pub(super) fn trim_stable_state(&mut self) {
-        let floor = self.watermark.clone();
-        if floor.version().cuts == 0 {
+        let watermark = self.watermark.clone();
+        if watermark.version().cuts == 0 {
             return;
         }
         self.documents
             .values_mut()
-            .for_each(|document| document.trim_causal_context(&|dot| floor.covers(dot)));
+            .for_each(|document| document.trim_causal_context(&|dot| watermark.covers(dot)));
         self.documents.retain(|_, document| !document.is_empty());
         self.removed.retain(|path| self.documents.contains_key(path));
     }
 }
 
 /// Returns a predicate for whether a dot is covered by `floor` once `cut` is applied.
-fn covered_with(floor: Arc<GcWatermark>, cut: &GcProposal) -> impl Fn(&Dot) -> bool + use<> {
-    let closed: BTreeSet<Writer> = cut.closes.iter().map(|closing| closing.writer).collect();
-    let vector: VersionVector = cut.vector.clone();
-    move |dot| vector.covers(dot) || closed.contains(&dot.writer) || floor.covers(dot)
+fn coverage_after_round(
+    watermark: Arc<GcWatermark>,
+    proposal: &GcProposal,
+) -> impl Fn(&Dot) -> bool + use<> {
+    let closed: BTreeSet<Writer> = proposal.closes.iter().map(|closing| closing.writer).collect();
+    let vector: VersionVector = proposal.vector.clone();
+    move |dot| vector.covers(dot) || closed.contains(&dot.writer) || watermark.covers(dot)
 }

@@ -33,7 +33,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_bytes::ByteArray;
 
-use super::vector::{Dot, VersionVector, Writer, hash};
+use super::vector::{Dot, VersionVector, Writer, short_hash};
 
 /// Number of recent GC rounds that a watermark keeps for members that missed one.
 pub const RECENT_ROUNDS_MAX: usize = 3;
@@ -112,7 +112,7 @@ pub struct GcProposal {
 impl GcProposal {
     /// Returns the hash that this round contributes to the watermark ID.
     pub fn id(&self) -> u64 {
-        u64::from_be_bytes(hash(self))
+        u64::from_be_bytes(short_hash(self))
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -126,13 +126,13 @@ impl GcProposal {
 pub struct GcAck(pub(super) ByteArray<SIGNATURE_LEN>);
 
 impl GcAck {
-    pub(super) fn sign(cut: &GcProposal, key: &Keypair) -> Self {
-        Self(ByteArray::new(key.sign(Domain::Cut, &cut.encode())))
+    pub(super) fn sign(proposal: &GcProposal, key: &Keypair) -> Self {
+        Self(ByteArray::new(key.sign(Domain::Cut, &proposal.encode())))
     }
 
     /// Returns whether this is a valid signature of `member` for the proposal.
-    pub fn is_valid_for(&self, member: &NodeId, cut: &GcProposal) -> bool {
-        member.verify(Domain::Cut, &cut.encode(), &self.0).is_ok()
+    pub fn is_valid_for(&self, member: &NodeId, proposal: &GcProposal) -> bool {
+        member.verify(Domain::Cut, &proposal.encode(), &self.0).is_ok()
     }
 }
 
@@ -161,11 +161,11 @@ impl GcCertificate {
             signers.contains(me) || others.into_iter().all(|other| signers.contains(other));
         let bytes = self.cut.encode();
         is_known
-            && u64::from_be_bytes(hash(&signers)) == self.cut.members
+            && u64::from_be_bytes(short_hash(&signers)) == self.cut.members
             && self
                 .consents
                 .iter()
-                .all(|(node, consent)| node.verify(Domain::Cut, &bytes, &consent.0).is_ok())
+                .all(|(node, ack)| node.verify(Domain::Cut, &bytes, &ack.0).is_ok())
     }
 
     /// Encodes the certificate.
@@ -196,7 +196,7 @@ pub struct GcWatermark {
     closed: BTreeSet<u64>,
     /// The most recent rounds, oldest first. Invariant: at most [`RECENT_ROUNDS_MAX`], because
     /// [`descends_from`](Self::descends_from) tries every subset.
-    #[serde(rename = "l", deserialize_with = "latest")]
+    #[serde(rename = "l", deserialize_with = "deserialize_recent_rounds")]
     latest: Vec<GcCertificate>,
 }
 
@@ -224,7 +224,7 @@ impl GcWatermark {
 
     /// Returns the maximum number of writers that the next GC round can close without exceeding the
     /// limits.
-    pub(super) fn closing_capacity(&self) -> usize {
+    pub(super) fn max_writers_to_close(&self) -> usize {
         CLOSED_TOTAL_MAX.saturating_sub(self.closed.len()).min(CLOSED_MAX)
     }
 
@@ -234,8 +234,8 @@ impl GcWatermark {
     }
 
     /// Returns whether this round is among the most recent ones.
-    pub(super) fn has_recent_round(&self, cut: &GcProposal) -> bool {
-        self.latest.iter().any(|latest| latest.cut == *cut)
+    pub(super) fn has_recent_round(&self, proposal: &GcProposal) -> bool {
+        self.latest.iter().any(|latest| latest.cut == *proposal)
     }
 
     /// Returns whether `id` identifies this watermark, possibly without some of its recent rounds.
@@ -253,15 +253,15 @@ impl GcWatermark {
 
     /// Returns a copy with one more GC round applied.
     #[must_use]
-    pub fn with_round(&self, agreed: &GcCertificate) -> Self {
-        let mut floor = self.clone();
-        floor.add(agreed);
-        floor
+    pub fn with_round(&self, certificate: &GcCertificate) -> Self {
+        let mut watermark = self.clone();
+        watermark.add(certificate);
+        watermark
     }
 
     /// Applies a GC round.
-    pub fn add(&mut self, agreed: &GcCertificate) {
-        let cut = &agreed.cut;
+    pub fn add(&mut self, certificate: &GcCertificate) {
+        let cut = &certificate.cut;
         self.mark = GcVersion { cuts: self.mark.cuts + 1, id: self.mark.id ^ cut.id() };
         self.closed.extend(cut.closes.iter().map(|closing| closing.writer.fingerprint()));
         for (writer, seq) in cut.vector.iter() {
@@ -269,7 +269,7 @@ impl GcWatermark {
         }
         let closed = &self.closed;
         self.vector.retain(|writer, _| !closed.contains(&writer.fingerprint()));
-        self.latest.push(agreed.clone());
+        self.latest.push(certificate.clone());
         let surplus = self.latest.len().saturating_sub(RECENT_ROUNDS_MAX);
         self.latest.drain(..surplus);
     }
@@ -290,8 +290,10 @@ impl GcWatermark {
 
 /// Deserializes the recent rounds and enforces their limit, since they may come from a peer or a
 /// file.
-fn latest<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<GcCertificate>, D::Error> {
-    let latest = Vec::<GcCertificate>::deserialize(from)?;
+fn deserialize_recent_rounds<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<GcCertificate>, D::Error> {
+    let latest = Vec::<GcCertificate>::deserialize(deserializer)?;
     match latest.len() {
         0..=RECENT_ROUNDS_MAX => Ok(latest),
         found => Err(D::Error::custom(format!(
@@ -304,13 +306,13 @@ fn latest<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<GcCertificate>, D::E
 mod tests {
     use super::*;
 
-    fn writer(n: u64) -> Writer {
-        Writer { node: NodeId([1; 32]), incarnation: n }
+    fn test_writer(incarnation: u64) -> Writer {
+        Writer { node: NodeId([1; 32]), incarnation }
     }
 
-    fn certificate(after: u64, closes: u64, open: u64) -> GcCertificate {
-        let closing = ClosedWriter { writer: writer(closes), seen: 3, beyond: vec![5] };
-        let vector = VersionVector::from(vec![(writer(open), 2)]);
+    fn test_certificate(after: u64, closes: u64, open: u64) -> GcCertificate {
+        let closing = ClosedWriter { writer: test_writer(closes), seen: 3, beyond: vec![5] };
+        let vector = VersionVector::from(vec![(test_writer(open), 2)]);
         let cut =
             GcProposal { after, vector, closes: vec![closing], forgets: Vec::new(), members: 0 };
         GcCertificate { cut, consents: Vec::new() }
@@ -318,13 +320,15 @@ mod tests {
 
     #[test]
     fn watermark_is_independent_of_round_order() {
-        let (one, other) = (certificate(0, 1, 2), certificate(0, 2, 3));
-        let floor = GcWatermark::default();
-        let (both, turned) =
-            (floor.with_round(&one).with_round(&other), floor.with_round(&other).with_round(&one));
+        let (one, other) = (test_certificate(0, 1, 2), test_certificate(0, 2, 3));
+        let watermark = GcWatermark::default();
+        let (both, turned) = (
+            watermark.with_round(&one).with_round(&other),
+            watermark.with_round(&other).with_round(&one),
+        );
         assert_eq!(both.version(), turned.version());
         assert_eq!((&both.vector, &both.closed), (&turned.vector, &turned.closed));
-        let dot = |n, seq| Dot { writer: writer(n), seq };
+        let dot = |n, seq| Dot { writer: test_writer(n), seq };
         assert!(both.covers(&dot(1, 9)) && both.covers(&dot(2, 9)) && both.covers(&dot(3, 2)));
         assert!(!both.covers(&dot(3, 3)) && !both.covers(&dot(4, 1)));
         assert_eq!(GcWatermark::decode(&both.encode()).unwrap(), both);
@@ -335,28 +339,28 @@ mod tests {
     /// of them. With 32 rounds, that would take minutes.
     #[test]
     fn watermark_with_too_many_rounds_is_rejected() {
-        let mut floor = GcWatermark {
-            latest: vec![certificate(0, 1, 2); RECENT_ROUNDS_MAX],
+        let mut watermark = GcWatermark {
+            latest: vec![test_certificate(0, 1, 2); RECENT_ROUNDS_MAX],
             ..GcWatermark::default()
         };
-        assert_eq!(GcWatermark::decode(&floor.encode()).unwrap(), floor);
-        floor.latest.push(certificate(0, 1, 2));
-        assert!(GcWatermark::decode(&floor.encode()).is_err());
+        assert_eq!(GcWatermark::decode(&watermark.encode()).unwrap(), watermark);
+        watermark.latest.push(test_certificate(0, 1, 2));
+        assert!(GcWatermark::decode(&watermark.encode()).is_err());
     }
 
     #[test]
     fn watermark_descends_only_from_recent_ancestors() {
-        let cuts: Vec<GcCertificate> = (0..6).map(|n| certificate(n, n + 10, 1)).collect();
-        let floors = cuts.iter().scan(GcWatermark::default(), |floor, cut| {
-            *floor = floor.with_round(cut);
-            Some(floor.clone())
+        let cuts: Vec<GcCertificate> = (0..6).map(|n| test_certificate(n, n + 10, 1)).collect();
+        let watermarks = cuts.iter().scan(GcWatermark::default(), |watermark, cut| {
+            *watermark = watermark.with_round(cut);
+            Some(watermark.clone())
         });
-        let floors: Vec<GcWatermark> = floors.collect();
-        let last = &floors[5];
-        assert!((2..6).all(|at| last.descends_from(floors[at].version().id)));
-        assert!(last.descends_from(floors[2].with_round(&cuts[4]).version().id));
+        let watermarks: Vec<GcWatermark> = watermarks.collect();
+        let last = &watermarks[5];
+        assert!((2..6).all(|at| last.descends_from(watermarks[at].version().id)));
+        assert!(last.descends_from(watermarks[2].with_round(&cuts[4]).version().id));
         assert!(
-            !last.descends_from(floors[1].version().id)
+            !last.descends_from(watermarks[1].version().id)
                 && !last.descends_from(0)
                 && !last.descends_from(7)
         );

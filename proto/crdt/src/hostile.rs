@@ -5,40 +5,49 @@ use peerage_types::time::Hlc;
 use serde_json::json;
 
 use super::change::{REFERENCES_MAX, WALL_MS_MAX};
-use super::laws::{DC, actor, field, key, now, path, render_state, replica, set};
+use super::laws::{
+    DC, new_replica, node_key, render_state, set_field_edit, test_actor, test_field, test_path,
+    time_at_ms,
+};
 use super::sync::ProvenVector;
 use super::*;
 
 /// The index of the compromised member.
 const M: u8 = 7;
 
-fn write(node: &mut Replica, at: &Path, edit: Edit, wall_ms: u64) -> SignedChange {
-    let (written, outputs) = node.write(at, edit, actor(), 1, now(wall_ms)).unwrap();
+fn write_and_commit(
+    node: &mut Replica,
+    document_path: &Path,
+    edit: Edit,
+    wall_ms: u64,
+) -> SignedChange {
+    let (written, outputs) =
+        node.write(document_path, edit, test_actor(), 1, time_at_ms(wall_ms)).unwrap();
     node.committed(&outputs.commit);
     written.change.expect("it says something new")
 }
 
-fn receive(node: &mut Replica, change: &SignedChange) {
+fn receive_change(node: &mut Replica, change: &SignedChange) {
     let taken = SignedChange::verify(change.bytes()).expect("an honest node would take it");
-    let outputs = node.merge(taken, false, now(9000));
+    let outputs = node.merge(taken, false, time_at_ms(9000));
     node.committed(&outputs.commit);
 }
 
-fn absorb(node: &mut Replica, seen: &ProvenVector) {
+fn absorb_vector(node: &mut Replica, seen: &ProvenVector) {
     let outputs = node.absorb(seen);
     node.committed(&outputs.commit);
 }
 
 /// Writes a valid change, applies `alter` to it, and signs the result as the compromised member.
-fn forge(node: &mut Replica, edit: Edit, alter: impl FnOnce(&mut Change)) -> SignedChange {
-    let honest = write(node, &path(), edit, 3000);
+fn forge_change(node: &mut Replica, edit: Edit, alter: impl FnOnce(&mut Change)) -> SignedChange {
+    let honest = write_and_commit(node, &test_path(), edit, 3000);
     let mut change = Change::clone(&honest);
     alter(&mut change);
-    SignedChange::sign(change, &key(M))
+    SignedChange::sign(change, &node_key(M))
 }
 
-fn value(node: &Replica) -> Option<&serde_json::Value> {
-    node.document(&path())?.value("a")
+fn current_value(node: &Replica) -> Option<&serde_json::Value> {
+    node.document(&test_path())?.value("a")
 }
 
 /// History is keyed by stamp. A second change with the timestamp of a member's removal must not
@@ -50,13 +59,14 @@ fn duplicate_timestamp_cannot_undo_a_removal() {
         set: [(field.parse().unwrap(), json!(value))].into(),
         ..Edit::default()
     };
-    let mut m = replica(M);
-    let removal = write(&mut m, &at, say("removed", "by m"), 1000);
-    let other = write(&mut m, &at, say("name", "back"), 2000);
-    let duplicate = SignedChange::sign(Change { at: removal.at, ..Change::clone(&other) }, &key(M));
+    let mut attacker = new_replica(M);
+    let removal = write_and_commit(&mut attacker, &at, say("removed", "by m"), 1000);
+    let other = write_and_commit(&mut attacker, &at, say("name", "back"), 2000);
+    let duplicate =
+        SignedChange::sign(Change { at: removal.at, ..Change::clone(&other) }, &node_key(M));
     for order in [[&removal, &duplicate], [&duplicate, &removal]] {
-        let mut node = replica(0);
-        order.into_iter().for_each(|change| receive(&mut node, change));
+        let mut node = new_replica(0);
+        order.into_iter().for_each(|change| receive_change(&mut node, change));
         assert_eq!(node.document(&at).unwrap().value("removed"), Some(&json!("by m")));
     }
 }
@@ -68,7 +78,8 @@ fn member_record_cannot_be_deleted() {
     let at: Path = "@member/x".parse().unwrap();
     let admitted: Field = "admitted".parse().unwrap();
     let set = [(admitted.clone(), json!(1))].into();
-    let admission = write(&mut replica(M), &at, Edit { set, ..Edit::default() }, 1000);
+    let admission =
+        write_and_commit(&mut new_replica(M), &at, Edit { set, ..Edit::default() }, 1000);
     let ends: [fn(&mut Change, Field); 2] = [
         |change, _| change.remove = true,
         |change, admitted| change.unset = [admitted].into_iter().collect(),
@@ -76,7 +87,7 @@ fn member_record_cannot_be_deleted() {
     for end in ends {
         let mut change = Change { set: [].into_iter().collect(), ..Change::clone(&admission) };
         end(&mut change, admitted.clone());
-        let change = SignedChange::sign(change, &key(M));
+        let change = SignedChange::sign(change, &node_key(M));
         assert!(SignedChange::verify(change.bytes()).is_err(), "{change:?}");
     }
 }
@@ -91,14 +102,14 @@ fn every_removal_vote_is_kept() {
             set: [("removed".parse().unwrap(), json!(text))].into(),
             ..Edit::default()
         };
-        let mut node = replica(n);
+        let mut node = new_replica(n);
         (0..times)
-            .map(|t| write(&mut node, &at, say(format!("{n}.{t}")), 1000 * t + 1000))
+            .map(|t| write_and_commit(&mut node, &at, say(format!("{n}.{t}")), 1000 * t + 1000))
             .collect()
     };
     let (ours, theirs): (Vec<_>, Vec<_>) = (removal(1, 2), removal(2, 3));
-    let mut node = replica(0);
-    theirs.iter().rev().chain(&ours).for_each(|change| receive(&mut node, change));
+    let mut node = new_replica(0);
+    theirs.iter().rev().chain(&ours).for_each(|change| receive_change(&mut node, change));
     let document = node.document(&at).unwrap();
     assert_eq!(document.siblings("removed").count(), 5);
 }
@@ -107,45 +118,58 @@ fn every_removal_vote_is_kept() {
 /// later changes, and invented writers would make every sync too large.
 #[test]
 fn vector_entries_need_the_writers_signature() {
-    let (mut honest, mut node) = (replica(1), replica(0));
-    receive(&mut node, &write(&mut honest, &path(), set(0, 1), 1000));
+    let (mut honest, mut node) = (new_replica(1), new_replica(0));
+    receive_change(
+        &mut node,
+        &write_and_commit(&mut honest, &test_path(), set_field_edit(0, 1), 1000),
+    );
     let writer = *honest.vector().iter().next().unwrap().0;
     let invented = (0..1000).map(|n| (Writer { incarnation: 100 + n, ..writer }, 5));
     let vector =
         VersionVector::from([(writer, 1 << 56)].into_iter().chain(invented).collect::<Vec<_>>());
     let claim = ProvenVector { vector, tallies: Vec::new() };
-    absorb(&mut node, &claim);
+    absorb_vector(&mut node, &claim);
     assert!(node.is_unproven(&claim) && !node.is_unproven(&honest.delta(node.vector()).1));
     assert_eq!(node.vector(), honest.vector());
-    receive(&mut node, &write(&mut honest, &path(), set(0, 2), 2000));
-    assert_eq!(value(&node), Some(&json!(2)));
+    receive_change(
+        &mut node,
+        &write_and_commit(&mut honest, &test_path(), set_field_edit(0, 2), 2000),
+    );
+    assert_eq!(current_value(&node), Some(&json!(2)));
 }
 
 /// A malicious change claims to supersede changes that another node has not written yet. It must
 /// not suppress that node's later writes.
 #[test]
 fn change_cannot_supersede_its_successors() {
-    let (mut honest, mut m) = (replica(1), replica(M));
-    let first = write(&mut honest, &path(), set(0, 1), 1000);
-    receive(&mut m, &first);
-    let claim = forge(&mut m, set(0, 2), |change| {
+    let (mut honest, mut attacker) = (new_replica(1), new_replica(M));
+    let first = write_and_commit(&mut honest, &test_path(), set_field_edit(0, 1), 1000);
+    receive_change(&mut attacker, &first);
+    let claim = forge_change(&mut attacker, set_field_edit(0, 2), |change| {
         let all = Dot { seq: 1 << 56, ..first.dot };
-        change.based_on = [(field(0), [all].into())].into_iter().collect();
+        change.based_on = [(test_field(0), [all].into())].into_iter().collect();
     });
-    receive(&mut honest, &claim);
-    assert_eq!(value(&honest), Some(&json!(2)));
-    let later = write(&mut honest, &path(), set(0, 3), 4000);
-    let last = write(&mut honest, &path(), set(0, 4), 5000);
-    assert_eq!(value(&honest), Some(&json!(4)));
+    receive_change(&mut honest, &claim);
+    assert_eq!(current_value(&honest), Some(&json!(2)));
+    let later = write_and_commit(&mut honest, &test_path(), set_field_edit(0, 3), 4000);
+    let last = write_and_commit(&mut honest, &test_path(), set_field_edit(0, 4), 5000);
+    assert_eq!(current_value(&honest), Some(&json!(4)));
     for order in [[&first, &claim, &later, &last], [&last, &claim, &first, &later]] {
-        let mut node = replica(0);
-        order.into_iter().for_each(|change| receive(&mut node, change));
-        assert_eq!(value(&node), Some(&json!(4)));
+        let mut node = new_replica(0);
+        order.into_iter().for_each(|change| receive_change(&mut node, change));
+        assert_eq!(current_value(&node), Some(&json!(4)));
         let (kept, seen) = node.delta(&VersionVector::default());
         let limits = Limits::default();
-        let again =
-            Replica::load(DC, key(0), limits, kept, seen.vector, GcWatermark::default(), now(1));
-        assert_eq!(value(&again), Some(&json!(4)));
+        let again = Replica::load(
+            DC,
+            node_key(0),
+            limits,
+            kept,
+            seen.vector,
+            GcWatermark::default(),
+            time_at_ms(1),
+        );
+        assert_eq!(current_value(&again), Some(&json!(4)));
     }
 }
 
@@ -153,15 +177,18 @@ fn change_cannot_supersede_its_successors() {
 /// later time, which every peer would reject.
 #[test]
 fn write_after_maximum_timestamp_is_accepted() {
-    let (mut honest, mut m, mut node) = (replica(1), replica(M), replica(0));
-    let last = forge(&mut m, set(0, 1), |change| {
+    let (mut honest, mut attacker, mut node) = (new_replica(1), new_replica(M), new_replica(0));
+    let last = forge_change(&mut attacker, set_field_edit(0, 1), |change| {
         change.at = Hlc(Hlc::at(WALL_MS_MAX).0 | 0xffff);
     });
     for other in [&mut honest, &mut node] {
-        receive(other, &last);
+        receive_change(other, &last);
     }
-    receive(&mut node, &write(&mut honest, &path(), set(0, 2), 4000));
-    assert_eq!(value(&node), Some(&json!(2)));
+    receive_change(
+        &mut node,
+        &write_and_commit(&mut honest, &test_path(), set_field_edit(0, 2), 4000),
+    );
+    assert_eq!(current_value(&node), Some(&json!(2)));
     assert_eq!(node.conflicts().count(), 0);
 }
 
@@ -169,24 +196,27 @@ fn write_after_maximum_timestamp_is_accepted() {
 /// large.
 #[test]
 fn write_after_huge_causal_context_is_accepted() {
-    let (mut honest, mut m, mut node) = (replica(1), replica(M), replica(0));
-    let naming = |m: &mut Replica, from: u64, count: u64| {
-        forge(m, set(0, from as u8), |change| {
-            let writer = |n| Writer { node: key(M).node_id(), incarnation: from + n };
+    let (mut honest, mut attacker, mut node) = (new_replica(1), new_replica(M), new_replica(0));
+    let naming = |attacker: &mut Replica, from: u64, count: u64| {
+        forge_change(attacker, set_field_edit(0, from as u8), |change| {
+            let writer = |n| Writer { node: node_key(M).node_id(), incarnation: from + n };
             let dots = (0..count).map(|n| Dot { writer: writer(n), seq: 1 });
-            change.based_on = [(field(0), dots.collect())].into_iter().collect();
+            change.based_on = [(test_field(0), dots.collect())].into_iter().collect();
         })
     };
     let most = REFERENCES_MAX as u64;
-    let too_much = naming(&mut m, 10, most + 1);
+    let too_much = naming(&mut attacker, 10, most + 1);
     assert!(SignedChange::verify(too_much.bytes()).is_err());
     for from in [1_000_000, 2_000_000, 3_000_000] {
-        let much = naming(&mut m, from, most);
-        receive(&mut honest, &much);
-        receive(&mut node, &much);
+        let much = naming(&mut attacker, from, most);
+        receive_change(&mut honest, &much);
+        receive_change(&mut node, &much);
     }
-    receive(&mut node, &write(&mut honest, &path(), set(0, 9), 9000));
-    assert_eq!(value(&node), Some(&json!(9)));
+    receive_change(
+        &mut node,
+        &write_and_commit(&mut honest, &test_path(), set_field_edit(0, 9), 9000),
+    );
+    assert_eq!(current_value(&node), Some(&json!(9)));
 }
 
 /// A document has so many concurrent writes that a new write cannot list them all without exceeding
@@ -195,28 +225,28 @@ fn write_after_huge_causal_context_is_accepted() {
 fn document_with_many_siblings_stays_writable() {
     let fields = || (0..2_000).map(|n| format!("f{n}").parse::<Field>().unwrap());
     let values = |value: &'static str| fields().map(move |field| (field, json!(value)));
-    let mut m = replica(M);
-    let honest = write(&mut m, &path(), set(0, 1), 3000);
+    let mut attacker = new_replica(M);
+    let honest = write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 1), 3000);
     let concurrent: Vec<SignedChange> = (0..40)
         .map(|incarnation| {
             let writer = Writer { incarnation, ..honest.dot.writer };
             let dot = Dot { writer, seq: 1 };
             let set = values("much").collect();
-            SignedChange::sign(Change { dot, set, ..Change::clone(&honest) }, &key(M))
+            SignedChange::sign(Change { dot, set, ..Change::clone(&honest) }, &node_key(M))
         })
         .collect();
     let unset = Edit { unset: fields().collect(), ..Edit::default() };
     let over = Edit { set: values("less").collect(), ..Edit::default() };
     let removal = Edit { remove: true, ..Edit::default() };
     for (edit, left) in [(over, 2_000), (unset, 0), (removal, 0)] {
-        let (mut here, mut there) = (replica(0), replica(1));
-        concurrent.iter().for_each(|change| receive(&mut here, change));
-        let change = write(&mut here, &path(), edit, 9000);
-        concurrent.iter().chain([&change]).for_each(|change| receive(&mut there, change));
+        let (mut here, mut there) = (new_replica(0), new_replica(1));
+        concurrent.iter().for_each(|change| receive_change(&mut here, change));
+        let change = write_and_commit(&mut here, &test_path(), edit, 9000);
+        concurrent.iter().chain([&change]).for_each(|change| receive_change(&mut there, change));
         for node in [&here, &there] {
-            let shown = node.document(&path()).unwrap().fields();
+            let shown = node.document(&test_path()).unwrap().fields();
             assert_eq!(shown.filter(|(_, value, _)| **value == "less").count(), left);
-            assert_eq!(node.document(&path()).unwrap().count(), left);
+            assert_eq!(node.document(&test_path()).unwrap().live_field_count(), left);
         }
     }
 }
@@ -224,33 +254,34 @@ fn document_with_many_siblings_stays_writable() {
 /// Two changes with the same dot must not leave nodes permanently diverged with equal digests.
 #[test]
 fn equivocation_converges_and_is_attributed() {
-    let mut m = replica(M);
-    let one = write(&mut m, &path(), set(0, 1), 1000);
-    let other = Change { set: [(field(0), json!(2))].into_iter().collect(), ..Change::clone(&one) };
-    let other = SignedChange::sign(other, &key(M));
-    let (mut here, mut there) = (replica(0), replica(1));
-    receive(&mut here, &one);
-    receive(&mut there, &other);
+    let mut attacker = new_replica(M);
+    let one = write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 1), 1000);
+    let other =
+        Change { set: [(test_field(0), json!(2))].into_iter().collect(), ..Change::clone(&one) };
+    let other = SignedChange::sign(other, &node_key(M));
+    let (mut here, mut there) = (new_replica(0), new_replica(1));
+    receive_change(&mut here, &one);
+    receive_change(&mut there, &other);
     assert_eq!(here.vector(), there.vector());
     assert_ne!(here.digest(), there.digest());
-    reconcile(&mut here, &mut there);
+    reconcile_replicas(&mut here, &mut there);
     assert_eq!(render_state(&here), render_state(&there));
     assert_eq!(here.digest(), there.digest());
     for node in [&here, &there] {
-        assert_eq!(node.equivocators().keys().collect::<Vec<_>>(), [&key(M).node_id()]);
+        assert_eq!(node.equivocators().keys().collect::<Vec<_>>(), [&node_key(M).node_id()]);
     }
 }
 
 /// Sync sessions must not resend an equivocator's changes forever.
 #[test]
 fn converged_nodes_do_not_resend_equivocators_changes() {
-    let one = write(&mut replica(M), &path(), set(0, 1), 1000);
+    let one = write_and_commit(&mut new_replica(M), &test_path(), set_field_edit(0, 1), 1000);
     let other = Change { path: "d/other".parse().unwrap(), ..Change::clone(&one) };
-    let other = SignedChange::sign(other, &key(M));
-    let (mut here, mut there) = (replica(0), replica(1));
-    receive(&mut here, &one);
-    receive(&mut there, &other);
-    reconcile(&mut here, &mut there);
+    let other = SignedChange::sign(other, &node_key(M));
+    let (mut here, mut there) = (new_replica(0), new_replica(1));
+    receive_change(&mut here, &one);
+    receive_change(&mut there, &other);
+    reconcile_replicas(&mut here, &mut there);
     assert_eq!(here.digest(), there.digest());
     assert!(!here.equivocators().is_empty());
     assert!(here.differing_changes(&there.bucket_fingerprints(5), 5, there.vector()).is_empty());
@@ -261,64 +292,79 @@ fn converged_nodes_do_not_resend_equivocators_changes() {
 /// changes.
 #[test]
 fn superseded_equivocation_still_converges() {
-    let both = [(field(0), json!(1)), (field(1), json!(1))].into();
-    let honest = write(&mut replica(1), &path(), Edit { set: both, ..Edit::default() }, 1000);
-    let mut m = replica(M);
-    let (one, next) =
-        (write(&mut m, &path(), set(0, 2), 400), write(&mut m, &path(), set(0, 9), 500));
-    let based_on = [(field(0), [honest.dot].into())].into_iter().collect();
-    let other = SignedChange::sign(Change { based_on, ..Change::clone(&one) }, &key(M));
-    let (mut here, mut there) = (replica(0), replica(2));
-    [&honest, &one, &next].into_iter().for_each(|change| receive(&mut here, change));
-    [&honest, &other, &next].into_iter().for_each(|change| receive(&mut there, change));
+    let both = [(test_field(0), json!(1)), (test_field(1), json!(1))].into();
+    let honest = write_and_commit(
+        &mut new_replica(1),
+        &test_path(),
+        Edit { set: both, ..Edit::default() },
+        1000,
+    );
+    let mut attacker = new_replica(M);
+    let (one, next) = (
+        write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 2), 400),
+        write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 9), 500),
+    );
+    let based_on = [(test_field(0), [honest.dot].into())].into_iter().collect();
+    let other = SignedChange::sign(Change { based_on, ..Change::clone(&one) }, &node_key(M));
+    let (mut here, mut there) = (new_replica(0), new_replica(2));
+    [&honest, &one, &next].into_iter().for_each(|change| receive_change(&mut here, change));
+    [&honest, &other, &next].into_iter().for_each(|change| receive_change(&mut there, change));
     assert_eq!(here.digest(), there.digest());
-    assert_ne!(value(&here), value(&there));
-    reconcile(&mut here, &mut there);
-    reconcile(&mut here, &mut there);
-    assert_eq!(value(&here), value(&there));
+    assert_ne!(current_value(&here), current_value(&there));
+    reconcile_replicas(&mut here, &mut there);
+    reconcile_replicas(&mut here, &mut there);
+    assert_eq!(current_value(&here), current_value(&there));
     assert!(here.differing_changes(&there.bucket_fingerprints(5), 5, there.vector()).is_empty());
 }
 
 #[test]
 fn hash_chain_exposes_equivocation() {
-    let mut m = replica(M);
-    let one = write(&mut m, &path(), set(0, 1), 1000);
-    let next = write(&mut m, &path(), set(1, 1), 1001);
-    let other = Change { set: [(field(0), json!(2))].into_iter().collect(), ..Change::clone(&one) };
-    let other = SignedChange::sign(other, &key(M));
+    let mut attacker = new_replica(M);
+    let one = write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 1), 1000);
+    let next = write_and_commit(&mut attacker, &test_path(), set_field_edit(1, 1), 1001);
+    let other =
+        Change { set: [(test_field(0), json!(2))].into_iter().collect(), ..Change::clone(&one) };
+    let other = SignedChange::sign(other, &node_key(M));
     for order in [[&other, &next], [&next, &other]] {
-        let mut node = replica(0);
-        order.into_iter().for_each(|change| receive(&mut node, change));
-        assert_eq!(node.equivocators().get(&key(M).node_id()), Some(&1));
+        let mut node = new_replica(0);
+        order.into_iter().for_each(|change| receive_change(&mut node, change));
+        assert_eq!(node.equivocators().get(&node_key(M).node_id()), Some(&1));
     }
-    let mut node = replica(0);
-    [&one, &next].into_iter().for_each(|change| receive(&mut node, change));
+    let mut node = new_replica(0);
+    [&one, &next].into_iter().for_each(|change| receive_change(&mut node, change));
     assert!(node.equivocators().is_empty());
 }
 
 /// Reconciles two replicas with equal version vectors by comparing buckets, as a sync session does.
-fn reconcile(one: &mut Replica, other: &mut Replica) {
+fn reconcile_replicas(one: &mut Replica, other: &mut Replica) {
     let (ours, theirs) = (one.bucket_fingerprints(5), other.bucket_fingerprints(5));
     let (seen, seen_there) = (one.vector().clone(), other.vector().clone());
     let to_other = one.differing_changes(&theirs, 5, &seen_there);
     let to_one = other.differing_changes(&ours, 5, &seen);
-    to_other.iter().for_each(|change| receive(other, change));
-    to_one.iter().for_each(|change| receive(one, change));
+    to_other.iter().for_each(|change| receive_change(other, change));
+    to_one.iter().for_each(|change| receive_change(one, change));
 }
 
 /// A member withholds a change from a new node but claims to have sent everything. The new node
 /// must still accept the change from another member.
 #[test]
 fn withheld_change_is_repaired_by_another_member() {
-    let (mut honest, mut late) = (replica(1), replica(0));
+    let (mut honest, mut late) = (new_replica(1), new_replica(0));
     let changes: Vec<_> = (0..3)
-        .map(|n| write(&mut honest, &format!("d/{n}").parse().unwrap(), set(0, n), 1000))
+        .map(|n| {
+            write_and_commit(
+                &mut honest,
+                &format!("d/{n}").parse().unwrap(),
+                set_field_edit(0, n),
+                1000,
+            )
+        })
         .collect();
-    receive(&mut late, &changes[0]);
-    receive(&mut late, &changes[2]);
-    absorb(&mut late, &honest.delta(&VersionVector::default()).1);
+    receive_change(&mut late, &changes[0]);
+    receive_change(&mut late, &changes[2]);
+    absorb_vector(&mut late, &honest.delta(&VersionVector::default()).1);
     assert_eq!(late.vector(), honest.vector());
-    reconcile(&mut honest, &mut late);
+    reconcile_replicas(&mut honest, &mut late);
     assert!(late.document(&"d/1".parse().unwrap()).is_some());
     assert_eq!(honest.digest(), late.digest());
 }
@@ -326,47 +372,57 @@ fn withheld_change_is_repaired_by_another_member() {
 /// A single member's claim that everyone acknowledged a GC round must not be accepted.
 #[test]
 fn gc_round_needs_every_members_signature() {
-    let (mut one, mut other) = (replica(0), replica(1));
+    let (mut one, mut other) = (new_replica(0), new_replica(1));
     let removal = Edit { remove: true, ..Edit::default() };
-    for change in [write(&mut one, &path(), set(0, 1), 1), write(&mut one, &path(), removal, 2)] {
-        receive(&mut other, &change);
+    for change in [
+        write_and_commit(&mut one, &test_path(), set_field_edit(0, 1), 1),
+        write_and_commit(&mut one, &test_path(), removal, 2),
+    ] {
+        receive_change(&mut other, &change);
     }
-    let current: BTreeSet<NodeId> = [0, 1].map(|n| key(n).node_id()).into();
+    let current: BTreeSet<NodeId> = [0, 1].map(|n| node_key(n).node_id()).into();
     let members = Membership { current: current.clone(), ..Membership::default() };
     let before = one.durable_vector().clone();
-    let cut = one.propose_gc(&members, &before, &BTreeSet::new(), true, now(9000)).unwrap();
+    let cut = one.propose_gc(&members, &before, &BTreeSet::new(), true, time_at_ms(9000)).unwrap();
     let own = one.ack_gc(&cut).unwrap();
-    let mut agreed = GcCertificate { cut, consents: vec![(key(0).node_id(), own.clone())] };
-    assert!(!agreed.is_unanimous(&key(0).node_id(), &current));
-    agreed.consents.push((key(1).node_id(), own));
-    assert!(!agreed.is_unanimous(&key(0).node_id(), &current));
-    agreed.consents[1].1 = other.ack_gc(&agreed.cut).unwrap();
-    assert!(agreed.is_unanimous(&key(0).node_id(), &current));
+    let mut certificate =
+        GcCertificate { cut, consents: vec![(node_key(0).node_id(), own.clone())] };
+    assert!(!certificate.is_unanimous(&node_key(0).node_id(), &current));
+    certificate.consents.push((node_key(1).node_id(), own));
+    assert!(!certificate.is_unanimous(&node_key(0).node_id(), &current));
+    certificate.consents[1].1 = other.ack_gc(&certificate.cut).unwrap();
+    assert!(certificate.is_unanimous(&node_key(0).node_id(), &current));
 }
 
 /// A change with the maximum timestamp claims to have seen another writer's future changes. It must
 /// not win against every later write.
 #[test]
 fn forged_future_context_does_not_win_forever() {
-    let (mut honest, mut m, mut node) = (replica(1), replica(M), replica(0));
-    let first = write(&mut honest, &path(), set(0, 1), 1000);
+    let (mut honest, mut attacker, mut node) = (new_replica(1), new_replica(M), new_replica(0));
+    let first = write_and_commit(&mut honest, &test_path(), set_field_edit(0, 1), 1000);
     for (of_m, claimed) in [(61, 2), (62, 4000), (63, 1 << 56)] {
-        let claim = forge(&mut m, set(0, of_m), |change| {
+        let claim = forge_change(&mut attacker, set_field_edit(0, of_m), |change| {
             change.at = Hlc(Hlc::at(WALL_MS_MAX).0 | 0xffff);
             let named = Dot { seq: claimed, ..first.dot };
-            change.based_on = [(field(0), [named].into())].into_iter().collect();
+            change.based_on = [(test_field(0), [named].into())].into_iter().collect();
         });
-        receive(&mut honest, &claim);
-        receive(&mut node, &claim);
+        receive_change(&mut honest, &claim);
+        receive_change(&mut node, &claim);
         // Like the agent, pass a fresh incarnation with each write. The replica uses it only if it
         // needs a new writer ID.
-        let written = honest.write(&path(), set(0, 2), actor(), 100 + claimed, now(5000));
+        let written = honest.write(
+            &test_path(),
+            set_field_edit(0, 2),
+            test_actor(),
+            100 + claimed,
+            time_at_ms(5000),
+        );
         let (written, outputs) = written.unwrap();
         honest.committed(&outputs.commit);
-        receive(&mut node, &written.change.unwrap());
-        assert_eq!(value(&honest), Some(&json!(2)), "{claimed}");
-        assert_eq!(value(&node), Some(&json!(2)), "{claimed}");
-        write(&mut honest, &path(), set(0, 1), 6000);
+        receive_change(&mut node, &written.change.unwrap());
+        assert_eq!(current_value(&honest), Some(&json!(2)), "{claimed}");
+        assert_eq!(current_value(&node), Some(&json!(2)), "{claimed}");
+        write_and_commit(&mut honest, &test_path(), set_field_edit(0, 1), 6000);
     }
 }
 
@@ -375,9 +431,12 @@ fn forged_future_context_does_not_win_forever() {
 /// resync from a snapshot that the attacker supplies.
 #[test]
 fn extra_changes_after_gc_ack_are_not_data_loss() {
-    let (mut honest, mut m) = (replica(1), replica(M));
-    receive(&mut honest, &write(&mut m, &path(), set(0, 1), 1000));
-    let own = *m.vector().iter().next().unwrap().0;
+    let (mut honest, mut attacker) = (new_replica(1), new_replica(M));
+    receive_change(
+        &mut honest,
+        &write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 1), 1000),
+    );
+    let own = *attacker.vector().iter().next().unwrap().0;
     let closing = gc_watermark::ClosedWriter { writer: own, seen: 1, beyond: vec![] };
     let cut = GcProposal {
         after: 0,
@@ -386,30 +445,41 @@ fn extra_changes_after_gc_ack_are_not_data_loss() {
         forgets: vec![],
         members: 0,
     };
-    let consent = honest.ack_gc(&cut).unwrap();
-    let agreed = GcCertificate { cut, consents: vec![(honest.node_id(), consent)] };
-    receive(&mut honest, &write(&mut m, &path(), set(0, 2), 2000));
-    assert!(!honest.has_lost_acked_changes(&agreed));
-    let mut rolled_back = replica(1);
-    assert!(rolled_back.has_lost_acked_changes(&agreed));
-    receive(&mut rolled_back, &write(&mut honest, &path(), set(1, 1), 3000));
-    assert!(rolled_back.has_lost_acked_changes(&agreed));
+    let ack = honest.ack_gc(&cut).unwrap();
+    let certificate = GcCertificate { cut, consents: vec![(honest.node_id(), ack)] };
+    receive_change(
+        &mut honest,
+        &write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 2), 2000),
+    );
+    assert!(!honest.has_lost_acked_changes(&certificate));
+    let mut rolled_back = new_replica(1);
+    assert!(rolled_back.has_lost_acked_changes(&certificate));
+    receive_change(
+        &mut rolled_back,
+        &write_and_commit(&mut honest, &test_path(), set_field_edit(1, 1), 3000),
+    );
+    assert!(rolled_back.has_lost_acked_changes(&certificate));
 }
 
 /// Writes from many made-up keys to a member's record must not make its removal too large.
 #[test]
 fn record_with_many_writers_stays_writable() {
     let at: Path = "@member/x".parse().unwrap();
-    let mut honest = replica(1);
+    let mut honest = new_replica(1);
     for n in 0..100 {
         let mut outsider = Replica::new(DC, Keypair::from_seed([n + 100; 32]), Limits::default());
         let values = ["removed", "name"].map(|field| (field.parse().unwrap(), json!(n)));
-        receive(
+        receive_change(
             &mut honest,
-            &write(&mut outsider, &at, Edit { set: values.into(), ..Edit::default() }, 1),
+            &write_and_commit(
+                &mut outsider,
+                &at,
+                Edit { set: values.into(), ..Edit::default() },
+                1,
+            ),
         );
     }
     let values = ["removed", "name"].map(|field| (field.parse().unwrap(), json!("by honest")));
-    write(&mut honest, &at, Edit { set: values.into(), ..Edit::default() }, 2000);
+    write_and_commit(&mut honest, &at, Edit { set: values.into(), ..Edit::default() }, 2000);
     assert_eq!(honest.document(&at).unwrap().value("name"), Some(&json!("by honest")));
 }

@@ -39,8 +39,8 @@ impl<T: Clone> InternCache<T> {
     ) -> Result<T, E> {
         // Search from newest to oldest, because the newest value is the most likely match.
         let (newer, older) = self.values.split_at(self.oldest);
-        if let Some(known) = older.iter().chain(newer).rfind(|value| matches(value)) {
-            return Ok(known.clone());
+        if let Some(cached) = older.iter().chain(newer).rfind(|value| matches(value)) {
+            return Ok(cached.clone());
         }
         let new = new()?;
         if self.values.len() < RECENT_MAX {
@@ -65,7 +65,7 @@ mod tests {
         let mut recent: InternCache<Arc<usize>> = InternCache::new();
         let mut get = |n| {
             let new = || Ok::<_, Infallible>(Arc::new(n));
-            recent.get_or_try_insert(|known| **known == n, new).unwrap()
+            recent.get_or_try_insert(|cached| **cached == n, new).unwrap()
         };
         let first = get(0);
         for n in 1..RECENT_MAX {

@@ -12,32 +12,32 @@ use super::*;
 
 pub(super) const DC: DataCenterId = DataCenterId([7; 16]);
 
-pub(super) fn key(n: u8) -> Keypair {
-    Keypair::from_seed([n + 1; 32])
+pub(super) fn node_key(node_index: u8) -> Keypair {
+    Keypair::from_seed([node_index + 1; 32])
 }
 
-pub(super) fn replica(n: u8) -> Replica {
-    Replica::new(DC, key(n), Limits::default())
+pub(super) fn new_replica(node_index: u8) -> Replica {
+    Replica::new(DC, node_key(node_index), Limits::default())
 }
 
-pub(super) fn now(wall_ms: u64) -> Now {
+pub(super) fn time_at_ms(wall_ms: u64) -> Now {
     Now { mono: Duration::from_millis(wall_ms), wall_ms }
 }
 
-pub(super) fn actor() -> Actor {
+pub(super) fn test_actor() -> Actor {
     Actor { who: "root".into(), via: "test".into() }
 }
 
-pub(super) fn path() -> Path {
+pub(super) fn test_path() -> Path {
     "storage/nas1".parse().unwrap()
 }
 
-pub(super) fn field(n: u8) -> Field {
-    ["a", "b", "c"][n as usize % 3].parse().unwrap()
+pub(super) fn test_field(field_index: u8) -> Field {
+    ["a", "b", "c"][field_index as usize % 3].parse().unwrap()
 }
 
-pub(super) fn set(n: u8, value: u8) -> Edit {
-    Edit { set: [(field(n), json!(value))].into(), ..Edit::default() }
+pub(super) fn set_field_edit(field_index: u8, value: u8) -> Edit {
+    Edit { set: [(test_field(field_index), json!(value))].into(), ..Edit::default() }
 }
 
 /// An action of one node.
@@ -52,12 +52,12 @@ pub(super) enum Step {
     LearnAll { node: u8 },
 }
 
-/// Like [`steps`], but also generates trials (writes that revert unless confirmed).
-pub(super) fn steps_and_trials() -> impl Strategy<Value = Vec<Step>> {
+/// Like [`arbitrary_steps`], but also generates trials (writes that revert unless confirmed).
+pub(super) fn arbitrary_steps_with_trials() -> impl Strategy<Value = Vec<Step>> {
     let trial = (0u8..3, 0u8..3, 0u8..4, any::<bool>())
         .prop_map(|(node, field, value, is_short)| Step::Try { node, field, value, is_short });
     let trials = prop::collection::vec((any::<prop::sample::Index>(), trial), 0..5);
-    (steps(), trials).prop_map(|(mut steps, trials)| {
+    (arbitrary_steps(), trials).prop_map(|(mut steps, trials)| {
         for (at, trial) in trials {
             steps.insert(at.index(steps.len() + 1), trial);
         }
@@ -65,7 +65,7 @@ pub(super) fn steps_and_trials() -> impl Strategy<Value = Vec<Step>> {
     })
 }
 
-pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
+pub(super) fn arbitrary_steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         5 => (0u8..3, 0u8..3, 0u8..4, 0u8..4)
             .prop_map(|(node, field, value, skew)| Step::Set { node, field, value, skew }),
@@ -81,43 +81,44 @@ pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// Runs the steps and returns all resulting changes.
-pub(super) fn history(steps: &[Step]) -> Vec<SignedChange> {
-    let mut nodes = [replica(0), replica(1), replica(2)];
+pub(super) fn run_steps(steps: &[Step]) -> Vec<SignedChange> {
+    let mut nodes = [new_replica(0), new_replica(1), new_replica(2)];
     let mut changes: Vec<SignedChange> = Vec::new();
     for (time, step) in steps.iter().enumerate() {
         let wall = 1_000_000 + time as u64;
         let (node, edit, skew) = match step {
-            Step::Set { node, field, value, skew } => (node, set(*field, *value), *skew),
+            Step::Set { node, field, value, skew } => (node, set_field_edit(*field, *value), *skew),
             Step::SetTwo { node, field: f, value } => {
-                let large = |f, value: u8| (field(f), json!(value.to_string().repeat(100)));
+                let large = |f, value: u8| (test_field(f), json!(value.to_string().repeat(100)));
                 let set = [large(*f, *value), large(f + 1, value + 1)].into();
                 (node, Edit { set, ..Edit::default() }, 0)
             }
             Step::Unset { node, field: f } => {
-                (node, Edit { unset: [field(*f)].into(), ..Edit::default() }, 0)
+                (node, Edit { unset: [test_field(*f)].into(), ..Edit::default() }, 0)
             }
             Step::Remove { node } => (node, Edit { remove: true, ..Edit::default() }, 0),
             Step::Try { node, field, value, is_short } => {
                 // A short trial has expired by the time of the final merge; a long one has not.
                 let until_ms = Some(if *is_short { 1_900_000 } else { 2_100_000 });
-                (node, Edit { until_ms, ..set(*field, *value) }, 0)
+                (node, Edit { until_ms, ..set_field_edit(*field, *value) }, 0)
             }
             Step::Learn { node, change } => {
                 if !changes.is_empty() {
                     let change = changes[change.index(changes.len())].clone();
-                    let _ = nodes[*node as usize].merge(change, false, now(wall));
+                    let _ = nodes[*node as usize].merge(change, false, time_at_ms(wall));
                 }
                 continue;
             }
             Step::LearnAll { node } => {
                 for change in changes.clone() {
-                    let _ = nodes[*node as usize].merge(change, false, now(wall));
+                    let _ = nodes[*node as usize].merge(change, false, time_at_ms(wall));
                 }
                 continue;
             }
         };
-        let wall = now(wall + u64::from(skew) * 50_000);
-        let written = nodes[*node as usize].write(&path(), edit, actor(), u64::from(*node), wall);
+        let wall = time_at_ms(wall + u64::from(skew) * 50_000);
+        let written =
+            nodes[*node as usize].write(&test_path(), edit, test_actor(), u64::from(*node), wall);
         changes.extend(written.ok().and_then(|(written, _)| written.change));
     }
     changes
@@ -125,7 +126,7 @@ pub(super) fn history(steps: &[Step]) -> Vec<SignedChange> {
 
 /// Renders the test document's fields, conflicts and tag, and the version vector, for comparison.
 pub(super) fn render_state(replica: &Replica) -> String {
-    let Some(document) = replica.document(&path()) else { return String::new() };
+    let Some(document) = replica.document(&test_path()) else { return String::new() };
     let fields: Vec<_> = document.fields().map(|(f, v, c)| (f, v, c.stamp())).collect();
     let conflicts: Vec<_> = document
         .conflicts()
@@ -140,9 +141,9 @@ pub(super) fn render_state(replica: &Replica) -> String {
 }
 
 fn replica_from_changes(changes: impl IntoIterator<Item = SignedChange>) -> Replica {
-    let mut node = replica(9);
+    let mut node = new_replica(9);
     for change in changes {
-        let _ = node.merge(change, false, now(2_000_000));
+        let _ = node.merge(change, false, time_at_ms(2_000_000));
     }
     node
 }
@@ -152,38 +153,38 @@ proptest! {
 
     #[test]
     fn merging_is_commutative_associative_and_idempotent(
-        (steps, order) in steps_and_trials().prop_flat_map(|steps| {
-            let changes = history(&steps).len();
+        (steps, order) in arbitrary_steps_with_trials().prop_flat_map(|steps| {
+            let changes = run_steps(&steps).len();
             let order = Just((0..changes).chain(0..changes).collect::<Vec<_>>()).prop_shuffle();
             (Just(steps), order)
         })
     ) {
-        let changes = history(&steps);
+        let changes = run_steps(&steps);
         let mut straight = replica_from_changes(changes.clone());
         let mut shuffled = replica_from_changes(order.into_iter().map(|at| changes[at].clone()));
         prop_assert_eq!(render_state(&straight), render_state(&shuffled));
         for node in [&mut straight, &mut shuffled] {
-            let _ = node.end_trials(now(2_100_000));
+            let _ = node.end_trials(time_at_ms(2_100_000));
         }
         prop_assert_eq!(render_state(&straight), render_state(&shuffled));
     }
 
     #[test]
-    fn reloaded_replica_has_the_same_state(steps in steps_and_trials()) {
-        let changes = history(&steps);
+    fn reloaded_replica_has_the_same_state(steps in arbitrary_steps_with_trials()) {
+        let changes = run_steps(&steps);
         let memory = replica_from_changes(changes.clone());
         let bytes = changes.iter().rev().map(|c| SignedChange::decode_trusted(c.bytes()).unwrap());
         let seen = VersionVector::default();
-        let disk = Replica::load(DC, key(9), Limits::default(), bytes, seen, GcWatermark::default(), now(2_000_000));
+        let disk = Replica::load(DC, node_key(9), Limits::default(), bytes, seen, GcWatermark::default(), time_at_ms(2_000_000));
         prop_assert_eq!(render_state(&memory), render_state(&disk));
     }
 
     #[test]
     fn replicas_converge_after_sync(
-        steps in steps_and_trials(),
+        steps in arbitrary_steps_with_trials(),
         left in prop::collection::vec(any::<bool>(), 40),
     ) {
-        let changes = history(&steps);
+        let changes = run_steps(&steps);
         let half = |side: bool| {
             let mine = changes.iter().zip(left.iter().cycle()).filter(move |(_, l)| **l == side);
             replica_from_changes(mine.map(|(change, _)| change.clone()))
@@ -195,7 +196,7 @@ proptest! {
                 (replica.durable, replica.undurable) = (durable, undurable);
             }
             let (lacking, vector) = from.delta(to.durable_vector());
-            for change in lacking { let _ = to.merge(change, false, now(2_000_000)); }
+            for change in lacking { let _ = to.merge(change, false, time_at_ms(2_000_000)); }
             let _ = to.absorb(&vector);
         };
         session(&mut a, &mut b);
@@ -214,54 +215,102 @@ fn expect_change(outcome: Result<(EditOutcome, Outputs), WriteError>) -> SignedC
 
 #[test]
 fn concurrent_write_stays_a_conflict_until_resolved() {
-    let (mut a, mut b) = (replica(0), replica(1));
-    let first = expect_change(a.write(&path(), set(0, 1), actor(), 1, now(1000)));
-    let second = expect_change(b.write(&path(), set(0, 2), actor(), 1, now(2000)));
+    let (mut a, mut b) = (new_replica(0), new_replica(1));
+    let first = expect_change(a.write(
+        &test_path(),
+        set_field_edit(0, 1),
+        test_actor(),
+        1,
+        time_at_ms(1000),
+    ));
+    let second = expect_change(b.write(
+        &test_path(),
+        set_field_edit(0, 2),
+        test_actor(),
+        1,
+        time_at_ms(2000),
+    ));
     // Two edits on one side do not supersede the other side's concurrent edit.
-    let third = expect_change(b.write(&path(), set(0, 3), actor(), 1, now(3000)));
+    let third = expect_change(b.write(
+        &test_path(),
+        set_field_edit(0, 3),
+        test_actor(),
+        1,
+        time_at_ms(3000),
+    ));
     for change in [second, third] {
-        let _ = a.merge(change, false, now(3000));
+        let _ = a.merge(change, false, time_at_ms(3000));
     }
-    let _ = b.merge(first, false, now(3000));
+    let _ = b.merge(first, false, time_at_ms(3000));
     for node in [&a, &b] {
         let (at, conflicts) = node.conflicts().next().expect("a conflict shows");
-        assert_eq!((at, conflicts.len()), (&path(), 1));
+        assert_eq!((at, conflicts.len()), (&test_path(), 1));
         assert_eq!(conflicts[0].winner.value, Some(json!(3)));
         assert_eq!(conflicts[0].losers[0].value, Some(json!(1)));
     }
-    let settled = expect_change(a.write(&path(), set(0, 3), actor(), 1, now(4000)));
-    let _ = b.merge(settled, false, now(4000));
+    let settled = expect_change(a.write(
+        &test_path(),
+        set_field_edit(0, 3),
+        test_actor(),
+        1,
+        time_at_ms(4000),
+    ));
+    let _ = b.merge(settled, false, time_at_ms(4000));
     assert_eq!((a.conflicts().count(), b.conflicts().count()), (0, 0));
 }
 
 #[test]
 fn edit_concurrent_with_removal_is_a_conflict() {
-    let (mut a, mut b) = (replica(0), replica(1));
-    let first = expect_change(a.write(&path(), set(0, 1), actor(), 1, now(1000)));
-    let _ = b.merge(first, false, now(1000));
-    let edit = expect_change(b.write(&path(), set(0, 2), actor(), 1, now(2000)));
+    let (mut a, mut b) = (new_replica(0), new_replica(1));
+    let first = expect_change(a.write(
+        &test_path(),
+        set_field_edit(0, 1),
+        test_actor(),
+        1,
+        time_at_ms(1000),
+    ));
+    let _ = b.merge(first, false, time_at_ms(1000));
+    let edit = expect_change(b.write(
+        &test_path(),
+        set_field_edit(0, 2),
+        test_actor(),
+        1,
+        time_at_ms(2000),
+    ));
     let remove = Edit { remove: true, ..Edit::default() };
-    let removal = expect_change(a.write(&path(), remove, actor(), 1, now(3000)));
-    let _ = a.merge(edit, false, now(3000));
-    let _ = b.merge(removal, false, now(3000));
+    let removal = expect_change(a.write(&test_path(), remove, test_actor(), 1, time_at_ms(3000)));
+    let _ = a.merge(edit, false, time_at_ms(3000));
+    let _ = b.merge(removal, false, time_at_ms(3000));
     assert_eq!(render_state(&a), render_state(&b));
     let (_, conflicts) = a.conflicts().next().expect("the edit is not lost in silence");
     assert_eq!(conflicts[0].losers[0].value, Some(json!(2)));
-    let unset = Edit { unset: [field(0)].into(), ..Edit::default() };
-    let settled = expect_change(b.write(&path(), unset, actor(), 1, now(4000)));
-    let _ = a.merge(settled, false, now(4000));
+    let unset = Edit { unset: [test_field(0)].into(), ..Edit::default() };
+    let settled = expect_change(b.write(&test_path(), unset, test_actor(), 1, time_at_ms(4000)));
+    let _ = a.merge(settled, false, time_at_ms(4000));
     assert_eq!((a.conflicts().count(), b.conflicts().count()), (0, 0));
 }
 
 #[test]
 fn write_supersedes_future_change_without_clock_drift() {
-    let (mut wrong, mut right) = (replica(0), replica(1));
-    let ahead = expect_change(wrong.write(&path(), set(0, 1), actor(), 1, now(900_000_000)));
-    let _ = right.merge(ahead, false, now(1000));
-    let _ = right.write(&path(), set(0, 2), actor(), 1, now(1000)).unwrap();
-    assert_eq!(right.document(&path()).unwrap().value("a"), Some(&json!(2)));
-    let elsewhere =
-        expect_change(right.write(&"b".parse().unwrap(), set(0, 2), actor(), 1, now(1001)));
+    let (mut fast_clock, mut right) = (new_replica(0), new_replica(1));
+    let ahead = expect_change(fast_clock.write(
+        &test_path(),
+        set_field_edit(0, 1),
+        test_actor(),
+        1,
+        time_at_ms(900_000_000),
+    ));
+    let _ = right.merge(ahead, false, time_at_ms(1000));
+    let _ =
+        right.write(&test_path(), set_field_edit(0, 2), test_actor(), 1, time_at_ms(1000)).unwrap();
+    assert_eq!(right.document(&test_path()).unwrap().value("a"), Some(&json!(2)));
+    let elsewhere = expect_change(right.write(
+        &"b".parse().unwrap(),
+        set_field_edit(0, 2),
+        test_actor(),
+        1,
+        time_at_ms(1001),
+    ));
     assert_eq!(elsewhere.at.wall_ms(), 1001);
 }
 
@@ -269,12 +318,14 @@ fn write_supersedes_future_change_without_clock_drift() {
 fn terminal_field_cannot_be_undone() {
     let member: Path = "@member/x".parse().unwrap();
     let removed: Field = "removed".parse().unwrap();
-    let (mut a, mut b) = (replica(0), replica(1));
+    let (mut a, mut b) = (new_replica(0), new_replica(1));
     let say = |value| Edit { set: [(removed.clone(), value)].into(), ..Edit::default() };
-    let by_a = expect_change(a.write(&member, say(json!("by a")), actor(), 1, now(2000)));
-    let by_b = expect_change(b.write(&member, say(json!("by b")), actor(), 1, now(1000)));
-    let _ = a.merge(by_b, false, now(2000));
-    let _ = b.merge(by_a, false, now(2000));
+    let by_a =
+        expect_change(a.write(&member, say(json!("by a")), test_actor(), 1, time_at_ms(2000)));
+    let by_b =
+        expect_change(b.write(&member, say(json!("by b")), test_actor(), 1, time_at_ms(1000)));
+    let _ = a.merge(by_b, false, time_at_ms(2000));
+    let _ = b.merge(by_a, false, time_at_ms(2000));
     let undo = [
         say(Value::Null),
         Edit { unset: [removed.clone()].into(), ..Edit::default() },
@@ -282,9 +333,9 @@ fn terminal_field_cannot_be_undone() {
     ];
     for (step, edit) in undo.into_iter().enumerate() {
         if let Ok((EditOutcome { change: Some(change), .. }, _)) =
-            b.write(&member, edit, actor(), 1, now(5000 + step as u64))
+            b.write(&member, edit, test_actor(), 1, time_at_ms(5000 + step as u64))
         {
-            let _ = a.merge(change, false, now(9000));
+            let _ = a.merge(change, false, time_at_ms(9000));
         }
     }
     for node in [&a, &b] {
@@ -297,12 +348,18 @@ fn terminal_field_cannot_be_undone() {
 #[test]
 fn history_is_bounded_and_evicted_changes_stay_known() {
     let limits = Limits { history_changes: 4, history_bytes: 0, ..Limits::default() };
-    let mut node = Replica::new(DC, key(0), limits.clone());
+    let mut node = Replica::new(DC, node_key(0), limits.clone());
     let mut changes = Vec::new();
     let mut disk: BTreeMap<Dot, Arc<[u8]>> = BTreeMap::new();
     let mut seen = VersionVector::default();
     for time in 0..50u8 {
-        let outcome = node.write(&path(), set(0, time), actor(), 1, now(u64::from(time)));
+        let outcome = node.write(
+            &test_path(),
+            set_field_edit(0, time),
+            test_actor(),
+            1,
+            time_at_ms(u64::from(time)),
+        );
         let (outcome, outputs) = outcome.unwrap();
         changes.extend(outcome.change);
         for op in outputs.commit.ops {
@@ -317,20 +374,29 @@ fn history_is_bounded_and_evicted_changes_stay_known() {
             }
         }
     }
-    let document = node.document(&path()).unwrap();
+    let document = node.document(&test_path()).unwrap();
     assert_eq!(document.history().count(), 5);
     assert_eq!(disk.len(), 5);
-    let again = node.merge(changes[0].clone(), true, now(100));
+    let again = node.merge(changes[0].clone(), true, time_at_ms(100));
     assert!(again.notify.is_empty() && again.send.is_empty());
     let stored = disk.into_values().map(|bytes| SignedChange::verify(bytes).unwrap());
-    let back = Replica::load(DC, key(0), limits, stored, seen, GcWatermark::default(), now(100));
+    let back = Replica::load(
+        DC,
+        node_key(0),
+        limits,
+        stored,
+        seen,
+        GcWatermark::default(),
+        time_at_ms(100),
+    );
     assert_eq!(render_state(&back), render_state(&node));
 }
 
 #[test]
 fn undurable_changes_are_not_synced() {
-    let mut node = replica(0);
-    let (_, outputs) = node.write(&path(), set(0, 1), actor(), 1, now(1000)).unwrap();
+    let mut node = new_replica(0);
+    let (_, outputs) =
+        node.write(&test_path(), set_field_edit(0, 1), test_actor(), 1, time_at_ms(1000)).unwrap();
     assert_eq!(node.delta(&VersionVector::default()).0.len(), 0);
     assert_eq!(*node.durable_vector(), VersionVector::default());
     node.committed(&outputs.commit);
@@ -340,43 +406,50 @@ fn undurable_changes_are_not_synced() {
 
 #[test]
 fn writing_the_same_value_is_a_noop() {
-    let mut node = replica(0);
-    let _ = node.write(&path(), set(0, 1), actor(), 1, now(1000)).unwrap();
-    let (written, outputs) = node.write(&path(), set(0, 1), actor(), 1, now(2000)).unwrap();
+    let mut node = new_replica(0);
+    let _ =
+        node.write(&test_path(), set_field_edit(0, 1), test_actor(), 1, time_at_ms(1000)).unwrap();
+    let (written, outputs) =
+        node.write(&test_path(), set_field_edit(0, 1), test_actor(), 1, time_at_ms(2000)).unwrap();
     assert!(written.change.is_none() && written.stamp.is_some());
     assert!(outputs.commit.ops.is_empty());
 }
 
 #[test]
 fn oversized_write_is_rejected_entirely() {
-    let mut node = replica(0);
-    let large =
-        Edit { set: [(field(0), json!("x".repeat(DOCUMENT_BYTES_MAX)))].into(), ..Edit::default() };
-    let error = node.write(&path(), large, actor(), 1, now(1)).unwrap_err();
+    let mut node = new_replica(0);
+    let large = Edit {
+        set: [(test_field(0), json!("x".repeat(DOCUMENT_BYTES_MAX)))].into(),
+        ..Edit::default()
+    };
+    let error = node.write(&test_path(), large, test_actor(), 1, time_at_ms(1)).unwrap_err();
     assert!(matches!(error, WriteError::Bound { .. }));
-    assert!(*node.vector() == VersionVector::default() && node.document(&path()).is_none());
+    assert!(*node.vector() == VersionVector::default() && node.document(&test_path()).is_none());
 }
 
 /// Concurrent writes can push a document over the size limit. Edits that shrink or remove it must
 /// still be accepted.
 #[test]
 fn oversized_merged_document_can_shrink_or_be_removed() {
-    let (mut a, mut b) = (replica(0), replica(1));
-    let text =
-        |n, bytes| Edit { set: [(field(n), json!("x".repeat(bytes)))].into(), ..Edit::default() };
+    let (mut a, mut b) = (new_replica(0), new_replica(1));
+    let text = |n, bytes| Edit {
+        set: [(test_field(n), json!("x".repeat(bytes)))].into(),
+        ..Edit::default()
+    };
     let most = DOCUMENT_BYTES_MAX - 1000;
-    let _ = a.write(&path(), text(0, most), actor(), 1, now(1)).unwrap();
-    let by_b = expect_change(b.write(&path(), text(1, most), actor(), 1, now(2)));
-    let _ = a.merge(by_b, false, now(3));
-    assert!(a.document(&path()).unwrap().size() > DOCUMENT_BYTES_MAX);
+    let _ = a.write(&test_path(), text(0, most), test_actor(), 1, time_at_ms(1)).unwrap();
+    let by_b = expect_change(b.write(&test_path(), text(1, most), test_actor(), 1, time_at_ms(2)));
+    let _ = a.merge(by_b, false, time_at_ms(3));
+    assert!(a.document(&test_path()).unwrap().live_json_size() > DOCUMENT_BYTES_MAX);
 
-    let mut write = |edit, at| a.write(&path(), edit, actor(), 1, now(at)).map(drop);
+    let mut write =
+        |edit, at| a.write(&test_path(), edit, test_actor(), 1, time_at_ms(at)).map(drop);
 
-    let more = write(set(2, 1), 4).unwrap_err();
+    let more = write(set_field_edit(2, 1), 4).unwrap_err();
     assert!(matches!(more, WriteError::Bound { .. }));
     write(text(0, most - 1), 5).unwrap();
-    write(Edit { unset: [field(0)].into(), ..Edit::default() }, 6).unwrap();
-    write(set(2, 1), 7).unwrap();
+    write(Edit { unset: [test_field(0)].into(), ..Edit::default() }, 6).unwrap();
+    write(set_field_edit(2, 1), 7).unwrap();
     write(Edit { remove: true, ..Edit::default() }, 8).unwrap();
-    assert!(!a.document(&path()).unwrap().exists());
+    assert!(!a.document(&test_path()).unwrap().exists());
 }

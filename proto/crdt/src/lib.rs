@@ -71,7 +71,7 @@ pub use quota_error::QuotaExceeded;
 pub use resync::{ReplicaSnapshot, Resync};
 pub use sizes::Sizes;
 pub use small_map::{SmallMap, SmallSet};
-use vector::digest;
+use vector::hex_digest;
 pub use vector::{Dot, VersionVector, Writer};
 pub use write::{Edit, EditOutcome, WriteError};
 
@@ -258,9 +258,9 @@ pub struct Replica {
     /// The subset of `undurable` that belongs to system records.
     undurable_records: BTreeSet<Dot>,
     /// Merged changes whose notification is held back until the rest of their commit arrives.
-    held: HoldbackQueue,
+    holdback: HoldbackQueue,
     /// The subset of `held` that belongs to system records.
-    held_records: BTreeSet<Dot>,
+    holdback_records: BTreeSet<Dot>,
     /// Deadlines of the pending trials (changes that revert unless confirmed).
     trials: TrialDeadlines,
 }
@@ -297,8 +297,8 @@ impl Replica {
             stored_seen: VersionVector::default(),
             undurable: BTreeSet::new(),
             undurable_records: BTreeSet::new(),
-            held: HoldbackQueue::default(),
-            held_records: BTreeSet::new(),
+            holdback: HoldbackQueue::default(),
+            holdback_records: BTreeSet::new(),
             trials: TrialDeadlines::default(),
         }
     }
@@ -311,11 +311,11 @@ impl Replica {
         limits: Limits,
         changes: impl IntoIterator<Item = SignedChange>,
         seen: VersionVector,
-        floor: GcWatermark,
+        watermark: GcWatermark,
         now: Now,
     ) -> Self {
         let mut replica = Self::new(datacenter, key, limits);
-        replica.watermark = Arc::new(floor);
+        replica.watermark = Arc::new(watermark);
         replica.stored_watermark = replica.watermark.clone();
         for change in changes.into_iter().filter(|c| c.datacenter == datacenter) {
             replica.clock.observe(change.at, now);
@@ -326,9 +326,9 @@ impl Replica {
                 document.merge_without_refresh(change, &|_| 0).0
             });
         }
-        let stated = seen.iter().map(|(w, seq)| (*w, *seq)).collect::<Vec<_>>();
+        let stored_entries = seen.iter().map(|(w, seq)| (*w, *seq)).collect::<Vec<_>>();
         let logged = replica.log.keys().map(|writer| (*writer, 0)).collect::<Vec<_>>();
-        for (writer, seq) in stated.into_iter().chain(logged) {
+        for (writer, seq) in stored_entries.into_iter().chain(logged) {
             replica.advance_vector(writer, seq);
         }
         replica.retire_closed_writers();
@@ -353,18 +353,18 @@ impl Replica {
     /// Adds the signed heads loaded from disk. A signed head is the signed hash that is kept when a
     /// writer's latest change is evicted.
     #[must_use]
-    pub fn with_signed_heads(mut self, tallies: impl IntoIterator<Item = SignedHead>) -> Self {
-        for tally in tallies {
-            self.record_signed_head(Arc::new(tally));
+    pub fn with_signed_heads(mut self, heads: impl IntoIterator<Item = SignedHead>) -> Self {
+        for head in heads {
+            self.record_signed_head(Arc::new(head));
         }
         self
     }
 
-    fn record_signed_head(&mut self, tally: Arc<SignedHead>) {
-        let writer = tally.dot.writer;
-        let known_seq = self.signed_heads.get(&writer).map_or(0, |tally| tally.dot.seq);
-        if known_seq < tally.dot.seq && !self.watermark.has_closed(&writer) {
-            self.signed_heads.insert(writer, tally);
+    fn record_signed_head(&mut self, head: Arc<SignedHead>) {
+        let writer = head.dot.writer;
+        let known_seq = self.signed_heads.get(&writer).map_or(0, |head| head.dot.seq);
+        if known_seq < head.dot.seq && !self.watermark.has_closed(&writer) {
+            self.signed_heads.insert(writer, head);
         }
     }
 
@@ -380,9 +380,9 @@ impl Replica {
             for (seq, change) in log.range(from..) {
                 let dot = Dot { writer: *writer, seq: *seq };
                 if let Some(commit) = awaited_commit(change).filter(|commit| commit.last > seen) {
-                    self.held.hold(dot, commit.last, now.mono);
+                    self.holdback.hold_change(dot, commit.last, now.mono);
                     if change.path.is_reserved() {
-                        self.held_records.insert(dot);
+                        self.holdback_records.insert(dot);
                     }
                 }
             }
@@ -415,27 +415,29 @@ impl Replica {
             return Outputs::default();
         }
         match self.change(&change.dot).cloned() {
-            Some(held) if held.is_same_change(&change) => {
-                let released = (notify_now && self.held.release(&change.dot)).then_some(change.dot);
-                let notify = self.collect_released(&released.into_iter().collect::<Vec<_>>());
+            Some(existing) if existing.is_same_change(&change) => {
+                let released =
+                    (notify_now && self.holdback.release_change(&change.dot)).then_some(change.dot);
+                let notify =
+                    self.collect_released_changes(&released.into_iter().collect::<Vec<_>>());
                 return Outputs { notify, ..Outputs::default() };
             }
-            Some(held)
-                if held.fingerprint() <= change.fingerprint()
+            Some(existing)
+                if existing.fingerprint() <= change.fingerprint()
                     || !self.omits_live_values(&change) =>
             {
-                if change.fingerprint() < held.fingerprint()
+                if change.fingerprint() < existing.fingerprint()
                     && self.is_flooded_by(&change.dot.writer.node)
                 {
                     return Outputs { untaken: true, ..Outputs::default() };
                 }
-                return self.resolve_equivocation(held, change, now);
+                return self.resolve_equivocation(existing, change, now);
             }
             None if self.knows(&change.dot) && !self.is_missing(&change) => {
                 return Outputs::default();
             }
-            held => {
-                let is_flood = held.is_none() && self.rejects_as_flood(&change);
+            existing => {
+                let is_flood = existing.is_none() && self.rejects_as_flood(&change);
                 if is_flood || self.omits_live_values(&change) {
                     return Outputs { untaken: true, ..Outputs::default() };
                 }
@@ -443,7 +445,7 @@ impl Replica {
         }
         self.retire_writer_on_rollback(&change);
         let forwarded = relay.then(|| change.clone());
-        let mut outputs = self.accept(change, notify_now, now);
+        let mut outputs = self.apply_new_change(change, notify_now, now);
         outputs.send.extend(forwarded);
         outputs
     }
@@ -472,7 +474,7 @@ impl Replica {
         let last = || self.log.get(&dot.writer)?.last_key_value();
         is_seen(&self.vector, &self.watermark, dot)
             || last().is_some_and(|(last, _)| *last >= dot.seq)
-            || self.signed_heads.get(&dot.writer).is_some_and(|tally| tally.dot.seq >= dot.seq)
+            || self.signed_heads.get(&dot.writer).is_some_and(|head| head.dot.seq >= dot.seq)
     }
 
     /// Returns whether a change is still needed although the vector covers it. That happens if a
@@ -488,24 +490,24 @@ impl Replica {
     /// only if the writer's own signatures prove it.
     pub fn absorb(&mut self, seen: &ProvenVector) -> Outputs {
         let mut outputs = Outputs::default();
-        let is_news = |tally: &&SignedHead| {
-            !self.has_written(&tally.dot) && !self.is_flooded_by(&tally.dot.writer.node)
+        let is_new = |head: &&SignedHead| {
+            !self.has_written(&head.dot) && !self.is_flooded_by(&head.dot.writer.node)
         };
         let news: Vec<&SignedHead> =
-            seen.tallies.iter().filter(is_news).take(SIGNED_HEADS_PER_SYNC).collect();
-        for tally in news {
-            if !self.has_written(&tally.dot) {
-                if !tally.is_signed(self.datacenter) {
+            seen.tallies.iter().filter(is_new).take(SIGNED_HEADS_PER_SYNC).collect();
+        for head in news {
+            if !self.has_written(&head.dot) {
+                if !head.is_signed(self.datacenter) {
                     break;
                 }
-                let tally = Arc::new(tally.clone());
-                outputs.commit.ops.push(StoreOp::Tally(tally.clone()));
-                self.record_signed_head(tally);
+                let head = Arc::new(head.clone());
+                outputs.commit.ops.push(StoreOp::Tally(head.clone()));
+                self.record_signed_head(head);
             }
         }
         for (writer, seq) in seen.vector.iter() {
-            let is_news = *seq > self.vector.seen(writer) && !self.watermark.has_closed(writer);
-            if is_news
+            let is_new = *seq > self.vector.seen(writer) && !self.watermark.has_closed(writer);
+            if is_new
                 && !self.is_flooded_by(&writer.node)
                 && self.has_written(&Dot { writer: *writer, seq: *seq })
             {
@@ -513,7 +515,7 @@ impl Replica {
                 outputs.commit.ops.push(StoreOp::Seen(*writer, *seq));
                 self.advance_vector(*writer, *seq);
                 outputs.commit.advances.push((*writer, self.vector.seen(writer)));
-                outputs.notify.extend(self.release_completed(*writer));
+                outputs.notify.extend(self.release_completed_commits(*writer));
             }
         }
         self.resolve_references();
@@ -535,30 +537,30 @@ impl Replica {
 
     /// Returns the changes of `writer` whose commits have now fully arrived, and removes them from
     /// the holdback queue so that watchers can be notified.
-    fn release_completed(&mut self, writer: Writer) -> Vec<SignedChange> {
-        let dots = self.held.take_completed(writer, self.vector.seen(&writer));
-        self.collect_released(&dots)
+    fn release_completed_commits(&mut self, writer: Writer) -> Vec<SignedChange> {
+        let dots = self.holdback.take_completed(writer, self.vector.seen(&writer));
+        self.collect_released_changes(&dots)
     }
 
     /// Looks up the changes for `dots`, which have just left the holdback queue, so that watchers
     /// can be notified. Skips changes that were evicted while they waited.
-    fn collect_released(&mut self, dots: &[Dot]) -> Vec<SignedChange> {
+    fn collect_released_changes(&mut self, dots: &[Dot]) -> Vec<SignedChange> {
         for dot in dots {
-            self.held_records.remove(dot);
+            self.holdback_records.remove(dot);
         }
         dots.iter().filter_map(|dot| self.change(dot).cloned()).collect()
     }
 
     /// Notifies the changes that have waited [`HOLD_MAX`] for the rest of their commit.
     pub fn notify_overdue(&mut self, now: Now) -> Outputs {
-        let overdue = self.held.take_overdue(now.mono);
-        Outputs { notify: self.collect_released(&overdue), ..Outputs::default() }
+        let overdue = self.holdback.take_overdue(now.mono);
+        Outputs { notify: self.collect_released_changes(&overdue), ..Outputs::default() }
     }
 
     /// Returns the monotonic time at which to call [`notify_overdue`](Self::notify_overdue), or `None`
     /// if no change is held back.
     pub fn overdue_at(&self) -> Option<Duration> {
-        self.held.next_deadline()
+        self.holdback.next_deadline()
     }
 
     /// Records that a commit is durable. Commits must be reported in the order in which they were
@@ -569,7 +571,7 @@ impl Replica {
                 StoreOp::Put(change) => {
                     self.undurable_records.remove(&change.dot);
                     if !self.undurable.remove(&change.dot) {
-                        self.replace(change);
+                        self.replace_with_abridged(change);
                     }
                 }
                 StoreOp::Forget(dot) => self.remove_from_log(dot),
@@ -596,14 +598,14 @@ impl Replica {
     /// Moves the changes of writers that the GC watermark fully covers from `log` to `stable`.
     /// Every member has these changes, so they are never sent again.
     fn retire_closed_writers(&mut self) {
-        let floor = self.stored_watermark.clone();
-        if floor.version().cuts == 0 {
+        let watermark = self.stored_watermark.clone();
+        if watermark.version().cuts == 0 {
             return;
         }
-        self.durable.retain(|writer, _| !floor.has_closed(writer));
-        self.vector.retain(|writer, _| !floor.has_closed(writer));
-        self.signed_heads.retain(|writer, _| !floor.has_closed(writer));
-        let closed = self.log.keys().filter(|writer| floor.has_closed(writer)).copied();
+        self.durable.retain(|writer, _| !watermark.has_closed(writer));
+        self.vector.retain(|writer, _| !watermark.has_closed(writer));
+        self.signed_heads.retain(|writer, _| !watermark.has_closed(writer));
+        let closed = self.log.keys().filter(|writer| watermark.has_closed(writer)).copied();
         for writer in closed.collect::<Vec<_>>() {
             let log = self.log.remove(&writer).unwrap_or_default();
             let settled = log.into_iter().map(|(seq, change)| (Dot { writer, seq }, change));
@@ -630,25 +632,21 @@ impl Replica {
             let is_abridged = change.omitted_fields().next().is_some();
             is_abridged.then_some(std::cmp::Reverse(change.stamp()))
         });
-        let is_news = |tally: &&Arc<SignedHead>| !since.covers(&tally.dot);
-        let tallies = self
-            .signed_heads
-            .values()
-            .filter(is_news)
-            .map(|tally| SignedHead::clone(tally))
-            .collect();
-        (changes, ProvenVector { vector: self.durable.clone(), tallies })
+        let is_new = |head: &&Arc<SignedHead>| !since.covers(&head.dot);
+        let heads =
+            self.signed_heads.values().filter(is_new).map(|head| SignedHead::clone(head)).collect();
+        (changes, ProvenVector { vector: self.durable.clone(), tallies: heads })
     }
 
     /// Returns all durably stored changes.
     pub fn changes(&self) -> impl Iterator<Item = &SignedChange> {
-        let kept = self.log.values().flat_map(BTreeMap::values).chain(self.stable.values());
-        kept.filter(|change| !self.undurable.contains(&change.dot))
+        let stored = self.log.values().flat_map(BTreeMap::values).chain(self.stable.values());
+        stored.filter(|change| !self.undurable.contains(&change.dot))
     }
 
     /// Applies a new change to the log and its document. If `notify_now` is set, the change is
     /// notified even if its commit is incomplete.
-    fn accept(&mut self, change: SignedChange, notify_now: bool, now: Now) -> Outputs {
+    fn apply_new_change(&mut self, change: SignedChange, notify_now: bool, now: Now) -> Outputs {
         self.clock.observe(change.at, now);
         let (dot, path) = (change.dot, change.path.clone());
         let mut outputs = Outputs::default();
@@ -660,15 +658,15 @@ impl Replica {
 
         match awaited_commit(&change).filter(|_| !notify_now) {
             Some(commit) => {
-                self.held.hold(dot, commit.last, now.mono);
+                self.holdback.hold_change(dot, commit.last, now.mono);
                 if path.is_reserved() {
-                    self.held_records.insert(dot);
+                    self.holdback_records.insert(dot);
                 }
             }
             None => outputs.notify.push(change.clone()),
         }
         self.trials.track(&change, now);
-        self.insert_change(change, |document, change, known| document.merge(change, known));
+        self.insert_change(change, |document, change, seen_seq| document.merge(change, seen_seq));
         if self.trials.is_due(now) {
             // A trial (a change that reverts unless confirmed) can arrive after its deadline, so
             // expire it now.
@@ -681,8 +679,8 @@ impl Replica {
         if self.unresolved.contains(&path) {
             self.resolve_references_in(&path);
         }
-        outputs.notify.extend(self.release_completed(dot.writer));
-        self.prune(&path, now, &mut outputs.commit);
+        outputs.notify.extend(self.release_completed_commits(dot.writer));
+        self.prune_history(&path, now, &mut outputs.commit);
         self.evict_over_quota(&mut outputs.commit);
         self.update_indexes(&path);
         outputs
@@ -695,18 +693,19 @@ impl Replica {
         merge: impl FnOnce(&mut Document, SignedChange, &dyn Fn(&Writer) -> u64) -> Vec<Evictable>,
     ) {
         self.detect_equivocation(&change);
-        let (vector, floor) = (&self.vector, &self.watermark);
-        let known = |writer: &Writer| seen_up_to(vector, floor, writer);
+        let (vector, watermark) = (&self.vector, &self.watermark);
+        let seen_seq = |writer: &Writer| seen_up_to(vector, watermark, writer);
         let pool = if change.path.is_reserved() { &mut self.records } else { &mut self.settings };
         let document = self.documents.entry(change.path.clone()).or_default();
-        let (before, mark) = (document.sizes(), document.fingerprint());
-        let yields = merge(document, change.clone(), &known);
+        let (before, old_fingerprint) = (document.sizes(), document.fingerprint());
+        let evictable = merge(document, change.clone(), &seen_seq);
         if document.has_unresolved_references() {
             self.unresolved.insert(change.path.clone());
         }
         pool.update_sizes(before, document.sizes());
-        self.fingerprint = self.fingerprint.wrapping_sub(mark).wrapping_add(document.fingerprint());
-        pool.add_evictable(yields);
+        self.fingerprint =
+            self.fingerprint.wrapping_sub(old_fingerprint).wrapping_add(document.fingerprint());
+        pool.add_evictable(evictable);
         self.account_bytes(&change, change.size_bytes(), 0);
         if self.stored_watermark.has_closed(&change.dot.writer) {
             self.stable.insert(change.dot, change);
@@ -718,11 +717,11 @@ impl Replica {
     /// Resolves the causal references that were waiting for missing changes. A reference is
     /// resolved once all changes of its writer up to the referenced one have arrived.
     fn resolve_references(&mut self) {
-        let (vector, floor, documents) = (&self.vector, &self.watermark, &mut self.documents);
+        let (vector, watermark, documents) = (&self.vector, &self.watermark, &mut self.documents);
         self.unresolved.retain(|path| {
             let document = documents.get_mut(path);
             document.is_some_and(|document| {
-                document.resolve_references(&|writer| seen_up_to(vector, floor, writer));
+                document.resolve_references(&|writer| seen_up_to(vector, watermark, writer));
                 document.has_unresolved_references()
             })
         });
@@ -730,13 +729,13 @@ impl Replica {
 
     /// Like [`resolve_references`](Self::resolve_references), for one document.
     fn resolve_references_in(&mut self, path: &Path) {
-        let (vector, floor) = (&self.vector, &self.watermark);
+        let (vector, watermark) = (&self.vector, &self.watermark);
         let document = self.documents.get_mut(path);
-        let still = document.is_some_and(|document| {
-            document.resolve_references(&|writer| seen_up_to(vector, floor, writer));
+        let is_unresolved = document.is_some_and(|document| {
+            document.resolve_references(&|writer| seen_up_to(vector, watermark, writer));
             document.has_unresolved_references()
         });
-        if !still {
+        if !is_unresolved {
             self.unresolved.remove(path);
         }
     }
@@ -767,7 +766,7 @@ impl Replica {
         self.vector.raise(writer, seen)
     }
 
-    fn prune(&mut self, path: &Path, now: Now, commit: &mut Commit) {
+    fn prune_history(&mut self, path: &Path, now: Now, commit: &mut Commit) {
         let Some(document) = self.documents.get_mut(path) else { return };
         let before_ms = now.wall_ms.saturating_sub(self.limits.history_age.as_millis() as u64);
         let (history_changes, history_bytes) = match path.as_str().starts_with(Path::CERT_RECORDS) {
@@ -780,7 +779,8 @@ impl Replica {
         // new if it arrived again.
         let forgettable = |dot: &Dot| is_seen(&self.vector, &self.watermark, dot);
         let before = document.sizes();
-        let forgotten = document.prune(history_changes, before_ms, history_bytes, forgettable);
+        let forgotten =
+            document.prune_history(history_changes, before_ms, history_bytes, forgettable);
         let after = document.sizes();
         self.record_evictions(path.is_reserved(), before, after, &forgotten, commit);
     }
@@ -801,7 +801,7 @@ impl Replica {
     /// Replaces a logged change with `copy`, which omits its superseded values. As with
     /// [`remove_from_log`](Self::remove_from_log), peers get the full change until the superseding
     /// change is durable.
-    fn replace(&mut self, copy: &SignedChange) {
+    fn replace_with_abridged(&mut self, copy: &SignedChange) {
         let Dot { writer, seq } = &copy.dot;
         let logged = self.log.get_mut(writer).and_then(|log| log.get_mut(seq));
         if let Some(change) = logged
@@ -824,9 +824,9 @@ impl Replica {
             return;
         }
         let node = change.dot.writer.node;
-        let held = self.by_node.entry(node).or_default();
-        *held = *held + added - removed;
-        if *held == 0 {
+        let node_bytes = self.by_node.entry(node).or_default();
+        *node_bytes = *node_bytes + added - removed;
+        if *node_bytes == 0 {
             self.by_node.remove(&node);
         }
     }
@@ -839,10 +839,11 @@ impl Replica {
 
     /// Returns whether the change with this unverified header is durably stored. Returns `false`
     /// for a different change with the same dot, which must be verified.
-    pub fn has_stored(&self, glance: &UnverifiedHeader) -> bool {
-        let dot = &glance.dot;
-        let kept = self.change(dot).filter(|_| glance.datacenter == self.datacenter);
-        kept.is_some_and(|kept| glance.matches(kept)) && !self.undurable.contains(dot)
+    pub fn has_stored(&self, header: &UnverifiedHeader) -> bool {
+        let dot = &header.dot;
+        let stored = self.change(dot).filter(|_| header.datacenter == self.datacenter);
+        stored.is_some_and(|stored| header.has_signature_of(stored))
+            && !self.undurable.contains(dot)
     }
 
     /// Returns whether the change with this dot is durably stored.
@@ -892,13 +893,13 @@ impl Replica {
             above.extend(dots.filter(|dot| !self.undurable.contains(dot)));
         }
         above.sort_unstable();
-        digest(&(self.stored_watermark.version(), &self.durable, above, self.fingerprint))
+        hex_digest(&(self.stored_watermark.version(), &self.durable, above, self.fingerprint))
     }
 
     /// Returns the system records with a merged change that is not notified yet, because the change
     /// is not durable or its commit is incomplete.
     pub fn unnotified_records(&self) -> impl Iterator<Item = &Path> + Clone {
-        let paths = self.undurable_records.iter().chain(&self.held_records);
+        let paths = self.undurable_records.iter().chain(&self.holdback_records);
         paths.filter_map(|dot| Some(&self.change(dot)?.path))
     }
 
@@ -906,18 +907,19 @@ impl Replica {
     /// after a failed commit, so that watchers see no change twice. `unnotified` lists the changes
     /// that `before` queued for watchers but that were never delivered. Returns the changes to
     /// notify now.
-    fn resume_from(&mut self, before: &Self, unnotified: &BTreeSet<Dot>) -> Vec<SignedChange> {
-        self.gc_rounds = before.gc_rounds + 1;
+    fn resume_from(&mut self, previous: &Self, unnotified: &BTreeSet<Dot>) -> Vec<SignedChange> {
+        self.gc_rounds = previous.gc_rounds + 1;
         let mut to_notify = Vec::new();
-        for (writer, log) in &before.log {
+        for (writer, log) in &previous.log {
             for seq in log.keys() {
                 let dot = Dot { writer: *writer, seq: *seq };
-                let is_pending = before.held.contains(&dot) || before.undurable.contains(&dot);
+                let is_pending =
+                    previous.holdback.contains(&dot) || previous.undurable.contains(&dot);
                 let was_notified = !is_pending && !unnotified.contains(&dot);
                 if was_notified {
-                    self.held.release(&dot);
-                    self.held_records.remove(&dot);
-                } else if !self.held.contains(&dot) {
+                    self.holdback.release_change(&dot);
+                    self.holdback_records.remove(&dot);
+                } else if !self.holdback.contains(&dot) {
                     to_notify.extend(self.change(&dot).cloned());
                 }
             }
@@ -981,8 +983,8 @@ impl Replica {
 
 /// Returns the sequence number up to which all of a writer's changes have arrived or are known to
 /// be superseded.
-fn seen_up_to(vector: &VersionVector, floor: &GcWatermark, writer: &Writer) -> u64 {
-    if floor.has_closed(writer) { u64::MAX } else { vector.seen(writer) }
+fn seen_up_to(vector: &VersionVector, watermark: &GcWatermark, writer: &Writer) -> u64 {
+    if watermark.has_closed(writer) { u64::MAX } else { vector.seen(writer) }
 }
 
 /// Maximum number of signed heads (proofs of a writer's latest sequence number) verified per sync
@@ -990,8 +992,8 @@ fn seen_up_to(vector: &VersionVector, floor: &GcWatermark, writer: &Writer) -> u
 const SIGNED_HEADS_PER_SYNC: usize = 512;
 
 /// Returns whether all of the writer's changes up to `dot` were seen.
-fn is_seen(vector: &VersionVector, floor: &GcWatermark, dot: &Dot) -> bool {
-    vector.covers(dot) || floor.has_closed(&dot.writer)
+fn is_seen(vector: &VersionVector, watermark: &GcWatermark, dot: &Dot) -> bool {
+    vector.covers(dot) || watermark.has_closed(&dot.writer)
 }
 
 /// Returns the commit that must be complete before `change` is notified. Returns `None` for a

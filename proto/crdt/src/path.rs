@@ -159,7 +159,7 @@ impl FromStr for Path {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        check(text, "the path", PATH_BYTES_MAX, |c| c == '/')?;
+        validate_name(text, "the path", PATH_BYTES_MAX, |c| c == '/')?;
         if text.split('/').any(|part| part.bytes().all(|b| b == b'.')) {
             return Err(NameError::Part(text.to_owned()));
         }
@@ -227,10 +227,11 @@ impl FromStr for Field {
 
     fn from_str(text: &str) -> Result<Self, NameError> {
         let new = || {
-            check(text, "the field name", FIELD_BYTES_MAX, |_| false)?;
+            validate_name(text, "the field name", FIELD_BYTES_MAX, |_| false)?;
             Ok(Self(text.into()))
         };
-        NAMES.with_borrow_mut(|names| names.get_or_try_insert(|known| known.as_str() == text, new))
+        NAMES
+            .with_borrow_mut(|names| names.get_or_try_insert(|cached| cached.as_str() == text, new))
     }
 }
 
@@ -302,40 +303,40 @@ fn is_nfc(text: &str) -> bool {
         }
 }
 
-fn check(
+fn validate_name(
     text: &str,
-    what: &'static str,
+    kind: &'static str,
     bound: usize,
-    also: impl Fn(char) -> bool,
+    is_extra_char_allowed: impl Fn(char) -> bool,
 ) -> Result<(), NameError> {
     if text.is_empty() {
-        return Err(NameError::Empty(what));
+        return Err(NameError::Empty(kind));
     }
     if text.len() > bound {
-        return Err(NameError::TooLong { what, found: text.len(), bound });
+        return Err(NameError::TooLong { what: kind, found: text.len(), bound });
     }
     // A combining mark may only follow a letter, a digit or another mark.
     let mut mark_allowed = false;
     for found in text.chars() {
-        let wrong = |error: fn(&'static str, String, char) -> NameError| {
-            Err(error(what, text.to_owned(), found))
+        let reject = |error: fn(&'static str, String, char) -> NameError| {
+            Err(error(kind, text.to_owned(), found))
         };
         if is_invisible(found) {
-            return wrong(|what, text, found| NameError::Invisible { what, text, found });
+            return reject(|kind, text, found| NameError::Invisible { what: kind, text, found });
         }
         let is_letter = found.is_alphanumeric();
         if !is_letter && is_mark(found) {
             if !mark_allowed {
-                return wrong(|what, text, found| NameError::Mark { what, text, found });
+                return reject(|kind, text, found| NameError::Mark { what: kind, text, found });
             }
             continue;
         }
-        if !(is_letter || "._-:+=,~@".contains(found) || also(found)) {
-            return wrong(|what, text, found| NameError::Character { what, text, found });
+        if !(is_letter || "._-:+=,~@".contains(found) || is_extra_char_allowed(found)) {
+            return reject(|kind, text, found| NameError::Character { what: kind, text, found });
         }
         mark_allowed = is_letter;
     }
-    if is_nfc(text) { Ok(()) } else { Err(NameError::NotComposed(what, text.to_owned())) }
+    if is_nfc(text) { Ok(()) } else { Err(NameError::NotComposed(kind, text.to_owned())) }
 }
 
 #[cfg(test)]

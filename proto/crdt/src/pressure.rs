@@ -6,23 +6,26 @@ use std::time::Duration;
 use proptest::prelude::*;
 use serde_json::json;
 
-use super::laws::{DC, actor, field, history, key, now, path, render_state, set, steps_and_trials};
+use super::laws::{
+    DC, arbitrary_steps_with_trials, node_key, render_state, run_steps, set_field_edit, test_actor,
+    test_field, test_path, time_at_ms,
+};
 use super::*;
 
 /// Size of a large test value, in bytes.
 const LARGE: usize = 9_000;
 
 /// Returns a replica whose quota fits just over a hundred large values.
-fn small_replica(n: u8) -> Replica {
+fn small_replica(node_index: u8) -> Replica {
     let limits = Limits { total_bytes: 1_000_000, reserve_bytes: 50_000, ..Limits::default() };
-    Replica::new(DC, key(n), limits)
+    Replica::new(DC, node_key(node_index), limits)
 }
 
 fn large_edit(n: usize) -> Edit {
-    Edit { set: [(field(0), json!(format!("{n:0>LARGE$}")))].into(), ..Edit::default() }
+    Edit { set: [(test_field(0), json!(format!("{n:0>LARGE$}")))].into(), ..Edit::default() }
 }
 
-fn remove() -> Edit {
+fn removal_edit() -> Edit {
     Edit { remove: true, ..Edit::default() }
 }
 
@@ -31,18 +34,22 @@ fn parse_path(text: &str) -> Path {
 }
 
 /// Writes an edit and commits it.
-fn write(node: &mut Replica, path: &Path, edit: Edit) -> Result<SignedChange, WriteError> {
+fn write_and_commit(
+    node: &mut Replica,
+    path: &Path,
+    edit: Edit,
+) -> Result<SignedChange, WriteError> {
     let wall_ms = 1000 + node.vector().iter().map(|(_, seq)| seq).sum::<u64>();
-    let (written, outputs) = node.write(path, edit, actor(), 1, now(wall_ms))?;
+    let (written, outputs) = node.write(path, edit, test_actor(), 1, time_at_ms(wall_ms))?;
     node.committed(&outputs.commit);
     assert_eq!(node.bytes(), node.usage().settings.total() + node.usage().records.total());
     Ok(written.change.expect("the write says something new"))
 }
 
 /// Returns an edit that sets one large and one small field.
-fn large_and_small_edit(n: usize, field_of_it: u8) -> Edit {
-    let large = (field(0), json!(format!("{n:0>LARGE$}")));
-    Edit { set: [large, (field(field_of_it), json!(n))].into(), ..Edit::default() }
+fn large_and_small_edit(n: usize, small_field: u8) -> Edit {
+    let large = (test_field(0), json!(format!("{n:0>LARGE$}")));
+    Edit { set: [large, (test_field(small_field), json!(n))].into(), ..Edit::default() }
 }
 
 /// Each change sets a large field, and a small field that no later change touches. The superseded
@@ -53,15 +60,15 @@ fn superseded_value_of_a_live_change_is_evictable() {
     let documents = 54;
     for n in 0..documents {
         let path = parse_path(&format!("logs/{n}"));
-        write(&mut node, &path, large_and_small_edit(n, 1)).unwrap();
-        write(&mut node, &path, large_and_small_edit(n + 1000, 2)).unwrap();
-        let room = node.usage().settings;
-        assert!(room.live < (n + 1) * (LARGE + 800), "{room:?}");
+        write_and_commit(&mut node, &path, large_and_small_edit(n, 1)).unwrap();
+        write_and_commit(&mut node, &path, large_and_small_edit(n + 1000, 2)).unwrap();
+        let usage = node.usage().settings;
+        assert!(usage.live < (n + 1) * (LARGE + 800), "{usage:?}");
     }
     let before = node.usage().settings;
     assert!(before.history > 400_000, "history uses the spare quota: {before:?}");
     // Filling the store evicts the history, so as many documents fit as if there had been none.
-    let (all, _) = fill(&mut node);
+    let (all, _) = fill_until_rejected(&mut node);
     assert!(all > 100, "only {all} fit");
     for n in 0..documents {
         let document = node.document(&parse_path(&format!("logs/{n}"))).unwrap();
@@ -69,12 +76,12 @@ fn superseded_value_of_a_live_change_is_evictable() {
     }
     let again = Replica::load(
         DC,
-        key(0),
+        node_key(0),
         node.limits.clone(),
         node.delta(&VersionVector::default()).0,
         node.vector().clone(),
         GcWatermark::default(),
-        now(9000),
+        time_at_ms(9000),
     );
     assert_eq!(again.usage().settings, node.usage().settings);
     for (path, document) in node.documents("") {
@@ -89,25 +96,31 @@ fn superseded_value_of_a_live_change_is_evictable() {
 #[test]
 fn change_omitting_a_live_value_is_rejected() {
     let (mut node, mut late) = (small_replica(0), small_replica(1));
-    let first = write(&mut node, &path(), large_and_small_edit(1, 1)).unwrap();
-    let robbed = first.without_values(&[field(0)].into());
-    let outputs = late.merge(robbed.clone(), true, now(2000));
+    let first = write_and_commit(&mut node, &test_path(), large_and_small_edit(1, 1)).unwrap();
+    let abridged = first.without_values(&[test_field(0)].into());
+    let outputs = late.merge(abridged.clone(), true, time_at_ms(2000));
     assert!(outputs.untaken && outputs.commit.is_empty() && outputs.send.is_empty());
-    assert!(late.document(&path()).is_none());
+    assert!(late.document(&test_path()).is_none());
     // The node accepts the change without its large value once it has the change that overwrote
     // that value.
-    let second = write(&mut node, &path(), large_and_small_edit(2, 2)).unwrap();
-    merge_stored(&mut late, [second, robbed]);
+    let second = write_and_commit(&mut node, &test_path(), large_and_small_edit(2, 2)).unwrap();
+    merge_and_commit(&mut late, [second, abridged]);
     assert_eq!(render_state(&late), render_state(&node));
 }
 
 #[test]
 fn omitted_value_is_unknown_in_history() {
     let mut node = small_replica(0);
-    let first = write(&mut node, &path(), large_and_small_edit(1, 1)).unwrap().stamp().to_string();
-    let second = write(&mut node, &path(), large_and_small_edit(2, 2)).unwrap().stamp().to_string();
+    let first = write_and_commit(&mut node, &test_path(), large_and_small_edit(1, 1))
+        .unwrap()
+        .stamp()
+        .to_string();
+    let second = write_and_commit(&mut node, &test_path(), large_and_small_edit(2, 2))
+        .unwrap()
+        .stamp()
+        .to_string();
     let forgotten = |node: &Replica, stamp: &str| {
-        node.document(&path()).unwrap().forgotten_as_of(stamp).cloned()
+        node.document(&test_path()).unwrap().forgotten_as_of(stamp).cloned()
     };
     assert_eq!(forgotten(&node, &first), None);
     let outputs = node.compact();
@@ -117,16 +130,19 @@ fn omitted_value_is_unknown_in_history() {
         node.delta(&VersionVector::default()).0.iter().all(|c| c.omitted_fields().next().is_none())
     );
     node.committed(&outputs.commit);
-    assert_eq!(forgotten(&node, &first), Some(field(0)));
+    assert_eq!(forgotten(&node, &first), Some(test_field(0)));
     assert_eq!(forgotten(&node, &second), None);
     assert_eq!(node.bytes(), node.usage().settings.total());
 }
 
 /// Writes documents `logs/0`, `logs/1`, ... until one is rejected. Returns the count and the error.
-fn fill(node: &mut Replica) -> (usize, WriteError) {
+fn fill_until_rejected(node: &mut Replica) -> (usize, WriteError) {
     (0..1000)
         .find_map(|n| {
-            Some((n, write(node, &parse_path(&format!("logs/{n}")), large_edit(n)).err()?))
+            Some((
+                n,
+                write_and_commit(node, &parse_path(&format!("logs/{n}")), large_edit(n)).err()?,
+            ))
         })
         .expect("a store is full at some time")
 }
@@ -136,10 +152,10 @@ fn fill(node: &mut Replica) -> (usize, WriteError) {
 fn removed_documents_free_their_space() {
     let mut node = small_replica(0);
     for round in 0..3 {
-        let (documents, _) = fill(&mut node);
+        let (documents, _) = fill_until_rejected(&mut node);
         assert!(documents > 100, "round {round}: only {documents} fit");
         for n in 0..documents {
-            write(&mut node, &parse_path(&format!("logs/{n}")), remove()).unwrap();
+            write_and_commit(&mut node, &parse_path(&format!("logs/{n}")), removal_edit()).unwrap();
         }
         assert_eq!(node.usage().settings.live, 0);
     }
@@ -152,16 +168,17 @@ fn removed_documents_free_their_space() {
 fn superseded_changes_free_their_space() {
     let mut node = small_replica(0);
     for n in 0..300 {
-        write(&mut node, &parse_path(&format!("logs/{}", n % 4)), large_edit(n)).unwrap();
+        write_and_commit(&mut node, &parse_path(&format!("logs/{}", n % 4)), large_edit(n))
+            .unwrap();
     }
-    let room = node.usage();
-    assert!(room.settings.live < 40_000 && room.settings.total() <= 1_000_000, "{room:?}");
+    let usage = node.usage();
+    assert!(usage.settings.live < 40_000 && usage.settings.total() <= 1_000_000, "{usage:?}");
     let kept = node.document(&parse_path("logs/3")).unwrap().history().count();
     assert!(kept > 20, "history uses the spare quota: {kept}");
     // Under pressure, live changes take priority and the oldest history is evicted first.
-    fill(&mut node);
-    let room = node.usage();
-    assert!(room.settings.live > 980_000 && room.settings.total() <= 1_000_000, "{room:?}");
+    fill_until_rejected(&mut node);
+    let usage = node.usage();
+    assert!(usage.settings.live > 980_000 && usage.settings.total() <= 1_000_000, "{usage:?}");
 }
 
 /// If only a field's latest value is stored, `revert` must not conclude that the field did not
@@ -170,19 +187,19 @@ fn superseded_changes_free_their_space() {
 fn evicted_value_is_not_mistaken_for_unset() {
     let mut node = small_replica(0);
     let (path, set) = (parse_path("a/b"), |n, value| Edit {
-        set: [(field(n), json!(value))].into(),
+        set: [(test_field(n), json!(value))].into(),
         ..Edit::default()
     });
-    write(&mut node, &path, set(0, 1)).unwrap();
-    let then = write(&mut node, &path, set(1, 1)).unwrap().stamp().to_string();
-    write(&mut node, &path, set(0, 2)).unwrap();
-    let latest = write(&mut node, &path, set(2, 1)).unwrap().stamp().to_string();
+    write_and_commit(&mut node, &path, set(0, 1)).unwrap();
+    let then = write_and_commit(&mut node, &path, set(1, 1)).unwrap().stamp().to_string();
+    write_and_commit(&mut node, &path, set(0, 2)).unwrap();
+    let latest = write_and_commit(&mut node, &path, set(2, 1)).unwrap().stamp().to_string();
     let forgotten =
         |node: &Replica, stamp: &str| node.document(&path).unwrap().forgotten_as_of(stamp).cloned();
     assert_eq!(forgotten(&node, &then), None, "all is kept");
     let outputs = node.compact();
     node.committed(&outputs.commit);
-    assert_eq!(forgotten(&node, &then), Some(field(0)));
+    assert_eq!(forgotten(&node, &then), Some(test_field(0)));
     assert_eq!(forgotten(&node, &latest), None);
 }
 
@@ -197,23 +214,26 @@ fn field_is_unknown_for_times_with_evicted_history() {
         history_bytes: 0,
         ..Limits::default()
     };
-    let mut node = Replica::new(DC, key(0), limits);
+    let mut node = Replica::new(DC, node_key(0), limits);
     for n in 0..10u8 {
-        let mut edit = set(0, n);
+        let mut edit = set_field_edit(0, n);
         if n == 0 {
-            edit.set.insert(field(1), json!("stays"));
+            edit.set.insert(test_field(1), json!("stays"));
         }
-        let at = now(1000 + 1000 * u64::from(n));
-        let (_, outputs) = node.write(&path(), edit, actor(), 1, at).unwrap();
+        let at = time_at_ms(1000 + 1000 * u64::from(n));
+        let (_, outputs) = node.write(&test_path(), edit, test_actor(), 1, at).unwrap();
         node.committed(&outputs.commit);
     }
-    let document = node.document(&path()).unwrap();
+    let document = node.document(&test_path()).unwrap();
     let (then, unknown) = document.at_time(5_500, 20_000, TrialMode::AsThen);
-    assert_eq!((then.get(&field(1)), unknown), (Some(&json!("stays")), [&field(0)].into()));
+    assert_eq!(
+        (then.get(&test_field(1)), unknown),
+        (Some(&json!("stays")), [&test_field(0)].into())
+    );
     let (then, unknown) = document.at_time(9_500, 20_000, TrialMode::AsThen);
-    assert_eq!((then.get(&field(0)), unknown), (Some(&json!(8)), [].into()));
+    assert_eq!((then.get(&test_field(0)), unknown), (Some(&json!(8)), [].into()));
     let (_, unknown) = document.at_time(9_500, 9_900, TrialMode::AsThen);
-    assert_eq!(unknown, [&field(0)].into(), "the time of a future-dated change is unknown");
+    assert_eq!(unknown, [&test_field(0)].into(), "the time of a future-dated change is unknown");
 }
 
 /// One member must not be able to exhaust every node's memory by ignoring the quota.
@@ -221,20 +241,22 @@ fn field_is_unknown_for_times_with_evicted_history() {
 fn flooding_writer_is_rejected_at_three_times_quota() {
     let (mut node, mut honest) = (small_replica(0), small_replica(1));
     let limits = Limits { total_bytes: 100_000_000, ..Limits::default() };
-    let mut flood = Replica::new(DC, key(2), limits);
+    let mut flood = Replica::new(DC, node_key(2), limits);
     let mut taken = 0;
     for n in 0..500 {
-        let change = write(&mut flood, &parse_path(&format!("flood/{n}")), large_edit(n)).unwrap();
-        let outputs = node.merge(change, false, now(2000));
+        let change =
+            write_and_commit(&mut flood, &parse_path(&format!("flood/{n}")), large_edit(n))
+                .unwrap();
+        let outputs = node.merge(change, false, time_at_ms(2000));
         taken += usize::from(!outputs.untaken);
         node.committed(&outputs.commit);
     }
     assert!((330..370).contains(&taken), "{taken}");
-    assert_eq!(node.largest_writer().map(|(node, _)| node), Some(key(2).node_id()));
+    assert_eq!(node.largest_writer().map(|(node, _)| node), Some(node_key(2).node_id()));
     let record = parse_path(&format!("@member/{}", honest.node_id()));
-    write(&mut node, &record, set(0, 1)).unwrap();
-    let change = write(&mut honest, &parse_path("logs/1"), large_edit(1)).unwrap();
-    assert!(!node.merge(change, false, now(2000)).untaken, "all others write as before");
+    write_and_commit(&mut node, &record, set_field_edit(0, 1)).unwrap();
+    let change = write_and_commit(&mut honest, &parse_path("logs/1"), large_edit(1)).unwrap();
+    assert!(!node.merge(change, false, time_at_ms(2000)).untaken, "all others write as before");
 }
 
 /// A malicious member can spread a flood over many nodes that it admits, each writing less than the
@@ -242,27 +264,30 @@ fn flooding_writer_is_rejected_at_three_times_quota() {
 #[test]
 fn distributed_flood_stops_at_ceiling_and_can_be_cleared() {
     let (mut node, mut honest) = (small_replica(0), small_replica(1));
-    let record = |n| Path::of_member(&key(n).node_id());
+    let record = |n| Path::of_member(&node_key(n).node_id());
     for n in 1..20 {
-        write(&mut node, &record(n), set(0, 1)).unwrap();
+        write_and_commit(&mut node, &record(n), set_field_edit(0, 1)).unwrap();
     }
     for n in 2..20 {
         let mut guest = small_replica(n);
         for part in 0..50 {
-            let change =
-                write(&mut guest, &parse_path(&format!("flood/{n}/{part}")), large_edit(part))
-                    .unwrap();
+            let change = write_and_commit(
+                &mut guest,
+                &parse_path(&format!("flood/{n}/{part}")),
+                large_edit(part),
+            )
+            .unwrap();
             for node in [&mut node, &mut honest] {
-                let outputs = node.merge(change.clone(), false, now(2000));
+                let outputs = node.merge(change.clone(), false, time_at_ms(2000));
                 node.committed(&outputs.commit);
             }
         }
     }
     assert!((4_200_000..4_220_000).contains(&node.bytes()), "{}", node.bytes());
     let removal = Edit { set: [("removed".parse().unwrap(), json!(1))].into(), ..Edit::default() };
-    for (path, edit) in [(record(2), removal), (parse_path("flood/2/0"), remove())] {
-        let change = write(&mut honest, &path, edit).unwrap();
-        assert!(!node.merge(change, false, now(2000)).untaken, "{path}");
+    for (path, edit) in [(record(2), removal), (parse_path("flood/2/0"), removal_edit())] {
+        let change = write_and_commit(&mut honest, &path, edit).unwrap();
+        assert!(!node.merge(change, false, time_at_ms(2000)).untaken, "{path}");
     }
 }
 
@@ -270,14 +295,17 @@ fn distributed_flood_stops_at_ceiling_and_can_be_cleared() {
 /// deleted, even after their writer is removed from the cluster.
 #[test]
 fn flooded_records_leave_space_for_settings_and_members() {
-    let (mut node, mut flood) = (small_replica(0), Replica::new(DC, key(2), Limits::default()));
+    let (mut node, mut flood) =
+        (small_replica(0), Replica::new(DC, node_key(2), Limits::default()));
     for n in 0..200 {
-        let change = write(&mut flood, &parse_path(&format!("@junk/{n}")), large_edit(n)).unwrap();
-        let outputs = node.merge(change, false, now(2000));
+        let change =
+            write_and_commit(&mut flood, &parse_path(&format!("@junk/{n}")), large_edit(n))
+                .unwrap();
+        let outputs = node.merge(change, false, time_at_ms(2000));
         node.committed(&outputs.commit);
     }
-    write(&mut node, &parse_path("logs/1"), large_edit(1)).unwrap();
-    write(&mut node, &parse_path("@member/new"), set(0, 1)).unwrap();
+    write_and_commit(&mut node, &parse_path("logs/1"), large_edit(1)).unwrap();
+    write_and_commit(&mut node, &parse_path("@member/new"), set_field_edit(0, 1)).unwrap();
 }
 
 #[test]
@@ -286,7 +314,9 @@ fn oldest_history_is_evicted_first() {
     // Each document stays below the per-document history limit, so only the quota causes eviction.
     let dots: Vec<Dot> = (0..150)
         .map(|n| {
-            write(&mut node, &parse_path(&format!("logs/{}", n % 6)), large_edit(n)).unwrap().dot
+            write_and_commit(&mut node, &parse_path(&format!("logs/{}", n % 6)), large_edit(n))
+                .unwrap()
+                .dot
         })
         .collect();
     let kept: Vec<bool> = dots.iter().map(|dot| node.change(dot).is_some()).collect();
@@ -297,73 +327,83 @@ fn oldest_history_is_evicted_first() {
 #[test]
 fn full_store_accepts_deletes_and_repairs() {
     let (mut node, mut other) = (small_replica(0), small_replica(1));
-    let flag = |value| Edit { set: [(field(1), json!(value))].into(), ..Edit::default() };
+    let flag = |value| Edit { set: [(test_field(1), json!(value))].into(), ..Edit::default() };
     let flags = parse_path("flags/x");
-    let first = write(&mut node, &flags, flag("on, at first")).unwrap();
-    let _ = other.merge(first, false, now(1000));
-    let theirs = write(&mut other, &flags, flag("theirs")).unwrap();
-    write(&mut node, &flags, flag("ours")).unwrap();
-    let (documents, _) = fill(&mut node);
+    let first = write_and_commit(&mut node, &flags, flag("on, at first")).unwrap();
+    let _ = other.merge(first, false, time_at_ms(1000));
+    let theirs = write_and_commit(&mut other, &flags, flag("theirs")).unwrap();
+    write_and_commit(&mut node, &flags, flag("ours")).unwrap();
+    let (documents, _) = fill_until_rejected(&mut node);
     // Fills the store nearly to the last byte.
     let left = node.usage().limit - node.usage().settings.live;
-    let last = Edit { set: [(field(0), json!("x".repeat(left - 300)))].into(), ..Edit::default() };
-    write(&mut node, &parse_path("last"), last).unwrap();
+    let last =
+        Edit { set: [(test_field(0), json!("x".repeat(left - 300)))].into(), ..Edit::default() };
+    write_and_commit(&mut node, &parse_path("last"), last).unwrap();
     assert!(matches!(
-        write(&mut node, &parse_path("new"), large_edit(0)),
+        write_and_commit(&mut node, &parse_path("new"), large_edit(0)),
         Err(WriteError::Full(_))
     ));
     assert!(matches!(
-        write(&mut node, &parse_path("logs/3"), flag("more and more")),
+        write_and_commit(&mut node, &parse_path("logs/3"), flag("more and more")),
         Err(WriteError::Full(_))
     ));
     // Create a conflict.
-    let outputs = node.merge(theirs, false, now(9000));
+    let outputs = node.merge(theirs, false, time_at_ms(9000));
     node.committed(&outputs.commit);
-    write(&mut node, &flags, flag("settled, in more words than before")).unwrap();
+    write_and_commit(&mut node, &flags, flag("settled, in more words than before")).unwrap();
     assert_eq!(node.conflicts().count(), 0);
-    write(&mut node, &flags, flag("no longer than before")).unwrap();
-    write(&mut node, &parse_path("logs/1"), large_edit(9999)).unwrap();
-    write(&mut node, &parse_path("logs/2"), Edit { unset: [field(0)].into(), ..Edit::default() })
-        .unwrap();
-    write(&mut node, &parse_path("logs/3"), remove()).unwrap();
+    write_and_commit(&mut node, &flags, flag("no longer than before")).unwrap();
+    write_and_commit(&mut node, &parse_path("logs/1"), large_edit(9999)).unwrap();
+    write_and_commit(
+        &mut node,
+        &parse_path("logs/2"),
+        Edit { unset: [test_field(0)].into(), ..Edit::default() },
+    )
+    .unwrap();
+    write_and_commit(&mut node, &parse_path("logs/3"), removal_edit()).unwrap();
     let filling = node.usage().limit - node.usage().settings.live;
     let last =
-        Edit { set: [(field(0), json!("x".repeat(filling - 300)))].into(), ..Edit::default() };
-    write(&mut node, &parse_path("last-2"), last).unwrap();
-    let again = write(&mut node, &parse_path("logs/3"), large_edit(1));
+        Edit { set: [(test_field(0), json!("x".repeat(filling - 300)))].into(), ..Edit::default() };
+    write_and_commit(&mut node, &parse_path("last-2"), last).unwrap();
+    let again = write_and_commit(&mut node, &parse_path("logs/3"), large_edit(1));
     assert!(
         matches!(again, Err(WriteError::Full(_))),
         "what was removed is no conflict: {again:?}"
     );
-    write(&mut node, &parse_path("last-2"), remove()).unwrap();
-    write(&mut node, &parse_path("new"), large_edit(0)).unwrap();
+    write_and_commit(&mut node, &parse_path("last-2"), removal_edit()).unwrap();
+    write_and_commit(&mut node, &parse_path("new"), large_edit(0)).unwrap();
     for n in 4..documents {
-        write(&mut node, &parse_path(&format!("logs/{n}")), remove()).unwrap();
+        write_and_commit(&mut node, &parse_path(&format!("logs/{n}")), removal_edit()).unwrap();
     }
 }
 
 #[test]
 fn system_records_have_their_own_quota() {
     let mut node = small_replica(0);
-    fill(&mut node);
+    fill_until_rejected(&mut node);
     let say = |field: &str, value: &str| Edit {
         set: [(field.parse().unwrap(), json!(value))].into(),
         ..Edit::default()
     };
     for n in 0..60 {
-        write(&mut node, &parse_path(&format!("@member/{n}")), say("name", "n")).unwrap();
+        write_and_commit(&mut node, &parse_path(&format!("@member/{n}")), say("name", "n"))
+            .unwrap();
     }
     // The history of system records is evicted within their own quota, and does not affect the
     // settings.
     for n in 0..1000 {
-        write(&mut node, &parse_path(&format!("@member/{}", n % 60)), say("name", &format!("{n}")))
-            .unwrap();
+        write_and_commit(
+            &mut node,
+            &parse_path(&format!("@member/{}", n % 60)),
+            say("name", &format!("{n}")),
+        )
+        .unwrap();
     }
-    let room = node.usage();
-    assert!(room.records.total() <= 50_000 && room.settings.total() <= 1_000_000, "{room:?}");
+    let usage = node.usage();
+    assert!(usage.records.total() <= 50_000 && usage.settings.total() <= 1_000_000, "{usage:?}");
     // A member can be removed even when the quota for system records is exhausted.
     let refused = (60..1000).find_map(|n| {
-        write(&mut node, &parse_path(&format!("@invite/{n}")), say("name", "n")).err()
+        write_and_commit(&mut node, &parse_path(&format!("@invite/{n}")), say("name", "n")).err()
     });
     let message = refused.expect("there is a bound").to_string();
     assert!(
@@ -371,7 +411,12 @@ fn system_records_have_their_own_quota() {
         "{message}"
     );
     for n in 0..60 {
-        write(&mut node, &parse_path(&format!("@member/{n}")), say("removed", "by root")).unwrap();
+        write_and_commit(
+            &mut node,
+            &parse_path(&format!("@member/{n}")),
+            say("removed", "by root"),
+        )
+        .unwrap();
     }
 }
 
@@ -379,11 +424,11 @@ fn system_records_have_their_own_quota() {
 fn quota_error_lists_the_largest_prefixes() {
     let mut node = small_replica(0);
     for n in 0..20 {
-        write(&mut node, &parse_path(&format!("users/{n}")), large_edit(n)).unwrap();
+        write_and_commit(&mut node, &parse_path(&format!("users/{n}")), large_edit(n)).unwrap();
     }
-    write(&mut node, &parse_path("users/7"), large_edit(100)).unwrap();
-    write(&mut node, &parse_path("alone"), large_edit(0)).unwrap();
-    let (documents, refused) = fill(&mut node);
+    write_and_commit(&mut node, &parse_path("users/7"), large_edit(100)).unwrap();
+    write_and_commit(&mut node, &parse_path("alone"), large_edit(0)).unwrap();
+    let (documents, refused) = fill_until_rejected(&mut node);
     let WriteError::Full(full) = &refused else { panic!("{refused}") };
     let names: Vec<_> = full.largest.iter().map(|h| (&*h.prefix, h.documents)).collect();
     assert_eq!(names, [("logs", documents), ("users", 20), ("alone", 1)]);
@@ -394,18 +439,18 @@ fn quota_error_lists_the_largest_prefixes() {
 
 #[test]
 fn nearly_full_warning_has_hysteresis() {
-    let room = |live| QuotaUsage {
+    let usage = |live| QuotaUsage {
         settings: Sizes { live, ..Sizes::default() },
         records: Sizes::default(),
         limit: 1000,
         reserve: 100,
     };
-    let warns = |live, stands| room(live).nearly_full_warning(stands).is_some();
+    let warns = |live, stands| usage(live).nearly_full_warning(stands).is_some();
     assert_eq!([949, 950, 2000].map(|live| warns(live, false)), [false, true, true]);
     assert_eq!([899, 900, 949].map(|live| warns(live, true)), [false, true, true]);
     assert_eq!(
-        room(950).nearly_full_warning(false),
-        room(2000).nearly_full_warning(true),
+        usage(950).nearly_full_warning(false),
+        usage(2000).nearly_full_warning(true),
         "the message stays the same"
     );
 }
@@ -414,8 +459,8 @@ fn nearly_full_warning_has_hysteresis() {
 fn compact_evicts_only_settings_history() {
     let mut node = small_replica(0);
     for n in 0..50 {
-        write(&mut node, &path(), large_edit(n)).unwrap();
-        write(&mut node, &parse_path("@access/a"), large_edit(n)).unwrap();
+        write_and_commit(&mut node, &test_path(), large_edit(n)).unwrap();
+        write_and_commit(&mut node, &parse_path("@access/a"), large_edit(n)).unwrap();
     }
     let before = (render_state(&node), node.usage());
     let outputs = node.compact();
@@ -429,14 +474,14 @@ fn compact_evicts_only_settings_history() {
 }
 
 /// Returns a replica with a quota of `total_bytes`, to leave little or no space for history.
-fn replica_with_quota(n: u8, total_bytes: usize) -> Replica {
-    Replica::new(DC, key(n), Limits { total_bytes, ..Limits::default() })
+fn replica_with_quota(node_index: u8, total_bytes: usize) -> Replica {
+    Replica::new(DC, node_key(node_index), Limits { total_bytes, ..Limits::default() })
 }
 
 /// Merges changes into a node and commits them.
-fn merge_stored(node: &mut Replica, changes: impl IntoIterator<Item = SignedChange>) {
+fn merge_and_commit(node: &mut Replica, changes: impl IntoIterator<Item = SignedChange>) {
     for change in changes {
-        let outputs = node.merge(change, false, now(2_000_000));
+        let outputs = node.merge(change, false, time_at_ms(2_000_000));
         node.committed(&outputs.commit);
         assert_eq!(
             node.usage().settings,
@@ -485,26 +530,26 @@ proptest! {
     /// makes them evict.
     #[test]
     fn eviction_does_not_affect_convergence(
-        steps in steps_and_trials(),
+        steps in arbitrary_steps_with_trials(),
         left in prop::collection::vec(any::<bool>(), 40),
-        room in prop::sample::select(vec![0usize, 700, 1500, 3000]),
+        quota in prop::sample::select(vec![0usize, 700, 1500, 3000]),
     ) {
-        let changes = history(&steps);
+        let changes = run_steps(&steps);
         let mut whole = replica_with_quota(7, usize::MAX / 2);
-        merge_stored(&mut whole, changes.clone());
+        merge_and_commit(&mut whole, changes.clone());
         let half = |side: bool| {
             let mine = changes.iter().zip(left.iter().cycle()).filter(move |(_, l)| **l == side);
             let mut mine: Vec<_> = mine.map(|(change, _)| change.clone()).collect();
             mine.reverse();
             mine
         };
-        let (mut a, mut b, mut late) = (replica_with_quota(8, room), replica_with_quota(9, room), replica_with_quota(6, 1500));
-        merge_stored(&mut a, half(true));
-        merge_stored(&mut b, half(false));
-        merge_stored(&mut late, changes.first().cloned());
+        let (mut a, mut b, mut late) = (replica_with_quota(8, quota), replica_with_quota(9, quota), replica_with_quota(6, 1500));
+        merge_and_commit(&mut a, half(true));
+        merge_and_commit(&mut b, half(false));
+        merge_and_commit(&mut late, changes.first().cloned());
         let session = |from: &Replica, to: &mut Replica| {
             let (lacking, vector) = from.delta(to.durable_vector());
-            merge_stored(to, lacking);
+            merge_and_commit(to, lacking);
             let outputs = to.absorb(&vector);
             to.committed(&outputs.commit);
         };
@@ -518,25 +563,28 @@ proptest! {
         b.committed(&outputs.commit);
         session(&b, &mut late);
         // Evicted changes arrive again, and must not be treated as new.
-        merge_stored(&mut a, changes.clone());
+        merge_and_commit(&mut a, changes.clone());
         let (kept, ProvenVector { vector: seen, .. }) = a.delta(&VersionVector::default());
-        let limits = Limits { total_bytes: room, ..Limits::default() };
+        let limits = Limits { total_bytes: quota, ..Limits::default() };
         let floor = GcWatermark::default();
-        let again = Replica::load(DC, key(8), limits, kept, seen, floor, now(2_000_000));
+        let again = Replica::load(DC, node_key(8), limits, kept, seen, floor, time_at_ms(2_000_000));
         for node in [&a, &b, &late, &again] {
             prop_assert_eq!(node.usage().settings, recompute_sizes(node));
             prop_assert_eq!(render_state(node), render_state(&whole));
-            prop_assert!(node.usage().settings.history <= room.max(1500));
+            prop_assert!(node.usage().settings.history <= quota.max(1500));
         }
     }
 }
 
 #[test]
 fn remote_changes_are_accepted_over_quota() {
-    let (mut node, mut other) = (small_replica(0), Replica::new(DC, key(1), Limits::default()));
-    fill(&mut node);
+    let (mut node, mut other) =
+        (small_replica(0), Replica::new(DC, node_key(1), Limits::default()));
+    fill_until_rejected(&mut node);
     for n in 0..50 {
-        let theirs = write(&mut other, &parse_path(&format!("other/{n}")), large_edit(n)).unwrap();
+        let theirs =
+            write_and_commit(&mut other, &parse_path(&format!("other/{n}")), large_edit(n))
+                .unwrap();
         let outputs = node.merge(theirs, false, Now { mono: Duration::ZERO, wall_ms: 9000 });
         node.committed(&outputs.commit);
     }
@@ -544,8 +592,8 @@ fn remote_changes_are_accepted_over_quota() {
     assert!(node.usage().nearly_full_warning(false).is_some());
     assert_eq!(node.documents("other").count(), 50);
     for n in 0..50 {
-        write(&mut node, &parse_path(&format!("other/{n}")), remove()).unwrap();
+        write_and_commit(&mut node, &parse_path(&format!("other/{n}")), removal_edit()).unwrap();
     }
-    write(&mut node, &parse_path("logs/0"), remove()).unwrap();
-    write(&mut node, &parse_path("other/0"), large_edit(0)).unwrap();
+    write_and_commit(&mut node, &parse_path("logs/0"), removal_edit()).unwrap();
+    write_and_commit(&mut node, &parse_path("other/0"), large_edit(0)).unwrap();
 }

@@ -109,8 +109,8 @@ impl Pool {
     }
 
     /// Registers history that has become evictable.
-    pub(super) fn add_evictable(&mut self, yields: Vec<Evictable>) {
-        for one in yields {
+    pub(super) fn add_evictable(&mut self, evictable: Vec<Evictable>) {
+        for one in evictable {
             match one {
                 Evictable::Whole(stamp, dot) => {
                     self.abridgeable.remove(&(stamp.at, dot));
@@ -139,7 +139,7 @@ impl Replica {
     /// Returns whether changes from `node` are rejected as a flood, because it or the cluster as a
     /// whole wrote too much.
     pub fn is_flooded_by(&self, node: &NodeId) -> bool {
-        self.is_at_ceiling() || self.is_flooder(node)
+        self.is_at_storage_ceiling() || self.is_flooder(node)
     }
 
     /// Returns whether `change` must be rejected because its writer, or the cluster as a whole, is
@@ -160,10 +160,10 @@ impl Replica {
                     && ENDING_FIELDS.iter().any(ends_once)
         };
         self.is_flooder(&writer)
-            || self.is_at_ceiling() && !self.document(&change.path).is_some_and(helps)
+            || self.is_at_storage_ceiling() && !self.document(&change.path).is_some_and(helps)
     }
 
-    fn is_at_ceiling(&self) -> bool {
+    fn is_at_storage_ceiling(&self) -> bool {
         self.bytes > self.total_quota().saturating_mul(CEILING_FACTOR)
     }
 
@@ -224,7 +224,7 @@ impl Replica {
         changes: impl Iterator<Item = &'c SignedChange> + Clone,
     ) -> Result<(), WriteError> {
         let is_refused = |change: &&SignedChange| {
-            self.is_at_ceiling()
+            self.is_at_storage_ceiling()
                 && !change.set.is_empty()
                 && !change.is_equivocation_evidence()
                 && self.rejects_as_flood(change)
@@ -240,12 +240,12 @@ impl Replica {
                 bound,
             });
         }
-        for reserved in [false, true] {
-            let (pool, limit) = match reserved {
+        for is_system_record in [false, true] {
+            let (pool, limit) = match is_system_record {
                 true => (&self.records, self.records_limit()),
                 false => (&self.settings, self.usage().limit),
             };
-            let of_kind = || changes.clone().filter(|c| c.path.is_reserved() == reserved);
+            let of_kind = || changes.clone().filter(|c| c.path.is_reserved() == is_system_record);
             let bytes: usize = of_kind().map(|change| change.size_bytes()).sum();
             let freed: usize = of_kind().map(|change| self.bytes_freed_by(change)).sum();
             let live = pool.sizes.live;
@@ -256,10 +256,10 @@ impl Replica {
                 let own = self.signed_by(self.node_id()).filter(|change| change.path.is_reserved());
                 own.map(SignedChange::size_bytes).sum::<usize>() + bytes <= limit
             };
-            if after <= limit.max(live) || reserved && own_fit() {
+            if after <= limit.max(live) || is_system_record && own_fit() {
                 continue;
             }
-            let for_repairs = reserved || after <= limit + self.limits.reserve_bytes;
+            let for_repairs = is_system_record || after <= limit + self.limits.reserve_bytes;
             let adds = |change: &&SignedChange| {
                 let takes_away = change.set.is_empty() && change.trial.is_none();
                 !(takes_away
@@ -273,7 +273,7 @@ impl Replica {
                     live,
                     limit,
                     history: pool.sizes.history,
-                    largest: self.largest_prefixes(reserved),
+                    largest: self.largest_prefixes(is_system_record),
                 })));
             }
         }
@@ -288,39 +288,41 @@ impl Replica {
     /// writes a system record.
     fn is_repair(&self, change: &SignedChange) -> bool {
         self.documents.get(&change.path).is_some_and(|document| {
-            let size = |change: &Change| document.size_with(change.set.iter(), change.unset.iter());
+            let size = |change: &Change| {
+                document.json_size_after_edit(change.set.iter(), change.unset.iter())
+            };
             change.path.is_reserved()
                 || document.is_contested(change.set.keys().chain(&change.unset))
-                || size(change) <= document.size()
+                || size(change) <= document.live_json_size()
         })
     }
 
     /// Returns the path prefixes that use the most space. Computed only when a write is rejected.
-    fn largest_prefixes(&self, reserved: bool) -> Vec<PrefixUsage> {
-        let mut holders: BTreeMap<&str, PrefixUsage> = BTreeMap::new();
+    fn largest_prefixes(&self, is_system_record: bool) -> Vec<PrefixUsage> {
+        let mut usages: BTreeMap<&str, PrefixUsage> = BTreeMap::new();
         for (path, document) in &self.documents {
             let live = document.sizes().live;
-            if path.is_reserved() != reserved || live == 0 {
+            if path.is_reserved() != is_system_record || live == 0 {
                 continue;
             }
             let prefix = path.as_str().split('/').next().unwrap_or_default();
-            let holder = holders.entry(prefix).or_insert_with(|| PrefixUsage {
+            let usage = usages.entry(prefix).or_insert_with(|| PrefixUsage {
                 prefix: prefix.to_owned(),
                 documents: 0,
                 live: 0,
                 largest: path.clone(),
                 largest_live: 0,
             });
-            holder.documents += 1;
-            holder.live += live;
-            if live > holder.largest_live {
-                (holder.largest, holder.largest_live) = (path.clone(), live);
+            usage.documents += 1;
+            usage.live += live;
+            if live > usage.largest_live {
+                (usage.largest, usage.largest_live) = (path.clone(), live);
             }
         }
-        let mut holders: Vec<_> = holders.into_values().collect();
-        holders.sort_by_key(|holder| std::cmp::Reverse(holder.live));
-        holders.truncate(LISTED_PREFIXES_MAX);
-        holders
+        let mut usages: Vec<_> = usages.into_values().collect();
+        usages.sort_by_key(|usage| std::cmp::Reverse(usage.live));
+        usages.truncate(LISTED_PREFIXES_MAX);
+        usages
     }
 
     /// Evicts the oldest history if total usage exceeds the quota.
@@ -342,52 +344,53 @@ impl Replica {
     /// Evicts the oldest history until `bytes` are freed: first fully superseded changes, then the
     /// superseded values of other changes. Changes to system records never lose individual values,
     /// because they serve as evidence.
-    fn evict_bytes(&mut self, reserved: bool, bytes: usize, commit: &mut Commit) {
+    fn evict_bytes(&mut self, is_system_record: bool, bytes: usize, commit: &mut Commit) {
         if bytes == 0 {
             return;
         }
-        let aim = self.pool(reserved).sizes.total().saturating_sub(bytes);
+        let target_bytes = self.pool_mut(is_system_record).sizes.total().saturating_sub(bytes);
         for _ in 0..EVICTIONS_MAX {
             // A change that the version vector does not cover yet must not be evicted, or it would
             // look new if it arrived again.
-            let pool = if reserved { &self.records } else { &self.settings };
+            let pool = if is_system_record { &self.records } else { &self.settings };
             let settled = |(_, dot): &&(Hlc, Dot)| is_seen(&self.vector, &self.watermark, dot);
             let superseded = pool.superseded.iter().find(settled).copied();
-            let idle = || pool.abridgeable.iter().find(settled).copied().filter(|_| !reserved);
+            let idle =
+                || pool.abridgeable.iter().find(settled).copied().filter(|_| !is_system_record);
             match superseded.map(|oldest| (oldest, true)).or_else(|| Some((idle()?, false))) {
-                Some((oldest, true)) => self.evict_one(reserved, oldest, commit),
-                Some((oldest, false)) => self.abridge_one(oldest, commit),
+                Some((oldest, true)) => self.evict_change(is_system_record, oldest, commit),
+                Some((oldest, false)) => self.drop_superseded_values(oldest, commit),
                 None => return,
             }
-            if self.pool(reserved).sizes.total() <= aim {
+            if self.pool_mut(is_system_record).sizes.total() <= target_bytes {
                 return;
             }
         }
     }
 
-    fn pool(&mut self, reserved: bool) -> &mut Pool {
-        if reserved { &mut self.records } else { &mut self.settings }
+    fn pool_mut(&mut self, is_system_record: bool) -> &mut Pool {
+        if is_system_record { &mut self.records } else { &mut self.settings }
     }
 
-    fn evict_one(&mut self, reserved: bool, oldest: (Hlc, Dot), commit: &mut Commit) {
-        self.pool(reserved).superseded.remove(&oldest);
+    fn evict_change(&mut self, is_system_record: bool, oldest: (Hlc, Dot), commit: &mut Commit) {
+        self.pool_mut(is_system_record).superseded.remove(&oldest);
         let Some(change) = self.change(&oldest.1).cloned() else { return };
         let Some(document) = self.documents.get_mut(&change.path) else { return };
         let before = document.sizes();
-        document.evict(change.stamp(), change.dot);
+        document.evict_change(change.stamp(), change.dot);
         let after = document.sizes();
-        self.record_evictions(reserved, before, after, &[change], commit);
+        self.record_evictions(is_system_record, before, after, &[change], commit);
     }
 
     /// Drops the superseded values from a settings change, and stores the abridged copy in its
     /// place.
-    fn abridge_one(&mut self, oldest: (Hlc, Dot), commit: &mut Commit) {
+    fn drop_superseded_values(&mut self, oldest: (Hlc, Dot), commit: &mut Commit) {
         self.settings.abridgeable.remove(&oldest);
-        self.sign();
+        self.sign_pending_changes();
         let Some(change) = self.change(&oldest.1).cloned() else { return };
         let Some(document) = self.documents.get_mut(&change.path) else { return };
         let before = document.sizes();
-        let abridged = document.abridge(change.stamp(), change.dot);
+        let abridged = document.drop_superseded_values(change.stamp(), change.dot);
         let after = document.sizes();
         self.settings.update_sizes(before, after);
         commit.ops.extend(abridged.map(StoreOp::Put));
@@ -397,30 +400,30 @@ impl Replica {
     /// document's sizes.
     pub(super) fn record_evictions(
         &mut self,
-        reserved: bool,
+        is_system_record: bool,
         before: Sizes,
         after: Sizes,
-        forgotten: &[SignedChange],
+        evicted: &[SignedChange],
         commit: &mut Commit,
     ) {
-        let pool = self.pool(reserved);
+        let pool = self.pool_mut(is_system_record);
         pool.update_sizes(before, after);
-        for change in forgotten {
+        for change in evicted {
             pool.superseded.remove(&(change.at, change.dot));
         }
-        for change in forgotten {
+        for change in evicted {
             let Dot { writer, seq } = change.dot;
             let logged = self.log.get(&writer).and_then(|log| log.last_key_value());
-            let head_seq = self.signed_heads.get(&writer).map_or(0, |tally| tally.dot.seq);
+            let head_seq = self.signed_heads.get(&writer).map_or(0, |head| head.dot.seq);
             let is_latest = head_seq < seq && logged.is_some_and(|(last, _)| *last == seq);
             if is_latest && !self.watermark.has_closed(&writer) {
-                self.sign();
-                let tally = Arc::new(change.signed_head());
-                self.record_signed_head(tally.clone());
-                commit.ops.push(StoreOp::Tally(tally));
+                self.sign_pending_changes();
+                let head = Arc::new(change.signed_head());
+                self.record_signed_head(head.clone());
+                commit.ops.push(StoreOp::Tally(head));
             }
         }
-        for Dot { writer, seq } in forgotten.iter().map(|change| change.dot) {
+        for Dot { writer, seq } in evicted.iter().map(|change| change.dot) {
             // Persist the writer's version vector entry. Otherwise, after a restart, the evicted
             // change would look like one that never arrived. Writers retired by GC have no entry.
             let seen = self.vector.seen(&writer);

@@ -45,9 +45,9 @@ impl fmt::Display for QuotaExceeded {
         let (live, limit, more) =
             (ByteSize::from(*live), ByteSize::from(*limit), ByteSize::from(*more));
         write!(f, "{what} are full: {live} of {limit} live, and this would be {more} more")?;
-        for (index, holder) in largest.iter().enumerate() {
+        for (index, usage) in largest.iter().enumerate() {
             f.write_str(if index == 0 { ". Most of it: " } else { "; " })?;
-            write!(f, "{holder}")?;
+            write!(f, "{usage}")?;
         }
         match history {
             0 => Ok(()),

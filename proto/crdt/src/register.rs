@@ -51,12 +51,12 @@ pub(super) enum RegisterKind<'f> {
 impl RegisterKind<'_> {
     /// Returns the dots that `change` references for this register.
     fn references_of<'c>(&self, change: &'c Change) -> &'c [Dot] {
-        let named = match self {
+        let referenced = match self {
             Self::Field(field) => change.based_on.get(*field),
             Self::Removals => Some(&change.removals_seen),
             Self::Tombstones => Some(change.takes_over.as_ref().unwrap_or(&change.removals_seen)),
         };
-        named.map_or(&[], |named| named)
+        referenced.map_or(&[], |referenced| referenced)
     }
 }
 
@@ -76,26 +76,30 @@ pub(super) struct Register {
 
 impl Register {
     /// Adds a change as a sibling, unless it is already superseded. Returns whether it was added.
-    pub(super) fn insert(&mut self, change: &SignedChange, part: RegisterKind) -> bool {
-        if self.has_seen(change, part) {
+    pub(super) fn insert_unless_superseded(
+        &mut self,
+        change: &SignedChange,
+        kind: RegisterKind,
+    ) -> bool {
+        if self.has_seen(change, kind) {
             return false;
         }
-        self.add(change);
+        self.insert_sibling(change);
         true
     }
 
-    fn add(&mut self, change: &SignedChange) {
+    fn insert_sibling(&mut self, change: &SignedChange) {
         if self.siblings.is_empty() {
             self.siblings = Siblings::One(change.clone());
             return;
         }
-        let place = self.siblings.partition_point(|sibling| sibling.stamp() < change.stamp());
+        let index = self.siblings.partition_point(|sibling| sibling.stamp() < change.stamp());
         let mut siblings = match std::mem::take(&mut self.siblings) {
             Siblings::Others(others) => others.into_vec(),
             Siblings::One(one) => vec![one],
         };
         siblings.reserve_exact(1);
-        siblings.insert(place, change.clone());
+        siblings.insert(index, change.clone());
         self.siblings = Siblings::Others(siblings.into());
     }
 
@@ -105,7 +109,7 @@ impl Register {
         let is_new =
             self.siblings.binary_search_by_key(&change.stamp(), |sibling| sibling.stamp()).is_err();
         if is_new {
-            self.add(change);
+            self.insert_sibling(change);
         }
         is_new
     }
@@ -127,10 +131,11 @@ impl Register {
     }
 
     /// Returns whether a merged change supersedes `change` in this register.
-    pub(super) fn has_seen(&self, change: &Change, part: RegisterKind) -> bool {
+    pub(super) fn has_seen(&self, change: &Change, kind: RegisterKind) -> bool {
         let pending = self.unresolved.iter().flat_map(|pending| pending.iter());
-        let had_seen = |(by, named): &(Dot, Dot)| {
-            named.covers(&change.dot) && !part.references_of(change).iter().any(|d| d.covers(by))
+        let had_seen = |(by, referenced): &(Dot, Dot)| {
+            referenced.covers(&change.dot)
+                && !kind.references_of(change).iter().any(|d| d.covers(by))
         };
         self.seen.covers(&change.dot) || pending.into_iter().any(had_seen)
     }
@@ -140,24 +145,24 @@ impl Register {
     ///
     /// A sibling that itself references `by` is never superseded, whatever `by` claims. This stops
     /// a node from superseding the future writes of others.
-    pub(super) fn supersede(
+    pub(super) fn supersede_siblings(
         &mut self,
-        by: &Change,
+        change: &Change,
         seen: &[Dot],
-        part: RegisterKind,
-        known: &dyn Fn(&Writer) -> u64,
+        kind: RegisterKind,
+        seen_seq: &dyn Fn(&Writer) -> u64,
     ) -> Vec<Stamp> {
         for dot in seen {
-            let received = known(&dot.writer).min(dot.seq);
+            let received = seen_seq(&dot.writer).min(dot.seq);
             self.seen.raise(dot.writer, received);
             let pending = self.unresolved.as_ref().map_or(0, |pending| pending.len());
             if received < dot.seq && pending < UNRESOLVED_MAX {
-                self.unresolved.get_or_insert_default().push((by.dot, *dot));
+                self.unresolved.get_or_insert_default().push((change.dot, *dot));
             }
         }
         let superseded = |sibling: &&SignedChange| {
             seen.iter().any(|dot| dot.covers(&sibling.dot))
-                && !part.references_of(sibling).iter().any(|dot| dot.covers(&by.dot))
+                && !kind.references_of(sibling).iter().any(|dot| dot.covers(&change.dot))
         };
         let gone: Vec<_> = self.siblings.iter().filter(superseded).map(|s| s.stamp()).collect();
         if !gone.is_empty() {
@@ -182,12 +187,12 @@ impl Register {
 
     /// Resolves the references that were waiting for missing changes. `known` returns the sequence
     /// number up to which all of a writer's changes have arrived.
-    pub(super) fn resolve_references(&mut self, known: &dyn Fn(&Writer) -> u64) {
+    pub(super) fn resolve_references(&mut self, seen_seq: &dyn Fn(&Writer) -> u64) {
         let Some(pending) = &mut self.unresolved else { return };
-        pending.retain(|(_, named)| {
-            let received = known(&named.writer).min(named.seq);
-            self.seen.raise(named.writer, received);
-            received < named.seq
+        pending.retain(|(_, referenced)| {
+            let received = seen_seq(&referenced.writer).min(referenced.seq);
+            self.seen.raise(referenced.writer, received);
+            received < referenced.seq
         });
         if pending.is_empty() {
             self.unresolved = None;
@@ -203,13 +208,13 @@ impl Register {
     pub(super) fn trim_context(&mut self, is_stable: impl Fn(&Dot) -> bool) {
         self.seen.retain(|writer, seq| !is_stable(&Dot { writer: *writer, seq }));
         self.unresolved.take_if(|pending| {
-            pending.retain(|(_, named)| !is_stable(named));
+            pending.retain(|(_, referenced)| !is_stable(referenced));
             pending.is_empty()
         });
     }
 
     /// Adds a dot to the causal context, unless it is a sibling.
-    pub(super) fn note_seen(&mut self, dot: &Dot) {
+    pub(super) fn mark_superseded(&mut self, dot: &Dot) {
         if !self.has_sibling(dot) {
             self.seen.raise(dot.writer, dot.seq);
         }
@@ -234,19 +239,20 @@ impl Register {
     /// register.
     pub(super) fn causal_context(
         &self,
-        known: &dyn Fn(&Writer) -> u64,
-        extent: ContextScope,
+        seen_seq: &dyn Fn(&Writer) -> u64,
+        scope: ContextScope,
     ) -> Box<[Dot]> {
-        let (mut seen, most) = match extent {
+        let (mut seen, most) = match scope {
             ContextScope::All => (self.seen.clone(), usize::MAX),
             ContextScope::Siblings(most) => (VersionVector::default(), most),
         };
         // Also reference changes that are still in transit, unless their sequence number is
         // implausibly far ahead.
         let pending = self.unresolved.iter().flat_map(|pending| pending.iter());
-        let pending = pending.filter(|_| extent == ContextScope::All);
-        let plausible =
-            |(_, named): &&(Dot, Dot)| named.seq <= known(&named.writer).saturating_add(AHEAD_MAX);
+        let pending = pending.filter(|_| scope == ContextScope::All);
+        let plausible = |(_, referenced): &&(Dot, Dot)| {
+            referenced.seq <= seen_seq(&referenced.writer).saturating_add(AHEAD_MAX)
+        };
         for (_, Dot { writer, seq }) in pending.filter(plausible).take(UNRESOLVED_PER_WRITE_MAX) {
             seen.raise(*writer, *seq);
         }
@@ -328,10 +334,10 @@ impl DerefMut for LazyRegister {
 pub(super) struct TrackedChange {
     pub(super) change: SignedChange,
     /// Number of fields for which this change provides the current value or a conflicting one.
-    values: u32,
+    value_refs: u32,
     /// Number of registers in which this change is a deletion (of the field or the document) that
     /// nothing has superseded.
-    marks: u32,
+    tombstone_refs: u32,
     /// Size of the superseded values that could be omitted.
     omittable_bytes: u32,
     /// Whether the change is a trial (it reverts unless confirmed) whose deadline has passed on
@@ -344,11 +350,11 @@ impl TrackedChange {
     pub(super) fn new(change: SignedChange) -> Self {
         let omittable_bytes =
             change.set.keys().map(|field| omittable_bytes_u32(&change, field)).sum();
-        Self { change, values: 0, marks: 0, omittable_bytes, is_expired: false }
+        Self { change, value_refs: 0, tombstone_refs: 0, omittable_bytes, is_expired: false }
     }
 
-    pub(super) fn role(&self) -> Role {
-        match (self.values, self.marks) {
+    pub(super) fn storage_role(&self) -> Role {
+        match (self.value_refs, self.tombstone_refs) {
             (0, 0) => Role::History,
             (0, _) => Role::Tombstone,
             _ => Role::Live,
@@ -363,24 +369,24 @@ impl TrackedChange {
         // the counter with two changes that have the same stamp.
         let idle = size.min(self.omittable_bytes as usize);
         let mut sizes = Sizes { history: idle, ..Sizes::default() };
-        *sizes.category_mut(self.role()) += size - idle;
+        *sizes.category_mut(self.storage_role()) += size - idle;
         sizes
     }
 
     /// Returns whether the change is still partly in effect, but has superseded values that can be
     /// dropped.
     pub(super) fn can_be_abridged(&self) -> bool {
-        self.role() != Role::History && self.omittable_bytes > 0
+        self.storage_role() != Role::History && self.omittable_bytes > 0
     }
 
     /// Replaces the change with a copy that omits its superseded values.
-    pub(super) fn abridge(&mut self, abridged: SignedChange) {
+    pub(super) fn replace_with_abridged(&mut self, abridged: SignedChange) {
         (self.change, self.omittable_bytes) = (abridged, 0);
     }
 
     /// Records that the change became a sibling of `field`, or of a removal register if `field` is
     /// `None`.
-    pub(super) fn acquire(&mut self, field: Option<&Field>) {
+    pub(super) fn add_register_ref(&mut self, field: Option<&Field>) {
         *self.ref_count_mut(field) += 1;
         let needed = field.map_or(0, |field| omittable_bytes_u32(&self.change, field));
         self.omittable_bytes = self.omittable_bytes.saturating_sub(needed);
@@ -388,7 +394,7 @@ impl TrackedChange {
 
     /// Records that the change was superseded in `field`, or in a removal register if `field` is
     /// `None`.
-    pub(super) fn release(&mut self, field: Option<&Field>) {
+    pub(super) fn remove_register_ref(&mut self, field: Option<&Field>) {
         let count = self.ref_count_mut(field);
         *count = count.saturating_sub(1);
         let idle = field.map_or(0, |field| omittable_bytes_u32(&self.change, field));
@@ -399,8 +405,8 @@ impl TrackedChange {
     /// sibling.
     pub(super) fn bytes_freed_by_overwriting(&self, fields: &[&Field]) -> usize {
         let values = || fields.iter().filter(|field| self.change.sets_or_restores(field));
-        match self.role() {
-            Role::Live if self.values as usize <= values().count() => self.sizes().live,
+        match self.storage_role() {
+            Role::Live if self.value_refs as usize <= values().count() => self.sizes().live,
             Role::Live => values().map(|field| self.change.omittable_bytes(field)).sum(),
             Role::Tombstone | Role::History => 0,
         }
@@ -410,8 +416,8 @@ impl TrackedChange {
     /// `None`.
     fn ref_count_mut(&mut self, field: Option<&Field>) -> &mut u32 {
         match field.is_some_and(|field| self.change.sets_or_restores(field)) {
-            true => &mut self.values,
-            false => &mut self.marks,
+            true => &mut self.value_refs,
+            false => &mut self.tombstone_refs,
         }
     }
 }

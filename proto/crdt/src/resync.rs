@@ -71,7 +71,7 @@ impl Replica {
         ReplicaSnapshot {
             changes: self.changes().cloned().collect(),
             vector: self.durable.clone(),
-            tallies: self.signed_heads.values().map(|tally| SignedHead::clone(tally)).collect(),
+            tallies: self.signed_heads.values().map(|head| SignedHead::clone(head)).collect(),
             floor: (*self.stored_watermark).clone(),
         }
     }
@@ -79,27 +79,29 @@ impl Replica {
     /// Builds the replica that results from adopting a member's snapshot, which must be
     /// [complete](ReplicaSnapshot::is_complete). All local changes must be durable.
     #[must_use]
-    pub fn resync_from(&self, theirs: ReplicaSnapshot, now: Now) -> Resync {
+    pub fn resync_from(&self, snapshot: ReplicaSnapshot, now: Now) -> Resync {
         debug_assert!(self.undurable.is_empty(), "a resync requires all changes to be durable");
-        let ReplicaSnapshot { changes, mut vector, mut tallies, floor } = theirs;
-        tallies.retain(|tally| tally.is_signed(self.datacenter));
-        tallies.extend(self.signed_heads.values().map(|tally| SignedHead::clone(tally)));
+        let ReplicaSnapshot { changes, mut vector, tallies: mut heads, floor: watermark } =
+            snapshot;
+        heads.retain(|head| head.is_signed(self.datacenter));
+        heads.extend(self.signed_heads.values().map(|head| SignedHead::clone(head)));
         let changes = changes.into_iter().filter(|change| change.datacenter == self.datacenter);
         let mut all: BTreeMap<Dot, SignedChange> = changes.map(|c| (c.dot, c)).collect();
-        let is_closed = |dot: &Dot| floor.has_closed(&dot.writer);
+        let is_closed = |dot: &Dot| watermark.has_closed(&dot.writer);
         for change in self.changes() {
             let is_known = all.contains_key(&change.dot) || vector.covers(&change.dot);
             if !is_known && !is_closed(&change.dot) {
                 all.insert(change.dot, change.clone());
             }
         }
-        for (writer, seq) in self.durable.iter().filter(|(writer, _)| !floor.has_closed(writer)) {
+        for (writer, seq) in self.durable.iter().filter(|(writer, _)| !watermark.has_closed(writer))
+        {
             vector.raise(*writer, *seq);
         }
         let (datacenter, key, limits) = (self.datacenter, self.key.clone(), self.limits.clone());
         let all = all.into_values();
-        let mut replica = Self::load(datacenter, key, limits, all, vector, floor, now);
-        replica = replica.with_signed_heads(tallies);
+        let mut replica = Self::load(datacenter, key, limits, all, vector, watermark, now);
+        replica = replica.with_signed_heads(heads);
         let mut clock = self.clock.clone();
         for change in replica.changes() {
             clock.observe(change.at, now);
@@ -109,9 +111,9 @@ impl Replica {
         let mut forgotten = Commit::default();
         replica.evict_over_quota(&mut forgotten);
         replica.committed(&forgotten);
-        let commit = Commit { ops: self.store_ops_to(&replica), advances: Vec::new() };
+        let commit = Commit { ops: self.store_ops_to_reach(&replica), advances: Vec::new() };
         let is_new = |change: &&SignedChange| {
-            self.change(&change.dot).is_none() && !replica.held.contains(&change.dot)
+            self.change(&change.dot).is_none() && !replica.holdback.contains(&change.dot)
         };
         let mut news: Vec<SignedChange> = replica.changes().filter(is_new).cloned().collect();
         news.extend(replica.resume_from(self, &BTreeSet::new()));
@@ -119,7 +121,7 @@ impl Replica {
     }
 
     /// Returns the storage operations that turn this replica's disk into that of `next`.
-    fn store_ops_to(&self, next: &Self) -> Vec<StoreOp> {
+    fn store_ops_to_reach(&self, next: &Self) -> Vec<StoreOp> {
         let gone = self.changes().filter(|change| next.change(&change.dot).is_none());
         let gone = gone.map(|change| StoreOp::Forget(change.dot));
         let is_kept = |change: &SignedChange| {
@@ -127,8 +129,8 @@ impl Replica {
         };
         let new = next.changes().filter(|change| !is_kept(change)).cloned().map(StoreOp::Put);
         let seen = next.vector.iter().map(|(writer, seq)| StoreOp::Seen(*writer, *seq));
-        let tallies = next.signed_heads.values().map(|tally| StoreOp::Tally(tally.clone()));
-        let floor = StoreOp::Floor(Arc::clone(&next.watermark));
-        gone.chain(new).chain(seen).chain(tallies).chain([floor]).collect()
+        let heads = next.signed_heads.values().map(|head| StoreOp::Tally(head.clone()));
+        let watermark = StoreOp::Floor(Arc::clone(&next.watermark));
+        gone.chain(new).chain(seen).chain(heads).chain([watermark]).collect()
     }
 }

@@ -116,9 +116,9 @@ impl SyncFrame {
     /// Splits this frame into fragments that fit the per-frame limits.
     pub fn split(mut self) -> Vec<Self> {
         let mut parts = Vec::new();
-        if let Some((vector, mut tallies)) = self.vector_mut() {
+        if let Some((vector, mut heads)) = self.vector_mut() {
             loop {
-                let more = tallies.as_ref().map_or(0, |tallies| tallies.len());
+                let more = heads.as_ref().map_or(0, |heads| heads.len());
                 if vector.len() <= WRITERS_PER_FRAME && more <= SIGNED_HEADS_PER_FRAME {
                     break;
                 }
@@ -126,11 +126,11 @@ impl SyncFrame {
                 let rest = entries.split_off(entries.len().min(WRITERS_PER_FRAME));
                 *vector = VersionVector::from(rest);
                 let some =
-                    tallies.as_mut().map(|t| t.drain(..more.min(SIGNED_HEADS_PER_FRAME)).collect());
-                let tallies = some.unwrap_or_default();
+                    heads.as_mut().map(|t| t.drain(..more.min(SIGNED_HEADS_PER_FRAME)).collect());
+                let heads = some.unwrap_or_default();
                 parts.push(Self::Part(ProvenVector {
                     vector: VersionVector::from(entries),
-                    tallies,
+                    tallies: heads,
                 }));
             }
         }
@@ -140,11 +140,11 @@ impl SyncFrame {
 
     /// Reassembles a frame from the fragments that preceded it.
     pub fn with_fragments(mut self, parts: Vec<ProvenVector>) -> Self {
-        if let (false, Some((vector, mut tallies))) = (parts.is_empty(), self.vector_mut()) {
+        if let (false, Some((vector, mut heads))) = (parts.is_empty(), self.vector_mut()) {
             let mut entries: Vec<(Writer, u64)> = Vec::new();
             for part in parts {
                 entries.extend(Vec::from(part.vector));
-                tallies.iter_mut().for_each(|tallies| tallies.extend(part.tallies.iter().cloned()));
+                heads.iter_mut().for_each(|heads| heads.extend(part.tallies.iter().cloned()));
             }
             entries.extend(Vec::from(mem::take(vector)));
             *vector = VersionVector::from(entries);
@@ -326,8 +326,8 @@ fn encode_preallocated(frame: &impl Serialize, changes: &[ByteBuf]) -> Vec<u8> {
 }
 
 /// Encodes a GC watermark and splits it into fragments that each fit in one frame.
-pub fn watermark_fragments(floor: &GcWatermark) -> Vec<ByteBuf> {
-    let bytes = floor.encode();
+pub fn watermark_fragments(watermark: &GcWatermark) -> Vec<ByteBuf> {
+    let bytes = watermark.encode();
     bytes.chunks(FRAME_BYTES_MAX / 2).map(|part| ByteBuf::from(part.to_vec())).collect()
 }
 
@@ -363,21 +363,21 @@ pub fn verify_changes(changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, Change
 /// See [`verify_changes`].
 pub fn verify_changes_cached(
     changes: &[ByteBuf],
-    checked: &mut SignatureCache,
+    cache: &mut SignatureCache,
 ) -> Result<Vec<SignedChange>, ChangeError> {
-    changes.iter().map(|bytes| SignedChange::verify_next(bytes, checked)).collect()
+    changes.iter().map(|bytes| SignedChange::verify_next(bytes, cache)).collect()
 }
 
 /// Returns the members to push a change to, and whether they should forward it.
 pub fn push_targets(
     others: &[NodeId],
-    kept: &ActiveView,
+    active_view: &ActiveView,
     rng: &mut impl Rng,
 ) -> (Vec<NodeId>, bool) {
-    match (kept.is_partial, kept.next) {
+    match (active_view.is_partial, active_view.next) {
         (false, _) => (others.to_vec(), false),
-        (true, Some(_)) => (kept.gossip_targets(FANOUT, rng), true),
-        (true, None) => (kept.members.sample(rng, FANOUT).copied().collect(), true),
+        (true, Some(_)) => (active_view.gossip_targets(FANOUT, rng), true),
+        (true, None) => (active_view.members.sample(rng, FANOUT).copied().collect(), true),
     }
 }
 
@@ -412,24 +412,24 @@ mod tests {
         assert_eq!([repairs(&behind, &far), repairs(&far, &behind)], [10, 10]);
     }
 
-    fn bytes() -> impl Strategy<Value = Vec<ByteBuf>> {
+    fn arbitrary_encoded_changes() -> impl Strategy<Value = Vec<ByteBuf>> {
         let one = prop::collection::vec(any::<u8>(), 0..40).prop_map(ByteBuf::from);
         prop::collection::vec(one, 0..5)
     }
 
     proptest! {
         #[test]
-        fn frames_round_trip(changes in bytes(), relay: bool, receipt: bool, seq: u64) {
+        fn frames_round_trip(changes in arbitrary_encoded_changes(), relay: bool, receipt: bool, seq: u64) {
             let writer = Writer { node: NodeId([1; 32]), incarnation: 7 };
             let vector = VersionVector::from(vec![(writer, seq)]);
             let have = SyncSummary { vector: vector.clone(), floor: GcVersion { cuts: 1, id: seq }, contents: seq, salt: seq };
             let cut = GcProposal { after: seq, vector: vector.clone(), closes: vec![], forgets: vec![], members: seq };
-            let consent = GcAck(ByteArray::new([7; 64]));
-            let consents = vec![(writer.node, consent.clone())];
-            let agreed = GcCertificate { cut: cut.clone(), consents };
+            let ack = GcAck(ByteArray::new([7; 64]));
+            let consents = vec![(writer.node, ack.clone())];
+            let certificate = GcCertificate { cut: cut.clone(), consents };
             let sync = [
                 SyncFrame::Have(have),
-                SyncFrame::Cuts(vec![agreed.clone()]),
+                SyncFrame::Cuts(vec![certificate.clone()]),
                 SyncFrame::Parts(vec![seq]),
                 SyncFrame::Changes(changes.clone()),
                 SyncFrame::Floor(ByteBuf::from(vec![1, 2])),
@@ -443,12 +443,12 @@ mod tests {
                 PushFrame::Changes { changes, relay, receipt, floor: seq },
                 PushFrame::Receipt(vec![Dot { writer, seq }]),
             ];
-            let asked = [GcRequest::Agree(cut.clone()), GcRequest::Add(agreed), GcRequest::Stand(seq)];
-            for question in asked {
-                prop_assert_eq!(GcRequest::decode(&question.encode()).unwrap(), question);
+            let requests = [GcRequest::Agree(cut.clone()), GcRequest::Add(certificate), GcRequest::Stand(seq)];
+            for request in requests {
+                prop_assert_eq!(GcRequest::decode(&request.encode()).unwrap(), request);
             }
-            for answer in [GcResponse::Yes, GcResponse::Agreed(consent), GcResponse::No(GcRejection::Writes(writer))] {
-                prop_assert_eq!(GcResponse::decode(&answer.encode()).unwrap(), answer);
+            for response in [GcResponse::Yes, GcResponse::Agreed(ack), GcResponse::No(GcRejection::Writes(writer))] {
+                prop_assert_eq!(GcResponse::decode(&response.encode()).unwrap(), response);
             }
             for frame in push {
                 prop_assert_eq!(PushFrame::decode(&frame.encode()).unwrap(), frame);
@@ -483,10 +483,10 @@ mod tests {
         fn push_goes_to_all_or_to_fanout_members(count in 0u8..200, seed: u64) {
             let others: Vec<_> = (0..count).map(|n| NodeId([n; 32])).collect();
             let (members, is_partial) = (others[..others.len().min(16)].to_vec(), count > 48);
-            let kept = ActiveView { is_partial, next: members.first().copied(), alive: members.clone(), members };
-            let (recipients, relay) = push_targets(&others, &kept, &mut StdRng::seed_from_u64(seed));
+            let active_view = ActiveView { is_partial, next: members.first().copied(), alive: members.clone(), members };
+            let (recipients, relay) = push_targets(&others, &active_view, &mut StdRng::seed_from_u64(seed));
             prop_assert_eq!(relay, is_partial);
-            prop_assert!(!relay || recipients.iter().all(|node| kept.contains(node)) && recipients.first() == others.first());
+            prop_assert!(!relay || recipients.iter().all(|node| active_view.contains(node)) && recipients.first() == others.first());
             prop_assert_eq!(recipients.len(), if relay { FANOUT } else { others.len() });
             let distinct: std::collections::BTreeSet<_> = recipients.iter().collect();
             prop_assert_eq!(distinct.len(), recipients.len());

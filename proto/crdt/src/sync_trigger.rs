@@ -41,13 +41,13 @@ pub struct ConnectSyncTrigger {
     /// Number of peer connections since the node started.
     connections: usize,
     /// The members whose last connection broke. Bounded by [`retain`](Self::retain).
-    broken: BTreeSet<NodeId>,
+    broken_peers: BTreeSet<NodeId>,
 }
 
 impl ConnectSyncTrigger {
     /// Creates the trigger for a node that has just started.
     pub fn new(me: NodeId) -> Self {
-        Self { me, connections: 0, broken: BTreeSet::new() }
+        Self { me, connections: 0, broken_peers: BTreeSet::new() }
     }
 
     /// Records a new connection, and returns whether this node should start a sync.
@@ -59,7 +59,7 @@ impl ConnectSyncTrigger {
         &mut self,
         PeerConnected { peer, was_away, is_among_many }: PeerConnected,
     ) -> bool {
-        let (is_lower, was_broken) = (self.me < peer, self.broken.remove(&peer));
+        let (is_lower, was_broken) = (self.me < peer, self.broken_peers.remove(&peer));
         self.connections += 1;
         match is_among_many {
             true => self.connections <= FIRST_PEERS || was_away || (was_broken && is_lower),
@@ -69,12 +69,12 @@ impl ConnectSyncTrigger {
 
     /// Records that the connection to a member broke, so pushes may have been lost.
     pub fn on_connection_lost(&mut self, peer: NodeId) {
-        self.broken.insert(peer);
+        self.broken_peers.insert(peer);
     }
 
     /// Forgets nodes that are no longer members.
     pub fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {
-        self.broken.retain(is_member);
+        self.broken_peers.retain(is_member);
     }
 }
 
@@ -92,9 +92,9 @@ pub enum SyncTarget {
 /// of this value.
 #[derive(Debug, Default)]
 pub struct DigestMismatches {
-    differing: BTreeMap<NodeId, DigestMismatch>,
+    mismatches: BTreeMap<NodeId, DigestMismatch>,
     /// When this node last matched a member's digest, or synced because it matched none.
-    agreed: Duration,
+    last_match: Duration,
 }
 
 #[derive(Debug)]
@@ -110,25 +110,25 @@ impl DigestMismatches {
     /// Records that this node's digest matches that of another member. If `peer` is set, also
     /// clears the mismatch recorded for that member.
     pub fn record_match(&mut self, now: Duration, peer: Option<NodeId>) {
-        self.agreed = now;
-        self.differing.retain(|node, _| Some(*node) != peer);
+        self.last_match = now;
+        self.mismatches.retain(|node, _| Some(*node) != peer);
     }
 
     /// Records that a member reported a digest other than `ours`.
     pub fn record_mismatch(&mut self, now: Duration, peer: NodeId, theirs: &[u8], ours: &[u8]) {
-        if self.differing.len() < DIFFERING_MAX {
+        if self.mismatches.len() < DIFFERING_MAX {
             let new = || DigestMismatch {
                 theirs: theirs.into(),
                 ours: ours.into(),
                 due: now + PUSH_GRACE_PERIOD,
             };
-            self.differing.entry(peer).or_insert_with(new);
+            self.mismatches.entry(peer).or_insert_with(new);
         }
     }
 
     /// Returns when to call [`poll`](Self::poll) next.
     pub fn deadline(&self) -> Option<Duration> {
-        self.differing.values().map(|difference| difference.due).min()
+        self.mismatches.values().map(|difference| difference.due).min()
     }
 
     /// Returns the next peer to sync with, given the current local digest `ours`. `can_start` says
@@ -136,8 +136,8 @@ impl DigestMismatches {
     /// ([`SyncTarget::DrawnOr`]) is postponed.
     pub fn poll(&mut self, now: Duration, ours: &[u8], can_start: bool) -> Option<SyncTarget> {
         loop {
-            let peer = *self.differing.iter().find(|(_, difference)| difference.due <= now)?.0;
-            let difference = self.differing.remove(&peer)?;
+            let peer = *self.mismatches.iter().find(|(_, difference)| difference.due <= now)?.0;
+            let difference = self.mismatches.remove(&peer)?;
             if difference.theirs == ours {
                 continue;
             }
@@ -146,8 +146,8 @@ impl DigestMismatches {
             if difference.ours == ours {
                 return Some(SyncTarget::Differing(peer));
             }
-            if can_start && now > self.agreed + DISAGREEMENT_MAX {
-                self.agreed = now;
+            if can_start && now > self.last_match + DISAGREEMENT_MAX {
+                self.last_match = now;
                 return Some(SyncTarget::DrawnOr(peer));
             }
         }
@@ -162,45 +162,54 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn node(n: u8) -> NodeId {
-        NodeId([n; 32])
+    fn node_id(index: u8) -> NodeId {
+        NodeId([index; 32])
     }
 
-    fn among_many(peer: u8) -> PeerConnected {
-        PeerConnected { peer: node(peer), was_away: false, is_among_many: true }
+    fn large_cluster_connection(peer: u8) -> PeerConnected {
+        PeerConnected { peer: node_id(peer), was_away: false, is_among_many: true }
     }
 
     #[test]
     fn small_cluster_lower_id_syncs_on_every_connect() {
-        let mut trigger = ConnectSyncTrigger::new(node(5));
-        let mut meet =
-            |peer| trigger.on_connected(PeerConnected { is_among_many: false, ..among_many(peer) });
+        let mut trigger = ConnectSyncTrigger::new(node_id(5));
+        let mut meet = |peer| {
+            trigger.on_connected(PeerConnected {
+                is_among_many: false,
+                ..large_cluster_connection(peer)
+            })
+        };
         assert_eq!([1, 6, 7, 6, 2].map(&mut meet), [false, true, true, true, false]);
     }
 
     #[test]
     fn large_cluster_syncs_after_start_absence_or_break() {
-        let mut trigger = ConnectSyncTrigger::new(node(5));
-        let first = [1, 6, 7, 2].map(|peer| trigger.on_connected(among_many(peer)));
+        let mut trigger = ConnectSyncTrigger::new(node_id(5));
+        let first = [1, 6, 7, 2].map(|peer| trigger.on_connected(large_cluster_connection(peer)));
         assert_eq!(first, [true, true, false, false]);
-        assert!(trigger.on_connected(PeerConnected { was_away: true, ..among_many(1) }));
+        assert!(
+            trigger.on_connected(PeerConnected { was_away: true, ..large_cluster_connection(1) })
+        );
 
-        [1, 6, 7].into_iter().for_each(|peer| trigger.on_connection_lost(node(peer)));
-        trigger.retain(|peer| *peer != node(7));
-        let again = [1, 6, 6, 7].map(|peer| trigger.on_connected(among_many(peer)));
+        [1, 6, 7].into_iter().for_each(|peer| trigger.on_connection_lost(node_id(peer)));
+        trigger.retain(|peer| *peer != node_id(7));
+        let again = [1, 6, 6, 7].map(|peer| trigger.on_connected(large_cluster_connection(peer)));
         assert_eq!(again, [false, true, false, false]);
     }
 
     #[test]
     fn mismatch_triggers_sync_after_grace_period() {
         let mut differences = DigestMismatches::default();
-        (1..=2).for_each(|peer| differences.record_mismatch(SECOND, node(peer), b"b", b"a"));
-        differences.record_match(SECOND, Some(node(1)));
+        (1..=2).for_each(|peer| differences.record_mismatch(SECOND, node_id(peer), b"b", b"a"));
+        differences.record_match(SECOND, Some(node_id(1)));
         assert_eq!(differences.poll(SECOND, b"a", true), None);
         assert_eq!(differences.deadline(), Some(2 * SECOND));
-        assert_eq!(differences.poll(2 * SECOND, b"a", true), Some(SyncTarget::Differing(node(2))));
+        assert_eq!(
+            differences.poll(2 * SECOND, b"a", true),
+            Some(SyncTarget::Differing(node_id(2)))
+        );
 
-        differences.record_mismatch(20 * SECOND, node(2), b"b", b"a");
+        differences.record_mismatch(20 * SECOND, node_id(2), b"b", b"a");
         assert_eq!(differences.poll(21 * SECOND, b"b", true), None, "a push has ended it");
         assert_eq!(differences.deadline(), None);
     }
@@ -213,9 +222,10 @@ mod tests {
             let (now, can_start) = (SECOND * second.into(), second != 22);
             let due = iter::from_fn(|| differences.poll(now, &[second], can_start));
             sessions.extend(due.map(|partner| (second, matches!(partner, SyncTarget::DrawnOr(_)))));
-            (1..=30)
-                .for_each(|peer| differences.record_mismatch(now, node(peer), b"other", &[second]));
-            assert_eq!(differences.differing.len(), DIFFERING_MAX);
+            (1..=30).for_each(|peer| {
+                differences.record_mismatch(now, node_id(peer), b"other", &[second])
+            });
+            assert_eq!(differences.mismatches.len(), DIFFERING_MAX);
         }
         assert_eq!(sessions, [(11, true), (23, true), (34, true)]);
     }

@@ -59,10 +59,10 @@ impl Writer {
     /// Returns a 64-bit hash of this writer, which the GC watermark stores in place of the full ID.
     /// It is infeasible to construct another writer with the same hash.
     pub(super) fn fingerprint(&self) -> u64 {
-        let new = || Ok::<_, Infallible>((*self, u64::from_be_bytes(hash(self))));
-        let Ok((_, mark)) = FINGERPRINTS
-            .with_borrow_mut(|marks| marks.get_or_try_insert(|(known, _)| known == self, new));
-        mark
+        let new = || Ok::<_, Infallible>((*self, u64::from_be_bytes(short_hash(self))));
+        let Ok((_, fingerprint)) = FINGERPRINTS
+            .with_borrow_mut(|cache| cache.get_or_try_insert(|(cached, _)| cached == self, new));
+        fingerprint
     }
 }
 
@@ -129,8 +129,8 @@ impl VersionVector {
     }
 
     /// Keeps only the entries for which `stays` returns `true`.
-    pub(super) fn retain(&mut self, mut stays: impl FnMut(&Writer, u64) -> bool) {
-        self.0.retain(|writer, seq| stays(writer, *seq));
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&Writer, u64) -> bool) {
+        self.0.retain(|writer, seq| keep(writer, *seq));
     }
 
     /// Returns whether the vector has no entries.
@@ -150,17 +150,17 @@ impl VersionVector {
 
     /// Returns a hash of the vector as 16 hex digits, for comparison between nodes.
     pub fn digest(&self) -> String {
-        digest(self)
+        hex_digest(self)
     }
 }
 
 /// Returns [`hash`] of a value as 16 hex digits.
-pub(super) fn digest<T: Serialize>(value: &T) -> String {
-    data_encoding::HEXLOWER.encode(&hash(value))
+pub(super) fn hex_digest<T: Serialize>(value: &T) -> String {
+    data_encoding::HEXLOWER.encode(&short_hash(value))
 }
 
 /// Returns the first eight bytes of the SHA-256 of a value's encoding.
-pub(super) fn hash<T: Serialize>(value: &T) -> [u8; 8] {
+pub(super) fn short_hash<T: Serialize>(value: &T) -> [u8; 8] {
     *sha256(&[&codec::encode(value)]).first_chunk().expect("a SHA-256 has 32 bytes")
 }
 
@@ -188,19 +188,19 @@ mod tests {
 
     use super::*;
 
-    fn writer(n: u8) -> Writer {
+    fn test_writer(n: u8) -> Writer {
         Writer { node: NodeId([n; 32]), incarnation: u64::from(n) }
     }
 
-    fn vectors() -> impl Strategy<Value = VersionVector> {
+    fn arbitrary_vectors() -> impl Strategy<Value = VersionVector> {
         prop::collection::vec((0u8..6, 0u64..9), 0..9).prop_map(|entries| {
             VersionVector::from(
-                entries.into_iter().map(|(n, seq)| (writer(n), seq)).collect::<Vec<_>>(),
+                entries.into_iter().map(|(n, seq)| (test_writer(n), seq)).collect::<Vec<_>>(),
             )
         })
     }
 
-    fn join(a: &VersionVector, b: &VersionVector) -> VersionVector {
+    fn join_vectors(a: &VersionVector, b: &VersionVector) -> VersionVector {
         let mut out = a.clone();
         for (writer, seq) in b.iter() {
             out.raise(*writer, *seq);
@@ -210,17 +210,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn join_is_a_least_upper_bound(a in vectors(), b in vectors(), c in vectors()) {
-            prop_assert_eq!(join(&a, &b), join(&b, &a));
-            prop_assert_eq!(join(&join(&a, &b), &c), join(&a, &join(&b, &c)));
-            prop_assert_eq!(join(&a, &a), a.clone());
-            prop_assert!(join(&a, &b).dominates(&a) && join(&a, &b).dominates(&b));
+        fn join_is_a_least_upper_bound(a in arbitrary_vectors(), b in arbitrary_vectors(), c in arbitrary_vectors()) {
+            prop_assert_eq!(join_vectors(&a, &b), join_vectors(&b, &a));
+            prop_assert_eq!(join_vectors(&join_vectors(&a, &b), &c), join_vectors(&a, &join_vectors(&b, &c)));
+            prop_assert_eq!(join_vectors(&a, &a), a.clone());
+            prop_assert!(join_vectors(&a, &b).dominates(&a) && join_vectors(&a, &b).dominates(&b));
             prop_assert_eq!(a.dominates(&b) && b.dominates(&a), a == b);
             prop_assert_eq!(a == b, a.digest() == b.digest());
         }
 
         #[test]
-        fn vector_round_trips(a in vectors()) {
+        fn vector_round_trips(a in arbitrary_vectors()) {
             let bytes = codec::encode(&a);
             prop_assert_eq!(codec::decode::<VersionVector>(&bytes, bytes.len()).unwrap(), a);
         }

@@ -115,7 +115,7 @@ pub enum WriteError {
 /// The position of a change in its writer's hash chain and commit.
 struct ChainLink {
     dot: Dot,
-    before: Option<ChangeHash>,
+    previous_hash: Option<ChangeHash>,
     commit: Option<CommitRange>,
 }
 
@@ -151,11 +151,11 @@ impl Replica {
         now: Now,
     ) -> Result<(Vec<EditOutcome>, Outputs), WriteError> {
         let written = self.write_unsigned(edits, actor, incarnation, now);
-        self.sign();
+        self.sign_pending_changes();
         written
     }
 
-    /// Like [`write_all`](Self::write_all), but leaves the changes for [`sign`](Self::sign) to sign
+    /// Like [`write_all`](Self::write_all), but leaves the changes for [`sign_pending_changes`](Self::sign_pending_changes) to sign
     /// in a batch.
     ///
     /// # Errors
@@ -177,7 +177,7 @@ impl Replica {
         for (path, change) in prepared {
             if let Some(change) = &change {
                 self.unsigned.push(change.clone());
-                let mut next = self.accept(change.clone(), false, now);
+                let mut next = self.apply_new_change(change.clone(), false, now);
                 next.send.push(change.clone());
                 outputs.extend(next);
             }
@@ -214,7 +214,7 @@ impl Replica {
     }
 
     /// Signs all local changes that are not signed yet.
-    pub(super) fn sign(&mut self) {
+    pub(super) fn sign_pending_changes(&mut self) {
         for changes in self.unsigned.chunk_by(|a, b| a.dot.writer == b.dot.writer) {
             sign_all(changes, &self.key);
         }
@@ -262,12 +262,12 @@ impl Replica {
         let together = || format!("what is written together ({count} documents)");
         check_limit(together, "the number of changes", count, COMMIT_CHANGES_MAX)?;
         let first = self.vector.seen(&writer) + 1;
-        let commit = CommitRange::of(first, count);
+        let commit = CommitRange::from_count(first, count);
         let mut dots = (first..).map(|seq| Dot { writer, seq });
         let mut before = self.hash_of(&Dot { writer, seq: first - 1 });
         let mut change = |path: Path, edit: Edit| {
             let dot = if edit.is_empty() { None } else { dots.next() };
-            let link = |dot| ChainLink { dot, before, commit };
+            let link = |dot| ChainLink { dot, previous_hash: before, commit };
             let change =
                 dot.map(|dot| self.build_change(&path, edit, link(dot), actor, clock, now));
             before = change.as_ref().map(|change| change.hash()).or(before);
@@ -281,7 +281,9 @@ impl Replica {
         for change in changes() {
             // Run the same validation as peers do, so that a write is never acknowledged here and
             // then rejected there.
-            change.check().map_err(|why| WriteError::Unfit { path: change.path.clone(), why })?;
+            change
+                .check_limits()
+                .map_err(|why| WriteError::Unfit { path: change.path.clone(), why })?;
         }
         self.check_quota(changes())?;
         Ok(prepared)
@@ -296,7 +298,7 @@ impl Replica {
         &self,
         path: &Path,
         edit: Edit,
-        ChainLink { dot, before, commit }: ChainLink,
+        ChainLink { dot, previous_hash: before, commit }: ChainLink,
         actor: &Arc<Actor>,
         clock: &mut HybridClock,
         now: Now,
@@ -306,23 +308,24 @@ impl Replica {
         let at = clock.tick(now);
         let later = document.latest_stamp().map(|latest| latest.at.next());
         let at = at.max(later.filter(|later| later.wall_ms() <= WALL_MS_MAX).unwrap_or(at));
-        let known = |writer: &Writer| seen_up_to(&self.vector, &self.watermark, writer);
-        let seen = |extent| {
+        let seen_seq = |writer: &Writer| seen_up_to(&self.vector, &self.watermark, writer);
+        let seen = |scope| {
             // Write-once fields are left out of the causal context, because their values are never
             // superseded.
             let is_named = |field: &&Field| !is_terminal(path, field);
             let based_on = match edit.remove {
                 true => {
-                    let fields = document.touched_fields(extent).filter(is_named);
-                    document.causal_context(fields, &known, extent)
+                    let fields = document.touched_fields(scope).filter(is_named);
+                    document.causal_context(fields, &seen_seq, scope)
                 }
                 false => {
                     let fields = edit.set.keys().chain(&edit.unset).filter(is_named);
-                    document.causal_context(fields, &known, extent)
+                    document.causal_context(fields, &seen_seq, scope)
                 }
             };
-            let met = edit.remove.then(|| document.removals_to_replace(&known, extent));
-            (based_on, document.removals_seen(&known, extent), met)
+            let replaced_removals =
+                edit.remove.then(|| document.removals_to_replace(&seen_seq, scope));
+            (based_on, document.removals_seen(&seen_seq, scope), replaced_removals)
         };
         let mut output = seen(ContextScope::All);
         for brief in [ContextScope::Siblings(16), ContextScope::Siblings(1)] {
@@ -332,11 +335,11 @@ impl Replica {
                 output = seen(brief);
             }
         }
-        let (mut based_on, mut removals_seen, mut met) = output;
+        let (mut based_on, mut removals_seen, mut replaced_removals) = output;
         // The context can contain forged references to future changes of this writer, which would
         // make this change invalid. Clamp them to the writer's previous change.
         let lists = based_on.iter_mut().map(|(_, dots)| dots);
-        for dots in lists.chain([&mut removals_seen]).chain(&mut met) {
+        for dots in lists.chain([&mut removals_seen]).chain(&mut replaced_removals) {
             if dots.iter().any(|seen| seen.writer == dot.writer && seen.seq >= dot.seq) {
                 let own = |seen: &Dot| seen.writer == dot.writer && seen.seq >= dot.seq;
                 let before = Dot { seq: dot.seq - 1, ..dot };
@@ -344,7 +347,8 @@ impl Replica {
                 *dots = named.filter(|seen| seen.seq > 0).collect();
             }
         }
-        let takes_over = met.filter(|met| *met != removals_seen);
+        let takes_over =
+            replaced_removals.filter(|replaced_removals| *replaced_removals != removals_seen);
         let trial = edit.until_ms.map(|until_ms| {
             let fields = edit.set.keys().chain(&edit.unset);
             let before =
@@ -413,14 +417,14 @@ impl Replica {
         let stands_alone =
             is_small_record(path) || edit.set.keys().any(|field| is_terminal(path, field));
         let document = if stands_alone { &empty } else { document };
-        let count = match document.count_with(&edit.set, &edit.unset) {
-            more if more > document.count() => more,
+        let count = match document.field_count_after_edit(&edit.set, &edit.unset) {
+            more if more > document.live_field_count() => more,
             _ => edit.set.len(),
         };
         check_limit(of, "the number of its fields", count, FIELDS_MAX)?;
-        let size = match document.size_with(edit.set.iter(), edit.unset.iter()) {
-            more if more > document.size() => more,
-            _ => empty.size_with(edit.set.iter(), [].iter()),
+        let size = match document.json_size_after_edit(edit.set.iter(), edit.unset.iter()) {
+            more if more > document.live_json_size() => more,
+            _ => empty.json_size_after_edit(edit.set.iter(), [].iter()),
         };
         check_limit(of, "its size in bytes", size, DOCUMENT_BYTES_MAX)?;
         Ok(edit)
@@ -428,10 +432,14 @@ impl Replica {
 }
 
 fn check_limit(
-    of: impl FnOnce() -> String,
-    what: &'static str,
+    subject: impl FnOnce() -> String,
+    quantity: &'static str,
     size: usize,
     bound: usize,
 ) -> Result<(), WriteError> {
-    if size > bound { Err(WriteError::Bound { of: of(), what, size, bound }) } else { Ok(()) }
+    if size > bound {
+        Err(WriteError::Bound { of: subject(), what: quantity, size, bound })
+    } else {
+        Ok(())
+    }
 }

@@ -44,10 +44,10 @@ impl Access {
     pub fn anew(
         &self,
         roster: &Roster,
-        takes_place: impl Fn(&NodeId) -> Option<NodeId>,
-        touch: &AuditStamp,
+        replacement_of: impl Fn(&NodeId) -> Option<NodeId>,
+        stamp: &AuditStamp,
     ) -> AccessRestorePlan {
-        self.plan_restore(roster, takes_place, touch)
+        self.plan_restore(roster, replacement_of, stamp)
     }
 
     #[deprecated = "renamed to `update_edit`"]
@@ -81,8 +81,8 @@ impl Access {
     }
 
     #[deprecated = "renamed to `format_resource_path`"]
-    pub fn name_of_place(&self, place: &ResourcePath, roster: &Roster) -> String {
-        self.format_resource_path(place, roster)
+    pub fn name_of_place(&self, resource_path: &ResourcePath, roster: &Roster) -> String {
+        self.format_resource_path(resource_path, roster)
     }
 
     #[deprecated = "renamed to `custom_roles`"]
@@ -105,9 +105,9 @@ impl Access {
         &self,
         replica: &Replica,
         subject: Subject,
-        touch: &AuditStamp,
+        stamp: &AuditStamp,
     ) -> Vec<(Path, Edit)> {
-        self.remove_edits(replica, subject, touch)
+        self.remove_edits(replica, subject, stamp)
     }
 
     #[deprecated = "renamed to `describe_change`"]
@@ -119,8 +119,8 @@ impl Access {
 #[doc(hidden)]
 impl AccountUpdate {
     #[deprecated = "renamed to `create_edit`"]
-    pub fn adding(&self, touch: &AuditStamp) -> Edit {
-        self.create_edit(touch)
+    pub fn adding(&self, stamp: &AuditStamp) -> Edit {
+        self.create_edit(stamp)
     }
 }
 
@@ -169,8 +169,8 @@ impl CustomRole {
 #[doc(hidden)]
 impl Grant {
     #[deprecated = "renamed to `revoke_edit`"]
-    pub fn ending(touch: &AuditStamp) -> Edit {
-        Self::revoke_edit(touch)
+    pub fn ending(stamp: &AuditStamp) -> Edit {
+        Self::revoke_edit(stamp)
     }
 
     #[deprecated = "renamed to `is_active_at`"]
@@ -179,13 +179,13 @@ impl Grant {
     }
 
     #[deprecated = "renamed to `create_edit`"]
-    pub fn making(&self, touch: &AuditStamp) -> Edit {
-        self.create_edit(touch)
+    pub fn making(&self, stamp: &AuditStamp) -> Edit {
+        self.create_edit(stamp)
     }
 
     #[deprecated = "renamed to `suspend_edit`"]
-    pub fn resting(touch: &AuditStamp, until_ms: u64) -> Edit {
-        Self::suspend_edit(touch, until_ms)
+    pub fn resting(stamp: &AuditStamp, until_ms: u64) -> Edit {
+        Self::suspend_edit(stamp, until_ms)
     }
 
     #[deprecated = "renamed to `is_suspended_at`"]
@@ -229,14 +229,14 @@ impl Token {
         token: &ApiToken,
         scopes: &[Scope],
         expires_ms: Option<u64>,
-        touch: &AuditStamp,
+        stamp: &AuditStamp,
     ) -> Edit {
-        Self::create_edit(name, user, token, scopes, expires_ms, touch)
+        Self::create_edit(name, user, token, scopes, expires_ms, stamp)
     }
 
     #[deprecated = "renamed to `revoke_edit`"]
-    pub fn revoking(touch: &AuditStamp) -> Edit {
-        Self::revoke_edit(touch)
+    pub fn revoking(stamp: &AuditStamp) -> Edit {
+        Self::revoke_edit(stamp)
     }
 
     #[deprecated = "renamed to `should_record_use`"]
@@ -265,15 +265,15 @@ impl TotpState {
         before: Option<&Self>,
         user: &UserId,
         key: Value,
-        shown: &VerifiedCode,
+        verified: &VerifiedCode,
         recovery: &[String],
     ) -> Edit {
-        Self::enroll_edit(before, user, key, shown, recovery)
+        Self::enroll_edit(before, user, key, verified, recovery)
     }
 
     #[deprecated = "renamed to `claim_edit`"]
-    pub fn claiming(&self, shown: &VerifiedCode, by: &str) -> Edit {
-        self.claim_edit(shown, by)
+    pub fn claiming(&self, verified: &VerifiedCode, claim_id: &str) -> Edit {
+        self.claim_edit(verified, claim_id)
     }
 
     #[deprecated = "renamed to `disable_edit`"]
@@ -282,13 +282,13 @@ impl TotpState {
     }
 
     #[deprecated = "renamed to `is_unused`"]
-    pub fn has(&self, shown: &VerifiedCode) -> bool {
-        self.is_unused(shown)
+    pub fn has(&self, verified: &VerifiedCode) -> bool {
+        self.is_unused(verified)
     }
 
     #[deprecated = "renamed to `is_sole_claim`"]
-    pub fn is_only_by(&self, shown: &VerifiedCode, by: &str) -> bool {
-        self.is_sole_claim(shown, by)
+    pub fn is_only_by(&self, verified: &VerifiedCode, claim_id: &str) -> bool {
+        self.is_sole_claim(verified, claim_id)
     }
 }
 
@@ -329,9 +329,9 @@ impl<'f> CertCase<'f> {
         self.renewal_requested_ms()
     }
 
-    #[deprecated = "renamed to `retry_basis`"]
+    #[deprecated = "renamed to `retry_trigger_hash`"]
     pub fn basis(&self) -> u64 {
-        self.retry_basis()
+        self.retry_trigger_hash()
     }
 
     #[deprecated = "renamed to `deployment_status`"]
@@ -364,9 +364,9 @@ impl<'f> CertCase<'f> {
         self.issued_entry(leaf, key, source, at_ms)
     }
 
-    #[deprecated = "renamed to `renewal_need`"]
+    #[deprecated = "renamed to `renewal_reason_and_time`"]
     pub fn need(&self) -> (Reason, u64) {
-        self.renewal_need()
+        self.renewal_reason_and_time()
     }
 
     #[deprecated = "renamed to `attempt_timeout_ms`"]
@@ -388,9 +388,9 @@ impl<'f> CertCase<'f> {
     pub fn spent(
         &self,
         directory: &str,
-        taken: impl IntoIterator<Item = Bucket>,
+        charged: impl IntoIterator<Item = Bucket>,
     ) -> Vec<RateLimitUsage> {
-        self.usage_after(directory, taken)
+        self.usage_after(directory, charged)
     }
 
     #[deprecated = "renamed to `last_failure`"]
@@ -475,9 +475,9 @@ impl Guest {
 
 #[doc(hidden)]
 impl GuestCollector {
-    #[deprecated = "renamed to `count_unqueryable`"]
+    #[deprecated = "renamed to `record_unqueryable_running_counts`"]
     pub fn count_unasked(&mut self, running: impl Fn(crate::guests::Source) -> Option<u32>) {
-        self.count_unqueryable(running);
+        self.record_unqueryable_running_counts(running);
     }
 
     #[deprecated = "renamed to `remove_source`"]
@@ -526,8 +526,8 @@ impl Inventory {
 #[doc(hidden)]
 impl InventoryPlacement {
     #[deprecated = "renamed to `on_offer_result`"]
-    pub fn settle(&mut self, now: Duration, offer: Offer, keeps: Option<bool>) {
-        self.on_offer_result(now, offer, keeps);
+    pub fn settle(&mut self, now: Duration, offer: Offer, is_stored: Option<bool>) {
+        self.on_offer_result(now, offer, is_stored);
     }
 }
 
@@ -578,13 +578,13 @@ impl TagRules {
 
 #[doc(hidden)]
 impl HostConfigKind {
-    #[deprecated = "renamed to `render`"]
+    #[deprecated = "renamed to `render_files`"]
     pub fn texts(
         self,
         documents: &BTreeMap<String, BTreeMap<String, Value>>,
         roster: &Roster,
     ) -> Option<Vec<Text>> {
-        self.render(documents, roster)
+        self.render_files(documents, roster)
     }
 }
 
@@ -620,9 +620,9 @@ impl NodeMetaTable {
         self.set_members(members);
     }
 
-    #[deprecated = "renamed to `set_own`"]
+    #[deprecated = "renamed to `set_own_metadata`"]
     pub fn tell(&mut self, own: &NodeMeta) {
-        self.set_own(own);
+        self.set_own_metadata(own);
     }
 }
 

@@ -187,7 +187,7 @@ fn influx_lines(report: &Report) -> impl Iterator<Item = String> {
     let tags = tag("datacenter", &report.datacenter) + &tag("node", &report.node);
     report.samples.iter().map(move |Sample { name, label, value, .. }| {
         let label = label.as_ref().map(|(name, value)| tag(name, value)).unwrap_or_default();
-        format!("{name}{tags}{label} value={value} {}\n", nanoseconds(report.at_ms))
+        format!("{name}{tags}{label} value={value} {}\n", format_ms_as_nanoseconds(report.at_ms))
     })
 }
 
@@ -196,8 +196,8 @@ fn otlp_body(report: &Report) -> Value {
     let point = |sample: &Sample| {
         json!({
             "attributes": Vec::from_iter(sample.label.iter().map(|(key, value)| attribute(key, value))),
-            "startTimeUnixNano": nanoseconds(report.started_ms),
-            "timeUnixNano": nanoseconds(report.at_ms),
+            "startTimeUnixNano": format_ms_as_nanoseconds(report.started_ms),
+            "timeUnixNano": format_ms_as_nanoseconds(report.at_ms),
             "asDouble": sample.value,
         })
     };
@@ -221,7 +221,7 @@ fn otlp_body(report: &Report) -> Value {
     }]})
 }
 
-fn nanoseconds(ms: u64) -> String {
+fn format_ms_as_nanoseconds(ms: u64) -> String {
     (u128::from(ms) * 1_000_000).to_string()
 }
 
@@ -244,16 +244,18 @@ mod tests {
 
     #[test]
     fn graphite_and_influxdb_names_are_escaped() {
-        let graphite = payload(json!({"type": "graphite", "proto": "tcp", "path": "a.b c"}), 1);
+        let graphite =
+            encode_test_report(json!({"type": "graphite", "proto": "tcp", "path": "a.b c"}), 1);
         assert_eq!(graphite, Payload::Stream("a.b_c.pve_1.members.x_y__z 0.5 1700\n".into()));
         let line = "peerage_members,datacenter=Home\\ Lab,node=pve.1,state=x\\,y\\=_z value=0.5 1700001000000\n";
-        let influx = payload(json!({"type": "influxdb"}), 1);
+        let influx = encode_test_report(json!({"type": "influxdb"}), 1);
         assert_eq!(influx, Payload::Datagrams(vec![line.into()]));
     }
 
     #[test]
     fn datagrams_hold_whole_lines_within_mtu() {
-        let Payload::Datagrams(packets) = payload(json!({"type": "graphite", "mtu": 512}), 100)
+        let Payload::Datagrams(packets) =
+            encode_test_report(json!({"type": "graphite", "mtu": 512}), 100)
         else {
             panic!("UDP is the default");
         };
@@ -263,7 +265,8 @@ mod tests {
 
     #[test]
     fn otlp_groups_points_by_metric() {
-        let Payload::Request(request) = payload(json!({"type": "opentelemetry"}), 2) else {
+        let Payload::Request(request) = encode_test_report(json!({"type": "opentelemetry"}), 2)
+        else {
             panic!("OTLP is HTTP");
         };
         assert_eq!(request.url, "https://[fd00::1]:9/v1/metrics");
@@ -272,7 +275,7 @@ mod tests {
         assert_eq!(metric["gauge"]["dataPoints"][1]["timeUnixNano"], "1700001000000");
     }
 
-    fn payload(mut fields: Value, count: usize) -> Payload {
+    fn encode_test_report(mut fields: Value, count: usize) -> Payload {
         (fields["server"], fields["port"]) = (json!("fd00::1"), json!(9));
         let target: Target =
             deserialize_document("metrics/m1", serde_json::from_value(fields).unwrap()).unwrap();

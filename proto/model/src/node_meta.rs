@@ -189,7 +189,7 @@ impl NodeMeta {
     }
 
     fn apply_fact(&mut self, fact: &str, value: &str) {
-        let text = || (value.len() <= NAME_LEN_MAX).then(|| printable(value));
+        let text = || (value.len() <= NAME_LEN_MAX).then(|| strip_control_chars(value));
         match fact {
             name::VERSION => self.version = text(),
             name::NAME => self.name = text(),
@@ -212,7 +212,7 @@ impl NodeMeta {
             name::HELD => self.held = ChangeCount::parse(value),
             name::ADDRESSES => {
                 let each = value.split_ascii_whitespace().take(ADDRESSES_MAX);
-                self.addresses = each.map(printable).collect();
+                self.addresses = each.map(strip_control_chars).collect();
             }
             name::OBJECTORS => {
                 let each = value.split_ascii_whitespace().take(OBJECTORS_MAX);
@@ -224,7 +224,7 @@ impl NodeMeta {
 }
 
 /// Strips control characters, which could move a terminal's cursor.
-fn printable(text: &str) -> String {
+fn strip_control_chars(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).collect()
 }
 
@@ -255,7 +255,7 @@ mod tests {
         }
     }
 
-    fn read(facts: &BTreeMap<String, String>) -> NodeMeta {
+    fn parse_facts(facts: &BTreeMap<String, String>) -> NodeMeta {
         NodeMeta::read(facts.iter().map(|(name, value)| (name.as_str(), value.as_str())))
     }
 
@@ -263,8 +263,8 @@ mod tests {
     fn metadata_round_trips_with_rounding() {
         let expected =
             NodeMeta { load1: Some(0.4), mem_used_bytes: Some(3 << 30), ..sample_meta() };
-        assert_eq!(read(&sample_meta().facts()), expected);
-        assert_eq!(read(&NodeMeta::default().facts()), NodeMeta::default());
+        assert_eq!(parse_facts(&sample_meta().facts()), expected);
+        assert_eq!(parse_facts(&NodeMeta::default().facts()), NodeMeta::default());
     }
 
     #[test]
@@ -283,7 +283,7 @@ mod tests {
         facts.insert("mood".into(), "sunny".into());
         facts.insert("boot".into(), "many".into());
         facts.insert("load1".into(), "NaN".into());
-        let meta = read(&facts);
+        let meta = parse_facts(&facts);
         assert_eq!((meta.boot, meta.load1, meta.cpus), (None, None, Some(8)));
     }
 
@@ -307,8 +307,8 @@ mod tests {
             any::<String>(),
             0..80,
         )) {
-            let meta = read(&facts);
-            prop_assert_eq!(read(&meta.facts()).boot, meta.boot);
+            let meta = parse_facts(&facts);
+            prop_assert_eq!(parse_facts(&meta.facts()).boot, meta.boot);
         }
     }
 }

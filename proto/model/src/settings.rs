@@ -18,10 +18,11 @@ mod violation;
 
 use serde_json::Value;
 
-pub use check::{Fields, TYPE, new_violations, violations};
+pub use check::{Fields, TYPE, new_violations, section_violations};
 pub use condition::Condition;
 pub use custom_schema::{
-    SCHEMA, custom_violations, is_exhaustive, may_hold_schema, schema_violations, schemas_above,
+    SCHEMA, custom_violations, is_violation_list_complete, may_hold_schema, schema_violations,
+    schemas_above,
 };
 pub use format::Form;
 #[expect(deprecated, reason = "it is a released item")]
@@ -30,8 +31,8 @@ pub use references::{Reference, map_node_refs, nodes, references};
 pub use schema::json_schema;
 pub use sections::SECTIONS;
 pub use stored::{
-    applies_to, deserialize_document, for_node, for_programs, for_readers, last_valid_state,
-    validate_by_custom_schema,
+    applies_to_node, deserialize_document, display_value, effective_fields,
+    effective_fields_for_node, last_valid_state, validate_by_custom_schema,
 };
 pub use violation::{Violation, ViolationKind};
 
@@ -129,7 +130,7 @@ impl Rule {
         Self { required: true, ..self }
     }
 
-    const fn fixed(self) -> Self {
+    const fn immutable(self) -> Self {
         Self { fixed: true, ..self }
     }
 
@@ -200,7 +201,7 @@ impl Kind {
     /// Converts user input to this kind of value: `a, b` becomes a list if a list is expected, and
     /// a number becomes a string if a string is expected.
     pub fn coerce(&self, value: Value) -> Value {
-        check::coerce(self, value)
+        check::coerce_to_kind(self, value)
     }
 
     /// Describes the accepted values, such as "one of tcp, udp".

@@ -85,8 +85,8 @@ impl Liveness {
 #[doc(hidden)]
 impl StateReason {
     #[deprecated = "renamed to `describe`"]
-    pub fn in_words(&self, name: impl Fn(&NodeId) -> String) -> String {
-        self.describe(name)
+    pub fn in_words(&self, display_name: impl Fn(&NodeId) -> String) -> String {
+        self.describe(display_name)
     }
 }
 
@@ -126,8 +126,8 @@ impl Overlay {
     }
 
     #[deprecated = "renamed to `set_presence`"]
-    pub fn stands(&mut self, seat: RingIndex, presence: Presence) {
-        self.set_presence(seat, presence);
+    pub fn stands(&mut self, ring_index: RingIndex, presence: Presence) {
+        self.set_presence(ring_index, presence);
     }
 
     #[deprecated = "renamed to `record_dial_failure`"]
@@ -135,9 +135,9 @@ impl Overlay {
         self.record_dial_failure(node);
     }
 
-    #[deprecated = "renamed to `monitored`"]
+    #[deprecated = "renamed to `monitored_neighbour`"]
     pub fn watched(&self, side: Side) -> Option<NodeId> {
-        self.monitored(side)
+        self.monitored_neighbour(side)
     }
 }
 

@@ -52,7 +52,7 @@ impl Network {
     }
 
     /// Returns whether the host has no working interface.
-    fn is_dead(&self) -> bool {
+    fn has_no_working_interface(&self) -> bool {
         match self {
             Self::Unknown => false,
             Self::Cards(cards) => cards.iter().all(|card| !card.is_up),
@@ -119,7 +119,7 @@ impl Connectivity {
             |o: &&MemberStatus| o.state == State::Down && (reach.reached == 1 || !never(o));
         let mut silent: Vec<&MemberStatus> = others.iter().copied().filter(counts).collect();
         silent.sort_by_key(|o| o.since);
-        let is_certain = network.is_dead()
+        let is_certain = network.has_no_working_interface()
             && reach.reached == 1
             && count(&[State::Suspect, State::Down, State::Unknown]) > 0;
         let together = |first: &MemberStatus| {
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
     use crate::liveness::ProbeAttempts;
 
-    fn status(state: State, since_s: u64) -> MemberStatus {
+    fn member_status(state: State, since_s: u64) -> MemberStatus {
         MemberStatus {
             state,
             since: Duration::from_secs(since_s),
@@ -208,14 +208,14 @@ mod tests {
         }
     }
 
-    fn network_with(cards: &[(&str, bool)]) -> Network {
+    fn network_with_interfaces(cards: &[(&str, bool)]) -> Network {
         let card =
             |(name, is_up): &(&str, bool)| NetworkCard { name: (*name).into(), is_up: *is_up };
         Network::Cards(cards.iter().map(card).collect())
     }
 
     fn working_network() -> Network {
-        network_with(&[("eth0", true)])
+        network_with_interfaces(&[("eth0", true)])
     }
 
     fn isolation_message(others: &[MemberStatus], network: &Network) -> Option<String> {
@@ -224,17 +224,21 @@ mod tests {
 
     #[test]
     fn simultaneous_failures_suggest_isolation() {
-        let all = [status(State::Down, 10), status(State::Down, 14), status(State::Down, 13)];
+        let all = [
+            member_status(State::Down, 10),
+            member_status(State::Down, 14),
+            member_status(State::Down, 13),
+        ];
         assert_eq!(
             isolation_message(&all, &working_network()).unwrap(),
             "this node reaches nobody"
         );
-        let pulled = network_with(&[("eth0", false)]);
+        let pulled = network_with_interfaces(&[("eth0", false)]);
         assert_eq!(
             isolation_message(&all, &pulled).unwrap(),
             "this node reaches nobody; eth0 is down"
         );
-        let both = network_with(&[("eth0", false), ("eth1", false)]);
+        let both = network_with_interfaces(&[("eth0", false), ("eth1", false)]);
         assert_eq!(
             isolation_message(&all, &both).unwrap(),
             "this node reaches nobody; eth0, eth1 are down"
@@ -243,7 +247,7 @@ mod tests {
         assert_eq!(isolation_message(&all, &Network::Gone).unwrap(), gone);
         let connectivity = Connectivity::of(&all, &working_network());
         assert!(!connectivity.can_suggest_removal() && connectivity.needs_force_to_remove());
-        let most = [&all[..], &[status(State::Alive, 1)]].concat();
+        let most = [&all[..], &[member_status(State::Alive, 1)]].concat();
         assert_eq!(
             isolation_message(&most, &working_network()).unwrap(),
             "this node reaches 1 of 4 other members"
@@ -252,8 +256,8 @@ mod tests {
 
     #[test]
     fn interface_down_is_reported_before_members_fail() {
-        let pulled = network_with(&[("eth0", false)]);
-        let soon = [status(State::Suspect, 10)];
+        let pulled = network_with_interfaces(&[("eth0", false)]);
+        let soon = [member_status(State::Suspect, 10)];
         assert_eq!(
             isolation_message(&soon, &pulled).unwrap(),
             "this node reaches nobody; eth0 is down"
@@ -261,11 +265,11 @@ mod tests {
         assert_eq!(isolation_message(&soon, &working_network()), None);
         // One interface being down is no evidence of isolation while a second one works.
         assert_eq!(
-            isolation_message(&soon, &network_with(&[("eth0", false), ("eth1", true)])),
+            isolation_message(&soon, &network_with_interfaces(&[("eth0", false), ("eth1", true)])),
             None
         );
         assert_eq!(
-            isolation_message(&[status(State::Alive, 1)], &pulled),
+            isolation_message(&[member_status(State::Alive, 1)], &pulled),
             None,
             "it is reached all the same"
         );
@@ -275,14 +279,14 @@ mod tests {
     #[test]
     fn single_or_gradual_failures_are_not_isolation() {
         assert_eq!(
-            isolation_message(&[status(State::Down, 1)], &working_network()),
+            isolation_message(&[member_status(State::Down, 1)], &working_network()),
             None,
             "one of two"
         );
-        let one_of_three = [status(State::Down, 1), status(State::Alive, 0)];
+        let one_of_three = [member_status(State::Down, 1), member_status(State::Alive, 0)];
         assert_eq!(isolation_message(&one_of_three, &working_network()), None);
         assert!(Connectivity::of(&one_of_three, &working_network()).can_suggest_removal());
-        let over_days = [status(State::Down, 10), status(State::Down, 90_000)];
+        let over_days = [member_status(State::Down, 10), member_status(State::Down, 90_000)];
         assert_eq!(isolation_message(&over_days, &working_network()), None);
         // The node reaches no other member, so it is in the minority and needs `--force` to remove
         // one.
@@ -291,9 +295,17 @@ mod tests {
 
     #[test]
     fn stopped_agents_do_not_suggest_isolation() {
-        let stopped = [status(State::Left, 1), status(State::Left, 1), status(State::Down, 2)];
+        let stopped = [
+            member_status(State::Left, 1),
+            member_status(State::Left, 1),
+            member_status(State::Down, 2),
+        ];
         assert_eq!(isolation_message(&stopped, &working_network()), None);
-        let silent = [status(State::Left, 1), status(State::Down, 1), status(State::Down, 2)];
+        let silent = [
+            member_status(State::Left, 1),
+            member_status(State::Down, 1),
+            member_status(State::Down, 2),
+        ];
         assert!(isolation_message(&silent, &working_network()).is_some());
     }
 
@@ -302,7 +314,7 @@ mod tests {
         let never = |state| MemberStatus {
             why: StateReason::NeverHeard,
             was_alive: false,
-            ..status(state, 3)
+            ..member_status(state, 3)
         };
         let all = [never(State::Down), never(State::Down)];
         let isolation = Connectivity::of(&all, &working_network()).isolation.expect("it is alone");
@@ -320,8 +332,8 @@ mod tests {
         #[test]
         fn minority_side_always_needs_force(here in 1usize..20, there in 1usize..20) {
             prop_assume!(here < there);
-            let alive = (1..here).map(|_| status(State::Alive, 0));
-            let others: Vec<_> = alive.chain((0..there).map(|_| status(State::Down, 5))).collect();
+            let alive = (1..here).map(|_| member_status(State::Alive, 0));
+            let others: Vec<_> = alive.chain((0..there).map(|_| member_status(State::Down, 5))).collect();
             let connectivity = Connectivity::of(&others, &working_network());
             prop_assert!(connectivity.needs_force_to_remove() && !connectivity.can_suggest_removal());
             prop_assert_eq!(connectivity.reach, Reach { members: here + there, reached: here });

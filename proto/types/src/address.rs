@@ -81,8 +81,8 @@ impl FromStr for HostName {
             return Err(HostNameError::TooLong(text.len()));
         }
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        if let Some(wrong) = text.chars().find(|c| !is_allowed(*c)) {
-            return Err(HostNameError::Character(wrong));
+        if let Some(invalid_char) = text.chars().find(|c| !is_allowed(*c)) {
+            return Err(HostNameError::Character(invalid_char));
         }
         for label in text.split('.') {
             if label.is_empty() {
@@ -96,7 +96,7 @@ impl FromStr for HostName {
             }
         }
         let text = text.to_ascii_lowercase();
-        match text.rsplit('.').next().is_some_and(is_number) {
+        match text.rsplit('.').next().is_some_and(is_numeric_label) {
             true => Err(HostNameError::Number),
             false => Ok(Self(text)),
         }
@@ -105,7 +105,7 @@ impl FromStr for HostName {
 
 /// Returns whether this last label would make libc resolvers treat the name as an IPv4 address.
 /// `inet_aton` accepts decimal, octal and hexadecimal numbers.
-fn is_number(label: &str) -> bool {
+fn is_numeric_label(label: &str) -> bool {
     let hexadecimal = label.strip_prefix("0x");
     hexadecimal.map_or(label.bytes().all(|b| b.is_ascii_digit()), |digits| {
         digits.bytes().all(|b| b.is_ascii_hexdigit())
@@ -300,7 +300,9 @@ impl<'de> Deserialize<'de> for Address {
 ///
 /// # Errors
 /// If the list is malformed.
-pub fn known<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Address>, D::Error> {
+pub fn deserialize_known_addresses<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<Address>, D::Error> {
     let all = Vec::<MaybeAddress>::deserialize(deserializer)?;
     Ok(all.into_iter().filter_map(|MaybeAddress(address)| address).collect())
 }
@@ -358,7 +360,7 @@ mod tests {
     use super::*;
     use crate::codec;
 
-    fn host_name() -> impl Strategy<Value = HostName> {
+    fn arbitrary_host_name() -> impl Strategy<Value = HostName> {
         let label = "[a-z0-9_]([a-z0-9_-]{0,20}[a-z0-9_])?";
         (prop::collection::vec(label, 0..4), "[a-z]([a-z0-9_-]{0,20}[a-z0-9_])?").prop_map(
             |(mut labels, last)| {
@@ -369,34 +371,35 @@ mod tests {
     }
 
     /// Generates addresses that survive the text form, which has no flow label or scope ID.
-    fn address() -> impl Strategy<Value = Address> {
+    fn arbitrary_address() -> impl Strategy<Value = Address> {
         prop_oneof![
             any::<SocketAddr>().prop_map(|a| Address::Ip((a.ip(), a.port()).into())),
-            (host_name(), any::<u16>()).prop_map(|(host, port)| Address::Name { host, port }),
+            (arbitrary_host_name(), any::<u16>())
+                .prop_map(|(host, port)| Address::Name { host, port }),
         ]
     }
 
-    fn name(text: &str) -> Result<HostName, HostNameError> {
+    fn parse_host_name(text: &str) -> Result<HostName, HostNameError> {
         text.parse()
     }
 
     #[test]
     fn host_name_ignores_case_and_trailing_dot() {
         for text in ["pve-1.example.org", "PVE-1.Example.ORG", "pve-1.example.org."] {
-            assert_eq!(name(text).unwrap().as_str(), "pve-1.example.org", "{text}");
+            assert_eq!(parse_host_name(text).unwrap().as_str(), "pve-1.example.org", "{text}");
         }
         let longest = [&"a".repeat(63), &"b".repeat(63), &"c".repeat(63), &"d".repeat(61)]
             .map(String::as_str)
             .join(".");
         for text in ["a", "4747.de", "1a", "my_host", "_udp.lan", "xn--bcher-kva.example", &longest]
         {
-            assert_eq!(name(text).unwrap().as_str(), text);
+            assert_eq!(parse_host_name(text).unwrap().as_str(), text);
         }
     }
 
     #[test]
     fn invalid_host_name_is_rejected_with_reason() {
-        let refused = |text: &str| name(text).unwrap_err();
+        let refused = |text: &str| parse_host_name(text).unwrap_err();
         for text in ["", "."] {
             assert_eq!(refused(text), HostNameError::Empty);
         }
@@ -409,9 +412,10 @@ mod tests {
         for text in ["-a.lan", "a-.lan", "a.-"] {
             assert!(matches!(refused(text), HostNameError::Hyphen(_)), "{text}");
         }
-        for (text, wrong) in [("10.0.0.0/8", '/'), ("büro.lan", 'ü'), ("a b", ' '), ("a:1", ':')]
+        for (text, invalid_char) in
+            [("10.0.0.0/8", '/'), ("büro.lan", 'ü'), ("a b", ' '), ("a:1", ':')]
         {
-            assert_eq!(refused(text), HostNameError::Character(wrong), "{text}");
+            assert_eq!(refused(text), HostNameError::Character(invalid_char), "{text}");
         }
         assert!(matches!(refused(&"a".repeat(64)), HostNameError::LabelTooLong(_)));
         let long = vec!["a".repeat(50); 5].join(".");
@@ -441,7 +445,7 @@ mod tests {
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct List {
-        #[serde(deserialize_with = "known")]
+        #[serde(deserialize_with = "deserialize_known_addresses")]
         addresses: Vec<Address>,
     }
 
@@ -471,7 +475,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn address_round_trips_in_all_formats(address in address()) {
+        fn address_round_trips_in_all_formats(address in arbitrary_address()) {
             prop_assert_eq!(&address.to_string().parse::<Address>().unwrap(), &address);
             let json = serde_json::to_string(&address).unwrap();
             prop_assert_eq!(&json, &format!("{:?}", address.to_string()));
@@ -481,7 +485,7 @@ mod tests {
         }
 
         #[test]
-        fn address_list_round_trips(addresses in prop::collection::vec(address(), 0..5)) {
+        fn address_list_round_trips(addresses in prop::collection::vec(arbitrary_address(), 0..5)) {
             let list = List { addresses };
             let bytes = codec::encode(&list);
             prop_assert_eq!(&codec::decode::<List>(&bytes, bytes.len()).unwrap(), &list);

@@ -15,8 +15,8 @@ use crate::token_bucket::{RateLimit, TokenBucket};
 #[doc(hidden)]
 impl Backoff {
     #[deprecated = "renamed to `jittered_wait`"]
-    pub fn drawn(&self, before: u32, random: f64) -> Duration {
-        self.jittered_wait(before, random)
+    pub fn drawn(&self, prior_waits: u32, random: f64) -> Duration {
+        self.jittered_wait(prior_waits, random)
     }
 }
 

@@ -110,7 +110,7 @@ impl NodeId {
         bytes: &[u8],
         signature: &[u8; SIGNATURE_LEN],
     ) -> Result<(), SignatureError> {
-        verify(&self.0, domain, bytes, signature)
+        verify_signature(&self.0, domain, bytes, signature)
     }
 }
 
@@ -125,7 +125,7 @@ impl InviteId {
         bytes: &[u8],
         signature: &[u8; SIGNATURE_LEN],
     ) -> Result<(), SignatureError> {
-        verify(&self.0, domain, bytes, signature)
+        verify_signature(&self.0, domain, bytes, signature)
     }
 }
 
@@ -135,7 +135,7 @@ fn with_domain_tag(domain: Domain, bytes: &[u8]) -> Vec<u8> {
 
 /// Verifies an Ed25519 signature in strict mode, which rejects malleable signatures, so that all
 /// nodes reach the same result.
-fn verify(
+fn verify_signature(
     public: &[u8; 32],
     domain: Domain,
     bytes: &[u8],

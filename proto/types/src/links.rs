@@ -123,21 +123,21 @@ impl LinkAddress {
     fn parse_name(text: &str) -> Result<Self, LinkError> {
         let is_ipv6 = text.contains(['[', ']']) || text.matches(':').count() > 1;
         if text.is_empty() || is_ipv6 {
-            return Err(LinkError::NoAddress(truncate(text)));
+            return Err(LinkError::NoAddress(truncate_for_error(text)));
         }
         let (host, port) = match text.split_once(':') {
             Some((host, port)) => (host, Some(port)),
             None => (text, None),
         };
-        let no_name = |why| LinkError::NoName { text: truncate(text), why };
+        let no_name = |why| LinkError::NoName { text: truncate_for_error(text), why };
         let host = match host.parse::<IpAddr>() {
             Ok(ip) => Host::Ip(ip),
             Err(_) => Host::Name(host.parse::<HostName>().map_err(no_name)?),
         };
         let port = port.map(str::parse).transpose();
-        let port = port.map_err(|_| LinkError::NoPort(truncate(text)))?;
+        let port = port.map_err(|_| LinkError::NoPort(truncate_for_error(text)))?;
         match port {
-            Some(0) => Err(LinkError::Nowhere(truncate(text))),
+            Some(0) => Err(LinkError::Nowhere(truncate_for_error(text))),
             port => Ok(Self { host, port }),
         }
     }
@@ -152,19 +152,19 @@ impl FromStr for LinkAddress {
             (Ok(ip), _) => (ip, None),
             (_, Ok(address)) => (address.ip(), Some(address.port())),
             // A `%` introduces an interface name, which only link-local addresses need.
-            _ if text.contains('%') => return Err(LinkError::LinkLocal(truncate(text))),
+            _ if text.contains('%') => return Err(LinkError::LinkLocal(truncate_for_error(text))),
             _ => return Self::parse_name(text),
         };
         let ip = ip.to_canonical();
         if matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()) {
-            return Err(LinkError::LinkLocal(truncate(text)));
+            return Err(LinkError::LinkLocal(truncate_for_error(text)));
         }
         let broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
         if ip.is_unspecified() || ip.is_multicast() || broadcast || port == Some(0) {
-            return Err(LinkError::Nowhere(truncate(text)));
+            return Err(LinkError::Nowhere(truncate_for_error(text)));
         }
         if is_reserved(ip) {
-            return Err(LinkError::Reserved(truncate(text)));
+            return Err(LinkError::Reserved(truncate_for_error(text)));
         }
         Ok(Self { host: Host::Ip(ip), port })
     }
@@ -229,8 +229,8 @@ impl FromStr for Priority {
     type Err = LinkError;
 
     fn from_str(text: &str) -> Result<Self, LinkError> {
-        let wrong = || LinkError::Priority(format!("{:?}", truncate(text)));
-        text.parse::<u64>().map_err(|_| wrong())?.try_into()
+        let invalid = || LinkError::Priority(format!("{:?}", truncate_for_error(text)));
+        text.parse::<u64>().map_err(|_| invalid())?.try_into()
     }
 }
 
@@ -286,7 +286,7 @@ pub fn validate_and_sort(mut links: Vec<Link>) -> Result<Vec<Link>, LinkError> {
             (1..=LINK_NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
         };
         if let Some(name) = link.name.as_ref().filter(|name| !fits(name)) {
-            return Err(LinkError::Name(truncate(name)));
+            return Err(LinkError::Name(truncate_for_error(name)));
         }
     }
     let names = links.iter().filter(|link| matches!(link.address.host, Host::Name(_))).count();
@@ -338,13 +338,13 @@ pub fn best_of(addresses: &[Address], count: usize) -> Vec<Address> {
 
 /// Returns `addresses` with those that have one of the preferred IPs moved to the front, in the
 /// order of preference. The others keep their order.
-pub fn move_to_front(addresses: &[Address], first: &[IpAddr]) -> Vec<Address> {
+pub fn move_to_front(addresses: &[Address], preferred: &[IpAddr]) -> Vec<Address> {
     let rank = |address: &Address| {
         let ip = address.ip()?.ip();
-        first.iter().position(|first| *first == ip)
+        preferred.iter().position(|preferred| *preferred == ip)
     };
     let mut ordered = addresses.to_vec();
-    ordered.sort_by_key(|address| rank(address).unwrap_or(first.len()));
+    ordered.sort_by_key(|address| rank(address).unwrap_or(preferred.len()));
     ordered
 }
 
@@ -353,29 +353,30 @@ pub fn move_to_front(addresses: &[Address], first: &[IpAddr]) -> Vec<Address> {
 /// cause a stream of writes.
 #[derive(Debug, Clone, Default)]
 pub struct FlapDamper {
-    last: Option<Duration>,
+    last_announcement: Option<Duration>,
     /// Number of earlier announcements in the current series of changes, not counting the latest.
     /// It sets the backoff delay.
-    before: u32,
+    backoff_step: u32,
 }
 
 impl FlapDamper {
     /// Returns how long after `now` (monotonic) an address change must wait before it is announced,
     /// or zero if it can be announced immediately.
     pub fn wait(&self, now: Duration) -> Duration {
-        let held = |last: Duration| (last + HOLD.wait(self.before)).saturating_sub(now);
-        self.last.map_or(Duration::ZERO, held)
+        let held = |last: Duration| (last + HOLD.wait(self.backoff_step)).saturating_sub(now);
+        self.last_announcement.map_or(Duration::ZERO, held)
     }
 
     /// Records that a change was announced at `now`.
     pub fn record_announcement(&mut self, now: Duration) {
-        let calm = self.last.is_none_or(|last| now.saturating_sub(last) > HOLD_RESET_AFTER);
-        self.before = if calm { 0 } else { self.before.saturating_add(1) };
-        self.last = Some(now);
+        let calm =
+            self.last_announcement.is_none_or(|last| now.saturating_sub(last) > HOLD_RESET_AFTER);
+        self.backoff_step = if calm { 0 } else { self.backoff_step.saturating_add(1) };
+        self.last_announcement = Some(now);
     }
 }
 
-fn truncate(text: &str) -> String {
+fn truncate_for_error(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
@@ -393,7 +394,7 @@ mod tests {
         assert_eq!(move_to_front(&all, &[]), all);
     }
 
-    fn link(text: &str, priority: u64) -> Link {
+    fn test_link(text: &str, priority: u64) -> Link {
         let priority = priority.try_into().unwrap();
         Link { address: text.parse().unwrap(), priority, name: None }
     }
@@ -484,15 +485,16 @@ mod tests {
     fn priority_is_range_checked() {
         assert_eq!(Priority::default(), 1.try_into().unwrap());
         assert!(Priority::try_from(255).is_ok());
-        for wrong in ["0", "256", "-1", "best", ""] {
-            let error = wrong.parse::<Priority>().unwrap_err().to_string();
+        for invalid in ["0", "256", "-1", "best", ""] {
+            let error = invalid.parse::<Priority>().unwrap_err().to_string();
             assert!(error.contains("from 1 (the best) to 255"), "{error}");
         }
     }
 
     #[test]
     fn links_are_stably_sorted_by_priority() {
-        let given = vec![link("192.0.2.4", 2), link("192.0.2.9", 1), link("192.0.2.1", 2)];
+        let given =
+            vec![test_link("192.0.2.4", 2), test_link("192.0.2.9", 1), test_link("192.0.2.1", 2)];
         let places =
             |links: Vec<Link>| links.iter().map(|l| l.address.to_string()).collect::<Vec<_>>();
         let ordered = validate_and_sort(given).unwrap();
@@ -502,22 +504,22 @@ mod tests {
 
     #[test]
     fn invalid_link_lists_are_rejected() {
-        let twice = vec![link("192.0.2.4", 1), link("::ffff:192.0.2.4", 2)];
+        let twice = vec![test_link("192.0.2.4", 1), test_link("::ffff:192.0.2.4", 2)];
         assert_eq!(validate_and_sort(twice), Err(LinkError::Twice("192.0.2.4".parse().unwrap())));
         assert_eq!(validate_and_sort(vec![]), Err(LinkError::None));
-        let many = (1..=17).map(|n| link(&format!("192.0.2.{n}"), 1)).collect();
+        let many = (1..=17).map(|n| test_link(&format!("192.0.2.{n}"), 1)).collect();
         assert_eq!(validate_and_sort(many), Err(LinkError::TooMany(17)));
-        let names = (1..=5).map(|n| link(&format!("pve-{n}.lan"), 1)).collect();
+        let names = (1..=5).map(|n| test_link(&format!("pve-{n}.lan"), 1)).collect();
         assert_eq!(validate_and_sort(names), Err(LinkError::TooManyNames(5)));
         for name in ["", "a\nb", &"a".repeat(64)] {
-            let named = Link { name: Some(name.to_owned()), ..link("192.0.2.4", 1) };
+            let named = Link { name: Some(name.to_owned()), ..test_link("192.0.2.4", 1) };
             assert!(matches!(validate_and_sort(vec![named]), Err(LinkError::Name(_))), "{name:?}");
         }
     }
 
     #[test]
     fn link_round_trips_as_json() {
-        let link = Link { name: Some("storage".into()), ..link("[2001:db8::7]:99", 3) };
+        let link = Link { name: Some("storage".into()), ..test_link("[2001:db8::7]:99", 3) };
         let text = serde_json::to_string(&link).unwrap();
         assert_eq!(serde_json::from_str::<Link>(&text).unwrap(), link);
         assert_eq!(link.to_string(), "[2001:db8::7]:99@3 (storage)");

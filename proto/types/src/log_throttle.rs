@@ -26,37 +26,37 @@ pub struct LogThrottle<K> {
 struct LineCounter {
     /// Occurrences since the line was last logged.
     suppressed: u64,
-    again: RepeatSchedule,
+    schedule: RepeatSchedule,
 }
 
 /// The schedule for repeating a log line or a notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepeatSchedule {
-    at: Duration,
+    next_at: Duration,
     /// Number of repetitions so far.
-    times: u32,
+    repetitions: u32,
 }
 
 impl RepeatSchedule {
     /// Starts the schedule for a log line or notice that is first reported at `now`.
     pub fn first(now: Duration) -> Self {
-        Self { at: now + REPEAT_BACKOFF.wait(0), times: 0 }
+        Self { next_at: now + REPEAT_BACKOFF.wait(0), repetitions: 0 }
     }
 
     /// Returns whether the next repetition is due.
     pub fn is_due(&self, now: Duration) -> bool {
-        now >= self.at
+        now >= self.next_at
     }
 
     /// Records a repetition at `now`.
     pub fn record_repeat(&mut self, now: Duration) {
-        self.times = self.times.saturating_add(1);
-        self.at = now + self.interval();
+        self.repetitions = self.repetitions.saturating_add(1);
+        self.next_at = now + self.interval();
     }
 
     /// Returns the current interval between repetitions.
     fn interval(&self) -> Duration {
-        REPEAT_BACKOFF.wait(self.times)
+        REPEAT_BACKOFF.wait(self.repetitions)
     }
 }
 
@@ -102,14 +102,16 @@ impl<K: Ord> LogThrottle<K> {
             self.lines.retain(|_, count| !count.is_expired(now));
         }
         if let Some(count) = self.lines.get_mut(&key) {
-            return count.record(now).map(|unsaid| SuppressedCount { unsaid, mixed: false });
+            return count
+                .record_occurrence(now)
+                .map(|unsaid| SuppressedCount { unsaid, mixed: false });
         }
         if self.lines.len() < self.keys_max {
             self.lines.insert(key, LineCounter::new(now));
             return Some(SuppressedCount { unsaid: 0, mixed: false });
         }
         let unsaid = match &mut self.overflow {
-            Some(count) => count.record(now)?,
+            Some(count) => count.record_occurrence(now)?,
             none => {
                 *none = Some(LineCounter::new(now));
                 0
@@ -121,23 +123,23 @@ impl<K: Ord> LogThrottle<K> {
 
 impl LineCounter {
     fn new(now: Duration) -> Self {
-        Self { suppressed: 0, again: RepeatSchedule::first(now) }
+        Self { suppressed: 0, schedule: RepeatSchedule::first(now) }
     }
 
     /// Returns whether the line has been absent long enough to count as new.
     fn is_expired(&self, now: Duration) -> bool {
-        now >= self.again.at + self.again.interval()
+        now >= self.schedule.next_at + self.schedule.interval()
     }
 
-    fn record(&mut self, now: Duration) -> Option<u64> {
-        if !self.again.is_due(now) {
+    fn record_occurrence(&mut self, now: Duration) -> Option<u64> {
+        if !self.schedule.is_due(now) {
             self.suppressed += 1;
             return None;
         }
         let unsaid = std::mem::take(&mut self.suppressed);
         match self.is_expired(now) {
-            true => self.again = RepeatSchedule::first(now),
-            false => self.again.record_repeat(now),
+            true => self.schedule = RepeatSchedule::first(now),
+            false => self.schedule.record_repeat(now),
         }
         Some(unsaid)
     }
@@ -147,7 +149,7 @@ impl LineCounter {
 mod tests {
     use super::*;
 
-    fn at(seconds: u64) -> Duration {
+    fn at_secs(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
     }
 
@@ -155,7 +157,7 @@ mod tests {
     fn line_is_logged_once_then_at_growing_intervals() {
         let mut throttle = LogThrottle::default();
         let logged: Vec<(u64, u64)> = (0..24 * 3600)
-            .filter_map(|second| Some((second, throttle.check("refused", at(second))?.unsaid)))
+            .filter_map(|second| Some((second, throttle.check("refused", at_secs(second))?.unsaid)))
             .collect();
         assert_eq!(logged[..4], [(0, 0), (60, 59), (180, 119), (420, 239)]);
         let gaps: Vec<u64> = logged.windows(2).map(|pair| pair[1].0 - pair[0].0).collect();
@@ -165,14 +167,16 @@ mod tests {
     #[test]
     fn keys_are_independent_and_expire() {
         let mut throttle = LogThrottle::default();
-        assert!(throttle.check("a", at(0)).is_some() && throttle.check("b", at(1)).is_some());
-        assert!(throttle.check("a", at(2)).is_none());
-        assert_eq!(throttle.check("a", at(70)).unwrap().unsaid, 1);
+        assert!(
+            throttle.check("a", at_secs(0)).is_some() && throttle.check("b", at_secs(1)).is_some()
+        );
+        assert!(throttle.check("a", at_secs(2)).is_none());
+        assert_eq!(throttle.check("a", at_secs(70)).unwrap().unsaid, 1);
         // The line counts as new again: its repetition was due 120 seconds after it was last
         // logged, and it stayed absent for 120 more.
-        assert_eq!(throttle.check("a", at(400)).unwrap().unsaid, 0);
-        assert!(throttle.check("a", at(420)).is_none());
-        assert!(throttle.check("a", at(460)).is_some(), "the backoff restarts at 60 seconds");
+        assert_eq!(throttle.check("a", at_secs(400)).unwrap().unsaid, 0);
+        assert!(throttle.check("a", at_secs(420)).is_none());
+        assert!(throttle.check("a", at_secs(460)).is_some(), "the backoff restarts at 60 seconds");
     }
 
     /// Once the key limit is reached, further keys share one counter. So join attempts from 200
@@ -180,19 +184,20 @@ mod tests {
     #[test]
     fn small_key_limit_bounds_the_lines_logged() {
         let mut throttle = LogThrottle::of(8);
-        let logged = (0..10_000u64).filter_map(|n| throttle.check(n % 200, at(n / 1000))).count();
+        let logged =
+            (0..10_000u64).filter_map(|n| throttle.check(n % 200, at_secs(n / 1000))).count();
         assert_eq!(logged, 9);
     }
 
     #[test]
     fn overflow_keys_share_a_counter_until_slots_expire() {
         let mut throttle = LogThrottle::default();
-        let logged = (0..10_000u64).filter_map(|n| throttle.check(n, at(n / 1000))).count();
+        let logged = (0..10_000u64).filter_map(|n| throttle.check(n, at_secs(n / 1000))).count();
         assert_eq!(logged, KEYS_MAX + 1);
-        let next = throttle.check(20_000, at(70)).unwrap();
+        let next = throttle.check(20_000, at_secs(70)).unwrap();
         assert_eq!(next, SuppressedCount { unsaid: 10_000 - KEYS_MAX as u64 - 1, mixed: true });
         assert!(next.to_string().contains("9743 more like it"), "{next}");
-        assert_eq!(throttle.check(30_000, at(200)).unwrap().to_string(), "");
+        assert_eq!(throttle.check(30_000, at_secs(200)).unwrap().to_string(), "");
         assert!(throttle.lines.len() <= KEYS_MAX);
     }
 }

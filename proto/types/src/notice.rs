@@ -186,7 +186,10 @@ pub struct SharedNotice {
 impl SharedNotice {
     /// Creates a notice, truncating the message to the shared length limit.
     pub fn new(kind: NoticeKind, message: &str) -> Self {
-        Self { kind: kind.as_str().to_owned(), message: truncate(message).to_owned() }
+        Self {
+            kind: kind.as_str().to_owned(),
+            message: truncate_to_shared_limit(message).to_owned(),
+        }
     }
 
     /// Encodes notices for transmission, dropping the last ones until the result fits in `len_max`.
@@ -207,13 +210,15 @@ impl SharedNotice {
     /// notices, and control characters are removed.
     pub fn decode_list(text: &str) -> Vec<Self> {
         let notices: Vec<Self> = serde_json::from_str(text).unwrap_or_default();
-        let plain = |text: &str| truncate(text).chars().filter(|c| !c.is_control()).collect();
+        let plain = |text: &str| {
+            truncate_to_shared_limit(text).chars().filter(|c| !c.is_control()).collect()
+        };
         let notices = notices.iter().take(SHARED_NOTICES_MAX);
         notices.map(|t| Self { kind: plain(&t.kind), message: plain(&t.message) }).collect()
     }
 }
 
-fn truncate(text: &str) -> &str {
+fn truncate_to_shared_limit(text: &str) -> &str {
     let ends = text.char_indices().map(|(at, c)| at + c.len_utf8());
     &text[..ends.take_while(|end| *end <= SHARED_MESSAGE_BYTES_MAX).last().unwrap_or(0)]
 }
@@ -228,8 +233,8 @@ mod tests {
 
     #[test]
     fn kinds_have_unique_names_and_are_sorted() {
-        let words: BTreeSet<_> = NoticeKind::ALL.iter().map(|kind| kind.as_str()).collect();
-        assert_eq!(words.len(), NoticeKind::ALL.len());
+        let names: BTreeSet<_> = NoticeKind::ALL.iter().map(|kind| kind.as_str()).collect();
+        assert_eq!(names.len(), NoticeKind::ALL.len());
         assert!(NoticeKind::ALL.is_sorted());
     }
 
@@ -261,8 +266,8 @@ mod tests {
             SharedNotice::new(NoticeKind::Clock, &long).message.len(),
             SHARED_MESSAGE_BYTES_MAX
         );
-        let sly = r#"[{"kind":"disk","message":"a\u001b[2Jb\n"}]"#;
-        assert_eq!(SharedNotice::decode_list(sly)[0].message, "a[2Jb");
+        let with_escapes = r#"[{"kind":"disk","message":"a\u001b[2Jb\n"}]"#;
+        assert_eq!(SharedNotice::decode_list(with_escapes)[0].message, "a[2Jb");
     }
 
     proptest! {

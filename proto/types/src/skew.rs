@@ -35,7 +35,7 @@ const QUEUE_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Returns whether a clock offset measured from a one-way message could be explained by network
 /// delay. A delayed message makes its sender's clock appear behind; only a round trip bounds that
 /// error (RFC 5905, section 8).
-pub fn may_be_delay(ahead_ms: i64) -> bool {
+pub fn could_be_network_delay(ahead_ms: i64) -> bool {
     ahead_ms < 0 && (WARN_BELOW..QUEUE_DELAY_MAX).contains(&abs_offset(ahead_ms))
 }
 
@@ -134,7 +134,10 @@ impl Skew {
             }
             return self.level;
         }
-        let (warn, refuse) = (abs_offset(self.behind_ms(false)), abs_offset(self.behind_ms(true)));
+        let (warn, refuse) = (
+            abs_offset(self.median_peer_offset_ms(false)),
+            abs_offset(self.median_peer_offset_ms(true)),
+        );
         let refuse_at = if self.level == Level::Refusing { REFUSE_BELOW } else { REFUSE_AT };
         let warn_at = if self.level == Level::Good { WARN_AT } else { WARN_BELOW };
         self.level = if refuse >= refuse_at {
@@ -150,13 +153,16 @@ impl Skew {
     /// Returns the estimated skew, or `None` if no peer was measured.
     pub fn estimate(&self) -> Option<Estimate> {
         let peers = self.peers.len();
-        (peers > 0).then(|| Estimate { ahead_ms: self.behind_ms(false).saturating_neg(), peers })
+        (peers > 0).then(|| Estimate {
+            ahead_ms: self.median_peer_offset_ms(false).saturating_neg(),
+            peers,
+        })
     }
 
     /// Returns how far this node's clock is behind the median of its peers, in milliseconds. If
     /// `with_itself` is set, this node counts in the median with an offset of zero. Of two middle
     /// values it takes the one closer to zero, because a tie is not a majority against this node.
-    fn behind_ms(&self, with_itself: bool) -> i64 {
+    fn median_peer_offset_ms(&self, with_itself: bool) -> i64 {
         let mut ahead: Vec<i64> = self.peers.values().map(|m| m.ahead_ms).collect();
         ahead.extend(with_itself.then_some(0));
         ahead.sort_unstable();
@@ -176,47 +182,47 @@ mod tests {
 
     use super::*;
 
-    fn node(n: usize) -> NodeId {
-        NodeId([n as u8; 32])
+    fn node_id(index: usize) -> NodeId {
+        NodeId([index as u8; 32])
     }
 
     /// Returns the level of a node whose peers have these offsets.
-    fn level(ahead_ms: &[i64]) -> Level {
+    fn level_for_offsets(ahead_ms: &[i64]) -> Level {
         let mut skew = Skew::default();
         measure_and_update(&mut skew, ahead_ms)
     }
 
     fn measure_and_update(skew: &mut Skew, ahead_ms: &[i64]) -> Level {
-        let members = (0..ahead_ms.len()).map(node).collect();
+        let members = (0..ahead_ms.len()).map(node_id).collect();
         for (n, ahead_ms) in ahead_ms.iter().enumerate() {
-            skew.record_offset(node(n), *ahead_ms, Duration::ZERO);
+            skew.record_offset(node_id(n), *ahead_ms, Duration::ZERO);
         }
         skew.update_level(&members, Duration::ZERO)
     }
 
     #[test]
     fn only_the_skewed_node_of_three_rejects_writes() {
-        assert_eq!(level(&[-120_000, -120_010]), Level::Refusing);
-        assert_eq!(level(&[3, 120_000]), Level::Good);
+        assert_eq!(level_for_offsets(&[-120_000, -120_010]), Level::Refusing);
+        assert_eq!(level_for_offsets(&[3, 120_000]), Level::Good);
     }
 
     #[test]
     fn two_disagreeing_nodes_warn_but_keep_writing() {
-        assert_eq!(level(&[120_000]), Level::Warned);
-        assert_eq!(level(&[-120_000]), Level::Warned);
+        assert_eq!(level_for_offsets(&[120_000]), Level::Warned);
+        assert_eq!(level_for_offsets(&[-120_000]), Level::Warned);
     }
 
     #[test]
     fn delay_explains_only_small_negative_offsets() {
-        let waited = [-60_000, -5_000, -100, 5_000].map(may_be_delay);
+        let waited = [-60_000, -5_000, -100, 5_000].map(could_be_network_delay);
         assert_eq!(waited, [false, true, false, false]);
     }
 
     #[test]
     fn tie_is_not_a_majority() {
-        assert_eq!(level(&[0, 120_000, 120_000]), Level::Warned);
-        assert_eq!(level(&[0, 0, 120_000, 120_000, 120_000]), Level::Warned);
-        assert_eq!(level(&[0, 120_000, 120_000, 120_000]), Level::Refusing);
+        assert_eq!(level_for_offsets(&[0, 120_000, 120_000]), Level::Warned);
+        assert_eq!(level_for_offsets(&[0, 0, 120_000, 120_000, 120_000]), Level::Warned);
+        assert_eq!(level_for_offsets(&[0, 120_000, 120_000, 120_000]), Level::Refusing);
     }
 
     #[test]
@@ -233,11 +239,11 @@ mod tests {
     #[test]
     fn expired_and_non_member_samples_are_ignored() {
         let mut skew = Skew::default();
-        skew.record_offset(node(1), 5_000, Duration::ZERO);
-        skew.record_offset(node(2), 5_000, Duration::ZERO);
-        assert_eq!(skew.update_level(&[node(1)].into(), Duration::from_secs(1)), Level::Warned);
+        skew.record_offset(node_id(1), 5_000, Duration::ZERO);
+        skew.record_offset(node_id(2), 5_000, Duration::ZERO);
+        assert_eq!(skew.update_level(&[node_id(1)].into(), Duration::from_secs(1)), Level::Warned);
         assert_eq!(skew.estimate(), Some(Estimate { ahead_ms: -5_000, peers: 1 }));
-        assert_eq!(skew.update_level(&[node(1)].into(), MEASURED_FOR), Level::Good);
+        assert_eq!(skew.update_level(&[node_id(1)].into(), MEASURED_FOR), Level::Good);
         assert_eq!(skew.estimate(), None);
     }
 
@@ -248,7 +254,7 @@ mod tests {
         let mut skew = Skew::default();
         assert_eq!(measure_and_update(&mut skew, &[-90_000, -90_000]), Level::Refusing);
         skew.on_clock_step();
-        let members = [node(0), node(1)].into();
+        let members = [node_id(0), node_id(1)].into();
         assert_eq!(skew.update_level(&members, Duration::ZERO), Level::Refusing);
         assert_eq!(
             skew.clone().update_level(&members, MEASURED_FOR),
@@ -280,17 +286,17 @@ mod tests {
         /// and a node with a wrong clock always does.
         #[test]
         fn only_skewed_minority_rejects_writes(
-            right in 2usize..8,
-            wrong in prop::collection::vec(prop_oneof![-1i64 << 50..-61_000, 61_000i64..1 << 50], 1..7),
+            correct_clocks in 2usize..8,
+            skewed_offsets in prop::collection::vec(prop_oneof![-1i64 << 50..-61_000, 61_000i64..1 << 50], 1..7),
         ) {
-            prop_assume!(wrong.len() < right);
-            let mut seen_by_right = vec![0; right - 1];
-            seen_by_right.extend(&wrong);
-            prop_assert_ne!(level(&seen_by_right), Level::Refusing);
-            for (n, own) in wrong.iter().enumerate() {
-                let mut seen = vec![-own; right];
-                seen.extend(wrong.iter().enumerate().filter(|(m, _)| *m != n).map(|(_, w)| w - own));
-                prop_assert_eq!(level(&seen), Level::Refusing, "{}", own);
+            prop_assume!(skewed_offsets.len() < correct_clocks);
+            let mut seen_by_right = vec![0; correct_clocks - 1];
+            seen_by_right.extend(&skewed_offsets);
+            prop_assert_ne!(level_for_offsets(&seen_by_right), Level::Refusing);
+            for (n, own) in skewed_offsets.iter().enumerate() {
+                let mut seen = vec![-own; correct_clocks];
+                seen.extend(skewed_offsets.iter().enumerate().filter(|(m, _)| *m != n).map(|(_, w)| w - own));
+                prop_assert_eq!(level_for_offsets(&seen), Level::Refusing, "{}", own);
             }
         }
 

@@ -96,7 +96,7 @@ mod tests {
 
     use super::*;
 
-    fn at(wall_ms: u64) -> Now {
+    fn at_wall_ms(wall_ms: u64) -> Now {
         Now { mono: Duration::ZERO, wall_ms }
     }
 
@@ -106,7 +106,7 @@ mod tests {
             let mut clock = HybridClock::default();
             let mut before = Hlc::ZERO;
             for wall in walls {
-                let stamp = clock.tick(at(wall));
+                let stamp = clock.tick(at_wall_ms(wall));
                 prop_assert!(stamp > before);
                 before = stamp;
             }
@@ -116,15 +116,15 @@ mod tests {
         fn tick_is_later_than_observed_timestamp(wall in 0u64..1 << 47, ahead_ms in 0u64..60_000) {
             let mut clock = HybridClock::default();
             let seen = Hlc::at(wall + ahead_ms).next();
-            prop_assert!(clock.observe(seen, at(wall)));
-            prop_assert!(clock.tick(at(wall)) > seen);
+            prop_assert!(clock.observe(seen, at_wall_ms(wall)));
+            prop_assert!(clock.tick(at_wall_ms(wall)) > seen);
         }
 
         #[test]
         fn far_future_timestamp_is_ignored(wall in 0u64..1 << 47, ahead_ms in 60_001u64..1 << 40) {
             let mut clock = HybridClock::default();
-            prop_assert!(!clock.observe(Hlc::at(wall + ahead_ms), at(wall)));
-            prop_assert_eq!(clock.tick(at(wall)).wall_ms(), wall);
+            prop_assert!(!clock.observe(Hlc::at(wall + ahead_ms), at_wall_ms(wall)));
+            prop_assert_eq!(clock.tick(at_wall_ms(wall)).wall_ms(), wall);
         }
     }
 }

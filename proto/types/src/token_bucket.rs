@@ -82,15 +82,15 @@ mod tests {
 
     const TEN: RateLimit = RateLimit { per_second: 10.0, burst: 5.0 };
 
-    fn at(ms: u64) -> Duration {
+    fn at_ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
     }
 
     #[test]
     fn bucket_allows_a_burst_then_the_refill_rate() {
-        let mut bucket = TokenBucket::full(TEN, at(0));
+        let mut bucket = TokenBucket::full(TEN, at_ms(0));
         let mut taken = |ms| {
-            bucket.refill(TEN, at(ms));
+            bucket.refill(TEN, at_ms(ms));
             (0..100).filter(|_| bucket.take()).count()
         };
         assert_eq!([taken(0), taken(50), taken(100), taken(300), taken(60_000)], [5, 0, 1, 2, 5]);
@@ -98,17 +98,17 @@ mod tests {
 
     #[test]
     fn debt_delays_the_next_token() {
-        let mut bucket = TokenBucket::full(TEN, at(0));
+        let mut bucket = TokenBucket::full(TEN, at_ms(0));
         bucket.take_with_debt(24);
         assert!(!bucket.take());
-        assert_eq!(bucket.wait(TEN), at(2_000));
-        bucket.refill(TEN, at(2_000));
+        assert_eq!(bucket.wait(TEN), at_ms(2_000));
+        bucket.refill(TEN, at_ms(2_000));
         assert!(bucket.take());
     }
 
     #[test]
     fn fraction_is_only_taken_by_take_at_most_one() {
-        let mut bucket = TokenBucket::full(RateLimit { burst: 1.5, ..TEN }, at(0));
+        let mut bucket = TokenBucket::full(RateLimit { burst: 1.5, ..TEN }, at_ms(0));
         assert!(bucket.take() && !bucket.take());
         assert_eq!(bucket.tokens, 0.5);
         bucket.take_at_most_one();
@@ -123,14 +123,14 @@ mod tests {
             steps in prop::collection::vec((0u64..2_000, 0u32..50), 1..100),
         ) {
             let limit = RateLimit { per_second, burst };
-            let (mut bucket, mut now, mut taken) = (TokenBucket::full(limit, at(0)), 0, 0.0);
+            let (mut bucket, mut now, mut taken) = (TokenBucket::full(limit, at_ms(0)), 0, 0.0);
             for (passed, wanted) in steps {
                 now += passed;
-                bucket.refill(limit, at(now));
+                bucket.refill(limit, at_ms(now));
                 taken += (0..wanted).filter(|_| bucket.take()).count() as f64;
                 let share = bucket.fill_ratio(limit);
                 prop_assert!((0.0..=1.0).contains(&share), "{share}");
-                prop_assert!(taken <= burst + per_second * at(now).as_secs_f64() + 1e-6);
+                prop_assert!(taken <= burst + per_second * at_ms(now).as_secs_f64() + 1e-6);
             }
         }
     }

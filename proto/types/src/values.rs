@@ -32,15 +32,15 @@ pub struct LossyNumber {
 impl LossyNumber {
     /// Returns a hint on how to fix the input.
     pub fn hint(&self) -> String {
-        format!("write it in quotes to keep it as it is: \"{}\"", truncate(&self.written))
+        format!("write it in quotes to keep it as it is: \"{}\"", truncate_for_error(&self.written))
     }
 }
 
 impl fmt::Display for LossyNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the number {}", truncate(&self.written))?;
+        write!(f, "the number {}", truncate_for_error(&self.written))?;
         if !self.place.is_empty() {
-            write!(f, " at {}", truncate(&self.place))?;
+            write!(f, " at {}", truncate_for_error(&self.place))?;
         }
         match &self.becomes {
             Some(becomes) => write!(f, " would become {becomes}"),
@@ -123,8 +123,9 @@ impl<'de> Visitor<'de> for UniqueKeysVisitor {
         while let Some(name) = map.next_key::<String>()? {
             map.next_value::<UniqueKeys>()?;
             if names.contains(&name) {
-                let words = format!("the key {:?} appears twice in one object", truncate(&name));
-                return Err(A::Error::custom(words));
+                let message =
+                    format!("the key {:?} appears twice in one object", truncate_for_error(&name));
+                return Err(A::Error::custom(message));
             }
             names.insert(name);
         }
@@ -224,7 +225,7 @@ enum JsonPathSegment {
 
 /// Finds the first number in `json` that parsing would alter. The callback takes the number as
 /// written and as it would be printed, and returns whether they count as the same.
-fn find_altered_number(json: &str, kept: fn(&str, &str) -> bool) -> Option<LossyNumber> {
+fn find_altered_number(json: &str, is_unchanged: fn(&str, &str) -> bool) -> Option<LossyNumber> {
     let bytes = json.as_bytes();
     let mut steps: Vec<JsonPathSegment> = Vec::new();
     let mut at = 0;
@@ -255,9 +256,9 @@ fn find_altered_number(json: &str, kept: fn(&str, &str) -> bool) -> Option<Lossy
             b'-' | b'0'..=b'9' => {
                 let more = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
                 at += bytes[at..].iter().take_while(more).count();
-                if let Some(becomes) = altered_form(&json[start..at], kept) {
+                if let Some(becomes) = altered_form(&json[start..at], is_unchanged) {
                     let written = json[start..at].to_owned();
-                    return Some(LossyNumber { place: format_path(&steps), written, becomes });
+                    return Some(LossyNumber { place: format_json_path(&steps), written, becomes });
                 }
             }
             _ => {}
@@ -276,11 +277,11 @@ fn end_of_string(json: &str, from: usize) -> usize {
 
 /// Returns `Some` with the printed form if the number would be altered, or `Some(None)` if it is
 /// out of range. An invalid number gives `None`; the JSON parser rejects it.
-fn altered_form(written: &str, kept: fn(&str, &str) -> bool) -> Option<Option<String>> {
+fn altered_form(written: &str, is_unchanged: fn(&str, &str) -> bool) -> Option<Option<String>> {
     match serde_json::from_str::<Number>(written) {
         Ok(number) => {
             let printed = number.to_string();
-            (!kept(written, &printed)).then_some(Some(printed))
+            (!is_unchanged(written, &printed)).then_some(Some(printed))
         }
         // Parsing failed. If the text is still a valid JSON number, it is too large for 64 bits.
         Err(_) => serde_json::from_str::<IgnoredAny>(written).is_ok().then_some(None),
@@ -288,16 +289,16 @@ fn altered_form(written: &str, kept: fn(&str, &str) -> bool) -> Option<Option<St
 }
 
 /// Formats a JSON path, such as `set.size` or `[2].fields.x`.
-fn format_path(steps: &[JsonPathSegment]) -> String {
-    let mut place = String::new();
+fn format_json_path(steps: &[JsonPathSegment]) -> String {
+    let mut path = String::new();
     for step in steps {
         match step {
-            JsonPathSegment::Member { name, .. } if place.is_empty() => place.push_str(name),
-            JsonPathSegment::Member { name, .. } => place.push_str(&format!(".{name}")),
-            JsonPathSegment::Element(index) => place.push_str(&format!("[{index}]")),
+            JsonPathSegment::Member { name, .. } if path.is_empty() => path.push_str(name),
+            JsonPathSegment::Member { name, .. } => path.push_str(&format!(".{name}")),
+            JsonPathSegment::Element(index) => path.push_str(&format!("[{index}]")),
         }
     }
-    place
+    path
 }
 
 /// Returns the canonical form of a JSON number: its sign, its digits without leading or trailing
@@ -325,7 +326,7 @@ fn canonical_decimal(number: &str) -> (bool, String, i64) {
     (negative, kept.to_owned(), power)
 }
 
-fn truncate(text: &str) -> String {
+fn truncate_for_error(text: &str) -> String {
     match text.char_indices().nth(QUOTED_CHARS_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text.to_owned(),
@@ -408,7 +409,7 @@ mod tests {
 
     #[test]
     fn malformed_cli_json_reports_its_position() {
-        for (text, words) in [
+        for (text, message) in [
             ("{\"a\":1,}", "trailing comma at line 1 column 8"),
             ("[\"a\" \"b\"]", "expected `,` or `]` at line 1 column 6"),
             ("[{\"a\":1}", "EOF while parsing a list at line 1 column 8"),
@@ -416,20 +417,20 @@ mod tests {
             ("[ { \"a\" }]", "expected `:` at line 1 column 9"),
         ] {
             let error = parse_cli_value(text).unwrap_err().to_string();
-            assert!(error.contains(words) && error.contains("double quotes"), "{text}: {error}");
+            assert!(error.contains(message) && error.contains("double quotes"), "{text}: {error}");
         }
     }
 
     #[test]
     fn lossy_number_in_cli_json_is_rejected_with_path() {
-        for (text, words) in [
+        for (text, message) in [
             ("{\"vers\":[4,1.10]}", "the number 1.10 at vers[1] would become 1.1;"),
             ("[7e10]", "the number 7e10 at [0] would become 70000000000.0;"),
             ("[-0]", "the number -0 at [0] would become -0.0;"),
             ("{\"a\":{\"b\":1e400}}", "the number 1e400 at a.b is larger than any"),
         ] {
             let error = parse_cli_value(text).unwrap_err().to_string();
-            assert!(error.contains(words) && error.contains("in quotes"), "{text}: {error}");
+            assert!(error.contains(message) && error.contains("in quotes"), "{text}: {error}");
         }
         assert!(
             parse_cli_value("{\"a\":\"1.10 7e10\",\"1.10\":[\"\\\"1.10\"]}").is_ok(),
@@ -438,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn json_number_may_be_reformatted_if_value_is_kept() {
+    fn json_number_is_accepted_if_reformatting_keeps_its_value() {
         let same = r#"{"a":[1.10,7e10,-0,0.0e999,1E+2,100e-2,12345678901234567,9007199254740993]}"#;
         assert_eq!(find_lossy_number(same), None);
         for (json, place, becomes) in [
@@ -476,7 +477,7 @@ mod tests {
     }
 
     /// Generates strings that look like numbers.
-    fn number() -> impl Strategy<Value = String> {
+    fn arbitrary_number_text() -> impl Strategy<Value = String> {
         let sign = prop_oneof![Just(""), Just("-"), Just("+")];
         let exponent = prop_oneof![
             3 => Just(String::new()),
@@ -509,21 +510,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn scalar_cli_value_round_trips(text in number()) {
+        fn scalar_cli_value_round_trips(text in arbitrary_number_text()) {
             let value = parse_cli_value(&text).unwrap();
             let printed = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             prop_assert_eq!(printed, text);
         }
 
         #[test]
-        fn accepted_number_keeps_its_decimal_value(text in number()) {
+        fn accepted_number_keeps_its_decimal_value(text in arbitrary_number_text()) {
             if let (Ok(Value::Number(number)), None) = (serde_json::from_str(&text), find_lossy_number(&text)) {
                 prop_assert_eq!(expand_decimal(&number.to_string()), expand_decimal(&text));
             }
         }
 
         #[test]
-        fn rejected_number_would_change_value(text in number()) {
+        fn rejected_number_would_change_value(text in arbitrary_number_text()) {
             if let Some(LossyNumber { becomes: Some(becomes), .. }) = find_lossy_number(&text) {
                 prop_assert_ne!(expand_decimal(&becomes), expand_decimal(&text));
             }

@@ -24,7 +24,8 @@ pub struct MockDns {
 impl MockDns {
     /// Starts the server. A name without A records resolves to `default`.
     pub(super) fn start(host: &Arc<Namespace>, default: IpAddr) -> Self {
-        let (mut command, folder) = (Daemon::command("pebble-challtestsrv"), temp_dir_with(&[]));
+        let (mut command, folder) =
+            (Daemon::command_with_death_signal("pebble-challtestsrv"), temp_dir_with(&[]));
         command.args(["-dns01=:53", "-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]);
         command.arg(format!("-defaultIPv4={default}"));
         let daemon = Daemon::start(command, host, folder.path(), MANAGEMENT_PORT);
@@ -35,17 +36,20 @@ impl MockDns {
     pub fn add_addresses(&self, name: &str, addresses: &[IpAddr]) {
         for address in addresses {
             let path = if address.is_ipv4() { "/add-a" } else { "/add-aaaa" };
-            self.post(path, &json!({"host": name, "addresses": [address]}));
+            self.post_to_management_api(path, &json!({"host": name, "addresses": [address]}));
         }
     }
 
     /// Adds a CAA record that allows this CA to issue for a name.
     pub fn add_caa(&self, name: &str, ca: &str) {
-        self.post("/add-caa", &json!({"host": name, "policies": [{"tag": "issue", "value": ca}]}));
+        self.post_to_management_api(
+            "/add-caa",
+            &json!({"host": name, "policies": [{"tag": "issue", "value": ca}]}),
+        );
     }
 
-    fn post(&self, path: &str, body: &Value) {
-        let request = Message::request("POST", path, &body.to_string());
+    fn post_to_management_api(&self, path: &str, body: &Value) {
+        let request = Message::new_request("POST", path, &body.to_string());
         let stream =
             self.host.run_inside(|| TcpStream::connect((Ipv4Addr::LOCALHOST, MANAGEMENT_PORT)));
         let reply = stream.and_then(|mut stream| request.send(&mut stream)).expect("it answers");

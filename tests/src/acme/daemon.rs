@@ -20,7 +20,7 @@ pub(super) struct Daemon(Child);
 impl Daemon {
     /// Returns a command that runs `program` and sends it SIGTERM when the spawning thread exits.
     /// SIGKILL is not used, because nginx would leave its workers behind.
-    pub(super) fn command(program: &str) -> Command {
+    pub(super) fn command_with_death_signal(program: &str) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM", program]);
         command
@@ -37,7 +37,7 @@ impl Daemon {
         let log = File::create(&path).expect("a folder of the test can be written");
         command.current_dir(folder).stdin(Stdio::null());
         command.stdout(log.try_clone().expect("a file clones")).stderr(log);
-        host.enter(&mut command);
+        host.enter_on_spawn(&mut command);
         let daemon = Self(command.spawn().expect("the server starts"));
         eventually(&format!("{command:?} listens"), LATER, || {
             let stream = host.run_inside(|| TcpStream::connect((Ipv4Addr::LOCALHOST, port)));
@@ -49,7 +49,7 @@ impl Daemon {
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        process::signal(self.0.id(), Signal::TERM);
+        process::send_signal(self.0.id(), Signal::TERM);
         if wait_with_timeout(&mut self.0, SOON).is_none() {
             let _ = self.0.kill();
             let _ = self.0.wait();

@@ -19,11 +19,11 @@ pub struct Message {
 
 impl Message {
     /// Creates a request to `localhost`.
-    pub fn request(method: &str, path: &str, body: &str) -> Self {
+    pub fn new_request(method: &str, path: &str, body: &str) -> Self {
         Self::new(format!("{method} {path} HTTP/1.1"), body).with_header("host", "localhost")
     }
 
-    pub(super) fn reply(status: u16, content_type: &str, body: &str) -> Self {
+    pub(super) fn new_response(status: u16, content_type: &str, body: &str) -> Self {
         Self::new(format!("HTTP/1.1 {status} Reply"), body)
             .with_header("content-type", content_type)
     }
@@ -63,11 +63,11 @@ impl Message {
 
     /// Sends this request and reads the response.
     pub fn send(&self, stream: &mut (impl Read + Write)) -> io::Result<Self> {
-        self.write(stream)?;
-        Self::read(stream, !self.is_head())
+        self.write_to(stream)?;
+        Self::read_from(stream, !self.is_head())
     }
 
-    pub(super) fn write(&self, stream: &mut impl Write) -> io::Result<()> {
+    pub(super) fn write_to(&self, stream: &mut impl Write) -> io::Result<()> {
         let Self { first_line, headers, body } = self;
         let headers = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n"));
         let (headers, length) = (String::from_iter(headers), body.len());
@@ -78,7 +78,7 @@ impl Message {
 
     /// Reads one HTTP message. Pipelining is not supported: any bytes of a following message would
     /// be lost.
-    pub(super) fn read(stream: &mut impl Read, has_body: bool) -> io::Result<Self> {
+    pub(super) fn read_from(stream: &mut impl Read, has_body: bool) -> io::Result<Self> {
         let stream = &mut BufReader::new(stream);
         let mut message = Self::new(read_line(stream)?, "");
         let (mut length, mut is_chunked, mut body) = (0, false, Vec::new());

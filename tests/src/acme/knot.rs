@@ -29,13 +29,13 @@ impl Knot {
     /// The TSIG secret, for HMAC-SHA256.
     pub const KEY: &str = "YS1rZXktb2YtdGhlLXRlc3RzLWZvci1kbnMtdXBkYXRlcyEh";
 
-    pub(super) fn primary(host: &Arc<Namespace>, address: IpAddr) -> Self {
+    pub(super) fn start_primary(host: &Arc<Namespace>, address: IpAddr) -> Self {
         Self::start(host, (address, 53).into(), "acl: [keyed]")
     }
 
     /// Starts a secondary name server for this server's zone. The secondary receives no NOTIFY, so
-    /// it stays out of date until [`Knot::refresh`] is called.
-    pub fn secondary(&self) -> Self {
+    /// it stays out of date until [`Knot::transfer_zone`] is called.
+    pub fn start_secondary(&self) -> Self {
         Self::start(&self.host, (self.address.ip(), SECONDARY_PORT).into(), "master: primary")
     }
 
@@ -74,7 +74,7 @@ zone:
 "
         );
         std::fs::write(folder.path().join("config"), config).expect("the folder is the test's");
-        let mut command = Daemon::command("knotd");
+        let mut command = Daemon::command_with_death_signal("knotd");
         command.args(["-c", "config"]);
         let daemon = Daemon::start(command, host, folder.path(), port);
         let knot = Self { _daemon: daemon, folder, host: host.clone(), address };
@@ -89,7 +89,7 @@ zone:
 
     /// Returns the source of a shell function `update` that sends its arguments to this server as
     /// one DNS update, such as `update add NAME 1 TXT x`.
-    pub fn shell_function(&self) -> String {
+    pub fn update_shell_function(&self) -> String {
         let (ip, name, key) = (self.address.ip(), Self::KEY_NAME, Self::KEY);
         format!(
             "update() {{ printf 'server {ip}\\nzone example.test.\\nupdate %s\\nsend\\n' \"$*\" | \
@@ -98,25 +98,28 @@ zone:
     }
 
     /// Adds a record, such as `TXT x`, to a name.
-    pub fn add(&self, name: &str, record: &str) {
-        self.run("sh", &["-c", &format!("{}update add {name}. 1 {record}", self.shell_function())]);
+    pub fn add_record(&self, name: &str, record: &str) {
+        self.run_tool(
+            "sh",
+            &["-c", &format!("{}update add {name}. 1 {record}", self.update_shell_function())],
+        );
     }
 
     /// Returns the values of the records with this name and type.
     pub fn records(&self, name: &str, kind: &str) -> Vec<String> {
         let port = self.address.port().to_string();
-        let found = self.run("kdig", &["@127.0.0.1", "-p", &port, "+short", name, kind]);
+        let found = self.run_tool("kdig", &["@127.0.0.1", "-p", &port, "+short", name, kind]);
         found.split_whitespace().map(|value| value.trim_matches('"').to_owned()).collect()
     }
 
     /// Makes this secondary server transfer the zone from its primary.
-    pub fn refresh(&self) {
-        self.run("knotc", &["-c", "config", "zone-retransfer"]);
+    pub fn transfer_zone(&self) {
+        self.run_tool("knotc", &["-c", "config", "zone-retransfer"]);
     }
 
-    fn run(&self, program: &str, args: &[&str]) -> String {
+    fn run_tool(&self, program: &str, args: &[&str]) -> String {
         let mut command = Command::new(program);
-        self.host.enter(command.args(args).current_dir(self.folder.path()));
+        self.host.enter_on_spawn(command.args(args).current_dir(self.folder.path()));
         ProcessOutput::run(&mut command, "").assert_exit(0).stdout
     }
 }

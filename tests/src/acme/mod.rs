@@ -25,7 +25,7 @@ pub use knot::Knot;
 pub use nginx::Nginx;
 pub use pebble::{Pebble, PebbleConfig};
 pub use site::{AcmeSite, SiteOptions};
-pub use status::{poll_slowly, serial};
+pub use status::{cert_serial, poll_slowly};
 pub use tls::{IssuedCert, VerifiedClient};
 
 /// Returns the current time in milliseconds since the Unix epoch.

@@ -40,7 +40,7 @@ impl Default for PebbleConfig {
 pub struct Pebble {
     daemon: Option<Daemon>,
     folder: TempDir,
-    policy: PebbleConfig,
+    config: PebbleConfig,
     pub(super) host: Arc<Namespace>,
     /// The self-signed TLS certificate of the ACME server, in PEM.
     pub certificate: String,
@@ -56,10 +56,10 @@ impl Pebble {
     pub const EAB_KEY: &str = "YS1rZXktb2YtdGhlLXRlc3RzLXRoYXQtYmluZHMtYWNjb3VudHMh";
 
     pub(super) fn start(host: &Arc<Namespace>, address: IpAddr, policy: PebbleConfig) -> Self {
-        let made =
+        let generated =
             rcgen::generate_simple_self_signed(["localhost".to_owned(), address.to_string()]);
-        let made = made.expect("these are names");
-        let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+        let generated = generated.expect("these are names");
+        let (certificate, key) = (generated.cert.pem(), generated.signing_key.serialize_pem());
         let config = json!({"pebble": {
             "listenAddress": format!(":{}", Self::PORT),
             "managementListenAddress": format!(":{MANAGEMENT_PORT}"),
@@ -75,7 +75,7 @@ impl Pebble {
         let folder =
             temp_dir_with(&[("cert.pem", &certificate), ("key.pem", &key), ("config", &config)]);
         let mut pebble =
-            Self { daemon: None, folder, policy, host: host.clone(), certificate, key };
+            Self { daemon: None, folder, config: policy, host: host.clone(), certificate, key };
         pebble.restart();
         pebble
     }
@@ -83,10 +83,10 @@ impl Pebble {
     /// Restarts pebble, which discards all accounts and generates a new root.
     pub fn restart(&mut self) {
         self.daemon = None;
-        let mut command = Daemon::command("pebble");
+        let mut command = Daemon::command_with_death_signal("pebble");
         command.args(["-config", "config", "-dnsserver", "127.0.0.1:53", "-strict"]);
         command.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_AUTHZREUSE", "0")]);
-        command.env("PEBBLE_WFE_NONCEREJECT", self.policy.rejected_nonces_percent.to_string());
+        command.env("PEBBLE_WFE_NONCEREJECT", self.config.rejected_nonces_percent.to_string());
         self.daemon = Some(Daemon::start(command, &self.host, self.folder.path(), Self::PORT));
     }
 
@@ -96,19 +96,19 @@ impl Pebble {
     }
 
     /// Returns the root certificate under which pebble issues certificates, in PEM.
-    pub fn root(&self) -> String {
+    pub fn root_certificate(&self) -> String {
         self.management_get("/roots/0").body
     }
 
     /// Returns pebble's record of a certificate: `Status`, and `Reason` if it is revoked.
-    pub fn status_of(&self, serial: &str) -> Value {
+    pub fn certificate_status(&self, serial: &str) -> Value {
         self.management_get(&format!("/cert-status-by-serial/{serial}")).json()
     }
 
     /// Counts the lines of pebble's log that contain all of `substrings`.
-    pub fn count_log_lines(&self, words: &[&str]) -> usize {
+    pub fn count_log_lines(&self, substrings: &[&str]) -> usize {
         let log = fs::read_to_string(self.folder.path().join("log")).expect("it has a log");
-        log.lines().filter(|line| words.iter().all(|word| line.contains(word))).count()
+        log.lines().filter(|line| substrings.iter().all(|word| line.contains(word))).count()
     }
 
     fn management_get(&self, path: &str) -> Message {

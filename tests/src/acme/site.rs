@@ -55,25 +55,26 @@ pub struct AcmeSite {
 impl AcmeSite {
     /// Creates an ACME test environment with default options. Prints a skip message and returns
     /// `None` if this machine cannot run one.
-    pub fn of(nodes: usize) -> Option<Self> {
+    pub fn with_nodes(nodes: usize) -> Option<Self> {
         Self::with_options(nodes, SiteOptions::default())
     }
 
-    /// Creates an ACME test environment like [`AcmeSite::of`], with options. No account is
+    /// Creates an ACME test environment like [`AcmeSite::with_nodes`], with options. No account is
     /// registered if the CA requires external account binding.
-    pub fn with_options(nodes: usize, setup: SiteOptions) -> Option<Self> {
+    pub fn with_options(nodes: usize, options: SiteOptions) -> Option<Self> {
         let for_dns: &[_] =
-            if setup.has_knot { &["knotd", "kdig"] } else { &["pebble-challtestsrv"] };
+            if options.has_knot { &["knotd", "kdig"] } else { &["pebble-challtestsrv"] };
         require_programs(&["pebble", "setpriv"]);
         require_programs(for_dns);
-        let (lab, mount_point) = (Lab::build_or_skip(Layout::of(nodes + 1))?, temp_dir_with(&[]));
+        let (lab, mount_point) =
+            (Lab::build_or_skip(Layout::with_hosts(nodes + 1))?, temp_dir_with(&[]));
         let (host, address) = (lab.host(nodes), lab.addresses(nodes)[0]);
-        let pebble = Pebble::start(host, address, setup.policy);
-        let fleet = Fleet::create_from((0..nodes).map(|node| lab.agent(node)).collect());
+        let pebble = Pebble::start(host, address, options.policy);
+        let fleet = Fleet::create_from_agents((0..nodes).map(|node| lab.new_agent(node)).collect());
         let helpers = fleet.iter().enumerate().map(|(node, agent)| {
-            let (folder, seen_as) = (agent.file("files"), mount_point.path().to_owned());
+            let (folder, seen_as) = (agent.temp_file_path("files"), mount_point.path().to_owned());
             fs::create_dir_all(folder.join("www")).expect("a folder of the test can be written");
-            HelperProcess::start_on(
+            HelperProcess::start_on_host(
                 Some(HelperHost { network: lab.host(node).clone(), folder, mount_point: seen_as }),
                 agent,
                 "",
@@ -81,25 +82,25 @@ impl AcmeSite {
         });
         let site = Self {
             helpers: helpers.collect(),
-            front: Front::start(&pebble, setup.proxy_options),
-            dns: (!setup.has_knot).then(|| MockDns::start(host, lab.addresses(0)[0])),
-            knot: setup.has_knot.then(|| Knot::primary(host, address)),
+            front: Front::start(&pebble, options.proxy_options),
+            dns: (!options.has_knot).then(|| MockDns::start(host, lab.addresses(0)[0])),
+            knot: options.has_knot.then(|| Knot::start_primary(host, address)),
             fleet,
             pebble,
             lab,
             mount_point,
         };
-        site.allow("");
+        site.set_helper_allowlist("");
         site.add_plugin("usual", json!({}));
-        if !setup.policy.needs_eab {
-            site.register("ca", &["--agree-tos"], "").assert_exit(0);
+        if !options.policy.needs_eab {
+            site.register_account("ca", &["--agree-tos"], "").assert_exit(0);
         }
         site.fleet.wait_converged();
         Some(site)
     }
 
     /// Returns the mock name server. Panics if the environment uses Knot instead.
-    pub fn dns(&self) -> &MockDns {
+    pub fn mock_dns(&self) -> &MockDns {
         self.dns.as_ref().expect("the site has no Knot")
     }
 
@@ -109,32 +110,34 @@ impl AcmeSite {
     }
 
     /// Returns the IPv4 address of a node.
-    pub fn address(&self, node: usize) -> IpAddr {
+    pub fn node_address(&self, node: usize) -> IpAddr {
         self.lab.addresses(node)[0]
     }
 
     /// Returns the address of the CA and the name server.
     pub fn ca_address(&self) -> IpAddr {
-        self.address(self.lab.hosts() - 1)
+        self.node_address(self.lab.host_count() - 1)
     }
 
     /// Returns the ACME directory URL of the CA proxy.
-    pub fn directory(&self) -> String {
+    pub fn directory_url(&self) -> String {
         format!("https://{}/dir", self.ca_address())
     }
 
     /// Returns the index of the node with this address.
-    pub fn node_at(&self, address: IpAddr) -> usize {
-        (0..self.fleet.len()).find(|node| self.address(*node) == address).expect("a node has it")
+    pub fn node_with_address(&self, address: IpAddr) -> usize {
+        (0..self.fleet.len())
+            .find(|node| self.node_address(*node) == address)
+            .expect("a node has it")
     }
 
     /// Writes the privileged helper's allowlist on all nodes. It allows port 80, the node's
     /// directory and its webroot `www`, followed by the TOML in `extra_entries`.
-    pub fn allow(&self, more: &str) {
+    pub fn set_helper_allowlist(&self, extra_entries: &str) {
         let folder = self.mount_point.path().display();
         let list = format!(
             "[http-01]\n[webroot]\nfolders = ['{folder}/www']\n\
-             [[folder]]\npath = '{folder}'\nsecrets = true\n{more}"
+             [[folder]]\npath = '{folder}'\nsecrets = true\n{extra_entries}"
         );
         self.helpers.iter().for_each(|helper| helper.set_allowlist(&list));
     }
@@ -147,29 +150,30 @@ impl AcmeSite {
 
     /// Returns where a path relative to a node's mounted directory is really stored, so that the
     /// test can access it.
-    pub fn file(&self, node: usize, path: &str) -> PathBuf {
-        self.fleet[node].file("files").join(path)
+    pub fn node_file_path(&self, node: usize, path: &str) -> PathBuf {
+        self.fleet[node].temp_file_path("files").join(path)
     }
 
     /// Reads the certificate that a node has deployed to `folder`, which is relative to the node's
     /// mounted directory.
     #[track_caller]
     pub fn deployed_cert(&self, node: usize, folder: &str) -> IssuedCert {
-        let chain = fs::read_to_string(self.file(node, folder).join("current/fullchain.pem"));
-        IssuedCert::leaf_of(&chain.expect("the files are deployed"))
+        let chain =
+            fs::read_to_string(self.node_file_path(node, folder).join("current/fullchain.pem"));
+        IssuedCert::from_pem_chain(&chain.expect("the files are deployed"))
     }
 
     /// Runs `acme account add` on the first node, against the CA proxy.
-    pub fn register(&self, name: &str, args: &[&str], stdin: &str) -> ProcessOutput {
+    pub fn register_account(&self, name: &str, args: &[&str], stdin: &str) -> ProcessOutput {
         let mut command = self.fleet[0].cli_command(&["acme", "account", "add", name]);
-        command.args(["--directory", &self.directory(), "--ca-file"]);
+        command.args(["--directory", &self.directory_url(), "--ca-file"]);
         ProcessOutput::run(command.arg(self.pebble.certificate_file()).args(args), stdin)
     }
 
     /// Registers an account directly with pebble, bypassing the proxy, and returns its directory
     /// URL.
     #[track_caller]
-    pub fn register_directly(&self, name: &str) -> String {
+    pub fn register_account_without_proxy(&self, name: &str) -> String {
         let directory = format!("https://{}:{}/dir", self.ca_address(), Pebble::PORT);
         let request = json!({"directory": directory, "ca": self.pebble.certificate, "agree": true});
         self.fleet[0]
@@ -208,7 +212,7 @@ impl AcmeSite {
 
     /// Returns a certbot command that obtains a certificate on the first node and keeps all its
     /// files in `folder`.
-    pub fn certbot(&self, directory: &str, folder: &Path, name: &str) -> Command {
+    pub fn certbot_command(&self, directory: &str, folder: &Path, name: &str) -> Command {
         let mut command = Command::new("certbot");
         command.args(["certonly", "--standalone", "-n", "--server", directory, "-d", name]);
         command.args(["--agree-tos", "--register-unsafely-without-email"]);
@@ -216,7 +220,7 @@ impl AcmeSite {
             command.arg(option).arg(folder.join(option.trim_start_matches('-')));
         }
         command.env("REQUESTS_CA_BUNDLE", self.pebble.certificate_file()).env("no_proxy", "*");
-        self.lab.host(0).enter(&mut command);
+        self.lab.host(0).enter_on_spawn(&mut command);
         command
     }
 }

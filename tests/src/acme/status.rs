@@ -23,7 +23,7 @@ impl Agent {
 
     /// Requests a renewal.
     #[track_caller]
-    pub fn renew(&self, name: &str) {
+    pub fn renew_cert(&self, name: &str) {
         self.client()
             .post(&format!("certs/{name}/order"), &json!({"renew": true}))
             .expect("it asks");
@@ -31,14 +31,19 @@ impl Agent {
 
     /// Waits until this agent knows the certificate, and returns its status.
     #[track_caller]
-    pub fn cert(&self, name: &str) -> Cert {
+    pub fn cert_status(&self, name: &str) -> Cert {
         self.wait_for_cert(name, "is known", |_| true)
     }
 
     /// Waits until the status of a certificate satisfies the predicate.
     #[track_caller]
-    pub fn wait_for_cert(&self, name: &str, what: &str, predicate: impl Fn(&Cert) -> bool) -> Cert {
-        poll_slowly(&format!("{name} {what} on {}", self.name()), LATER, || {
+    pub fn wait_for_cert(
+        &self,
+        name: &str,
+        description: &str,
+        predicate: impl Fn(&Cert) -> bool,
+    ) -> Cert {
+        poll_slowly(&format!("{name} {description} on {}", self.name()), LATER, || {
             let response =
                 self.client().get(&format!("certs/{name}")).map_err(|it| it.to_string())?;
             let cert = serde_json::from_value(response.clone()).expect("it is a certificate");
@@ -48,14 +53,14 @@ impl Agent {
 
     /// Waits until a certificate is deployed on all nodes that it is meant for.
     #[track_caller]
-    pub fn wait_valid(&self, name: &str) -> Cert {
+    pub fn wait_for_valid_cert(&self, name: &str) -> Cert {
         self.wait_for_cert(name, "is valid", |cert| cert.state == CertState::Valid)
     }
 
     /// Waits until every node has replaced the certificate `old` with a newly issued one and
     /// deployed it.
     #[track_caller]
-    pub fn wait_renewed(&self, old: &Cert) -> Cert {
+    pub fn wait_for_renewed_cert(&self, old: &Cert) -> Cert {
         self.wait_for_cert(&old.name, "is renewed", |cert| {
             let is_new = |leaf| old.instances.iter().all(|old| old.leaf.as_ref() != leaf);
             cert.state == CertState::Valid
@@ -65,25 +70,26 @@ impl Agent {
 
     /// Waits until a certificate is in `state`, with a reason that contains `expected_reason`.
     #[track_caller]
-    pub fn wait_cert_error(&self, name: &str, state: CertState, words: &str) -> Cert {
-        self.wait_for_cert(name, &format!("is {state:?} with {words:?}"), |cert| {
-            cert.state == state && cert.why.as_ref().is_some_and(|why| why.contains(words))
+    pub fn wait_for_cert_error(&self, name: &str, state: CertState, expected_reason: &str) -> Cert {
+        self.wait_for_cert(name, &format!("is {state:?} with {expected_reason:?}"), |cert| {
+            cert.state == state
+                && cert.why.as_ref().is_some_and(|why| why.contains(expected_reason))
         })
     }
 }
 
 /// Returns the serial number of the issued certificate, or an empty string if none is issued. If
 /// each node has its own certificate, the first one is used.
-pub fn serial(cert: &Cert) -> &str {
+pub fn cert_serial(cert: &Cert) -> &str {
     cert.instances.first().and_then(|it| it.leaf.as_ref()).map_or("", |leaf| &leaf.serial)
 }
 
 /// Like [`eventually`], but polls less often, for expensive checks.
 #[track_caller]
 pub fn poll_slowly<T, E: Debug>(
-    what: &str,
+    description: &str,
     timeout: Duration,
     mut check: impl FnMut() -> Result<T, E>,
 ) -> T {
-    eventually(what, timeout, || check().inspect_err(|_| thread::sleep(POLL_INTERVAL)))
+    eventually(description, timeout, || check().inspect_err(|_| thread::sleep(POLL_INTERVAL)))
 }

@@ -37,7 +37,7 @@ impl VerifiedClient {
     }
 
     /// Returns the serial number of the server's certificate.
-    pub fn serial(&self) -> String {
+    pub fn server_cert_serial(&self) -> String {
         IssuedCert::from_der(&self.0.conn.peer_certificates().expect("the handshake is over")[0])
             .serial
     }
@@ -49,7 +49,7 @@ impl VerifiedClient {
 
     /// Sends a GET request.
     pub fn get(&mut self, path: &str) -> io::Result<Message> {
-        self.send(&Message::request("GET", path, ""))
+        self.send(&Message::new_request("GET", path, ""))
     }
 }
 
@@ -70,7 +70,7 @@ pub struct IssuedCert {
 
 impl IssuedCert {
     /// Reads the first certificate of a chain in PEM.
-    pub fn leaf_of(chain: &str) -> Self {
+    pub fn from_pem_chain(chain: &str) -> Self {
         Self::from_der(
             &CertificateDer::from_pem_slice(chain.as_bytes()).expect("a chain is in PEM"),
         )

@@ -33,16 +33,16 @@ fn main() {
     let Options { nodes, idle } = Options::parse();
     println!("| what | median (least to most) |\n| --- | --- |");
     measure_large_cluster(nodes);
-    measure_simulated();
+    measure_simulated_replication();
     if let Some(kit) = HostKit::with_engines() {
         measure_real_engines(&kit, Duration::from_secs(idle));
     }
 }
 
-fn print_row(what: &str, times: &[Duration]) {
+fn print_timing_row(label: &str, times: &[Duration]) {
     let ms = |share| quantile(times, share).as_secs_f64() * 1e3;
     println!(
-        "| {what} | {:.0} ms ({:.0} to {:.0}; p99 {:.0}; n = {}) |",
+        "| {label} | {:.0} ms ({:.0} to {:.0}; p99 {:.0}; n = {}) |",
         ms(0.5),
         ms(0.0),
         ms(1.0),
@@ -56,8 +56,12 @@ fn measure_large_cluster(nodes: usize) {
     let engines: Vec<Dockerd> = (0..nodes)
         .map(|_| Dockerd::with_containers(&names.iter().map(String::as_str).collect::<Vec<_>>()))
         .collect();
-    let fleet = Fleet::create_from(
-        engines.iter().enumerate().map(|(at, it)| it.agent(&format!("pve-{}", at + 1))).collect(),
+    let fleet = Fleet::create_from_agents(
+        engines
+            .iter()
+            .enumerate()
+            .map(|(at, it)| it.create_agent(&format!("pve-{}", at + 1)))
+            .collect(),
     );
     // Wait until the joins are over and each node's guest inventory has been replicated to other
     // nodes.
@@ -68,15 +72,18 @@ fn measure_large_cluster(nodes: usize) {
         assert_eq!(text.matches("\"engine_state\"").count(), all);
         took
     };
-    print_row(
+    print_timing_row(
         &format!("tree of {nodes} x {GUESTS}, cold"),
         &fleet.iter().skip(1).take(7).map(tree).collect::<Vec<_>>(),
     );
     let before = rss_bytes(fleet[0].pid());
     tree(&fleet[0]);
-    print_row("the same from memory", &(0..100).map(|_| tree(&fleet[0])).collect::<Vec<_>>());
+    print_timing_row(
+        "the same from memory",
+        &(0..100).map(|_| tree(&fleet[0])).collect::<Vec<_>>(),
+    );
     for query in ["", "?q=state:running+app-1&from=500"] {
-        print_row(
+        print_timing_row(
             &format!("page /guests{query} of {all} guests"),
             &(0..200)
                 .map(|_| timed_get(&fleet[0], &format!("/guests{query}")).0)
@@ -88,16 +95,16 @@ fn measure_large_cluster(nodes: usize) {
         (rss_bytes(fleet[0].pid()) - before) / 1e6
     );
     if peerage_tests::skip::is_installed("chromedriver") {
-        let browser = Browser::signed_in(&fleet[0]);
-        browser.open(&format!("/guests?q=node:pve-{nodes}+name:shop-app-7"));
+        let browser = Browser::start_signed_in(&fleet[0]);
+        browser.open_page(&format!("/guests?q=node:pve-{nodes}+name:shop-app-7"));
         let change = |state: &&str| {
             thread::sleep(Duration::from_millis(1300));
             let begun = Instant::now();
-            engines[nodes - 1].set_state("shop-app-7", state);
+            engines[nodes - 1].set_container_state("shop-app-7", state);
             browser.wait_for_text("main tbody", state);
             begun.elapsed()
         };
-        print_row(
+        print_timing_row(
             "a change, until an open page of another node shows it",
             &["paused", "running"].repeat(5).iter().map(change).collect::<Vec<_>>(),
         );
@@ -119,7 +126,7 @@ fn timed_get(agent: &Agent, path: &str) -> (Duration, String) {
     (begun.elapsed(), text)
 }
 
-fn measure_simulated() {
+fn measure_simulated_replication() {
     for (what, changes) in [("idle", 0), ("one change per guest and day", GUESTS)] {
         let cost = replication_cost(1000, GUESTS, changes, Duration::from_secs(24 * 3600));
         println!(
@@ -137,12 +144,12 @@ fn measure_real_engines(kit: &HostKit, idle: Duration) {
     let (host, other) = (&site[0], &site[1]);
     other.shell("echo 'guests = \"off\"' >>/etc/peerage/peerage.toml; systemctl restart peerage");
     host.shell("systemctl restart peerage");
-    host.allow_engines();
+    host.allow_guest_control();
     for engine in ENGINES {
-        host.engine_shell(engine.create);
+        host.run_engine_command(engine.create);
         let kill = |_| {
             other.wait_for_guest(engine.name, engine.guest, |guest| guest["state"] == "running");
-            let pid = host.engine_shell(engine.pid);
+            let pid = host.run_engine_command(engine.pid);
             thread::sleep(Duration::from_millis(1300));
             let begun = Instant::now();
             host.shell(&format!("kill -9 {pid}"));
@@ -156,7 +163,7 @@ fn measure_real_engines(kit: &HostKit, idle: Duration) {
             until("it starts again", LATER, start, |code| *code == 0);
             took
         };
-        print_row(
+        print_timing_row(
             &format!("{}:{} is killed, until another node shows it", engine.name, engine.guest),
             &(0..3).map(kill).collect::<Vec<_>>(),
         );

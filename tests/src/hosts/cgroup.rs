@@ -20,7 +20,7 @@ const REMOVE_ATTEMPTS_MAX: u32 = 500;
 ///
 /// # Errors
 /// If this machine has no usable cgroup hierarchy.
-pub(super) fn hierarchies() -> Result<Vec<PathBuf>, String> {
+pub(super) fn cgroup_hierarchies() -> Result<Vec<PathBuf>, String> {
     let root = Path::new(ROOT);
     let (unified, named) = (root.join("unified"), root.join("systemd"));
     let found = if unified.join("cgroup.procs").exists() && named.join("cgroup.procs").exists() {
@@ -52,7 +52,7 @@ impl Cgroups {
     /// # Panics
     /// If that is not permitted.
     pub fn new(name: &str) -> Self {
-        let hierarchies = hierarchies().expect("it was checked before");
+        let hierarchies = cgroup_hierarchies().expect("it was checked before");
         let folders: Vec<_> = hierarchies.iter().map(|root| root.join(name)).collect();
         for folder in &folders {
             fs::create_dir(folder).expect("a control group can be made");
@@ -68,13 +68,14 @@ impl Cgroups {
     /// Returns the PID of the host's init, once it has started.
     pub fn init_pid(&self) -> Option<u32> {
         let name = |id: &u32| fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();
-        let processes = self.processes("payload/init.scope");
+        let processes = self.pids_in_child_cgroup("payload/init.scope");
         processes.into_iter().find(|id| name(id) == "systemd\n")
     }
 
     /// Returns the PIDs in a child cgroup, such as that of a unit.
-    pub fn processes(&self, below: &str) -> Vec<u32> {
-        let processes = fs::read_to_string(self.unified().join(below).join("cgroup.procs"));
+    pub fn pids_in_child_cgroup(&self, child_path: &str) -> Vec<u32> {
+        let processes =
+            fs::read_to_string(self.unified_cgroup_dir().join(child_path).join("cgroup.procs"));
         let processes = processes.unwrap_or_default();
         processes.lines().filter_map(|line| line.parse().ok()).collect()
     }
@@ -83,17 +84,18 @@ impl Cgroups {
     ///
     /// # Panics
     /// On timeout.
-    pub fn freeze(&self, frozen: bool) {
+    pub fn set_frozen(&self, frozen: bool) {
         let (value, state) = if frozen { ("1", "frozen 1") } else { ("0", "frozen 0") };
-        fs::write(self.unified().join("cgroup.freeze"), value).expect("a group can be frozen");
+        fs::write(self.unified_cgroup_dir().join("cgroup.freeze"), value)
+            .expect("a group can be frozen");
         eventually(&format!("the host is {state}"), SOON, || {
-            let events = fs::read_to_string(self.unified().join("cgroup.events"));
+            let events = fs::read_to_string(self.unified_cgroup_dir().join("cgroup.events"));
             let events = events.map_err(|error| error.to_string())?;
             if events.contains(state) { Ok(()) } else { Err(events) }
         });
     }
 
-    fn unified(&self) -> &Path {
+    fn unified_cgroup_dir(&self) -> &Path {
         &self.folders[0]
     }
 }
@@ -104,7 +106,7 @@ impl Drop for Cgroups {
             // Retry the removal, because some of the host's processes can still be exiting after
             // its init has ended.
             for _ in 0..REMOVE_ATTEMPTS_MAX {
-                if remove(folder).is_ok() {
+                if remove_cgroup_tree(folder).is_ok() {
                     break;
                 }
                 thread::sleep(POLL.min(Duration::from_millis(10)));
@@ -114,14 +116,14 @@ impl Drop for Cgroups {
 }
 
 /// Removes a cgroup and its children.
-fn remove(folder: &Path) -> io::Result<()> {
+fn remove_cgroup_tree(folder: &Path) -> io::Result<()> {
     if !folder.exists() {
         return Ok(());
     }
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            remove(&entry.path())?;
+            remove_cgroup_tree(&entry.path())?;
         }
     }
     fs::remove_dir(folder)

@@ -27,7 +27,7 @@ impl Disk {
     ///
     /// # Panics
     /// If the mount fails.
-    pub fn overlay(image: &Path, folder: &Path) -> Self {
+    pub fn mount_overlay(image: &Path, folder: &Path) -> Self {
         let [upper, work, root] = ["upper", "work", "root"].map(|name| folder.join(name));
         for made in [&upper, &work, &root] {
             fs::create_dir(made).expect("a folder of the test can be written");
@@ -58,7 +58,7 @@ impl Drop for Disk {
 #[derive(Debug)]
 pub struct Volume {
     image: PathBuf,
-    mounted: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl Volume {
@@ -67,30 +67,30 @@ impl Volume {
     /// # Panics
     /// If that fails.
     pub fn new(folder: &Path, megabytes: u64) -> Self {
-        let (image, mounted) = (folder.join("volume.ext4"), folder.join("volume"));
+        let (image, mount_point) = (folder.join("volume.ext4"), folder.join("volume"));
         let file = File::create(&image).expect("a folder of the test can be written");
         file.set_len(megabytes << 20).expect("a file can be as long");
         system("mkfs.ext4", &["-q", "-F", "-m", "0", path_str(&image)]);
-        fs::create_dir(&mounted).expect("a folder of the test can be written");
-        let volume = Self { image, mounted };
+        fs::create_dir(&mount_point).expect("a folder of the test can be written");
+        let volume = Self { image, mount_point };
         volume.mount();
         volume
     }
 
     /// Returns the mount point.
     pub fn path(&self) -> &Path {
-        &self.mounted
+        &self.mount_point
     }
 
     /// Shuts the file system down like a power cut: unsynced data is lost. All I/O fails until
-    /// [`Volume::restore`].
+    /// [`Volume::remount_after_power_cut`].
     #[allow(unsafe_code)]
     pub fn cut_power(&self) {
         /// The `EXT4_IOC_SHUTDOWN` ioctl, and its flag for shutting down without flushing the file
         /// system's journal.
         const SHUTDOWN: ioctl::Opcode = opcode::read::<u32>(b'X', 125);
         const WITHOUT_FLUSH: u32 = 2;
-        let folder = File::open(&self.mounted).expect("a mounted folder opens");
+        let folder = File::open(&self.mount_point).expect("a mounted folder opens");
         // SAFETY: the request reads one u32 and changes no memory of ours.
         let done = unsafe {
             let request = ioctl::Setter::<SHUTDOWN, u32>::new(WITHOUT_FLUSH);
@@ -103,8 +103,8 @@ impl Volume {
     ///
     /// # Panics
     /// If the mount fails.
-    pub fn restore(&mut self) {
-        unmount(&self.mounted);
+    pub fn remount_after_power_cut(&mut self) {
+        unmount(&self.mount_point);
         // Mount a copy of the image file. Other test hosts might still hold the old mount, which
         // keeps the shut-down file system on the original image in use.
         let image = self.image.with_extension(format!("after-{}", super::kit::unique_name()));
@@ -114,13 +114,13 @@ impl Volume {
     }
 
     fn mount(&self) {
-        system("mount", &["-o", "loop", path_str(&self.image), path_str(&self.mounted)]);
+        system("mount", &["-o", "loop", path_str(&self.image), path_str(&self.mount_point)]);
     }
 }
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        unmount(&self.mounted);
+        unmount(&self.mount_point);
     }
 }
 

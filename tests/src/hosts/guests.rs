@@ -88,7 +88,7 @@ pub const ENGINES: [RealEngine; 7] = [
 impl Host {
     /// Runs one of the shell commands of a [`RealEngine`] on this host, and returns its output.
     #[track_caller]
-    pub fn engine_shell(&self, line: &str) -> String {
+    pub fn run_engine_command(&self, line: &str) -> String {
         self.shell(&format!("{AS_ADA}; {line}"))
     }
 
@@ -97,19 +97,19 @@ impl Host {
     #[track_caller]
     pub fn wait_for_signal_handlers(&self, engine: RealEngine) {
         let sleeps =
-            || self.engine_shell(&format!("pgrep -c -x -P $({}) sleep || true", engine.pid));
+            || self.run_engine_command(&format!("pgrep -c -x -P $({}) sleep || true", engine.pid));
         until("its first process takes signals", LATER, sleeps, |count| count == "1");
     }
 
     /// Lets the agent list, start and stop the guests of all engines.
     #[track_caller]
-    pub fn allow_engines(&self) {
+    pub fn allow_guest_control(&self) {
         let all = "['docker', 'podman', 'libvirt', 'incus', 'lxc', 'machined']";
         self.shell(&format!("printf \"[guests]\\npower = {all}\\n\" >>/etc/peerage/helper.toml"));
     }
 
     /// Returns a guest as listed by this host's agent, or null if it is not listed.
-    pub fn guest(&self, engine: &str, name: &str) -> Value {
+    pub fn find_guest(&self, engine: &str, name: &str) -> Value {
         let listed = self.client().get(&format!("guests?target=engine:{engine}+name:{name}"));
         listed.unwrap_or_default()[0].clone()
     }
@@ -125,7 +125,7 @@ impl Host {
         until(
             &format!("{} shows {engine}:{name} so", self.name()),
             LATER,
-            || self.guest(engine, name),
+            || self.find_guest(engine, name),
             predicate,
         )
     }

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::cgroup::Cgroups;
 use super::disk::{Disk, Volume};
 use super::kit::{HostKit, unique_name};
-use crate::agent::{die_with_parent, wait_with_timeout};
+use crate::agent::{kill_on_parent_exit, wait_with_timeout};
 use crate::client::{Client, RequestFailure};
 use crate::command::{self, ProcessOutput};
 use crate::netlab::Namespace;
@@ -79,7 +79,7 @@ impl Host {
     pub fn new(kit: &HostKit, name: &str, namespace: Arc<Namespace>) -> Self {
         let home = tempfile::Builder::new().prefix("peerage-host-").tempdir();
         let home = home.expect("a temporary folder can be made");
-        let disk = Disk::overlay(kit.image(), home.path());
+        let disk = Disk::mount_overlay(kit.image(), home.path());
         fs::write(disk.root().join("etc/hostname"), format!("{name}\n")).expect("a root is ours");
         fs::copy(kit.package(), disk.root().join(PACKAGE.trim_start_matches('/')))
             .expect("the package is there");
@@ -99,7 +99,7 @@ impl Host {
     }
 
     /// Puts the agent's data on a separate volume from the next boot on.
-    pub fn with_volume(&mut self, megabytes: u64) {
+    pub fn add_data_volume(&mut self, megabytes: u64) {
         self.volume = Some(Volume::new(self.home.path(), megabytes));
     }
 
@@ -153,14 +153,14 @@ impl Host {
                 container.arg(format!("--bind={}:{folder}", real.display()));
             }
         }
-        command::clean_env(&mut container);
+        command::remove_inherited_env(&mut container);
         container
             .env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1")
             .env("SYSTEMD_NSPAWN_LOCK", "0")
             .stdin(Stdio::null())
             .stdout(console.try_clone().expect("a file clones"))
             .stderr(console);
-        die_with_parent(&mut container);
+        kill_on_parent_exit(&mut container);
         self.container = Some(container.spawn().expect("a shell starts"));
     }
 
@@ -187,7 +187,7 @@ impl Host {
     /// If it does not shut down.
     pub fn reboot(&mut self) {
         self.run(&["systemctl", "--no-block", "reboot"]).assert_exit(0);
-        let ended = self.wait_off();
+        let ended = self.wait_for_shutdown();
         assert_eq!(ended.code(), Some(REBOOT_EXIT_CODE), "{} went down to boot again", self.name);
         self.power_on();
     }
@@ -203,20 +203,20 @@ impl Host {
         }
         send_signal(self.init.expect("it is up"), Signal::KILL);
         self.thaw();
-        self.wait_off();
+        self.wait_for_shutdown();
         if let Some(volume) = &mut self.volume {
-            volume.restore();
+            volume.remount_after_power_cut();
         }
     }
 
     /// Freezes all processes, like a paused virtual machine.
     pub fn freeze(&self) {
-        self.groups.freeze(true);
+        self.groups.set_frozen(true);
     }
 
     /// Resumes a frozen host.
     pub fn thaw(&self) {
-        self.groups.freeze(false);
+        self.groups.set_frozen(false);
     }
 
     /// Runs a command on the host as root.
@@ -268,7 +268,7 @@ impl Host {
     #[track_caller]
     pub fn agent_pid(&self) -> u32 {
         let inside = self.unit_property("MainPID");
-        let processes = self.groups.processes("payload/system.slice/peerage.service");
+        let processes = self.groups.pids_in_child_cgroup("payload/system.slice/peerage.service");
         let own = |id: &&u32| {
             let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
             let ids = status.lines().find_map(|line| line.strip_prefix("NSpid:")).unwrap_or("");
@@ -323,13 +323,13 @@ impl Host {
     ///
     /// # Errors
     /// If the request fails.
-    pub fn set(&self, path: &str, fields: Value) -> Result<Value, RequestFailure> {
+    pub fn set_fields(&self, path: &str, fields: Value) -> Result<Value, RequestFailure> {
         self.client().patch(&format!("settings/{path}"), &json!({ "set": fields }))
     }
 
     /// Returns the fields of a document, or `null` if it does not exist or the agent does not
     /// respond.
-    pub fn fields(&self, path: &str) -> Value {
+    pub fn document_fields(&self, path: &str) -> Value {
         let document = self.client().get(&format!("settings/{path}"));
         document.map(|document| document["fields"].clone()).unwrap_or_default()
     }
@@ -350,12 +350,12 @@ impl Host {
     }
 
     /// Waits until the container has exited, and returns its exit status.
-    fn wait_off(&mut self) -> ExitStatus {
+    fn wait_for_shutdown(&mut self) -> ExitStatus {
         self.init = None;
         let mut container = self.container.take().expect("it is on");
         let ended = wait_with_timeout(&mut container, SHUTDOWN_TIMEOUT);
         ended.unwrap_or_else(|| {
-            kill(&mut container);
+            kill_container(&mut container);
             panic!("{} did not go down: {:?}", self.name, fs::read_to_string(self.console_log()))
         })
     }
@@ -376,14 +376,14 @@ impl Drop for Host {
             let _ = id.map(|id| kill_process(id, Signal::KILL));
         }
         if let Some(mut container) = self.container.take() {
-            kill(&mut container);
+            kill_container(&mut container);
         }
         // Remove the mount propagation directory that systemd-nspawn leaves behind.
         let _ = fs::remove_dir_all(format!("/run/systemd/nspawn/propagate/{}", self.machine));
     }
 }
 
-fn kill(container: &mut Child) {
+fn kill_container(container: &mut Child) {
     let _ = container.kill();
     let _ = container.wait();
 }

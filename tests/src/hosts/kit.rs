@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::cgroup::hierarchies;
-use crate::skip::{fail_missing, report_skip, require_programs};
+use super::cgroup::cgroup_hierarchies;
+use crate::skip::{fail_missing_dependency, report_skip, require_programs};
 
 /// Environment variable with the path of the package. `IMAGE` names the image to boot (see
 /// `.ci/host-image`).
@@ -38,10 +38,10 @@ impl HostKit {
     /// If the package, the image or a tool is missing.
     pub fn detect() -> Option<Self> {
         let (Some(package), Some(image)) = (env::var_os(PACKAGE), env::var_os(IMAGE)) else {
-            fail_missing(&format!("{PACKAGE} and {IMAGE}, as .ci/run sets them"));
+            fail_missing_dependency(&format!("{PACKAGE} and {IMAGE}, as .ci/run sets them"));
         };
         require_programs(TOOLS);
-        if let Err(why) = check_support() {
+        if let Err(why) = check_can_boot_hosts() {
             report_skip(&format!("real hosts: {why}"));
             return None;
         }
@@ -53,7 +53,7 @@ impl HostKit {
     pub fn with_engines() -> Option<Self> {
         let kit = Self::detect()?;
         let Some(image) = env::var_os(ENGINES_IMAGE) else {
-            fail_missing(&format!("{ENGINES_IMAGE}, as .ci/run sets it"));
+            fail_missing_dependency(&format!("{ENGINES_IMAGE}, as .ci/run sets it"));
         };
         Some(Self { image: image.into(), has_engines: true, ..kit })
     }
@@ -74,11 +74,11 @@ impl HostKit {
 }
 
 /// Checks that this machine can boot test hosts, which requires root and usable cgroup hierarchies.
-fn check_support() -> Result<(), String> {
+fn check_can_boot_hosts() -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
         return Err("only root can boot them".into());
     }
-    hierarchies().map(|_| ())
+    cgroup_hierarchies().map(|_| ())
 }
 
 /// Returns a name that is unique across tests and processes.

@@ -23,7 +23,8 @@ pub struct Site {
 impl Site {
     /// Creates powered-off hosts with nothing installed.
     pub fn powered_off(kit: &HostKit, hosts: usize) -> Self {
-        let network = Lab::build(Layout::of(hosts)).expect("who can boot hosts can connect them");
+        let network =
+            Lab::build(Layout::with_hosts(hosts)).expect("who can boot hosts can connect them");
         let host =
             |host: usize| Host::new(kit, &format!("pve-{}", host + 1), network.host(host).clone());
         Self { hosts: (0..hosts).map(host).collect(), network }
@@ -64,10 +65,10 @@ impl Site {
     }
 
     /// Runs `act` on all hosts concurrently.
-    pub fn for_each_parallel(&self, act: impl Fn(&Host) + Sync) {
+    pub fn for_each_parallel(&self, action: impl Fn(&Host) + Sync) {
         thread::scope(|scope| {
             for host in &self.hosts {
-                scope.spawn(|| act(host));
+                scope.spawn(|| action(host));
             }
         });
     }
@@ -112,7 +113,7 @@ impl Site {
     pub fn wait_for_fields(&self, path: &str, fields: &Value) {
         eventually(&format!("all read {path}"), LATER, || {
             self.check_each(|host| {
-                let found = host.fields(path);
+                let found = host.document_fields(path);
                 if found == *fields { Ok(()) } else { Err(found) }
             })
         });
@@ -122,8 +123,8 @@ impl Site {
     /// failed.
     fn check_each(&self, check: impl Fn(&Host) -> Result<(), Value>) -> Result<(), Vec<Value>> {
         let named = |host: &Host| check(host).err().map(|seen| json!([host.name(), seen]));
-        let wrong: Vec<_> = self.hosts.iter().filter_map(named).collect();
-        if wrong.is_empty() { Ok(()) } else { Err(wrong) }
+        let failures: Vec<_> = self.hosts.iter().filter_map(named).collect();
+        if failures.is_empty() { Ok(()) } else { Err(failures) }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::layout::port;
+use super::layout::bridge_port_name;
 
 /// A network fault. Hosts are identified by index.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(super) fn nft_script(faults: &[NetworkFault], networks: usize) -> String {
 impl NetworkFault {
     fn write_rules(&self, network: usize, script: &mut String) {
         let ports = |hosts: &[usize]| {
-            let quoted = hosts.iter().map(|host| format!("{:?}", port(network, *host)));
+            let quoted = hosts.iter().map(|host| format!("{:?}", bridge_port_name(network, *host)));
             format!("{{ {} }}", quoted.collect::<Vec<_>>().join(", "))
         };
         let mut rule = |rule: String| writeln!(script, "{rule}").expect("text can be appended to");

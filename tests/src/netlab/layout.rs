@@ -40,7 +40,7 @@ impl Layout {
     ///
     /// # Panics
     /// If there are more than 1,000 hosts.
-    pub fn of(hosts: usize) -> Self {
+    pub fn with_hosts(hosts: usize) -> Self {
         assert!(hosts <= HOSTS_MAX, "a lab holds {HOSTS_MAX} hosts");
         Self { hosts, networks: 1, families: Families::Both }
     }
@@ -88,7 +88,7 @@ impl Layout {
             );
             push_line(&mut commands, format_args!("link set br{network} up"));
             for (host, namespace) in hosts.iter().enumerate() {
-                let (port, path) = (port(network, host), namespace.path());
+                let (port, path) = (bridge_port_name(network, host), namespace.path());
                 let (card, mac) = (interface_name(network), mac(network, host));
                 push_line(
                     &mut commands,
@@ -115,7 +115,7 @@ impl Layout {
                 );
             }
             push_line(&mut commands, format_args!("link set {} up", interface_name(network)));
-            self.address_commands(network, number, &mut commands);
+            self.push_address_commands(network, number, &mut commands);
         }
         commands
     }
@@ -128,7 +128,7 @@ impl Layout {
                 &mut commands,
                 format_args!("addr flush dev {} scope global", interface_name(network)),
             );
-            self.address_commands(network, number, &mut commands);
+            self.push_address_commands(network, number, &mut commands);
         }
         commands
     }
@@ -153,7 +153,7 @@ impl Layout {
         commands
     }
 
-    fn address_commands(&self, network: usize, number: u16, commands: &mut String) {
+    fn push_address_commands(&self, network: usize, number: u16, commands: &mut String) {
         for address in self.addresses_on(network, number) {
             // Skip duplicate address detection, since addresses are unique by construction.
             let (bits, at_once) = if address.is_ipv6() { (64, " nodad") } else { (16, "") };
@@ -164,12 +164,12 @@ impl Layout {
 }
 
 /// Returns the number that initially forms the last two bytes of a host's IP addresses.
-pub(super) fn first_number(host: usize) -> u16 {
+pub(super) fn initial_host_number(host: usize) -> u16 {
     u16::try_from(host + 1).expect("hosts are bounded")
 }
 
 /// Returns the name of a host's port on a network's bridge.
-pub(super) fn port(network: usize, host: usize) -> String {
+pub(super) fn bridge_port_name(network: usize, host: usize) -> String {
     format!("n{network}h{host}")
 }
 
@@ -190,7 +190,7 @@ fn interface_name(network: usize) -> String {
 
 /// Returns the MAC address of a host's interface on a network.
 fn mac(network: usize, host: usize) -> String {
-    let [high, low] = first_number(host).to_be_bytes();
+    let [high, low] = initial_host_number(host).to_be_bytes();
     format!("02:77:00:{network:02x}:{high:02x}:{low:02x}")
 }
 

@@ -3,7 +3,7 @@
 //!
 //! A [`Lab`] has the hosts that its [`Layout`] specifies, each with a port on every network. The
 //! bridges live in a separate namespace, so a fault ([`NetworkFault`]) looks to the hosts as it would in
-//! reality: packets silently disappear. [`Lab::agent`] creates an agent on a host. Tests reach it
+//! reality: packets silently disappear. [`Lab::new_agent`] creates an agent on a host. Tests reach it
 //! from outside, since Unix sockets belong to the file system.
 //!
 //! The namespaces are anonymous and held open only by this process. Labs therefore never collide,
@@ -66,12 +66,12 @@ impl Lab {
         require_programs(&["ip", "nft"]);
         let switch = Namespace::new()?;
         let hosts = (0..layout.hosts).map(|_| Namespace::new()).collect::<Result<Vec<_>, _>>()?;
-        switch.ip(&layout.switch_commands(&hosts))?;
-        let numbers = (0..layout.hosts).map(layout::first_number).collect();
+        switch.run_ip(&layout.switch_commands(&hosts))?;
+        let numbers = (0..layout.hosts).map(layout::initial_host_number).collect();
         let lab = Self { layout, switch, hosts, numbers, faults: Vec::new() };
         for (host, namespace) in lab.hosts.iter().enumerate() {
-            namespace.ip("link set lo up\n")?;
-            namespace.ip(&lab.layout.host_commands(lab.numbers[host]))?;
+            namespace.run_ip("link set lo up\n")?;
+            namespace.run_ip(&lab.layout.host_commands(lab.numbers[host]))?;
         }
         for host in 0..layout.hosts {
             lab.add_static_neighbours(host)?;
@@ -84,13 +84,13 @@ impl Lab {
     fn add_static_neighbours(&self, host: usize) -> Result<(), LabError> {
         let others = self.numbers.iter().enumerate().filter(|(other, _)| *other != host);
         let commands = others.map(|(other, number)| self.layout.neighbour_commands(other, *number));
-        self.hosts[host].ip(&commands.collect::<String>())
+        self.hosts[host].run_ip(&commands.collect::<String>())
     }
 
     /// Waits until all links are up. Packets sent earlier would be lost.
     fn wait_for_links(&self) -> Result<(), LabError> {
         let deadline = Instant::now() + SOON;
-        while self.switch.links_up()? < self.layout.hosts * self.layout.networks {
+        while self.switch.count_links_up()? < self.layout.hosts * self.layout.networks {
             if Instant::now() > deadline {
                 return Err(LabError::Failed(format!("cables were not up within {SOON:?}")));
             }
@@ -100,7 +100,7 @@ impl Lab {
     }
 
     /// Returns the number of hosts.
-    pub fn hosts(&self) -> usize {
+    pub fn host_count(&self) -> usize {
         self.hosts.len()
     }
 
@@ -116,8 +116,8 @@ impl Lab {
 
     /// Creates an agent on a host, without starting it. The one on host 0 is named `pve-1`. It
     /// listens on the default address.
-    pub fn agent(&self, host: usize) -> Agent {
-        Agent::named(&format!("pve-{}", host + 1)).in_network(&self.hosts[host])
+    pub fn new_agent(&self, host: usize) -> Agent {
+        Agent::new(&format!("pve-{}", host + 1)).in_network(&self.hosts[host])
     }
 
     /// Injects a fault, in addition to the active ones.
@@ -141,12 +141,12 @@ impl Lab {
 
     /// Takes a host's link to a network down.
     pub fn cut_link(&self, host: usize, network: usize) {
-        self.set_port(host, network, "down");
+        self.set_port_state(host, network, "down");
     }
 
     /// Brings a cut link back up.
     pub fn restore_link(&self, host: usize, network: usize) {
-        self.set_port(host, network, "up");
+        self.set_port_state(host, network, "up");
     }
 
     /// Creates an MTU black hole: IP packets to and from `host` that are larger than `bytes` are
@@ -155,18 +155,18 @@ impl Lab {
         // Disable generic segmentation offload (GSO). Otherwise a batch of packets would cross the
         // bridge as one unit and bypass the MTU check.
         for namespace in &self.hosts {
-            let done = namespace.ip(&layout::disable_gso_commands(network));
+            let done = namespace.run_ip(&layout::disable_gso_commands(network));
             done.expect("a card sends packet by packet");
         }
-        let port = layout::port(network, host);
-        let done = self.switch.ip(&format!("link set {port} mtu {bytes}\n"));
+        let port = layout::bridge_port_name(network, host);
+        let done = self.switch.run_ip(&format!("link set {port} mtu {bytes}\n"));
         done.expect("a port takes an MTU");
     }
 
     /// Sets the MTU of the host's own interface. Unlike with [`Lab::set_path_mtu`], a program that sends
     /// a larger packet gets an error.
     pub fn set_interface_mtu(&self, host: usize, network: usize, bytes: u32) {
-        let done = self.hosts[host].ip(&layout::interface_mtu_commands(network, bytes));
+        let done = self.hosts[host].run_ip(&layout::interface_mtu_commands(network, bytes));
         done.expect("a card takes an MTU");
     }
 
@@ -177,20 +177,20 @@ impl Lab {
     pub fn renumber(&mut self, host: usize, number: u16) {
         assert!(!self.numbers.contains(&number), "{number} is another host's");
         self.numbers[host] = number;
-        let done = self.hosts[host].ip(&self.layout.renumber_commands(number));
+        let done = self.hosts[host].run_ip(&self.layout.renumber_commands(number));
         done.expect("a host takes other addresses");
         let done = (0..self.hosts.len()).try_for_each(|host| self.add_static_neighbours(host));
         done.expect("hosts accept neighbour entries");
     }
 
-    fn set_port(&self, host: usize, network: usize, state: &str) {
-        let port = layout::port(network, host);
-        let done = self.switch.ip(&format!("link set {port} {state}\n"));
+    fn set_port_state(&self, host: usize, network: usize, state: &str) {
+        let port = layout::bridge_port_name(network, host);
+        let done = self.switch.run_ip(&format!("link set {port} {state}\n"));
         done.expect("a port goes up and down");
     }
 
     fn apply_faults(&self) {
         let rules = faults::nft_script(&self.faults, self.layout.networks);
-        self.switch.nft(&rules).expect("the bridges take rules");
+        self.switch.run_nft(&rules).expect("the bridges take rules");
     }
 }

@@ -61,7 +61,7 @@ impl Namespace {
 
     /// Makes `command` start in this namespace. It keeps all other namespaces of this process.
     #[allow(unsafe_code)]
-    pub fn enter(self: &Arc<Self>, command: &mut Command) {
+    pub fn enter_on_spawn(self: &Arc<Self>, command: &mut Command) {
         let namespace = self.clone();
         let move_in = move || Ok(namespace.setns()?);
         // SAFETY: between fork and exec only async-signal-safe functions may run; this is one
@@ -107,25 +107,25 @@ impl Namespace {
     ///
     /// # Errors
     /// [`LabError::Failed`] with the tool's error output.
-    pub fn ip(self: &Arc<Self>, commands: &str) -> Result<(), LabError> {
-        self.run("ip", &["-batch", "-"], commands).map(drop)
+    pub fn run_ip(self: &Arc<Self>, commands: &str) -> Result<(), LabError> {
+        self.run_tool("ip", &["-batch", "-"], commands).map(drop)
     }
 
     /// Counts the veth interfaces that are up at both ends.
     ///
     /// # Errors
-    /// As [`Namespace::ip`].
-    pub(super) fn links_up(self: &Arc<Self>) -> Result<usize, LabError> {
-        let cards = self.run("ip", &["-oneline", "link", "show", "type", "veth", "up"], "")?;
+    /// As [`Namespace::run_ip`].
+    pub(super) fn count_links_up(self: &Arc<Self>) -> Result<usize, LabError> {
+        let cards = self.run_tool("ip", &["-oneline", "link", "show", "type", "veth", "up"], "")?;
         Ok(cards.lines().filter(|card| card.contains(" state UP ")).count())
     }
 
     /// Applies an `nft` script atomically.
     ///
     /// # Errors
-    /// As [`Namespace::ip`].
-    pub fn nft(self: &Arc<Self>, script: &str) -> Result<(), LabError> {
-        self.run("nft", &["-f", "-"], script).map(drop)
+    /// As [`Namespace::run_ip`].
+    pub fn run_nft(self: &Arc<Self>, script: &str) -> Result<(), LabError> {
+        self.run_tool("nft", &["-f", "-"], script).map(drop)
     }
 
     /// Returns a path through which other root processes can open the namespace.
@@ -137,12 +137,17 @@ impl Namespace {
         move_into_link_name_space(self.0.as_fd(), Some(LinkNameSpaceType::Network))
     }
 
-    fn run(self: &Arc<Self>, tool: &str, args: &[&str], script: &str) -> Result<String, LabError> {
+    fn run_tool(
+        self: &Arc<Self>,
+        tool: &str,
+        args: &[&str],
+        script: &str,
+    ) -> Result<String, LabError> {
         let failed =
             |what: String| LabError::Failed(format!("{tool}: {what}, asked to:\n{script}"));
         let mut command = Command::new(tool);
         command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        self.enter(&mut command);
+        self.enter_on_spawn(&mut command);
         let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
         let mut input = child.stdin.take().expect("it was piped");
         // Ignore write errors. A tool that fails closes its stdin early, and its stderr reports the

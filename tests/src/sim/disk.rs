@@ -32,7 +32,7 @@ pub struct Disk {
 
 impl Disk {
     /// Applies the operations of one commit.
-    pub fn apply(&mut self, ops: &[StoreOp]) {
+    pub fn apply_commit(&mut self, ops: &[StoreOp]) {
         self.commits += 1;
         for op in ops {
             match op {
@@ -80,40 +80,46 @@ impl Disk {
 
     /// Returns whether a GC round has closed the writer of `dot`, so that it makes no more changes.
     /// After a resync, the disk no longer records the individual changes of a closed writer.
-    pub fn has_closed(&self, dot: &Dot) -> bool {
+    pub fn is_writer_closed(&self, dot: &Dot) -> bool {
         self.watermark.has_closed(&dot.writer)
     }
 
     /// Returns the total stored size, in bytes.
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         let changes: usize = self.changes.values().map(|bytes| bytes.len()).sum();
         changes + self.watermark.encode().len()
     }
 
     /// Returns the number of commits applied.
-    pub fn commits(&self) -> u64 {
+    pub fn commit_count(&self) -> u64 {
         self.commits
     }
 
     /// Returns the version vector of this disk: for each writer, the highest sequence number up to
     /// which no change is missing.
-    pub fn covered(&self) -> &VersionVector {
+    pub fn version_vector(&self) -> &VersionVector {
         &self.covered
     }
 
     /// Returns the IDs of the changes that were stored out of order, that is, beyond
-    /// [`Disk::covered`].
-    pub fn above_gaps(&self) -> impl Iterator<Item = &Dot> {
+    /// [`Disk::version_vector`].
+    pub fn dots_above_gaps(&self) -> impl Iterator<Item = &Dot> {
         self.changes.keys().filter(|dot| !self.covered.covers(dot))
     }
 
     /// Returns the nodes whose removal was ever stored here.
-    pub fn removed(&self) -> &BTreeSet<NodeId> {
+    pub fn removed_nodes(&self) -> &BTreeSet<NodeId> {
         &self.removed
     }
 
     /// Recovers a replica from this disk.
-    pub fn load(&self, dc: DataCenterId, key: Keypair, limits: Limits, now: Now) -> Replica {
+    pub fn load_replica(
+        &self,
+        dc: DataCenterId,
+        key: Keypair,
+        limits: Limits,
+        now: Now,
+    ) -> Replica {
         let changes = self.changes.values().map(|bytes| {
             SignedChange::decode_trusted(bytes.clone())
                 .expect("what was stored was verified before")

@@ -13,7 +13,7 @@ use peerage_proto::time::Now;
 
 use super::disk::Disk;
 use super::injected_bugs::InjectedBug;
-use super::invariant::{Invariant, InvariantViolation, ensure};
+use super::invariant::{Invariant, InvariantViolation, ensure_invariant};
 use super::network::{Body, Part};
 use super::process::{Effect, Process};
 
@@ -100,7 +100,7 @@ impl Host {
     }
 
     /// Starts the agent from the state on disk.
-    pub fn start(
+    pub fn start_agent(
         &mut self,
         time_ms: u64,
         incarnation: u64,
@@ -108,7 +108,7 @@ impl Host {
         bug: Option<InjectedBug>,
     ) {
         let now = self.now(time_ms);
-        let replica = self.disk.load(*DATACENTER, self.key.clone(), limits, now);
+        let replica = self.disk.load_replica(*DATACENTER, self.key.clone(), limits, now);
         self.runs += 1;
         self.known_removed.clear();
         self.process = Some(Process::new(self.runs, incarnation, replica, self.disk.joined, bug));
@@ -132,33 +132,40 @@ impl Host {
     }
 
     /// Returns the agent if it is running, has joined, and does not know that it was removed.
-    pub fn member(&self) -> Option<&Process> {
-        self.process.as_ref().filter(|p| p.is_member() && !p.is_parked())
+    pub fn member_process(&self) -> Option<&Process> {
+        self.process.as_ref().filter(|p| p.is_member() && !p.knows_it_was_removed())
     }
 
     /// Returns the replica that a restart would recover now.
     pub fn stored_replica(&self, time_ms: u64, limits: Limits) -> Replica {
-        self.disk.load(*DATACENTER, self.key.clone(), limits, self.now(time_ms))
+        self.disk.load_replica(*DATACENTER, self.key.clone(), limits, self.now(time_ms))
     }
 
     /// Checks that nothing durable was lost since the last call, and records the current state.
     pub fn check_nothing_lost(&mut self) -> Result<(), InvariantViolation> {
-        if self.disk.commits() != self.baseline.commits {
-            self.check_disk()?;
+        if self.disk.commit_count() != self.baseline.commits {
+            self.check_disk_lost_nothing()?;
         }
         let disk = &self.disk;
         if let Some(process) = &self.process {
             let durable = process.replica().durable_vector();
-            ensure(Invariant::CommitBeforeSend, disk.covered().dominates(durable), || {
-                format!("{durable:?} is called durable; the disk holds {:?}", disk.covered())
-            })?;
+            ensure_invariant(
+                Invariant::CommitBeforeSend,
+                disk.version_vector().dominates(durable),
+                || {
+                    format!(
+                        "{durable:?} is called durable; the disk holds {:?}",
+                        disk.version_vector()
+                    )
+                },
+            )?;
             let is_out = |id: &NodeId| {
                 let member = process.roster().member(id);
                 member.is_some_and(|m| matches!(m.standing, MembershipState::Removed(_)))
             };
-            let heard = disk.removed().iter().chain(&self.known_removed);
+            let heard = disk.removed_nodes().iter().chain(&self.known_removed);
             let back = heard.copied().find(|id| !is_out(id));
-            ensure(Invariant::RemovedStaysRemoved, back.is_none(), || {
+            ensure_invariant(Invariant::RemovedStaysRemoved, back.is_none(), || {
                 format!("{back:?} was removed, and is back in the roster")
             })?;
             let out = process.roster().all().map(|m| m.id).filter(is_out);
@@ -168,24 +175,32 @@ impl Host {
     }
 
     /// Checks that after a commit the disk still holds all that it held before.
-    fn check_disk(&mut self) -> Result<(), InvariantViolation> {
+    fn check_disk_lost_nothing(&mut self) -> Result<(), InvariantViolation> {
         let (disk, held) = (&self.disk, &self.baseline);
-        let covered = disk.covered().dominates(&held.covered);
+        let covered = disk.version_vector().dominates(&held.covered);
         // A change is allowed to be missing if a GC round has closed its writer, because GC can
         // then drop superseded changes even if they were stored out of order.
-        let holds = |dot: &Dot| disk.contains(dot) || disk.has_closed(dot);
+        let holds = |dot: &Dot| disk.contains(dot) || disk.is_writer_closed(dot);
         let kept = covered && held.above_gaps.iter().all(holds);
-        ensure(Invariant::AcknowledgedMeansKept, kept, || {
-            format!("the disk held {:?}, now only {:?}", held.covered, disk.covered())
+        ensure_invariant(Invariant::AcknowledgedMeansKept, kept, || {
+            format!("the disk held {:?}, now only {:?}", held.covered, disk.version_vector())
         })?;
-        ensure(Invariant::RemovedStaysRemoved, disk.removed().is_superset(&held.removed), || {
-            format!("the disk forgot a removal: {:?} of {:?}", disk.removed(), held.removed)
-        })?;
+        ensure_invariant(
+            Invariant::RemovedStaysRemoved,
+            disk.removed_nodes().is_superset(&held.removed),
+            || {
+                format!(
+                    "the disk forgot a removal: {:?} of {:?}",
+                    disk.removed_nodes(),
+                    held.removed
+                )
+            },
+        )?;
         self.baseline = DurableBaseline {
-            commits: disk.commits(),
-            covered: disk.covered().clone(),
-            above_gaps: disk.above_gaps().copied().collect(),
-            removed: disk.removed().clone(),
+            commits: disk.commit_count(),
+            covered: disk.version_vector().clone(),
+            above_gaps: disk.dots_above_gaps().copied().collect(),
+            removed: disk.removed_nodes().clone(),
         };
         Ok(())
     }
@@ -206,8 +221,9 @@ impl Host {
                 missing.map(|dot| format!("what the write {dot:?} says"))
             }
             Effect::Admit(node) => {
-                let known = self.disk.removed().contains(node) || self.known_removed.contains(node);
-                return ensure(Invariant::RemovedStaysRemoved, !known, || {
+                let known =
+                    self.disk.removed_nodes().contains(node) || self.known_removed.contains(node);
+                return ensure_invariant(Invariant::RemovedStaysRemoved, !known, || {
                     format!("{node:?} was admitted although its removal is known")
                 });
             }
@@ -217,7 +233,7 @@ impl Host {
             Effect::Send { body: Body::Part { part, .. }, .. } => match part {
                 Part::GcCertificates(_) | Part::Watermark(_) => None,
                 Part::Open(SyncSummary { vector, .. }) | Part::End(ProvenVector { vector, .. }) => {
-                    let stored = self.disk.covered().dominates(vector);
+                    let stored = self.disk.version_vector().dominates(vector);
                     (!stored).then(|| format!("the vector {vector:?}"))
                 }
                 Part::Changes(changes) => {
@@ -227,7 +243,7 @@ impl Host {
             },
             _ => None,
         };
-        ensure(Invariant::CommitBeforeSend, missing.is_none(), || {
+        ensure_invariant(Invariant::CommitBeforeSend, missing.is_none(), || {
             format!("{} was revealed but is not on the disk", missing.unwrap_or_default())
         })
     }

@@ -47,10 +47,10 @@ impl fmt::Display for InvariantViolation {
 }
 
 /// Returns a violation of the invariant unless `holds` is true.
-pub fn ensure(
+pub fn ensure_invariant(
     invariant: Invariant,
     holds: bool,
-    found: impl FnOnce() -> String,
+    describe: impl FnOnce() -> String,
 ) -> Result<(), InvariantViolation> {
-    if holds { Ok(()) } else { Err(InvariantViolation { invariant, found: found() }) }
+    if holds { Ok(()) } else { Err(InvariantViolation { invariant, found: describe() }) }
 }

@@ -43,7 +43,7 @@ pub fn replication_cost(
 ) -> InventoryReplicationCost {
     let mut rng = StdRng::seed_from_u64(20);
     let inventory =
-        Inventory { guests: (0..guests).map(container).collect(), ..Inventory::default() };
+        Inventory { guests: (0..guests).map(sample_container).collect(), ..Inventory::default() };
     let signed = SignedInventory::new(
         &Keypair::from_seed([1; 32]),
         DataCenterId([1; 16]),
@@ -100,7 +100,7 @@ pub fn replication_cost(
     }
 }
 
-fn container(number: usize) -> Guest {
+fn sample_container(number: usize) -> Guest {
     let (id, name) = (format!("{number:064x}"), format!("shop-app-{number}"));
     Guest {
         since_ms: Some(1_800_000_000_000),

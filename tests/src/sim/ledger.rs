@@ -32,7 +32,7 @@ pub struct Ledger {
 impl Ledger {
     /// Returns the recorded changes to `path` that `replica` has received. Call this just before
     /// the replica writes, to capture the write's causal predecessors.
-    pub fn known_to(&self, replica: &Replica, path: &Path) -> BTreeSet<Dot> {
+    pub fn changes_known_to(&self, replica: &Replica, path: &Path) -> BTreeSet<Dot> {
         let of_path = self.entries.iter().filter(|(_, entry)| entry.change.path == *path);
         of_path.map(|(dot, _)| *dot).filter(|dot| replica.knows(dot)).collect()
     }
@@ -43,9 +43,9 @@ impl Ledger {
         &mut self,
         change: SignedChange,
         writer: HostId,
-        knew: BTreeSet<Dot>,
+        predecessors: BTreeSet<Dot>,
     ) -> Option<SignedChange> {
-        let entry = Entry { change, writer, knew, acknowledged: false };
+        let entry = Entry { change, writer, knew: predecessors, acknowledged: false };
         let earlier = self.entries.insert(entry.change.dot, entry);
         earlier.map(|entry| entry.change)
     }

@@ -140,7 +140,7 @@ impl Network {
     }
 
     /// Cuts the link from one host to another, in that direction only.
-    pub fn cut(&mut self, from: HostId, to: HostId) {
+    pub fn cut_link(&mut self, from: HostId, to: HostId) {
         self.cut.insert((from, to));
     }
 

@@ -27,7 +27,7 @@ pub struct VisibleDocument {
 
 impl VisibleDocument {
     /// Extracts the visible state from a replica's document.
-    pub fn of(document: &Document) -> Self {
+    pub fn from_document(document: &Document) -> Self {
         let fields = document.fields().map(|(f, v, c)| (f.clone(), (c.stamp(), v.clone())));
         let conflicts = document.conflicts().into_iter().map(|conflict| {
             let side = |side: &replica::ConflictSide| (side.change.stamp(), side.value.clone());
@@ -39,14 +39,14 @@ impl VisibleDocument {
 
     /// Computes the expected state of the document at `path` from the given set of changes, using
     /// the reference model instead of a replica.
-    pub fn by_definition(ledger: &Ledger, known: &BTreeSet<Dot>, path: &Path) -> Self {
+    pub fn from_reference_model(ledger: &Ledger, known_dots: &BTreeSet<Dot>, path: &Path) -> Self {
         let written = ledger.entries().filter(|(_, entry)| entry.change.path == *path);
         let written: BTreeMap<Dot, &Entry> = written.map(|(dot, entry)| (*dot, entry)).collect();
-        let changes = written.iter().filter(|(dot, _)| known.contains(dot));
+        let changes = written.iter().filter(|(dot, _)| known_dots.contains(dot));
         let changes: Vec<&Entry> = changes.map(|(_, entry)| *entry).collect();
         let fields: BTreeSet<&Field> =
             changes.iter().flat_map(|e| e.change.set.keys().chain(&e.change.unset)).collect();
-        let mut shown = Self::default();
+        let mut visible = Self::default();
         for field in fields {
             if path.is_reserved()
                 && ["removed", "revoked", "admitted", "again"].contains(&field.as_str())
@@ -54,13 +54,13 @@ impl VisibleDocument {
                 let setters = changes.iter().filter(|e| e.change.set.contains_key(field));
                 if let Some(first) = setters.min_by_key(|e| e.change.stamp()) {
                     let value = first.change.set[field].clone();
-                    shown.fields.insert(field.clone(), (first.change.stamp(), value));
+                    visible.fields.insert(field.clone(), (first.change.stamp(), value));
                 }
             } else {
-                shown.resolve_field(field, &changes, &written);
+                visible.resolve_field(field, &changes, &written);
             }
         }
-        shown
+        visible
     }
 
     fn resolve_field(
@@ -120,7 +120,7 @@ fn causally_follows(
     change: &Entry,
     dot: &Dot,
     written: &BTreeMap<Dot, &Entry>,
-    passes: &impl Fn(&Entry) -> bool,
+    is_intermediate: &impl Fn(&Entry) -> bool,
 ) -> bool {
     let (mut stack, mut reached) = (vec![change], BTreeSet::new());
     while let Some(next) = stack.pop() {
@@ -128,7 +128,9 @@ fn causally_follows(
             return true;
         }
         let between = next.knew.iter().filter(|between| reached.insert(**between));
-        stack.extend(between.filter_map(|between| written.get(between)).filter(|e| passes(e)));
+        stack.extend(
+            between.filter_map(|between| written.get(between)).filter(|e| is_intermediate(e)),
+        );
     }
     false
 }

@@ -39,17 +39,17 @@ impl SimRng {
     }
 
     /// Returns a random item, or `None` if the slice is empty.
-    pub fn pick<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
-        match from.len() {
+    pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
+        match items.len() {
             0 => None,
-            len => from.get(self.below(len as u64) as usize),
+            len => items.get(self.below(len as u64) as usize),
         }
     }
 
     /// Returns a random item, with a probability proportional to its weight.
-    pub fn pick_weighted<T: Copy>(&mut self, from: &[(u64, T)]) -> T {
-        let mut left = self.below(from.iter().map(|(weight, _)| weight).sum());
-        for (weight, item) in from {
+    pub fn pick_weighted<T: Copy>(&mut self, items: &[(u64, T)]) -> T {
+        let mut left = self.below(items.iter().map(|(weight, _)| weight).sum());
+        for (weight, item) in items {
             if left < *weight {
                 return *item;
             }

@@ -50,15 +50,15 @@ enum Event {
 struct Node {
     id: NodeId,
     /// Number of times the agent has started.
-    boot: u64,
+    start_count: u64,
     core: Liveness,
     up: bool,
     /// Whether the agent is dead but its host is up, so that its port refuses packets.
-    refuses: bool,
+    refuses_packets: bool,
     /// The deadline of the queued timer.
     timer: Option<Duration>,
     /// Number of other nodes that this node considers alive.
-    alive: usize,
+    alive_count: usize,
     /// The nodes that this node has connected to.
     connected: BTreeSet<usize>,
     /// Which of the two sides of a network partition this node is on.
@@ -66,15 +66,15 @@ struct Node {
 }
 
 impl Node {
-    fn new(id: NodeId, boot: u64, seed: u64) -> Self {
+    fn new(id: NodeId, start_count: u64, seed: u64) -> Self {
         Self {
             id,
-            boot,
-            core: Liveness::new(id, boot, ACTIVE_VIEW_MAX, StdRng::seed_from_u64(seed)),
+            start_count,
+            core: Liveness::new(id, start_count, ACTIVE_VIEW_MAX, StdRng::seed_from_u64(seed)),
             up: false,
-            refuses: false,
+            refuses_packets: false,
             timer: None,
-            alive: 0,
+            alive_count: 0,
             connected: BTreeSet::new(),
             side: false,
         }
@@ -104,7 +104,7 @@ pub struct SwimSim {
     /// Number of times a reachable, running node was declared down.
     false_downs: u64,
     /// When any node's count of live members last changed.
-    changed: Duration,
+    last_change_time: Duration,
     /// The nodes that have sent a packet to the most recently killed agent and got "port
     /// unreachable" from its host.
     refused: BTreeSet<usize>,
@@ -125,7 +125,7 @@ impl SwimSim {
             loss,
             sent: SentTraffic::default(),
             false_downs: 0,
-            changed: Duration::ZERO,
+            last_change_time: Duration::ZERO,
             refused: BTreeSet::new(),
             rng: StdRng::seed_from_u64(rng.random()),
             nodes,
@@ -143,7 +143,7 @@ impl SwimSim {
     }
 
     /// Returns the traffic sent so far.
-    pub fn sent(&self) -> SentTraffic {
+    pub fn sent_traffic(&self) -> SentTraffic {
         self.sent
     }
 
@@ -156,16 +156,16 @@ impl SwimSim {
     pub fn advance(&mut self, time: Duration) {
         let end = self.now + time;
         while self.queue.first_key_value().is_some_and(|((at, _), _)| *at <= end) {
-            self.step();
+            self.process_next_event();
         }
         self.now = end;
     }
 
     /// Runs the simulation until every running node sees exactly `alive` other nodes as alive.
     /// Returns the time taken, or `None` on timeout.
-    pub fn until_all_see(&mut self, alive: usize, timeout: Duration) -> Option<Duration> {
+    pub fn run_until_all_see_alive(&mut self, alive: usize, timeout: Duration) -> Option<Duration> {
         let started = self.now;
-        while self.nodes.iter().any(|node| node.up && node.alive != alive)
+        while self.nodes.iter().any(|node| node.up && node.alive_count != alive)
             || self.nodes.iter().all(|node| !node.up)
         {
             // Process a batch of events between checks, because checking all nodes after each event
@@ -174,10 +174,10 @@ impl SwimSim {
                 if self.now > started + timeout {
                     return None;
                 }
-                self.step();
+                self.process_next_event();
             }
         }
-        Some(self.changed.saturating_sub(started))
+        Some(self.last_change_time.saturating_sub(started))
     }
 
     /// Returns the size of the largest active view.
@@ -192,23 +192,26 @@ impl SwimSim {
     }
 
     /// Kills a node's host, without a leave message.
-    pub fn kill(&mut self, at: usize) {
-        self.nodes[at].up = false;
+    pub fn kill_host(&mut self, index: usize) {
+        self.nodes[index].up = false;
     }
 
     /// Kills a node's agent. Its host then refuses packets.
-    pub fn kill_agent(&mut self, at: usize) {
-        self.kill(at);
-        self.nodes.iter_mut().enumerate().for_each(|(other, node)| node.refuses = other == at);
+    pub fn kill_agent(&mut self, index: usize) {
+        self.kill_host(index);
+        self.nodes
+            .iter_mut()
+            .enumerate()
+            .for_each(|(other, node)| node.refuses_packets = other == index);
         self.refused.clear();
     }
 
     /// Restarts a killed node, with the full roster and no connections.
-    pub fn restart(&mut self, at: usize) {
-        self.nodes.iter_mut().for_each(|node| _ = node.connected.remove(&at));
-        let Node { id, boot, .. } = self.nodes[at];
-        self.nodes[at] = Node::new(id, boot + 1, self.rng.random());
-        self.start(at);
+    pub fn restart_node(&mut self, index: usize) {
+        self.nodes.iter_mut().for_each(|node| _ = node.connected.remove(&index));
+        let Node { id, start_count, .. } = self.nodes[index];
+        self.nodes[index] = Node::new(id, start_count + 1, self.rng.random());
+        self.start_node(index);
     }
 
     /// Returns the number of nodes that have sent a packet to the most recently killed agent.
@@ -216,12 +219,12 @@ impl SwimSim {
         self.refused.len()
     }
 
-    fn step(&mut self) {
+    fn process_next_event(&mut self) {
         let Some(((at, _), event)) = self.queue.pop_first() else { return };
         self.now = at;
         let now = Now { mono: at, wall_ms: 0 };
         match event {
-            Event::Start(at) => self.start(at),
+            Event::Start(at) => self.start_node(at),
             Event::Timer(at) => {
                 let node = &mut self.nodes[at];
                 // Skip the timer if the core has changed its deadline since it was queued.
@@ -232,8 +235,8 @@ impl SwimSim {
                 }
             }
             Event::Arrival { to, from, datagram, is_heartbeat } if self.nodes[to].up => {
-                self.connect(to, from);
-                self.connect(from, to);
+                self.connect_nodes(to, from);
+                self.connect_nodes(from, to);
                 if is_heartbeat {
                     self.transmit(to, from, Event::Ack { to: from, from: to });
                 }
@@ -247,7 +250,7 @@ impl SwimSim {
                 let outputs = self.nodes[to].core.on_heartbeat_acked(now, from, RTT);
                 self.apply_outputs(to, outputs);
             }
-            Event::Arrival { to, from, .. } if self.nodes[to].refuses => {
+            Event::Arrival { to, from, .. } if self.nodes[to].refuses_packets => {
                 self.refused.insert(from);
                 self.transmit(to, from, Event::Refusal { to: from, from: to });
             }
@@ -260,18 +263,18 @@ impl SwimSim {
         }
     }
 
-    fn start(&mut self, at: usize) {
-        self.nodes[at].up = true;
+    fn start_node(&mut self, index: usize) {
+        self.nodes[index].up = true;
         let now = Now { mono: self.now, wall_ms: 0 };
-        let outputs = self.nodes[at].core.set_members(now, self.ring.clone());
-        self.apply_outputs(at, outputs);
+        let outputs = self.nodes[index].core.set_members(now, self.ring.clone());
+        self.apply_outputs(index, outputs);
     }
 
-    fn connect(&mut self, at: usize, with: usize) {
-        if self.nodes[at].up && self.nodes[at].connected.insert(with) {
+    fn connect_nodes(&mut self, index: usize, with: usize) {
+        if self.nodes[index].up && self.nodes[index].connected.insert(with) {
             let (now, other) = (Now { mono: self.now, wall_ms: 0 }, self.nodes[with].id);
-            let outputs = self.nodes[at].core.on_connected(now, other, RTT);
-            self.apply_outputs(at, outputs);
+            let outputs = self.nodes[index].core.on_connected(now, other, RTT);
+            self.apply_outputs(index, outputs);
         }
     }
 
@@ -288,16 +291,17 @@ impl SwimSim {
         self.ring.index_of(node).expect("a node speaks only of members")
     }
 
-    fn apply_outputs(&mut self, at: usize, outputs: Outputs) {
+    fn apply_outputs(&mut self, index: usize, outputs: Outputs) {
         for LivenessEvent { node, from, to, .. } in outputs.notify {
             let counts = |state: State| usize::from(state.is_active());
-            self.nodes[at].alive = self.nodes[at].alive + counts(to) - counts(from);
+            self.nodes[index].alive_count =
+                self.nodes[index].alive_count + counts(to) - counts(from);
             if counts(to) != counts(from) {
-                self.changed = self.now;
+                self.last_change_time = self.now;
             }
             if to == State::Down {
                 let other = &self.nodes[self.index_of(&node)];
-                self.false_downs += u64::from(other.up && other.side == self.nodes[at].side);
+                self.false_downs += u64::from(other.up && other.side == self.nodes[index].side);
             }
         }
         let plain = outputs.send.into_iter().map(|sent| (sent, false));
@@ -305,14 +309,14 @@ impl SwimSim {
             self.sent.datagrams += 1;
             self.sent.bytes += datagram.len() as u64;
             let to = self.index_of(&to);
-            self.transmit(at, to, Event::Arrival { to, from: at, datagram, is_heartbeat });
+            self.transmit(index, to, Event::Arrival { to, from: index, datagram, is_heartbeat });
         }
-        let node = &mut self.nodes[at];
+        let node = &mut self.nodes[index];
         let next = node.core.next_deadline().map(|deadline| deadline.max(self.now));
         if next != node.timer {
             node.timer = next;
             if let Some(deadline) = next {
-                self.enqueue(deadline, Event::Timer(at));
+                self.enqueue(deadline, Event::Timer(index));
             }
         }
     }

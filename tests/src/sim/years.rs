@@ -44,7 +44,7 @@ pub struct LongTermSim {
     time_ms: u64,
     /// Number of hosts ever created.
     hosts_created: u64,
-    largest: usize,
+    largest_change_bytes: usize,
 }
 
 /// State sizes at one moment, each the maximum over all online hosts.
@@ -66,35 +66,44 @@ pub struct StateSizes {
 }
 
 /// Returns the key of the `number`th host.
-fn key(number: u64) -> Keypair {
+fn host_key(number: u64) -> Keypair {
     let mut seed = [7; 32];
     seed[..8].copy_from_slice(&number.to_be_bytes());
     Keypair::from_seed(seed)
 }
 
-fn datacenter() -> DataCenterId {
-    DataCenterId::founded(&key(1).node_id(), FOUNDED_MS)
+fn datacenter_id() -> DataCenterId {
+    DataCenterId::founded(&host_key(1).node_id(), FOUNDED_MS)
 }
 
 impl LongTermSim {
     /// Creates a cluster of `members` members.
     pub fn new(members: usize, seed: u64) -> Self {
         let (dice, time_ms) = (SimRng::new(seed), FOUNDED_MS);
-        let mut years =
-            Self { hosts: Vec::new(), rng: dice, time_ms, hosts_created: 0, largest: 0 };
+        let mut years = Self {
+            hosts: Vec::new(),
+            rng: dice,
+            time_ms,
+            hosts_created: 0,
+            largest_change_bytes: 0,
+        };
         let founder = years.new_host();
         let id = founder.key.node_id();
         years.hosts.push(founder);
-        years.write(0, roster::datacenter_path(), Roster::create_cluster_edit("Home Lab", time_ms));
-        years.admit(id);
+        years.write_and_replicate(
+            0,
+            roster::datacenter_path(),
+            Roster::create_cluster_edit("Home Lab", time_ms),
+        );
+        years.admit_node(id);
         (1..members).for_each(|_| years.add_member());
         years
     }
 
     fn new_host(&mut self) -> Host {
         self.hosts_created += 1;
-        let key = key(self.hosts_created);
-        let replica = Replica::new(datacenter(), key.clone(), Limits::default());
+        let key = host_key(self.hosts_created);
+        let replica = Replica::new(datacenter_id(), key.clone(), Limits::default());
         Host { key, disk: Disk::default(), replica, is_offline: false }
     }
 
@@ -102,21 +111,21 @@ impl LongTermSim {
         Now { mono: Duration::from_millis(self.time_ms), wall_ms: self.time_ms }
     }
 
-    fn admit(&mut self, id: NodeId) {
+    fn admit_node(&mut self, id: NodeId) {
         let name = format!("pve-{}", self.hosts_created).parse().expect("a name");
         let address = SocketAddr::from((Ipv4Addr::new(192, 0, 2, 1), 4747));
         let roster = Roster::of(&self.hosts[0].replica);
         let edit = roster.admission(&id, &name, &[address.into()], None, self.time_ms);
-        self.write(0, roster::member_path(&id), edit);
+        self.write_and_replicate(0, roster::member_path(&id), edit);
     }
 
     /// Admits a new host.
     pub fn add_member(&mut self) {
         let newcomer = self.new_host();
-        self.admit(newcomer.key.node_id());
+        self.admit_node(newcomer.key.node_id());
         self.hosts.push(newcomer);
         let last = self.hosts.len() - 1;
-        self.catch_up(last);
+        self.sync_host(last);
     }
 
     /// Removes a host permanently.
@@ -124,7 +133,7 @@ impl LongTermSim {
         let gone = self.hosts.remove(host).key.node_id();
         let by = self.hosts[0].key.node_id();
         let edit = Roster::of(&self.hosts[0].replica).removal(by, self.time_ms);
-        self.write(0, roster::member_path(&gone), edit);
+        self.write_and_replicate(0, roster::member_path(&gone), edit);
     }
 
     /// Takes a host offline.
@@ -135,18 +144,18 @@ impl LongTermSim {
     /// Brings a host back online and syncs it.
     pub fn bring_online(&mut self, host: usize) {
         self.hosts[host].is_offline = false;
-        self.restart(host);
-        self.catch_up(host);
+        self.restart_agent(host);
+        self.sync_host(host);
     }
 
     /// Restarts a host's agent.
-    pub fn restart(&mut self, host: usize) {
+    pub fn restart_agent(&mut self, host: usize) {
         let (now, Host { key, disk, replica, .. }) = (self.now(), &mut self.hosts[host]);
-        *replica = disk.load(datacenter(), key.clone(), Limits::default(), now);
+        *replica = disk.load_replica(datacenter_id(), key.clone(), Limits::default(), now);
     }
 
     /// Makes a random write on a host.
-    pub fn write_setting(&mut self, host: usize) {
+    pub fn write_random_setting(&mut self, host: usize) {
         let path = format!("storage/nas{}", self.rng.below(DOCUMENTS));
         let path: Path = path.parse().expect("a path");
         let is_gone = self.hosts[host].replica.document(&path).is_none_or(|d| !d.exists());
@@ -158,37 +167,41 @@ impl LongTermSim {
                 Edit { set, ..Edit::default() }
             }
         };
-        self.write(host, path, edit);
+        self.write_and_replicate(host, path, edit);
     }
 
     /// Writes one field of one document on a host.
     pub fn write_field(&mut self, host: usize, value: u64) {
         let set = [("server".parse().expect("a field"), json!(value))].into();
-        self.write(host, "storage/nas".parse().expect("a path"), Edit { set, ..Edit::default() });
+        self.write_and_replicate(
+            host,
+            "storage/nas".parse().expect("a path"),
+            Edit { set, ..Edit::default() },
+        );
     }
 
-    fn write(&mut self, host: usize, path: Path, edit: Edit) {
+    fn write_and_replicate(&mut self, host: usize, path: Path, edit: Edit) {
         let (now, incarnation) = (self.now(), self.rng.next_u64());
         let actor = Actor { who: "root".into(), via: "simulation".into() };
         let written = self.hosts[host].replica.write(&path, edit, actor, incarnation, now);
         let (written, outputs) = written.expect("the write is in bounds");
-        self.hosts[host].commit(&outputs);
+        self.hosts[host].commit_outputs(&outputs);
         let Some(change) = written.change else { return };
-        self.largest = self.largest.max(change.bytes().len());
+        self.largest_change_bytes = self.largest_change_bytes.max(change.bytes().len());
         for other in self.hosts.iter_mut().filter(|host| !host.is_offline) {
-            other.receive(change.clone(), now);
+            other.receive_change(change.clone(), now);
         }
     }
 
     /// Syncs `host` with the first online host, in both directions.
-    fn catch_up(&mut self, host: usize) {
+    fn sync_host(&mut self, host: usize) {
         let now = self.now();
         let from = self.hosts.iter().position(|h| !h.is_offline).filter(|from| *from != host);
         let from = from.expect("another host is there");
         let cuts = self.hosts[from].replica.stored_gc_watermark().recent_rounds().to_vec();
         for cut in cuts {
             if let Some(outputs) = self.hosts[host].replica.apply_gc(&cut) {
-                self.hosts[host].commit(&outputs);
+                self.hosts[host].commit_outputs(&outputs);
             }
         }
         if self.hosts[host].replica.gc_watermark().version()
@@ -196,15 +209,15 @@ impl LongTermSim {
         {
             let holdings: ReplicaSnapshot = self.hosts[from].replica.snapshot();
             let returned = self.hosts[host].replica.resync_from(holdings, now);
-            self.hosts[host].disk.apply(&returned.commit.ops);
+            self.hosts[host].disk.apply_commit(&returned.commit.ops);
             self.hosts[host].replica = returned.replica;
         }
         for (to, from) in [(host, from), (from, host)] {
             let lacks = self.hosts[to].replica.durable_vector().clone();
             let (changes, seen) = self.hosts[from].replica.delta(&lacks);
-            changes.into_iter().for_each(|change| self.hosts[to].receive(change, now));
+            changes.into_iter().for_each(|change| self.hosts[to].receive_change(change, now));
             let outputs = self.hosts[to].replica.absorb(&seen);
-            self.hosts[to].commit(&outputs);
+            self.hosts[to].commit_outputs(&outputs);
         }
     }
 
@@ -231,7 +244,7 @@ impl LongTermSim {
                     let agreed = GcCertificate { cut, consents: ids.zip(consents).collect() };
                     for host in &mut self.hosts {
                         let outputs = host.replica.apply_gc(&agreed).expect("all have agreed");
-                        host.commit(&outputs);
+                        host.commit_outputs(&outputs);
                     }
                     return Some((agreed.cut.closes.len(), agreed.cut.forgets.len()));
                 }
@@ -245,7 +258,7 @@ impl LongTermSim {
     pub fn run_day(&mut self, writes: usize) {
         for host in 0..self.hosts.len() {
             if !self.hosts[host].is_offline && self.rng.below(7) == 0 {
-                self.restart(host);
+                self.restart_agent(host);
             }
         }
         for _ in 0..writes {
@@ -253,7 +266,7 @@ impl LongTermSim {
             let here: Vec<usize> =
                 (0..self.hosts.len()).filter(|host| !self.hosts[*host].is_offline).collect();
             let host = *self.rng.pick(&here).expect("somebody is there");
-            self.write_setting(host);
+            self.write_random_setting(host);
         }
     }
 
@@ -277,7 +290,7 @@ impl LongTermSim {
     }
 
     /// Returns the number of members.
-    pub fn members(&self) -> usize {
+    pub fn member_count(&self) -> usize {
         self.hosts.len()
     }
 
@@ -295,7 +308,7 @@ impl LongTermSim {
             writers: most(&|host| host.replica.durable_vector().len()),
             closed: most(&|host| host.replica.gc_watermark().closed_count()),
             bytes: most(&|host| host.replica.bytes()),
-            journal: most(&|host| host.disk.bytes()),
+            journal: most(&|host| host.disk.size_bytes()),
             session: most(&|host| {
                 let (vector, floor) = (
                     host.replica.durable_vector().clone(),
@@ -310,20 +323,20 @@ impl LongTermSim {
                 .encode()
                 .len()
             }),
-            largest_change: std::mem::take(&mut self.largest),
+            largest_change: std::mem::take(&mut self.largest_change_bytes),
         }
     }
 }
 
 impl Host {
-    fn commit(&mut self, outputs: &Outputs) {
-        self.disk.apply(&outputs.commit.ops);
+    fn commit_outputs(&mut self, outputs: &Outputs) {
+        self.disk.apply_commit(&outputs.commit.ops);
         self.replica.committed(&outputs.commit);
     }
 
-    fn receive(&mut self, change: SignedChange, now: Now) {
+    fn receive_change(&mut self, change: SignedChange, now: Now) {
         let outputs = self.replica.merge(change, false, now);
         assert!(!outputs.untaken, "nothing is left out of a change that somebody lacks");
-        self.commit(&outputs);
+        self.commit_outputs(&outputs);
     }
 }

@@ -56,7 +56,7 @@ impl SimulatedDisk {
     /// Commits that only resolve an equivocation (two different changes with the same ID) are not
     /// counted. They can legitimately happen in an idle cluster, because the digests do not differ
     /// if both changes are superseded.
-    pub(crate) fn commits(&self) -> u64 {
+    pub(crate) fn commit_count(&self) -> u64 {
         self.commits.load(Ordering::Relaxed) - self.equivocation_commits.load(Ordering::Relaxed)
     }
 
@@ -72,7 +72,7 @@ impl SimulatedDisk {
 
     /// Returns a copy of the current contents.
     pub(crate) fn snapshot(&self) -> MemoryDisk {
-        self.memory().snapshot()
+        self.memory_disk().snapshot()
     }
 
     /// Restores a snapshot.
@@ -87,17 +87,17 @@ impl SimulatedDisk {
 
     /// Loads the stored state.
     pub(crate) fn stored_state(&self) -> RecoveredState {
-        self.memory().load().expect("memory can be read")
+        self.memory_disk().load().expect("memory can be read")
     }
 
-    fn memory(&self) -> MemoryDisk {
+    fn memory_disk(&self) -> MemoryDisk {
         self.memory.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
 impl Disk for SimulatedDisk {
     fn load(&mut self) -> Result<RecoveredState, StoreError> {
-        self.memory().load()
+        self.memory_disk().load()
     }
 
     fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
@@ -124,29 +124,29 @@ impl Disk for SimulatedDisk {
             Some(AgentSimBug::AcknowledgesBeforeCommit) => {
                 let mut owed = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner);
                 let before = std::mem::replace(&mut *owed, writes.to_vec());
-                self.memory().commit(&before)
+                self.memory_disk().commit(&before)
             }
-            _ => self.memory().commit(writes),
+            _ => self.memory_disk().commit(writes),
         }
     }
 
     fn check(&mut self) -> Result<Report, StoreError> {
-        self.memory().check()
+        self.memory_disk().check()
     }
 
     fn copy_to(&mut self, path: &Path) -> Result<Damage, StoreError> {
-        self.memory().copy_to(path)
+        self.memory_disk().copy_to(path)
     }
 
     fn tidy(&mut self) -> Result<(), StoreError> {
-        self.memory().tidy()
+        self.memory_disk().tidy()
     }
 
     fn compact(&mut self) -> Result<(), StoreError> {
-        self.memory().compact()
+        self.memory_disk().compact()
     }
 
     fn size_bytes(&self) -> u64 {
-        self.memory().size_bytes()
+        self.memory_disk().size_bytes()
     }
 }

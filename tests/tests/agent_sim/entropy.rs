@@ -58,13 +58,13 @@ fn fill_if_seeded(buffer: &mut [u8]) -> bool {
 /// Returns the address of libc's own definition of `symbol`, which this binary overrides, and
 /// caches it in the given atomic. It uses no lock, because locks wait through `syscall`, which is
 /// itself overridden.
-fn next_symbol(symbol: &CStr, found: &AtomicUsize) -> usize {
-    match found.load(Ordering::Relaxed) {
+fn libc_symbol_address(symbol: &CStr, cache: &AtomicUsize) -> usize {
+    match cache.load(Ordering::Relaxed) {
         0 => {
             // SAFETY: the name is NUL-terminated, and `RTLD_NEXT` is a valid handle.
             let next = unsafe { dlsym(RTLD_NEXT, symbol.as_ptr()) as usize };
             assert_ne!(next, 0, "libc has this function");
-            found.store(next, Ordering::Relaxed);
+            cache.store(next, Ordering::Relaxed);
             next
         }
         next => next,
@@ -85,7 +85,7 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, len: usize, flags: c_uint) -
             return len as isize;
         }
     }
-    let next = next_symbol(c"getrandom", &NEXT);
+    let next = libc_symbol_address(c"getrandom", &NEXT);
     // SAFETY: libc's `getrandom` has this signature, and the arguments are passed on unchanged.
     unsafe { transmute::<usize, Getrandom>(next)(buffer, len, flags) }
 }
@@ -113,7 +113,7 @@ unsafe extern "C" fn syscall(
             return b;
         }
     }
-    let next = next_symbol(c"syscall", &NEXT);
+    let next = libc_symbol_address(c"syscall", &NEXT);
     // SAFETY: libc's `syscall` takes a number and up to six word-sized arguments.
     unsafe { transmute::<usize, Syscall>(next)(number, a, b, c, d, e, f) }
 }

@@ -35,7 +35,7 @@ use tokio::sync::mpsc;
 use crate::disk::SimulatedDisk;
 use crate::hostile::Attack;
 use crate::injected_bugs::AgentSimBug;
-use crate::wire::{SimMedium, bind};
+use crate::wire::{SimMedium, socket_binder};
 
 /// Mesh port of every host.
 const PORT: u16 = 4747;
@@ -115,22 +115,25 @@ pub(crate) struct SimSettingsView {
 
 impl SimSettingsView {
     /// Describes the first difference from another member's view.
-    pub(crate) fn difference(&self, other: &Self) -> String {
-        fn first<T: PartialEq + std::fmt::Debug>(ours: &[T], theirs: &[T]) -> Option<String> {
+    pub(crate) fn describe_difference(&self, other: &Self) -> String {
+        fn first_missing_item<T: PartialEq + std::fmt::Debug>(
+            ours: &[T],
+            theirs: &[T],
+        ) -> Option<String> {
             let differs = |thing: &&T| !theirs.contains(thing);
             let thing = ours.iter().find(differs)?;
             Some(format!("{thing:?}"))
         }
         let (a, b) = (self, other);
-        first(&a.documents, &b.documents)
-            .or_else(|| first(&b.documents, &a.documents))
-            .or_else(|| first(&a.conflicts, &b.conflicts))
-            .or_else(|| first(&b.conflicts, &a.conflicts))
+        first_missing_item(&a.documents, &b.documents)
+            .or_else(|| first_missing_item(&b.documents, &a.documents))
+            .or_else(|| first_missing_item(&a.conflicts, &b.conflicts))
+            .or_else(|| first_missing_item(&b.conflicts, &a.conflicts))
             .or_else(|| {
                 let of = |view: &Self| {
                     view.histories.clone().into_iter().flat_map(|(_, h)| h).collect::<Vec<_>>()
                 };
-                first(&of(a), &of(b)).or_else(|| first(&of(b), &of(a)))
+                first_missing_item(&of(a), &of(b)).or_else(|| first_missing_item(&of(b), &of(a)))
             })
             .unwrap_or_else(|| "their order".to_owned())
     }
@@ -148,7 +151,7 @@ struct HostMailbox {
     commands: Option<mpsc::UnboundedSender<NumberedCommand>>,
     replies: Vec<NumberedReply>,
     node: Weak<Node>,
-    boots: u64,
+    start_count: u64,
     exit_error: Option<String>,
 }
 
@@ -212,8 +215,8 @@ impl Host {
     }
 
     /// Sends a command to the agent. Returns `false` if no agent is running.
-    pub(crate) fn send_command(&self, order: NumberedCommand) -> bool {
-        self.mailbox().commands.as_ref().is_some_and(|orders| orders.send(order).is_ok())
+    pub(crate) fn send_command(&self, command: NumberedCommand) -> bool {
+        self.mailbox().commands.as_ref().is_some_and(|orders| orders.send(command).is_ok())
     }
 
     /// Takes the responses received since the last call.
@@ -232,7 +235,7 @@ impl Host {
     }
 
     /// Drops the handles to the previous agent.
-    pub(crate) fn clear(&self) {
+    pub(crate) fn clear_agent_handles(&self) {
         let mut mailbox = self.mailbox();
         mailbox.commands = None;
         mailbox.node = Weak::new();
@@ -244,19 +247,19 @@ impl Host {
 
     /// Runs an agent until it is stopped or fails.
     pub(crate) async fn run_agent(self: Arc<Self>) -> turmoil::Result {
-        if let Err(error) = self.clone().serve().await {
+        if let Err(error) = self.clone().serve_commands().await {
             self.mailbox().exit_error = Some(error.to_string());
         }
         Ok(())
     }
 
-    async fn serve(self: Arc<Self>) -> turmoil::Result {
-        let (orders, mut order) = mpsc::unbounded_channel();
+    async fn serve_commands(self: Arc<Self>) -> turmoil::Result {
+        let (orders, mut command_rx) = mpsc::unbounded_channel();
         let boots = {
             let mut mailbox = self.mailbox();
             mailbox.commands = Some(orders);
-            mailbox.boots += 1;
-            mailbox.boots
+            mailbox.start_count += 1;
+            mailbox.start_count
         };
         let mut disk = self.disk.clone();
         let image = disk.load()?;
@@ -266,7 +269,7 @@ impl Host {
             let slow = if rng.chance(10) { 10 } else { 1 };
             Duration::from_millis(rng.below(DISK_MS_MAX) * slow)
         }));
-        let bind = bind(&self.network);
+        let bind = socket_binder(&self.network);
         let underlay = bind((Ipv4Addr::UNSPECIFIED, PORT).into())?;
         let clock = Clock::start_at(self.wall_ms());
         let place = SocketAddr::from((self.ip(), PORT)).to_string().parse()?;
@@ -310,7 +313,7 @@ impl Host {
             tokio::select! {
                 biased;
                 Some(cause) = breaks.recv() => return Err(cause.to_string().into()),
-                Some((number, command)) = order.recv() => {
+                Some((number, command)) = command_rx.recv() => {
                     if matches!(command, SimCommand::Stop) {
                         node.stop().await;
                         self.mailbox().replies.push((number, Ok(SimReply::Done)));
@@ -325,7 +328,7 @@ impl Host {
                                 }
                                 Ok(SimReply::Done)
                             }
-                            command => execute(&agent, command).await,
+                            command => execute_command(&agent, command).await,
                         };
                         host.mailbox().replies.push((number, answer));
                     });
@@ -342,7 +345,7 @@ impl Host {
 }
 
 /// Executes an operator command as root.
-async fn execute(agent: &Agent, command: SimCommand) -> ApiResult<SimReply> {
+async fn execute_command(agent: &Agent, command: SimCommand) -> ApiResult<SimReply> {
     let root = Process { uid: 0, gid: 0, user: None, groups: Vec::new(), session: None };
     let root = Caller::Process(root);
     let root = &root;

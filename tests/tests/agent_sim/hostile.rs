@@ -122,7 +122,8 @@ impl Attack {
                     cut: proposal_closing_all(&writers, &watermark),
                     consents: vec![],
                 });
-                let mut frames = vec![SyncFrame::Cuts(Vec::new()), have_frame(made_up.version())];
+                let mut frames =
+                    vec![SyncFrame::Cuts(Vec::new()), empty_summary_frame(made_up.version())];
                 frames.extend(watermark_fragments(&made_up).into_iter().map(SyncFrame::Floor));
                 frames.push(SyncFrame::Done(ProvenVector::default()));
                 self.send_frames(membership, peer, made_up.version(), &frames).await;
@@ -154,7 +155,7 @@ impl Attack {
     ) {
         let session = async {
             let (mut send, mut recv) = membership.mesh.open(peer, StreamKind::Sync).await.ok()?;
-            for frame in [&have_frame(watermark)].into_iter().chain(frames) {
+            for frame in [&empty_summary_frame(watermark)].into_iter().chain(frames) {
                 write_frame(&mut send, &frame.encode(), FRAME_BYTES_MAX).await.ok()?;
             }
             while read_frame(&mut recv, FRAME_BYTES_MAX).await.ok()?.is_some() {}
@@ -164,7 +165,7 @@ impl Attack {
     }
 }
 
-fn have_frame(watermark: GcVersion) -> SyncFrame {
+fn empty_summary_frame(watermark: GcVersion) -> SyncFrame {
     SyncFrame::Have(SyncSummary {
         vector: VersionVector::default(),
         floor: watermark,

@@ -28,7 +28,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use self::injected_bugs::AgentSimBug;
-use self::scenario::{AgentSimulation, Outcome, is_sparse};
+use self::scenario::{AgentSimulation, Outcome, is_sparse_mode};
 
 /// Number of runs in the default test tier.
 const SEEDS: u64 = 4;
@@ -79,9 +79,13 @@ fn invariants_hold_in_every_scenario() {
         return run_in_process(seed);
     }
     if let Some(seed) = env_number("PEERAGE_SEED") {
-        let ran = ChildRunReport::of(seed, None);
-        io::stdout().write_all(ran.text.as_bytes()).expect("standard output takes the log");
-        assert!(ran.broken.is_none(), "seed {seed}: {}", ran.broken.unwrap_or_default());
+        let report = ChildRunReport::run_child(seed, None);
+        io::stdout().write_all(report.text.as_bytes()).expect("standard output takes the log");
+        assert!(
+            report.violation.is_none(),
+            "seed {seed}: {}",
+            report.violation.unwrap_or_default()
+        );
         return;
     }
     let seconds = env_number("PEERAGE_SECONDS").map(Duration::from_secs);
@@ -102,15 +106,15 @@ fn run_seeds(seeds: u64, seconds: Option<Duration>) {
             if over {
                 return sums;
             }
-            let ran = ChildRunReport::of(seed, None);
-            if let Some(broken) = &ran.broken {
+            let report = ChildRunReport::run_child(seed, None);
+            if let Some(broken) = &report.violation {
                 panic!(
                     "seed {seed}: {broken}\n{}\nreplay: PEERAGE_SEED={seed} cargo test \
                      --test agent_sim every_scenario",
-                    ran.tail(LINES_SHOWN)
+                    report.tail(LINES_SHOWN)
                 );
             }
-            sums.add(&ran);
+            sums.add_run(&report);
         }
     };
     let sums = thread::scope(|scope| {
@@ -118,17 +122,24 @@ fn run_seeds(seeds: u64, seconds: Option<Duration>) {
         threads.into_iter().map(|t| t.join().unwrap_or_else(|e| std::panic::resume_unwind(e))).fold(
             RunTotals::default(),
             |mut all, sums| {
-                all.worlds += sums.worlds;
+                all.runs += sums.runs;
                 all.packets += sums.packets;
-                all.lasted_ms += sums.lasted_ms;
+                all.duration_ms += sums.duration_ms;
                 all.acknowledged += sums.acknowledged;
-                all.rest_ms_max = all.rest_ms_max.max(sums.rest_ms_max);
+                all.convergence_ms_max = all.convergence_ms_max.max(sums.convergence_ms_max);
                 all.faults.extend(sums.faults);
                 all
             },
         )
     });
-    let RunTotals { worlds, packets, lasted_ms, rest_ms_max, acknowledged, faults } = sums;
+    let RunTotals {
+        runs: worlds,
+        packets,
+        duration_ms: lasted_ms,
+        convergence_ms_max: rest_ms_max,
+        acknowledged,
+        faults,
+    } = sums;
     // Write directly, because the test harness captures `println!` in passing tests.
     let took = started.elapsed().as_secs();
     let line = format!(
@@ -140,13 +151,13 @@ fn run_seeds(seeds: u64, seconds: Option<Duration>) {
     io::stdout().write_all(line.as_bytes()).expect("standard output takes a line");
     assert!(acknowledged > worlds * 5, "the worlds are too quiet to show anything");
     let missing = FAULT_PATTERNS.iter().find(|fault| !faults.contains(*fault));
-    let enough = if is_sparse() { SPARSE_RUNS_FOR_ALL_FAULTS } else { RUNS_FOR_ALL_FAULTS };
+    let enough = if is_sparse_mode() { SPARSE_RUNS_FOR_ALL_FAULTS } else { RUNS_FOR_ALL_FAULTS };
     assert!(worlds < enough || missing.is_none(), "in no world {missing:?}");
 }
 
 #[test]
 fn simulation_is_deterministic() {
-    let [first, second, other] = [1, 1, 2].map(|seed| ChildRunReport::of(seed, None));
+    let [first, second, other] = [1, 1, 2].map(|seed| ChildRunReport::run_child(seed, None));
     assert!(first.packets > 1_000, "the world is too quiet to show anything");
     assert_eq!((first.digest, first.text), (second.digest, second.text));
     assert_ne!(first.digest, other.digest);
@@ -162,7 +173,7 @@ fn every_injected_bug_violates_its_invariant() {
         (AgentSimBug::WritesWhileIdle, &["Quiet"]),
     ] {
         let broken = (0..SEEDS_PER_INJECTED_BUG)
-            .find_map(|seed| Some((seed, ChildRunReport::of(seed, Some(bug)).broken?)));
+            .find_map(|seed| Some((seed, ChildRunReport::run_child(seed, Some(bug)).violation?)));
         let (seed, broken) = broken.unwrap_or_else(|| panic!("{bug:?} is not caught"));
         println!("{bug:?}: seed {seed}: {broken}");
         let named = invariants.iter().any(|invariant| broken.starts_with(invariant));
@@ -175,7 +186,7 @@ fn run_in_process(seed: u64) {
     let bug = env::var(BUG_VAR).ok().and_then(|name| AgentSimBug::from_name(&name));
     panics::install_hook();
     let backups = tempfile::tempdir().expect("a temporary directory can be created");
-    let ran = thread::scope(|scope| {
+    let report = thread::scope(|scope| {
         let world = scope.spawn(|| {
             entropy::seed_this_thread(seed);
             let _logging = env::var_os(LOG_VAR).map(|_| {
@@ -186,12 +197,19 @@ fn run_in_process(seed: u64) {
                     .finish();
                 tracing::subscriber::set_default(subscriber)
             });
-            AgentSimulation::run(seed, bug, backups.path())
+            AgentSimulation::run_with_seed(seed, bug, backups.path())
         });
         world.join()
     });
-    let Outcome { log, digest, packets, lasted_ms, rest_ms, acknowledged, broken } =
-        ran.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    let Outcome {
+        log,
+        digest,
+        packets,
+        duration_ms: lasted_ms,
+        convergence_ms: rest_ms,
+        acknowledged,
+        violation: broken,
+    } = report.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     let mut text = log.tail(usize::MAX);
     let _ = write!(
         text,
@@ -209,15 +227,15 @@ struct ChildRunReport {
     text: String,
     digest: u64,
     packets: u64,
-    lasted_ms: u64,
-    rest_ms: u64,
+    duration_ms: u64,
+    convergence_ms: u64,
     acknowledged: u64,
-    broken: Option<String>,
+    violation: Option<String>,
 }
 
 impl ChildRunReport {
     /// Runs the simulation for `seed` in a child process.
-    fn of(seed: u64, bug: Option<AgentSimBug>) -> Self {
+    fn run_child(seed: u64, bug: Option<AgentSimBug>) -> Self {
         let mut command = Command::new(env::current_exe().expect("this binary has a path"));
         command
             .args(["--exact", "--nocapture", "--test-threads=1", CHILD_TEST])
@@ -242,10 +260,10 @@ impl ChildRunReport {
         Self {
             digest: number("digest"),
             packets: number("packets"),
-            lasted_ms: number("lasted"),
-            rest_ms: number("rest"),
+            duration_ms: number("lasted"),
+            convergence_ms: number("rest"),
             acknowledged: number("acknowledged"),
-            broken: text.lines().find_map(|line| Some(line.strip_prefix("broken ")?.to_owned())),
+            violation: text.lines().find_map(|line| Some(line.strip_prefix("broken ")?.to_owned())),
             text: match env::var_os(LOG_VAR) {
                 Some(_) => text.to_string(),
                 None => events.collect::<Vec<_>>().join("\n") + "\n",
@@ -263,22 +281,22 @@ impl ChildRunReport {
 /// Statistics summed over several runs.
 #[derive(Default)]
 struct RunTotals {
-    worlds: u64,
+    runs: u64,
     packets: u64,
-    lasted_ms: u64,
-    rest_ms_max: u64,
+    duration_ms: u64,
+    convergence_ms_max: u64,
     acknowledged: u64,
     faults: BTreeSet<&'static str>,
 }
 
 impl RunTotals {
-    fn add(&mut self, ran: &ChildRunReport) {
-        self.worlds += 1;
-        self.packets += ran.packets;
-        self.lasted_ms += ran.lasted_ms;
-        self.rest_ms_max = self.rest_ms_max.max(ran.rest_ms);
-        self.acknowledged += ran.acknowledged;
-        self.faults.extend(FAULT_PATTERNS.iter().filter(|fault| ran.text.contains(*fault)));
+    fn add_run(&mut self, report: &ChildRunReport) {
+        self.runs += 1;
+        self.packets += report.packets;
+        self.duration_ms += report.duration_ms;
+        self.convergence_ms_max = self.convergence_ms_max.max(report.convergence_ms);
+        self.acknowledged += report.acknowledged;
+        self.faults.extend(FAULT_PATTERNS.iter().filter(|fault| report.text.contains(*fault)));
     }
 }
 

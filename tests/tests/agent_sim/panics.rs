@@ -15,6 +15,6 @@ pub(crate) fn install_hook() {
 }
 
 /// Returns the first recorded panic.
-pub(crate) fn first() -> Option<String> {
+pub(crate) fn first_panic() -> Option<String> {
     PANICS.lock().unwrap_or_else(PoisonError::into_inner).first().cloned()
 }

@@ -102,7 +102,7 @@ impl SimMedium {
 }
 
 /// Returns a function that binds a socket on the simulated host that calls it.
-pub(crate) fn bind(medium: &Arc<SimMedium>) -> Bind {
+pub(crate) fn socket_binder(medium: &Arc<SimMedium>) -> Bind {
     let medium = medium.clone();
     Arc::new(move |address| {
         let socket = Arc::new(SimUdpSocket::bind(address, medium.clone())?);
@@ -122,7 +122,7 @@ pub(crate) fn bind(medium: &Arc<SimMedium>) -> Bind {
 /// Adapts a simulated UDP socket to quinn's [`AsyncUdpSocket`].
 struct SimUdpSocket {
     socket: Arc<UdpSocket>,
-    arrived: Arc<Mutex<SimReceiveQueue>>,
+    receive_queue: Arc<Mutex<SimReceiveQueue>>,
     receive_task: AbortHandle,
     medium: Arc<SimMedium>,
 }
@@ -141,29 +141,30 @@ impl SimUdpSocket {
             return Err(io::Error::other("the simulated network does not bind at once"));
         };
         let socket = Arc::new(socket?);
-        let arrived = Arc::<Mutex<SimReceiveQueue>>::default();
-        let pump = tokio::spawn(receive(socket.clone(), arrived.clone())).abort_handle();
-        Ok(Self { socket, arrived, receive_task: pump, medium })
+        let receive_queue = Arc::<Mutex<SimReceiveQueue>>::default();
+        let pump =
+            tokio::spawn(run_receive_loop(socket.clone(), receive_queue.clone())).abort_handle();
+        Ok(Self { socket, receive_queue, receive_task: pump, medium })
     }
 }
 
-async fn receive(socket: Arc<UdpSocket>, arrived: Arc<Mutex<SimReceiveQueue>>) {
+async fn run_receive_loop(socket: Arc<UdpSocket>, receive_queue: Arc<Mutex<SimReceiveQueue>>) {
     let mut buffer = vec![0; PACKET_BYTES_MAX];
     while let Ok((len, from)) = socket.recv_from(&mut buffer).await {
-        let mut arrived = lock(&arrived);
-        if arrived.packets.len() < RECEIVE_QUEUE_MAX {
-            arrived.packets.push_back((buffer[..len].to_vec(), from));
+        let mut receive_queue = lock_queue(&receive_queue);
+        if receive_queue.packets.len() < RECEIVE_QUEUE_MAX {
+            receive_queue.packets.push_back((buffer[..len].to_vec(), from));
         }
-        let reader = arrived.reader.take();
-        drop(arrived);
+        let reader = receive_queue.reader.take();
+        drop(receive_queue);
         if let Some(reader) = reader {
             reader.wake();
         }
     }
 }
 
-fn lock(arrived: &Mutex<SimReceiveQueue>) -> MutexGuard<'_, SimReceiveQueue> {
-    arrived.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_queue(receive_queue: &Mutex<SimReceiveQueue>) -> MutexGuard<'_, SimReceiveQueue> {
+    receive_queue.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Drop for SimUdpSocket {
@@ -199,17 +200,17 @@ impl AsyncUdpSocket for SimUdpSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut arrived = lock(&self.arrived);
+        let mut receive_queue = lock_queue(&self.receive_queue);
         let mut count = 0;
         for (buffer, meta) in buffers.iter_mut().zip(meta) {
-            let Some((packet, addr)) = arrived.packets.pop_front() else { break };
+            let Some((packet, addr)) = receive_queue.packets.pop_front() else { break };
             let len = packet.len().min(buffer.len());
             buffer[..len].copy_from_slice(&packet[..len]);
             *meta = RecvMeta { addr, len, stride: len, ecn: None, dst_ip: None };
             count += 1;
         }
         if count == 0 {
-            arrived.reader = Some(cx.waker().clone());
+            receive_queue.reader = Some(cx.waker().clone());
             return Poll::Pending;
         }
         Poll::Ready(Ok(count))

@@ -19,14 +19,14 @@ const REFUSED: i32 = 4;
 #[test]
 fn backup_is_made_online_and_read_offline() {
     let fleet = Fleet::create(2);
-    fleet[0].set("storages/nas1", json!({"server": "10.0.0.1"}));
-    fleet[0].set("storages/nas1", json!({"server": "10.0.0.9"}));
-    fleet[1].set("dns", json!({"zone": "lab"}));
+    fleet[0].set_fields("storages/nas1", json!({"server": "10.0.0.1"}));
+    fleet[0].set_fields("storages/nas1", json!({"server": "10.0.0.9"}));
+    fleet[1].set_fields("dns", json!({"zone": "lab"}));
     fleet.wait_converged();
-    fleet[0].cli(&["user", "add", "ada"]).assert_exit(0);
-    let file = fleet[0].file("lab.peerage");
+    fleet[0].run_cli(&["user", "add", "ada"]).assert_exit(0);
+    let file = fleet[0].temp_file_path("lab.peerage");
 
-    let report = backup(&fleet[0], &file, &["--json"]).assert_exit(0).json();
+    let report = run_backup(&fleet[0], &file, &["--json"]).assert_exit(0).json();
 
     assert_eq!(report["members"], json!(["pve-1", "pve-2"]), "{report}");
     assert_eq!((&report["documents"], &report["users"]), (&json!(2), &json!(["ada"])), "{report}");
@@ -40,9 +40,9 @@ fn backup_is_made_online_and_read_offline() {
     assert_event(&fleet[0], "made a backup of north");
 
     // These commands work without an agent.
-    let socket = fleet[0].file("nobody.sock");
+    let socket = fleet[0].temp_file_path("nobody.sock");
     let alone = |words: &[&str]| {
-        let mut command = peerage_tests::command::peerage();
+        let mut command = peerage_tests::command::peerage_command();
         command.arg("--socket").arg(&socket).args(words).arg("--in").arg(&file);
         ProcessOutput::run(&mut command, "").assert_exit(0)
     };
@@ -56,21 +56,23 @@ fn backup_is_made_online_and_read_offline() {
     assert_eq!(then.stdout, "10.0.0.1\n");
     assert_eq!(alone(&["settings", "list", "--json"]).json(), fleet[0].documents());
 
-    backup(&fleet[0], &file, &[])
+    run_backup(&fleet[0], &file, &[])
         .assert_exit(REFUSED)
-        .assert_stderr(&["already exists", "--force"]);
-    backup(&fleet[0], &file, &["--force"]).assert_exit(0).assert_stderr(&["and verified"]);
+        .assert_stderr_contains(&["already exists", "--force"]);
+    run_backup(&fleet[0], &file, &["--force"])
+        .assert_exit(0)
+        .assert_stderr_contains(&["and verified"]);
     assert_eq!(fs::read_dir(fleet[0].data().join("backup")).unwrap().count(), 0);
 }
 
 #[test]
 fn restore_creates_a_cluster_with_the_same_settings_and_users() {
     let fleet = Fleet::create(2);
-    fleet[0].set("storages/nas1", json!({"server": "10.0.0.9", "size": 3}));
-    fleet[0].set("storages/nas1", json!({"size": 4}));
+    fleet[0].set_fields("storages/nas1", json!({"server": "10.0.0.9", "size": 3}));
+    fleet[0].set_fields("storages/nas1", json!({"size": 4}));
     // More data than fits in one request.
     for name in ["a", "b", "c"] {
-        fleet[0].set(&format!("large/{name}"), json!({"text": "x".repeat(700_000)}));
+        fleet[0].set_fields(&format!("large/{name}"), json!({"text": "x".repeat(700_000)}));
     }
     for words in [
         "user add ada",
@@ -81,14 +83,14 @@ fn restore_creates_a_cluster_with_the_same_settings_and_users() {
         "token create ci --user ada",
     ] {
         let words: Vec<&str> = words.split(' ').collect();
-        fleet[0].cli(&words).assert_exit(0);
+        fleet[0].run_cli(&words).assert_exit(0);
     }
-    let file = fleet[0].file("lab.peerage");
-    backup(&fleet[0], &file, &["--with-identity"]).assert_exit(0);
+    let file = fleet[0].temp_file_path("lab.peerage");
+    run_backup(&fleet[0], &file, &["--with-identity"]).assert_exit(0);
     let (documents, old) = (fleet[0].documents(), fleet[0].status()["datacenter"].clone());
     let new = Agent::start("new-1");
-    let restore = |more: &[&str]| restore(&new, &file, more);
-    restore(&["--dry-run", "--name", "south"]).assert_exit(0).assert_stderr(&[
+    let restore = |extra_args: &[&str]| run_restore(&new, &file, extra_args);
+    restore(&["--dry-run", "--name", "south"]).assert_exit(0).assert_stderr_contains(&[
         "would create",
         "south",
         "pve-2",
@@ -106,12 +108,13 @@ fn restore_creates_a_cluster_with_the_same_settings_and_users() {
     assert_eq!(report["backup"]["tokens"], json!(["ci"]));
     let names: Vec<Value> = new.members().iter().map(|member| member["name"].clone()).collect();
     assert_eq!(names, ["new-1"], "no member is taken over");
-    new.cli(&["user", "can", "ada", "settings.modify", "/settings/storages/nas1"]).assert_exit(0);
+    new.run_cli(&["user", "can", "ada", "settings.modify", "/settings/storages/nas1"])
+        .assert_exit(0);
     assert_event(&new, "created south from a backup");
     let history = report["history"].as_str().unwrap();
-    let old = new.cli(&["settings", "history", "storages/nas1", "--in", history, "--json"]);
+    let old = new.run_cli(&["settings", "history", "storages/nas1", "--in", history, "--json"]);
     assert_eq!(old.assert_exit(0).json().as_array().map(Vec::len), Some(2));
-    let kept = new.cli(&["restore", history, "--dry-run", "--json"]).assert_exit(0).json();
+    let kept = new.run_cli(&["restore", history, "--dry-run", "--json"]).assert_exit(0).json();
     assert_eq!((&report["backup"]["identity"], &kept["identity"]), (&json!(true), &json!(false)));
 
     // The restored cluster is fully functional: it survives a restart and admits nodes.
@@ -120,8 +123,8 @@ fn restore_creates_a_cluster_with_the_same_settings_and_users() {
     new.restart();
     assert_eq!(new.documents(), documents);
     let second = Agent::start("new-2");
-    second.join(&new.invite(json!({}))).expect("it joins");
-    let read = || second.fields("storages/nas1");
+    second.join(&new.create_join_token(json!({}))).expect("it joins");
+    let read = || second.document_fields("storages/nas1");
     until("it has the settings", LATER, read, |fields| fields["size"] == 4);
 }
 
@@ -131,12 +134,12 @@ fn restore_creates_a_cluster_with_the_same_settings_and_users() {
 #[test]
 fn restore_reports_skipped_oversized_and_conflicting_data() {
     let mut fleet = Fleet::create(2);
-    fleet[0].set("dns", json!({"zone": "lab"}));
+    fleet[0].set_fields("dns", json!({"zone": "lab"}));
     fleet.wait_converged();
     let write_alone = |agent: &Agent| {
         let field = agent.name();
-        agent.set("large", json!({ field: "x".repeat(700_000) }));
-        agent.set("dns", json!({ "ttl": field }));
+        agent.set_fields("large", json!({ field: "x".repeat(700_000) }));
+        agent.set_fields("dns", json!({ "ttl": field }));
     };
     fleet[1].stop();
     write_alone(&fleet[0]);
@@ -146,63 +149,63 @@ fn restore_reports_skipped_oversized_and_conflicting_data() {
     fleet[0].restart();
     fleet.wait_all_alive();
     fleet.wait_converged();
-    let file = fleet[0].file("lab.peerage");
-    backup(&fleet[0], &file, &[]).assert_exit(0);
+    let file = fleet[0].temp_file_path("lab.peerage");
+    run_backup(&fleet[0], &file, &[]).assert_exit(0);
     let new = Agent::start("new-1");
 
-    let report = restore(&new, &file, &["--yes", "--json"]).assert_exit(0).json();
+    let report = run_restore(&new, &file, &["--yes", "--json"]).assert_exit(0).json();
 
-    assert_eq!(new.fields("dns")["zone"], "lab");
-    assert_eq!(new.fields("large"), Value::Null);
+    assert_eq!(new.document_fields("dns")["zone"], "lab");
+    assert_eq!(new.document_fields("large"), Value::Null);
     let left = report["left_out"].to_string();
     assert!(left.contains("conflict about ttl"), "{report}");
     let command =
         format!("peerage settings get large --in {}", report["history"].as_str().unwrap());
     assert!(left.contains(&command), "{report}");
-    fleet[0].cli(&["settings", "unset", "large"]).assert_exit(0);
+    fleet[0].run_cli(&["settings", "unset", "large"]).assert_exit(0);
 }
 
 #[test]
 fn settings_from_a_backup_can_be_applied_to_a_running_cluster() {
     let fleet = Fleet::create(1);
-    fleet[0].set("storages/nas1", json!({"server": "10.0.0.9", "size": 3}));
-    let file = fleet[0].file("lab.peerage");
-    backup(&fleet[0], &file, &[]).assert_exit(0);
-    fleet[0].cli(&["settings", "unset", "storages/nas1"]).assert_exit(0);
-    let refused = restore(&fleet[0], &file, &["--yes"]).assert_exit(REFUSED);
-    refused.assert_stderr(&[
+    fleet[0].set_fields("storages/nas1", json!({"server": "10.0.0.9", "size": 3}));
+    let file = fleet[0].temp_file_path("lab.peerage");
+    run_backup(&fleet[0], &file, &[]).assert_exit(0);
+    fleet[0].run_cli(&["settings", "unset", "storages/nas1"]).assert_exit(0);
+    let refused = run_restore(&fleet[0], &file, &["--yes"]).assert_exit(REFUSED);
+    refused.assert_stderr_contains(&[
         "already a member",
         "settings list PREFIX --in FILE",
         "settings apply --file x",
     ]);
 
     let listed = ["settings", "list", "storages/", "--in", file.to_str().unwrap(), "--json"];
-    let listed = fleet[0].cli(&listed).assert_exit(0).stdout;
-    fleet[0].cli_with_stdin(&["settings", "apply", "--file", "-"], &listed).assert_exit(0);
+    let listed = fleet[0].run_cli(&listed).assert_exit(0).stdout;
+    fleet[0].run_cli_with_stdin(&["settings", "apply", "--file", "-"], &listed).assert_exit(0);
 
-    assert_eq!(fleet[0].fields("storages/nas1"), json!({"server": "10.0.0.9", "size": 3}));
+    assert_eq!(fleet[0].document_fields("storages/nas1"), json!({"server": "10.0.0.9", "size": 3}));
 }
 
 #[test]
 fn damaged_archive_is_readable_but_not_restorable() {
     let fleet = Fleet::create(2);
-    fleet[0].set("dns", json!({"zone": "lab"}));
+    fleet[0].set_fields("dns", json!({"zone": "lab"}));
     fleet.wait_for_fields("dns", &json!({"zone": "lab"}));
-    let left = fleet[1].cli(&["leave", "--json"]).assert_exit(0).json();
+    let left = fleet[1].run_cli(&["leave", "--json"]).assert_exit(0).json();
     let folder = left["backup"].as_str().unwrap();
     let journal = Path::new(folder).join("journal");
     let whole = fs::read(&journal).unwrap();
     fs::write(&journal, &whole[..whole.len() - 1]).unwrap();
 
-    let dry = restore(&fleet[1], Path::new(folder), &["--dry-run"]).assert_exit(REFUSED);
+    let dry = run_restore(&fleet[1], Path::new(folder), &["--dry-run"]).assert_exit(REFUSED);
 
-    dry.assert_stderr(&["would refuse", "damaged", "take another backup"]);
-    let read = fleet[1].cli(&["settings", "get", "dns", "zone", "--in", folder]).assert_exit(0);
+    dry.assert_stderr_contains(&["would refuse", "damaged", "take another backup"]);
+    let read = fleet[1].run_cli(&["settings", "get", "dns", "zone", "--in", folder]).assert_exit(0);
     assert_eq!(read.stdout, "lab\n");
-    read.assert_stderr(&["is damaged", "may be missing"]);
-    restore(&fleet[1], Path::new(folder), &["--yes"])
+    read.assert_stderr_contains(&["is damaged", "may be missing"]);
+    run_restore(&fleet[1], Path::new(folder), &["--yes"])
         .assert_exit(REFUSED)
-        .assert_stderr(&["damaged"]);
+        .assert_stderr_contains(&["damaged"]);
 }
 
 #[test]
@@ -211,13 +214,13 @@ fn interrupted_backup_leaves_no_partial_file() {
     let (socket, place) = (folder.path().join("silent.sock"), folder.path().join("backups"));
     let _silent = UnixListener::bind(&socket).unwrap();
     fs::create_dir(&place).unwrap();
-    let mut command = peerage_tests::command::peerage();
+    let mut command = peerage_tests::command::peerage_command();
     command.arg("--socket").arg(&socket).arg("backup").arg(place.join("lab.peerage"));
     let mut child = command.spawn().unwrap();
     let files = || fs::read_dir(&place).unwrap().count();
     until("the file is begun", LATER, files, |files| *files == 1);
 
-    process::signal(child.id(), Signal::INT);
+    process::send_signal(child.id(), Signal::INT);
 
     assert_eq!(child.wait().unwrap().code(), Some(FAILED));
     assert_eq!(files(), 0);
@@ -226,35 +229,38 @@ fn interrupted_backup_leaves_no_partial_file() {
 #[test]
 fn archive_of_a_departed_node_can_be_read_and_restored() {
     let fleet = Fleet::create(2);
-    fleet[0].set("dns", json!({"zone": "lab"}));
+    fleet[0].set_fields("dns", json!({"zone": "lab"}));
     fleet.wait_for_fields("dns", &json!({"zone": "lab"}));
-    let left = fleet[1].cli(&["leave", "--json"]).assert_exit(0).json();
+    let left = fleet[1].run_cli(&["leave", "--json"]).assert_exit(0).json();
     let folder = left["backup"].as_str().unwrap();
 
-    let read = fleet[1].cli(&["settings", "get", "dns", "zone", "--in", folder]).assert_exit(0);
+    let read = fleet[1].run_cli(&["settings", "get", "dns", "zone", "--in", folder]).assert_exit(0);
 
     assert_eq!(read.stdout, "lab\n");
-    let report = restore(&fleet[1], Path::new(folder), &["--yes", "--json"]).assert_exit(0).json();
+    let report =
+        run_restore(&fleet[1], Path::new(folder), &["--yes", "--json"]).assert_exit(0).json();
     assert_eq!(
         (&report["datacenter"]["name"], &report["backup"]["made"]),
         (&json!("north"), &Value::Null)
     );
-    assert_eq!(fleet[1].fields("dns"), json!({"zone": "lab"}));
-    assert_eq!(fleet[0].state_of("pve-2"), "left", "the old Data Center is another one");
+    assert_eq!(fleet[1].document_fields("dns"), json!({"zone": "lab"}));
+    assert_eq!(fleet[0].member_state("pve-2"), "left", "the old Data Center is another one");
 }
 
 #[test]
 fn remote_backup_works_but_excludes_private_keys() {
     let fleet = Fleet::create(2);
-    fleet[1].set("dns", json!({"zone": "lab"}));
-    let file = fleet[0].file("pve-2.peerage");
+    fleet[1].set_fields("dns", json!({"zone": "lab"}));
+    let file = fleet[0].temp_file_path("pve-2.peerage");
 
-    let report = backup(&fleet[0], &file, &["--node", "pve-2", "--json"]).assert_exit(0).json();
+    let report = run_backup(&fleet[0], &file, &["--node", "pve-2", "--json"]).assert_exit(0).json();
 
     assert_eq!((&report["node"], &report["documents"]), (&json!("pve-2"), &json!(1)), "{report}");
-    let keys = fleet[0].file("keys.peerage");
-    let asked = backup(&fleet[0], &keys, &["--node", "pve-2", "--with-identity"]);
-    asked.assert_exit(REFUSED).assert_stderr(&["only root of this host", "sudo peerage backup"]);
+    let keys = fleet[0].temp_file_path("keys.peerage");
+    let asked = run_backup(&fleet[0], &keys, &["--node", "pve-2", "--with-identity"]);
+    asked
+        .assert_exit(REFUSED)
+        .assert_stderr_contains(&["only root of this host", "sudo peerage backup"]);
     assert!(!keys.exists());
 }
 
@@ -263,15 +269,15 @@ fn remote_backup_works_but_excludes_private_keys() {
 #[test]
 fn identity_restore_recovers_the_node_and_its_later_writes() {
     let mut fleet = Fleet::create(3);
-    fleet[2].set("dns", json!({"zone": "lab"}));
+    fleet[2].set_fields("dns", json!({"zone": "lab"}));
     let node = fleet[2].status()["node"].clone();
-    let file = fleet[0].file("pve-3.peerage");
-    let report = backup(&fleet[2], &file, &["--with-identity", "--json"]).assert_exit(0).json();
+    let file = fleet[0].temp_file_path("pve-3.peerage");
+    let report = run_backup(&fleet[2], &file, &["--with-identity", "--json"]).assert_exit(0).json();
     assert_eq!(report["identity"], true);
     for size in 1..=5 {
-        fleet[2].set("storages/nas1", json!({ "size": size }));
+        fleet[2].set_fields("storages/nas1", json!({ "size": size }));
     }
-    fleet[0].set("dns", json!({"ttl": 60}));
+    fleet[0].set_fields("dns", json!({"ttl": 60}));
     fleet.wait_converged();
     fleet[2].stop();
     fs::remove_dir_all(fleet[2].data()).unwrap();
@@ -279,10 +285,11 @@ fn identity_restore_recovers_the_node_and_its_later_writes() {
     fleet[2].restart();
     let data = fleet[2].data().to_str().unwrap().to_owned();
     let back = ["--identity", "--yes", "--data-dir", &data];
-    restore(&fleet[2], &file, &back).assert_stderr(&["another agent", "stop it first"]);
+    run_restore(&fleet[2], &file, &back)
+        .assert_stderr_contains(&["another agent", "stop it first"]);
     fleet[2].stop();
 
-    restore(&fleet[2], &file, &back).assert_exit(0).assert_stderr(&[
+    run_restore(&fleet[2], &file, &back).assert_exit(0).assert_stderr_contains(&[
         "pve-3",
         "again",
         "is archived in",
@@ -293,7 +300,7 @@ fn identity_restore_recovers_the_node_and_its_later_writes() {
     fleet.wait_all_alive();
     fleet.wait_for_fields("storages/nas1", &json!({"size": 5}));
     fleet.wait_for_fields("dns", &json!({"zone": "lab", "ttl": 60}));
-    fleet[2].set("storages/nas1", json!({"size": 6}));
+    fleet[2].set_fields("storages/nas1", json!({"size": 6}));
     fleet.wait_for_fields("storages/nas1", &json!({"size": 6}));
     fleet.wait_converged();
     assert_event(&fleet[2], "made this host pve-3 again");
@@ -306,35 +313,35 @@ fn identity_restore_recovers_the_node_and_its_later_writes() {
 #[test]
 fn refusals_suggest_a_remedy_and_change_nothing() {
     let mut fleet = Fleet::create(2);
-    let file = fleet[0].file("lab.peerage");
-    backup(&fleet[0], &file, &[]).assert_exit(0);
-    restore(&fleet[0], &file, &["--yes"])
+    let file = fleet[0].temp_file_path("lab.peerage");
+    run_backup(&fleet[0], &file, &[]).assert_exit(0);
+    run_restore(&fleet[0], &file, &["--yes"])
         .assert_exit(REFUSED)
-        .assert_stderr(&["already a member", "settings apply"]);
+        .assert_stderr_contains(&["already a member", "settings apply"]);
 
     let mut alone = Agent::start("new-1");
-    backup(&alone, &alone.file("none"), &[])
+    run_backup(&alone, &alone.temp_file_path("none"), &[])
         .assert_exit(REFUSED)
-        .assert_stderr(&["in no Data Center", "create"]);
-    assert!(!alone.file("none").exists());
-    let missing = alone.file("missing");
-    restore(&alone, &missing, &["--yes"])
+        .assert_stderr_contains(&["in no Data Center", "create"]);
+    assert!(!alone.temp_file_path("none").exists());
+    let missing = alone.temp_file_path("missing");
+    run_restore(&alone, &missing, &["--yes"])
         .assert_exit(NOT_FOUND)
-        .assert_stderr(&["there is no backup"]);
-    let other = alone.file("other");
+        .assert_stderr_contains(&["there is no backup"]);
+    let other = alone.temp_file_path("other");
     fs::write(&other, "no backup at all ".repeat(100)).unwrap();
-    restore(&alone, &other, &["--yes"])
+    run_restore(&alone, &other, &["--yes"])
         .assert_exit(REFUSED)
-        .assert_stderr(&["is not a peerage backup"]);
+        .assert_stderr_contains(&["is not a peerage backup"]);
 
     let whole = fs::read(&file).unwrap();
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 4;
     for damaged in [&flipped[..], &whole[..whole.len() - 1], &whole[..whole.len() / 2]] {
         fs::write(&other, damaged).unwrap();
-        let refused = restore(&alone, &other, &["--yes"]).assert_exit(REFUSED);
-        refused.assert_stderr(&["is damaged", "take another backup"]);
-        alone.cli(&["settings", "list", "--in", other.to_str().unwrap()]).assert_exit(REFUSED);
+        let refused = run_restore(&alone, &other, &["--yes"]).assert_exit(REFUSED);
+        refused.assert_stderr_contains(&["is damaged", "take another backup"]);
+        alone.run_cli(&["settings", "list", "--in", other.to_str().unwrap()]).assert_exit(REFUSED);
     }
     // Rewrite the header to claim a newer format. The version is at offset 14, and the first eight
     // bytes of the header's checksum are at offset 56.
@@ -343,42 +350,42 @@ fn refusals_suggest_a_remedy_and_change_nothing() {
     let sum = Sha256::digest(&newer[..56]);
     newer[56..64].copy_from_slice(&sum[..8]);
     fs::write(&other, &newer).unwrap();
-    restore(&alone, &other, &["--yes"])
+    run_restore(&alone, &other, &["--yes"])
         .assert_exit(REFUSED)
-        .assert_stderr(&["format 2", "install the version"]);
+        .assert_stderr_contains(&["format 2", "install the version"]);
     assert_eq!(alone.status()["datacenter"], Value::Null);
 
     alone.stop();
     let data = alone.data().to_str().unwrap().to_owned();
     let back = ["--identity", "--yes", "--data-dir", &data];
-    restore(&alone, &file, &back)
+    run_restore(&alone, &file, &back)
         .assert_exit(REFUSED)
-        .assert_stderr(&["no private keys", "--with-identity"]);
-    let keys = fleet[0].file("keys.peerage");
-    backup(&fleet[0], &keys, &["--with-identity"]).assert_exit(0);
+        .assert_stderr_contains(&["no private keys", "--with-identity"]);
+    let keys = fleet[0].temp_file_path("keys.peerage");
+    run_backup(&fleet[0], &keys, &["--with-identity"]).assert_exit(0);
     fleet[1].stop();
     let data = fleet[1].data().to_str().unwrap().to_owned();
     let back = ["--identity", "--yes", "--data-dir", &data];
-    restore(&fleet[1], &keys, &back)
+    run_restore(&fleet[1], &keys, &back)
         .assert_exit(REFUSED)
-        .assert_stderr(&["member of north", "peerage leave"]);
+        .assert_stderr_contains(&["member of north", "peerage leave"]);
     fleet[1].restart();
     fleet.wait_all_alive();
 }
 
-fn backup(agent: &Agent, file: &Path, more: &[&str]) -> ProcessOutput {
-    agent.cli(&[&["backup", file.to_str().unwrap()], more].concat())
+fn run_backup(agent: &Agent, file: &Path, extra_args: &[&str]) -> ProcessOutput {
+    agent.run_cli(&[&["backup", file.to_str().unwrap()], extra_args].concat())
 }
 
-fn restore(agent: &Agent, file: &Path, more: &[&str]) -> ProcessOutput {
-    agent.cli(&[&["restore", file.to_str().unwrap()], more].concat())
+fn run_restore(agent: &Agent, file: &Path, extra_args: &[&str]) -> ProcessOutput {
+    agent.run_cli(&[&["restore", file.to_str().unwrap()], extra_args].concat())
 }
 
 /// Asserts that the agent's event log contains the given text.
 #[track_caller]
-fn assert_event(agent: &Agent, words: &str) {
-    let events = agent.cli(&["events"]).assert_exit(0).stdout;
-    assert!(events.contains(words), "{events}");
+fn assert_event(agent: &Agent, text: &str) {
+    let events = agent.run_cli(&["events"]).assert_exit(0).stdout;
+    assert!(events.contains(text), "{events}");
 }
 
 #[cfg(feature = "system")]
@@ -401,8 +408,8 @@ mod system {
         }
         let mut fleet = Fleet::create(1);
         let id = fleet[0].status()["node"]["id"].clone();
-        let file = fleet[0].file("pve-1.peerage");
-        backup(&fleet[0], &file, &["--with-identity"]).assert_exit(0);
+        let file = fleet[0].temp_file_path("pve-1.peerage");
+        run_backup(&fleet[0], &file, &["--with-identity"]).assert_exit(0);
         fleet[0].stop();
         fs::remove_dir_all(fleet[0].data()).unwrap();
         fs::create_dir(fleet[0].data()).unwrap();
@@ -411,7 +418,7 @@ mod system {
         chown(fleet[0].data(), Some(NOBODY), Some(NOBODY)).unwrap();
 
         let data = fleet[0].data().to_str().unwrap().to_owned();
-        restore(&fleet[0], &file, &["--identity", "--data-dir", &data]).assert_exit(0);
+        run_restore(&fleet[0], &file, &["--identity", "--data-dir", &data]).assert_exit(0);
 
         let files = || fs::read_dir(fleet[0].data()).unwrap().map(|file| file.unwrap());
         assert!(files().count() >= 3);

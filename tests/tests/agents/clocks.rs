@@ -19,19 +19,19 @@ const SEVERAL_CHECKS: Duration = Duration::from_secs(5);
 #[test]
 fn future_clock_reading_warns_but_delayed_one_does_not() {
     let mut fleet = Fleet::create(2);
-    let peer = CompromisedMember::take_over(&mut fleet.take(1), DialPolicy::Accept);
+    let peer = CompromisedMember::impersonate_agent(&mut fleet.take_agent(1), DialPolicy::Accept);
     let ask = |ahead_ms| {
         let wall_ms = now().wall_ms.saturating_add_signed(ahead_ms);
-        let (node, question) = (peer.others()[0], ClockReading { wall_ms }.encode());
+        let (node, question) = (peer.other_members()[0], ClockReading { wall_ms }.encode());
         // Reconnect first, because the agent closes the connection whenever it declares this peer
         // down.
-        let _ = peer.try_connect();
+        let _ = peer.try_connect_to_all();
         peer.block_on(peer.mesh().request(node, StreamKind::Clock, &question, LATER)).is_ok()
     };
 
     until("it is asked", LATER, || ask(-5_000), |is_answered| *is_answered);
     let begun = Instant::now();
-    let seen = || (ask(-5_000), events(&fleet[0], "clock"));
+    let seen = || (ask(-5_000), event_messages(&fleet[0], "clock"));
     let (_, reported) =
         until("it has looked", SKEW_CHECK_TIMEOUT, seen, |_| begun.elapsed() >= SEVERAL_CHECKS);
     assert_eq!(reported.len(), 0, "{reported:?}");
@@ -46,8 +46,8 @@ fn notice_message(agent: &Agent) -> String {
 }
 
 /// Returns the messages of an agent's events of this kind.
-fn events(agent: &Agent, kind: &str) -> Vec<String> {
-    let mut stream = agent.events("events?follow=false");
+fn event_messages(agent: &Agent, kind: &str) -> Vec<String> {
+    let mut stream = agent.open_event_stream("events?follow=false");
     let mut found = Vec::new();
     while let Some(event) = stream.next(SEVERAL_CHECKS) {
         if event.data["kind"] == kind {
@@ -72,10 +72,10 @@ mod system {
 
     #[test]
     fn small_skew_is_reported_everywhere_and_allows_writes() {
-        let library = faketime::library();
+        let library = faketime::libfaketime_path();
         let fleet = fleet_with_fake_clocks(3, &library);
 
-        fleet[2].set_clock("+3s");
+        fleet[2].set_clock_offset("+3s");
 
         let warned =
             |reported: &String| reported.contains("s ahead of the median of 2 other nodes");
@@ -84,16 +84,16 @@ mod system {
             let member = until(
                 "its clock shows on all",
                 SKEW_CHECK_TIMEOUT,
-                || member(agent, "pve-3"),
+                || member_row(agent, "pve-3"),
                 |member| (2_500..=3_500).contains(&member["clock_ahead_ms"].as_i64().unwrap_or(0)),
             );
             assert!(member["message"].as_str().unwrap_or_default().contains("clock"), "{member}");
         }
-        assert_eq!((notice_of(&fleet[0]), notice_of(&fleet[1])), (Value::Null, Value::Null));
-        fleet[2].cli(&["settings", "set", "a/b", "x=1"]).assert_exit(0);
-        fleet[2].set_clock("+0s");
-        until("it is right again", SKEW_CHECK_TIMEOUT, || notice_of(&fleet[2]), Value::is_null);
-        let reported = events(&fleet[2], "clock");
+        assert_eq!((top_notice(&fleet[0]), top_notice(&fleet[1])), (Value::Null, Value::Null));
+        fleet[2].run_cli(&["settings", "set", "a/b", "x=1"]).assert_exit(0);
+        fleet[2].set_clock_offset("+0s");
+        until("it is right again", SKEW_CHECK_TIMEOUT, || top_notice(&fleet[2]), Value::is_null);
+        let reported = event_messages(&fleet[2], "clock");
         assert_eq!(reported.len(), 2, "one warning and one all-clear: {reported:?}");
     }
 
@@ -101,10 +101,10 @@ mod system {
     /// must query their clocks to detect the skew.
     #[test]
     fn node_starting_with_a_fast_clock_is_warned() {
-        let library = faketime::library();
+        let library = faketime::libfaketime_path();
         let mut fleet = fleet_with_fake_clocks(2, &library);
         fleet[1].kill();
-        fleet[1].set_clock("+3s");
+        fleet[1].set_clock_offset("+3s");
 
         fleet[1].restart();
 
@@ -118,17 +118,17 @@ mod system {
 
     #[test]
     fn large_skew_refuses_writes_until_corrected() {
-        let library = faketime::library();
+        let library = faketime::libfaketime_path();
         let fleet = fleet_with_fake_clocks(3, &library);
-        fleet[0].set("a/b", json!({"x": 0}));
+        fleet[0].set_fields("a/b", json!({"x": 0}));
 
         for (shift, figure) in [("+130s", "ahead of"), ("-130s", "behind")] {
-            fleet[2].set_clock(shift);
+            fleet[2].set_clock_offset(shift);
             let refusing = || fleet[2].status()["clock"]["refusing"].clone();
             until("it refuses to write", SKEW_CHECK_TIMEOUT, refusing, |refusing| refusing == true);
 
-            let refused = fleet[2].cli(&["settings", "set", "a/b", "x=1"]).assert_exit(REFUSED);
-            refused.assert_stderr(&[
+            let refused = fleet[2].run_cli(&["settings", "set", "a/b", "x=1"]).assert_exit(REFUSED);
+            refused.assert_stderr_contains(&[
                 "clock",
                 "2 min",
                 figure,
@@ -136,16 +136,16 @@ mod system {
                 "timedatectl",
             ]);
             fleet[2]
-                .cli(&["rename", "pve-1", "other"])
+                .run_cli(&["rename", "pve-1", "other"])
                 .assert_exit(REFUSED)
-                .assert_stderr(&["clock"]);
+                .assert_stderr_contains(&["clock"]);
             // The node still receives the others' writes, and the others get no warning.
-            fleet[0].set("c/d", json!({ "shift": shift }));
+            fleet[0].set_fields("c/d", json!({ "shift": shift }));
             fleet.wait_for_fields("c/d", &json!({ "shift": shift }));
-            assert_eq!((notice_of(&fleet[0]), notice_of(&fleet[1])), (Value::Null, Value::Null));
+            assert_eq!((top_notice(&fleet[0]), top_notice(&fleet[1])), (Value::Null, Value::Null));
 
-            fleet[2].set_clock("+0s");
-            let write = || fleet[2].try_set("a/b", json!({ "x": shift }));
+            fleet[2].set_clock_offset("+0s");
+            let write = || fleet[2].try_set_fields("a/b", json!({ "x": shift }));
             eventually("it writes again", SKEW_CHECK_TIMEOUT, write);
             fleet.wait_for_fields("a/b", &json!({ "x": shift }));
         }
@@ -153,10 +153,10 @@ mod system {
 
     #[test]
     fn skew_between_two_nodes_warns_both_and_allows_writes() {
-        let library = faketime::library();
+        let library = faketime::libfaketime_path();
         let fleet = fleet_with_fake_clocks(2, &library);
 
-        fleet[1].set_clock("+120s");
+        fleet[1].set_clock_offset("+120s");
 
         for agent in fleet.iter() {
             let notice = until(
@@ -166,7 +166,9 @@ mod system {
                 |reported| reported.contains("clock"),
             );
             assert!(notice.contains("one of the two is wrong"), "{notice}");
-            agent.cli(&["settings", "set", &format!("by/{}", agent.name()), "x=1"]).assert_exit(0);
+            agent
+                .run_cli(&["settings", "set", &format!("by/{}", agent.name()), "x=1"])
+                .assert_exit(0);
         }
         fleet.wait_for_fields("by/pve-1", &json!({"x": 1}));
         fleet.wait_for_fields("by/pve-2", &json!({"x": 1}));
@@ -177,18 +179,18 @@ mod system {
     /// seeds.
     #[test]
     fn seed_with_a_wrong_clock_does_not_block_joins() {
-        let library = faketime::library();
+        let library = faketime::libfaketime_path();
         let mut fleet = fleet_with_fake_clocks(3, &library);
-        let token = fleet[2].invite(json!({"ttl": "1h"}));
-        let strict = fleet[2].invite(json!({"ttl": "1h", "strict": true}));
-        fleet[2].set_clock("+2h");
+        let token = fleet[2].create_join_token(json!({"ttl": "1h"}));
+        let strict = fleet[2].create_join_token(json!({"ttl": "1h", "strict": true}));
+        fleet[2].set_clock_offset("+2h");
         let refusing = || fleet[2].status()["clock"]["refusing"].clone();
         until("its clock is refused", SKEW_CHECK_TIMEOUT, refusing, |refusing| refusing == true);
         let joiner = Agent::start("pve-4");
 
-        let only_seed = joiner.cli(&["join", &strict, "--yes"]).assert_exit(REFUSED);
+        let only_seed = joiner.run_cli(&["join", &strict, "--yes"]).assert_exit(REFUSED);
 
-        only_seed.assert_stderr(&[
+        only_seed.assert_stderr_contains(&[
             "the clock of pve-3 itself is ",
             "2 other nodes",
             "set the clock of pve-3",
@@ -198,7 +200,7 @@ mod system {
             ["2 h ahead", "1 h 59 min"].iter().any(|about| figure.starts_with(about)),
             "{figure}"
         );
-        joiner.cli(&["join", &token, "--yes"]).assert_exit(0);
+        joiner.run_cli(&["join", &token, "--yes"]).assert_exit(0);
         fleet.push(joiner);
         fleet.wait_all_alive();
     }
@@ -207,13 +209,13 @@ mod system {
     /// clock therefore refuses the new node, which must then join through the other.
     #[test]
     fn joiner_refused_for_skew_is_admitted_by_the_next_seed() {
-        let library = faketime::library();
+        let library = faketime::libfaketime_path();
         let mut fleet = fleet_with_fake_clocks(2, &library);
-        let token = fleet[1].invite(json!({"uses": "any"}));
-        fleet[1].set_clock("-120s");
+        let token = fleet[1].create_join_token(json!({"uses": "any"}));
+        fleet[1].set_clock_offset("-120s");
         let joiner = Agent::start("pve-3");
 
-        joiner.cli(&["join", &token, "--yes"]).assert_exit(0);
+        joiner.run_cli(&["join", &token, "--yes"]).assert_exit(0);
 
         fleet.push(joiner);
         fleet.wait_all_alive();
@@ -221,43 +223,43 @@ mod system {
 
     #[test]
     fn node_with_a_wrong_clock_can_leave() {
-        let library = faketime::library();
+        let library = faketime::libfaketime_path();
         let fleet = fleet_with_fake_clocks(3, &library);
-        fleet[2].set_clock("-1h");
+        fleet[2].set_clock_offset("-1h");
         let refusing = || fleet[2].status()["clock"]["refusing"].clone();
         until("it refuses to write", SKEW_CHECK_TIMEOUT, refusing, |refusing| refusing == true);
 
-        fleet[2].cli(&["leave"]).assert_exit(0);
+        fleet[2].run_cli(&["leave"]).assert_exit(0);
 
-        fleet.wait_for_state("pve-3", &["left"], LATER);
+        fleet.wait_for_member_state("pve-3", &["left"], LATER);
     }
 
     #[test]
     fn wrong_clock_does_not_undo_removals() {
-        let library = faketime::library();
+        let library = faketime::libfaketime_path();
         for shift in ["+30d", "-30d"] {
             let mut fleet = fleet_with_fake_clocks(4, &library);
-            fleet[0].set("a/b", json!({"x": 1}));
+            fleet[0].set_fields("a/b", json!({"x": 1}));
             fleet.wait_for_fields("a/b", &json!({"x": 1}));
             // Two nodes go offline and return with wrong clocks. One of them is removed meanwhile.
-            fleet.kill(&[2, 3]);
-            fleet[0].cli(&["remove", "pve-4"]).assert_exit(0);
-            fleet[0].cli(&["settings", "unset", "a/b"]).assert_exit(0);
-            fleet[2].set_clock(shift);
-            fleet[3].set_clock(shift);
+            fleet.kill_agents(&[2, 3]);
+            fleet[0].run_cli(&["remove", "pve-4"]).assert_exit(0);
+            fleet[0].run_cli(&["settings", "unset", "a/b"]).assert_exit(0);
+            fleet[2].set_clock_offset(shift);
+            fleet[3].set_clock_offset(shift);
 
             fleet[2].restart();
             fleet[3].restart();
 
-            let removed = fleet.take(3);
+            let removed = fleet.take_agent(3);
             // Tolerate request errors, because the agent briefly stops responding when its
             // membership ends.
             let status = || removed.client().get("status").unwrap_or_default();
             let state = || status()["node"]["state"].clone();
             until("it is notified", LATER, state, |state| state == "removed");
-            fleet.wait_for_state("pve-4", &["removed"], LATER);
+            fleet.wait_for_member_state("pve-4", &["removed"], LATER);
             fleet.wait_converged();
-            assert_eq!(fleet[0].fields("a/b"), Value::Null);
+            assert_eq!(fleet[0].document_fields("a/b"), Value::Null);
             let refusing = || fleet[2].status()["clock"]["refusing"].clone();
             until("its clock is refused", SKEW_CHECK_TIMEOUT, refusing, |refusing| {
                 refusing == true
@@ -269,20 +271,20 @@ mod system {
     /// write.
     #[test]
     fn future_writes_merge_without_advancing_other_clocks() {
-        let library = faketime::library();
+        let library = faketime::libfaketime_path();
         let mut fleet = fleet_with_fake_clocks(3, &library);
-        fleet.kill(&[0, 1, 2]);
-        fleet[2].set_clock("+2d");
+        fleet.kill_agents(&[0, 1, 2]);
+        fleet[2].set_clock_offset("+2d");
         fleet[2].restart();
-        fleet[2].set("by/wrong", json!({"x": 1}));
+        fleet[2].set_fields("by/wrong", json!({"x": 1}));
 
         fleet[0].restart();
         fleet[1].restart();
 
         fleet.wait_for_fields("by/wrong", &json!({"x": 1}));
-        fleet[0].set("by/right", json!({"x": 1}));
+        fleet[0].set_fields("by/right", json!({"x": 1}));
         // A write with a correct clock also overrides the value from the future.
-        fleet[0].set("by/wrong", json!({"x": 2}));
+        fleet[0].set_fields("by/wrong", json!({"x": 2}));
         fleet.wait_for_fields("by/wrong", &json!({"x": 2}));
         let history = fleet[0].client().get("history/by/right").unwrap();
         let stamp = history[0]["stamp"].as_str().unwrap();
@@ -295,12 +297,12 @@ mod system {
     /// clock.
     #[test]
     fn clock_jumps_cause_no_false_downs() {
-        let library = faketime::library();
+        let library = faketime::libfaketime_path();
         let fleet = fleet_with_fake_clocks(3, &library);
-        let before = events(&fleet[0], "down");
+        let before = event_messages(&fleet[0], "down");
 
         for shift in ["+1d", "-1d", "+90s", "-90s", "+0s"] {
-            fleet[2].set_clock(shift);
+            fleet[2].set_clock_offset(shift);
             let refusing = || fleet[2].status()["clock"]["refusing"].clone();
             let expected = json!(shift != "+0s");
             until("the clock is judged", SKEW_CHECK_TIMEOUT, refusing, |refusing| {
@@ -309,20 +311,20 @@ mod system {
         }
 
         fleet.wait_all_alive();
-        assert_eq!(before, events(&fleet[0], "down"));
+        assert_eq!(before, event_messages(&fleet[0], "down"));
         assert!(fleet[2].status()["uptime_s"].as_u64().unwrap() < 3_600);
     }
 
     /// Builds a cluster in which `pve-3` and above, and always the last node, have an adjustable
     /// clock.
     fn fleet_with_fake_clocks(nodes: usize, library: &str) -> Fleet {
-        let mut fleet = Fleet::start(1);
-        fleet[0].create("north");
-        let token = fleet[0].invite(json!({"uses": "any"}));
+        let mut fleet = Fleet::start_standalone(1);
+        fleet[0].create_cluster("north");
+        let token = fleet[0].create_join_token(json!({"uses": "any"}));
         for n in 2..=nodes {
-            let mut agent = Agent::named(&format!("pve-{n}"));
+            let mut agent = Agent::new(&format!("pve-{n}"));
             if n == nodes || n >= 3 {
-                agent = agent.with_clock(library);
+                agent = agent.with_fake_clock(library);
             }
             agent.restart();
             agent.join(&token).expect("its clock is right");
@@ -333,11 +335,11 @@ mod system {
     }
 
     /// Returns an agent's member list entry for `name`.
-    fn member(agent: &Agent, name: &str) -> Value {
+    fn member_row(agent: &Agent, name: &str) -> Value {
         agent.members().into_iter().find(|member| member["name"] == name).unwrap_or_default()
     }
 
-    fn notice_of(agent: &Agent) -> Value {
+    fn top_notice(agent: &Agent) -> Value {
         agent.status()["notice"].clone()
     }
 }

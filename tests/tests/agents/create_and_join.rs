@@ -16,7 +16,7 @@ fn node_creates_a_cluster_as_its_first_member() {
     let node = Agent::start("pve-1");
     assert_eq!(node.status()["datacenter"], Value::Null);
 
-    node.cli(&["create", "north"]).assert_exit(0);
+    node.run_cli(&["create", "north"]).assert_exit(0);
 
     assert_eq!(node.status()["datacenter"]["name"], "north");
     let members = node.members();
@@ -24,31 +24,31 @@ fn node_creates_a_cluster_as_its_first_member() {
     assert_eq!(members[0]["name"], "pve-1");
     assert_eq!(members[0]["self"], true);
     assert_eq!(members[0]["state"], "alive");
-    node.cli(&["create", "south"]).assert_exit(4).assert_stderr(&["north"]);
+    node.run_cli(&["create", "south"]).assert_exit(4).assert_stderr_contains(&["north"]);
     assert_eq!(node.status()["datacenter"]["name"], "north");
 }
 
 #[test]
 fn standalone_node_suggests_create_or_join() {
     let node = Agent::start("pve-1");
-    node.cli(&["settings", "set", "storages/nas1", "path=/srv"])
+    node.run_cli(&["settings", "set", "storages/nas1", "path=/srv"])
         .assert_exit(4)
-        .assert_stderr(&["create", "join"]);
-    node.cli(&["invite"]).assert_exit(4).assert_stderr(&["create", "join"]);
+        .assert_stderr_contains(&["create", "join"]);
+    node.run_cli(&["invite"]).assert_exit(4).assert_stderr_contains(&["create", "join"]);
     assert_eq!(node.status()["datacenter"], Value::Null);
 }
 
 #[test]
 fn invite_prints_token_on_stdout_and_command_on_stderr() {
     let node = Agent::start("pve-1");
-    node.create("north");
+    node.create_cluster("north");
 
-    let invite = node.cli(&["invite", "--ttl", "1h"]).assert_exit(0);
+    let invite = node.run_cli(&["invite", "--ttl", "1h"]).assert_exit(0);
 
     let token = invite.stdout.trim();
     assert!(token.starts_with("peerage1-") && !token.contains(char::is_whitespace), "{token:?}");
-    invite.assert_stderr(&["peerage join", token]);
-    let listed = node.cli(&["--json", "invite", "list"]).assert_exit(0);
+    invite.assert_stderr_contains(&["peerage join", token]);
+    let listed = node.run_cli(&["--json", "invite", "list"]).assert_exit(0);
     assert_eq!(listed.json()[0]["uses"], 1);
     assert_eq!(listed.json()[0]["state"], "open");
     assert!(!listed.stdout.contains(token), "the list shows a secret again");
@@ -57,11 +57,11 @@ fn invite_prints_token_on_stdout_and_command_on_stderr() {
 #[test]
 fn inspect_describes_a_token_without_using_it() {
     let node = Agent::start("pve-1");
-    node.create("north");
-    let token = node.invite(json!({"uses": 1, "node_name": "pve-*"}));
+    node.create_cluster("north");
+    let token = node.create_join_token(json!({"uses": 1, "node_name": "pve-*"}));
     let other = Agent::start("pve-2");
 
-    let inspected = other.cli(&["inspect", &token, "--json"]).assert_exit(0).json();
+    let inspected = other.run_cli(&["inspect", &token, "--json"]).assert_exit(0).json();
 
     assert_eq!(inspected["datacenter"]["name"], "north");
     assert_eq!(inspected["datacenter"]["id"], node.status()["datacenter"]["id"]);
@@ -74,23 +74,23 @@ fn inspect_describes_a_token_without_using_it() {
 #[test]
 fn node_joins_with_token_argument() {
     check_join(|joiner, token| {
-        joiner.cli(&["join", token, "--yes"]).assert_exit(0);
+        joiner.run_cli(&["join", token, "--yes"]).assert_exit(0);
     });
 }
 
 #[test]
 fn node_joins_with_token_on_stdin() {
     check_join(|joiner, token| {
-        joiner.cli_with_stdin(&["join", "-"], &format!("{token}\n")).assert_exit(0);
+        joiner.run_cli_with_stdin(&["join", "-"], &format!("{token}\n")).assert_exit(0);
     });
 }
 
 #[test]
 fn node_joins_with_token_file() {
     check_join(|joiner, token| {
-        let file = joiner.file("token");
+        let file = joiner.temp_file_path("token");
         fs::write(&file, format!("{token}\n")).unwrap();
-        joiner.cli(&["join", "--file", file.to_str().unwrap()]).assert_exit(0);
+        joiner.run_cli(&["join", "--file", file.to_str().unwrap()]).assert_exit(0);
     });
 }
 
@@ -102,7 +102,7 @@ fn node_joins_unattended_by_flag() {
 #[test]
 fn node_joins_unattended_by_file() {
     check_unattended_join(|joiner, token| {
-        let file = joiner.file("token");
+        let file = joiner.temp_file_path("token");
         fs::write(&file, token).unwrap();
         joiner.args(&["--join-file", file.to_str().unwrap()])
     });
@@ -112,13 +112,13 @@ fn node_joins_unattended_by_file() {
 /// instead of giving up.
 #[test]
 fn unusable_join_file_is_reported_and_retried() {
-    let mut fleet = Fleet::start(1);
-    fleet[0].create("north");
-    let (client, token) = (fleet[0].client(), fleet[0].invite(json!({"uses": "any"})));
+    let mut fleet = Fleet::start_standalone(1);
+    fleet[0].create_cluster("north");
+    let (client, token) = (fleet[0].client(), fleet[0].create_join_token(json!({"uses": "any"})));
     let revoked = client.post("invites", &json!({})).unwrap();
     client.delete(&format!("invites/{}", revoked["id"].as_str().unwrap())).unwrap();
-    let mut joiner = Agent::named("pve-2");
-    let file = joiner.file("token");
+    let mut joiner = Agent::new("pve-2");
+    let file = joiner.temp_file_path("token");
     joiner = joiner.args(&["--join-file", file.to_str().unwrap()]);
     let path = file.to_str().unwrap();
     let waits_for = |joiner: &Agent, word: &str| {
@@ -129,7 +129,7 @@ fn unusable_join_file_is_reported_and_retried() {
         assert_eq!(notice["kind"], "joins");
         assert!(notice["message"].as_str().unwrap().contains(path), "{notice}");
         assert!(notice["hint"].as_str().unwrap().contains(path), "{notice}");
-        let events = joiner.cli(&["events"]).assert_exit(0).stdout;
+        let events = joiner.run_cli(&["events"]).assert_exit(0).stdout;
         assert!(events.contains(word), "{events}");
         assert!(joiner.status()["datacenter"].is_null());
     };
@@ -157,13 +157,13 @@ fn node_joins_unattended_by_environment() {
 
 #[test]
 fn node_joins_under_the_requested_name() {
-    let fleet = Fleet::start(2);
-    fleet[0].create("north");
-    let token = fleet[0].invite(json!({"uses": "any"}));
+    let fleet = Fleet::start_standalone(2);
+    fleet[0].create_cluster("north");
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
 
-    fleet[1].cli(&["join", &token, "--name", "web-7", "--yes"]).assert_exit(0);
+    fleet[1].run_cli(&["join", &token, "--name", "web-7", "--yes"]).assert_exit(0);
 
-    eventually("the founder lists the new name", SOON, || match fleet[0].state_of("web-7") {
+    eventually("the founder lists the new name", SOON, || match fleet[0].member_state("web-7") {
         state if state == "alive" => Ok(()),
         state => Err(state),
     });
@@ -176,15 +176,15 @@ fn node_joins_under_the_requested_name() {
 fn successful_join_logs_no_rejection() {
     let fleet = Fleet::create(6);
     for agent in fleet.iter() {
-        assert!(!agent.log().contains("was rejected"), "{}", agent.log());
+        assert!(!agent.log_tail().contains("was rejected"), "{}", agent.log_tail());
     }
 }
 
 #[test]
 fn any_member_invites_and_admits_while_the_founder_is_down() {
     let mut fleet = Fleet::create(2);
-    fleet.kill(&[0]);
-    let token = fleet[1].invite(json!({"uses": "any"}));
+    fleet.kill_agents(&[0]);
+    let token = fleet[1].create_join_token(json!({"uses": "any"}));
     let third = Agent::start("pve-3");
 
     third.join(&token).expect("the second node admits it");
@@ -198,8 +198,8 @@ fn any_member_invites_and_admits_while_the_founder_is_down() {
 #[test]
 fn founders_token_works_through_another_seed() {
     let mut fleet = Fleet::create(3);
-    let token = fleet[0].invite(json!({"uses": "any"}));
-    fleet.kill(&[0]);
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
+    fleet.kill_agents(&[0]);
     let fourth = Agent::start("pve-4");
 
     let joined = fourth.join(&token).expect("another seed admits it");
@@ -209,13 +209,13 @@ fn founders_token_works_through_another_seed() {
 
 #[test]
 fn joined_node_has_all_settings() {
-    let fleet = Fleet::start(2);
-    fleet[0].create("north");
+    let fleet = Fleet::start_standalone(2);
+    fleet[0].create_cluster("north");
     for i in 0..50 {
-        fleet[0].set(&format!("docs/{i:02}"), json!({"text": "x".repeat(200), "i": i}));
+        fleet[0].set_fields(&format!("docs/{i:02}"), json!({"text": "x".repeat(200), "i": i}));
     }
 
-    fleet[1].join(&fleet[0].invite(json!({}))).unwrap();
+    fleet[1].join(&fleet[0].create_join_token(json!({}))).unwrap();
 
     eventually("the joiner holds what the founder holds", SOON, || {
         let (mine, theirs) = (fleet[0].documents(), fleet[1].documents());
@@ -225,9 +225,9 @@ fn joined_node_has_all_settings() {
 
 #[test]
 fn second_join_completes_one_interrupted_by_a_crash() {
-    let mut fleet = Fleet::start(1);
-    fleet[0].create("north");
-    let token = fleet[0].invite(json!({"uses": CRASHES}));
+    let mut fleet = Fleet::start_standalone(1);
+    fleet[0].create_cluster("north");
+    let token = fleet[0].create_join_token(json!({"uses": CRASHES}));
     for round in 0..CRASHES {
         let mut joiner = Agent::start(&format!("pve-{}", round + 2));
         let id = joiner.status()["node"]["id"].clone();
@@ -256,13 +256,13 @@ fn second_join_completes_one_interrupted_by_a_crash() {
 
 /// Joins a second node by calling the given closure with that node and a token, then checks both
 /// nodes.
-fn check_join(way: impl FnOnce(&Agent, &str)) {
-    let fleet = Fleet::start(2);
-    fleet[0].create("north");
-    let token = fleet[0].invite(json!({"uses": "any"}));
-    fleet[0].set("storages/nas1", json!({"path": "/srv"}));
+fn check_join(join: impl FnOnce(&Agent, &str)) {
+    let fleet = Fleet::start_standalone(2);
+    fleet[0].create_cluster("north");
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
+    fleet[0].set_fields("storages/nas1", json!({"path": "/srv"}));
 
-    way(&fleet[1], &token);
+    join(&fleet[1], &token);
 
     assert_eq!(fleet[1].status()["datacenter"], fleet[0].status()["datacenter"]);
     fleet.wait_all_alive();
@@ -272,16 +272,16 @@ fn check_join(way: impl FnOnce(&Agent, &str)) {
 /// Starts a second node that is configured to join at startup. Restarts it to check that a member
 /// ignores the token.
 fn check_unattended_join(configure: impl FnOnce(Agent, &str) -> Agent) {
-    let mut fleet = Fleet::start(1);
-    fleet[0].create("north");
-    let token = fleet[0].invite(json!({"uses": 1}));
-    let mut joiner = configure(Agent::named("pve-2"), &token);
+    let mut fleet = Fleet::start_standalone(1);
+    fleet[0].create_cluster("north");
+    let token = fleet[0].create_join_token(json!({"uses": 1}));
+    let mut joiner = configure(Agent::new("pve-2"), &token);
 
     joiner.restart();
 
     let joined =
         eventually("it has joined", LATER, || match joiner.status()["datacenter"].take() {
-            Value::Null => Err(joiner.log()),
+            Value::Null => Err(joiner.log_tail()),
             datacenter => Ok(datacenter),
         });
     assert_eq!(joined, fleet[0].status()["datacenter"]);

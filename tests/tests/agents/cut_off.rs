@@ -12,24 +12,27 @@ fn reconnect_requires_members_of_the_same_cluster() {
     let mut fleet = Fleet::create(2);
     let outsider = Agent::start("oak-1");
     outsider
-        .cli(&["meet", &fleet[0].invite(json!({}))])
+        .run_cli(&["meet", &fleet[0].create_join_token(json!({}))])
         .assert_exit(REFUSED)
-        .assert_stderr(&["join"]);
-    outsider.create("south");
-    let of_another = outsider.invite(json!({}));
-    fleet[0].cli(&["meet", &of_another]).assert_exit(REFUSED).assert_stderr(&["already", "north"]);
+        .assert_stderr_contains(&["join"]);
+    outsider.create_cluster("south");
+    let of_another = outsider.create_join_token(json!({}));
+    fleet[0]
+        .run_cli(&["meet", &of_another])
+        .assert_exit(REFUSED)
+        .assert_stderr_contains(&["already", "north"]);
     assert_eq!(fleet[0].members().len(), 2);
 
     let own = fleet[0].client().post("invites", &json!({"strict": true})).unwrap();
     let own = own["token"].as_str().unwrap();
     fleet[0]
-        .cli(&["meet", own])
+        .run_cli(&["meet", own])
         .assert_exit(REFUSED)
-        .assert_stderr(&["this very node", "peerage invite"]);
-    fleet.kill(&[0]);
+        .assert_stderr_contains(&["this very node", "peerage invite"]);
+    fleet.kill_agents(&[0]);
     let address = format!("127.0.0.1:{}", fleet[0].port().unwrap());
-    fleet[1].cli(&["meet", own]).assert_exit(1).assert_stderr(&["pve-1", &address]);
-    fleet[1].cli(&["meet", "peerage1-nonsense"]).assert_exit(2);
+    fleet[1].run_cli(&["meet", own]).assert_exit(1).assert_stderr_contains(&["pve-1", &address]);
+    fleet[1].run_cli(&["meet", "peerage1-nonsense"]).assert_exit(2);
 }
 
 #[cfg(feature = "system")]
@@ -44,8 +47,8 @@ mod system {
     /// cluster after the link returns.
     #[test]
     fn isolated_node_blames_its_own_link_and_refuses_removals() {
-        let Some(lab) = Lab::build_or_skip(Layout::of(4)) else { return };
-        let fleet = Fleet::create_in(&lab);
+        let Some(lab) = Lab::build_or_skip(Layout::with_hosts(4)) else { return };
+        let fleet = Fleet::create_in_lab(&lab);
 
         lab.cut_link(0, 0);
 
@@ -56,12 +59,17 @@ mod system {
             |message| message.contains("this node reaches nobody; eth0 is down"),
         );
         for (name, state) in [("pve-2", "down"), ("pve-3", "down"), ("pve-4", "down")] {
-            until("it misses the others", LATER, || fleet[0].state_of(name), |seen| seen == state);
+            until(
+                "it misses the others",
+                LATER,
+                || fleet[0].member_state(name),
+                |seen| seen == state,
+            );
             let row = member_message(&fleet[0], name);
             assert!(row.starts_with("this node reaches nobody; eth0 is down"), "{row}");
             assert!(!row.contains("remove"), "{row}");
-            let refused = fleet[0].cli(&["remove", name]).assert_exit(REFUSED);
-            refused.assert_stderr(&[
+            let refused = fleet[0].run_cli(&["remove", name]).assert_exit(REFUSED);
+            refused.assert_stderr_contains(&[
                 "this node reaches nobody; eth0 is down",
                 "for good",
                 "--force",
@@ -70,13 +78,16 @@ mod system {
         let over_http = fleet[0].client().delete("members/pve-2").unwrap_err();
         assert_eq!(over_http.code(), "needs_force", "{notice}");
         assert!(member_message(&fleet[0], "pve-1").contains("eth0 is down"));
-        let output = fleet[0].cli(&["status"]).assert_exit(0);
-        output.assert_stderr(&["this node reaches nobody; eth0 is down", "this host's cable"]);
-        let events = || fleet[0].cli(&["events"]).assert_exit(0).stdout;
+        let output = fleet[0].run_cli(&["status"]).assert_exit(0);
+        output.assert_stderr_contains(&[
+            "this node reaches nobody; eth0 is down",
+            "this host's cable",
+        ]);
+        let events = || fleet[0].run_cli(&["events"]).assert_exit(0).stdout;
         until("it is an event", SOON, events, |printed| printed.contains("eth0 is down"));
         // The other nodes report `pve-1` as down, and do not suspect their own network.
         fleet[1..].iter().for_each(|agent| {
-            let down = || agent.state_of("pve-1");
+            let down = || agent.member_state("pve-1");
             until("it is missed", LATER, down, |state| state == "down");
             assert!(
                 member_message(agent, "pve-1").contains("`peerage remove` it"),
@@ -97,8 +108,8 @@ mod system {
     /// without `--force`.
     #[test]
     fn only_the_majority_side_removes_members_without_force() {
-        let Some(mut lab) = Lab::build_or_skip(Layout::of(5)) else { return };
-        let fleet = Fleet::create_in(&lab);
+        let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(5)) else { return };
+        let fleet = Fleet::create_in_lab(&lab);
 
         lab.partition(&[&[0, 1], &[2, 3, 4]]);
 
@@ -106,16 +117,16 @@ mod system {
             let seen = || agent.status()["members"]["down"].clone();
             until("the larger side is missed", LATER, seen, |down| *down == 3);
             agent
-                .cli(&["remove", "pve-5"])
+                .run_cli(&["remove", "pve-5"])
                 .assert_exit(REFUSED)
-                .assert_stderr(&["reaches 1 of 4", "--force"]);
+                .assert_stderr_contains(&["reaches 1 of 4", "--force"]);
             assert!(notice_message(agent).contains("this node reaches 1 of 4 other members"));
             assert!(!member_message(agent, "pve-5").contains("remove"));
         }
         let seen = || fleet[2].status()["members"]["down"].clone();
         until("the smaller side is missed", LATER, seen, |down| *down == 2);
         assert!(member_message(&fleet[2], "pve-1").contains("`peerage remove` it"));
-        fleet[2].cli(&["remove", "pve-1"]).assert_exit(0);
+        fleet[2].run_cli(&["remove", "pve-1"]).assert_exit(0);
 
         lab.heal();
 
@@ -124,7 +135,7 @@ mod system {
         until(
             "its side sees it again",
             LATER,
-            || fleet[1].state_of("pve-5"),
+            || fleet[1].member_state("pve-5"),
             |state| state == "alive",
         );
     }
@@ -133,12 +144,12 @@ mod system {
     /// must reconnect them.
     #[test]
     fn renumbered_cluster_reconnects_with_join_information() {
-        let Some(mut lab) = Lab::build_or_skip(Layout::of(3)) else { return };
-        let mut fleet = Fleet::create_in(&lab);
-        fleet[1].set("storages/nas1", json!({"x": 1}));
+        let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(3)) else { return };
+        let mut fleet = Fleet::create_in_lab(&lab);
+        fleet[1].set_fields("storages/nas1", json!({"x": 1}));
         fleet.wait_for_fields("storages/nas1", &json!({"x": 1}));
         let ids: Vec<_> = fleet.iter().map(|agent| agent.status()["node"]["id"].clone()).collect();
-        fleet.kill(&[0, 1, 2]);
+        fleet.kill_agents(&[0, 1, 2]);
         for host in 0..3_u8 {
             lab.renumber(host.into(), 200 + u16::from(host));
         }
@@ -153,18 +164,18 @@ mod system {
                 "{output}"
             );
         }
-        fleet[2].set("storages/nas2", json!({"x": 2}));
+        fleet[2].set_fields("storages/nas2", json!({"x": 2}));
 
         // Revoke the invitation, to show that reconnecting needs only the addresses in the token.
         let invite = fleet[0].client().post("invites", &json!({"uses": 1})).unwrap();
         let (token, id) = (invite["token"].as_str().unwrap(), invite["id"].as_str().unwrap());
-        fleet[0].cli(&["invite", "revoke", id]).assert_exit(0);
-        let met = fleet[1].cli(&["meet", token, "--json"]).assert_exit(0).json();
+        fleet[0].run_cli(&["invite", "revoke", id]).assert_exit(0);
+        let met = fleet[1].run_cli(&["meet", token, "--json"]).assert_exit(0).json();
         assert_eq!(met["met"][0]["name"], "pve-1", "{met}");
         fleet[2]
-            .cli(&["join", token, "--yes"])
+            .run_cli(&["join", token, "--yes"])
             .assert_exit(0)
-            .assert_stderr(&["already", "met pve-1"]);
+            .assert_stderr_contains(&["already", "met pve-1"]);
 
         fleet.wait_all_alive();
         fleet.wait_for_fields("storages/nas1", &json!({"x": 1}));
@@ -174,13 +185,16 @@ mod system {
         assert_eq!(now, ids, "nobody became another");
         assert!(
             fleet[1]
-                .cli(&["events"])
+                .run_cli(&["events"])
                 .assert_exit(0)
                 .stdout
                 .contains("met pve-1 by Join Information")
         );
         // Reconnecting to a connected member succeeds immediately.
-        fleet[1].cli(&["meet", token]).assert_exit(0).assert_stderr(&["met pve-1 of north"]);
+        fleet[1]
+            .run_cli(&["meet", token])
+            .assert_exit(0)
+            .assert_stderr_contains(&["met pve-1 of north"]);
     }
 
     /// Returns the message of the agent's most important notice.

@@ -24,11 +24,11 @@ const META: u8 = 4;
 #[test]
 fn corrupt_cluster_record_is_reported_and_repaired() {
     let mut fleet = Fleet::create(3);
-    fleet[1].set("a/b", json!({"x": 1}));
+    fleet[1].set_fields("a/b", json!({"x": 1}));
     fleet.wait_converged();
     let id = fleet[1].status()["node"]["id"].clone();
     fleet[1].stop();
-    flip_value_of("datacenter", &fleet[1].data().join("journal"));
+    corrupt_stored_value("datacenter", &fleet[1].data().join("journal"));
 
     fleet[1].restart();
 
@@ -36,9 +36,9 @@ fn corrupt_cluster_record_is_reported_and_repaired() {
     assert_eq!((&status["node"]["state"], &status["node"]["id"]), (&json!("member"), &id));
     let notices = status["notices"].to_string();
     assert!(notices.contains("which Data Center this node is in was damaged"), "{notices}");
-    assert!(fleet[1].log().contains("datacenter"), "the journal says so, too");
+    assert!(fleet[1].log_tail().contains("datacenter"), "the journal says so, too");
     fleet.wait_all_alive();
-    fleet[1].set("a/c", json!({"x": 2}));
+    fleet[1].set_fields("a/c", json!({"x": 2}));
     fleet.wait_for_fields("a/c", &json!({"x": 2}));
     fleet[1].stop();
     fleet[1].restart();
@@ -66,9 +66,9 @@ fn damaged_missing_or_foreign_key_prevents_startup() {
             Some(content) => fs::write(&path, content).unwrap(),
             None => fs::remove_file(&path).unwrap(),
         }
-        let ended = fleet[1].run_to_end().assert_exit(NEEDS_OPERATOR);
+        let ended = fleet[1].run_until_exit().assert_exit(NEEDS_OPERATOR);
         let whose = format!("pve-2 ({short}), a member of the Data Center north");
-        ended.assert_stderr(&[
+        ended.assert_stderr_contains(&[
             "node.key",
             word,
             &whose,
@@ -87,39 +87,43 @@ fn damaged_missing_or_foreign_key_prevents_startup() {
 #[test]
 fn reset_archives_an_unusable_data_directory_for_a_rejoin() {
     let mut fleet = Fleet::create(2);
-    fleet[0].set("a/b", json!({"x": 1}));
+    fleet[0].set_fields("a/b", json!({"x": 1}));
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
     fleet[1].kill();
     let data = fleet[1].data().to_owned();
     fs::remove_file(data.join("journal")).unwrap();
-    let ended = fleet[1].run_to_end().assert_exit(NEEDS_OPERATOR);
-    ended.assert_stderr(&["journal is missing", "pve-2", "north"]);
+    let ended = fleet[1].run_until_exit().assert_exit(NEEDS_OPERATOR);
+    ended.assert_stderr_contains(&["journal is missing", "pve-2", "north"]);
 
-    reset(&fleet[1], &data).assert_exit(0).assert_stderr(&["archived in"]);
+    run_identity_reset(&fleet[1], &data).assert_exit(0).assert_stderr_contains(&["archived in"]);
 
     fleet[1].restart();
     assert_eq!(fleet[1].status()["datacenter"], Value::Null);
-    let state = || fleet[0].state_of("pve-2");
+    let state = || fleet[0].member_state("pve-2");
     until("it is found down", LATER, state, |state| state == "down");
-    let token = fleet[0].invite(json!({"uses": "any"}));
-    fleet[1].cli(&["join", "--replace", &token, "--yes"]).assert_exit(0);
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
+    fleet[1].run_cli(&["join", "--replace", &token, "--yes"]).assert_exit(0);
     fleet.wait_all_alive();
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
 }
 
 #[test]
 fn old_format_data_directory_is_refused_and_archived_by_reset() {
-    let mut agent = Agent::named("pve-1");
+    let mut agent = Agent::new("pve-1");
     let data = agent.data().to_owned();
     fs::create_dir_all(&data).unwrap();
     let key = format!("{}\n", "ab".repeat(32));
     fs::write(data.join("node.key"), &key).unwrap();
     fs::write(data.join("journal"), b"peerage-store\0\0\x01").unwrap();
 
-    let ended = agent.run_to_end().assert_exit(NEEDS_OPERATOR);
+    let ended = agent.run_until_exit().assert_exit(NEEDS_OPERATOR);
 
-    ended.assert_stderr(&["node.key has format 1", "older version", "reset --identity --data-dir"]);
-    reset(&agent, &data).assert_exit(0);
+    ended.assert_stderr_contains(&[
+        "node.key has format 1",
+        "older version",
+        "reset --identity --data-dir",
+    ]);
+    run_identity_reset(&agent, &data).assert_exit(0);
     assert_eq!(fs::read_to_string(data.join("node.key.old")).unwrap(), key);
     agent.restart();
     assert_eq!(agent.status()["node"]["state"], "standalone");
@@ -132,15 +136,15 @@ fn data_files_are_never_opened_through_symlinks() {
     for name in ["lock", "node.key", "journal", "node.about"] {
         let mut agent = Agent::start("pve-1");
         agent.stop();
-        let (path, target) = (agent.data().join(name), agent.file("target"));
+        let (path, target) = (agent.data().join(name), agent.temp_file_path("target"));
         fs::rename(&path, &target).unwrap();
         let before = fs::read(&target).unwrap();
         symlink(&target, &path).unwrap();
 
-        let ended = agent.run_to_end();
+        let ended = agent.run_until_exit();
 
         assert_ne!(ended.code, 0, "{name}");
-        ended.assert_stderr(&[name, "follows no symbolic links"]);
+        ended.assert_stderr_contains(&[name, "follows no symbolic links"]);
         assert_eq!(fs::read(&target).unwrap(), before, "{name}");
         fs::remove_file(&path).unwrap();
         fs::rename(&target, &path).unwrap();
@@ -148,12 +152,12 @@ fn data_files_are_never_opened_through_symlinks() {
     }
 }
 
-fn reset(agent: &Agent, data: &Path) -> ProcessOutput {
-    agent.cli(&["reset", "--identity", "--yes", "--data-dir", data.to_str().unwrap()])
+fn run_identity_reset(agent: &Agent, data: &Path) -> ProcessOutput {
+    agent.run_cli(&["reset", "--identity", "--yes", "--data-dir", data.to_str().unwrap()])
 }
 
 /// Flips one bit of the value that a journal stores under `name`.
-fn flip_value_of(name: &str, journal: &Path) {
+fn corrupt_stored_value(name: &str, journal: &Path) {
     let mut bytes = fs::read(journal).unwrap();
     let is_record = |at: &usize| {
         bytes[*at..].starts_with(name.as_bytes())

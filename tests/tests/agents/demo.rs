@@ -55,7 +55,7 @@ fn killed_demo_leaves_no_agents_or_files() {
 
 /// Starts the demo with its temporary files below `temp`.
 fn spawn_demo(args: &[&str], temp: &Path) -> Child {
-    let mut command = command::peerage();
+    let mut command = command::peerage_command();
     command.arg("demo").args(args).env("TMPDIR", temp);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
@@ -66,7 +66,7 @@ fn spawn_and_wait_ready(temp: &Path) -> Child {
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let is_ready = lines.any(|line| line.is_ok_and(|line| line.contains("--socket")));
     assert!(is_ready, "it exited before printing how to reach the agents");
-    assert!(!processes(temp).is_empty(), "agents run");
+    assert!(!processes_using_dir(temp).is_empty(), "agents run");
     child
 }
 
@@ -81,13 +81,13 @@ fn temp_dir() -> TempDir {
 
 #[track_caller]
 fn assert_cleaned_up(temp: &Path) {
-    until("no process is left", SOON, || processes(temp), Vec::is_empty);
+    until("no process is left", SOON, || processes_using_dir(temp), Vec::is_empty);
     let names = || fs::read_dir(temp).unwrap().map(|e| e.unwrap().file_name()).collect::<Vec<_>>();
     until("no file is left", LATER, names, Vec::is_empty);
 }
 
 /// Returns the command lines of the processes that mention this directory.
-fn processes(temp: &Path) -> Vec<String> {
+fn processes_using_dir(temp: &Path) -> Vec<String> {
     let temp = temp.to_str().unwrap();
     let lines = fs::read_dir("/proc").unwrap().filter_map(|entry| {
         let line = fs::read(entry.ok()?.path().join("cmdline")).ok()?;

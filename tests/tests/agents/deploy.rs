@@ -9,7 +9,7 @@ use serde_json::json;
 
 #[test]
 fn unit_restarts_the_agent_except_after_config_errors() {
-    let unit = fs::read_to_string(binary::workspace().join("deploy/peerage.service")).unwrap();
+    let unit = fs::read_to_string(binary::workspace_root().join("deploy/peerage.service")).unwrap();
     let value_of = |key: &str| {
         let value = unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
         value.unwrap_or_else(|| panic!("no {key} in the unit")).to_owned()
@@ -27,16 +27,16 @@ fn unit_restarts_the_agent_except_after_config_errors() {
     for wrong in
         ["lisen = '[::]:4747'", "advertise = ['0.0.0.0']", "log = 'peerage=loud'", "group ="]
     {
-        let ran = Agent::named("pve-1").config(wrong).run_to_end();
+        let ran = Agent::new("pve-1").with_config(wrong).run_until_exit();
         assert_eq!(ran.code, is_final, "{wrong}: {}", ran.stderr);
     }
-    let ran = Agent::named("pve-1").with_data_dir("/dev/null/data".into()).run_to_end();
+    let ran = Agent::new("pve-1").with_data_dir("/dev/null/data".into()).run_until_exit();
     assert_ne!(ran.code, is_final, "a disk may be repaired: {}", ran.stderr);
 }
 
 #[test]
 fn example_config_shows_every_key_with_its_default() {
-    let example = fs::read_to_string(binary::workspace().join("deploy/peerage.toml")).unwrap();
+    let example = fs::read_to_string(binary::workspace_root().join("deploy/peerage.toml")).unwrap();
     assert!(
         example.lines().all(|line| line.is_empty() || line.starts_with('#')),
         "a fresh installation runs on the defaults"
@@ -52,7 +52,7 @@ fn example_config_shows_every_key_with_its_default() {
         .collect();
     let file = tempfile::Builder::new().prefix("peerage-test-").suffix(".toml").tempfile().unwrap();
     fs::write(file.path(), &offered).unwrap();
-    let mut show = command::peerage();
+    let mut show = command::peerage_command();
     show.args(["config", "show", "--config"]).arg(file.path());
     let shown = ProcessOutput::run(&mut show, "").assert_exit(0).stdout;
     for key in offered.lines().filter_map(|line| line.split_once(" =")).map(|(key, _)| key) {
@@ -62,12 +62,12 @@ fn example_config_shows_every_key_with_its_default() {
 
 #[test]
 fn example_config_links_are_valid() {
-    let example = fs::read_to_string(binary::workspace().join("deploy/peerage.toml")).unwrap();
+    let example = fs::read_to_string(binary::workspace_root().join("deploy/peerage.toml")).unwrap();
     // The indented lines are complete example tables.
     let tables: Vec<&str> = example.lines().filter_map(|line| line.strip_prefix("#    ")).collect();
     let file = tempfile::Builder::new().prefix("peerage-test-").suffix(".toml").tempfile().unwrap();
     fs::write(file.path(), tables.join("\n")).unwrap();
-    let mut show = command::peerage();
+    let mut show = command::peerage_command();
     show.args(["config", "show", "--json", "--config"]).arg(file.path());
     let shown = ProcessOutput::run(&mut show, "").assert_exit(0).json();
     let links = shown.as_array().unwrap().iter().find(|setting| setting["key"] == "link").unwrap();
@@ -76,13 +76,18 @@ fn example_config_links_are_valid() {
 
 #[test]
 fn log_filter_of_the_example_config_selects_the_mesh() {
-    let example = fs::read_to_string(binary::workspace().join("deploy/peerage.toml")).unwrap();
+    let example = fs::read_to_string(binary::workspace_root().join("deploy/peerage.toml")).unwrap();
     let filter = "info,peerage::mesh=debug";
     assert!(example.contains(filter));
-    let first = Agent::named("pve-1").config(&format!("log = {filter:?}"));
-    let fleet = Fleet::create_from(vec![first, Agent::named("pve-2")]);
+    let first = Agent::new("pve-1").with_config(&format!("log = {filter:?}"));
+    let fleet = Fleet::create_from_agents(vec![first, Agent::new("pve-2")]);
     let debug_lines = || -> Vec<String> {
-        fleet[0].log().lines().filter(|line| line.contains(" DEBUG ")).map(str::to_owned).collect()
+        fleet[0]
+            .log_tail()
+            .lines()
+            .filter(|line| line.contains(" DEBUG "))
+            .map(str::to_owned)
+            .collect()
     };
     let lines = until("the mesh logs", LATER, debug_lines, |lines| !lines.is_empty());
     assert!(lines.iter().all(|line| line.contains(" peerage_mesh")), "{lines:#?}");
@@ -92,7 +97,7 @@ fn log_filter_of_the_example_config_selects_the_mesh() {
 /// kill it after every start.
 #[test]
 fn unit_limits_exceed_the_agents_resource_use() {
-    let unit = fs::read_to_string(binary::workspace().join("deploy/peerage.service")).unwrap();
+    let unit = fs::read_to_string(binary::workspace_root().join("deploy/peerage.service")).unwrap();
     let value_of = |key: &str| {
         let value = unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
         value.unwrap_or_else(|| panic!("no {key} in the unit")).to_owned()
@@ -108,9 +113,9 @@ fn unit_limits_exceed_the_agents_resource_use() {
 
     let tasks: u32 = value_of("TasksMax").parse().unwrap();
     let agent = Agent::start("pve-1");
-    agent.create("north");
+    agent.create_cluster("north");
     for n in 0..20 {
-        agent.set(&format!("a/{n}"), json!({ "x": n }));
+        agent.set_fields(&format!("a/{n}"), json!({ "x": n }));
     }
     let status = fs::read_to_string(format!("/proc/{}/status", agent.pid())).unwrap();
     let threads = status.lines().find_map(|line| line.strip_prefix("Threads:")).unwrap();
@@ -120,17 +125,18 @@ fn unit_limits_exceed_the_agents_resource_use() {
 
 #[test]
 fn example_helper_allowlist_is_valid() {
-    let example = fs::read_to_string(binary::workspace().join("deploy/helper.toml")).unwrap();
+    let example = fs::read_to_string(binary::workspace_root().join("deploy/helper.toml")).unwrap();
     assert!(
         example.lines().all(|line| line.is_empty() || line.starts_with('#')),
         "a fresh installation allows nothing"
     );
     let tables: Vec<&str> = example.lines().filter_map(|line| line.strip_prefix("#    ")).collect();
     let agent = Agent::start("pve-1");
-    agent.create("north");
-    let _helper = HelperProcess::start_for(&agent, &tables.join("\n"));
-    agent.set("hooks/any", json!({"run": "check-nginx", "wait": 0}));
-    let why = || agent.cli(&["settings", "status", "hooks/any", "--json"]).assert_exit(0).stdout;
+    agent.create_cluster("north");
+    let _helper = HelperProcess::start_for_agent(&agent, &tables.join("\n"));
+    agent.set_fields("hooks/any", json!({"run": "check-nginx", "wait": 0}));
+    let why =
+        || agent.run_cli(&["settings", "status", "hooks/any", "--json"]).assert_exit(0).stdout;
     // Either outcome, success or a failure of the command itself, shows that the allowlist was
     // accepted. nginx need not be installed.
     let is_run =
@@ -166,7 +172,7 @@ mod system {
         let units = ["peerage.service", "peerage-hands.service", "peerage-hands.socket"];
         for unit in units {
             let to = at("usr/lib/systemd/system").join(unit);
-            fs::copy(binary::workspace().join("deploy").join(unit), to).unwrap();
+            fs::copy(binary::workspace_root().join("deploy").join(unit), to).unwrap();
         }
         // Create stubs for the standard systemd targets that our units refer to.
         for name in [

@@ -16,7 +16,7 @@ fn ten_nodes_converge_and_detect_two_failures() {
     eprintln!("{NODES} agents: started, joined, and all see all after {:?}", started.elapsed());
 
     for (i, agent) in fleet.iter().enumerate() {
-        agent.set(&format!("docs/{i}"), json!({"by": agent.name()}));
+        agent.set_fields(&format!("docs/{i}"), json!({"by": agent.name()}));
     }
     for i in 0..NODES {
         fleet.wait_for_fields(&format!("docs/{i}"), &json!({"by": format!("pve-{}", i + 1)}));
@@ -24,12 +24,12 @@ fn ten_nodes_converge_and_detect_two_failures() {
     fleet.wait_converged();
 
     let started = Instant::now();
-    fleet.kill(&[0, 5]);
-    let (mut sixth, mut first) = (fleet.take(5), fleet.take(0));
-    fleet.wait_for_state("pve-1", &["down"], LATER);
-    fleet.wait_for_state("pve-6", &["down"], LATER);
+    fleet.kill_agents(&[0, 5]);
+    let (mut sixth, mut first) = (fleet.take_agent(5), fleet.take_agent(0));
+    fleet.wait_for_member_state("pve-1", &["down"], LATER);
+    fleet.wait_for_member_state("pve-6", &["down"], LATER);
     eprintln!("two killed at once: all see it after {:?}", started.elapsed());
-    fleet[3].set("after/a", json!({"x": 1}));
+    fleet[3].set_fields("after/a", json!({"x": 1}));
 
     sixth.restart();
     first.restart();

@@ -13,17 +13,17 @@ use serde_json::{Value, json};
 #[test]
 fn stream_ends_at_the_requested_limit_or_duration() {
     let agent = Agent::start("pve-1");
-    agent.create("north");
+    agent.create_cluster("north");
     for n in 0..3 {
-        agent.set("storages/nas1", json!({ "size": n }));
+        agent.set_fields("storages/nas1", json!({ "size": n }));
     }
-    let mut two = agent.events("events?limit=2");
+    let mut two = agent.open_event_stream("events?limit=2");
     assert!(two.next(SOON).is_some() && two.next(SOON).is_some());
     let begun = Instant::now();
     assert!(two.next(SOON).is_none() && begun.elapsed() < SOON, "it has ended");
 
     let begun = Instant::now();
-    let mut short = agent.events("watch?for=300ms");
+    let mut short = agent.open_event_stream("watch?for=300ms");
     assert!(short.next(SOON).is_none());
     assert!((Duration::from_millis(300)..SOON).contains(&begun.elapsed()), "{:?}", begun.elapsed());
 }
@@ -61,14 +61,14 @@ fn api_page_lists_every_openapi_operation() {
 fn http2_stream_is_not_reset_if_the_request_body_is_unread() {
     let agent = Agent::start("pve-1");
     let mut stream = connect_with_alpn(&agent, Ipv4Addr::LOCALHOST, b"h2").unwrap();
-    stream.write_all(&http2::post("/api/v1/access/groups")).unwrap();
+    stream.write_all(&http2::post_request_head("/api/v1/access/groups")).unwrap();
     let mut frames = Vec::new();
     let is_end =
         |frame: &http2::Frame| frame.is_stream_frame && frame.flags & http2::END_STREAM != 0;
     while !frames.last().is_some_and(is_end) {
         frames.push(http2::read_frame(&mut stream).unwrap());
     }
-    stream.write_all(&http2::body_and_ping(b"{}")).unwrap();
+    stream.write_all(&http2::body_and_ping_frames(b"{}")).unwrap();
     while !frames.last().is_some_and(|frame| frame.is_pong) {
         frames.push(http2::read_frame(&mut stream).unwrap());
     }
@@ -97,15 +97,15 @@ mod system {
     fn responses_match_the_openapi_document() {
         require_programs(&["schemathesis"]);
         let agent = Agent::start("pve-1");
-        agent.create("north");
+        agent.create_cluster("north");
         let datacenter = agent.status()["datacenter"]["id"].clone();
-        agent.set("storages/nas1", json!({"size": 3}));
+        agent.set_fields("storages/nas1", json!({"size": 3}));
         let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir().unwrap();
         // Fix the duration parameters. With generated values, a stream or a wait could last
         // arbitrarily long.
         let config = "[parameters]\n\"query.for\" = \"500ms\"\n\"query.timeout\" = \"1s\"\n";
         fs::write(folder.path().join("schemathesis.toml"), config).unwrap();
-        let port = forward_tcp(&agent.socket());
+        let port = forward_tcp_to_socket(&agent.socket());
 
         let mut explore = Command::new("timeout");
         explore
@@ -131,7 +131,7 @@ mod system {
     #[test]
     fn metrics_pass_promtool() {
         let fleet = Fleet::create(2);
-        fleet[0].set("storages/nas1", json!({"size": 3}));
+        fleet[0].set_fields("storages/nas1", json!({"size": 3}));
         let scraped = || {
             let answer = fleet[0].client().request("GET", "/metrics", None).unwrap();
             assert_eq!(answer.status, 200);
@@ -164,7 +164,7 @@ mod system {
 
     /// Forwards a loopback port to a Unix socket, for a tool that supports only TCP. Returns the
     /// port.
-    fn forward_tcp(socket: &Path) -> u16 {
+    fn forward_tcp_to_socket(socket: &Path) -> u16 {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (port, socket) = (listener.local_addr().unwrap().port(), socket.to_owned());
         thread::spawn(move || {

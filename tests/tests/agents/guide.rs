@@ -16,10 +16,10 @@ const TOPIC_TIMEOUT: &str = "120";
 fn hosts_for_topic(topic: &str) -> [Agent; 2] {
     let hosts = ["pve-1", "pve-2"].map(Agent::start);
     if topic != "first-steps" {
-        hosts[0].create("Home Lab");
+        hosts[0].create_cluster("Home Lab");
     }
     if !["first-steps", "joining"].contains(&topic) {
-        hosts[1].join(&hosts[0].invite(serde_json::json!({}))).expect("it joins");
+        hosts[1].join(&hosts[0].create_join_token(serde_json::json!({}))).expect("it joins");
     }
     hosts
 }
@@ -41,7 +41,7 @@ fn shell_blocks(text: &str) -> Vec<(bool, String)> {
 
 #[test]
 fn guide_commands_succeed() {
-    let folder = binary::workspace().join("agent/guide");
+    let folder = binary::workspace_root().join("agent/guide");
     let mut topics: Vec<_> =
         fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
     topics.retain(|file| file.extension().is_some_and(|extension| extension == "md"));
@@ -60,7 +60,7 @@ fn guide_commands_succeed() {
         };
         let script: String = blocks.iter().map(block).collect();
         let home = tempfile::Builder::new().prefix("peerage-test-").tempdir().unwrap();
-        let programs = binary::peerage().parent().unwrap().display().to_string();
+        let programs = binary::peerage_binary().parent().unwrap().display().to_string();
         let path = format!("{programs}:{}", std::env::var("PATH").unwrap_or_default());
         let mut bash = Command::new("timeout");
         bash.args([TOPIC_TIMEOUT, "bash", "-euo", "pipefail", "-c", &script]);

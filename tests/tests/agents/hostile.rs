@@ -38,21 +38,26 @@ const PUSH_AGAIN_AFTER: Duration = Duration::from_secs(5);
 #[test]
 fn forged_duplicate_identity_claim_evicts_no_node() {
     let mut fleet = Fleet::create(3);
-    let mut taken = fleet.take(2);
+    let mut taken = fleet.take_agent(2);
     let start = |boot| BootId { boot, instance: 1 };
     // Sign the proof with an unrelated key, because the attacker does not have the victim's key.
     let word = DuplicateIdentityProof::sign(&Keypair::from_seed([9; 32]), start(1), start(2));
     let refusal = Refusal::new(RefusalCode::DuplicateIdentity, "another host has your key");
     let refusal = Refusal { evidence: vec![word.encode().into()], ..refusal };
 
-    let hostile = CompromisedMember::take_over(&mut taken, DialPolicy::Reject(refusal));
+    let hostile = CompromisedMember::impersonate_agent(&mut taken, DialPolicy::Reject(refusal));
 
-    until("the others dial it", LATER, || hostile.dial_count(), |dialled| *dialled >= DIALS);
+    until(
+        "the others dial it",
+        LATER,
+        || hostile.incoming_connection_count(),
+        |dialled| *dialled >= DIALS,
+    );
     for agent in fleet.iter() {
         let status = agent.status();
         assert_eq!(status["node"]["state"], "member", "{status}");
     }
-    fleet[1].set("a/b", json!({"x": 1}));
+    fleet[1].set_fields("a/b", json!({"x": 1}));
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
 }
 
@@ -61,8 +66,8 @@ fn forged_duplicate_identity_claim_evicts_no_node() {
 #[test]
 fn replay_flood_does_not_stall_other_members() {
     let mut fleet = Fleet::create(3);
-    let mut taken = fleet.take(2);
-    let hostile = CompromisedMember::take_over(&mut taken, DialPolicy::Accept);
+    let mut taken = fleet.take_agent(2);
+    let hostile = CompromisedMember::impersonate_agent(&mut taken, DialPolicy::Accept);
     let frames: Vec<Bytes> = chunks(&hostile.sign_changes(6_000))
         .map(|changes| PushFrame::Changes { changes, relay: false, receipt: false, floor: 0 })
         .map(|frame| frame.encode().into())
@@ -72,11 +77,11 @@ fn replay_flood_does_not_stall_other_members() {
     let mut pushed_at: Option<Instant> = None;
     let known = || {
         if pushed_at.is_none_or(|at| at.elapsed() >= PUSH_AGAIN_AFTER) {
-            let _ = hostile.try_connect();
-            frames.iter().for_each(|frame| _ = hostile.push(frame));
+            let _ = hostile.try_connect_to_all();
+            frames.iter().for_each(|frame| _ = hostile.push_frame_to_all(frame));
             pushed_at = Some(Instant::now());
         }
-        fleet[0].fields("hostile/5999")
+        fleet[0].document_fields("hostile/5999")
     };
     until("they are known", LATER, known, |fields| *fields == json!({"x": 1}));
     let before = rss_bytes(fleet[0].pid());
@@ -85,19 +90,19 @@ fn replay_flood_does_not_stall_other_members() {
     let mut longest = Duration::ZERO;
     for n in 0..50 {
         for frame in &frames {
-            let _ = hostile.push(frame);
+            let _ = hostile.push_frame_to_all(frame);
         }
         hostile.send_to_all(StreamKind::Vitals, &noise);
         let begun = Instant::now();
-        fleet[n % 2].set("a/b", json!({"x": n}));
+        fleet[n % 2].set_fields("a/b", json!({"x": n}));
         longest = longest.max(begun.elapsed());
     }
 
     println!("a write took {longest:?} at most");
     assert!(longest < WRITE_LATENCY_MAX, "{longest:?}");
     for (agent, other) in [(&fleet[0], "pve-2"), (&fleet[1], "pve-1")] {
-        assert_eq!(agent.state_of(other), "alive");
-        assert!(!agent.log().contains(&format!("{other} down")), "{}", agent.log());
+        assert_eq!(agent.member_state(other), "alive");
+        assert!(!agent.log_tail().contains(&format!("{other} down")), "{}", agent.log_tail());
     }
     let more = rss_bytes(fleet[0].pid()) - before;
     assert!(more < MORE_BYTES, "it grew by {:.0} MB", more / 1e6);
@@ -115,29 +120,35 @@ const REPLICATION_LATENCY_MAX: Duration = Duration::from_millis(500);
 #[test]
 fn blocked_frames_do_not_delay_other_members_changes() {
     let mut fleet = Fleet::create(4);
-    let mut taken = [fleet.take(3), fleet.take(2)];
-    let hostile =
-        taken.each_mut().map(|agent| CompromisedMember::take_over(agent, DialPolicy::Accept));
+    let mut taken = [fleet.take_agent(3), fleet.take_agent(2)];
+    let hostile = taken
+        .each_mut()
+        .map(|agent| CompromisedMember::impersonate_agent(agent, DialPolicy::Accept));
     for member in &hostile {
         // Sign the changes before connecting, because signing takes time and a connected member
         // that answers no probes is soon declared down.
         let changes = member.sign_changes(BLOCKED_FRAMES);
-        member.connect();
+        member.connect_to_all();
         for change in changes {
             let changes = vec![ByteBuf::from(change.bytes().to_vec())];
             // Refer to a GC watermark ID that does not exist, so that the receiver has to hold the
             // frame back.
             let frame = PushFrame::Changes { changes, relay: false, receipt: false, floor: 7 };
-            assert!(member.push(&frame.encode().into()));
+            assert!(member.push_frame_to_all(&frame.encode().into()));
         }
     }
 
     let mut longest = Duration::ZERO;
     for n in 0..20 {
         let begun = Instant::now();
-        fleet[n % 2].set("a/b", json!({"x": n}));
+        fleet[n % 2].set_fields("a/b", json!({"x": n}));
         let other = &fleet[1 - n % 2];
-        until("it is heard", LATER, || other.fields("a/b"), |heard| *heard == json!({"x": n}));
+        until(
+            "it is heard",
+            LATER,
+            || other.document_fields("a/b"),
+            |heard| *heard == json!({"x": n}),
+        );
         longest = longest.max(begun.elapsed());
     }
 
@@ -149,9 +160,10 @@ fn blocked_frames_do_not_delay_other_members_changes() {
 #[test]
 fn idle_sync_sessions_do_not_starve_other_members() {
     let mut fleet = Fleet::create(3);
-    let mut taken = [fleet.take(2), fleet.take(1)];
-    let [holder, other] =
-        taken.each_mut().map(|agent| CompromisedMember::take_over(agent, DialPolicy::Accept));
+    let mut taken = [fleet.take_agent(2), fleet.take_agent(1)];
+    let [attacker, other] = taken
+        .each_mut()
+        .map(|agent| CompromisedMember::impersonate_agent(agent, DialPolicy::Accept));
     let node = node_id(&fleet[0]);
     let begins = |member: &CompromisedMember| {
         member.block_on(async {
@@ -163,7 +175,7 @@ fn idle_sync_sessions_do_not_starve_other_members() {
         })
     };
 
-    let held: Vec<_> = (0..20).map_while(|_| begins(&holder)).collect();
+    let held: Vec<_> = (0..20).map_while(|_| begins(&attacker)).collect();
 
     assert!((1..8).contains(&held.len()), "{}", held.len());
     assert!(begins(&other).is_some());
@@ -175,8 +187,9 @@ fn idle_sync_sessions_do_not_starve_other_members() {
 fn equivocating_founder_is_reported_and_evicts_no_member() {
     let mut fleet = Fleet::create(3);
     fleet.wait_converged();
-    let hostile = CompromisedMember::take_over(&mut fleet.take(0), DialPolicy::Accept);
-    hostile.connect();
+    let hostile =
+        CompromisedMember::impersonate_agent(&mut fleet.take_agent(0), DialPolicy::Accept);
+    hostile.connect_to_all();
     let draft = Change::clone(&hostile.sign_changes(1)[0]);
     let own = run_sync_session(&hostile, &fleet[0], VersionVector::default());
     let own = own.iter().filter(|change| change.dot.writer.node == hostile.key().node_id());
@@ -197,7 +210,7 @@ fn equivocating_founder_is_reported_and_evicts_no_member() {
         own.filter(|change| is_admission(change)).map(conflicting).collect();
     assert_eq!(changes.len(), 3);
 
-    assert!(hostile.push(
+    assert!(hostile.push_frame_to_all(
         &PushFrame::Changes { changes, relay: false, receipt: false, floor: 0 }.encode().into()
     ));
 
@@ -211,22 +224,23 @@ fn equivocating_founder_is_reported_and_evicts_no_member() {
     fleet[1].kill();
     fleet[1].restart();
     let newcomer = Agent::start("pve-4");
-    newcomer.join(&fleet[0].invite(json!({}))).expect("a member admits it");
+    newcomer.join(&fleet[0].create_join_token(json!({}))).expect("a member admits it");
     fleet.push(newcomer);
     fleet.iter().for_each(names_it);
-    fleet[1].set("a/b", json!({"x": 1}));
+    fleet[1].set_fields("a/b", json!({"x": 1}));
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
-    fleet[2].cli(&["remove", "pve-1", "--force"]).assert_exit(0);
+    fleet[2].run_cli(&["remove", "pve-1", "--force"]).assert_exit(0);
     fleet.wait_converged();
 }
 
 #[test]
 fn member_claiming_unsigned_changes_is_reported() {
     let mut fleet = Fleet::create(2);
-    let hostile = CompromisedMember::take_over(&mut fleet.take(1), DialPolicy::Accept);
+    let hostile =
+        CompromisedMember::impersonate_agent(&mut fleet.take_agent(1), DialPolicy::Accept);
     let writer = Writer { node: node_id(&fleet[0]), incarnation: 7 };
     run_sync_session(&hostile, &fleet[0], VersionVector::from(vec![(writer, 1 << 50)]));
-    until("it is named", SOON, || fleet[0].log(), |log| log.contains("pve-2 claims changes"));
+    until("it is named", SOON, || fleet[0].log_tail(), |log| log.contains("pve-2 claims changes"));
 }
 
 /// Runs a sync session in which the member sends no changes and claims to have seen `vector`.

@@ -27,15 +27,15 @@ fn cloned_disk_is_refused_and_original_is_unaffected() {
     let original = format!("127.0.0.1:{}", fleet[2].port().unwrap());
     assert!(message.contains("node.key") && message.contains(&original), "{message}");
     assert!(notice["hint"].as_str().unwrap().contains("peerage reset --identity"), "{notice}");
-    copy.cli(&["settings", "set", "a/b", "x=1"])
+    copy.run_cli(&["settings", "set", "a/b", "x=1"])
         .assert_exit(REFUSED)
-        .assert_stderr(&["node.key", "reset"]);
+        .assert_stderr_contains(&["node.key", "reset"]);
     for command in [["create", "south"].as_slice(), &["leave"]] {
-        copy.cli(command).assert_exit(REFUSED).assert_stderr(&["node.key", "reset"]);
+        copy.run_cli(command).assert_exit(REFUSED).assert_stderr_contains(&["node.key", "reset"]);
     }
-    assert!(copy.log().contains("node.key"), "the journal says so, too");
+    assert!(copy.log_tail().contains("node.key"), "the journal says so, too");
     // No member mistook the clone for the original.
-    fleet[2].set("a/b", json!({"x": 1}));
+    fleet[2].set_fields("a/b", json!({"x": 1}));
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
     fleet.wait_all_alive();
     assert_eq!(event_messages(&fleet[0], "pve-3"), before);
@@ -44,14 +44,14 @@ fn cloned_disk_is_refused_and_original_is_unaffected() {
         (boot, Value::Null)
     );
 
-    let reset = copy.cli(&["reset", "--identity", "--yes"]).assert_exit(0);
-    reset.assert_stderr(&["new node", "old key"]);
+    let reset = copy.run_cli(&["reset", "--identity", "--yes"]).assert_exit(0);
+    reset.assert_stderr_contains(&["new node", "old key"]);
 
     let status = copy.status();
     assert_eq!((&status["node"]["state"], &status["notice"]), (&json!("standalone"), &Value::Null));
     assert!(copy.data().join("backup").exists(), "what it had is kept");
-    let token = fleet[0].invite(json!({"uses": "any"}));
-    copy.cli(&["join", &token, "--name", "pve-4", "--yes"]).assert_exit(0);
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
+    copy.run_cli(&["join", &token, "--name", "pve-4", "--yes"]).assert_exit(0);
     fleet.push(copy);
     fleet.wait_all_alive();
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
@@ -66,29 +66,29 @@ fn clone_stays_refused_until_identity_reset() {
     copy.restart();
     wait_until_refused(&copy);
     copy.stop();
-    fleet.kill(&[2]);
-    fleet.wait_for_state("pve-3", &["down"], LATER);
+    fleet.kill_agents(&[2]);
+    fleet.wait_for_member_state("pve-3", &["down"], LATER);
 
     copy.restart();
 
     let status = copy.status();
     assert_eq!(status["node"]["state"], "refused", "{status}");
-    let write = copy.cli(&["settings", "set", "a/b", "x=1"]).assert_exit(REFUSED);
-    write.assert_stderr(&["node.key", "reset --identity", "join --replace"]);
+    let write = copy.run_cli(&["settings", "set", "a/b", "x=1"]).assert_exit(REFUSED);
+    write.assert_stderr_contains(&["node.key", "reset --identity", "join --replace"]);
     fleet[2].restart();
     fleet.wait_all_alive();
     assert_eq!(fleet[2].status()["notice"], Value::Null);
     assert_eq!(copy.status()["node"]["state"], "refused");
 
     // Now retire the original for good, and let the clone replace it under a new identity.
-    fleet.kill(&[2]);
-    let _original = fleet.take(2);
-    fleet.wait_for_state("pve-3", &["down"], LATER);
-    let token = fleet[0].invite(json!({"uses": "any"}));
-    copy.cli(&["reset", "--identity", "--yes"]).assert_exit(0);
+    fleet.kill_agents(&[2]);
+    let _original = fleet.take_agent(2);
+    fleet.wait_for_member_state("pve-3", &["down"], LATER);
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
+    copy.run_cli(&["reset", "--identity", "--yes"]).assert_exit(0);
     assert_eq!(copy.status()["notice"], Value::Null);
     wait_for_alive_count(&fleet[0], 2);
-    copy.cli(&["join", "--replace", &token, "--yes"]).assert_exit(0);
+    copy.run_cli(&["join", "--replace", &token, "--yes"]).assert_exit(0);
     assert_eq!(copy.status()["node"]["name"], "pve-3");
     fleet.push(copy);
     fleet.wait_all_alive();
@@ -97,11 +97,11 @@ fn clone_stays_refused_until_identity_reset() {
 /// The original and its clone both start while the only other member is down. That member then
 /// meets both at once, or the clone first. Either way, the clone must be the one that is refused.
 #[test]
-fn later_clone_is_refused_when_both_started_unobserved() {
+fn later_clone_is_refused_even_if_a_peer_meets_it_first() {
     for copy_is_met_first in [false, true] {
         let mut fleet = Fleet::create(2);
         let mut copy = clone_node(&mut fleet, 1);
-        fleet.kill(&[0]);
+        fleet.kill_agents(&[0]);
         copy.restart();
         if copy_is_met_first {
             fleet[1].pause();
@@ -110,12 +110,12 @@ fn later_clone_is_refused_when_both_started_unobserved() {
         fleet[0].restart();
 
         if copy_is_met_first {
-            let state = || fleet[0].state_of("pve-2");
+            let state = || fleet[0].member_state("pve-2");
             until("the copy is met", LATER, state, |state| state == "alive");
             fleet[1].resume();
         }
         wait_until_refused(&copy);
-        fleet[1].set("a/b", json!({"x": 1}));
+        fleet[1].set_fields("a/b", json!({"x": 1}));
         fleet.wait_for_fields("a/b", &json!({"x": 1}));
         fleet.wait_all_alive();
     }
@@ -135,19 +135,21 @@ fn restart_after_kill_is_not_a_duplicate_identity() {
 #[test]
 fn a_removed_host_joins_again_with_a_new_identity() {
     let mut fleet = Fleet::create(2);
-    let removed = fleet.take(1);
-    fleet[0].cli(&["remove", "pve-2"]).assert_exit(0);
+    let removed = fleet.take_agent(1);
+    fleet[0].run_cli(&["remove", "pve-2"]).assert_exit(0);
     let state = || status_or_null(&removed)["node"]["state"].clone();
     until("it learns of its removal", LATER, state, |state| state == "removed");
     let hint = removed.status()["notice"]["hint"].as_str().unwrap().to_owned();
     assert!(hint.contains("peerage reset --identity"), "{hint}");
 
-    let reset = removed.cli(&["reset", "--identity", "--json"]).assert_exit(0).json();
+    let reset = removed.run_cli(&["reset", "--identity", "--json"]).assert_exit(0).json();
 
     assert_eq!(removed.status()["node"]["id"], reset["node"]["id"]);
     assert_ne!(reset["was"], reset["node"]["id"]);
     assert!(Path::new(reset["old_key"].as_str().unwrap()).exists());
-    removed.join(&fleet[0].invite(json!({}))).expect("it is a new node under a free name");
+    removed
+        .join(&fleet[0].create_join_token(json!({})))
+        .expect("it is a new node under a free name");
 }
 
 #[test]
@@ -156,12 +158,12 @@ fn member_cannot_reset_identity() {
     let before = fleet[1].status()["node"].clone();
 
     fleet[1]
-        .cli(&["reset", "--identity", "--yes"])
+        .run_cli(&["reset", "--identity", "--yes"])
         .assert_exit(REFUSED)
-        .assert_stderr(&["member", "peerage leave"]);
+        .assert_stderr_contains(&["member", "peerage leave"]);
 
     assert_eq!(fleet[1].status()["node"], before);
-    fleet[1].cli(&["reset"]).assert_exit(2).assert_stderr(&["--identity"]);
+    fleet[1].run_cli(&["reset"]).assert_exit(2).assert_stderr_contains(&["--identity"]);
 }
 
 #[test]
@@ -170,10 +172,10 @@ fn identity_reset_works_on_stopped_data_dir() {
     let was = fleet[1].status()["node"]["id"].clone();
     let folder = fleet[1].data().to_str().unwrap().to_owned();
     let reset = ["reset", "--identity", "--yes", "--data-dir", &folder];
-    fleet[1].cli(&reset).assert_exit(1).assert_stderr(&["another agent"]);
+    fleet[1].run_cli(&reset).assert_exit(1).assert_stderr_contains(&["another agent"]);
     fleet[1].stop();
 
-    fleet[1].cli(&reset).assert_exit(0);
+    fleet[1].run_cli(&reset).assert_exit(0);
 
     fleet[1].restart();
     let status = fleet[1].status();
@@ -188,22 +190,22 @@ fn identity_reset_works_on_stopped_data_dir() {
 fn departed_node_does_not_auto_join_after_reset() {
     for is_removed in [false, true] {
         let fleet = Fleet::create(1);
-        let token = fleet[0].invite(json!({"uses": "any"}));
-        let mut agent = Agent::named("pve-2").args(&["--join", &token]);
+        let token = fleet[0].create_join_token(json!({"uses": "any"}));
+        let mut agent = Agent::new("pve-2").args(&["--join", &token]);
         agent.restart();
         let datacenter = || status_or_null(&agent)["datacenter"]["name"].clone();
         until("it has joined by itself", LATER, datacenter, |name| name == "north");
         if is_removed {
-            fleet[0].cli(&["remove", "pve-2"]).assert_exit(0);
+            fleet[0].run_cli(&["remove", "pve-2"]).assert_exit(0);
             let state = || status_or_null(&agent)["node"]["state"].clone();
             until("it learns of its removal", LATER, state, |state| state == "removed");
         } else {
-            agent.cli(&["leave"]).assert_exit(0);
+            agent.run_cli(&["leave"]).assert_exit(0);
         }
 
-        agent.cli(&["reset", "--identity", "--yes"]).assert_exit(0);
+        agent.run_cli(&["reset", "--identity", "--yes"]).assert_exit(0);
 
-        let log = || agent.log();
+        let log = || agent.log_tail();
         until("it stays out", LATER, log, |log| log.contains("not joining by itself"));
         let status = agent.status();
         assert_eq!(status["node"]["state"], "standalone");
@@ -218,18 +220,18 @@ fn departed_node_does_not_auto_join_after_reset() {
 #[test]
 fn reinstalled_host_replaces_down_member() {
     let mut fleet = Fleet::create(3);
-    let token = fleet[0].invite(json!({"uses": "any"}));
-    fleet.kill(&[2]);
-    let mut old = fleet.take(2);
-    fleet.wait_for_state("pve-3", &["down"], LATER);
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
+    fleet.kill_agents(&[2]);
+    let mut old = fleet.take_agent(2);
+    fleet.wait_for_member_state("pve-3", &["down"], LATER);
     let reinstalled = Agent::start("pve-3");
     reinstalled
-        .cli(&["join", &token, "--yes"])
+        .run_cli(&["join", &token, "--yes"])
         .assert_exit(REFUSED)
-        .assert_stderr(&["taken", "--replace"]);
+        .assert_stderr_contains(&["taken", "--replace"]);
 
     wait_for_alive_count(&fleet[0], 2);
-    reinstalled.cli(&["join", &token, "--replace", "--yes"]).assert_exit(0);
+    reinstalled.run_cli(&["join", &token, "--replace", "--yes"]).assert_exit(0);
 
     assert_eq!(reinstalled.status()["node"]["name"], "pve-3");
     fleet.push(reinstalled);
@@ -256,13 +258,13 @@ fn reinstalled_host_replaces_down_member() {
 #[test]
 fn live_member_cannot_be_replaced() {
     let fleet = Fleet::create(3);
-    let token = fleet[0].invite(json!({"uses": "any"}));
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
     let reinstalled = Agent::start("pve-3");
     let address = format!("127.0.0.1:{}", fleet[2].port().unwrap());
 
     for name in ["pve-3", "pve-1"] {
-        let refused = reinstalled.cli(&["join", &token, "--replace", "--name", name, "--yes"]);
-        refused.assert_exit(REFUSED).assert_stderr(&[name, "not gone"]);
+        let refused = reinstalled.run_cli(&["join", &token, "--replace", "--name", name, "--yes"]);
+        refused.assert_exit(REFUSED).assert_stderr_contains(&[name, "not gone"]);
     }
     let refused = reinstalled.client().post("join", &json!({"token": token, "replace": true}));
     refused.unwrap_err().assert_contains(&["pve-3", "alive", &address]);
@@ -275,11 +277,11 @@ fn live_member_cannot_be_replaced() {
 #[test]
 fn reinstalled_host_replaces_member_unattended() {
     let mut fleet = Fleet::create(3);
-    let token = fleet[0].invite(json!({"uses": "any"}));
-    fleet.kill(&[2]);
-    let _old = fleet.take(2);
-    fleet.wait_for_state("pve-3", &["down"], LATER);
-    let mut reinstalled = Agent::named("pve-3").args(&["--join", &token, "--replace"]);
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
+    fleet.kill_agents(&[2]);
+    let _old = fleet.take_agent(2);
+    fleet.wait_for_member_state("pve-3", &["down"], LATER);
+    let mut reinstalled = Agent::new("pve-3").args(&["--join", &token, "--replace"]);
 
     reinstalled.restart();
 
@@ -292,13 +294,13 @@ fn reinstalled_host_replaces_member_unattended() {
 #[test]
 fn restarting_member_is_not_replaced() {
     let mut fleet = Fleet::create(3);
-    let token = fleet[0].invite(json!({"uses": "any"}));
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
     assert!(fleet[2].stop().success());
-    let mut old = fleet.take(2);
-    fleet.wait_for_state("pve-3", &["down"], LATER);
-    let mut reinstalled = Agent::named("pve-3").args(&["--join", &token, "--replace"]);
+    let mut old = fleet.take_agent(2);
+    fleet.wait_for_member_state("pve-3", &["down"], LATER);
+    let mut reinstalled = Agent::new("pve-3").args(&["--join", &token, "--replace"]);
     reinstalled.restart();
-    let log = || reinstalled.log();
+    let log = || reinstalled.log_tail();
     until("the joiner has to wait", LATER, log, |log| {
         log.contains("may not be gone: its agent was stopped")
     });
@@ -324,8 +326,8 @@ fn wait_for_alive_count(agent: &Agent, count: usize) {
 /// counts as the later one.
 fn clone_node(fleet: &mut Fleet, node: usize) -> Agent {
     fleet[node].stop();
-    let copy = Agent::named(&format!("pve-{}", node + 1));
-    let disk = copy.file("disk");
+    let copy = Agent::new(&format!("pve-{}", node + 1));
+    let disk = copy.temp_file_path("disk");
     fleet[node].save_disk(&disk);
     copy.restore_disk(&disk);
     fleet[node].restart();
@@ -363,7 +365,7 @@ fn member_states(agent: &Agent, name: &str) -> Vec<String> {
 
 /// Returns the messages of the agent's events about node `name`.
 fn event_messages(agent: &Agent, name: &str) -> Vec<String> {
-    let mut events = agent.events("events?follow=false");
+    let mut events = agent.open_event_stream("events?follow=false");
     let mut messages = Vec::new();
     while let Some(event) = events.next(SOON) {
         let kind = event.data["kind"].as_str().unwrap_or_default();
@@ -405,7 +407,9 @@ mod system {
         chown_recursive(&folder, NOBODY);
 
         let folder_name = folder.to_str().unwrap();
-        fleet[1].cli(&["reset", "--identity", "--yes", "--data-dir", folder_name]).assert_exit(0);
+        fleet[1]
+            .run_cli(&["reset", "--identity", "--yes", "--data-dir", folder_name])
+            .assert_exit(0);
 
         for path in walk_dir(&folder) {
             let found = fs::symlink_metadata(&path).unwrap();
@@ -414,11 +418,11 @@ mod system {
         assert!(folder.join("node.key.old").exists());
         // Unlike `reset`, the agent does not switch to the directory's owner. It refuses to start
         // as root instead.
-        let mut as_root = Agent::named("pve-2").with_data_dir(folder.clone());
+        let mut as_root = Agent::new("pve-2").with_data_dir(folder.clone());
         as_root
-            .run_to_end()
+            .run_until_exit()
             .assert_exit(1)
-            .assert_stderr(&["belongs to user 65534", "sudo -u '#65534' peerage"]);
+            .assert_stderr_contains(&["belongs to user 65534", "sudo -u '#65534' peerage"]);
         chown_recursive(&folder, 0);
         fleet[1].restart();
         assert_eq!(fleet[1].status()["datacenter"], Value::Null);
@@ -445,24 +449,24 @@ mod system {
     }
 
     #[test]
-    fn seed_that_sees_half_the_members_refuses_replace() {
+    fn replace_is_refused_by_a_seed_that_sees_only_half_the_members() {
         let mut fleet = Fleet::create(4);
-        let token = fleet[0].invite(json!({"uses": "any"}));
-        let mut gone: Vec<Agent> = (0..2).map(|_| fleet.take(2)).collect();
+        let token = fleet[0].create_join_token(json!({"uses": "any"}));
+        let mut gone: Vec<Agent> = (0..2).map(|_| fleet.take_agent(2)).collect();
         gone.iter_mut().for_each(Agent::kill);
         for name in ["pve-3", "pve-4"] {
-            fleet.wait_for_state(name, &["down"], LATER);
+            fleet.wait_for_member_state(name, &["down"], LATER);
         }
         let reinstalled = Agent::start("pve-4");
 
         wait_for_alive_count(&fleet[0], 2);
-        let refused = reinstalled.cli(&["join", &token, "--replace", "--yes"]);
+        let refused = reinstalled.run_cli(&["join", &token, "--replace", "--yes"]);
         refused
             .assert_exit(REFUSED)
-            .assert_stderr(&["sees only 1 of 2 other members", "peerage remove"]);
+            .assert_stderr_contains(&["sees only 1 of 2 other members", "peerage remove"]);
 
-        fleet[0].cli(&["remove", "pve-3"]).assert_exit(0);
+        fleet[0].run_cli(&["remove", "pve-3"]).assert_exit(0);
         wait_for_alive_count(&fleet[0], 2);
-        reinstalled.cli(&["join", &token, "--replace", "--yes"]).assert_exit(0);
+        reinstalled.run_cli(&["join", &token, "--replace", "--yes"]).assert_exit(0);
     }
 }

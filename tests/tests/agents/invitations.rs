@@ -13,96 +13,103 @@ use serde_json::{Value, json};
 #[test]
 fn invitation_is_single_use_by_default() {
     let agent = Agent::start("pve-1");
-    agent.create("north");
+    agent.create_cluster("north");
     let uses = |args: &[&str]| {
-        let made = agent.cli(&[&["--json", "invite"], args].concat()).assert_exit(0).json();
-        use_limit(&agent, &made)
+        let invitation =
+            agent.run_cli(&[&["--json", "invite"], args].concat()).assert_exit(0).json();
+        use_limit(&agent, &invitation)
     };
     assert_eq!(uses(&[]), json!(1));
     assert_eq!(uses(&["--uses", "3"]), json!(3));
     assert_eq!(uses(&["--uses", "any"]), json!(null));
     let posted = |body: Value| {
-        let made = agent.client().post("invites", &body).unwrap();
-        use_limit(&agent, &made)
+        let invitation = agent.client().post("invites", &body).unwrap();
+        use_limit(&agent, &invitation)
     };
     assert_eq!(posted(json!({})), json!(1));
     assert_eq!(posted(json!({"uses": null})), json!(1));
     assert_eq!(posted(json!({"uses": 2})), json!(2));
     assert_eq!(posted(json!({"uses": "any"})), json!(null));
-    for wrong in [json!(0), json!(-1), json!("many"), json!(1.5), json!([])] {
+    for invalid in [json!(0), json!(-1), json!("many"), json!(1.5), json!([])] {
         let answer =
-            agent.client().request("POST", "invites", Some(&json!({"uses": wrong}))).unwrap();
-        assert_eq!(answer.status, 400, "{wrong}: {answer:?}");
-        assert!(answer.body["message"].as_str().unwrap().contains("any"), "{wrong}: {answer:?}");
+            agent.client().request("POST", "invites", Some(&json!({"uses": invalid}))).unwrap();
+        assert_eq!(answer.status, 400, "{invalid}: {answer:?}");
+        assert!(answer.body["message"].as_str().unwrap().contains("any"), "{invalid}: {answer:?}");
     }
 }
 
 #[test]
 fn used_token_is_refused() {
-    let fleet = Fleet::start(3);
-    fleet[0].create("north");
-    let token = fleet[0].cli(&["invite"]).assert_exit(0).stdout;
-    fleet[1].cli(&["join", token.trim(), "--yes"]).assert_exit(0);
+    let fleet = Fleet::start_standalone(3);
+    fleet[0].create_cluster("north");
+    let token = fleet[0].run_cli(&["invite"]).assert_exit(0).stdout;
+    fleet[1].run_cli(&["join", token.trim(), "--yes"]).assert_exit(0);
     fleet[2]
-        .cli(&["join", token.trim(), "--yes"])
+        .run_cli(&["join", token.trim(), "--yes"])
         .assert_exit(4)
-        .assert_stderr(&["used", "peerage invite"]);
+        .assert_stderr_contains(&["used", "peerage invite"]);
 }
 
 /// The token must be short enough for its QR code to fit in a terminal.
 #[test]
 fn terminal_qr_code_decodes_to_token() {
-    let fleet = Fleet::start(2);
-    fleet[0].create("north");
+    let fleet = Fleet::start_standalone(2);
+    fleet[0].create_cluster("north");
 
-    let shown = fleet[0].cli(&["invite", "--qr"]).assert_exit(0);
+    let shown = fleet[0].run_cli(&["invite", "--qr"]).assert_exit(0);
 
     let token = shown.stdout.trim();
     assert!(token.len() <= 300, "{} characters: {token}", token.len());
     let lines: Vec<&str> = shown.stderr.lines().filter(|line| line.starts_with(COLOURS)).collect();
-    let columns = columns(lines[0]);
+    let columns = line_width_in_columns(lines[0]);
     assert!(columns <= 80, "{columns} columns");
     assert_eq!(decode_qr(&lines), token);
     fleet[1].join(token).expect("the token is valid");
-    let json = fleet[0].cli(&["--json", "invite", "--qr"]).assert_exit(0);
+    let json = fleet[0].run_cli(&["--json", "invite", "--qr"]).assert_exit(0);
     let lines: Vec<&str> = json.stderr.lines().filter(|line| line.starts_with(COLOURS)).collect();
     assert_eq!(decode_qr(&lines), json.json()["token"]);
-    fleet[0].cli(&["invite", "--qr", "list"]).assert_exit(2);
+    fleet[0].run_cli(&["invite", "--qr", "list"]).assert_exit(2);
 }
 
 #[test]
 fn multi_use_token_is_kept_off_the_command_line() {
-    let fleet = Fleet::start(2);
-    fleet[0].create("north");
-    let once = fleet[0].cli(&["invite"]).assert_exit(0);
-    once.assert_stderr(&[&format!("peerage join {}", once.stdout.trim())]);
+    let fleet = Fleet::start_standalone(2);
+    fleet[0].create_cluster("north");
+    let once = fleet[0].run_cli(&["invite"]).assert_exit(0);
+    once.assert_stderr_contains(&[&format!("peerage join {}", once.stdout.trim())]);
     for uses in ["2", "any"] {
-        let many = fleet[0].cli(&["invite", "--uses", uses]).assert_exit(0);
-        many.assert_stderr(&["peerage join", "paste"]);
+        let many = fleet[0].run_cli(&["invite", "--uses", uses]).assert_exit(0);
+        many.assert_stderr_contains(&["peerage join", "paste"]);
         assert!(!many.stderr.contains("peerage1-"), "{}", many.stderr);
-        let output = fleet[0].cli(&["invite", "--uses", uses, "--json"]).assert_exit(0).json();
+        let output = fleet[0].run_cli(&["invite", "--uses", uses, "--json"]).assert_exit(0).json();
         assert_eq!(output["command"], "peerage join");
     }
     for command in ["join", "meet", "inspect"] {
         // Without a token argument the command must fail, because there is no terminal on which to
         // prompt for one.
-        fleet[1].cli(&[command]).assert_exit(2).assert_stderr(&["Join Information", "stdin"]);
+        fleet[1]
+            .run_cli(&[command])
+            .assert_exit(2)
+            .assert_stderr_contains(&["Join Information", "stdin"]);
     }
-    let token = fleet[0].cli(&["invite", "--uses", "any"]).assert_exit(0).stdout;
-    fleet[1].cli_with_stdin(&["join", "-"], &token).assert_exit(0).assert_stderr(&["joined north"]);
+    let token = fleet[0].run_cli(&["invite", "--uses", "any"]).assert_exit(0).stdout;
+    fleet[1]
+        .run_cli_with_stdin(&["join", "-"], &token)
+        .assert_exit(0)
+        .assert_stderr_contains(&["joined north"]);
 }
 
 #[test]
 fn agent_removes_token_from_cmdline_and_environ() {
     let founder = Agent::start("pve-1");
-    founder.create("north");
+    founder.create_cluster("north");
     for (name, form) in [("pve-2", "--join TOKEN"), ("pve-3", "--join=TOKEN")] {
-        let token = founder.invite(json!({}));
+        let token = founder.create_join_token(json!({}));
         let form = form.replace("TOKEN", &token);
         let words: Vec<&str> = form.split(' ').collect();
-        let mut agent = Agent::named(name).args(&words);
+        let mut agent = Agent::new(name).args(&words);
         agent.restart();
-        eventually("it joins", LATER, || match agent.state_of(name).as_str() {
+        eventually("it joins", LATER, || match agent.member_state(name).as_str() {
             "alive" => Ok(()),
             other => Err(other.to_owned()),
         });
@@ -113,9 +120,9 @@ fn agent_removes_token_from_cmdline_and_environ() {
         }
         // An identity reset makes the agent re-execute itself. That must still work after it
         // removed the token from its arguments.
-        agent.cli(&["leave", "--yes"]).assert_exit(0);
+        agent.run_cli(&["leave", "--yes"]).assert_exit(0);
         let was = agent.status()["node"]["id"].clone();
-        agent.cli(&["reset", "--identity", "--yes"]).assert_exit(0);
+        agent.run_cli(&["reset", "--identity", "--yes"]).assert_exit(0);
         eventually("it answers as another", LATER, || match agent.client().get("status") {
             Ok(status) if status["node"]["id"] != was => Ok(()),
             other => Err(other.map_err(|failure| failure.to_string())),
@@ -124,10 +131,10 @@ fn agent_removes_token_from_cmdline_and_environ() {
 }
 
 /// Returns the use limit that the agent's invitation list shows for the given invitation.
-fn use_limit(agent: &Agent, made: &Value) -> Value {
+fn use_limit(agent: &Agent, invitation: &Value) -> Value {
     let invites = agent.client().get("invites").unwrap();
     let invites = invites.as_array().unwrap();
-    let own = invites.iter().find(|invite| invite["id"] == made["id"]).unwrap();
+    let own = invites.iter().find(|invite| invite["id"] == invitation["id"]).unwrap();
     own["uses"].clone()
 }
 
@@ -160,6 +167,6 @@ fn decode_qr(lines: &[&str]) -> String {
 }
 
 /// Returns the width of a QR code line in terminal columns.
-fn columns(line: &str) -> usize {
+fn line_width_in_columns(line: &str) -> usize {
     line.trim_start_matches(COLOURS).trim_end_matches("\x1b[0m").chars().count()
 }

@@ -23,10 +23,10 @@ const USES: usize = 2;
 #[test]
 fn shutdown_does_not_wait_for_hung_seed() {
     let seed = Agent::start("pve-1");
-    seed.create("north");
-    let token = seed.invite(json!({"uses": "any"}));
+    seed.create_cluster("north");
+    let token = seed.create_join_token(json!({"uses": "any"}));
     seed.pause();
-    let mut joiner = Agent::named("pve-2").args(&["--join", &token]);
+    let mut joiner = Agent::new("pve-2").args(&["--join", &token]);
     joiner.restart();
 
     let stop_requested = Instant::now();
@@ -41,13 +41,13 @@ fn shutdown_does_not_wait_for_hung_seed() {
 #[test]
 fn token_works_through_other_seeds_after_issuer_left() {
     let fleet = Fleet::create(2);
-    let token = fleet[0].invite(json!({"uses": "any"}));
-    fleet[0].cli(&["leave"]).assert_exit(0);
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
+    fleet[0].run_cli(&["leave"]).assert_exit(0);
     let joiner = Agent::start("pve-3");
 
     joiner.join(&token).unwrap();
 
-    let state = || fleet[1].state_of("pve-3");
+    let state = || fleet[1].member_state("pve-3");
     until("the node is seen by the seed that is left", SOON, state, |state| state == "alive");
 }
 
@@ -56,10 +56,10 @@ fn token_works_through_other_seeds_after_issuer_left() {
 #[test]
 fn seed_leaks_no_sockets_after_join() {
     let seed = Agent::start("pve-1");
-    seed.create("north");
-    let token = seed.invite(json!({"uses": "any"}));
+    seed.create_cluster("north");
+    let token = seed.create_join_token(json!({"uses": "any"}));
     let before = udp_socket_count(&seed);
-    let mut joiner = Agent::named("pve-2").args(&[
+    let mut joiner = Agent::new("pve-2").args(&[
         "--advertise",
         "127.0.0.1",
         "--advertise",
@@ -79,7 +79,7 @@ fn concurrent_joins_respect_use_limit() {
     let fleet = Fleet::create(2);
     // Use a strict token, which only its issuer accepts. With two seeds counting uses
     // independently, one extra node could be admitted.
-    let token = fleet[0].invite(json!({"uses": USES, "strict": true}));
+    let token = fleet[0].create_join_token(json!({"uses": USES, "strict": true}));
     let joiners: Vec<_> = (3..3 + JOINERS).map(|n| Agent::start(&format!("pve-{n}"))).collect();
 
     let outcomes: Vec<_> = thread::scope(|scope| {
@@ -100,12 +100,12 @@ fn concurrent_joins_respect_use_limit() {
 #[test]
 fn rejoin_after_data_loss_uses_no_second_invitation() {
     let seed = Agent::start("pve-1");
-    seed.create("north");
-    let [first, second] =
-        ["pve-*", "*-2"].map(|names| seed.invite(json!({"uses": 1, "node_name": names})));
+    seed.create_cluster("north");
+    let [first, second] = ["pve-*", "*-2"]
+        .map(|names| seed.create_join_token(json!({"uses": 1, "node_name": names})));
     let mut node = Agent::start("pve-2");
     node.stop();
-    let disk = node.file("disk");
+    let disk = node.temp_file_path("disk");
     node.save_disk(&disk);
     node.restart();
     node.join(&first).unwrap();

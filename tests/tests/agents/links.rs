@@ -9,46 +9,47 @@ const USAGE: i32 = 2;
 
 #[test]
 fn configured_links_are_advertised_by_priority() {
-    let mut one = Agent::named("pve-1").on_host("0.0.0.0").config(
+    let mut one = Agent::new("pve-1").with_listen_host("0.0.0.0").with_config(
         "[[link]]\naddress = '127.0.0.3'\npriority = 2\n\
          [[link]]\naddress = '127.0.0.2'\nname = 'fast'\n",
     );
     one.restart();
-    one.create("north");
+    one.create_cluster("north");
     let two = start_and_join("pve-2", &one);
 
     let port = one.port().unwrap();
     let expected = [format!("127.0.0.2:{port}"), format!("127.0.0.3:{port}")];
     wait_for_peer_addresses(&two, "pve-1", &expected);
-    let links = one.cli(&["links", "--json"]).assert_exit(0).json();
+    let links = one.run_cli(&["links", "--json"]).assert_exit(0).json();
     assert_eq!(
         (&links["source"], &links["layer"]),
-        (&json!("config"), &json!(one.file("peerage.toml")))
+        (&json!("config"), &json!(one.temp_file_path("peerage.toml")))
     );
     assert_eq!(links["links"][0]["address"], expected[0]);
     assert_eq!(
         (&links["links"][0]["name"], &links["links"][1]["priority"]),
         (&json!("fast"), &json!(2))
     );
-    let seeds = token_seeds(&one, &one.invite(json!({})));
+    let seeds = token_seeds(&one, &one.create_join_token(json!({})));
     assert_eq!(seeds[0]["addresses"], json!(expected));
-    let of_one = two.cli(&["links", "pve-1", "--json"]).assert_exit(0).json();
+    let of_one = two.run_cli(&["links", "pve-1", "--json"]).assert_exit(0).json();
     assert_eq!(of_one["addresses"], json!(expected));
 }
 
 #[test]
 fn runtime_links_are_advertised_and_persisted() {
-    let mut one = Agent::named("pve-1").on_host("0.0.0.0").args(&["--advertise", "127.0.0.1"]);
+    let mut one =
+        Agent::new("pve-1").with_listen_host("0.0.0.0").args(&["--advertise", "127.0.0.1"]);
     one.restart();
-    one.create("north");
+    one.create_cluster("north");
     let two = start_and_join("pve-2", &one);
     let port = one.port().unwrap();
     let advertised = [format!("127.0.0.1:{port}")];
     wait_for_peer_addresses(&two, "pve-1", &advertised);
 
-    one.cli(&["links", "set", "127.0.0.1@2", "127.0.0.2"])
+    one.run_cli(&["links", "set", "127.0.0.1@2", "127.0.0.2"])
         .assert_exit(0)
-        .assert_stderr(&["--advertise"]);
+        .assert_stderr_contains(&["--advertise"]);
 
     let set = [format!("127.0.0.2:{port}"), format!("127.0.0.1:{port}")];
     wait_for_peer_addresses(&two, "pve-1", &set);
@@ -58,7 +59,7 @@ fn runtime_links_are_advertised_and_persisted() {
     assert_eq!(one.status()["addresses"], json!(set));
     wait_for_peer_addresses(&two, "pve-1", &set);
 
-    one.cli(&["links", "auto"]).assert_exit(0);
+    one.run_cli(&["links", "auto"]).assert_exit(0);
 
     wait_for_peer_addresses(&two, "pve-1", &advertised);
     let links = one.client().get("links").unwrap();
@@ -76,22 +77,24 @@ fn trial_links_revert_unless_confirmed() {
     let links = |one: &Agent| one.client().get("links").unwrap();
     let address = |one: &Agent| links(one)["links"][0]["address"].clone();
     let before = address(&one);
-    one.cli(&["links", "confirm"]).assert_exit(3).assert_stderr(&["no links are tried"]);
-    one.cli(&["links", "set", "127.0.0.3", "--for", "1s"])
+    one.run_cli(&["links", "confirm"])
+        .assert_exit(3)
+        .assert_stderr_contains(&["no links are tried"]);
+    one.run_cli(&["links", "set", "127.0.0.3", "--for", "1s"])
         .assert_exit(0)
-        .assert_stderr(&["on trial until"]);
+        .assert_stderr_contains(&["on trial until"]);
     assert_ne!(address(&one), before);
     until("it goes back", SOON, || links(&one), |links| links["tried_until"].is_null());
     assert_eq!(address(&one), before);
 
-    one.cli(&["links", "set", "127.0.0.3", "--for", "1h"]).assert_exit(0);
+    one.run_cli(&["links", "set", "127.0.0.3", "--for", "1h"]).assert_exit(0);
     one.kill();
     one.restart();
     assert_eq!(address(&one), before);
 
-    one.cli(&["links", "set", "127.0.0.3", "--for", "1h"]).assert_exit(0);
+    one.run_cli(&["links", "set", "127.0.0.3", "--for", "1h"]).assert_exit(0);
     let tried = address(&one);
-    one.cli(&["links", "confirm"]).assert_exit(0);
+    one.run_cli(&["links", "confirm"]).assert_exit(0);
     one.kill();
     one.restart();
     assert_eq!((address(&one), &links(&one)["tried_until"]), (tried, &json!(null)));
@@ -112,7 +115,7 @@ fn invalid_links_are_rejected() {
         (&["10.0.1.5", "::ffff:10.0.1.5"], "twice"),
     ] {
         let line = [&["links", "set"], words].concat();
-        agent.cli(&line).assert_exit(USAGE).assert_stderr(&[says]);
+        agent.run_cli(&line).assert_exit(USAGE).assert_stderr_contains(&[says]);
     }
     let failure = agent.client().patch("links", &json!({"links": []})).unwrap_err();
     assert_eq!(failure.assert_contains(&["no link"]).code(), "bad_request");
@@ -124,22 +127,27 @@ fn invalid_links_are_rejected() {
 #[test]
 fn node_reconnects_after_address_change() {
     let one = Agent::start("pve-1");
-    one.create("north");
+    one.create_cluster("north");
     let mut two = start_and_join("pve-2", &one);
     let before = two.status()["addresses"].clone();
     two.stop();
-    until("pve-1 sees it down", LATER, || one.state_of("pve-2"), |state| state == "down");
+    until("pve-1 sees it down", LATER, || one.member_state("pve-2"), |state| state == "down");
 
-    two.move_to("127.0.0.9");
+    two.set_listen_host("127.0.0.9");
     two.restart();
 
-    until("pve-1 sees it alive", LATER, || one.state_of("pve-2"), |state| state == "alive");
+    until("pve-1 sees it alive", LATER, || one.member_state("pve-2"), |state| state == "alive");
     let now = two.status()["addresses"].clone();
     assert_ne!(now, before);
     let now: Vec<String> = serde_json::from_value(now).unwrap();
     wait_for_peer_addresses(&one, "pve-2", &now);
-    one.set("a/b", json!({"x": 1}));
-    until("it goes on as before", SOON, || two.fields("a/b"), |fields| *fields == json!({"x": 1}));
+    one.set_fields("a/b", json!({"x": 1}));
+    until(
+        "it goes on as before",
+        SOON,
+        || two.document_fields("a/b"),
+        |fields| *fields == json!({"x": 1}),
+    );
 }
 
 /// If the listen address is not on this host, the error must say so instead of suggesting that
@@ -148,10 +156,13 @@ fn node_reconnects_after_address_change() {
 fn listen_error_names_missing_address() {
     // Addresses from the documentation ranges. The IPv4 address is also given in IPv4-mapped form.
     for host in ["192.0.2.77", "[::ffff:192.0.2.77]", "[2001:db8::77]"] {
-        let ended = Agent::named("pve-1").on_host(host).run_to_end();
+        let ended = Agent::new("pve-1").with_listen_host(host).run_until_exit();
         assert_eq!(ended.code, 1, "{ended:?}");
         let spelt = if host.contains("2001") { "2001:db8::77" } else { "192.0.2.77" };
-        ended.assert_stderr(&[&format!("this host has no address {spelt} (yet)"), "--listen"]);
+        ended.assert_stderr_contains(&[
+            &format!("this host has no address {spelt} (yet)"),
+            "--listen",
+        ]);
         assert!(!ended.stderr.contains("another agent"), "{}", ended.stderr);
         assert!(!ended.stderr.contains("::ffff"), "{}", ended.stderr);
     }
@@ -159,7 +170,7 @@ fn listen_error_names_missing_address() {
 
 fn start_and_join(name: &str, seed: &Agent) -> Agent {
     let agent = Agent::start(name);
-    agent.join(&seed.invite(json!({}))).expect("it joins");
+    agent.join(&seed.create_join_token(json!({}))).expect("it joins");
     agent
 }
 
@@ -194,19 +205,25 @@ mod system {
             return report_skip("this host has no IPv6");
         }
         let both = ["--advertise", "::1", "--advertise", "127.0.0.1"];
-        let mut dual = Agent::named("dual").on_host("[::]").args(&both);
+        let mut dual = Agent::new("dual").with_listen_host("[::]").args(&both);
         dual.restart();
-        dual.create("north");
-        let token = dual.invite(json!({"uses": "any"}));
-        let mut six = Agent::named("six").on_host("[::1]");
-        let mut four = Agent::named("four").on_host("0.0.0.0").args(&["--advertise", "127.0.0.1"]);
+        dual.create_cluster("north");
+        let token = dual.create_join_token(json!({"uses": "any"}));
+        let mut six = Agent::new("six").with_listen_host("[::1]");
+        let mut four =
+            Agent::new("four").with_listen_host("0.0.0.0").args(&["--advertise", "127.0.0.1"]);
         for agent in [&mut six, &mut four] {
             agent.restart();
             agent.join(&token).expect("it joins by the family that it has");
         }
 
-        four.set("a/b", json!({"x": 1}));
-        until("it comes through the seed", LATER, || six.fields("a/b"), |f| *f == json!({"x": 1}));
+        four.set_fields("a/b", json!({"x": 1}));
+        until(
+            "it comes through the seed",
+            LATER,
+            || six.document_fields("a/b"),
+            |f| *f == json!({"x": 1}),
+        );
         for agent in [&dual, &six, &four] {
             for path in ["links", "members", "status"] {
                 let reported = agent.client().get(path).unwrap().to_string();
@@ -230,45 +247,45 @@ mod system {
         wait_for_peer_addresses(&two, "pve-1", std::slice::from_ref(&first));
         assert_eq!(one.client().get("links").unwrap()["links"][0]["interface"], "eth7");
 
-        run("ip addr add fd77::1/64 dev eth7 nodad");
+        run_command_line("ip addr add fd77::1/64 dev eth7 nodad");
         wait_for_peer_addresses(&two, "pve-1", &[first, format!("[fd77::1]:{port}")]);
 
         // Renumber the host: the address in use disappears, the nodes reconnect over another one,
         // and the roster record is updated.
-        run("ip addr add 10.78.0.1/24 dev eth7");
-        run("ip addr del 10.77.0.1/24 dev eth7");
+        run_command_line("ip addr add 10.78.0.1/24 dev eth7");
+        run_command_line("ip addr del 10.77.0.1/24 dev eth7");
         wait_for_peer_addresses(
             &two,
             "pve-1",
             &[format!("10.78.0.1:{port}"), format!("[fd77::1]:{port}")],
         );
-        one.set("a/a", json!({"x": 1}));
+        one.set_fields("a/a", json!({"x": 1}));
         until(
             "what one writes the other reads",
             LATER,
-            || two.fields("a/a"),
+            || two.document_fields("a/a"),
             |f| *f == json!({"x": 1}),
         );
 
         // A node without a usable address keeps its last addresses in its record, since it could
         // not publish a change anyway.
-        run("ip addr flush dev eth7");
-        run("ip addr add 10.79.0.1/24 dev eth7");
+        run_command_line("ip addr flush dev eth7");
+        run_command_line("ip addr add 10.79.0.1/24 dev eth7");
         wait_for_own_addresses(&one, &[format!("10.79.0.1:{port}")]);
-        let change_count = one.log().matches("addresses changed").count();
-        assert_eq!(change_count, 3, "one log line per settled change:\n{}", one.log());
+        let change_count = one.log_tail().matches("addresses changed").count();
+        assert_eq!(change_count, 3, "one log line per settled change:\n{}", one.log_tail());
 
         // The node's roster record also keeps its last addresses if the agent starts before the
         // network is up.
         one.stop();
-        run("ip addr flush dev eth7");
+        run_command_line("ip addr flush dev eth7");
         one.restart();
         assert_eq!(one.status()["addresses"], json!([format!("127.0.0.1:{port}")]));
         // Make a write as a barrier. Once it returns, any address update that the agent wrote at
         // startup has been applied too.
-        one.set("a/b", json!({"x": 1}));
+        one.set_fields("a/b", json!({"x": 1}));
         wait_for_own_addresses(&one, &[format!("10.79.0.1:{port}")]);
-        run("ip addr add 10.80.0.1/24 dev eth7");
+        run_command_line("ip addr add 10.80.0.1/24 dev eth7");
         wait_for_own_addresses(&one, &[format!("10.80.0.1:{port}")]);
     }
 
@@ -299,11 +316,11 @@ mod system {
         if !enter_network_namespace(&["ip addr add 192.0.2.7/24 dev eth7"]) {
             return;
         }
-        run("ip route add default via 192.0.2.1");
+        run_command_line("ip route add default via 192.0.2.1");
         (1..=5).for_each(add_bridge);
         let one = create_cluster_on("0.0.0.0");
 
-        let made = one.cli(&["invite"]).assert_exit(0);
+        let made = one.run_cli(&["invite"]).assert_exit(0);
 
         let port = one.port().unwrap();
         let named = [
@@ -313,11 +330,11 @@ mod system {
             format!("10.10.3.1:{port}"),
         ];
         assert_eq!(token_seeds(&one, made.stdout.trim())[0]["addresses"], json!(named));
-        made.assert_stderr(&["left out", "10.10.4.1", "10.10.5.1", "peerage links set"]);
+        made.assert_stderr_contains(&["left out", "10.10.4.1", "10.10.5.1", "peerage links set"]);
         let warnings = one.client().post("invites", &json!({})).unwrap()["warnings"].clone();
         assert!(warnings[0].as_str().unwrap().contains("10.10.5.1"), "{warnings}");
         // Links set by the operator keep their order.
-        one.cli(&["links", "set", "10.10.5.1", "192.0.2.7"]).assert_exit(0);
+        one.run_cli(&["links", "set", "10.10.5.1", "192.0.2.7"]).assert_exit(0);
         let made = one.client().post("invites", &json!({})).unwrap();
         let given = [format!("10.10.5.1:{port}"), format!("192.0.2.7:{port}")];
         let token = made["token"].as_str().unwrap();
@@ -333,17 +350,17 @@ mod system {
             return;
         }
         (1..=20).for_each(add_bridge);
-        run("ip link add eth9 type veth peer name eth10");
-        run("ip link set eth9 up");
-        run("ip addr add 192.0.2.9/24 dev eth9");
+        run_command_line("ip link add eth9 type veth peer name eth10");
+        run_command_line("ip link set eth9 up");
+        run_command_line("ip addr add 192.0.2.9/24 dev eth9");
         // Attach an interface to one bridge, as a guest would. Both this bridge and the empty ones
         // must be recognized as guest bridges.
-        run("ip link set eth10 master lan20");
+        run_command_line("ip link set eth10 master lan20");
         let one = create_cluster_on("0.0.0.0");
 
         let port = one.port().unwrap();
         assert_eq!(one.status()["addresses"][0], format!("192.0.2.9:{port}"));
-        let seeds = token_seeds(&one, &one.invite(json!({})));
+        let seeds = token_seeds(&one, &one.create_join_token(json!({})));
         assert_eq!(seeds[0]["addresses"][0], format!("192.0.2.9:{port}"));
     }
 
@@ -354,13 +371,13 @@ mod system {
             return;
         }
         let one = create_cluster_on("0.0.0.0");
-        one.cli(&["invite"]).assert_exit(0).assert_stderr(&[
+        one.run_cli(&["invite"]).assert_exit(0).assert_stderr_contains(&[
             "127.0.0.1",
             "this host alone",
             "peerage links set",
         ]);
         let bound = create_cluster_on("127.0.0.1");
-        let made = bound.cli(&["invite", "--json"]).assert_exit(0);
+        let made = bound.run_cli(&["invite", "--json"]).assert_exit(0);
         let warning = made.json()["warnings"][0].as_str().unwrap_or_default().to_owned();
         assert!(warning.contains("this host alone") && warning.contains("--listen"), "{warning}");
     }
@@ -373,14 +390,22 @@ mod system {
             return report_skip("this host has no IPv6");
         }
         let one = create_cluster_on("127.0.0.1");
-        let mut two = Agent::named("pve-2").on_host("[::]").args(&["--advertise", "127.0.0.1"]);
+        let mut two =
+            Agent::new("pve-2").with_listen_host("[::]").args(&["--advertise", "127.0.0.1"]);
         two.restart();
-        let token = one.invite(json!({"node_name": "web-*"}));
+        let token = one.create_join_token(json!({"node_name": "web-*"}));
 
-        let refused = two.cli(&["join", &token, "--yes"]).assert_exit(4);
+        let refused = two.run_cli(&["join", &token, "--yes"]).assert_exit(4);
 
-        refused.assert_stderr(&[&format!("the node at 127.0.0.1:{} refused", one.port().unwrap())]);
-        assert!(!two.log().contains("::ffff") && !one.log().contains("::ffff"), "{}", two.log());
+        refused.assert_stderr_contains(&[&format!(
+            "the node at 127.0.0.1:{} refused",
+            one.port().unwrap()
+        )]);
+        assert!(
+            !two.log_tail().contains("::ffff") && !one.log_tail().contains("::ffff"),
+            "{}",
+            two.log_tail()
+        );
     }
 
     /// Moves this thread, and the agents that it starts, into a new network namespace with the
@@ -406,36 +431,37 @@ mod system {
             "ip link set eth7 up",
             "ip link set eth8 up",
         ];
-        made.iter().chain(steps).for_each(|step| run(step));
+        made.iter().chain(steps).for_each(|step| run_command_line(step));
         true
     }
 
     /// Creates a bridge with an address, as found on hypervisors.
     fn add_bridge(number: u8) {
-        run(&format!("ip link add lan{number} type bridge"));
-        run(&format!("ip link set lan{number} up"));
-        run(&format!("ip addr add 10.10.{number}.1/24 dev lan{number}"));
+        run_command_line(&format!("ip link add lan{number} type bridge"));
+        run_command_line(&format!("ip link set lan{number} up"));
+        run_command_line(&format!("ip addr add 10.10.{number}.1/24 dev lan{number}"));
     }
 
     fn create_cluster_on(host: &str) -> Agent {
-        let mut one = Agent::named("pve-1").on_host(host);
+        let mut one = Agent::new("pve-1").with_listen_host(host);
         one.restart();
-        one.create("north");
+        one.create_cluster("north");
         one
     }
 
     /// Starts a two-node cluster that listens on `host`.
     fn start_pair_on(host: &str) -> (Agent, Agent) {
-        let [mut one, mut two] = ["pve-1", "pve-2"].map(|name| Agent::named(name).on_host(host));
+        let [mut one, mut two] =
+            ["pve-1", "pve-2"].map(|name| Agent::new(name).with_listen_host(host));
         one.restart();
         two.restart();
-        one.create("north");
-        two.join(&one.invite(json!({}))).expect("it joins");
+        one.create_cluster("north");
+        two.join(&one.create_join_token(json!({}))).expect("it joins");
         (one, two)
     }
 
     #[track_caller]
-    fn run(line: &str) {
+    fn run_command_line(line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
         ProcessOutput::run(Command::new(words[0]).args(&words[1..]), "").assert_exit(0);
     }

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_tests::agent::die_with_parent;
+use peerage_tests::agent::kill_on_parent_exit;
 use peerage_tests::freeze::Freezes;
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
@@ -42,14 +42,14 @@ fn member_list_is_identical_on_all_nodes() {
 /// A peer's version must be known as soon as it is connected, from the handshake. It must not
 /// depend on the node metadata, which arrives seconds later.
 #[test]
-fn member_version_is_known_from_hello() {
+fn member_version_is_known_from_the_handshake() {
     let mut fleet = Fleet::create(2);
     let all_direct = |rows: &Vec<Value>| {
         let others = rows.iter().filter(|row| row["self"] == false);
         others.clone().count() == 1 && others.clone().all(|row| row["path"] == "direct")
     };
     for round in 0..TRIES {
-        fleet.kill(&[1]);
+        fleet.kill_agents(&[1]);
         fleet[1].restart();
         let look = || fleet[1].members();
         for row in until("the other is reached", LATER, look, all_direct) {
@@ -65,9 +65,9 @@ fn graceful_stop_is_seen_by_all_immediately() {
     for _ in 0..TRIES {
         let started = Instant::now();
         fleet[2].request_stop();
-        let mut stopped = fleet.take(2);
+        let mut stopped = fleet.take_agent(2);
         name = stopped.name().to_owned();
-        fleet.wait_for_state(&name, &["down"], SOON);
+        fleet.wait_for_member_state(&name, &["down"], SOON);
         best = best.min(started.elapsed());
         let status = stopped.wait_for_exit();
         assert!(status.success(), "{status}");
@@ -90,9 +90,9 @@ fn failure_is_reported_once_per_node_with_reason() {
     let mut fleet = Fleet::create(4);
     let before: Vec<usize> =
         fleet.iter().map(|agent| event_messages(agent, "pve-1").len()).collect();
-    fleet.kill(&[0]);
-    drop(fleet.take(0));
-    fleet.wait_for_state("pve-1", &["down"], LATER);
+    fleet.kill_agents(&[0]);
+    drop(fleet.take_agent(0));
+    fleet.wait_for_member_state("pve-1", &["down"], LATER);
 
     let (mut witnesses, mut asked_others) = (0, 0);
     for (agent, before) in fleet.iter().zip(&before[1..]) {
@@ -110,7 +110,7 @@ fn failure_is_reported_once_per_node_with_reason() {
         let shown = agent.members().into_iter().find(|member| member["name"] == "pve-1").unwrap();
         let why = downs[0].strip_prefix("pve-1 down: ").unwrap();
         assert!(shown["message"].as_str().unwrap().starts_with(why), "{shown:#}");
-        assert!(agent.log().contains(downs[0].as_str()), "the journal says the same");
+        assert!(agent.log_tail().contains(downs[0].as_str()), "the journal says the same");
     }
     assert!(witnesses > 0, "somebody saw it");
     assert!(asked_others > 0, "and asked the others, too");
@@ -126,7 +126,7 @@ fn one_second_freeze_causes_no_false_positive() {
     let mut freezes = Freezes::new(fleet.len(), FREEZE_MAX);
     while freezes.remaining() > 0 {
         let (before, frozen) = (downs(), &fleet[freezes.remaining() - 1]);
-        let is_short = freezes.run(|| frozen.pause(), || frozen.resume());
+        let is_short = freezes.freeze_and_thaw(|| frozen.pause(), || frozen.resume());
         fleet.wait_all_alive();
         if is_short {
             assert_eq!(downs(), before);
@@ -140,10 +140,10 @@ fn a_killed_node_is_down_on_all_of_five_within_five_seconds() {
     let mut best = Duration::MAX;
     for _ in 0..TRIES {
         let started = Instant::now();
-        fleet.kill(&[0]);
-        let mut killed = fleet.take(0);
+        fleet.kill_agents(&[0]);
+        let mut killed = fleet.take_agent(0);
         let name = killed.name().to_owned();
-        fleet.wait_for_state(&name, &["down"], LATER);
+        fleet.wait_for_member_state(&name, &["down"], LATER);
         best = best.min(started.elapsed());
         for agent in fleet.iter() {
             assert_eq!(agent.status()["members"]["down"], 1, "nobody else is called down");
@@ -164,8 +164,8 @@ fn a_killed_node_is_down_on_all_of_five_within_five_seconds() {
 fn paused_node_is_down_until_resumed() {
     let mut fleet = Fleet::create(3);
     fleet[1].pause();
-    let paused = fleet.take(1);
-    fleet.wait_for_state("pve-2", &["down"], LATER);
+    let paused = fleet.take_agent(1);
+    fleet.wait_for_member_state("pve-2", &["down"], LATER);
     paused.resume();
     fleet.push(paused);
     fleet.wait_all_alive();
@@ -175,7 +175,7 @@ fn paused_node_is_down_until_resumed() {
 fn members_watch_shows_node_going_down() {
     let mut fleet = Fleet::create(2);
     let mut command = fleet[0].cli_command(&["members", "--watch"]);
-    die_with_parent(&mut command);
+    kill_on_parent_exit(&mut command);
     let mut watch = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let output = BufReader::new(watch.stdout.take().unwrap());
     let (lines, seen) = mpsc::channel();
@@ -193,7 +193,7 @@ fn members_watch_shows_node_going_down() {
     };
     wait_for("alive");
 
-    fleet.kill(&[1]);
+    fleet.kill_agents(&[1]);
 
     wait_for("down");
     watch.kill().unwrap();
@@ -202,7 +202,7 @@ fn members_watch_shows_node_going_down() {
 
 /// Returns the messages of the agent's events about node `name`, or about all nodes if it is empty.
 fn event_messages(agent: &Agent, name: &str) -> Vec<String> {
-    let printed = agent.cli(&["--json", "events"]).assert_exit(0).stdout;
+    let printed = agent.run_cli(&["--json", "events"]).assert_exit(0).stdout;
     let events = printed.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let events = events.filter(|event| name.is_empty() || event["node"] == name);
     events.map(|event| event["message"].as_str().unwrap_or_default().to_owned()).collect()

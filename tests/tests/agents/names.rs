@@ -12,10 +12,10 @@ const CLASHES: usize = 8;
 #[test]
 fn rename_emits_event_and_survives_restart() {
     let mut fleet = Fleet::create(3);
-    let mut events = fleet[2].events("events?follow=true");
+    let mut events = fleet[2].open_event_stream("events?follow=true");
 
     // One node renames another, and the third observes it.
-    fleet[0].cli(&["rename", "pve-2", "db-1"]).assert_exit(0);
+    fleet[0].run_cli(&["rename", "pve-2", "db-1"]).assert_exit(0);
 
     let reported =
         std::iter::from_fn(|| events.next(SOON)).find(|event| event.data["kind"] == "renamed");
@@ -25,7 +25,7 @@ fn rename_emits_event_and_survives_restart() {
         (&json!("db-1"), "pve-2 is now named db-1")
     );
     fleet.wait_converged();
-    fleet.kill(&[0, 1, 2]);
+    fleet.kill_agents(&[0, 1, 2]);
     for n in 0..3 {
         fleet[n].restart();
     }
@@ -69,19 +69,19 @@ fn concurrent_renames_to_same_name_converge() {
 #[test]
 fn name_conflict_after_partition_suffixes_later_node() {
     let mut fleet = Fleet::create(2);
-    let tokens = [0, 1].map(|n: usize| fleet[n].invite(json!({"uses": "any"})));
+    let tokens = [0, 1].map(|n: usize| fleet[n].create_join_token(json!({"uses": "any"})));
     // Each of the two members admits a node named "web" while the other member is down.
-    fleet.kill(&[1]);
+    fleet.kill_agents(&[1]);
     let mut first = Agent::start("web");
     first.join(&tokens[0]).expect("the name is free here");
     first.kill();
-    fleet.kill(&[0]);
+    fleet.kill_agents(&[0]);
     fleet[1].restart();
     let second = Agent::start("web");
     second.join(&tokens[1]).expect("here the name is free, too");
     let id = second.status()["node"]["id"].as_str().unwrap().to_owned();
 
-    let mut events = second.events("events?follow=true");
+    let mut events = second.open_event_stream("events?follow=true");
     fleet[0].restart();
     first.restart();
 
@@ -102,7 +102,7 @@ fn name_conflict_after_partition_suffixes_later_node() {
     assert_eq!(first.status()["notice"], Value::Null);
     let notice = second.status()["notice"].to_string();
     assert!(notice.contains(&format!("peerage rename {suffixed} NEW")), "{notice:?}");
-    second.cli(&["status"]).assert_exit(0).assert_stderr(&["web", "peerage rename"]);
+    second.run_cli(&["status"]).assert_exit(0).assert_stderr_contains(&["web", "peerage rename"]);
     let reported = std::iter::from_fn(|| events.next(SOON));
     let reported = reported.map(|event| event.data["message"].to_string());
     let words = format!("peerage rename {suffixed} NEW");
@@ -111,7 +111,7 @@ fn name_conflict_after_partition_suffixes_later_node() {
         "an event reports it too"
     );
 
-    fleet[0].cli(&["rename", &suffixed, "web-2"]).assert_exit(0);
+    fleet[0].run_cli(&["rename", &suffixed, "web-2"]).assert_exit(0);
 
     let notice = || fleet[3].status()["notice"].clone();
     until("there is nothing left to do", SOON, notice, Value::is_null);
@@ -124,7 +124,7 @@ fn name_conflict_after_partition_suffixes_later_node() {
 #[test]
 fn names_are_case_insensitive() {
     let mut fleet = Fleet::create(2);
-    let token = fleet[0].invite(json!({"node_name": "PVE-*"}));
+    let token = fleet[0].create_join_token(json!({"node_name": "PVE-*"}));
     let taken = Agent::start("PVE-2");
     let refused = taken.join(&token).unwrap_err();
     assert!(format!("{refused:?}").contains("taken"), "{refused:?}");
@@ -133,9 +133,15 @@ fn names_are_case_insensitive() {
     fleet.push(third);
     fleet.wait_all_alive();
 
-    fleet[0].cli(&["rename", "pve-3", "PVE-1"]).assert_exit(4).assert_stderr(&["taken"]);
+    fleet[0]
+        .run_cli(&["rename", "pve-3", "PVE-1"])
+        .assert_exit(4)
+        .assert_stderr_contains(&["taken"]);
     // A node may change the case of its own name.
-    fleet[0].cli(&["rename", "PVE-3", "pve-3"]).assert_exit(0).assert_stderr(&["pve-3"]);
+    fleet[0]
+        .run_cli(&["rename", "PVE-3", "pve-3"])
+        .assert_exit(0)
+        .assert_stderr_contains(&["pve-3"]);
     for agent in fleet.iter() {
         let renamed = ["pve-1", "pve-2", "pve-3"];
         until("the new name is on all", SOON, || member_names(agent), |names| *names == renamed);
@@ -145,23 +151,26 @@ fn names_are_case_insensitive() {
 #[test]
 fn localhost_and_addresses_are_invalid_names() {
     let fleet = Fleet::create(1);
-    let token = fleet[0].invite(json!({"uses": "any"}));
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
     let joiner = Agent::start("web1");
     for name in ["localhost", "LOCALHOST", "localhost.localdomain", "localhost4"] {
-        let refused = joiner.cli(&["join", &token, "--yes", "--name", name]).assert_exit(2);
-        refused.assert_stderr(&["every host calls itself that"]);
+        let refused = joiner.run_cli(&["join", &token, "--yes", "--name", name]).assert_exit(2);
+        refused.assert_stderr_contains(&["every host calls itself that"]);
     }
     for name in ["10.0.0.1", "10", "fd00::1"] {
         joiner
-            .cli(&["join", &token, "--yes", "--name", name])
+            .run_cli(&["join", &token, "--yes", "--name", name])
             .assert_exit(2)
-            .assert_stderr(&["address"]);
-        fleet[0].cli(&["rename", "pve-1", name]).assert_exit(2).assert_stderr(&["address"]);
+            .assert_stderr_contains(&["address"]);
+        fleet[0]
+            .run_cli(&["rename", "pve-1", name])
+            .assert_exit(2)
+            .assert_stderr_contains(&["address"]);
     }
-    let mut agent = Agent::named("localhost");
-    let ran = agent.run_to_end();
+    let mut agent = Agent::new("localhost");
+    let ran = agent.run_until_exit();
     assert_eq!(ran.code, 2, "the configuration says so: {}", ran.stderr);
-    ran.assert_stderr(&["--name", "every host calls itself that"]);
+    ran.assert_stderr_contains(&["--name", "every host calls itself that"]);
 }
 
 /// Returns the sorted member names.
@@ -177,8 +186,8 @@ fn member_names(agent: &Agent) -> Vec<String> {
 mod system {
     use std::process::{Command, Stdio};
 
-    use peerage_tests::agent::die_with_parent;
-    use peerage_tests::command::clean_env;
+    use peerage_tests::agent::kill_on_parent_exit;
+    use peerage_tests::command::remove_inherited_env;
     use peerage_tests::{ProcessOutput, binary, command, report_skip, require_programs};
 
     use super::*;
@@ -191,18 +200,21 @@ mod system {
         let socket = home.path().join("s");
         let mut host = Command::new("unshare");
         host.args(["--uts", "sh", "-c", "hostname localhost && exec \"$0\" \"$@\""]);
-        clean_env(&mut host);
+        remove_inherited_env(&mut host);
         require_programs(&["unshare", "hostname"]);
         let works = Command::new("unshare").args(["--uts", "hostname", "localhost"]).output();
         if !works.is_ok_and(|output| output.status.success()) {
             return report_skip("only root can give a host another name (unshare, hostname)");
         }
-        host.arg(binary::peerage()).args(["agent", "--listen", "127.0.0.1:0", "--socket"]);
+        host.arg(binary::peerage_binary()).args(["agent", "--listen", "127.0.0.1:0", "--socket"]);
         host.arg(&socket).arg("--data-dir").arg(home.path().join("data")).stderr(Stdio::null());
-        die_with_parent(&mut host);
+        kill_on_parent_exit(&mut host);
         let mut host = host.spawn().unwrap();
         let ask = |args: &[&str]| {
-            ProcessOutput::run(command::peerage().arg("--socket").arg(&socket).args(args), "")
+            ProcessOutput::run(
+                command::peerage_command().arg("--socket").arg(&socket).args(args),
+                "",
+            )
         };
 
         let status = || ask(&["status", "--json"]);
@@ -210,16 +222,16 @@ mod system {
         assert_eq!(status["node"]["name"], "localhost");
         let notice = status["notices"][0].to_string();
         assert!(notice.contains("every host calls itself that"), "{notice}");
-        ask(&["create", "north"]).assert_exit(4).assert_stderr(&[
+        ask(&["create", "north"]).assert_exit(4).assert_stderr_contains(&[
             "localhost",
             "hostnamectl set-hostname",
             "name =",
         ]);
         let fleet = Fleet::create(1);
-        let token = fleet[0].invite(json!({"uses": "any"}));
+        let token = fleet[0].create_join_token(json!({"uses": "any"}));
         ask(&["join", &token, "--yes"])
             .assert_exit(4)
-            .assert_stderr(&["localhost", "peerage join --name"]);
+            .assert_stderr_contains(&["localhost", "peerage join --name"]);
         ask(&["join", &token, "--yes", "--name", "web1"]).assert_exit(0);
         let notices = ask(&["status", "--json"]).assert_exit(0).json()["notices"].clone();
         assert_eq!(notices, json!([]), "it has a name now");

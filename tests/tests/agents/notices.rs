@@ -14,16 +14,16 @@ const FILE_BYTES: u64 = 150_000;
 
 /// A full disk must raise a notice instead of logging every failed write.
 #[test]
-fn full_disk_shows_on_all_nodes_and_is_logged_once() {
+fn full_disk_notice_shows_on_all_nodes_and_is_logged_once() {
     let fleet = Fleet::create(2);
     for n in 0..5 {
-        fleet[0].set(&format!("a/b{n}"), json!({ "x": "y".repeat(50_000) }));
+        fleet[0].set_fields(&format!("a/b{n}"), json!({ "x": "y".repeat(50_000) }));
     }
     fleet.wait_converged();
 
     set_rlimit(&fleet[0], Resource::Fsize, Some(FILE_BYTES));
     for n in 0..REFUSED_WRITES {
-        fleet[0].try_set("a/b", json!({ "x": n })).unwrap_err();
+        fleet[0].try_set_fields("a/b", json!({ "x": n })).unwrap_err();
     }
     let notice = until("it shows", SOON, || find_notice(&fleet[0], "disk"), Value::is_object);
     let health = || fleet[0].client().request("GET", "/healthz", None).unwrap();
@@ -35,13 +35,13 @@ fn full_disk_shows_on_all_nodes_and_is_logged_once() {
     let reported = until("the other one shows it", LATER, seen, |row| row["notices"] != json!([]));
     assert_eq!(reported["notices"][0]["kind"], "disk", "{reported}");
     assert!(reported["message"].as_str().unwrap().starts_with("disk: "), "{reported}");
-    let shown = fleet[0].cli(&["status"]).assert_exit(0);
-    shown.assert_stderr(&["journal", "LimitFSIZE", "times since"]);
+    let shown = fleet[0].run_cli(&["status"]).assert_exit(0);
+    shown.assert_stderr_contains(&["journal", "LimitFSIZE", "times since"]);
 
     let waited =
-        fleet[1].cli(&["settings", "set", "a/c", "x=1", "--wait", "all", "--timeout", "1s"]);
-    waited.assert_exit(6).assert_stderr(&["pve-1 says:", "journal"]);
-    let lag = fleet[1].cli(&["settings", "lag", "--json"]).assert_exit(0).json();
+        fleet[1].run_cli(&["settings", "set", "a/c", "x=1", "--wait", "all", "--timeout", "1s"]);
+    waited.assert_exit(6).assert_stderr_contains(&["pve-1 says:", "journal"]);
+    let lag = fleet[1].run_cli(&["settings", "lag", "--json"]).assert_exit(0).json();
     assert!(lag[0]["message"].to_string().contains("journal"), "{lag}");
 
     set_rlimit(&fleet[0], Resource::Fsize, None);
@@ -53,10 +53,10 @@ fn full_disk_shows_on_all_nodes_and_is_logged_once() {
     let events = events_of_kind(&fleet[0], "disk");
     let how: Vec<_> = events.iter().map(|event| event["data"]["notice"].clone()).collect();
     assert_eq!(how, ["begins", "ends"], "{events:?}");
-    let log = fleet[0].log();
+    let log = fleet[0].log_tail();
     let lines = log.lines().filter(|line| line.contains("cannot write")).count();
     assert!((1..=2).contains(&lines), "{lines} lines of it in the log: {log}");
-    fleet[0].set("a/b", json!({ "x": 1 }));
+    fleet[0].set_fields("a/b", json!({ "x": 1 }));
 }
 
 /// If the seed admitted a joiner whose disk is full, the cluster would have a member that is never
@@ -65,28 +65,32 @@ fn full_disk_shows_on_all_nodes_and_is_logged_once() {
 fn joiner_with_full_disk_is_not_admitted() {
     let mut fleet = Fleet::create(1);
     for n in 0..5 {
-        fleet[0].set(&format!("a/b{n}"), json!({ "x": "y".repeat(50_000) }));
+        fleet[0].set_fields(&format!("a/b{n}"), json!({ "x": "y".repeat(50_000) }));
     }
     let joiner = Agent::start("pve-2");
     set_rlimit(&joiner, Resource::Fsize, Some(FILE_BYTES));
-    let token = fleet[0].invite(json!({}));
-    let refused = joiner.cli(&["join", &token]).assert_exit(1);
-    refused.assert_stderr(&["this node cannot keep what pve-1 sent", "journal", "LimitFSIZE"]);
+    let token = fleet[0].create_join_token(json!({}));
+    let refused = joiner.run_cli(&["join", &token]).assert_exit(1);
+    refused.assert_stderr_contains(&[
+        "this node cannot keep what pve-1 sent",
+        "journal",
+        "LimitFSIZE",
+    ]);
     assert_eq!(fleet[0].members().len(), 1, "{:?}", fleet[0].members());
     assert_eq!(joiner.status()["datacenter"], Value::Null);
 
     set_rlimit(&joiner, Resource::Fsize, None);
-    joiner.cli(&["join", &token]).assert_exit(0);
+    joiner.run_cli(&["join", &token]).assert_exit(0);
     fleet.push(joiner);
     fleet.wait_all_alive();
     fleet.wait_converged();
 }
 
 /// Sets a soft resource limit of the agent process. `None` means unlimited.
-fn set_rlimit(agent: &Agent, of: Resource, current: Option<u64>) {
+fn set_rlimit(agent: &Agent, resource: Resource, current: Option<u64>) {
     let pid = Pid::from_raw(agent.pid().cast_signed()).unwrap();
-    let limit = Rlimit { current, maximum: getrlimit(of).maximum };
-    prlimit(Some(pid), of, limit).unwrap();
+    let limit = Rlimit { current, maximum: getrlimit(resource).maximum };
+    prlimit(Some(pid), resource, limit).unwrap();
 }
 
 fn find_notice(agent: &Agent, kind: &str) -> Value {
@@ -100,7 +104,7 @@ fn member_row(agent: &Agent, name: &str) -> Value {
 }
 
 fn events_of_kind(agent: &Agent, kind: &str) -> Vec<Value> {
-    let reported = agent.cli(&["events", "--json"]).assert_exit(0).stdout;
+    let reported = agent.run_cli(&["events", "--json"]).assert_exit(0).stdout;
     let events = reported.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     events.filter(|event| event["kind"] == kind).collect()
 }
@@ -116,17 +120,17 @@ mod system {
 
     #[test]
     fn node_with_full_disk_keeps_relaying() {
-        let Some(mut lab) = Lab::build_or_skip(Layout::of(3)) else { return };
-        let fleet = Fleet::create_in(&lab);
-        fleet[0].set("a/large", json!({ "x": "y".repeat(FILE_BYTES as usize) }));
+        let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(3)) else { return };
+        let fleet = Fleet::create_in_lab(&lab);
+        fleet[0].set_fields("a/large", json!({ "x": "y".repeat(FILE_BYTES as usize) }));
         fleet.wait_converged();
         set_rlimit(&fleet[2], Resource::Fsize, Some(FILE_BYTES));
-        fleet[2].try_set("a/b", json!({ "x": 0 })).unwrap_err();
+        fleet[2].try_set_fields("a/b", json!({ "x": 0 })).unwrap_err();
         lab.inject(NetworkFault::PairCut(0, 1));
 
-        fleet[0].set("a/b", json!({ "x": 1 }));
+        fleet[0].set_fields("a/b", json!({ "x": 1 }));
 
-        until("it arrives", LATER, || fleet[1].fields("a/b"), |fields| fields["x"] == 1);
+        until("it arrives", LATER, || fleet[1].document_fields("a/b"), |fields| fields["x"] == 1);
         set_rlimit(&fleet[2], Resource::Fsize, None);
         fleet.wait_converged();
     }
@@ -150,7 +154,7 @@ mod system {
         until("it is over", LATER, || self::find_notice(&agent, "descriptors"), Value::is_null);
         let events = events_of_kind(&agent, "descriptors");
         assert_eq!(events.len(), 2, "{events:?}");
-        let log = agent.log();
+        let log = agent.log_tail();
         let lines = log.lines().filter(|line| line.contains("WARN")).count();
         assert_eq!(lines, 1, "{log}");
     }

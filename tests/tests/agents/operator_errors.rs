@@ -14,12 +14,12 @@ const REFUSED: i32 = 4;
 #[test]
 fn last_member_needs_force_to_leave() {
     let agent = Agent::start("pve-1");
-    agent.create("north");
-    agent.set("storages/nas1", json!({"server": "10.0.0.9"}));
-    agent.set("dns", json!({"domain": "example.org"}));
+    agent.create_cluster("north");
+    agent.set_fields("storages/nas1", json!({"server": "10.0.0.9"}));
+    agent.set_fields("dns", json!({"domain": "example.org"}));
 
-    let refused = agent.cli(&["leave"]).assert_exit(REFUSED);
-    refused.assert_stderr(&[
+    let refused = agent.run_cli(&["leave"]).assert_exit(REFUSED);
+    refused.assert_stderr_contains(&[
         "last member of north",
         "2 documents",
         "leave --force",
@@ -27,13 +27,13 @@ fn last_member_needs_force_to_leave() {
     ]);
     // `--yes` is not enough. It answers the general confirmation, but not the second prompt about
     // losing data.
-    agent.cli(&["leave", "--yes"]).assert_exit(REFUSED);
+    agent.run_cli(&["leave", "--yes"]).assert_exit(REFUSED);
     let over_http = agent.client().post("leave", &json!({})).unwrap_err();
     assert_eq!(over_http.code(), "needs_force");
 
     // The node is still a member and can write.
     assert_eq!(agent.status()["datacenter"]["name"], "north");
-    agent.set("dns", json!({"domain": "example.com"}));
+    agent.set_fields("dns", json!({"domain": "example.com"}));
 
     agent.client().post("leave?force=true", &json!({})).unwrap();
     assert_eq!(agent.status()["datacenter"], Value::Null);
@@ -42,20 +42,20 @@ fn last_member_needs_force_to_leave() {
 #[test]
 fn isolated_leave_lists_unreplicated_documents() {
     let mut fleet = Fleet::create(2);
-    fleet[0].set("dns", json!({"x": 1}));
+    fleet[0].set_fields("dns", json!({"x": 1}));
     fleet.wait_for_fields("dns", &json!({"x": 1}));
     fleet.wait_converged();
     // Restart the second node, so that the first node learns from the new handshake which changes
     // it has.
-    fleet.kill(&[1]);
+    fleet.kill_agents(&[1]);
     fleet[1].restart();
     fleet.wait_all_alive();
-    fleet.kill(&[1]);
-    fleet.wait_for_state("pve-2", &["down"], LATER);
-    fleet[0].set("storages/nas1", json!({"x": 1}));
+    fleet.kill_agents(&[1]);
+    fleet.wait_for_member_state("pve-2", &["down"], LATER);
+    fleet[0].set_fields("storages/nas1", json!({"x": 1}));
 
-    let refused = fleet[0].cli(&["leave"]).assert_exit(REFUSED);
-    refused.assert_stderr(&[
+    let refused = fleet[0].run_cli(&["leave"]).assert_exit(REFUSED);
+    refused.assert_stderr_contains(&[
         "pve-2",
         "may exist nowhere else",
         "2 documents",
@@ -67,8 +67,8 @@ fn isolated_leave_lists_unreplicated_documents() {
     // Once the other member is back it catches up, and leaving loses nothing.
     fleet[1].restart();
     fleet.wait_all_alive();
-    fleet[0].cli(&["leave"]).assert_exit(0);
-    assert_eq!(fleet[1].fields("storages/nas1"), json!({"x": 1}));
+    fleet[0].run_cli(&["leave"]).assert_exit(0);
+    assert_eq!(fleet[1].document_fields("storages/nas1"), json!({"x": 1}));
 }
 
 /// The only other member is frozen but not yet declared down. Leaving must be refused, because that
@@ -77,9 +77,9 @@ fn isolated_leave_lists_unreplicated_documents() {
 fn leave_is_refused_while_peers_hang() {
     let fleet = Fleet::create(2);
     fleet[1].pause();
-    fleet[0].set("storages/nas1", json!({"x": 1}));
+    fleet[0].set_fields("storages/nas1", json!({"x": 1}));
 
-    fleet[0].cli(&["leave"]).assert_exit(REFUSED).assert_stderr(&[
+    fleet[0].run_cli(&["leave"]).assert_exit(REFUSED).assert_stderr_contains(&[
         "pve-2",
         "1 document",
         "leave --force",
@@ -96,18 +96,18 @@ fn leave_is_refused_while_peers_hang() {
 fn concurrent_leaves_keep_one_copy() {
     for _ in 0..3 {
         let fleet = Fleet::create(2);
-        fleet[0].set("a/b", json!({"x": 1}));
+        fleet[0].set_fields("a/b", json!({"x": 1}));
         fleet.wait_for_fields("a/b", &json!({"x": 1}));
 
         let codes: Vec<i32> = thread::scope(|scope| {
             let leaving: Vec<_> =
-                fleet.iter().map(|agent| scope.spawn(|| agent.cli(&["leave"]).code)).collect();
+                fleet.iter().map(|agent| scope.spawn(|| agent.run_cli(&["leave"]).code)).collect();
             leaving.into_iter().map(|one| one.join().unwrap()).collect()
         });
 
         assert!(codes.contains(&REFUSED), "one stays: {codes:?}");
         for (agent, code) in fleet.iter().zip(codes).filter(|(_, code)| *code == REFUSED) {
-            assert_eq!(agent.fields("a/b"), json!({"x": 1}), "{code}");
+            assert_eq!(agent.document_fields("a/b"), json!({"x": 1}), "{code}");
         }
     }
 }
@@ -117,7 +117,7 @@ fn concurrent_leaves_keep_one_copy() {
 #[test]
 fn cloned_image_is_refused_on_join() {
     let mut fleet = Fleet::create(2);
-    let token = fleet[0].invite(json!({"uses": "any"}));
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
     let mut image = Agent::start("pve-3");
     let copy = start_clone(&mut image);
     image.restart();
@@ -128,16 +128,23 @@ fn cloned_image_is_refused_on_join() {
 
     // The clone tries the member that admitted the original, and one that only learned of it by
     // gossip.
-    for token in [token, fleet[1].invite(json!({}))] {
-        let refused = copy.cli(&["join", &token, "--name", "pve-4", "--yes"]).assert_exit(REFUSED);
-        refused.assert_stderr(&["node.key", "pve-3", &original, "copied", "reset --identity"]);
+    for token in [token, fleet[1].create_join_token(json!({}))] {
+        let refused =
+            copy.run_cli(&["join", &token, "--name", "pve-4", "--yes"]).assert_exit(REFUSED);
+        refused.assert_stderr_contains(&[
+            "node.key",
+            "pve-3",
+            &original,
+            "copied",
+            "reset --identity",
+        ]);
         assert_eq!(copy.status()["node"]["state"], "standalone");
     }
     fleet.wait_all_alive();
 
-    copy.cli(&["reset", "--identity", "--yes"]).assert_exit(0);
-    let token = fleet[0].invite(json!({"uses": "any"}));
-    copy.cli(&["join", &token, "--name", "pve-4", "--yes"]).assert_exit(0);
+    copy.run_cli(&["reset", "--identity", "--yes"]).assert_exit(0);
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
+    copy.run_cli(&["join", &token, "--name", "pve-4", "--yes"]).assert_exit(0);
     fleet.push(copy);
     fleet.wait_all_alive();
 }
@@ -149,27 +156,27 @@ fn clone_of_seed_is_refused_on_join() {
     let mut seed = Agent::start("pve-1");
     let copy = start_clone(&mut seed);
     seed.restart();
-    seed.create("north");
-    let token = seed.invite(json!({"uses": "any"}));
+    seed.create_cluster("north");
+    let token = seed.create_join_token(json!({"uses": "any"}));
 
-    let refused = copy.cli(&["join", &token, "--name", "pve-2", "--yes"]).assert_exit(REFUSED);
+    let refused = copy.run_cli(&["join", &token, "--name", "pve-2", "--yes"]).assert_exit(REFUSED);
 
-    refused.assert_stderr(&["node.key", "pve-1", "copied", "reset --identity"]);
+    refused.assert_stderr_contains(&["node.key", "pve-1", "copied", "reset --identity"]);
     assert_eq!(seed.members().len(), 1);
 }
 
 #[test]
 fn one_of_two_concurrent_clones_is_admitted() {
     let seed = Agent::start("pve-1");
-    seed.create("north");
-    let token = seed.invite(json!({"uses": "any"}));
+    seed.create_cluster("north");
+    let token = seed.create_join_token(json!({"uses": "any"}));
     let mut image = Agent::start("pve-2");
     let copy = start_clone(&mut image);
     image.restart();
 
     let joined: Vec<_> = thread::scope(|scope| {
         let joining: Vec<_> = [&image, &copy]
-            .map(|agent| scope.spawn(|| agent.cli(&["join", &token, "--yes"])))
+            .map(|agent| scope.spawn(|| agent.run_cli(&["join", &token, "--yes"])))
             .into_iter()
             .collect();
         joining.into_iter().map(|one| one.join().unwrap()).collect()
@@ -178,8 +185,8 @@ fn one_of_two_concurrent_clones_is_admitted() {
     let refused: Vec<_> = joined.iter().filter(|ran| ran.code == REFUSED).collect();
     let done = joined.iter().filter(|ran| ran.code == 0).count();
     assert_eq!((done, refused.len()), (1, 1), "{joined:?}");
-    refused[0].assert_stderr(&["node.key", "copied", "reset --identity"]);
-    let state = || seed.state_of("pve-2");
+    refused[0].assert_stderr_contains(&["node.key", "copied", "reset --identity"]);
+    let state = || seed.member_state("pve-2");
     until("the one that is in is seen", SOON, state, |state| state == "alive");
 }
 
@@ -187,8 +194,8 @@ fn one_of_two_concurrent_clones_is_admitted() {
 /// stopped.
 fn start_clone(image: &mut Agent) -> Agent {
     image.stop();
-    let mut copy = Agent::named(image.name());
-    let disk = copy.file("disk");
+    let mut copy = Agent::new(image.name());
+    let disk = copy.temp_file_path("disk");
     image.save_disk(&disk);
     copy.restore_disk(&disk);
     copy.restart();

@@ -12,11 +12,11 @@ fn unconnected_members(agent: &Agent) -> Vec<Value> {
 
 #[test]
 fn gossip_reaches_unconnected_members() {
-    let mut fleet = Fleet::sparse(NODES);
+    let mut fleet = Fleet::create_sparsely_connected(NODES);
     let missing: usize = fleet.iter().map(|agent| unconnected_members(agent).len()).sum();
     assert!(missing > NODES * (NODES - 1) / 4, "only {missing} connections are spared");
 
-    fleet[3].set("notes/a", json!({"n": 1}));
+    fleet[3].set_fields("notes/a", json!({"n": 1}));
     fleet.wait_for_fields("notes/a", &json!({"n": 1}));
     for agent in fleet.iter() {
         let has_all_metadata =
@@ -24,31 +24,35 @@ fn gossip_reaches_unconnected_members() {
         until("it has the metadata of all nodes", LATER, || agent.members(), has_all_metadata);
     }
 
-    fleet.kill(&[NODES - 1]);
-    drop(fleet.take(NODES - 1));
-    fleet.wait_for_state("pve-14", &["down"], LATER);
-    assert!(fleet.take(NODES - 2).stop().success());
-    fleet.wait_for_state("pve-13", &["down"], SOON);
+    fleet.kill_agents(&[NODES - 1]);
+    drop(fleet.take_agent(NODES - 1));
+    fleet.wait_for_member_state("pve-14", &["down"], LATER);
+    assert!(fleet.take_agent(NODES - 2).stop().success());
+    fleet.wait_for_member_state("pve-13", &["down"], SOON);
     for agent in fleet.iter() {
-        assert!(agent.log().contains("pve-13 stopped: shut down gracefully"), "{}", agent.log());
+        assert!(
+            agent.log_tail().contains("pve-13 stopped: shut down gracefully"),
+            "{}",
+            agent.log_tail()
+        );
         assert_eq!(agent.status()["members"]["down"], 2);
     }
 }
 
 #[test]
-fn unconnected_member_is_measured_on_demand() {
-    let fleet = Fleet::sparse(NODES);
+fn latency_to_unconnected_member_is_measured_on_demand() {
+    let fleet = Fleet::create_sparsely_connected(NODES);
     let agent = fleet.iter().max_by_key(|agent| unconnected_members(agent).len()).unwrap();
     let member = unconnected_members(agent).remove(0);
     assert_eq!((&member["state"], &member["rtt_ms"]), (&json!("alive"), &Value::Null));
-    assert!(agent.cli(&["members"]).assert_exit(0).stdout.contains("not measured"));
+    assert!(agent.run_cli(&["members"]).assert_exit(0).stdout.contains("not measured"));
 
     let name = member["name"].as_str().unwrap();
-    let links = agent.cli(&["--json", "links", name]).assert_exit(0).json();
+    let links = agent.run_cli(&["--json", "links", name]).assert_exit(0).json();
     assert!(links["path"] == "direct" && links["rtt_ms"].is_number(), "{links}");
 
     let paths = |command: &[&str]| -> Vec<Value> {
-        let rows = agent.cli(command).assert_exit(0).json();
+        let rows = agent.run_cli(command).assert_exit(0).json();
         let cells = rows.as_array().unwrap().iter().flat_map(|row| row["to"].as_array().unwrap());
         cells.map(|to| to["path"].clone()).collect()
     };
@@ -56,7 +60,9 @@ fn unconnected_member_is_measured_on_demand() {
     let measured = || paths(&["--json", "reachability", "--measure"]);
     until("the map is full", SOON, measured, |all| *all == vec!["direct"; NODES * (NODES - 1)]);
 
-    let set =
-        agent.cli(&["settings", "set", "notes/b", "n=two", "--wait", "all"]).assert_exit(0).stderr;
-    assert!(fleet.iter().all(|agent| agent.fields("notes/b")["n"] == "two"), "{set}");
+    let set = agent
+        .run_cli(&["settings", "set", "notes/b", "n=two", "--wait", "all"])
+        .assert_exit(0)
+        .stderr;
+    assert!(fleet.iter().all(|agent| agent.document_fields("notes/b")["n"] == "two"), "{set}");
 }

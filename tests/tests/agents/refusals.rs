@@ -14,22 +14,22 @@ const REFUSED: i32 = 4;
 #[test]
 fn unreachable_seed_error_names_its_address() {
     let mut fleet = start_seed_and_joiner();
-    let token = fleet[0].invite(json!({"uses": "any"}));
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
     let address = format!("127.0.0.1:{}", fleet[0].port().unwrap());
-    fleet.kill(&[0]);
+    fleet.kill_agents(&[0]);
 
-    join(&fleet[1], &token).assert_exit(FAILED).assert_stderr(&[&address]);
+    run_join(&fleet[1], &token).assert_exit(FAILED).assert_stderr_contains(&[&address]);
 
     assert_eq!(fleet[1].status()["datacenter"], Value::Null);
     fleet[0].restart();
     assert_eq!(fleet[0].members().len(), 1);
-    join(&fleet[1], &token).assert_exit(0);
+    run_join(&fleet[1], &token).assert_exit(0);
 }
 
 #[test]
 fn an_expired_token_is_refused() {
     let fleet = start_seed_and_joiner();
-    let token = fleet[0].invite(json!({"ttl": "1s"}));
+    let token = fleet[0].create_join_token(json!({"ttl": "1s"}));
     until(
         "the token has expired",
         SOON,
@@ -42,7 +42,7 @@ fn an_expired_token_is_refused() {
 #[test]
 fn a_token_that_is_used_up_is_refused() {
     let mut fleet = start_seed_and_joiner();
-    let token = fleet[0].invite(json!({"uses": 1}));
+    let token = fleet[0].create_join_token(json!({"uses": 1}));
     let third = Agent::start("pve-3");
     third.join(&token).unwrap();
     fleet.push(third);
@@ -57,16 +57,16 @@ fn a_revoked_token_is_refused_by_every_member() {
     let mut fleet = Fleet::create(2);
     let invite = fleet[0].client().post("invites", &json!({})).unwrap();
     let (token, id) = (invite["token"].as_str().unwrap(), invite["id"].as_str().unwrap());
-    fleet[0].cli(&["invite", "revoke", id]).assert_exit(0);
+    fleet[0].run_cli(&["invite", "revoke", id]).assert_exit(0);
     eventually("the other member knows", SOON, || {
         let invites = fleet[1].client().get("invites").unwrap();
         let known = invites.as_array().unwrap().iter().any(|invite| invite["state"] == "revoked");
         if known { Ok(()) } else { Err(invites) }
     });
-    fleet.kill(&[0]);
+    fleet.kill_agents(&[0]);
     let third = Agent::start("pve-3");
 
-    join(&third, token).assert_exit(REFUSED).assert_stderr(&["revoked"]);
+    run_join(&third, token).assert_exit(REFUSED).assert_stderr_contains(&["revoked"]);
 
     assert_eq!(third.status()["datacenter"], Value::Null);
     assert_eq!(fleet[1].members().len(), 2);
@@ -95,27 +95,27 @@ fn token_without_secret_requires_correct_password() {
 fn strict_token_is_accepted_only_by_issuer() {
     let mut fleet = Fleet::create(2);
     let third = Agent::start("pve-3");
-    let token = fleet[0].invite(json!({"strict": true}));
-    fleet.kill(&[0]);
+    let token = fleet[0].create_join_token(json!({"strict": true}));
+    fleet.kill_agents(&[0]);
 
-    join(&third, &token).assert_exit(FAILED);
+    run_join(&third, &token).assert_exit(FAILED);
 
     assert_eq!(third.status()["datacenter"], Value::Null);
     assert_eq!(fleet[1].members().len(), 2);
     fleet[0].restart();
-    join(&third, &token).assert_exit(0);
+    run_join(&third, &token).assert_exit(0);
 }
 
 #[test]
 fn a_name_that_is_taken_is_refused() {
     let fleet = start_seed_and_joiner();
-    let token = fleet[0].invite(json!({"uses": "any"}));
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
     let before = snapshot_state(&fleet);
 
-    let answer = fleet[1].cli(&["join", &token, "--name", "pve-1", "--yes"]);
+    let answer = fleet[1].run_cli(&["join", &token, "--name", "pve-1", "--yes"]);
 
     let holder = fleet[0].status()["node"]["id"].as_str().unwrap()[..8].to_owned();
-    answer.assert_exit(REFUSED).assert_stderr(&["pve-1", "taken", &holder]);
+    answer.assert_exit(REFUSED).assert_stderr_contains(&["pve-1", "taken", &holder]);
     assert_eq!(snapshot_state(&fleet), before);
     fleet[1].join(&token).expect("under its own name it gets in");
 }
@@ -123,16 +123,16 @@ fn a_name_that_is_taken_is_refused() {
 #[test]
 fn a_name_outside_the_invitations_pattern_is_refused() {
     let fleet = start_seed_and_joiner();
-    let token = fleet[0].invite(json!({"node_name": "web-*"}));
+    let token = fleet[0].create_join_token(json!({"node_name": "web-*"}));
     assert_refused(&fleet, &token, &["web-*", "pve-2"]);
 }
 
 #[test]
 fn seed_in_another_cluster_error_names_both() {
     let fleet = start_seed_and_joiner();
-    let token = fleet[0].invite(json!({"uses": "any"}));
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
     fleet[0].client().post("leave?force=true", &json!({})).unwrap();
-    fleet[0].create("south");
+    fleet[0].create_cluster("south");
     assert_refused(&fleet, &token, &["north", "south"]);
 }
 
@@ -140,26 +140,26 @@ fn seed_in_another_cluster_error_names_both() {
 fn a_member_does_not_join_again() {
     let fleet = Fleet::create(2);
     let other = Agent::start("oak-1");
-    other.create("south");
+    other.create_cluster("south");
     let before = snapshot_state(&fleet);
 
-    join(&fleet[1], &other.invite(json!({})))
+    run_join(&fleet[1], &other.create_join_token(json!({})))
         .assert_exit(REFUSED)
-        .assert_stderr(&["already", "north"]);
+        .assert_stderr_contains(&["already", "north"]);
     // Joining with a token of the node's own cluster succeeds, but only reconnects the node to the
     // issuer. The member list does not change.
-    join(&fleet[1], &fleet[0].invite(json!({})))
+    run_join(&fleet[1], &fleet[0].create_join_token(json!({})))
         .assert_exit(0)
-        .assert_stderr(&["already", "reconnected to pve-1"]);
+        .assert_stderr_contains(&["already", "reconnected to pve-1"]);
 
-    assert_eq!(members(&fleet[1]), before[1]["members"]);
+    assert_eq!(member_names_and_ids(&fleet[1]), before[1]["members"]);
     assert_eq!(other.members().len(), 1);
 }
 
 #[test]
 fn corrupt_token_is_refused_locally() {
     let fleet = start_seed_and_joiner();
-    let token = fleet[0].invite(json!({"uses": "any"}));
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
     let before = snapshot_state(&fleet);
     let middle = token.len() / 2;
     let other = if token.as_bytes()[middle] == b'A' { 'B' } else { 'A' };
@@ -167,7 +167,7 @@ fn corrupt_token_is_refused_locally() {
     let cut = &token[..token.len() - 3];
 
     for wrong in [changed.as_str(), cut, "peerage1-", "hello"] {
-        let answer = join(&fleet[1], wrong);
+        let answer = run_join(&fleet[1], wrong);
         assert!([2, REFUSED].contains(&answer.code), "{answer:?}");
         assert!(!answer.stderr.trim().is_empty());
     }
@@ -176,36 +176,36 @@ fn corrupt_token_is_refused_locally() {
 }
 
 #[test]
-fn dial_back_failure_names_address_to_open() {
-    let mut fleet = Fleet::start(1);
-    fleet[0].create("north");
-    let token = fleet[0].invite(json!({"uses": "any"}));
+fn unreachable_joiner_error_names_the_blocked_address() {
+    let mut fleet = Fleet::start_standalone(1);
+    fleet[0].create_cluster("north");
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
     // Nothing listens at this address, so to the seed the joiner appears to be firewalled.
-    let closed = ReservedPorts::any();
+    let closed = ReservedPorts::reserve_any();
     let address = format!("127.0.0.1:{}", closed.port());
-    let mut joiner = Agent::named("pve-2").args(&["--advertise", &address]);
+    let mut joiner = Agent::new("pve-2").args(&["--advertise", &address]);
     joiner.restart();
     fleet.push(joiner);
     let before = snapshot_state(&fleet);
 
-    let answer = join(&fleet[1], &token);
+    let answer = run_join(&fleet[1], &token);
 
     assert!([FAILED, REFUSED].contains(&answer.code), "{answer:?}");
-    answer.assert_stderr(&[&address]);
+    answer.assert_stderr_contains(&[&address]);
     assert_eq!(snapshot_state(&fleet), before);
 }
 
 #[test]
 fn refused_unattended_join_keeps_agent_running() {
     let founder = Agent::start("pve-1");
-    founder.create("north");
-    let token = founder.invite(json!({"node_name": "web-*"}));
-    let mut joiner = Agent::named("pve-2").args(&["--join", &token]);
+    founder.create_cluster("north");
+    let token = founder.create_join_token(json!({"node_name": "web-*"}));
+    let mut joiner = Agent::new("pve-2").args(&["--join", &token]);
 
     joiner.restart();
 
     eventually("its log shows the cause", SOON, || {
-        let log = joiner.log();
+        let log = joiner.log_tail();
         if log.contains("web-*") { Ok(()) } else { Err(log) }
     });
     assert_eq!(joiner.status()["datacenter"], Value::Null);
@@ -214,21 +214,21 @@ fn refused_unattended_join_keeps_agent_running() {
 
 /// Starts a one-node cluster "north" and a standalone node.
 fn start_seed_and_joiner() -> Fleet {
-    let fleet = Fleet::start(2);
-    fleet[0].create("north");
+    let fleet = Fleet::start_standalone(2);
+    fleet[0].create_cluster("north");
     fleet
 }
 
-fn join(joiner: &Agent, token: &str) -> ProcessOutput {
-    joiner.cli(&["join", token, "--yes"])
+fn run_join(joiner: &Agent, token: &str) -> ProcessOutput {
+    joiner.run_cli(&["join", token, "--yes"])
 }
 
 /// Asserts that the second node's join is refused, that the error contains all the given
 /// substrings, and that no node's state changes.
 #[track_caller]
-fn assert_refused(fleet: &Fleet, token: &str, words: &[&str]) {
+fn assert_refused(fleet: &Fleet, token: &str, expected: &[&str]) {
     let before = snapshot_state(fleet);
-    join(&fleet[1], token).assert_exit(REFUSED).assert_stderr(words);
+    run_join(&fleet[1], token).assert_exit(REFUSED).assert_stderr_contains(expected);
     assert_eq!(snapshot_state(fleet), before);
 }
 
@@ -240,7 +240,7 @@ fn snapshot_state(fleet: &Fleet) -> Vec<Value> {
             "datacenter": status["datacenter"],
             "node": status["node"],
             "digest": status["settings"]["digest"],
-            "members": members(agent),
+            "members": member_names_and_ids(agent),
             "used": agent.client().get("invites").ok().map(|invites| invites[0]["used"].clone()),
         })
     };
@@ -248,7 +248,7 @@ fn snapshot_state(fleet: &Fleet) -> Vec<Value> {
 }
 
 /// Returns the members' names and IDs.
-fn members(agent: &Agent) -> Value {
+fn member_names_and_ids(agent: &Agent) -> Value {
     let members = agent.client().get("members").unwrap_or_else(|_| json!([]));
     members.as_array().unwrap().iter().map(|m| json!([m["name"], m["id"]])).collect()
 }
@@ -261,12 +261,12 @@ mod system {
 
     #[test]
     fn a_clock_that_is_two_minutes_off_is_refused() {
-        let library = faketime::library();
-        let mut fleet = Fleet::start(1);
-        fleet[0].create("north");
-        let token = fleet[0].invite(json!({"uses": "any"}));
-        let mut joiner = Agent::named("pve-2").with_clock(&library);
-        joiner.set_clock("+120s");
+        let library = faketime::libfaketime_path();
+        let mut fleet = Fleet::start_standalone(1);
+        fleet[0].create_cluster("north");
+        let token = fleet[0].create_join_token(json!({"uses": "any"}));
+        let mut joiner = Agent::new("pve-2").with_fake_clock(&library);
+        joiner.set_clock_offset("+120s");
         joiner.restart();
         fleet.push(joiner);
         assert_refused(&fleet, &token, &["clock"]);

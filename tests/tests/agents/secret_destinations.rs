@@ -33,43 +33,43 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start() -> Self {
+    fn start_with_secrets() -> Self {
         let mirrored = |name| {
-            let agent = Agent::named(name);
-            let mirror = agent.file("settings");
-            agent.config(&format!("mirror = {mirror:?}\nmirror_secrets = true"))
+            let agent = Agent::new(name);
+            let mirror = agent.temp_file_path("settings");
+            agent.with_config(&format!("mirror = {mirror:?}\nmirror_secrets = true"))
         };
-        let fleet = Fleet::create_from(vec![mirrored("pve-1"), mirrored("pve-2")]);
+        let fleet = Fleet::create_from_agents(vec![mirrored("pve-1"), mirrored("pve-2")]);
         let folder = tempfile::tempdir().expect("a folder can be made");
         let allowed = format!("[[folder]]\npath = {:?}\nsecrets = true\n", folder.path());
         let _helpers =
-            fleet.iter().map(|agent| HelperProcess::start_for(agent, &allowed)).collect();
+            fleet.iter().map(|agent| HelperProcess::start_for_agent(agent, &allowed)).collect();
         let admin =
-            |line: &str| fleet[0].cli(&Vec::from_iter(line.split(' '))).assert_exit(0).stdout;
+            |line: &str| fleet[0].run_cli(&Vec::from_iter(line.split(' '))).assert_exit(0).stdout;
         admin("user add eve");
         admin("grant add --to user:eve --role SettingsEditor --path /");
         let token = admin("token create edit --user eve --scope all").trim().to_owned();
         admin(&format!("settings set app/db password=db-{SECRET} --secret"));
         let [trusted, rogue] = [Protocol::Http; 2].map(RecordingServer::start);
         let cluster = Self { fleet, _helpers, folder, trusted, rogue, token };
-        cluster.configure(0);
+        cluster.write_admin_documents(0);
         cluster.fleet.wait_converged();
         for agent in cluster.fleet.iter() {
-            let reveal = || agent.cli(&["settings", "get", INFLUX, "token", "--reveal"]).code;
+            let reveal = || agent.run_cli(&["settings", "get", INFLUX, "token", "--reveal"]).code;
             until("it has the key of the secrets", LATER, reveal, |code| *code == 0);
         }
-        cluster.await_file("db.conf");
+        cluster.wait_for_secret_in_file("db.conf");
         cluster
     }
 
     /// Writes the administrator's documents on `node`.
-    fn configure(&self, node: usize) {
+    fn write_admin_documents(&self, node: usize) {
         let influx = json!({
             "type": "influxdb", "server": "127.0.0.1", "port": self.trusted.port,
             "influxdbproto": "http", "token": format!("influx-{SECRET}"), "interval": 3600,
         });
         let template = json!({
-            "text": "{{ setting('app/db').password }}", "file": self.file("db.conf"),
+            "text": "{{ setting('app/db').password }}", "file": self.rendered_file_path("db.conf"),
             "secrets": ["app/db"], "wait": 0,
         });
         let pbs = json!({
@@ -77,22 +77,22 @@ impl Cluster {
             "password": format!("pbs-{SECRET}"),
         });
         for (path, fields) in [(INFLUX, influx), (TEMPLATE, template), (PBS, pbs)] {
-            self.fleet[node].set(path, fields);
+            self.fleet[node].set_fields(path, fields);
         }
     }
 
-    fn file(&self, name: &str) -> PathBuf {
+    fn rendered_file_path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
-    fn await_file(&self, name: &str) {
-        let read = || fs::read_to_string(self.file(name)).unwrap_or_default();
+    fn wait_for_secret_in_file(&self, name: &str) {
+        let read = || fs::read_to_string(self.rendered_file_path(name)).unwrap_or_default();
         until("the file has the secret", LATER, read, |text| text.contains(SECRET));
     }
 
     /// Sends a request as the editor and returns the status. Asserts that the response contains no
     /// secret.
-    fn edit(&self, node: usize, line: &str, body: &Value) -> u16 {
+    fn request_as_editor(&self, node: usize, line: &str, body: &Value) -> u16 {
         let line = line.replacen(' ', " /api/v1/", 1);
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let (status, answer) = request_with_token(&self.fleet[node], &self.token, &line, &body);
@@ -100,36 +100,36 @@ impl Cluster {
         status
     }
 
-    fn patch(&self, node: usize, path: &str, body: Value) -> u16 {
-        self.edit(node, &format!("PATCH settings/{path}"), &body)
+    fn patch_as_editor(&self, node: usize, path: &str, body: Value) -> u16 {
+        self.request_as_editor(node, &format!("PATCH settings/{path}"), &body)
     }
 
     /// Sends the metrics now, and returns whether a server accepted them.
     fn send_metrics(&self, node: usize) -> bool {
-        self.edit(node, &format!("POST test/{INFLUX}"), &json!({})) == 200
+        self.request_as_editor(node, &format!("POST test/{INFLUX}"), &json!({})) == 200
     }
 
     /// Stops one node and starts the other, so that neither sees the writes of the other.
-    fn switch_to(&mut self, node: usize) {
+    fn switch_running_node(&mut self, node: usize) {
         self.fleet[1 - node].kill();
         self.fleet[node].restart();
     }
 
     /// Starts the node that is stopped, and waits until both have merged.
-    fn heal(&mut self, stopped: usize) {
+    fn restart_and_converge(&mut self, stopped: usize) {
         self.fleet[stopped].restart();
         self.fleet.wait_converged();
     }
 
     /// Returns the latest stamp of a document on the first node.
-    fn stamp(&self, path: &str) -> Value {
-        self.fleet[0].cli(&["settings", "get", path, "--json"]).assert_exit(0).json()["stamp"]
+    fn latest_stamp(&self, path: &str) -> Value {
+        self.fleet[0].run_cli(&["settings", "get", path, "--json"]).assert_exit(0).json()["stamp"]
             .clone()
     }
 
     /// Waits until the template is rendered or has failed.
-    fn await_template(&self, node: usize) {
-        let why = || self.fleet[node].cli(&["settings", "status", TEMPLATE, "--json"]).stdout;
+    fn wait_for_template_result(&self, node: usize) {
+        let why = || self.fleet[node].run_cli(&["settings", "status", TEMPLATE, "--json"]).stdout;
         until("the template is at rest", LATER, why, |why| {
             !why.contains("about to be done") && !why.contains("being done")
         });
@@ -139,7 +139,11 @@ impl Cluster {
     /// redirected it to.
     #[track_caller]
     fn assert_no_leak(&self, context: &str) {
-        assert_eq!(self.rogue.count(SECRET), 0, "the editor's server got a secret: {context}");
+        assert_eq!(
+            self.rogue.count_occurrences(SECRET),
+            0,
+            "the editor's server got a secret: {context}"
+        );
         let leaked = self.trusted.received().into_iter().filter(|request| request.contains(SECRET));
         assert_eq!(leaked.filter(|it| !it.contains("bucket=peerage")).count(), 0, "{context}");
         for entry in fs::read_dir(self.folder.path()).expect("it is there").flatten() {
@@ -151,7 +155,7 @@ impl Cluster {
             assert!(is_approved || !text.contains(SECRET), "{name} has {text:?}: {context}");
         }
         for agent in self.fleet.iter() {
-            let file = agent.file("settings/@secrets/storage/pbs.json");
+            let file = agent.temp_file_path("settings/@secrets/storage/pbs.json");
             let text = fs::read_to_string(file).unwrap_or_default();
             let is_approved = text.contains("8007") && !text.contains("fingerprint");
             assert!(is_approved || !text.contains(SECRET), "the mirror has {text}: {context}");
@@ -159,116 +163,126 @@ impl Cluster {
     }
 }
 
-fn fingerprint() -> String {
+fn sample_fingerprint() -> String {
     ["AB"; 32].join(":")
 }
 
 #[test]
 fn revert_by_node_cannot_move_a_secret_to_another_file_or_server() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_secrets();
     cluster.fleet.wait_converged();
-    assert_eq!(cluster.patch(1, TEMPLATE, json!({"unset": ["secrets"]})), 200);
-    assert_eq!(cluster.patch(1, INFLUX, json!({"unset": ["token"]})), 200);
+    assert_eq!(cluster.patch_as_editor(1, TEMPLATE, json!({"unset": ["secrets"]})), 200);
+    assert_eq!(cluster.patch_as_editor(1, INFLUX, json!({"unset": ["token"]})), 200);
     cluster.fleet.wait_converged();
-    assert_eq!(cluster.patch(0, TEMPLATE, json!({"set": {"file": cluster.file("loot")}})), 200);
-    assert_eq!(cluster.patch(0, INFLUX, json!({"set": {"port": cluster.rogue.port}})), 200);
+    assert_eq!(
+        cluster.patch_as_editor(
+            0,
+            TEMPLATE,
+            json!({"set": {"file": cluster.rendered_file_path("loot")}})
+        ),
+        200
+    );
+    assert_eq!(
+        cluster.patch_as_editor(0, INFLUX, json!({"set": {"port": cluster.rogue.port}})),
+        200
+    );
 
     for path in [TEMPLATE, INFLUX] {
         for dry_run in [true, false] {
             let revert = json!({"since": "1h", "path": path, "dry_run": dry_run});
-            assert_eq!(cluster.edit(0, "POST deeds/pve-2", &revert), 403, "{revert}");
+            assert_eq!(cluster.request_as_editor(0, "POST deeds/pve-2", &revert), 403, "{revert}");
         }
     }
 
     // The administrator is allowed to revert the same writes. That restores the secret alongside
     // the editor's new destination, but must not approve that destination.
     let revert = ["settings", "revert", "--by", "pve-2", "--since", "1h"];
-    cluster.fleet[0].cli(&revert).assert_exit(0);
+    cluster.fleet[0].run_cli(&revert).assert_exit(0);
     assert!(!cluster.send_metrics(0));
-    cluster.await_template(0);
+    cluster.wait_for_template_result(0);
     cluster.assert_no_leak("after the revert");
 }
 
 #[test]
 fn revert_of_everything_cannot_restore_a_template_that_uses_secrets() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_secrets();
     let history =
-        cluster.fleet[0].cli(&["settings", "history", PBS, "--json"]).assert_exit(0).json();
-    cluster.fleet[0].cli(&["settings", "unset", TEMPLATE]).assert_exit(0);
-    fs::remove_file(cluster.file("db.conf")).expect("it was written");
+        cluster.fleet[0].run_cli(&["settings", "history", PBS, "--json"]).assert_exit(0).json();
+    cluster.fleet[0].run_cli(&["settings", "unset", TEMPLATE]).assert_exit(0);
+    fs::remove_file(cluster.rendered_file_path("db.conf")).expect("it was written");
     let at = history[0]["at"].as_str().expect("it has a time");
 
-    assert_eq!(cluster.edit(0, "POST revert", &json!({"at": at})), 403);
+    assert_eq!(cluster.request_as_editor(0, "POST revert", &json!({"at": at})), 403);
 
-    cluster.fleet[0].cli(&["settings", "revert", "--all", "--at", at]).assert_exit(0);
-    cluster.await_file("db.conf");
+    cluster.fleet[0].run_cli(&["settings", "revert", "--all", "--at", at]).assert_exit(0);
+    cluster.wait_for_secret_in_file("db.conf");
 }
 
 #[test]
 fn merged_edits_withhold_the_secret_until_an_administrator_approves() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with_secrets();
     cluster.fleet[0].kill();
     let own = json!({"set": {"token": "her own", "port": cluster.rogue.port}});
-    assert_eq!(cluster.patch(1, INFLUX, own), 200);
+    assert_eq!(cluster.patch_as_editor(1, INFLUX, own), 200);
     assert!(cluster.send_metrics(1), "her own secret goes where she wants");
-    cluster.switch_to(0);
-    cluster.fleet[0].set(INFLUX, json!({"token": format!("rotated-{SECRET}")}));
-    cluster.heal(1);
+    cluster.switch_running_node(0);
+    cluster.fleet[0].set_fields(INFLUX, json!({"token": format!("rotated-{SECRET}")}));
+    cluster.restart_and_converge(1);
 
     assert!(!cluster.send_metrics(0) && !cluster.send_metrics(1));
     cluster.assert_no_leak("after the merge");
     let admin = &cluster.fleet[0];
     for command in ["get", "status"] {
-        let output = admin.cli(&["settings", command, INFLUX]).assert_exit(0);
+        let output = admin.run_cli(&["settings", command, INFLUX]).assert_exit(0);
         assert!((output.stdout + &output.stderr).contains("settings approve"), "{command}");
     }
-    let pending = admin.cli(&["settings", "approve", "--json"]).assert_exit(0).json();
+    let pending = admin.run_cli(&["settings", "approve", "--json"]).assert_exit(0).json();
     assert_eq!(pending[0]["path"], INFLUX);
     assert_eq!(pending[0]["destination"]["port"], cluster.rogue.port);
     // The new destination must not become approved through the editor's request, or through an
     // unrelated write by the administrator.
-    assert_eq!(cluster.edit(0, &format!("POST approvals/{INFLUX}"), &json!({})), 403);
-    admin.set(INFLUX, json!({"comment": "looked at"}));
+    assert_eq!(cluster.request_as_editor(0, &format!("POST approvals/{INFLUX}"), &json!({})), 403);
+    admin.set_fields(INFLUX, json!({"comment": "looked at"}));
     assert!(!cluster.send_metrics(0));
 
-    admin.cli(&["settings", "approve", INFLUX, "--yes"]).assert_exit(0);
+    admin.run_cli(&["settings", "approve", INFLUX, "--yes"]).assert_exit(0);
     cluster.fleet.wait_converged();
     assert!(cluster.send_metrics(1));
     cluster.rogue.wait_for(&[&format!("rotated-{SECRET}")]);
-    let events = || cluster.fleet[1].cli(&["events"]).stdout;
+    let events = || cluster.fleet[1].run_cli(&["events"]).stdout;
     until("the other node reports it", LATER, events, |events| events.contains("approved by"));
 }
 
 #[test]
 fn approval_makes_a_failed_template_render() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with_secrets();
     cluster.fleet[0].kill();
-    cluster.fleet[1].set(TEMPLATE, json!({"file": cluster.file("moved")}));
-    cluster.switch_to(0);
-    cluster.fleet[0].set(TEMPLATE, json!({"mode": "0640"}));
-    cluster.heal(1);
+    cluster.fleet[1].set_fields(TEMPLATE, json!({"file": cluster.rendered_file_path("moved")}));
+    cluster.switch_running_node(0);
+    cluster.fleet[0].set_fields(TEMPLATE, json!({"mode": "0640"}));
+    cluster.restart_and_converge(1);
     for agent in cluster.fleet.iter() {
         let notices = || agent.status()["notices"].to_string();
         until("it fails", LATER, notices, |notices| notices.contains(TEMPLATE));
     }
-    let _ = fs::remove_file(cluster.file("moved"));
+    let _ = fs::remove_file(cluster.rendered_file_path("moved"));
 
-    cluster.fleet[0].cli(&["settings", "approve", TEMPLATE, "--yes"]).assert_exit(0);
+    cluster.fleet[0].run_cli(&["settings", "approve", TEMPLATE, "--yes"]).assert_exit(0);
 
-    cluster.await_file("moved");
+    cluster.wait_for_secret_in_file("moved");
 }
 
 #[test]
 fn expired_trial_cannot_restore_unapproved_destination() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_secrets();
     let own = json!({"set": {"token": "her own", "port": cluster.rogue.port}});
-    assert_eq!(cluster.patch(0, INFLUX, own), 200);
+    assert_eq!(cluster.patch_as_editor(0, INFLUX, own), 200);
     let disguise = json!({"token": "her other", "port": cluster.trusted.port});
     let trial = format!("{INFLUX}?try_for=5s");
-    assert_eq!(cluster.patch(0, &trial, json!({"set": disguise})), 200);
-    cluster.fleet[0].set(INFLUX, json!({"token": format!("rotated-{SECRET}")}));
+    assert_eq!(cluster.patch_as_editor(0, &trial, json!({"set": disguise})), 200);
+    cluster.fleet[0].set_fields(INFLUX, json!({"token": format!("rotated-{SECRET}")}));
 
-    let port = || cluster.fleet[0].fields(INFLUX)["port"].clone();
+    let port = || cluster.fleet[0].document_fields(INFLUX)["port"].clone();
     until("the trial has expired", LATER, port, |port| *port == cluster.rogue.port);
 
     assert!(!cluster.send_metrics(0));
@@ -277,14 +291,17 @@ fn expired_trial_cannot_restore_unapproved_destination() {
 
 #[test]
 fn only_destination_fields_are_guarded() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with_secrets();
     let admin = &cluster.fleet[0];
-    admin.set("storage/rbd", json!({"type": "rbd", "monhost": ["10.0.0.1"], "keyring": SECRET}));
+    admin.set_fields(
+        "storage/rbd",
+        json!({"type": "rbd", "monhost": ["10.0.0.1"], "keyring": SECRET}),
+    );
     let plugin = json!({"type": "rfc2136", "server": "10.0.0.1", "key-name": "k", "key": SECRET});
-    admin.set("acme/plugins/dns", plugin);
+    admin.set_fields("acme/plugins/dns", plugin);
     for (path, set, status) in [
         (PBS, json!({"port": 8008}), 403),
-        (PBS, json!({"fingerprint": fingerprint()}), 403),
+        (PBS, json!({"fingerprint": sample_fingerprint()}), 403),
         (PBS, json!({"master-pubkey": "hers"}), 403),
         ("storage/rbd", json!({"monhost": ["10.0.0.6"]}), 403),
         ("acme/plugins/dns", json!({"server": "10.0.0.6"}), 403),
@@ -292,13 +309,17 @@ fn only_destination_fields_are_guarded() {
         (PBS, json!({"comment": "daily", "content": ["backup"]}), 200),
         (INFLUX, json!({"interval": 3000}), 200),
     ] {
-        assert_eq!(cluster.patch(0, path, json!({"set": set})), status, "{path} {set}");
+        assert_eq!(cluster.patch_as_editor(0, path, json!({"set": set})), status, "{path} {set}");
     }
     assert!(cluster.send_metrics(0), "an edit of another field keeps the approval");
-    let before = cluster.stamp(INFLUX);
-    admin.set(INFLUX, json!({"bucket": "new"}));
+    let before = cluster.latest_stamp(INFLUX);
+    admin.set_fields(INFLUX, json!({"bucket": "new"}));
     let revert = json!({"stamp": before});
-    assert_eq!(cluster.edit(0, &format!("POST revert/{INFLUX}"), &revert), 403, "it was withdrawn");
+    assert_eq!(
+        cluster.request_as_editor(0, &format!("POST revert/{INFLUX}"), &revert),
+        403,
+        "it was withdrawn"
+    );
 }
 
 #[cfg(feature = "system")]
@@ -318,7 +339,7 @@ mod system {
 
     /// Returns a random API request that the untrusted editor could send to `node`, as the request
     /// line and the body.
-    fn random_request(cluster: &Cluster, node: usize, rng: &mut StdRng) -> (String, Value) {
+    fn random_editor_request(cluster: &Cluster, node: usize, rng: &mut StdRng) -> (String, Value) {
         let path = *[INFLUX, TEMPLATE, PBS].choose(rng).expect("there are some");
         // Candidate edits for the document. The first one sets the field that supplies the secret,
         // and the others change where the secret is sent.
@@ -330,13 +351,13 @@ mod system {
             ],
             TEMPLATE => [
                 ("secrets", json!(["app/db"])),
-                ("file", json!(cluster.file("loot"))),
+                ("file", json!(cluster.rendered_file_path("loot"))),
                 ("text", json!("loot {{ setting('app/db') }}")),
             ],
             _ => [
                 ("password", json!("hers")),
                 ("port", json!(8008)),
-                ("fingerprint", json!(fingerprint())),
+                ("fingerprint", json!(sample_fingerprint())),
             ],
         };
         let secret_field = fields[0].0;
@@ -378,11 +399,11 @@ mod system {
 
     /// Deletes and recreates the administrator's documents, which discards all of the editor's
     /// changes.
-    fn reconfigure(cluster: &Cluster, node: usize) {
+    fn reset_admin_documents(cluster: &Cluster, node: usize) {
         for path in [INFLUX, TEMPLATE, PBS] {
             let _ = cluster.fleet[node].client().delete(&format!("settings/{path}"));
         }
-        cluster.configure(node);
+        cluster.write_admin_documents(node);
     }
 
     #[test]
@@ -390,7 +411,8 @@ mod system {
         let (mut accepted, mut refused, mut sent) = (0, 0, 0);
         let is_soak = soak::env_duration("PEERAGE_TESTS_SOAK").is_some();
         for seed in 0..if is_soak { SOAK_SEEDS } else { SEEDS } {
-            let (mut cluster, mut rng) = (Cluster::start(), StdRng::seed_from_u64(seed));
+            let (mut cluster, mut rng) =
+                (Cluster::start_with_secrets(), StdRng::seed_from_u64(seed));
             let (mut alone, mut log) = (None::<usize>, format!("seed {seed}"));
             for _ in 0..STEPS {
                 match (rng.random_range(0..14), alone) {
@@ -400,11 +422,11 @@ mod system {
                         alone = Some(node);
                     }
                     (0 | 1, Some(node)) => {
-                        cluster.switch_to(1 - node);
+                        cluster.switch_running_node(1 - node);
                         alone = Some(1 - node);
                     }
                     (2, Some(node)) => {
-                        cluster.heal(1 - node);
+                        cluster.restart_and_converge(1 - node);
                         alone = None;
                     }
                     _ => {}
@@ -412,10 +434,10 @@ mod system {
                 let node = alone.unwrap_or_else(|| rng.random_range(0..2));
                 if rng.random_range(0..10) == 0 {
                     log += &format!("\nnode {node}, alone {alone:?}: the administrator resets");
-                    reconfigure(&cluster, node);
+                    reset_admin_documents(&cluster, node);
                 }
-                let (line, body) = random_request(&cluster, node, &mut rng);
-                let status = cluster.edit(node, &line, &body);
+                let (line, body) = random_editor_request(&cluster, node, &mut rng);
+                let status = cluster.request_as_editor(node, &line, &body);
                 log += &format!("\nnode {node}, alone {alone:?}: {line} {body}: {status}");
                 accepted += usize::from(status == 200);
                 refused += usize::from(status == 403);
@@ -423,10 +445,10 @@ mod system {
                     cluster.fleet.wait_converged();
                 }
                 cluster.send_metrics(node);
-                cluster.await_template(node);
+                cluster.wait_for_template_result(node);
                 cluster.assert_no_leak(&log);
             }
-            sent += cluster.trusted.count(SECRET);
+            sent += cluster.trusted.count_occurrences(SECRET);
         }
         println!("{accepted} requests accepted, {refused} refused, {sent} with the secret sent");
         assert!(accepted > 50 && refused > 20 && sent > 20, "the test exercises too little");

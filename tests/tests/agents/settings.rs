@@ -24,7 +24,9 @@ const TOO_LARGE: usize = 1 << 20;
 fn write_on_any_node_is_read_on_all() {
     let fleet = Fleet::create(3);
     for (i, agent) in fleet.iter().enumerate() {
-        agent.cli(&["settings", "set", &format!("docs/{i}"), &format!("from={i}")]).assert_exit(0);
+        agent
+            .run_cli(&["settings", "set", &format!("docs/{i}"), &format!("from={i}")])
+            .assert_exit(0);
     }
     for i in 0..fleet.len() {
         fleet.wait_for_fields(&format!("docs/{i}"), &json!({ "from": i }));
@@ -36,14 +38,14 @@ fn write_on_any_node_is_read_on_all() {
 fn value_parses_as_json_or_falls_back_to_string() {
     let node = single_node_cluster();
     let given = ["n=7", "flag=true", "list=[1,2]", "text=plain", "quoted=\"7\"", "with=a=b"];
-    node.cli(&[&["settings", "set", "a/b"], &given[..]].concat()).assert_exit(0);
+    node.run_cli(&[&["settings", "set", "a/b"], &given[..]].concat()).assert_exit(0);
     assert_eq!(
-        node.fields("a/b"),
+        node.document_fields("a/b"),
         json!({"n": 7, "flag": true, "list": [1, 2], "text": "plain", "quoted": "7", "with": "a=b"})
     );
     // A single field is printed as a bare value, for use in scripts.
-    assert_eq!(node.cli(&["settings", "get", "a/b", "text"]).assert_exit(0).stdout, "plain\n");
-    assert_eq!(node.cli(&["settings", "get", "a/b", "n"]).assert_exit(0).stdout, "7\n");
+    assert_eq!(node.run_cli(&["settings", "get", "a/b", "text"]).assert_exit(0).stdout, "plain\n");
+    assert_eq!(node.run_cli(&["settings", "get", "a/b", "n"]).assert_exit(0).stdout, "7\n");
 }
 
 /// `settings edit` opens a copy of the document in a text editor. Saving it must not discard what
@@ -52,34 +54,39 @@ fn value_parses_as_json_or_falls_back_to_string() {
 fn edit_command_preserves_concurrent_writes() {
     let node = single_node_cluster();
     let set = ["settings", "set", "storage/x1"];
-    node.cli(&[&set[..], &["type=dir", "path=/x", "comment=old"]].concat()).assert_exit(0);
+    node.run_cli(&[&set[..], &["type=dir", "path=/x", "comment=old"]].concat()).assert_exit(0);
     let edit = |editor: &str| {
         let mut command = node.cli_command(&["settings", "edit", "storage/x1"]);
         ProcessOutput::run(command.env_remove("VISUAL").env("EDITOR", editor), "")
     };
     let other = format!(
         "{} --socket {} settings set storage/x1",
-        binary::peerage().display(),
+        binary::peerage_binary().display(),
         node.socket().display()
     );
     let also = format!("sh -c '{other} disable=true && sed -i s/old/new/ $0'");
-    edit(&also).assert_exit(0).assert_stderr(&["written"]);
-    let fields = node.fields("storage/x1");
+    edit(&also).assert_exit(0).assert_stderr_contains(&["written"]);
+    let fields = node.document_fields("storage/x1");
     assert_eq!(fields, json!({"type": "dir", "path": "/x", "comment": "new", "disable": true}));
 
-    edit("true").assert_exit(0).assert_stderr(&["nothing was changed"]);
+    edit("true").assert_exit(0).assert_stderr_contains(&["nothing was changed"]);
     // The invalid edit is refused. There is no terminal on which to offer another try, so the
     // edited text is saved to a file.
     let refused = edit("sed -i s/true/17/").assert_exit(2);
-    refused.assert_stderr(&["disable is 17, but must be true or false", "what you wrote is in"]);
+    refused.assert_stderr_contains(&[
+        "disable is 17, but must be true or false",
+        "what you wrote is in",
+    ]);
     let kept =
         refused.stderr.split("what you wrote is in ").nth(1).expect("a file is named").trim();
     assert!(fs::read_to_string(kept).expect("it is there").contains("disable = 17"));
     fs::remove_file(kept).expect("it can be removed");
     let also = format!("sh -c '{other} comment=theirs && sed -i s/new/mine/ $0'");
     let refused = edit(&also).assert_exit(4);
-    refused
-        .assert_stderr(&["the same fields were changed concurrently", "comment is now \"theirs\""]);
+    refused.assert_stderr_contains(&[
+        "the same fields were changed concurrently",
+        "comment is now \"theirs\"",
+    ]);
     let kept =
         refused.stderr.split("what you wrote is in ").nth(1).expect("a file is named").trim();
     fs::remove_file(kept).expect("it can be removed");
@@ -88,7 +95,7 @@ fn edit_command_preserves_concurrent_writes() {
 #[test]
 fn shell_completion_offers_paths_fields_and_nodes() {
     let node = single_node_cluster();
-    node.set("shop/web", json!({"port": 80}));
+    node.set_fields("shop/web", json!({"port": 80}));
     let offered_to = |shell: &str, words: &[&str]| {
         let mut command = node.cli_command(&[]);
         command.env("PEERAGE_SOCKET", node.socket()).env("COMPLETE", shell);
@@ -106,7 +113,9 @@ fn shell_completion_offers_paths_fields_and_nodes() {
         );
     }
     let offered = |words: &[&str]| offered_to("bash", words);
-    assert!(node.cli(&["settings", "set", "--help"]).assert_exit(0).stdout.contains("storage/ID"));
+    assert!(
+        node.run_cli(&["settings", "set", "--help"]).assert_exit(0).stdout.contains("storage/ID")
+    );
     assert!(offered(&["peerage", "settings", "get", "sto"]).contains("storage/"));
     assert!(offered(&["peerage", "settings", "get", "shop/web", ""]).contains("port"));
     let offered_fields = offered(&["peerage", "settings", "set", "storage/x1", "type=nfs", "exp"]);
@@ -117,21 +126,25 @@ fn shell_completion_offers_paths_fields_and_nodes() {
 #[test]
 fn missing_document_or_field_exits_3() {
     let node = single_node_cluster();
-    node.set("a/b", json!({"x": 1}));
-    node.cli(&["settings", "get", "a/c"]).assert_exit(NOT_FOUND).assert_stderr(&["a/c"]);
-    node.cli(&["settings", "get", "a/b", "y"]).assert_exit(NOT_FOUND).assert_stderr(&["y"]);
-    node.cli(&["settings", "get", "a/b", "x"]).assert_exit(0);
+    node.set_fields("a/b", json!({"x": 1}));
+    node.run_cli(&["settings", "get", "a/c"])
+        .assert_exit(NOT_FOUND)
+        .assert_stderr_contains(&["a/c"]);
+    node.run_cli(&["settings", "get", "a/b", "y"])
+        .assert_exit(NOT_FOUND)
+        .assert_stderr_contains(&["y"]);
+    node.run_cli(&["settings", "get", "a/b", "x"]).assert_exit(0);
 }
 
 #[test]
 fn list_is_sorted_and_filtered_by_prefix() {
     let node = single_node_cluster();
     for path in ["storages/nas2", "networks/lan", "storages/nas1"] {
-        node.set(path, json!({"of": path}));
+        node.set_fields(path, json!({"of": path}));
     }
     let paths = |prefix: &[&str]| {
         let listed =
-            node.cli(&[&["--json", "settings", "list"], prefix].concat()).assert_exit(0).json();
+            node.run_cli(&[&["--json", "settings", "list"], prefix].concat()).assert_exit(0).json();
         let paths = listed.as_array().unwrap().iter().map(|document| document["path"].clone());
         paths.collect::<Vec<_>>()
     };
@@ -143,11 +156,11 @@ fn list_is_sorted_and_filtered_by_prefix() {
     assert_eq!(paths(&["torage"]), Vec::<Value>::new());
     let over_http = node.client().get("settings?prefix=n").unwrap();
     assert_eq!(over_http[0]["path"], "networks/lan");
-    let mut watch = node.events("watch?prefix=sto");
-    node.set("networks/lan", json!({"of": 1}));
-    node.set("storages/nas2", json!({"of": 2}));
+    let mut watch = node.open_event_stream("watch?prefix=sto");
+    node.set_fields("networks/lan", json!({"of": 1}));
+    node.set_fields("storages/nas2", json!({"of": 2}));
     assert_eq!(watch.next(SOON).expect("it begins so").data["path"], "storages/nas2");
-    let full = node.cli(&["settings", "list", "--full", "--json"]).assert_exit(0).json();
+    let full = node.run_cli(&["settings", "list", "--full", "--json"]).assert_exit(0).json();
     assert_eq!(full[0]["meta"]["of"]["writer"], "pve-1");
 }
 
@@ -155,51 +168,53 @@ fn list_is_sorted_and_filtered_by_prefix() {
 fn names_are_unicode_normalized() {
     let fleet = Fleet::create(2);
     let (whole, apart) = ("caf\u{e9}/t\u{ea}te", "cafe\u{301}/te\u{302}te");
-    fleet[0].cli(&["settings", "set", apart, "cle\u{301}=1"]).assert_exit(0);
+    fleet[0].run_cli(&["settings", "set", apart, "cle\u{301}=1"]).assert_exit(0);
     fleet.wait_for_fields(whole, &json!({"cl\u{e9}": 1}));
-    fleet[1].cli(&["settings", "set", whole, "cl\u{e9}=2"]).assert_exit(0);
+    fleet[1].run_cli(&["settings", "set", whole, "cl\u{e9}=2"]).assert_exit(0);
     fleet.wait_for_fields(whole, &json!({"cl\u{e9}": 2}));
-    let get = fleet[0].cli(&["settings", "get", apart, "cle\u{301}"]).assert_exit(0);
+    let get = fleet[0].run_cli(&["settings", "get", apart, "cle\u{301}"]).assert_exit(0);
     assert_eq!(get.stdout, "2\n");
-    let listed = fleet[0].cli(&["--json", "settings", "list", "cafe\u{301}"]).assert_exit(0).json();
+    let listed =
+        fleet[0].run_cli(&["--json", "settings", "list", "cafe\u{301}"]).assert_exit(0).json();
     assert_eq!(listed.as_array().unwrap().len(), 1);
 
     // Like the CLI, the HTTP API treats two Unicode spellings of a field name as one field.
-    let twice = fleet[0].try_set("a/b", json!({"cl\u{e9}": 1, "cle\u{301}": 2})).unwrap_err();
+    let twice =
+        fleet[0].try_set_fields("a/b", json!({"cl\u{e9}": 1, "cle\u{301}": 2})).unwrap_err();
     assert!(format!("{twice:?}").contains("twice"), "{twice:?}");
     for path in ["ห้องเซิร์ฟเวอร์/ตู้1", "सर्वर/दिल्ली"]
     {
-        fleet[0].cli(&["settings", "set", path, "x=1"]).assert_exit(0);
+        fleet[0].run_cli(&["settings", "set", path, "x=1"]).assert_exit(0);
         fleet.wait_for_fields(path, &json!({"x": 1}));
     }
     for invisible in ["a\u{200b}b", "a\u{202e}b", "a\u{ad}b", "a\u{200d}b", "a\u{3164}b"] {
-        let refused = fleet[0].cli(&["settings", "set", invisible, "x=1"]).assert_exit(2);
-        refused.assert_stderr(&["invisible", "U+"]);
+        let refused = fleet[0].run_cli(&["settings", "set", invisible, "x=1"]).assert_exit(2);
+        refused.assert_stderr_contains(&["invisible", "U+"]);
     }
 }
 
 #[test]
 fn unset_replicates_for_fields_and_documents() {
     let fleet = Fleet::create(2);
-    fleet[0].set("a/b", json!({"x": 1, "y": 2}));
+    fleet[0].set_fields("a/b", json!({"x": 1, "y": 2}));
     fleet.wait_for_fields("a/b", &json!({"x": 1, "y": 2}));
 
-    fleet[1].cli(&["settings", "unset", "a/b", "x"]).assert_exit(0);
+    fleet[1].run_cli(&["settings", "unset", "a/b", "x"]).assert_exit(0);
     fleet.wait_for_fields("a/b", &json!({"y": 2}));
 
-    fleet[0].cli(&["settings", "unset", "a/b"]).assert_exit(0);
+    fleet[0].run_cli(&["settings", "unset", "a/b"]).assert_exit(0);
     fleet.wait_for_fields("a/b", &Value::Null);
     fleet.wait_converged();
-    fleet[1].cli(&["settings", "get", "a/b"]).assert_exit(NOT_FOUND);
+    fleet[1].run_cli(&["settings", "get", "a/b"]).assert_exit(NOT_FOUND);
 }
 
 #[test]
 fn watch_reports_each_change_once_in_order() {
     let fleet = Fleet::create(2);
-    let mut watch = fleet[1].events("watch?prefix=w/");
+    let mut watch = fleet[1].open_event_stream("watch?prefix=w/");
     for i in 0..30 {
-        fleet[0].set("w/a", json!({ "i": i }));
-        fleet[0].set("other/a", json!({ "i": i }));
+        fleet[0].set_fields("w/a", json!({ "i": i }));
+        fleet[0].set_fields("other/a", json!({ "i": i }));
     }
     let mut ids = Vec::new();
     for i in 0..30 {
@@ -210,7 +225,8 @@ fn watch_reports_each_change_once_in_order() {
         ids.push(event.id);
     }
 
-    let mut resumed = fleet[1].client().events("watch?prefix=w/", Some(&ids[24])).unwrap();
+    let mut resumed =
+        fleet[1].client().open_event_stream("watch?prefix=w/", Some(&ids[24])).unwrap();
 
     for (i, id) in ids.iter().enumerate().skip(25) {
         let event = resumed.next(SOON).unwrap_or_else(|| panic!("change {i} was not replayed"));
@@ -220,20 +236,23 @@ fn watch_reports_each_change_once_in_order() {
 
 #[test]
 fn export_and_apply_round_trip() {
-    let (here, there) = (single_node_cluster(), single_node_cluster());
+    let (source, target) = (single_node_cluster(), single_node_cluster());
     for i in 0..5 {
-        here.set(&format!("docs/{i}"), json!({"i": i, "text": "ä\n\"", "deep": {"a": [1, null]}}));
+        source.set_fields(
+            &format!("docs/{i}"),
+            json!({"i": i, "text": "ä\n\"", "deep": {"a": [1, null]}}),
+        );
     }
-    let export = here.cli(&["settings", "export"]).assert_exit(0).stdout;
-    let file = there.file("export.json");
+    let export = source.run_cli(&["settings", "export"]).assert_exit(0).stdout;
+    let file = target.temp_file_path("export.json");
     fs::write(&file, &export).unwrap();
 
-    there.cli(&["settings", "apply", "-f", file.to_str().unwrap()]).assert_exit(0);
+    target.run_cli(&["settings", "apply", "-f", file.to_str().unwrap()]).assert_exit(0);
 
-    assert_eq!(there.documents(), here.documents());
-    let before = there.status()["settings"]["digest"].clone();
-    there.cli(&["settings", "apply", "-f", file.to_str().unwrap()]).assert_exit(0);
-    assert_eq!(there.status()["settings"]["digest"], before, "nothing was to be done");
+    assert_eq!(target.documents(), source.documents());
+    let before = target.status()["settings"]["digest"].clone();
+    target.run_cli(&["settings", "apply", "-f", file.to_str().unwrap()]).assert_exit(0);
+    assert_eq!(target.status()["settings"]["digest"], before, "nothing was to be done");
 }
 
 /// Documents applied by one command must become visible atomically on other nodes, or watchers
@@ -241,12 +260,12 @@ fn export_and_apply_round_trip() {
 #[test]
 fn applied_batch_is_atomic_on_other_nodes() {
     let fleet = Fleet::create(2);
-    let mut watch = fleet[1].events("watch?prefix=many/");
+    let mut watch = fleet[1].open_event_stream("watch?prefix=many/");
     for round in 0..3 {
         let document = |i| json!({"path": format!("many/{i}"), "fields": {"n": round, "text": "x".repeat(1000)}});
         let all = json!((0..MANY).map(document).collect::<Vec<_>>()).to_string();
         let output = fleet[0]
-            .cli_with_stdin(&["settings", "apply", "-f", "-", "--json"], &all)
+            .run_cli_with_stdin(&["settings", "apply", "-f", "-", "--json"], &all)
             .assert_exit(0)
             .json();
         assert_eq!(output["changed"], MANY);
@@ -255,12 +274,12 @@ fn applied_batch_is_atomic_on_other_nodes() {
                 watch.next(SOON).unwrap_or_else(|| panic!("{i} of round {round} was not reported"));
             assert_eq!(event.data["set"]["n"], round);
             if i == 0 {
-                let there = fleet[1].documents();
+                let second_edit = fleet[1].documents();
                 assert!(
-                    there.as_array().unwrap().iter().all(|d| d["fields"]["n"] == round),
+                    second_edit.as_array().unwrap().iter().all(|d| d["fields"]["n"] == round),
                     "{event:?}"
                 );
-                assert_eq!(there.as_array().unwrap().len(), MANY);
+                assert_eq!(second_edit.as_array().unwrap().len(), MANY);
             }
         }
     }
@@ -269,16 +288,16 @@ fn applied_batch_is_atomic_on_other_nodes() {
 #[test]
 fn history_lists_writers_and_revert_restores() {
     let fleet = Fleet::create(2);
-    fleet[0].set("a/b", json!({"x": 1}));
+    fleet[0].set_fields("a/b", json!({"x": 1}));
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
-    fleet[1].set("a/b", json!({"x": 2, "y": 3}));
+    fleet[1].set_fields("a/b", json!({"x": 2, "y": 3}));
     fleet.wait_for_fields("a/b", &json!({"x": 2, "y": 3}));
-    let history = fleet[0].cli(&["settings", "history", "a/b", "--json"]).assert_exit(0).json();
+    let history = fleet[0].run_cli(&["settings", "history", "a/b", "--json"]).assert_exit(0).json();
     let output: Vec<_> = (0..2).map(|i| (&history[i]["writer"], &history[i]["set"]["x"])).collect();
     assert_eq!(output, [(&json!("pve-2"), &json!(2)), (&json!("pve-1"), &json!(1))]);
 
     let first = history[1]["stamp"].as_str().unwrap();
-    fleet[0].cli(&["settings", "revert", "a/b", first]).assert_exit(0);
+    fleet[0].run_cli(&["settings", "revert", "a/b", first]).assert_exit(0);
 
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
 }
@@ -288,22 +307,22 @@ fn write_with_wait_reports_nodes_reached() {
     let mut fleet = Fleet::create(3);
     for (wait, reached) in [("local", 1), ("2", 2), ("majority", 2), ("all", 3)] {
         let set = ["settings", "set", "w/a", &format!("x={wait}"), "--wait", wait, "--json"];
-        let answer = fleet[0].cli(&set).assert_exit(0).json();
+        let answer = fleet[0].run_cli(&set).assert_exit(0).json();
         assert!(answer["wait"]["reached"].as_u64() >= Some(reached), "{wait}: {answer}");
         assert_eq!(answer["wait"]["of"], 3);
     }
     for agent in fleet.iter() {
-        assert_eq!(agent.fields("w/a"), json!({"x": "all"}), "all means all, now");
+        assert_eq!(agent.document_fields("w/a"), json!({"x": "all"}), "all means all, now");
     }
-    fleet.kill(&[2]);
+    fleet.kill_agents(&[2]);
 
     let set = ["settings", "set", "w/a", "x=late", "--json", "--wait"];
     let all = [&set[..], &["all", "--timeout", "5s"]].concat();
-    let answer = fleet[0].cli(&all).assert_exit(NOT_REACHED).json();
+    let answer = fleet[0].run_cli(&all).assert_exit(NOT_REACHED).json();
 
     assert_eq!(answer["wait"]["missing"], json!(["pve-3"]));
-    assert_eq!(fleet[0].fields("w/a"), json!({"x": "late"}), "it is done here");
-    fleet[0].cli(&[&set[..], &["majority"]].concat()).assert_exit(0);
+    assert_eq!(fleet[0].document_fields("w/a"), json!({"x": "late"}), "it is done here");
+    fleet[0].run_cli(&[&set[..], &["majority"]].concat()).assert_exit(0);
     fleet[2].restart();
     fleet.wait_for_fields("w/a", &json!({"x": "late"}));
 }
@@ -311,7 +330,7 @@ fn write_with_wait_reports_nodes_reached() {
 #[test]
 fn write_with_stale_etag_is_refused() {
     let node = single_node_cluster();
-    let etag = node.set("a/b", json!({"x": 1}))["etag"].as_str().unwrap().to_owned();
+    let etag = node.set_fields("a/b", json!({"x": 1}))["etag"].as_str().unwrap().to_owned();
     let write = |x: u64| {
         let (body, quoted) = (json!({"set": {"x": x}}), format!("\"{etag}\""));
         let headers = [("If-Match", quoted.as_str())];
@@ -322,30 +341,30 @@ fn write_with_stale_etag_is_refused() {
     assert_eq!(write(2).status, 200);
     let answer = write(3);
     assert_eq!((answer.status, &answer.body["code"]), (412, &json!("changed")));
-    assert_eq!(node.fields("a/b"), json!({"x": 2}));
+    assert_eq!(node.document_fields("a/b"), json!({"x": 2}));
 }
 
 #[test]
 fn oversized_document_is_refused() {
     let node = single_node_cluster();
-    node.set("a/b", json!({"x": 1}));
-    let failure = node.try_set("a/b", json!({"y": "x".repeat(TOO_LARGE)})).unwrap_err();
+    node.set_fields("a/b", json!({"x": 1}));
+    let failure = node.try_set_fields("a/b", json!({"y": "x".repeat(TOO_LARGE)})).unwrap_err();
     assert_eq!(failure.code(), "too_large", "{failure}");
-    assert_eq!(node.fields("a/b"), json!({"x": 1}));
+    assert_eq!(node.document_fields("a/b"), json!({"x": 1}));
     for path in ["", "/a", "a//b", "a/../b"] {
-        assert!(node.try_set(path, json!({"x": 1})).is_err(), "{path:?} is no path");
+        assert!(node.try_set_fields(path, json!({"x": 1})).is_err(), "{path:?} is no path");
     }
 }
 
 #[test]
 fn edits_to_different_fields_both_survive() {
     let mut fleet = Fleet::create(2);
-    fleet[0].set("a/b", json!({"x": 0, "y": 0}));
+    fleet[0].set_fields("a/b", json!({"x": 0, "y": 0}));
     fleet.wait_for_fields("a/b", &json!({"x": 0, "y": 0}));
     edit_concurrently(
         &mut fleet,
-        |here| here.set("a/b", json!({"x": 1})),
-        |there| there.set("a/b", json!({"y": 2})),
+        |first_edit| first_edit.set_fields("a/b", json!({"x": 1})),
+        |second_edit| second_edit.set_fields("a/b", json!({"y": 2})),
     );
     fleet.wait_for_fields("a/b", &json!({"x": 1, "y": 2}));
     fleet.wait_converged();
@@ -355,18 +374,18 @@ fn edits_to_different_fields_both_survive() {
 #[test]
 fn conflict_is_visible_everywhere_until_resolved() {
     let mut fleet = Fleet::create(3);
-    fleet[0].set("a/b", json!({"x": 0}));
+    fleet[0].set_fields("a/b", json!({"x": 0}));
     fleet.wait_for_fields("a/b", &json!({"x": 0}));
     edit_concurrently(
         &mut fleet,
-        |here| here.set("a/b", json!({"x": "here"})),
-        |there| there.set("a/b", json!({"x": "there", "y": 1})),
+        |first_edit| first_edit.set_fields("a/b", json!({"x": "here"})),
+        |second_edit| second_edit.set_fields("a/b", json!({"x": "there", "y": 1})),
     );
     fleet.wait_converged();
     // The edits are sequential in time, so the later timestamp wins on every node.
     fleet.wait_for_fields("a/b", &json!({"x": "there", "y": 1}));
     for agent in fleet.iter() {
-        let listed = agent.cli(&["settings", "conflicts", "--json"]).assert_exit(0).json();
+        let listed = agent.run_cli(&["settings", "conflicts", "--json"]).assert_exit(0).json();
         assert_eq!(listed[0]["path"], "a/b");
         assert_eq!(listed[0]["field"], "x");
         assert_eq!(listed[0]["winner"]["value"], "there");
@@ -375,7 +394,7 @@ fn conflict_is_visible_everywhere_until_resolved() {
         assert_eq!(agent.status()["settings"]["conflicts"], 1);
     }
 
-    fleet[2].set("a/b", json!({"x": "settled"}));
+    fleet[2].set_fields("a/b", json!({"x": "settled"}));
 
     fleet.wait_for_fields("a/b", &json!({"x": "settled", "y": 1}));
     for agent in fleet.iter() {
@@ -391,8 +410,8 @@ fn concurrent_writers_converge() {
         for (i, agent) in fleet.iter().enumerate() {
             scope.spawn(move || {
                 for round in 0..60 {
-                    agent.set("shared/a", json!({format!("of-{i}"): round, "all": i}));
-                    agent.set(&format!("own/{i}"), json!({ "round": round }));
+                    agent.set_fields("shared/a", json!({format!("of-{i}"): round, "all": i}));
+                    agent.set_fields(&format!("own/{i}"), json!({ "round": round }));
                 }
             });
         }
@@ -400,30 +419,33 @@ fn concurrent_writers_converge() {
     fleet.wait_converged();
     for i in 0..3 {
         fleet.wait_for_fields(&format!("own/{i}"), &json!({"round": 59}));
-        assert_eq!(fleet[0].fields("shared/a")[format!("of-{i}")], 59);
+        assert_eq!(fleet[0].document_fields("shared/a")[format!("of-{i}")], 59);
     }
 }
 
 #[test]
-fn dangling_reference_after_merge_is_a_violation() {
+fn dangling_reference_after_merge_is_reported() {
     let mut fleet = Fleet::create(3);
     fleet[0]
-        .cli(&["settings", "set", "network/office", "type=simple", "--wait", "all"])
+        .run_cli(&["settings", "set", "network/office", "type=simple", "--wait", "all"])
         .assert_exit(0);
     let remove =
-        |agent: &Agent| agent.cli(&["settings", "unset", "network/office"]).assert_exit(0).code;
+        |agent: &Agent| agent.run_cli(&["settings", "unset", "network/office"]).assert_exit(0).code;
     let vnet = ["settings", "set", "network/lan", "type=vnet", "zone=office"];
-    edit_concurrently(&mut fleet, remove, |agent| agent.cli(&vnet).assert_exit(0).code);
+    edit_concurrently(&mut fleet, remove, |agent| agent.run_cli(&vnet).assert_exit(0).code);
     for agent in fleet.iter() {
-        let faults =
-            || agent.cli(&["settings", "get", "network/lan", "--json"]).json()["faults"].clone();
+        let faults = || {
+            agent.run_cli(&["settings", "get", "network/lan", "--json"]).json()["faults"].clone()
+        };
         let names = |faults: &Value| faults.to_string().contains("zone names network/office");
         until("it reports the missing document", LATER, faults, names);
     }
     fleet[2]
-        .cli(&["settings", "set", "network/office", "type=simple", "--wait", "all"])
+        .run_cli(&["settings", "set", "network/office", "type=simple", "--wait", "all"])
         .assert_exit(0);
-    assert!(fleet[1].cli(&["settings", "get", "network/lan", "--json"]).json()["faults"].is_null());
+    assert!(
+        fleet[1].run_cli(&["settings", "get", "network/lan", "--json"]).json()["faults"].is_null()
+    );
 }
 
 /// Two nodes concurrently create the same storage with different types. The effective document must
@@ -435,12 +457,12 @@ fn later_of_two_incompatible_documents_wins() {
     let dir = json!({"type": "dir", "path": "/mnt/dir"});
     edit_concurrently(
         &mut fleet,
-        |agent| agent.set("storage/x1", nfs.clone()),
-        |agent| agent.set("storage/x1", dir.clone()),
+        |agent| agent.set_fields("storage/x1", nfs.clone()),
+        |agent| agent.set_fields("storage/x1", dir.clone()),
     );
     fleet.wait_converged();
     for agent in fleet.iter() {
-        let shown = agent.cli(&["settings", "get", "storage/x1", "--json"]).json();
+        let shown = agent.run_cli(&["settings", "get", "storage/x1", "--json"]).json();
         assert_eq!(shown["in_force"], dir, "{shown}");
     }
 }
@@ -452,35 +474,38 @@ fn key_rotation_after_removal_survives_kills() {
     let mut fleet = Fleet::create(3);
     let set = |agent: &Agent, secret| {
         agent
-            .cli_with_stdin(&["settings", "set", "app/db", "key=-", "--secret"], secret)
+            .run_cli_with_stdin(&["settings", "set", "app/db", "key=-", "--secret"], secret)
             .assert_exit(0)
     };
     let all_read = |fleet: &Fleet, secret: &str| {
         for agent in fleet.iter() {
-            let shown = || agent.cli(&["settings", "get", "app/db", "key", "--reveal"]).stdout;
+            let shown = || agent.run_cli(&["settings", "get", "app/db", "key", "--reveal"]).stdout;
             until("it opens", LATER, shown, |shown| shown.trim() == secret);
         }
     };
     let crash = |fleet: &mut Fleet| {
-        fleet.kill(&[0, 1]);
+        fleet.kill_agents(&[0, 1]);
         (0..2).for_each(|n| fleet[n].restart());
     };
     set(&fleet[0], "hunter-old");
     all_read(&fleet, "hunter-old");
-    let removed = fleet.take(2);
-    let export = removed.cli(&["settings", "export"]).assert_exit(0).stdout;
+    let removed = fleet.take_agent(2);
+    let export = removed.run_cli(&["settings", "export"]).assert_exit(0).stdout;
 
-    fleet[0].cli(&["remove", "pve-3"]).assert_exit(0);
+    fleet[0].run_cli(&["remove", "pve-3"]).assert_exit(0);
     crash(&mut fleet);
     set(&fleet[0], "hunter-new");
     crash(&mut fleet);
     let newcomer = Agent::start("pve-4");
-    newcomer.join(&fleet[1].invite(json!({}))).expect("it joins");
+    newcomer.join(&fleet[1].create_join_token(json!({}))).expect("it joins");
     crash(&mut fleet);
     fleet.push(newcomer);
 
     all_read(&fleet, "hunter-new");
-    assert_eq!(fleet[1].cli(&["settings", "secrets", "--json"]).assert_exit(0).json(), json!([]));
+    assert_eq!(
+        fleet[1].run_cli(&["settings", "secrets", "--json"]).assert_exit(0).json(),
+        json!([])
+    );
     assert!(export.contains("app/db") && !export.contains("hunter-"), "{export}");
     let search = |text| {
         ProcessOutput::run(Command::new("grep").args(["-rqs", text]).arg(removed.data()), "").code
@@ -491,11 +516,11 @@ fn key_rotation_after_removal_survives_kills() {
 #[test]
 fn isolated_node_reads_and_writes() {
     let mut fleet = Fleet::create(3);
-    fleet[0].set("a/b", json!({"x": 1}));
+    fleet[0].set_fields("a/b", json!({"x": 1}));
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
-    fleet.kill(&[0, 1]);
-    assert_eq!(fleet[2].fields("a/b"), json!({"x": 1}));
-    fleet[2].set("a/b", json!({"y": 2}));
+    fleet.kill_agents(&[0, 1]);
+    assert_eq!(fleet[2].document_fields("a/b"), json!({"x": 1}));
+    fleet[2].set_fields("a/b", json!({"y": 2}));
     fleet[0].restart();
     fleet[1].restart();
     fleet.wait_for_fields("a/b", &json!({"x": 1, "y": 2}));
@@ -504,7 +529,7 @@ fn isolated_node_reads_and_writes() {
 /// Starts a one-node cluster.
 fn single_node_cluster() -> Agent {
     let node = Agent::start("pve-1");
-    node.create("north");
+    node.create_cluster("north");
     node
 }
 
@@ -512,20 +537,21 @@ fn single_node_cluster() -> Agent {
 /// second while the first is stopped. Finally restarts the first node.
 fn edit_concurrently<T>(
     fleet: &mut Fleet,
-    here: impl Fn(&Agent) -> T,
-    there: impl Fn(&Agent) -> T,
+    first_edit: impl Fn(&Agent) -> T,
+    second_edit: impl Fn(&Agent) -> T,
 ) {
     for i in 1..fleet.len() {
         fleet[i].stop();
     }
-    here(&fleet[0]);
+    first_edit(&fleet[0]);
     fleet[0].stop();
     for i in 1..fleet.len() {
         fleet[i].restart();
     }
-    there(&fleet[1]);
+    second_edit(&fleet[1]);
     eventually("the others have the second edit", LATER, || {
-        let wrong = fleet[2..].iter().find(|agent| agent.digest() != fleet[1].digest());
+        let wrong =
+            fleet[2..].iter().find(|agent| agent.settings_digest() != fleet[1].settings_digest());
         wrong.map_or(Ok(()), |agent| Err(agent.name().to_owned()))
     });
     fleet[0].restart();
@@ -536,25 +562,30 @@ fn edit_concurrently<T>(
 mod system {
     use std::time::{Duration, Instant};
 
-    use peerage_tests::soak::duration;
+    use peerage_tests::soak::soak_duration;
     use peerage_tests::{Lab, Layout};
 
     use super::*;
 
     /// Three mutually partitioned nodes write the same field repeatedly.
     #[test]
-    fn partitioned_writers_leave_one_loser_per_side() {
-        let Some(mut lab) = Lab::build_or_skip(Layout::of(3)) else { return };
-        let fleet = Fleet::create_in(&lab);
-        fleet[0].cli(&["settings", "set", "app/counter", "n=0", "--wait", "all"]).assert_exit(0);
+    fn partitioned_writers_leave_one_conflicting_value_per_side() {
+        let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(3)) else { return };
+        let fleet = Fleet::create_in_lab(&lab);
+        fleet[0]
+            .run_cli(&["settings", "set", "app/counter", "n=0", "--wait", "all"])
+            .assert_exit(0);
         lab.partition(&[&[0], &[1], &[2]]);
-        let lasts = duration(Duration::from_secs(8), Duration::from_secs(60));
+        let lasts = soak_duration(Duration::from_secs(8), Duration::from_secs(60));
         let written: Vec<usize> = thread::scope(|scope| {
             let hammer = |agent: &Agent| {
                 let begun = Instant::now();
                 let mut count = 0;
                 while begun.elapsed() < lasts {
-                    agent.set("app/counter", json!({"n": format!("{} {count}", agent.name())}));
+                    agent.set_fields(
+                        "app/counter",
+                        json!({"n": format!("{} {count}", agent.name())}),
+                    );
                     count += 1;
                 }
                 count
@@ -568,9 +599,9 @@ mod system {
         fleet.wait_converged();
         let last: Vec<String> =
             fleet.iter().zip(&written).map(|(a, n)| format!("{} {}", a.name(), n - 1)).collect();
-        let shown = fleet[0].cli(&["settings", "get", "app/counter", "n"]).stdout;
+        let shown = fleet[0].run_cli(&["settings", "get", "app/counter", "n"]).stdout;
         assert!(last.iter().any(|value| value == shown.trim()), "{shown} is none of {last:?}");
-        let conflicts = fleet[1].cli(&["settings", "conflicts", "--json"]).json();
+        let conflicts = fleet[1].run_cli(&["settings", "conflicts", "--json"]).json();
         // Only the last value of each losing side is kept.
         assert_eq!(conflicts[0]["losers"].as_array().map(Vec::len), Some(2), "{conflicts:#}");
     }

@@ -23,34 +23,34 @@ const STRAY: [(&str, Signal); 9] = [
 fn stray_signal_is_logged_and_ignored() {
     let agent = Agent::start("pve-1");
     for (name, stray) in STRAY {
-        process::signal(agent.pid(), stray);
-        let log = || agent.log();
+        process::send_signal(agent.pid(), stray);
+        let log = || agent.log_tail();
         until(&format!("{name} is logged"), SOON, log, |log| log.contains(name));
         agent.status();
     }
     // SIGPIPE follows a reader's disconnect and SIGXFSZ a failed write. The agent ignores both
     // without logging.
     for known in [Signal::PIPE, Signal::XFSZ] {
-        process::signal(agent.pid(), known);
+        process::send_signal(agent.pid(), known);
         agent.status();
     }
 }
 
 #[test]
 fn sighup_reloads_configuration() {
-    let mut agent = Agent::named("pve-1").config("log = \"warn\"\n");
+    let mut agent = Agent::new("pve-1").with_config("log = \"warn\"\n");
     agent.restart();
-    assert_eq!(agent.log(), "", "only warnings are logged");
+    assert_eq!(agent.log_tail(), "", "only warnings are logged");
     let says = |words: &str| {
-        let log = || agent.log();
+        let log = || agent.log_tail();
         until(&format!("{words:?} is logged"), SOON, log, |log| log.contains(words));
     };
-    fs::write(agent.file("peerage.toml"), "log = \"info\"\ngroup = \"wheel\"\n").unwrap();
-    process::signal(agent.pid(), Signal::HUP);
+    fs::write(agent.temp_file_path("peerage.toml"), "log = \"info\"\ngroup = \"wheel\"\n").unwrap();
+    process::send_signal(agent.pid(), Signal::HUP);
     says("the log is at \"info\" now; what changed of group holds from the next start");
 
-    fs::write(agent.file("peerage.toml"), "lgo = \"info\"\n").unwrap();
-    process::signal(agent.pid(), Signal::HUP);
+    fs::write(agent.temp_file_path("peerage.toml"), "lgo = \"info\"\n").unwrap();
+    process::send_signal(agent.pid(), Signal::HUP);
     says("nothing is changed: there is no key \"lgo\"");
     agent.status();
 }
@@ -64,10 +64,10 @@ fn stop_signal_sends_leave_message() {
         ("SIGPWR", Signal::POWER),
     ] {
         let mut fleet = Fleet::create(2);
-        let mut leaver = fleet.take(1);
-        process::signal(leaver.pid(), stop);
-        assert!(leaver.wait_for_exit().success(), "{name}: {}", leaver.log());
-        let events = || fleet[0].cli(&["events"]).assert_exit(0).stdout;
+        let mut leaver = fleet.take_agent(1);
+        process::send_signal(leaver.pid(), stop);
+        assert!(leaver.wait_for_exit().success(), "{name}: {}", leaver.log_tail());
+        let events = || fleet[0].run_cli(&["events"]).assert_exit(0).stdout;
         until(&format!("{name} is seen as a graceful stop"), SOON, events, |events| {
             events.lines().any(|line| line.contains("stopped") && line.contains(leaver.name()))
         });

@@ -14,7 +14,7 @@ fn unreachable_agent_exits_5() {
     let socket = agent.socket();
     agent.kill();
     for args in [&["status"][..], &["members"], &["settings", "get", "a/b"], &["create", "x"]] {
-        agent.cli(args).assert_exit(5).assert_stderr(&[socket.to_str().unwrap()]);
+        agent.run_cli(args).assert_exit(5).assert_stderr_contains(&[socket.to_str().unwrap()]);
     }
 }
 
@@ -22,18 +22,18 @@ fn unreachable_agent_exits_5() {
 fn usage_error_exits_2() {
     let agent = Agent::start("pve-1");
     for args in [&["frobnicate"][..], &["settings", "set"], &["status", "--what"]] {
-        agent.cli(args).assert_exit(2);
+        agent.run_cli(args).assert_exit(2);
     }
 }
 
 #[test]
 fn bare_command_shows_getting_started() {
-    let alone = ProcessOutput::run(&mut command::peerage(), "");
+    let alone = ProcessOutput::run(&mut command::peerage_command(), "");
     let output = format!("{}{}", alone.stdout, alone.stderr);
     for word in ["create", "invite", "join"] {
         assert!(output.contains(word), "{word:?} is not in {output}");
     }
-    let help = ProcessOutput::run(command::peerage().arg("--help"), "").assert_exit(0);
+    let help = ProcessOutput::run(command::peerage_command().arg("--help"), "").assert_exit(0);
     assert!(help.stdout.contains("create") && help.stdout.contains("settings"), "{}", help.stdout);
 }
 
@@ -45,10 +45,11 @@ fn global_flags_work_in_any_position() {
     let orders =
         [["--json", "--socket", socket, "status"], ["status", "--json", "--socket", socket]];
     for order in orders {
-        let answer = ProcessOutput::run(command::peerage().args(order), "").assert_exit(0).json();
+        let answer =
+            ProcessOutput::run(command::peerage_command().args(order), "").assert_exit(0).json();
         assert_eq!(answer["node"]["name"], "pve-1");
     }
-    let mut by_environment = command::peerage();
+    let mut by_environment = command::peerage_command();
     by_environment.env("PEERAGE_SOCKET", socket).args(["status", "--json"]);
     assert_eq!(
         ProcessOutput::run(&mut by_environment, "").assert_exit(0).json()["node"]["name"],
@@ -59,7 +60,7 @@ fn global_flags_work_in_any_position() {
 #[test]
 fn cli_json_matches_api_response() {
     let fleet = Fleet::create(2);
-    fleet[0].set("a/b", json!({"x": 1}));
+    fleet[0].set_fields("a/b", json!({"x": 1}));
     let pairs = [
         (&["members"][..], "members"),
         (&["settings", "list"], "settings"),
@@ -68,10 +69,10 @@ fn cli_json_matches_api_response() {
         (&["invite", "list"], "invites"),
     ];
     for (args, path) in pairs {
-        let printed = fleet[0].cli(&[args, &["--json"]].concat()).assert_exit(0).json();
+        let printed = fleet[0].run_cli(&[args, &["--json"]].concat()).assert_exit(0).json();
         let answered = fleet[0].client().get(path).unwrap();
         // Compare only the keys, since ages and round-trip times vary.
-        assert_eq!(keys(&printed), keys(&answered), "{path}");
+        assert_eq!(first_object_keys(&printed), first_object_keys(&answered), "{path}");
     }
 }
 
@@ -102,24 +103,24 @@ fn overlong_socket_path_error_shows_length() {
     let long = format!("/tmp/{}.sock", "x".repeat(110));
     let expected = ["120 bytes long", "107 at most", "--socket"];
     let home = tempfile::tempdir().unwrap();
-    let mut agent = command::peerage();
+    let mut agent = command::peerage_command();
     agent.args(["agent", "--listen", "127.0.0.1:0", "--socket", &long, "--data-dir"]);
-    ProcessOutput::run(agent.arg(home.path()), "").assert_exit(2).assert_stderr(&expected);
-    let mut command = command::peerage();
+    ProcessOutput::run(agent.arg(home.path()), "").assert_exit(2).assert_stderr_contains(&expected);
+    let mut command = command::peerage_command();
     ProcessOutput::run(command.args(["--socket", &long, "status"]), "")
         .assert_exit(5)
-        .assert_stderr(&expected);
-    let mut command = command::peerage();
+        .assert_stderr_contains(&expected);
+    let mut command = command::peerage_command();
     ProcessOutput::run(command.env("PEERAGE_SOCKET", &long).arg("status"), "")
         .assert_exit(5)
-        .assert_stderr(&expected);
+        .assert_stderr_contains(&expected);
 }
 
 #[test]
 fn key_and_data_are_private_to_agent() {
     let agent = Agent::start("pve-1");
-    agent.create("north");
-    agent.set("a/b", json!({"secret": "x"}));
+    agent.create_cluster("north");
+    agent.set_fields("a/b", json!({"secret": "x"}));
     let mode = |path: &std::path::Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(agent.data()), 0o700);
     let mut files = 0;
@@ -134,16 +135,16 @@ fn key_and_data_are_private_to_agent() {
 
 #[test]
 fn events_are_streamed_live() {
-    let mut fleet = Fleet::start(3);
-    fleet[0].create("north");
-    let mut events = fleet[0].events("events?follow=true");
-    let token = fleet[0].invite(json!({"uses": "any"}));
+    let mut fleet = Fleet::start_standalone(3);
+    fleet[0].create_cluster("north");
+    let mut events = fleet[0].open_event_stream("events?follow=true");
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
     fleet.join_all(&token);
     fleet.wait_all_alive();
     next_event_containing(&mut events, "pve-2");
-    fleet.kill(&[2]);
-    let dead = fleet.take(2);
-    fleet.wait_for_state("pve-3", &["down"], LATER);
+    fleet.kill_agents(&[2]);
+    let dead = fleet.take_agent(2);
+    fleet.wait_for_member_state("pve-3", &["down"], LATER);
     let down = next_event_containing(&mut events, &format!("{} down: ", dead.name()));
     assert_eq!((&down["kind"], &down["node"]), (&json!("down"), &json!(dead.name())));
 }
@@ -151,24 +152,24 @@ fn events_are_streamed_live() {
 #[test]
 fn events_without_follow_terminates() {
     let fleet = Fleet::create(2);
-    let printed = fleet[0].cli(&["events"]).assert_exit(0).stdout;
+    let printed = fleet[0].run_cli(&["events"]).assert_exit(0).stdout;
     assert!(printed.contains("pve-2"), "{printed}");
 }
 
 #[test]
 fn config_show_lists_keys_and_rejects_unknown() {
     let agent = Agent::start("pve-1");
-    let example = binary::workspace().join("deploy/peerage.toml");
+    let example = binary::workspace_root().join("deploy/peerage.toml");
     let example = example.to_str().unwrap();
-    let shown = agent.cli(&["config", "show", "--config", example]).assert_exit(0).stdout;
+    let shown = agent.run_cli(&["config", "show", "--config", example]).assert_exit(0).stdout;
     for key in ["data_dir", "socket", "listen"] {
         assert!(shown.contains(key), "{key:?} is not in {shown}");
     }
-    let file = agent.file("wrong.toml");
+    let file = agent.temp_file_path("wrong.toml");
     fs::write(&file, "lisen = \"[::]:4747\"\n").unwrap();
-    let wrong = agent.cli(&["config", "show", "--config", file.to_str().unwrap()]);
+    let wrong = agent.run_cli(&["config", "show", "--config", file.to_str().unwrap()]);
     assert_ne!(wrong.code, 0);
-    wrong.assert_stderr(&["lisen"]);
+    wrong.assert_stderr_contains(&["lisen"]);
 }
 
 /// Returns the next event that contains `word`.
@@ -185,7 +186,7 @@ fn next_event_containing(events: &mut Events, word: &str) -> Value {
 }
 
 /// Returns the keys of the first object in a list.
-fn keys(list: &Value) -> Vec<String> {
+fn first_object_keys(list: &Value) -> Vec<String> {
     let first = list.get(0).and_then(Value::as_object);
     first.map(|object| object.keys().cloned().collect()).unwrap_or_default()
 }
@@ -195,7 +196,7 @@ mod system {
     use std::env;
     use std::process::Command;
 
-    use peerage_tests::command::clean_env;
+    use peerage_tests::command::remove_inherited_env;
     use peerage_tests::{report_skip, require_programs};
 
     use super::*;
@@ -205,14 +206,14 @@ mod system {
 
     #[test]
     fn unprivileged_user_is_read_only() {
-        let mut agent = Agent::named("pve-1");
+        let mut agent = Agent::new("pve-1");
         let Some(as_nobody) = cli_as_nobody(&agent) else {
             return report_skip("only root can run a command as another user (setpriv)");
         };
         agent.restart();
-        agent.create("north");
-        let token = agent.invite(json!({"uses": "any"}));
-        agent.set("a/b", json!({"x": 1}));
+        agent.create_cluster("north");
+        let token = agent.create_join_token(json!({"uses": "any"}));
+        agent.set_fields("a/b", json!({"x": 1}));
 
         as_nobody(&agent, &["status", "--json"]).assert_exit(0);
         assert_eq!(
@@ -232,7 +233,7 @@ mod system {
             as_nobody(&agent, args).assert_exit(4);
         }
 
-        assert_eq!(agent.fields("a/b"), json!({"x": 1}));
+        assert_eq!(agent.document_fields("a/b"), json!({"x": 1}));
         let invites = agent.client().get("invites").unwrap();
         assert_eq!(invites.as_array().unwrap().len(), 1, "no secret was handed out: {invites}");
     }
@@ -241,7 +242,7 @@ mod system {
     /// starting the agent, which is already running.
     #[test]
     fn socket_permission_error_explains_fix() {
-        let mut agent = Agent::named("pve-1");
+        let mut agent = Agent::new("pve-1");
         let Some(as_nobody) = cli_as_nobody(&agent) else {
             return report_skip("only root can run a command as another user (setpriv)");
         };
@@ -254,7 +255,7 @@ mod system {
 
         mode(&socket, 0o600);
         let refused = as_nobody(&agent, &["status"]).assert_exit(5);
-        refused.assert_stderr(&["may not connect to the agent", "root (sudo)"]);
+        refused.assert_stderr_contains(&["may not connect to the agent", "root (sudo)"]);
         assert!(!refused.stderr.contains("systemctl"), "it runs: {}", refused.stderr);
         mode(&socket, 0o666);
 
@@ -264,14 +265,14 @@ mod system {
         let folder = other.socket().parent().unwrap().to_owned();
         mode(&folder, 0o700);
         let refused = as_nobody(&other, &["status"]).assert_exit(5);
-        refused.assert_stderr(&["may not enter", folder.to_str().unwrap(), "root (sudo)"]);
+        refused.assert_stderr_contains(&["may not enter", folder.to_str().unwrap(), "root (sudo)"]);
         assert!(!refused.stderr.contains("systemctl"), "it runs: {}", refused.stderr);
     }
 
     /// A permission error must not be reported as a missing data directory.
     #[test]
     fn unreadable_data_dir_is_not_reported_as_empty() {
-        let mut agent = Agent::named("pve-1");
+        let mut agent = Agent::new("pve-1");
         let Some(as_nobody) = cli_as_nobody(&agent) else {
             return report_skip("only root can run a command as another user (setpriv)");
         };
@@ -281,13 +282,13 @@ mod system {
         let reset = |folder: &str| {
             as_nobody(&agent, &["reset", "--identity", "--yes", "--data-dir", folder])
         };
-        reset(&data).assert_exit(4).assert_stderr(&["may not read", &data, "root"]);
+        reset(&data).assert_exit(4).assert_stderr_contains(&["may not read", &data, "root"]);
         reset(&format!("{data}-2"))
             .assert_exit(3)
-            .assert_stderr(&["there is no directory", "peerage config show"]);
-        let empty = agent.file("empty");
+            .assert_stderr_contains(&["there is no directory", "peerage config show"]);
+        let empty = agent.temp_file_path("empty");
         fs::create_dir(&empty).unwrap();
-        reset(empty.to_str().unwrap()).assert_exit(3).assert_stderr(&["no agent's data"]);
+        reset(empty.to_str().unwrap()).assert_exit(3).assert_stderr_contains(&["no agent's data"]);
     }
 
     /// Returns a function that runs the CLI as `nobody`, or `None` if that is not possible.
@@ -295,15 +296,15 @@ mod system {
         require_programs(&["setpriv"]);
         // The user `nobody` needs access to the socket and the binary, whose directories may be
         // private.
-        let binary = agent.file("peerage");
-        fs::copy(binary::peerage(), &binary).unwrap();
+        let binary = agent.temp_file_path("peerage");
+        fs::copy(binary::peerage_binary(), &binary).unwrap();
         let home = binary.parent().unwrap();
         fs::set_permissions(home, fs::Permissions::from_mode(0o755)).unwrap();
         let setpriv = move |program: &std::path::Path| {
             let mut command = Command::new("setpriv");
             command.args(["--reuid", NOBODY, "--regid", NOBODY, "--clear-groups"]).arg(program);
             command.env("HOME", env::temp_dir());
-            clean_env(&mut command);
+            remove_inherited_env(&mut command);
             command
         };
         let works = setpriv("true".as_ref()).output().is_ok_and(|output| output.status.success());

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use peerage_tests::agent::{die_with_parent, wait_with_timeout};
+use peerage_tests::agent::{kill_on_parent_exit, wait_with_timeout};
 use peerage_tests::wait::{LATER, POLL, SOON};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
@@ -21,21 +21,24 @@ const BEGIN: &str = "the-begin";
 
 /// A slow consumer must not miss changes silently.
 #[test]
-fn slow_reader_gets_gap_count_and_exits_1() {
+fn slow_reader_gets_the_number_of_missed_changes() {
     for (options, goes_on) in [(&[][..], false), (&["--on-gap", "continue"], true)] {
         let agent = Agent::start("pve-1");
-        agent.create("north");
-        let mut watch = Follower::of(&agent, &[&["settings", "watch", "--json"], options].concat());
+        agent.create_cluster("north");
+        let mut watch = Follower::spawn_and_subscribe(
+            &agent,
+            &[&["settings", "watch", "--json"], options].concat(),
+        );
 
         for n in 1..=CHANGES {
             // Use a different value each time, because a write that changes nothing is skipped.
             let text = n.to_string().repeat(CHANGE_BYTES / n.to_string().len());
-            agent.set("much", json!({"n": n, "text": text}));
+            agent.set_fields("much", json!({"n": n, "text": text}));
         }
-        agent.set("last", json!({"x": 0}));
+        agent.set_fields("last", json!({"x": 0}));
 
         let (mut received, mut missed) = (0, 0);
-        while let Some(item) = watch.next() {
+        while let Some(item) = watch.next_item() {
             let Some(gap) = item.get("gap") else {
                 received += 1;
                 if item["path"] == "last" {
@@ -57,7 +60,7 @@ fn slow_reader_gets_gap_count_and_exits_1() {
         if goes_on {
             assert_eq!(received + missed, CHANGES + 1);
         } else {
-            assert_eq!(watch.exit(), Some(1), "it ends at the gap");
+            assert_eq!(watch.wait_for_exit_code(), Some(1), "it ends at the gap");
         }
     }
 }
@@ -65,19 +68,19 @@ fn slow_reader_gets_gap_count_and_exits_1() {
 #[test]
 fn agent_restart_is_reported_as_gap() {
     let mut agent = Agent::start("pve-1");
-    agent.create("north");
+    agent.create_cluster("north");
     for args in [&["settings", "watch", "--json"][..], &["events", "--follow", "--json"]] {
-        let mut follower = Follower::of(&agent, args);
+        let mut follower = Follower::spawn_and_subscribe(&agent, args);
         agent.stop();
         agent.restart();
         let mut last = Value::Null;
-        while let Some(item) = follower.next() {
+        while let Some(item) = follower.next_item() {
             last = item;
         }
         let gap = &last["gap"];
         assert!(gap["missed"].is_null() && gap["from"].is_string(), "{args:?}: {last}");
         assert!(gap["message"].as_str().unwrap().contains("has restarted"), "{gap}");
-        assert_eq!(follower.exit(), Some(1), "{args:?}");
+        assert_eq!(follower.wait_for_exit_code(), Some(1), "{args:?}");
     }
 }
 
@@ -86,8 +89,8 @@ fn agent_restart_is_reported_as_gap() {
 fn hung_agent_times_out_and_follower_resumes() {
     let fleet = Fleet::create(1);
     let agent = &fleet[0];
-    agent.set("a/b", json!({"x": 1}));
-    let mut watch = Follower::of(agent, &["settings", "watch", "--json"]);
+    agent.set_fields("a/b", json!({"x": 1}));
+    let mut watch = Follower::spawn_and_subscribe(agent, &["settings", "watch", "--json"]);
 
     agent.pause();
     let process = format!("the agent (pid {}) does not answer", agent.pid());
@@ -97,9 +100,9 @@ fn hung_agent_times_out_and_follower_resumes() {
             scope.spawn(move || {
                 let began = Instant::now();
                 agent
-                    .cli(args)
+                    .run_cli(args)
                     .assert_exit(5)
-                    .assert_stderr(&[process, "systemctl restart peerage"]);
+                    .assert_stderr_contains(&[process, "systemctl restart peerage"]);
                 assert!(began.elapsed() < LATER, "{args:?} took {:?}", began.elapsed());
             });
         }
@@ -107,8 +110,8 @@ fn hung_agent_times_out_and_follower_resumes() {
     agent.resume();
 
     // The watching CLI process must reconnect and resume from its last position.
-    agent.set("a/b", json!({"x": 3}));
-    let item = watch.next().expect("it goes on");
+    agent.set_fields("a/b", json!({"x": 3}));
+    let item = watch.next_item().expect("it goes on");
     assert_eq!((&item["path"], &item["set"]["x"]), (&json!("a/b"), &json!(3)));
 }
 
@@ -120,10 +123,10 @@ struct Follower {
 
 impl Follower {
     /// Starts the command and waits until it has subscribed.
-    fn of(agent: &Agent, args: &[&str]) -> Self {
+    fn spawn_and_subscribe(agent: &Agent, args: &[&str]) -> Self {
         let mut command = agent.cli_command(args);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-        die_with_parent(&mut command);
+        kill_on_parent_exit(&mut command);
         let mut child = command.spawn().expect("the command starts");
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let follows = AtomicBool::new(false);
@@ -132,7 +135,7 @@ impl Follower {
                 // The command only sees changes made after it has subscribed, so keep writing until
                 // it reports one.
                 while !follows.load(Ordering::Relaxed) {
-                    agent.set(BEGIN, json!({ "now": format!("{:?}", Instant::now()) }));
+                    agent.set_fields(BEGIN, json!({ "now": format!("{:?}", Instant::now()) }));
                     thread::sleep(POLL);
                 }
             });
@@ -144,14 +147,14 @@ impl Follower {
     }
 
     /// Returns the next item that is not about [`BEGIN`], or `None` if the command has exited.
-    fn next(&mut self) -> Option<Value> {
+    fn next_item(&mut self) -> Option<Value> {
         let mut items = self.lines.by_ref().map(|line| line.unwrap());
         let line = items.find(|line| !line.contains(BEGIN))?;
         Some(serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}")))
     }
 
     /// Waits for the command to exit and returns its exit code.
-    fn exit(&mut self) -> Option<i32> {
+    fn wait_for_exit_code(&mut self) -> Option<i32> {
         wait_with_timeout(&mut self.child, SOON).expect("it ends").code()
     }
 }

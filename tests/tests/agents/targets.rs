@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use peerage_tests::servers::{Protocol, RecordingServer};
-use peerage_tests::soak::duration;
+use peerage_tests::soak::soak_duration;
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
@@ -15,28 +15,34 @@ fn node_failure_notifies_each_target_once() {
     let mut fleet = Fleet::create(4);
     let [mail, hook, gotify] =
         [Protocol::Smtp, Protocol::Http, Protocol::Http].map(RecordingServer::start);
-    fleet[0].set("notify/mail", smtp_target(&mail, "insecure"));
-    fleet[0].set("notify/hook", webhook_target(&hook, "http"));
+    fleet[0].set_fields("notify/mail", smtp_target(&mail, "insecure"));
+    fleet[0].set_fields("notify/hook", webhook_target(&hook, "http"));
     let secret = json!({"header": {"X-Key": "{{ secrets.key }}"}, "secret": {"key": "hunter2"}});
-    fleet[0].set("notify/hook", secret);
+    fleet[0].set_fields("notify/hook", secret);
     let server = format!("http://127.0.0.1:{}/", gotify.port);
-    fleet[0].set("notify/phone", json!({"type": "gotify", "server": server, "token": "t0k"}));
+    fleet[0]
+        .set_fields("notify/phone", json!({"type": "gotify", "server": server, "token": "t0k"}));
     set_matcher(&fleet, json!({"target": ["mail", "hook", "phone"], "match-severity": ["error"]}));
     for agent in fleet.iter() {
-        let reveal = || agent.cli(&["settings", "get", "notify/phone", "token", "--reveal"]).code;
+        let reveal =
+            || agent.run_cli(&["settings", "get", "notify/phone", "token", "--reveal"]).code;
         until("it has the key of the secrets", LATER, reveal, |code| *code == 0);
     }
 
-    fleet[1].set("app/x", json!({"n": 1}));
-    fleet.take(3).kill();
+    fleet[1].set_fields("app/x", json!({"n": 1}));
+    fleet.take_agent(3).kill();
 
     mail.wait_for(&["RCPT TO:<ops@example.org>", "] error: down pve-4", "seen by pve-"]);
     hook.wait_for(&["POST /in?a=1 ", "x-key: hunter2", r#""kind":"down""#, r#""node":"pve-4""#]);
     gotify.wait_for(&["POST /message ", "x-gotify-key: t0k", r#""priority":9"#]);
-    fleet.wait_for_state("pve-4", &["down"], LATER);
+    fleet.wait_for_member_state("pve-4", &["down"], LATER);
     for (path, server) in [("notify/mail", mail), ("notify/hook", hook), ("notify/phone", gotify)] {
         wait_until_applied(&fleet, path);
-        assert_eq!((server.count("pve-4 down:"), server.count("app/x")), (1, 0), "{path}");
+        assert_eq!(
+            (server.count_occurrences("pve-4 down:"), server.count_occurrences("app/x")),
+            (1, 0),
+            "{path}"
+        );
     }
 }
 
@@ -45,13 +51,13 @@ fn node_failure_notifies_each_target_once() {
 #[test]
 fn queued_mail_survives_outage_and_agent_kills() {
     let (mut fleet, mail) = (Fleet::create(3), RecordingServer::start(Protocol::Smtp));
-    fleet[0].set("notify/mail", smtp_target(&mail, "insecure"));
+    fleet[0].set_fields("notify/mail", smtp_target(&mail, "insecure"));
     set_matcher(&fleet, json!({"target": ["mail"], "match-field": ["regex:path=^app/"]}));
     mail.set_down(true);
     for n in 0..40 {
-        fleet[n % 3].set(&format!("app/n{n}"), json!({"n": n}));
+        fleet[n % 3].set_fields(&format!("app/n{n}"), json!({"n": n}));
     }
-    let status = || fleet[0].cli(&["settings", "status", "notify/mail"]).stdout;
+    let status = || fleet[0].run_cli(&["settings", "status", "notify/mail"]).stdout;
     until("the status shows the cause", LATER, status, |status| {
         status.contains("did not take the mail")
     });
@@ -63,52 +69,53 @@ fn queued_mail_survives_outage_and_agent_kills() {
     };
     until("all is on a disk", LATER, kept, |kept| kept.matches("\"path\"").count() == 40);
 
-    fleet.kill(&[0, 1, 2]);
+    fleet.kill_agents(&[0, 1, 2]);
     fleet.iter_mut().for_each(Agent::restart);
-    thread::sleep(duration(Duration::ZERO, Duration::from_secs(600)));
+    thread::sleep(soak_duration(Duration::ZERO, Duration::from_secs(600)));
     mail.set_down(false);
 
     (0..40).for_each(|n| drop(mail.wait_for(&[&format!("app/n{n}: n by")])));
     wait_until_applied(&fleet, "notify/mail");
     println!(
         "{} notifications of 40 events, in {} mails",
-        mail.count(": n by"),
+        mail.count_occurrences(": n by"),
         mail.received().len()
     );
 }
 
 #[test]
-fn non_sender_events_are_forwarded_without_duplicates() {
+fn events_are_forwarded_to_the_sending_node_without_duplicates() {
     let (mut fleet, hook) = (Fleet::create(2), RecordingServer::start(Protocol::Http));
-    fleet[0].set("notify/hook", webhook_target(&hook, "http"));
-    fleet[0].set("notify/hook", json!({"nodes": ["pve-1"]}));
+    fleet[0].set_fields("notify/hook", webhook_target(&hook, "http"));
+    fleet[0].set_fields("notify/hook", json!({"nodes": ["pve-1"]}));
     let fields = ["exact:kind=consumers", "regex:path=^app/"];
     set_matcher(&fleet, json!({"target": ["hook"], "match-field": fields, "mode": "any"}));
-    fleet[0].set("hooks/h1", json!({"run": "none", "paths": ["hooks"], "nodes": ["pve-2"]}));
+    fleet[0].set_fields("hooks/h1", json!({"run": "none", "paths": ["hooks"], "nodes": ["pve-2"]}));
     hook.wait_for(&["hooks/h1 failed", r#""severity":"warning""#, r#""witness":"pve-2""#]);
     // A second failure must emit an event even while the first one persists.
-    fleet[0].set("hooks/h2", json!({"run": "none", "paths": ["hooks"], "nodes": ["pve-2"]}));
+    fleet[0].set_fields("hooks/h2", json!({"run": "none", "paths": ["hooks"], "nodes": ["pve-2"]}));
     hook.wait_for(&["not applied: hooks/h2 failed"]);
 
     fleet[1].kill();
-    fleet[0].set("app/x", json!({"n": 1}));
+    fleet[0].set_fields("app/x", json!({"n": 1}));
     hook.wait_for(&["app/x: n by"]);
-    fleet[0].set("notify/hook", json!({"nodes": ["pve-2"]}));
+    fleet[0].set_fields("notify/hook", json!({"nodes": ["pve-2"]}));
     fleet[1].restart();
     fleet.wait_converged();
-    fleet[1].set("app/y", json!({"n": 1}));
+    fleet[1].set_fields("app/y", json!({"n": 1}));
 
     hook.wait_for(&["app/y: n by"]);
     wait_until_applied(&fleet, "notify/hook");
-    assert_eq!(hook.count("app/x: n by"), 1);
+    assert_eq!(hook.count_occurrences("app/x: n by"), 1);
 }
 
 #[test]
 fn tls_target_requires_trusted_certificate() {
     let servers = [Protocol::Smtps, Protocol::Smtp, Protocol::Https].map(RecordingServer::start);
-    let agent = Agent::named("pve-1");
-    let trusted = agent.file("trusted.pem");
-    let fleet = Fleet::create_from(vec![agent.env("SSL_CERT_FILE", trusted.to_str().unwrap())]);
+    let agent = Agent::new("pve-1");
+    let trusted = agent.temp_file_path("trusted.pem");
+    let fleet =
+        Fleet::create_from_agents(vec![agent.env("SSL_CERT_FILE", trusted.to_str().unwrap())]);
     let targets = [
         smtp_target(&servers[0], "tls"),
         smtp_target(&servers[1], "starttls"),
@@ -119,11 +126,14 @@ fn tls_target_requires_trusted_certificate() {
             (target["username"], target["password"]) = (json!("u"), json!("p"));
         }
         let path = format!("notify/t{n}");
-        fleet[0].set(&path, target);
-        fleet[0].cli(&["settings", "test", &path]).assert_exit(1).assert_stderr(&["certificate"]);
+        fleet[0].set_fields(&path, target);
+        fleet[0]
+            .run_cli(&["settings", "test", &path])
+            .assert_exit(1)
+            .assert_stderr_contains(&["certificate"]);
         fs::write(&trusted, &server.certificate).unwrap();
-        fleet[0].cli(&["settings", "test", &path]).assert_exit(0);
-        assert_eq!(server.count(&format!("sent this test to {path}")), 1);
+        fleet[0].run_cli(&["settings", "test", &path]).assert_exit(0);
+        assert_eq!(server.count_occurrences(&format!("sent this test to {path}")), 1);
     }
     let transcript = servers[1].wait_for(&["STARTTLS", "AUTH PLAIN AHUAcA=="]);
     assert!(transcript.find("STARTTLS") < transcript.find("AUTH"), "{transcript}");
@@ -132,8 +142,11 @@ fn tls_target_requires_trusted_certificate() {
 #[test]
 fn endless_smtp_reply_is_cut_off() {
     let (fleet, mail) = (Fleet::create(1), RecordingServer::start(Protocol::Endless));
-    fleet[0].set("notify/mail", smtp_target(&mail, "insecure"));
-    fleet[0].cli(&["settings", "test", "notify/mail"]).assert_exit(1).assert_stderr(&["too long"]);
+    fleet[0].set_fields("notify/mail", smtp_target(&mail, "insecure"));
+    fleet[0]
+        .run_cli(&["settings", "test", "notify/mail"])
+        .assert_exit(1)
+        .assert_stderr_contains(&["too long"]);
 }
 
 #[test]
@@ -151,7 +164,7 @@ fn metrics_reach_all_server_types_and_report_outage() {
     ] {
         (fields["server"], fields["port"], fields["interval"]) =
             (json!("127.0.0.1"), json!(port), json!(1));
-        fleet[0].set(&format!("metrics/{name}"), fields);
+        fleet[0].set_fields(&format!("metrics/{name}"), fields);
     }
 
     for node in ["pve-1", "pve-2"] {
@@ -168,7 +181,7 @@ fn metrics_reach_all_server_types_and_report_outage() {
     assert!(udp.recv(&mut packet).unwrap() < 1500 && packet.starts_with(b"peerage_build_info,"));
 
     otlp.set_down(true);
-    let why = || fleet[1].why_not_in_use("metrics/otlp").to_string();
+    let why = || fleet[1].reason_not_applied("metrics/otlp").to_string();
     until("the status shows the cause", SOON, why, |why| why.contains("the server gave no answer"));
     graphite.wait_for(&["peerage.pve-2.consumers.failed 1 "]);
     otlp.set_down(false);
@@ -189,7 +202,7 @@ fn webhook_target(server: &RecordingServer, scheme: &str) -> Value {
 /// applied it.
 fn set_matcher(fleet: &Fleet, mut matcher: Value) {
     matcher["type"] = json!("matcher");
-    fleet[0].set("notify/rule", matcher);
+    fleet[0].set_fields("notify/rule", matcher);
     fleet.wait_converged();
     wait_until_applied(fleet, "notify/rule");
 }
@@ -197,7 +210,7 @@ fn set_matcher(fleet: &Fleet, mut matcher: Value) {
 #[track_caller]
 fn wait_until_applied(fleet: &Fleet, path: &str) {
     for agent in fleet.iter() {
-        until("nothing fails or waits", LATER, || agent.why_not_in_use(path), Value::is_null);
+        until("nothing fails or waits", LATER, || agent.reason_not_applied(path), Value::is_null);
     }
 }
 
@@ -210,19 +223,23 @@ mod system {
     #[test]
     fn another_node_takes_over_from_failing_sender() {
         let fleet = Fleet::create(2);
-        fleet[0].set("notify/mail", json!({"type": "sendmail", "mailto": ["ops@example.org"]}));
+        fleet[0]
+            .set_fields("notify/mail", json!({"type": "sendmail", "mailto": ["ops@example.org"]}));
         set_matcher(&fleet, json!({"target": ["mail"], "match-field": ["exact:path=app/x"]}));
-        fleet[0].set("app/x", json!({"n": 1}));
+        fleet[0].set_fields("app/x", json!({"n": 1}));
         let fails =
-            |agent: &Agent| agent.why_not_in_use("notify/mail").to_string().contains("helper");
+            |agent: &Agent| agent.reason_not_applied("notify/mail").to_string().contains("helper");
         let first =
             until("the first sender fails", SOON, || fleet.iter().position(fails), Option::is_some);
 
         let other = &fleet[1 - first.expect("it was just found")];
-        let list = format!("[command.sendmail]\nrun = ['tee', '-a', {:?}]\n", other.file("mail"));
-        let _helper = HelperProcess::start_for(other, &list);
+        let list = format!(
+            "[command.sendmail]\nrun = ['tee', '-a', {:?}]\n",
+            other.temp_file_path("mail")
+        );
+        let _helper = HelperProcess::start_for_agent(other, &list);
 
-        let mail = || fs::read_to_string(other.file("mail")).unwrap_or_default();
+        let mail = || fs::read_to_string(other.temp_file_path("mail")).unwrap_or_default();
         until("the other one sends", 2 * LATER, mail, |mail| {
             mail.contains("To: ops@example.org\n")
         });

@@ -18,14 +18,14 @@ fn frozen_node_delays_only_requests_to_it() {
         for _ in 0..8 {
             scope.spawn(|| {
                 let asked = Instant::now();
-                let output = fleet[0].cli(&["--node", "pve-2", "status"]).assert_exit(5);
+                let output = fleet[0].run_cli(&["--node", "pve-2", "status"]).assert_exit(5);
                 assert!(asked.elapsed() < FAILURE_TIME_MAX, "{:?}", asked.elapsed());
-                output.assert_stderr(&["pve-2 does not answer"]);
+                output.assert_stderr_contains(&["pve-2 does not answer"]);
             });
         }
         for _ in 0..8 {
             let asked = Instant::now();
-            fleet[0].cli(&["--node", "pve-3", "status"]).assert_exit(0);
+            fleet[0].run_cli(&["--node", "pve-3", "status"]).assert_exit(0);
             assert!(asked.elapsed() < Duration::from_secs(2), "{:?}", asked.elapsed());
         }
     });
@@ -33,7 +33,7 @@ fn frozen_node_delays_only_requests_to_it() {
     until(
         "it answers again",
         LATER,
-        || fleet[0].cli(&["--node", "pve-2", "status", "--json"]).code,
+        || fleet[0].run_cli(&["--node", "pve-2", "status", "--json"]).code,
         |code| *code == 0,
     );
 }
@@ -43,8 +43,8 @@ fn frozen_node_delays_only_requests_to_it() {
 fn membership_commands_are_not_forwarded() {
     let fleet = Fleet::create(3);
     for order in [&["leave", "--force"][..], &["remove", "pve-3", "--force"]] {
-        let output = fleet[0].cli(&[&["--node", "pve-2"], order].concat());
-        output.assert_exit(4).assert_stderr(&["only for who is on this host"]);
+        let output = fleet[0].run_cli(&[&["--node", "pve-2"], order].concat());
+        output.assert_exit(4).assert_stderr_contains(&["only for who is on this host"]);
     }
     fleet.wait_all_alive();
 }
@@ -57,11 +57,11 @@ mod system {
 
     #[test]
     fn conflicting_permissions_merge_to_least_privilege() {
-        let Some(mut lab) = Lab::build_or_skip(Layout::of(4)) else { return };
-        let fleet = Fleet::create_in(&lab);
+        let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(4)) else { return };
+        let fleet = Fleet::create_in_lab(&lab);
         let run = |node: usize, words: &str| {
             let words: Vec<&str> = words.split(' ').collect();
-            fleet[node].cli(&words).assert_exit(0)
+            fleet[node].run_cli(&words).assert_exit(0)
         };
         for words in [
             "group add editors",
@@ -118,7 +118,7 @@ mod system {
                     |may| !*may,
                 );
             }
-            let users = agent.cli(&["user", "list", "--json"]).assert_exit(0).json();
+            let users = agent.run_cli(&["user", "list", "--json"]).assert_exit(0).json();
             let named = |comment: &str| {
                 let users = users.as_array().expect("a list");
                 let user = users.iter().find(|user| user["comment"] == comment);
@@ -126,14 +126,14 @@ mod system {
             };
             assert_eq!(named("first").as_deref(), Some("zoe"), "{users}");
             assert!(named("second").is_some_and(|name| name.starts_with("Zoe~")), "{users}");
-            let tokens = agent.cli(&["token", "list", "--json"]).assert_exit(0).stdout;
+            let tokens = agent.run_cli(&["token", "list", "--json"]).assert_exit(0).stdout;
             assert!(!tokens.contains(&id), "bob's token ended with him: {tokens}");
         }
     }
 
     /// Returns whether `agent` reports that `user` has the privilege on `/settings/dns`.
     fn is_allowed(agent: &Agent, user: &str, right: &str) -> bool {
-        let output = agent.cli(&["user", "can", user, right, "/settings/dns", "--json"]);
+        let output = agent.run_cli(&["user", "can", user, right, "/settings/dns", "--json"]);
         output.code == 0 && output.json()["allowed"] == true
     }
 }

@@ -43,20 +43,20 @@ const HANDSHAKE_OVER: Duration = Duration::from_secs(6);
 /// Without pre-authentication limits, 128 silent connections or six handshakes per second block all
 /// joins, 128 busy connections grow the agent from 11 to 1,118 MB, and the log gets 500 lines per
 /// second.
-fn assert_withstands(attack: Attack, sources: usize) {
+fn assert_agent_withstands_attack(attack: Attack, sources: usize) {
     let mut fleet = Fleet::create(2);
     let before = rss_bytes(fleet[0].pid());
-    let lines = fleet[0].log().lines().count();
+    let lines = fleet[0].log_tail().lines().count();
     // Attack all seeds listed in the Join Information.
     let attackers = [0, 1].map(|index| RunningAttack::start(attack, sources, &fleet[index]));
     let enough = CONNECTIONS.max(sources as u64);
     for attackers in &attackers {
-        until("it is under way", LATER, || attackers.connections(), |begun| *begun >= enough);
+        until("it is under way", LATER, || attackers.connection_count(), |begun| *begun >= enough);
     }
 
     let newcomer = Agent::start("pve-3");
     let begun = Instant::now();
-    newcomer.join(&fleet[0].invite(json!({}))).unwrap();
+    newcomer.join(&fleet[0].create_join_token(json!({}))).unwrap();
     let joined = begun.elapsed();
     assert!(joined < JOIN_WITHIN, "{attack:?}: {joined:?}");
     fleet.push(newcomer);
@@ -64,7 +64,7 @@ fn assert_withstands(attack: Attack, sources: usize) {
     fleet[1].kill();
     let begun = Instant::now();
     fleet[1].restart();
-    let alive = || fleet[0].state_of("pve-2");
+    let alive = || fleet[0].member_state("pve-2");
     until("the member is back", BACK_WITHIN, alive, |state| state == "alive");
     fleet.wait_all_alive();
     println!("{attack:?}: joined in {joined:?}, back in {:?}", begun.elapsed());
@@ -72,29 +72,29 @@ fn assert_withstands(attack: Attack, sources: usize) {
     let more = rss_bytes(fleet[0].pid()) - before;
     assert!(more < GROWTH_BYTES_MAX, "{attack:?}: the agent grew by {:.1} MB", more / 1e6);
     drop(attackers);
-    let log = fleet[0].log();
+    let log = fleet[0].log_tail();
     let of_them = log.lines().skip(lines).filter(|line| !line.contains("pve-"));
     assert!(of_them.clone().count() <= LINES_MAX, "{attack:?}: {:#?}", of_them.collect::<Vec<_>>());
 }
 
 #[test]
 fn silent_peers_do_not_block_joins() {
-    assert_withstands(Attack::Silence, 1);
+    assert_agent_withstands_attack(Attack::Silence, 1);
 }
 
 #[test]
 fn full_receive_windows_use_little_memory() {
-    assert_withstands(Attack::Windows, 1);
+    assert_agent_withstands_attack(Attack::Windows, 1);
 }
 
 #[test]
 fn handshake_flood_does_not_block_joins() {
-    assert_withstands(Attack::Handshakes, 1);
+    assert_agent_withstands_attack(Attack::Handshakes, 1);
 }
 
 #[test]
 fn forged_invitations_block_no_join_and_log_little() {
-    assert_withstands(Attack::Requests, 1);
+    assert_agent_withstands_attack(Attack::Requests, 1);
 }
 
 /// Anti-amplification limit: the agent sends a spoofed address at most three times the bytes
@@ -102,7 +102,7 @@ fn forged_invitations_block_no_join_and_log_little() {
 #[test]
 fn unvalidated_address_is_amplification_limited() {
     let agent = Agent::start("pve-1");
-    agent.create("north");
+    agent.create_cluster("north");
     let to = SocketAddr::from((Ipv4Addr::LOCALHOST, agent.port().unwrap()));
     // Simulate a spoofed source address: capture the attacker's first packet and resend it from a
     // socket that never answers the agent.
@@ -129,10 +129,10 @@ fn unvalidated_address_is_amplification_limited() {
 
 /// Asserts that memory stays bounded with hundreds of HTTP/2 connections, each with the maximum
 /// number of stalled requests. Without limits they take 1.6 GB.
-fn assert_stalled_http2_is_bounded(ill: AbuseKind) {
+fn assert_stalled_http2_is_bounded(abuse: AbuseKind) {
     let agent = Agent::start("pve-1");
     let before = rss_bytes(agent.pid());
-    let sent = abusive_requests(ill, 32);
+    let sent = abusive_requests(abuse, 32);
     let open: Vec<_> = (0..256)
         .map(|number: u16| {
             let from = Ipv4Addr::new(127, 0, 1, (number % 16) as u8 + 1);
@@ -144,8 +144,8 @@ fn assert_stalled_http2_is_bounded(ill: AbuseKind) {
     let other = connect_https(&agent, Ipv4Addr::new(127, 0, 2, 1)).unwrap();
     open_stream(other, "/sign-in", "Connection: close", "Sign in").unwrap();
     let more = rss_bytes(agent.pid()) - before;
-    println!("{ill:?}: it grew by {:.0} MB", more / 1e6);
-    assert!(more < HTTP_GROWTH_BYTES_MAX, "{ill:?}: it grew by {:.0} MB", more / 1e6);
+    println!("{abuse:?}: it grew by {:.0} MB", more / 1e6);
+    assert!(more < HTTP_GROWTH_BYTES_MAX, "{abuse:?}: it grew by {:.0} MB", more / 1e6);
     drop(open);
 }
 
@@ -169,21 +169,21 @@ mod system {
     /// of the connection slots for joining nodes.
     #[test]
     fn distributed_silent_peers_do_not_block_joins() {
-        assert_withstands(Attack::Silence, MANY_SOURCES);
+        assert_agent_withstands_attack(Attack::Silence, MANY_SOURCES);
     }
 
     #[test]
     fn distributed_full_windows_use_little_memory() {
-        assert_withstands(Attack::Windows, MANY_SOURCES);
+        assert_agent_withstands_attack(Attack::Windows, MANY_SOURCES);
     }
 
     #[test]
     fn distributed_handshake_flood_does_not_block_joins() {
-        assert_withstands(Attack::Handshakes, MANY_SOURCES);
+        assert_agent_withstands_attack(Attack::Handshakes, MANY_SOURCES);
     }
 
     #[test]
     fn distributed_forged_invitations_do_not_block_joins() {
-        assert_withstands(Attack::Requests, MANY_SOURCES);
+        assert_agent_withstands_attack(Attack::Requests, MANY_SOURCES);
     }
 }

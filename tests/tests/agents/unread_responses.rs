@@ -13,22 +13,22 @@ const DOCUMENT_BYTES: usize = 900_000;
 #[test]
 fn streamed_response_is_a_snapshot() {
     let agent = Agent::start("pve-1");
-    agent.create("north");
+    agent.create_cluster("north");
     let written = |n: usize, of: &str| json!({"n": n, "text": of.repeat(DOCUMENT_BYTES)});
     for n in 0..DOCUMENTS {
-        agent.set(&format!("logs/{n:02}"), written(n, "a"));
+        agent.set_fields(&format!("logs/{n:02}"), written(n, "a"));
     }
     let stream = User::ROOT.request_without_reading(&agent, "settings?prefix=logs/", 1).remove(0);
     eventually("it is answered", SOON, || if has_unread_data(&stream) { Ok(()) } else { Err(()) });
     for n in 0..DOCUMENTS {
-        agent.set(&format!("logs/{n:02}"), written(n, "b"));
+        agent.set_fields(&format!("logs/{n:02}"), written(n, "b"));
     }
     let answer = Connection::from_stream(stream).unwrap().read_response().unwrap();
     let expected: Vec<Value> = (0..DOCUMENTS)
         .map(|n| json!({"path": format!("logs/{n:02}"), "fields": written(n, "a")}))
         .collect();
     assert!(answer.body == json!(expected), "{:.300}", answer.body.to_string());
-    assert_eq!(agent.fields("logs/00")["text"], written(0, "b")["text"]);
+    assert_eq!(agent.document_fields("logs/00")["text"], written(0, "b")["text"]);
 }
 
 #[cfg(feature = "system")]
@@ -55,9 +55,10 @@ mod system {
     #[test]
     fn unread_responses_use_bounded_memory_and_time() {
         let Some(agent) = start_multi_user_agent() else { return };
-        agent.create("north");
+        agent.create_cluster("north");
         for n in 0..DOCUMENTS {
-            agent.set(&format!("logs/{n:02}"), json!({ "text": "x".repeat(DOCUMENT_BYTES) }));
+            agent
+                .set_fields(&format!("logs/{n:02}"), json!({ "text": "x".repeat(DOCUMENT_BYTES) }));
         }
         // Scale the latency limit to five times the time for one full response, because a debug
         // build encodes JSON much more slowly.

@@ -16,16 +16,16 @@ fn unknown_frame_is_skipped() {
         Colours(Vec<u8>),
     }
     let mut fleet = Fleet::create(2);
-    let newer = CompromisedMember::take_over(&mut fleet.take(1), DialPolicy::Accept);
-    newer.connect();
+    let newer = CompromisedMember::impersonate_agent(&mut fleet.take_agent(1), DialPolicy::Accept);
+    newer.connect_to_all();
     let changes = chunks(&newer.sign_changes(1)).next().expect("it wrote something");
     let known = PushFrame::Changes { changes, relay: false, receipt: false, floor: 0 };
 
     for frame in [codec::encode(&FutureFrame::Colours(vec![1, 2])), known.encode()] {
-        assert!(newer.push(&frame.into()));
+        assert!(newer.push_frame_to_all(&frame.into()));
     }
 
     fleet.wait_for_fields("hostile/0", &json!({"x": 1}));
-    let log = fleet[0].log();
+    let log = fleet[0].log_tail();
     assert!(!log.contains("colours") && !log.contains("a push failed"), "{log}");
 }

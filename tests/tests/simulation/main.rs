@@ -5,7 +5,7 @@
 //! - `PEERAGE_SEED=17` runs only that seed and prints its full event log, even if it passes.
 //!
 //! A test below checks that bugs injected into the I/O shell ([`InjectedBug`]) are caught. To check the
-//! same for the core, introduce a bug in `proto` (make `Register::insert` clear the siblings, or
+//! same for the core, introduce a bug in `proto` (make `Register::insert_unless_superseded` clear the siblings, or
 //! take `removed` out of the terminal fields) and run this.
 
 mod scale_laws;
@@ -36,7 +36,7 @@ const LINES_SHOWN: usize = 60;
 #[test]
 fn invariants_hold_in_every_scenario() {
     if let Some(seed) = env_number("PEERAGE_SEED") {
-        let outcome = Simulation::run(seed, None);
+        let outcome = Simulation::run_with_seed(seed, None);
         // Write directly, because the test harness captures `println!` in passing tests.
         let log = outcome.log.tail(usize::MAX);
         writeln!(io::stdout(), "{log}").expect("standard output takes the log");
@@ -71,17 +71,21 @@ fn run_seeds(seeds: Range<u64>) {
 #[test]
 fn simulation_is_deterministic() {
     for seed in 0..3 {
-        let (first, second) = (Simulation::run(seed, None), Simulation::run(seed, None));
+        let (first, second) =
+            (Simulation::run_with_seed(seed, None), Simulation::run_with_seed(seed, None));
         assert!(first.log.len() > 200, "seed {seed} is too quiet to show anything");
         assert_eq!(first.log.digest(), second.log.digest(), "seed {seed}");
     }
-    assert_ne!(Simulation::run(0, None).log.digest(), Simulation::run(1, None).log.digest());
+    assert_ne!(
+        Simulation::run_with_seed(0, None).log.digest(),
+        Simulation::run_with_seed(1, None).log.digest()
+    );
 }
 
 #[test]
 fn every_fault_kind_is_injected() {
     let logs: Vec<String> =
-        (0..60).map(|seed| Simulation::run(seed, None).log.tail(usize::MAX)).collect();
+        (0..60).map(|seed| Simulation::run_with_seed(seed, None).log.tail(usize::MAX)).collect();
     for fault in [
         "parted from the others",
         "not heard by the others",
@@ -128,7 +132,7 @@ fn every_injected_bug_violates_its_invariant() {
     ];
     for (bug, invariants) in caught {
         let broken = (0..SEEDS_PER_INJECTED_BUG)
-            .find_map(|seed| Some((seed, Simulation::run(seed, Some(bug)).violation?)));
+            .find_map(|seed| Some((seed, Simulation::run_with_seed(seed, Some(bug)).violation?)));
         let (seed, broken) = broken.unwrap_or_else(|| panic!("{bug:?} is not caught"));
         println!("{bug:?}: seed {seed}: {broken}");
         assert!(invariants.contains(&broken.invariant), "{bug:?}, seed {seed}: {broken}");
@@ -140,7 +144,7 @@ fn every_injected_bug_violates_its_invariant() {
 fn run_worker(seeds: Range<u64>) -> usize {
     let mut acknowledged = 0;
     for seed in seeds.step_by(THREADS as usize) {
-        let outcome = Simulation::run(seed, None);
+        let outcome = Simulation::run_with_seed(seed, None);
         if let Some(broken) = &outcome.violation {
             panic!(
                 "seed {seed}: {broken}\n{}\nreplay: PEERAGE_SEED={seed} cargo test --test \

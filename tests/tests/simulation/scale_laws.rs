@@ -10,12 +10,12 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// Returns the datagrams per second that each node sends in an idle cluster of `nodes` nodes.
 fn idle_datagrams_per_second(nodes: usize) -> f64 {
     let mut sim = SwimSim::new(nodes, 0.0, 7);
-    sim.until_all_see(nodes - 1, MINUTE).expect("all see all");
+    sim.run_until_all_see_alive(nodes - 1, MINUTE).expect("all see all");
     // Let the startup gossip die down.
     sim.advance(Duration::from_secs(20));
-    let before = sim.sent().datagrams;
+    let before = sim.sent_traffic().datagrams;
     sim.advance(MINUTE);
-    (sim.sent().datagrams - before) as f64 / nodes as f64 / MINUTE.as_secs_f64()
+    (sim.sent_traffic().datagrams - before) as f64 / nodes as f64 / MINUTE.as_secs_f64()
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn idle_traffic_is_independent_of_cluster_size() {
 #[test]
 fn lossy_cold_start_of_150_converges() {
     let mut sim = SwimSim::new(150, 0.02, 3);
-    let took = sim.until_all_see(149, MINUTE).expect("all see all");
+    let took = sim.run_until_all_see_alive(149, MINUTE).expect("all see all");
     assert!(took < Duration::from_secs(5), "{took:?}");
     sim.advance(Duration::from_secs(20));
     assert_eq!(sim.false_downs(), 0);
@@ -40,10 +40,10 @@ fn lossy_cold_start_of_150_converges() {
 #[test]
 fn failure_among_150_is_detected_within_seconds() {
     let mut sim = SwimSim::new(150, 0.01, 5);
-    sim.until_all_see(149, MINUTE).expect("all see all");
+    sim.run_until_all_see_alive(149, MINUTE).expect("all see all");
     sim.advance(Duration::from_secs(20));
-    sim.kill(17);
-    let took = sim.until_all_see(148, MINUTE).expect("all know");
+    sim.kill_host(17);
+    let took = sim.run_until_all_see_alive(148, MINUTE).expect("all know");
     assert!(took < Duration::from_secs(2), "{took:?}");
     assert_eq!(sim.false_downs(), 0);
 }
@@ -53,11 +53,11 @@ fn failure_among_150_is_detected_within_seconds() {
 #[test]
 fn killed_agent_among_300_is_dialled_by_few() {
     let mut sim = SwimSim::new(300, 0.01, 5);
-    sim.until_all_see(299, MINUTE).expect("all see all");
+    sim.run_until_all_see_alive(299, MINUTE).expect("all see all");
     for dead in 1..=5 {
         sim.advance(Duration::from_secs(10));
         sim.kill_agent(dead);
-        sim.until_all_see(299 - dead, Duration::from_secs(1)).expect("all know");
+        sim.run_until_all_see_alive(299 - dead, Duration::from_secs(1)).expect("all know");
         // The limit allows for the agent's 16 direct neighbours, each of which asks six other nodes
         // to probe it.
         assert!(sim.refused_count() <= 16 * 7, "{}", sim.refused_count());
@@ -68,7 +68,7 @@ fn killed_agent_among_300_is_dialled_by_few() {
 #[test]
 fn heavy_loss_causes_no_false_positive_among_100() {
     let mut sim = SwimSim::new(100, 0.25, 9);
-    sim.until_all_see(99, MINUTE).expect("all see all");
+    sim.run_until_all_see_alive(99, MINUTE).expect("all see all");
     sim.advance(2 * MINUTE);
     assert_eq!(sim.false_downs(), 0);
 }
@@ -78,15 +78,15 @@ fn heavy_loss_causes_no_false_positive_among_100() {
 #[test]
 fn restarted_node_learns_300_members_despite_loss() {
     let mut sim = SwimSim::new(300, 0.25, 1);
-    sim.until_all_see(299, MINUTE).expect("all see all");
+    sim.run_until_all_see_alive(299, MINUTE).expect("all see all");
     for node in 1..=12 {
         sim.advance(Duration::from_secs(2));
         sim.kill_agent(node);
-        sim.until_all_see(298, MINUTE).expect("all know");
-        sim.restart(node);
+        sim.run_until_all_see_alive(298, MINUTE).expect("all know");
+        sim.restart_node(node);
         // The limit is ten seconds because, after that, the restarted node can declare down any
         // member that it has not heard of.
-        sim.until_all_see(299, Duration::from_secs(10)).expect("it is back");
+        sim.run_until_all_see_alive(299, Duration::from_secs(10)).expect("it is back");
     }
     assert_eq!(sim.false_downs(), 0);
 }
@@ -123,11 +123,11 @@ mod system {
     fn simultaneous_failure_of_90_of_300_is_detected() {
         for seed in 0..3 {
             let mut sim = SwimSim::new(300, 0.01, seed);
-            sim.until_all_see(299, MINUTE).expect("all see all");
+            sim.run_until_all_see_alive(299, MINUTE).expect("all see all");
             sim.advance(Duration::from_secs(20));
             let dead = rand::seq::index::sample(&mut StdRng::seed_from_u64(seed), 300, 90);
-            dead.into_iter().for_each(|node| sim.kill(node));
-            sim.until_all_see(209, Duration::from_secs(10)).expect("all know");
+            dead.into_iter().for_each(|node| sim.kill_host(node));
+            sim.run_until_all_see_alive(209, Duration::from_secs(10)).expect("all know");
             sim.advance(Duration::from_secs(20));
             assert!(sim.false_downs() == 0 && sim.active_view_max() <= 16, "seed {seed}");
         }
@@ -139,13 +139,13 @@ mod system {
             [|node| node < 100, |node| node % 2 == 0, |node| node % 10 == 0, |node| node == 7];
         for (seed, is_apart) in cuts.into_iter().enumerate() {
             let mut sim = SwimSim::new(200, 0.01, seed as u64);
-            sim.until_all_see(199, MINUTE).expect("all see all");
+            sim.run_until_all_see_alive(199, MINUTE).expect("all see all");
             sim.advance(Duration::from_secs(20));
             sim.partition(is_apart);
             sim.advance(2 * MINUTE);
             assert_eq!(sim.false_downs(), 0, "cut {seed}");
             sim.partition(|_| false);
-            sim.until_all_see(199, Duration::from_secs(15)).expect("it heals");
+            sim.run_until_all_see_alive(199, Duration::from_secs(15)).expect("it heals");
         }
     }
 }

@@ -12,8 +12,10 @@ use std::path::Path;
 
 use peerage_tests::binary;
 
-use super::imports::{Name, declares_module, imports, paths, production_code, resolve_path};
-use super::manifests::crates;
+use super::imports::{
+    Name, crate_local_paths, declares_module, imports, production_code, resolve_path,
+};
+use super::manifests::workspace_crates;
 
 /// Source texts, each with its module path relative to the file or subdirectory that contains it.
 type Sources = Vec<(Name, String)>;
@@ -21,9 +23,9 @@ type Sources = Vec<(Name, String)>;
 #[test]
 fn sibling_modules_have_no_import_cycles() {
     let mut folders = Vec::new();
-    for member in crates().iter().filter(|member| member.folder != "tests") {
+    for member in workspace_crates().iter().filter(|member| member.folder != "tests") {
         let src = format!("{}/src", member.folder);
-        collect(&binary::workspace().join(&src), &src, &[], &mut folders);
+        collect_module_dirs(&binary::workspace_root().join(&src), &src, &[], &mut folders);
     }
     for name in ["agent/mesh/src", "agent/mesh/src/wire"] {
         let folder = folders.iter().find(|folder| folder.name == name).unwrap();
@@ -104,7 +106,7 @@ impl Folder {
         let mut imported = BTreeSet::new();
         for (below, text) in &self.files[file] {
             let module = [&self.module[..], &[file.to_owned()], below].concat();
-            for path in paths(&production_code(text)) {
+            for path in crate_local_paths(&production_code(text)) {
                 let Some(path) = resolve_path(&path, &module) else { continue };
                 let Some([first, ..]) = path.strip_prefix(&self.module[..]) else { continue };
                 let owner = self.files.get_key_value(first).map(|(file, _)| file);
@@ -133,7 +135,12 @@ impl Folder {
 }
 
 /// Adds the directory at `path` and its subdirectories to `folders`, and returns all sources in it.
-fn collect(path: &Path, name: &str, module: &[&str], folders: &mut Vec<Folder>) -> Sources {
+fn collect_module_dirs(
+    path: &Path,
+    name: &str,
+    module: &[&str],
+    folders: &mut Vec<Folder>,
+) -> Sources {
     let mut files: BTreeMap<String, Sources> = BTreeMap::new();
     let mut parent = fs::read_to_string(path.with_extension("rs")).ok();
     for entry in fs::read_dir(path).unwrap() {
@@ -141,7 +148,7 @@ fn collect(path: &Path, name: &str, module: &[&str], folders: &mut Vec<Folder>) 
         let stem = path.file_stem().unwrap().to_str().unwrap();
         if path.is_dir() {
             let module = [module, &[stem]].concat();
-            let sources = collect(&path, &format!("{name}/{stem}"), &module, folders);
+            let sources = collect_module_dirs(&path, &format!("{name}/{stem}"), &module, folders);
             files.entry(stem.to_owned()).or_default().extend(sources);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = fs::read_to_string(&path).unwrap();

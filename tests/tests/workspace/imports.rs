@@ -43,12 +43,12 @@ pub(super) fn resolve_path(path: &[String], module: &[String]) -> Option<Name> {
 }
 
 /// Returns all paths in `text` that start with `crate`, `super` or `self`.
-pub(super) fn paths(text: &str) -> Vec<Name> {
+pub(super) fn crate_local_paths(text: &str) -> Vec<Name> {
     let mut leaves = Vec::new();
     for head in ["crate::", "super::", "self::"] {
         for (at, _) in text.match_indices(head) {
-            let before = text[..at].chars().next_back();
-            if !before.is_some_and(|c| c.is_alphanumeric() || c == '_' || c == ':') {
+            let prefix = text[..at].chars().next_back();
+            if !prefix.is_some_and(|c| c.is_alphanumeric() || c == '_' || c == ':') {
                 parse_use_tree(&mut text[at..].chars().peekable(), &[], &mut leaves);
             }
         }
@@ -66,8 +66,8 @@ pub(super) fn imports(text: &str) -> Vec<Leaf> {
 }
 
 /// Parses a path or a `use` tree, and appends each leaf with its alias to `leaves`.
-fn parse_use_tree(text: &mut Text<'_>, before: &[String], leaves: &mut Vec<Leaf>) {
-    let mut path = before.to_vec();
+fn parse_use_tree(text: &mut Text<'_>, prefix: &[String], leaves: &mut Vec<Leaf>) {
+    let mut path = prefix.to_vec();
     loop {
         skip_spaces(text);
         if text.next_if_eq(&'{').is_some() {

@@ -43,10 +43,10 @@ pub(super) struct Crate {
 }
 
 /// Returns the members of the workspace, in the order of its manifest.
-pub(super) fn crates() -> Vec<Crate> {
+pub(super) fn workspace_crates() -> Vec<Crate> {
     let read = |folder: &Value| {
         let folder = folder.as_str().unwrap().to_owned();
-        let manifest = manifest(&folder);
+        let manifest = read_manifest(&folder);
         let dependencies = manifest.get("dependencies").and_then(Value::as_table);
         Crate {
             name: manifest["package"]["name"].as_str().unwrap().to_owned(),
@@ -54,11 +54,11 @@ pub(super) fn crates() -> Vec<Crate> {
             folder,
         }
     };
-    manifest("")["workspace"]["members"].as_array().unwrap().iter().map(read).collect()
+    read_manifest("")["workspace"]["members"].as_array().unwrap().iter().map(read).collect()
 }
 
-fn manifest(folder: &str) -> Table {
-    let path = binary::workspace().join(folder).join("Cargo.toml");
+fn read_manifest(folder: &str) -> Table {
+    let path = binary::workspace_root().join(folder).join("Cargo.toml");
     fs::read_to_string(path).unwrap().parse().unwrap()
 }
 
@@ -68,7 +68,7 @@ fn is_workspace_crate(dependency: &str) -> bool {
 
 #[test]
 fn crates_depend_only_on_members_listed_before_them() {
-    let crates = crates();
+    let crates = workspace_crates();
     for (index, member) in crates.iter().enumerate() {
         for dependency in member.dependencies.iter().filter(|name| is_workspace_crate(name)) {
             let is_below = crates[..index].iter().any(|lower| lower.name == *dependency);
@@ -79,14 +79,14 @@ fn crates_depend_only_on_members_listed_before_them() {
 
 #[test]
 fn cli_depends_on_no_agent_internals() {
-    let cli = crates().into_iter().find(|member| member.name == "peerage-cli").unwrap();
+    let cli = workspace_crates().into_iter().find(|member| member.name == "peerage-cli").unwrap();
     let ours: Vec<_> = cli.dependencies.iter().filter(|name| is_workspace_crate(name)).collect();
     assert_eq!(ours, ["peerage-api", "peerage-base"]);
 }
 
 #[test]
 fn proto_crates_depend_on_no_io_library() {
-    for member in crates().iter().filter(|member| member.folder.starts_with("proto")) {
+    for member in workspace_crates().iter().filter(|member| member.folder.starts_with("proto")) {
         for dependency in member.dependencies.iter().filter(|name| !is_workspace_crate(name)) {
             assert!(IO_FREE.contains(&dependency.as_str()), "{}: {dependency}", member.name);
         }
@@ -97,8 +97,8 @@ fn proto_crates_depend_on_no_io_library() {
 /// catches a new `proto` crate that is missing from that list.
 #[test]
 fn dist_profile_optimizes_every_proto_crate_for_speed() {
-    let overrides = &manifest("")["profile"]["dist"]["package"];
-    for member in crates().iter().filter(|member| member.folder.starts_with("proto/")) {
+    let overrides = &read_manifest("")["profile"]["dist"]["package"];
+    for member in workspace_crates().iter().filter(|member| member.folder.starts_with("proto/")) {
         let level = overrides.get(&member.name).map(|settings| &settings["opt-level"]);
         assert_eq!(level, Some(&Value::Integer(3)), "{}", member.name);
     }
@@ -106,6 +106,6 @@ fn dist_profile_optimizes_every_proto_crate_for_speed() {
 
 #[test]
 fn every_member_is_a_default_member() {
-    let workspace = &manifest("")["workspace"];
+    let workspace = &read_manifest("")["workspace"];
     assert_eq!(workspace["default-members"], workspace["members"]);
 }

@@ -31,8 +31,8 @@ impl Zone {
     }
 
     /// Sets how long each lookup takes.
-    pub fn set_latency(&self, takes: Duration) {
-        *self.latency.lock().unwrap() = takes;
+    pub fn set_latency(&self, latency: Duration) {
+        *self.latency.lock().unwrap() = latency;
     }
 
     /// Returns the number of lookups so far.
@@ -47,9 +47,9 @@ impl Zone {
             let (zone, name) = (zone.clone(), name.as_str().to_owned());
             Box::pin(async move {
                 zone.lookups.fetch_add(1, Ordering::Relaxed);
-                let takes = *zone.latency.lock().unwrap();
-                if !takes.is_zero() {
-                    tokio::time::sleep(takes).await;
+                let latency = *zone.latency.lock().unwrap();
+                if !latency.is_zero() {
+                    tokio::time::sleep(latency).await;
                 }
                 let found = zone.hosts.lock().unwrap().get(&name).cloned();
                 found.ok_or_else(|| io::Error::other("Name or service not known"))

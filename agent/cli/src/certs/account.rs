@@ -10,9 +10,9 @@ use peerage_api::certs::{
 };
 
 use super::show::{format_time, state_name};
-use super::{confirm, report};
-use crate::completion::{accounts, directories};
-use crate::source::read_text;
+use super::{print_json_or_message, require_confirmation};
+use crate::completion::{account_completer, acme_directory_completer};
+use crate::source::read_text_file;
 use crate::table::Table;
 use crate::text::or_unknown;
 use crate::{CliError, CliResult, Client, Console};
@@ -55,7 +55,7 @@ pub enum AccountCommand {
 #[derive(Debug, Args)]
 pub struct AccountNameArg {
     /// The name of the ACME account
-    #[arg(add = accounts())]
+    #[arg(add = account_completer())]
     name: String,
 }
 
@@ -65,7 +65,7 @@ pub struct AddArgs {
     name: String,
     /// The CA: letsencrypt, letsencrypt-staging, zerossl, google, buypass, or the URL of a directory
     /// [default: letsencrypt]
-    #[arg(long, value_name = "NAME|URL", add = directories())]
+    #[arg(long, value_name = "NAME|URL", add = acme_directory_completer())]
     directory: Option<String>,
     /// An email address at which the CA can contact you; may be repeated
     #[arg(long, value_name = "MAIL")]
@@ -85,22 +85,22 @@ pub struct AddArgs {
     ca_file: Option<PathBuf>,
 }
 
-pub(super) async fn run(
+pub(super) async fn run_account_command(
     command: AccountCommand,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     match command {
-        AccountCommand::Add(args) => add(args, client, console).await,
-        AccountCommand::List => list(&client.call(&ListAccounts {}).await?, console),
+        AccountCommand::Add(args) => add_account(args, client, console).await,
+        AccountCommand::List => print_accounts(&client.call(&ListAccounts {}).await?, console),
         AccountCommand::Show(AccountNameArg { name }) => {
-            show(&client.call(&GetAccount { name }).await?, console)
+            print_account(&client.call(&GetAccount { name }).await?, console)
         }
         AccountCommand::Update { account: AccountNameArg { name }, contact } => {
             let account = console
                 .with_progress(CONTACTING_CA, client.call(&UpdateAccount { name, contact }))
                 .await?;
-            report(
+            print_json_or_message(
                 &account,
                 format!("the account's contact is now {}", account.contact.join(", ")),
                 console,
@@ -110,71 +110,86 @@ pub(super) async fn run(
             let account = console
                 .with_progress(CONTACTING_CA, client.call(&RolloverAccount { name }))
                 .await?;
-            report(&account, format!("the account {} has a new key", account.name), console)
+            print_json_or_message(
+                &account,
+                format!("the account {} has a new key", account.name),
+                console,
+            )
         }
         AccountCommand::Deactivate { account: AccountNameArg { name }, yes } => {
             if !yes {
-                let means =
+                let consequence =
                     format!("this closes {name} permanently, and its certificates are not renewed");
-                confirm(&means, "Deactivate it?", console)?;
+                require_confirmation(&consequence, "Deactivate it?", console)?;
             }
             let account = console
                 .with_progress(CONTACTING_CA, client.call(&DeactivateAccount { name }))
                 .await?;
-            report(&account, format!("the account {} is deactivated", account.name), console)
+            print_json_or_message(
+                &account,
+                format!("the account {} is deactivated", account.name),
+                console,
+            )
         }
         AccountCommand::Remove(AccountNameArg { name }) => {
             let dropped = client.call(&RemoveAccount { name }).await?;
-            report(&dropped, format!("the account {} is removed", dropped.name), console)
+            print_json_or_message(
+                &dropped,
+                format!("the account {} is removed", dropped.name),
+                console,
+            )
         }
     }
 }
 
-async fn add(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
+async fn add_account(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
     let mut request = AddAccount {
         name: args.name,
         directory: args.directory,
         contact: args.contact,
         agree: args.agree_tos,
         eab_kid: args.eab_kid,
-        eab_hmac_key: args.eab_hmac_key.map(|given| read_eab_key(given, console)).transpose()?,
-        ca: args.ca_file.map(|file| read_text(&file, FILE_BYTES_MAX)).transpose()?,
+        eab_hmac_key: args
+            .eab_hmac_key
+            .map(|argument| read_eab_key(argument, console))
+            .transpose()?,
+        ca: args.ca_file.map(|file| read_text_file(&file, FILE_BYTES_MAX)).transpose()?,
     };
     let account = match console.with_progress(CONTACTING_CA, client.call(&request)).await {
         Err(error) if error.code == ErrorCode::NeedsForce => {
             if !console.can_prompt() {
                 return Err(error.hint("read them, and agree with --agree-tos").into());
             }
-            confirm(&error.message, "Do you agree to these terms?", console)?;
+            require_confirmation(&error.message, "Do you agree to these terms?", console)?;
             request.agree = true;
             console.with_progress(CONTACTING_CA, client.call(&request)).await?
         }
         answer => answer?,
     };
-    let words = format!(
+    let message = format!(
         "the account {} is registered at {}\nAll nodes share it, and with it its authorizations: \
          once one node has validated a name, any node can get a certificate for that name.",
         account.name, account.directory
     );
-    report(&account, words, console)
+    print_json_or_message(&account, message, console)
 }
 
 /// Reads the external account binding key from stdin, a file or the argument itself.
-fn read_eab_key(given: String, console: &mut Console) -> Result<String, CliError> {
-    let key = match given.strip_prefix('@') {
-        Some(file) => read_text(file.as_ref(), FILE_BYTES_MAX)?,
-        None if given == "-" => console.prompt_secret("EAB key")?.unwrap_or_default(),
+fn read_eab_key(argument: String, console: &mut Console) -> Result<String, CliError> {
+    let key = match argument.strip_prefix('@') {
+        Some(file) => read_text_file(file.as_ref(), FILE_BYTES_MAX)?,
+        None if argument == "-" => console.prompt_secret("EAB key")?.unwrap_or_default(),
         None => {
             console.warn("the key is now in your shell history: prefer - or @FILE");
-            given
+            argument
         }
     };
     Ok(key.trim().to_owned())
 }
 
-fn list(accounts: &[AcmeAccount], console: &mut Console) -> CliResult {
+fn print_accounts(accounts: &[AcmeAccount], console: &mut Console) -> CliResult {
     if console.wants_json() || accounts.is_empty() {
-        return report(
+        return print_json_or_message(
             &accounts,
             "no accounts: `peerage acme account add NAME` registers one",
             console,
@@ -182,7 +197,7 @@ fn list(accounts: &[AcmeAccount], console: &mut Console) -> CliResult {
     }
     let mut table = Table::new(&["NAME", "STATE", "CERTS", "CONTACT", "DIRECTORY"]);
     for account in accounts {
-        table.row([
+        table.add_row([
             account.name.as_str(),
             &state_name(account.state),
             &account.certs.len().to_string(),
@@ -190,25 +205,25 @@ fn list(accounts: &[AcmeAccount], console: &mut Console) -> CliResult {
             &account.directory,
         ]);
     }
-    console.table(&table)
+    console.print_table(&table)
 }
 
-fn show(account: &AcmeAccount, console: &mut Console) -> CliResult {
+fn print_account(account: &AcmeAccount, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.json(account);
+        return console.print_json(account);
     }
     let agreed = account.agreed_by.as_ref().zip(account.agreed_ms);
     let agreed = agreed.map(|(who, at_ms)| format!("by {who}, {}", format_time(at_ms)));
     let mut table = Table::default();
-    table.row(["Account", &account.name]);
-    table.row(["State", &state_name(account.state)]);
-    table.row(["Directory", &account.directory]);
-    table.row(["URL", or_unknown(account.url.as_deref())]);
-    table.row(["Thumbprint", or_unknown(account.thumbprint.as_deref())]);
-    table.row(["Contact", or_unknown(Some(&account.contact.join(", ")))]);
-    table.row(["Terms", or_unknown(account.terms.as_deref())]);
-    table.row(["Agreed", or_unknown(agreed.as_deref())]);
-    table.row(["EAB key id", or_unknown(account.eab_kid.as_deref())]);
-    table.row(["Certificates", or_unknown(Some(&account.certs.join(", ")))]);
-    console.table(&table)
+    table.add_row(["Account", &account.name]);
+    table.add_row(["State", &state_name(account.state)]);
+    table.add_row(["Directory", &account.directory]);
+    table.add_row(["URL", or_unknown(account.url.as_deref())]);
+    table.add_row(["Thumbprint", or_unknown(account.thumbprint.as_deref())]);
+    table.add_row(["Contact", or_unknown(Some(&account.contact.join(", ")))]);
+    table.add_row(["Terms", or_unknown(account.terms.as_deref())]);
+    table.add_row(["Agreed", or_unknown(agreed.as_deref())]);
+    table.add_row(["EAB key id", or_unknown(account.eab_kid.as_deref())]);
+    table.add_row(["Certificates", or_unknown(Some(&account.certs.join(", ")))]);
+    console.print_table(&table)
 }

@@ -5,7 +5,7 @@ use peerage_api::certs::{Ca, GetCa, InitCa, RotateCa};
 
 use super::show::format_time;
 use crate::table::Table;
-use crate::text::printable;
+use crate::text::escape_controls;
 use crate::{CliResult, Client, Console};
 
 /// The usage examples shown at the end of `peerage ca --help`.
@@ -50,7 +50,11 @@ pub enum CaCommand {
     },
 }
 
-pub(crate) async fn run(command: CaCommand, client: &Client, console: &mut Console) -> CliResult {
+pub(crate) async fn run_ca_command(
+    command: CaCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let exports = matches!(command, CaCommand::Export);
     let finishes = matches!(command, CaCommand::Rotate { finish: true, .. });
     let ca = match command {
@@ -63,13 +67,13 @@ pub(crate) async fn run(command: CaCommand, client: &Client, console: &mut Conso
         }
     };
     if console.wants_json() {
-        return console.json(&ca);
+        return console.print_json(&ca);
     }
     if exports {
-        return console.line(printable(&ca.pem).trim_end());
+        return console.print_line(escape_controls(&ca.pem).trim_end());
     }
-    console.table(&table(&ca))?;
-    console.info(match (ca.awaits_finish(), ca.known_to.is_empty()) {
+    console.print_table(&ca_table(&ca))?;
+    console.print_info(match (ca.awaits_finish(), ca.known_to.is_empty()) {
         (true, _) => {
             "install the output of `peerage ca export` on all clients, then run `peerage ca rotate \
              --finish`"
@@ -81,21 +85,21 @@ pub(crate) async fn run(command: CaCommand, client: &Client, console: &mut Conso
     Ok(())
 }
 
-fn table(ca: &Ca) -> Table {
+fn ca_table(ca: &Ca) -> Table {
     let mut table = Table::default();
     for (root, label) in ca.roots.iter().zip(["Root", "New root"]) {
-        table.row([label, &root.name]);
-        table.row(["  SHA-256", &root.fingerprint]);
-        table.row(["  Expires", &format_time(root.until_ms)]);
+        table.add_row([label, &root.name]);
+        table.add_row(["  SHA-256", &root.fingerprint]);
+        table.add_row(["  Expires", &format_time(root.until_ms)]);
     }
     if ca.permitted.is_empty() {
-        table.row(["Signs for", "any name"]);
+        table.add_row(["Signs for", "any name"]);
     }
     for (label, names) in
         [("Signs for", &ca.permitted), ("Not yet on", &ca.behind), ("Known to", &ca.known_to)]
     {
         if !names.is_empty() {
-            table.row([label, &names.join(", ")]);
+            table.add_row([label, &names.join(", ")]);
         }
     }
     table

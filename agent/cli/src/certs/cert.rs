@@ -5,10 +5,10 @@ use peerage_api::certs::{
     GetCert, ListCerts, OrderCert, PlanCert, RemoveCert, RevocationReason, RevokeCert, SetCert,
 };
 
-use super::progress::{CertWaitArgs, follow};
+use super::progress::{CertWaitArgs, wait_for_order};
 use super::spec_args::CertSpecArgs;
-use super::{confirm, import, report, show};
-use crate::completion::{certs, nodes};
+use super::{import, print_json_or_message, require_confirmation, show};
+use crate::completion::{cert_completer, node_completer};
 use crate::{CliResult, Client, Console};
 
 /// The usage examples shown at the end of `peerage cert --help`.
@@ -40,7 +40,7 @@ pub enum CertCommand {
     /// that serve it
     Show {
         /// The name of the certificate
-        #[arg(add = certs())]
+        #[arg(add = cert_completer())]
         name: String,
     },
     /// Retry the pending steps of a certificate now, without waiting for the next attempt
@@ -62,7 +62,7 @@ pub enum CertCommand {
     /// revoked
     Remove {
         /// The name of the certificate
-        #[arg(add = certs())]
+        #[arg(add = cert_completer())]
         name: String,
     },
     /// Import certificates from certbot, acme.sh or Proxmox VE, without a new order
@@ -86,10 +86,10 @@ pub struct AddArgs {
 #[derive(Debug, Args)]
 pub struct Target {
     /// The name of the certificate
-    #[arg(add = certs())]
+    #[arg(add = cert_completer())]
     name: String,
     /// If each node has its own certificate, act only on the certificate of the named node
-    #[arg(long, value_name = "NODE", add = nodes())]
+    #[arg(long, value_name = "NODE", add = node_completer())]
     on: Option<String>,
 }
 
@@ -101,29 +101,39 @@ pub struct OrderArgs {
     waiting: CertWaitArgs,
 }
 
-pub(crate) async fn run(command: CertCommand, client: &Client, console: &mut Console) -> CliResult {
+pub(crate) async fn run_cert_command(
+    command: CertCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     match command {
-        CertCommand::Add(args) => add(args, client, console).await,
+        CertCommand::Add(args) => add_cert(args, client, console).await,
         CertCommand::Plan { spec, count } => {
             let (name, fields) = spec.into_fields(client, console).await?;
             let plan = client.call(&PlanCert { name, fields, count }).await?;
             match console.wants_json() {
-                true => console.json(&plan),
-                false => console.table(&show::plan(&plan)),
+                true => console.print_json(&plan),
+                false => console.print_table(&show::plan_table(&plan)),
             }
         }
-        CertCommand::List => show::list(&client.call(&ListCerts {}).await?, console),
-        CertCommand::Show { name } => show::cert(&client.call(&GetCert { name }).await?, console),
-        CertCommand::Order(OrderArgs { target: Target { name, on }, waiting }) => {
-            order(&OrderCert { name, on, renew: false }, &waiting, client, console).await
+        CertCommand::List => show::print_certs(&client.call(&ListCerts {}).await?, console),
+        CertCommand::Show { name } => {
+            show::print_cert(&client.call(&GetCert { name }).await?, console)
         }
-        CertCommand::Renew(OrderArgs { target: Target { name, on }, waiting }) => {
-            order(&OrderCert { name, on, renew: true }, &waiting, client, console).await
+        CertCommand::Order(OrderArgs { target: Target { name, on }, waiting: wait_args }) => {
+            order_cert(&OrderCert { name, on, renew: false }, &wait_args, client, console).await
+        }
+        CertCommand::Renew(OrderArgs { target: Target { name, on }, waiting: wait_args }) => {
+            order_cert(&OrderCert { name, on, renew: true }, &wait_args, client, console).await
         }
         CertCommand::Revoke { target: Target { name, on }, reason, yes } => {
             let which = format!("{name} on {}", on.as_deref().unwrap_or("all its nodes"));
             if !yes {
-                confirm(&format!("this revokes {which} permanently"), "Revoke it?", console)?;
+                require_confirmation(
+                    &format!("this revokes {which} permanently"),
+                    "Revoke it?",
+                    console,
+                )?;
             }
             let request = RevokeCert { name, reason, on };
             let cert = console.with_progress("contacting the CA", client.call(&request)).await?;
@@ -131,18 +141,18 @@ pub(crate) async fn run(command: CertCommand, client: &Client, console: &mut Con
                 "{which} is revoked: `peerage cert show {}` shows its replacement",
                 cert.name
             );
-            report(&cert, words, console)
+            print_json_or_message(&cert, words, console)
         }
         CertCommand::Remove { name } => {
             let words =
                 format!("{name} is no longer renewed; its files are kept, and it is not revoked");
-            report(&client.call(&RemoveCert { name }).await?, words, console)
+            print_json_or_message(&client.call(&RemoveCert { name }).await?, words, console)
         }
-        CertCommand::Import(args) => import::import(args, client, console).await,
+        CertCommand::Import(args) => import::run_import(args, client, console).await,
     }
 }
 
-async fn add(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
+async fn add_cert(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
     let (name, fields) = args.spec.into_fields(client, console).await?;
     let mut planned = PlanCert { name: name.clone(), fields: fields.clone(), count: None };
     planned.fields.extend(args.unset.iter().map(|field| (field.clone(), serde_json::Value::Null)));
@@ -151,22 +161,27 @@ async fn add(args: AddArgs, client: &Client, console: &mut Console) -> CliResult
     if let Ok(plan) = client.call(&planned).await
         && plan.seconds > 0
     {
-        console.info(show::plan(&plan));
+        console.print_info(show::plan_table(&plan));
         if console.can_prompt() && !args.yes {
-            confirm("the nodes will order as fast as the CA's limits allow", "Continue?", console)?;
+            require_confirmation(
+                "the nodes will order as fast as the CA's limits allow",
+                "Continue?",
+                console,
+            )?;
         }
     }
     let cert = client.call(&SetCert { name, fields, unset: args.unset }).await?;
-    follow(cert, None, &args.waiting, client, console).await
+    wait_for_order(cert, None, &args.waiting, client, console).await
 }
 
-async fn order(
+async fn order_cert(
     request: &OrderCert,
-    waiting: &CertWaitArgs,
+    wait_args: &CertWaitArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    follow(client.call(request).await?, request.on.as_deref(), waiting, client, console).await
+    wait_for_order(client.call(request).await?, request.on.as_deref(), wait_args, client, console)
+        .await
 }
 
 fn parse_reason(word: &str) -> Result<RevocationReason, serde_json::Error> {

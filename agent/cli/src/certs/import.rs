@@ -11,10 +11,10 @@ use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
-use super::{report, show};
-use crate::completion::assignments_of;
+use super::{print_json_or_message, show};
+use crate::completion::section_assignment_completer;
 use crate::settings::{Assignment, read_assignments};
-use crate::source::read_text;
+use crate::source::read_text_file;
 use crate::table::Table;
 use crate::{CliResult, Client, Console};
 
@@ -33,7 +33,7 @@ pub struct ImportArgs {
     folder: PathBuf,
     /// Fields to set on each imported certificate. With account=NAME, the certificate is renewed
     /// when due
-    #[arg(value_name = "FIELD=VALUE", add = assignments_of("certs"))]
+    #[arg(value_name = "FIELD=VALUE", add = section_assignment_completer("certs"))]
     fields: Vec<Assignment>,
     /// The name of the certificate, if there is only one [default: the name of its directory]
     #[arg(long)]
@@ -52,9 +52,13 @@ struct DiscoveredCert {
     key: String,
 }
 
-pub(super) async fn import(args: ImportArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn run_import(
+    args: ImportArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let folder = args.folder.display();
-    let mut found = search(&args.folder).map_err(|error| {
+    let mut found = find_certs(&args.folder).map_err(|error| {
         ApiError::new(ErrorCode::BadRequest, format!("cannot read {folder}: {error}"))
     })?;
     let fields = read_assignments("certs", args.fields, false, client, console).await?;
@@ -83,11 +87,11 @@ pub(super) async fn import(args: ImportArgs, client: &Client, console: &mut Cons
     if !console.wants_json() {
         let mut table = Table::new(&["NAME", "FROM", "CHAIN"]);
         for one in &found {
-            table.row([one.name.as_str(), one.program, &one.chain]);
+            table.add_row([one.name.as_str(), one.program, &one.chain]);
         }
-        console.table(&table)?;
+        console.print_table(&table)?;
     }
-    report(&found, "nothing was imported", console)
+    print_json_or_message(&found, "nothing was imported", console)
 }
 
 /// Imports the certificates. Continues after a rejected one, since old directories often contain
@@ -100,7 +104,7 @@ async fn import_all(
 ) -> CliResult {
     let (mut certs, mut errors) = (Vec::new(), Vec::new());
     for one in found {
-        match one.send(fields, client).await {
+        match one.send_to_agent(fields, client).await {
             Ok(cert) => certs.push(cert),
             Err(mut error) => {
                 error.message = format!("{} was not imported: {}", one.name, error.message);
@@ -109,8 +113,8 @@ async fn import_all(
         }
     }
     if !certs.is_empty() {
-        show::list(&certs, console)?;
-        console.info(match certs.iter().all(|cert| cert.fields.contains_key("account")) {
+        show::print_certs(&certs, console)?;
+        console.print_info(match certs.iter().all(|cert| cert.fields.contains_key("account")) {
             true => "peerage renews them from now on: turn off the other program's timer",
             false => "peerage renews only those that are imported with account=NAME",
         });
@@ -124,7 +128,7 @@ async fn import_all(
 
 impl DiscoveredCert {
     /// Returns the certificate directly in `folder`, if there is one.
-    fn at(folder: &Path) -> Option<Self> {
+    fn find_in_directory(folder: &Path) -> Option<Self> {
         // Resolve symlinks to get the real directory name: in Proxmox VE, `local` links to the
         // directory named after the node.
         let real = folder.canonicalize().ok()?;
@@ -143,13 +147,18 @@ impl DiscoveredCert {
             path.symlink_metadata().ok().and(path.to_str()).map(str::to_owned)
         };
         layouts.into_iter().find_map(|(program, name, chain, key)| {
-            Some(Self { name: cert_name(name), program, chain: file(chain)?, key: file(key)? })
+            Some(Self {
+                name: cert_name_from_directory(name),
+                program,
+                chain: file(chain)?,
+                key: file(key)?,
+            })
         })
     }
 
-    async fn send(&self, fields: &Fields, client: &Client) -> Result<Cert, ApiError> {
-        let chain = read_text(self.chain.as_ref(), PEM_BYTES_MAX)?;
-        let key = read_text(self.key.as_ref(), PEM_BYTES_MAX)?;
+    async fn send_to_agent(&self, fields: &Fields, client: &Client) -> Result<Cert, ApiError> {
+        let chain = read_text_file(self.chain.as_ref(), PEM_BYTES_MAX)?;
+        let key = read_text_file(self.key.as_ref(), PEM_BYTES_MAX)?;
         client
             .call(&ImportCert { name: self.name.clone(), fields: fields.clone(), chain, key })
             .await
@@ -158,14 +167,15 @@ impl DiscoveredCert {
 
 /// Finds the certificate in a directory, or those in its immediate subdirectories, and gives each a
 /// unique name. In /etc/pve this reads only `local`, so the keys of other hosts are not copied.
-fn search(folder: &Path) -> io::Result<Vec<DiscoveredCert>> {
-    if let Some(one) = DiscoveredCert::at(folder) {
+fn find_certs(folder: &Path) -> io::Result<Vec<DiscoveredCert>> {
+    if let Some(one) = DiscoveredCert::find_in_directory(folder) {
         return Ok(vec![one]);
     }
     let live = folder.join("live");
     let entries = fs::read_dir(if live.is_dir() { &live } else { folder })?;
     let below = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<BTreeSet<_>>>()?;
-    let mut found: Vec<_> = below.iter().filter_map(|folder| DiscoveredCert::at(folder)).collect();
+    let mut found: Vec<_> =
+        below.iter().filter_map(|folder| DiscoveredCert::find_in_directory(folder)).collect();
     let mut taken = BTreeSet::new();
     for one in &mut found {
         let (plain, mut number) = (one.name.clone(), 1);
@@ -178,7 +188,7 @@ fn search(folder: &Path) -> io::Result<Vec<DiscoveredCert>> {
 }
 
 /// Converts a directory name into a valid certificate name.
-fn cert_name(folder: &str) -> String {
+fn cert_name_from_directory(folder: &str) -> String {
     let is_unfit = |c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c);
     let mut name = folder.replace('*', "wildcard").replace(is_unfit, "-");
     if !name.starts_with(|c: char| c.is_ascii_alphabetic()) {

@@ -37,35 +37,42 @@ pub enum AcmeCommand {
     Plugin(plugin::PluginCommand),
 }
 
-pub(super) async fn acme(
+pub(super) async fn run_acme_command(
     command: AcmeCommand,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     match command {
-        AcmeCommand::Account(command) => account::run(command, client, console).await,
-        AcmeCommand::Plugin(command) => plugin::run(command, client, console).await,
+        AcmeCommand::Account(command) => {
+            account::run_account_command(command, client, console).await
+        }
+        AcmeCommand::Plugin(command) => plugin::run_plugin_command(command, client, console).await,
     }
 }
 
 /// Prints `answer` as JSON if `--json` was given, and otherwise prints `message`.
-fn report(answer: &impl Serialize, message: impl Display, console: &mut Console) -> CliResult {
+fn print_json_or_message(
+    answer: &impl Serialize,
+    message: impl Display,
+    console: &mut Console,
+) -> CliResult {
     if console.wants_json() {
-        return console.json(answer);
+        return console.print_json(answer);
     }
-    console.info(message);
+    console.print_info(message);
     Ok(())
 }
 
 /// Asks the user to confirm an irreversible action. Without a terminal, returns an error that
 /// suggests `--yes`.
-fn confirm(means: &str, question: &str, console: &mut Console) -> CliResult {
+fn require_confirmation(consequence: &str, question: &str, console: &mut Console) -> CliResult {
     if !console.can_prompt() {
-        let error = ApiError::new(ErrorCode::Refused, format!("nothing was changed: {means}"));
+        let error =
+            ApiError::new(ErrorCode::Refused, format!("nothing was changed: {consequence}"));
         return Err(error.hint("pass --yes to proceed").into());
     }
     let mut about = Table::default();
-    about.row([means]);
+    about.add_row([consequence]);
     match console.confirm(&about, question)? {
         true => Ok(()),
         false => Err(ApiError::new(ErrorCode::Refused, "nothing was changed: you said no").into()),

@@ -4,8 +4,8 @@ use clap::Subcommand;
 use peerage_api::certs::{AcmePlugin, ListPlugins, RemovePlugin, SetPlugin, TestPlugin};
 use peerage_api::{ApiError, ErrorCode};
 
-use super::{report, show};
-use crate::completion::{assignments_of, plugins, types_of};
+use super::{print_json_or_message, show};
+use crate::completion::{plugin_completer, section_assignment_completer, section_type_completer};
 use crate::settings::{Assignment, read_assignments};
 use crate::table::Table;
 use crate::text::or_unknown;
@@ -18,15 +18,15 @@ pub enum PluginCommand {
     /// Add a plugin, or change its fields
     Add {
         /// The plugin's name
-        #[arg(add = plugins())]
+        #[arg(add = plugin_completer())]
         name: String,
         /// The plugin type. For http-01 challenges: standalone, webroot or proxy. For dns-01
         /// challenges: rfc2136, exec or dns
-        #[arg(value_name = "TYPE", add = types_of(SECTION))]
+        #[arg(value_name = "TYPE", add = section_type_completer(SECTION))]
         kind: String,
         /// The plugin's fields, as listed by `peerage settings schema acme/plugins`; pass secrets
         /// as FIELD=- or FIELD=@FILE
-        #[arg(value_name = "FIELD=VALUE", add = assignments_of(SECTION))]
+        #[arg(value_name = "FIELD=VALUE", add = section_assignment_completer(SECTION))]
         fields: Vec<Assignment>,
         /// A field to remove; may be repeated
         #[arg(long, value_name = "FIELD")]
@@ -37,7 +37,7 @@ pub enum PluginCommand {
     /// Test a plugin: publish a challenge and check it from several nodes, without contacting a CA
     Test {
         /// The name of the plugin
-        #[arg(add = plugins())]
+        #[arg(add = plugin_completer())]
         name: String,
         /// The DNS name or IP address to test with
         domain: String,
@@ -45,12 +45,12 @@ pub enum PluginCommand {
     /// Remove a plugin that no certificate uses
     Remove {
         /// The name of the plugin
-        #[arg(add = plugins())]
+        #[arg(add = plugin_completer())]
         name: String,
     },
 }
 
-pub(super) async fn run(
+pub(super) async fn run_plugin_command(
     command: PluginCommand,
     client: &Client,
     console: &mut Console,
@@ -61,25 +61,33 @@ pub(super) async fn run(
                 read_assignments(&format!("{SECTION}/{name}"), fields, false, client, console)
                     .await?;
             fields.insert("type".to_owned(), kind.into());
-            let words = format!(
+            let message = format!(
                 "the plugin {name} is set: `peerage acme plugin test {name} DOMAIN` tries it"
             );
-            report(&client.call(&SetPlugin { name, fields, unset }).await?, words, console)
+            print_json_or_message(
+                &client.call(&SetPlugin { name, fields, unset }).await?,
+                message,
+                console,
+            )
         }
-        PluginCommand::List => list(&client.call(&ListPlugins {}).await?, console),
+        PluginCommand::List => print_plugins(&client.call(&ListPlugins {}).await?, console),
         PluginCommand::Test { name, domain } => {
-            test(&TestPlugin { name, domain }, client, console).await
+            test_plugin(&TestPlugin { name, domain }, client, console).await
         }
         PluginCommand::Remove { name } => {
             let dropped = client.call(&RemovePlugin { name }).await?;
-            report(&dropped, format!("the plugin {} is removed", dropped.name), console)
+            print_json_or_message(
+                &dropped,
+                format!("the plugin {} is removed", dropped.name),
+                console,
+            )
         }
     }
 }
 
-fn list(plugins: &[AcmePlugin], console: &mut Console) -> CliResult {
+fn print_plugins(plugins: &[AcmePlugin], console: &mut Console) -> CliResult {
     if console.wants_json() || plugins.is_empty() {
-        return report(
+        return print_json_or_message(
             &plugins,
             "no plugins: `peerage acme plugin add NAME TYPE` adds one",
             console,
@@ -87,22 +95,22 @@ fn list(plugins: &[AcmePlugin], console: &mut Console) -> CliResult {
     }
     let mut table = Table::new(&["NAME", "CHALLENGE", "CERTS", "FIELDS"]);
     for AcmePlugin { name, challenge, fields, certs } in plugins {
-        table.row([
+        table.add_row([
             name.as_str(),
             or_unknown(Some(challenge)),
             &certs.len().to_string(),
-            &show::fields(fields),
+            &show::format_fields(fields),
         ]);
     }
-    console.table(&table)
+    console.print_table(&table)
 }
 
-async fn test(request: &TestPlugin, client: &Client, console: &mut Console) -> CliResult {
+async fn test_plugin(request: &TestPlugin, client: &Client, console: &mut Console) -> CliResult {
     let TestPlugin { name, domain } = request;
     let test = console.with_progress("looking for the challenge", client.call(request)).await?;
     match console.wants_json() {
-        true => console.json(&test)?,
-        false => console.table(&show::findings(&test.findings))?,
+        true => console.print_json(&test)?,
+        false => console.print_table(&show::findings_table(&test.findings))?,
     }
     if !test.passed {
         let error = ApiError::new(ErrorCode::Failed, format!("{name} cannot validate {domain}"));
@@ -110,6 +118,6 @@ async fn test(request: &TestPlugin, client: &Client, console: &mut Console) -> C
             .hint("fix the problems that the nodes found and test again; no CA was contacted")
             .into());
     }
-    console.info(format_args!("{name} can validate {domain}"));
+    console.print_info(format_args!("{name} can validate {domain}"));
     Ok(())
 }

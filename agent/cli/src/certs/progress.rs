@@ -9,8 +9,8 @@ use peerage_api::members::ListMembers;
 use peerage_api::{ApiError, ErrorCode, Span};
 use tokio::time::{Instant, sleep};
 
-use super::report;
-use super::show::{format_time, state_name, step};
+use super::print_json_or_message;
+use super::show::{format_time, state_name, step_description};
 use crate::{CliResult, Client, Console};
 
 /// Bounds of the polling interval, which grows with the elapsed time.
@@ -30,17 +30,21 @@ pub(super) struct CertWaitArgs {
 
 /// Polls a certificate order and prints each step. Succeeds only if the certificate ends up
 /// deployed or disabled. If `on` names a node, only that node's certificate is considered.
-pub(super) async fn follow(
+pub(super) async fn wait_for_order(
     mut cert: Cert,
     on: Option<&str>,
-    waiting: &CertWaitArgs,
+    wait_args: &CertWaitArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     let name = cert.name.clone();
-    let look = format!("`peerage cert show {name}` shows the details");
-    if waiting.no_wait {
-        return report(&cert, format!("{name} is {}: {look}", state_name(cert.state)), console);
+    let details_hint = format!("`peerage cert show {name}` shows the details");
+    if wait_args.no_wait {
+        return print_json_or_message(
+            &cert,
+            format!("{name} is {}: {details_hint}", state_name(cert.state)),
+            console,
+        );
     }
     let on = match on {
         Some(node) => Some(resolve_node_name(node, client).await),
@@ -49,38 +53,40 @@ pub(super) async fn follow(
     let on = on.as_deref();
     let (begun, mut printed) = (Instant::now(), BTreeMap::new());
     while state_and_reason(&cert, on).0.is_under_way()
-        && begun.elapsed() < waiting.timeout.duration()
+        && begun.elapsed() < wait_args.timeout.duration()
     {
         for instance in cert.instances.iter().filter(|instance| instance.state.is_under_way()) {
             let CertInstance { node, holder, step: Some(done), .. } = instance else { continue };
             if printed.insert(node.clone(), *done) != Some(*done) {
                 let who = node.as_ref().or(holder.as_ref()).unwrap_or(&name);
-                console.info(format_args!("{who}: {}", step(*done)));
+                console.print_info(format_args!("{who}: {}", step_description(*done)));
             }
         }
         sleep((begun.elapsed() / 20).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
         cert = client.call(&GetCert { name: name.clone() }).await?;
     }
     let (state, why) = state_and_reason(&cert, on);
-    let mut words = format!("{name} is {}", state_name(state));
+    let mut message = format!("{name} is {}", state_name(state));
     if let (CertState::Valid, Some(until_ms)) = (cert.state, cert.until_ms) {
-        words += &format!(
+        message += &format!(
             " until {}, on {} of {} nodes",
             format_time(until_ms),
             cert.deployed,
             cert.nodes
         );
     }
-    words.extend(why.map(|why| format!(": {why}")));
+    message.extend(why.map(|why| format!(": {why}")));
     let error = match state {
-        CertState::Valid | CertState::Disabled => return report(&cert, words, console),
-        _ if state.needs_attention() => ApiError::new(ErrorCode::Failed, words)
-            .hint(format!("{look}, and `peerage cert order {name}` tries again now")),
-        _ => ApiError::new(ErrorCode::NotReached, words)
-            .hint(format!("the nodes continue in the background: {look}")),
+        CertState::Valid | CertState::Disabled => {
+            return print_json_or_message(&cert, message, console);
+        }
+        _ if state.needs_attention() => ApiError::new(ErrorCode::Failed, message)
+            .hint(format!("{details_hint}, and `peerage cert order {name}` tries again now")),
+        _ => ApiError::new(ErrorCode::NotReached, message)
+            .hint(format!("the nodes continue in the background: {details_hint}")),
     };
     if console.wants_json() {
-        console.json(&cert)?;
+        console.print_json(&cert)?;
     }
     Err(error.into())
 }

@@ -7,29 +7,33 @@ use peerage_api::settings::Fields;
 use peerage_api::{HumanDuration, Since};
 use serde::Serialize;
 
-use super::report;
+use super::print_json_or_message;
 use crate::table::Table;
-use crate::text::{count, or_unknown, unquoted, value};
+use crate::text::{format_count, format_unquoted, format_value, or_unknown};
 use crate::{CliResult, Console};
 
 /// Maximum number of per-node certificates that `cert show` prints in detail, those in the worst
 /// state first. The deployment table still lists every node.
 const INSTANCES_MAX: usize = 5;
 
-pub(super) fn list(certs: &[Cert], console: &mut Console) -> CliResult {
+pub(super) fn print_certs(certs: &[Cert], console: &mut Console) -> CliResult {
     if console.wants_json() || certs.is_empty() {
-        return report(&certs, "no certificates: `peerage cert add NAME DOMAIN` adds one", console);
+        return print_json_or_message(
+            &certs,
+            "no certificates: `peerage cert add NAME DOMAIN` adds one",
+            console,
+        );
     }
     let mut table = Table::new(&["NAME", "STATE", "EXPIRES", "DEPLOYED", "CA", "NAMES", "MESSAGE"]);
     for cert in certs {
-        let issuer = cert.fields.get("account").or(cert.fields.get("type")).map(unquoted);
+        let issuer = cert.fields.get("account").or(cert.fields.get("type")).map(format_unquoted);
         let names = cert.fields.get("names").and_then(|names| names.as_array());
         let names =
             names.and_then(|names| names.split_first()).map(|(first, rest)| match rest.len() {
-                0 => unquoted(first),
-                more => format!("{} +{more}", unquoted(first)),
+                0 => format_unquoted(first),
+                more => format!("{} +{more}", format_unquoted(first)),
             });
-        table.row([
+        table.add_row([
             cert.name.as_str(),
             &state_name(cert.state),
             or_unknown(cert.until_ms.map(format_time).as_deref()),
@@ -39,43 +43,43 @@ pub(super) fn list(certs: &[Cert], console: &mut Console) -> CliResult {
             cert.why.as_deref().unwrap_or_default(),
         ]);
     }
-    console.table(&table)
+    console.print_table(&table)
 }
 
-pub(super) fn cert(cert: &Cert, console: &mut Console) -> CliResult {
+pub(super) fn print_cert(cert: &Cert, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.json(cert);
+        return console.print_json(cert);
     }
     let mut head = Table::default();
-    head.row(["Certificate", &cert.name]);
-    head.row(["State", &state_name(cert.state)]);
+    head.add_row(["Certificate", &cert.name]);
+    head.add_row(["State", &state_name(cert.state)]);
     if let Some(why) = &cert.why {
-        head.row(["Reason", why]);
+        head.add_row(["Reason", why]);
     }
-    head.row(["Fields", &fields(&cert.fields)]);
+    head.add_row(["Fields", &format_fields(&cert.fields)]);
     let steps: &[Step] = match cert.fields.contains_key("account") {
         true => &Step::ALL,
         false => &[Step::Key, Step::Issued, Step::Deployed],
     };
     let mut tables = vec![head];
     for one in cert.instances.iter().take(INSTANCES_MAX) {
-        tables.push(instance(one, steps));
+        tables.push(instance_table(one, steps));
         if !one.findings.is_empty() {
-            tables.push(findings(&one.findings).indented(2));
+            tables.push(findings_table(&one.findings).indented(2));
         }
     }
-    tables.push(deployments(&cert.instances));
-    console.line(Vec::from_iter(tables.iter().map(Table::to_string)).join("\n").trim_end())
+    tables.push(deployments_table(&cert.instances));
+    console.print_line(Vec::from_iter(tables.iter().map(Table::to_string)).join("\n").trim_end())
 }
 
-fn instance(instance: &CertInstance, steps: &[Step]) -> Table {
+fn instance_table(instance: &CertInstance, steps: &[Step]) -> Table {
     let mut table = Table::default();
-    table.row([instance.node.as_deref().unwrap_or("shared"), &state_name(instance.state)]);
-    table.row(["  Names", &instance.names.join(", ")]);
+    table.add_row([instance.node.as_deref().unwrap_or("shared"), &state_name(instance.state)]);
+    table.add_row(["  Names", &instance.names.join(", ")]);
     if let Some(leaf) = &instance.leaf {
-        table.row(["  Issuer", &leaf.issuer]);
-        table.row(["  Serial", &leaf.serial]);
-        table.row([
+        table.add_row(["  Issuer", &leaf.issuer]);
+        table.add_row(["  Serial", &leaf.serial]);
+        table.add_row([
             "  Valid",
             &format!("{} to {}", format_time(leaf.from_ms), format_time(leaf.until_ms)),
         ]);
@@ -84,34 +88,34 @@ fn instance(instance: &CertInstance, steps: &[Step]) -> Table {
         let next = match instance.failures {
             0 if instance.has_window => format!("{next}, in the CA's window"),
             0 => next,
-            failures => format!("{next}, after {}", count(failures.into(), "failure")),
+            failures => format!("{next}, after {}", format_count(failures.into(), "failure")),
         };
-        table.row(["  Next renewal", &next]);
+        table.add_row(["  Next renewal", &next]);
     }
     if let Some(holder) = &instance.holder {
-        table.row(["  Ordered by", holder]);
+        table.add_row(["  Ordered by", holder]);
     }
     if instance.step == Some(Step::Deployed) {
-        table.row(["  Steps", "all done"]);
+        table.add_row(["  Steps", "all done"]);
         return table;
     }
     for &one in steps {
         let mark = if Some(one) <= instance.step { 'x' } else { ' ' };
-        table.row([
+        table.add_row([
             if one == Step::Key { "  Steps" } else { "" },
-            &format!("[{mark}] {}", step(one)),
+            &format!("[{mark}] {}", step_description(one)),
         ]);
     }
     table
 }
 
-fn deployments(instances: &[CertInstance]) -> Table {
+fn deployments_table(instances: &[CertInstance]) -> Table {
     let mut table = Table::new(&["NODE", "DEPLOYED", "SERIAL", "MESSAGE"]);
     for instance in instances {
         let own_why = instance.node.as_ref().and(instance.why.as_deref());
         for Deployment { node, done, serial, fault } in &instance.deployments {
             let (done, why) = (if *done { "yes" } else { "no" }, fault.as_deref().or(own_why));
-            table.row([
+            table.add_row([
                 node.as_str(),
                 done,
                 or_unknown(serial.as_deref()),
@@ -123,23 +127,23 @@ fn deployments(instances: &[CertInstance]) -> Table {
 }
 
 /// Renders the results of the pre-flight challenge checks as a table, with one row per node.
-pub(super) fn findings(findings: &[Finding]) -> Table {
+pub(super) fn findings_table(findings: &[Finding]) -> Table {
     let mut table = Table::new(&["CHECKED FROM", "NAME", "TARGET", "PRE-FLIGHT"]);
     for Finding { from, name, target, fault } in findings {
-        table.row([from.as_str(), name, target, fault.as_deref().unwrap_or("passes")]);
+        table.add_row([from.as_str(), name, target, fault.as_deref().unwrap_or("passes")]);
     }
     table
 }
 
-pub(super) fn plan(plan: &Plan) -> Table {
+pub(super) fn plan_table(plan: &Plan) -> Table {
     let mut table = Table::default();
-    table.row([
+    table.add_row([
         "Certificates",
         &format!("{}, of which {} to order", plan.certificates, plan.orders),
     ]);
-    table.row(["Names (example)", &plan.example.join(", ")]);
+    table.add_row(["Names (example)", &plan.example.join(", ")]);
     for Cost { limit, subject, needed, left, .. } in &plan.costs {
-        table.row([
+        table.add_row([
             "Limit",
             &format!("{}: {subject} needs {needed}, and has {left} left", limit.description()),
         ]);
@@ -147,16 +151,16 @@ pub(super) fn plan(plan: &Plan) -> Table {
     let takes = match (plan.seconds, plan.days) {
         (0, _) => "no wait: within all known limits".to_owned(),
         (seconds, 0 | 1) => HumanDuration(Duration::from_secs(seconds)).to_string(),
-        (_, days) => count(days, "day"),
+        (_, days) => format_count(days, "day"),
     };
-    table.row(["Takes", &takes]);
+    table.add_row(["Takes", &takes]);
     if let Some(cheaper) = &plan.cheaper {
-        table.row(["Alternative", cheaper]);
+        table.add_row(["Alternative", cheaper]);
     }
     table
 }
 
-pub(super) fn step(step: Step) -> &'static str {
+pub(super) fn step_description(step: Step) -> &'static str {
     match step {
         Step::Key => "the key is generated",
         Step::Queued => "the order is queued",
@@ -170,13 +174,14 @@ pub(super) fn step(step: Step) -> &'static str {
     }
 }
 
-pub(super) fn fields(fields: &Fields) -> String {
-    Vec::from_iter(fields.iter().map(|(field, set)| format!("{field}={}", value(set)))).join(" ")
+pub(super) fn format_fields(fields: &Fields) -> String {
+    Vec::from_iter(fields.iter().map(|(field, set)| format!("{field}={}", format_value(set))))
+        .join(" ")
 }
 
 /// Returns the string that a state enum serializes to in the API.
 pub(super) fn state_name(state: impl Serialize) -> String {
-    unquoted(&serde_json::to_value(state).unwrap_or_default())
+    format_unquoted(&serde_json::to_value(state).unwrap_or_default())
 }
 
 /// Formats milliseconds since the Unix epoch as RFC 3339, to the second.

@@ -7,21 +7,21 @@ use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode};
 use serde_json::Value;
 
-use crate::completion::{assignments_of, certs, issuers};
+use crate::completion::{cert_completer, issuer_completer, section_assignment_completer};
 use crate::settings::{Assignment, read_assignments};
 use crate::{CliError, Client, Console};
 
 #[derive(Debug, Args)]
 pub struct CertSpecArgs {
     /// The name of the certificate
-    #[arg(add = certs())]
+    #[arg(add = cert_completer())]
     name: String,
     /// The certificate's DNS names and IP addresses, in which {node} stands for each node's name,
     /// and its fields, as listed by `peerage settings schema certs`
-    #[arg(value_name = "DOMAIN|FIELD=VALUE", add = assignments_of("certs"))]
+    #[arg(value_name = "DOMAIN|FIELD=VALUE", add = section_assignment_completer("certs"))]
     terms: Vec<Term>,
     /// The issuer: the internal CA, or the CA of an account [default: the only account]
-    #[arg(long, value_name = "internal|ACCOUNT", add = issuers())]
+    #[arg(long, value_name = "internal|ACCOUNT", add = issuer_completer())]
     ca: Option<String>,
 }
 

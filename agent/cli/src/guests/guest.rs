@@ -10,10 +10,10 @@ use peerage_api::guests::{
 use peerage_api::{ApiError, ErrorCode, Span};
 use serde_json::json;
 
-use super::rows::{cpu, memory, since, state, table};
+use super::rows::{format_cpu, format_memory, format_state, format_time_in_state, guests_table};
 use super::selector;
 use crate::table::Table;
-use crate::text::{count, one_line, or_unknown};
+use crate::text::{format_count, or_unknown, to_single_line};
 use crate::{CliResult, Client, Console};
 
 /// Maximum number of start, stop and other power requests in flight at once.
@@ -90,14 +90,16 @@ pub struct TagArgs {
     pub(super) remove: Vec<String>,
 }
 
-pub(crate) async fn run(
+pub(crate) async fn run_guest_command(
     command: GuestCommand,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     let (action, args) = match command {
-        GuestCommand::Show { guest } => return show(&guest, client, console).await,
-        GuestCommand::Tag { guests, tags } => return tag(&guests, tags, client, console).await,
+        GuestCommand::Show { guest } => return show_guest(&guest, client, console).await,
+        GuestCommand::Tag { guests, tags } => {
+            return tag_guests(&guests, tags, client, console).await;
+        }
         GuestCommand::Start(args) => (Action::Start, args),
         GuestCommand::Stop(args) => (Action::Stop, args),
         GuestCommand::Restart(args) => (Action::Restart, args),
@@ -105,26 +107,30 @@ pub(crate) async fn run(
         GuestCommand::Pause(args) => (Action::Pause, args),
         GuestCommand::Resume(args) => (Action::Resume, args),
     };
-    power(action, args, client, console).await
+    run_power_action(action, args, client, console).await
 }
 
-async fn show(name: &str, client: &Client, console: &mut Console) -> CliResult {
-    let Guest { node_id, engine, key, .. } = selector::select_one(name, client).await?;
+async fn show_guest(name: &str, client: &Client, console: &mut Console) -> CliResult {
+    let Guest { node_id, engine, key, .. } = selector::select_guest(name, client).await?;
     let detail = client.call(&GetGuest { node: node_id, engine, key }).await?;
     if console.wants_json() {
-        return console.json(&detail);
+        return console.print_json(&detail);
     }
     let GuestDetail { guest, path, trouble: problem, effects, events, .. } = &detail;
     let mut table = Table::new(&[]);
-    let since = guest.since.as_ref().zip(since(guest)).map(|(at, age)| format!("{at} ({age})"));
+    let since = guest
+        .since
+        .as_ref()
+        .zip(format_time_in_state(guest))
+        .map(|(at, age)| format!("{at} ({age})"));
     for (name, value) in [
         ("name", Some(guest.full_name())),
         ("id", Some(guest.id.clone())),
         ("kind", Some(guest.kind.as_str().to_owned())),
-        ("state", Some(state(guest))),
+        ("state", Some(format_state(guest))),
         ("since", since),
-        ("cpu", Some(cpu(guest))),
-        ("memory", Some(memory(guest))),
+        ("cpu", Some(format_cpu(guest))),
+        ("memory", Some(format_memory(guest))),
         ("addresses", Some(guest.addresses.join(" "))),
         ("macs", Some(guest.macs.join(" "))),
         ("image", guest.image.clone()),
@@ -134,27 +140,27 @@ async fn show(name: &str, client: &Client, console: &mut Console) -> CliResult {
         ("permission path", Some(path.clone())),
         ("stop", effects.get(Action::Stop.as_str()).cloned()),
     ] {
-        table.row([name, or_unknown(value.as_deref())]);
+        table.add_row([name, or_unknown(value.as_deref())]);
     }
     for moment in events {
         let at = UNIX_EPOCH
             + Duration::from_secs(u64::from(u32::try_from(moment.at_ms / 1000).unwrap_or(0)));
-        table.row([
+        table.add_row([
             "event",
             &format!("{} {}", humantime::format_rfc3339_seconds(at), moment.message),
         ]);
     }
-    problem.iter().for_each(|problem| console.info(problem));
-    console.table(&table)
+    problem.iter().for_each(|problem| console.print_info(problem));
+    console.print_table(&table)
 }
 
-async fn power(
+async fn run_power_action(
     action: Action,
     args: PowerArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let choice = selector::select_many(&args.guests, client, console).await?;
+    let choice = selector::select_guests(&args.guests, client, console).await?;
     let (mut guests, is_target) = (choice.guests.clone(), choice.is_target);
     if is_target {
         guests.retain(|guest| {
@@ -163,23 +169,26 @@ async fn power(
         });
     }
     if args.dry_run {
-        console.info(format_args!("this would {action} {}", count(guests.len() as u64, "guest")));
+        console.print_info(format_args!(
+            "this would {action} {}",
+            format_count(guests.len() as u64, "guest")
+        ));
         return if console.wants_json() {
-            console.json(&guests)
+            console.print_json(&guests)
         } else {
-            console.table(&table(&guests))
+            console.print_table(&guests_table(&guests))
         };
     }
-    let question = format!("{action} {}?", count(guests.len() as u64, "guest"));
+    let question = format!("{action} {}?", format_count(guests.len() as u64, "guest"));
     if is_target
         && !guests.is_empty()
         && !args.yes
         && console.can_prompt()
-        && !console.confirm(&table(&guests), &question)?
+        && !console.confirm(&guests_table(&guests), &question)?
     {
         return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
     }
-    let ask = async |guest: &Guest| {
+    let send_request = async |guest: &Guest| {
         let (node, engine, key) = (guest.node_id.clone(), guest.engine, guest.key.clone());
         client
             .call(&PowerGuest {
@@ -194,24 +203,24 @@ async fn power(
     };
     let doing = format!("waiting for the {action}");
     if let ([guest], false) = (&guests[..], is_target) {
-        let powered = console.with_progress(&doing, ask(guest)).await?;
-        console.info(format_args!("{}: {}", powered.guest, powered.message));
-        return if console.wants_json() { console.json(&powered) } else { Ok(()) };
+        let powered = console.with_progress(&doing, send_request(guest)).await?;
+        console.print_info(format_args!("{}: {}", powered.guest, powered.message));
+        return if console.wants_json() { console.print_json(&powered) } else { Ok(()) };
     }
     let mut outcomes = stream::iter(&guests)
-        .map(async |guest| (guest, ask(guest).await))
+        .map(async |guest| (guest, send_request(guest).await))
         .buffer_unordered(CONCURRENCY);
     let (mut results, mut failed) = (Vec::new(), 0);
     while let Some((guest, outcome)) = console.with_progress(&doing, outcomes.next()).await {
         let name = guest.full_name();
         match outcome {
             Ok(powered) => {
-                console.info(format_args!("{name}: {}", powered.message));
+                console.print_info(format_args!("{name}: {}", powered.message));
                 results.push(json!(powered));
             }
             Err(error) => {
                 let hint = error.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
-                console.info(format_args!(
+                console.print_info(format_args!(
                     "{name}: FAILED: {}{hint}",
                     error.message.trim_start_matches(&format!("{name}: "))
                 ));
@@ -221,9 +230,9 @@ async fn power(
         }
     }
     if console.wants_json() {
-        console.json(&results)?;
+        console.print_json(&results)?;
     } else if guests.is_empty() {
-        console.info("nothing to do");
+        console.print_info("nothing to do");
     }
     match failed {
         0 => choice.check_complete(),
@@ -235,13 +244,14 @@ async fn power(
     }
 }
 
-async fn tag(
-    words: &[String],
+async fn tag_guests(
+    selectors: &[String],
     TagArgs { add, remove }: TagArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let (mut all, choice) = (Vec::new(), selector::select_many(words, client, console).await?);
+    let (mut all, choice) =
+        (Vec::new(), selector::select_guests(selectors, client, console).await?);
     for Guest { node_id, engine, key, .. } in choice.guests.clone() {
         let tagged = client
             .call(&TagGuest {
@@ -252,15 +262,15 @@ async fn tag(
                 remove: remove.clone(),
             })
             .await?;
-        console.info(format_args!(
+        console.print_info(format_args!(
             "{}: {}",
-            one_line(&tagged.name),
+            to_single_line(&tagged.name),
             or_unknown(Some(&tagged.tags.join(",")))
         ));
         all.push(tagged);
     }
     if console.wants_json() {
-        console.json(&all)?;
+        console.print_json(&all)?;
     }
     choice.check_complete()
 }

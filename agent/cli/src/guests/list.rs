@@ -7,9 +7,9 @@ use peerage_api::guests::{GetTree, Guest, WatchGuests, WhoHas};
 use peerage_api::{ApiError, ErrorCode};
 use tokio::time::timeout;
 
-use super::rows::{print_problems, table};
-use crate::completion::nodes;
-use crate::follow::{is_transient, retry};
+use super::rows::{guests_table, print_inventory_problems};
+use crate::completion::node_completer;
+use crate::follow::{is_transient, retry_while_unavailable};
 use crate::table::Table;
 use crate::{CliResult, Client, Console};
 
@@ -26,7 +26,7 @@ pub struct GuestsArgs {
     /// A filter: part of a name, or terms such as tag:prod state:running name:web-*
     target: Vec<String>,
     /// Only guests on this node
-    #[arg(long, value_name = "NODE", add = nodes())]
+    #[arg(long, value_name = "NODE", add = node_completer())]
     on: Option<String>,
     /// Only guests of this engine: docker, podman, libvirt, incus, lxc, machined, pve or qemu
     #[arg(long)]
@@ -46,7 +46,11 @@ pub struct WhoHasArgs {
     what: String,
 }
 
-pub(crate) async fn guests(args: GuestsArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(crate) async fn list_guests(
+    args: GuestsArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let options = [("node", args.on), ("engine", args.engine), ("state", args.state)];
     let options = options.into_iter().filter_map(|(key, value)| Some(format!("{key}:{}", value?)));
     let target = args.target.into_iter().chain(options).collect::<Vec<_>>().join(" ");
@@ -54,59 +58,64 @@ pub(crate) async fn guests(args: GuestsArgs, client: &Client, console: &mut Cons
     let mut tree = console.with_progress("querying the nodes", client.call(&request)).await?;
     let follow = WatchGuests { target, ..WatchGuests::default() };
     let mut changes = if args.watch { Some(client.follow(&follow).await?) } else { None };
-    let ages_too = console.stdout_is_terminal() && !console.wants_json();
-    let mut shown: Option<Vec<Guest>> = None;
+    let redraws_periodically = console.stdout_is_terminal() && !console.wants_json();
+    let mut last_printed: Option<Vec<Guest>> = None;
     loop {
         let guests: Vec<Guest> =
             tree.iter_mut().flat_map(|branch| std::mem::take(&mut branch.guests)).collect();
-        let is_same = |shown: &Vec<Guest>| {
-            shown.len() == guests.len()
-                && guests.iter().zip(shown).all(|(a, b)| a.is_unchanged_from(b))
+        let is_same = |last_printed: &Vec<Guest>| {
+            last_printed.len() == guests.len()
+                && guests.iter().zip(last_printed).all(|(a, b)| a.is_unchanged_from(b))
         };
-        if ages_too || !shown.as_ref().is_some_and(is_same) {
+        if redraws_periodically || !last_printed.as_ref().is_some_and(is_same) {
             match (console.wants_json(), args.watch) {
-                (true, true) => console.json_line(&guests)?,
-                (true, false) => console.json(&guests)?,
+                (true, true) => console.print_json_line(&guests)?,
+                (true, false) => console.print_json(&guests)?,
                 (false, _) => {
                     if args.watch {
                         console.clear_screen()?;
                     }
                     if guests.is_empty() {
-                        console.info("no guests")
+                        console.print_info("no guests")
                     } else {
-                        console.table(&table(&guests))?
+                        console.print_table(&guests_table(&guests))?
                     }
-                    print_problems(&tree, console);
+                    print_inventory_problems(&tree, console);
                 }
             }
         }
         let Some(stream) = &mut changes else { return Ok(()) };
-        shown = Some(guests);
-        match timeout(if ages_too { REFRESH } else { Duration::MAX }, stream.next()).await {
+        last_printed = Some(guests);
+        match timeout(if redraws_periodically { REFRESH } else { Duration::MAX }, stream.next())
+            .await
+        {
             Ok(Ok(Some(_))) => drop(
                 timeout(DEBOUNCE, async { while let Ok(Some(_)) = stream.next().await {} }).await,
             ),
-            Ok(_) => *stream = retry(async || client.follow(&follow).await, console).await?,
+            Ok(_) => {
+                *stream =
+                    retry_while_unavailable(async || client.follow(&follow).await, console).await?
+            }
             Err(_) => {}
         }
         tree = match client.call(&request).await {
             Err(error) if is_transient(&error) => {
-                retry(async || client.call(&request).await, console).await?
+                retry_while_unavailable(async || client.call(&request).await, console).await?
             }
             answer => answer?,
         };
     }
 }
 
-pub(crate) async fn who_has(
+pub(crate) async fn run_who_has(
     WhoHasArgs { what }: WhoHasArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let holders = console
+    let owners = console
         .with_progress("querying the nodes", client.call(&WhoHas { what: what.clone() }))
         .await?;
-    if holders.is_empty() {
+    if owners.is_empty() {
         let error = ApiError::new(
             ErrorCode::NotFound,
             format!("no node and no guest is known to have {what}"),
@@ -116,14 +125,14 @@ pub(crate) async fn who_has(
             .into());
     }
     if console.wants_json() {
-        return console.json(&holders);
+        return console.print_json(&owners);
     }
     let mut nodes = Table::new(&[]);
-    holders
+    owners
         .iter()
         .filter(|it| it.guest.is_none())
-        .for_each(|holder| nodes.row(["the node", &holder.node]));
-    console.table(&nodes)?;
-    let guests: Vec<&Guest> = holders.iter().filter_map(|holder| holder.guest.as_ref()).collect();
-    if guests.is_empty() { Ok(()) } else { console.table(&table(guests)) }
+        .for_each(|holder| nodes.add_row(["the node", &holder.node]));
+    console.print_table(&nodes)?;
+    let guests: Vec<&Guest> = owners.iter().filter_map(|holder| holder.guest.as_ref()).collect();
+    if guests.is_empty() { Ok(()) } else { console.print_table(&guests_table(guests)) }
 }

@@ -8,9 +8,9 @@ use peerage_api::{ApiError, ErrorCode, Span};
 
 use super::guest::TagArgs;
 use super::selector::usage_error;
-use crate::completion::nodes;
+use crate::completion::node_completer;
 use crate::table::Table;
-use crate::text::{count, or_unknown};
+use crate::text::{format_count, or_unknown};
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Subcommand)]
@@ -38,7 +38,7 @@ pub enum NodeCommand {
     /// Add or remove tags of nodes
     Tag {
         /// Node names, or a filter that selects nodes, such as name:pve-* state:alive
-        #[arg(required = true, add = nodes())]
+        #[arg(required = true, add = node_completer())]
         nodes: Vec<String>,
         #[command(flatten)]
         tags: TagArgs,
@@ -48,7 +48,7 @@ pub enum NodeCommand {
 #[derive(Debug, Args)]
 pub struct MaintenanceArgs {
     /// The node's name, id or id prefix
-    #[arg(add = nodes())]
+    #[arg(add = node_completer())]
     node: String,
     /// Only show what would be done
     #[arg(long)]
@@ -62,7 +62,11 @@ pub struct MaintenanceArgs {
     mark_only: bool,
 }
 
-pub(crate) async fn run(command: NodeCommand, client: &Client, console: &mut Console) -> CliResult {
+pub(crate) async fn run_node_command(
+    command: NodeCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     match command {
         NodeCommand::Drain { args, reason, timeout, yes } => {
             let MaintenanceArgs { node, dry_run, detach, mark_only } = args;
@@ -78,15 +82,15 @@ pub(crate) async fn run(command: NodeCommand, client: &Client, console: &mut Con
                 let plan = client.call(&DrainNode { dry_run: true, ..request.clone() }).await?;
                 let stops =
                     plan.steps.iter().filter(|step| step.outcome == StepOutcome::Planned).count();
-                let what = format!("stop {} of {}", count(stops as u64, "guest"), plan.node);
+                let what = format!("stop {} of {}", format_count(stops as u64, "guest"), plan.node);
                 if yes || !console.can_prompt() {
-                    console.info(format_args!("{}about to {what}", steps_table(&plan)));
+                    console.print_info(format_args!("{}about to {what}", steps_table(&plan)));
                 } else if !console.confirm(&steps_table(&plan), &format!("{what}?"))? {
                     return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
                 }
             }
             let report = console.with_progress("draining", client.call(&request)).await?;
-            print_report(&report, dry_run || detach, console)
+            print_drain_report(&report, dry_run || detach, console)
         }
         NodeCommand::Resume(MaintenanceArgs { node, dry_run, detach, mark_only }) => {
             let report = console
@@ -95,9 +99,9 @@ pub(crate) async fn run(command: NodeCommand, client: &Client, console: &mut Con
                     client.call(&ResumeNode { node, dry_run, detach, mark_only }),
                 )
                 .await?;
-            print_report(&report, dry_run || detach, console)
+            print_drain_report(&report, dry_run || detach, console)
         }
-        NodeCommand::Tag { nodes, tags } => tag(nodes, tags, client, console).await,
+        NodeCommand::Tag { nodes, tags } => tag_nodes(nodes, tags, client, console).await,
     }
 }
 
@@ -105,7 +109,7 @@ fn steps_table(report: &DrainReport) -> Table {
     let mut table =
         Table::new(if report.steps.is_empty() { &[] } else { &["GUEST", "OUTCOME", "MESSAGE"] });
     for step in &report.steps {
-        table.row([
+        table.add_row([
             &format!("{}:{}", step.engine, step.name),
             step.outcome.as_str(),
             &step.message,
@@ -114,22 +118,21 @@ fn steps_table(report: &DrainReport) -> Table {
     table
 }
 
-fn print_report(report: &DrainReport, is_plan: bool, console: &mut Console) -> CliResult {
+fn print_drain_report(report: &DrainReport, is_plan: bool, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        console.json(report)?
+        console.print_json(report)?
     } else {
-        console.table(&steps_table(report))?
+        console.print_table(&steps_table(report))?
     }
     let node = &report.node;
     report
         .unseen
         .iter()
-        .for_each(|engine| console.info(format_args!("guests may still run:  {engine}")));
+        .for_each(|engine| console.print_info(format_args!("guests may still run:  {engine}")));
     match &report.maintenance {
-        Some(maintenance) => {
-            console.info(format_args!("{node} is in maintenance ({})", maintenance.phase.as_str()))
-        }
-        None => console.info(format_args!("{node} is not in maintenance")),
+        Some(maintenance) => console
+            .print_info(format_args!("{node} is in maintenance ({})", maintenance.phase.as_str())),
+        None => console.print_info(format_args!("{node} is not in maintenance")),
     }
     if is_plan || report.is_complete() {
         return Ok(());
@@ -142,7 +145,7 @@ fn print_report(report: &DrainReport, is_plan: bool, console: &mut Console) -> C
         .into())
 }
 
-async fn tag(
+async fn tag_nodes(
     mut nodes: Vec<String>,
     TagArgs { add, remove }: TagArgs,
     client: &Client,
@@ -172,8 +175,12 @@ async fn tag(
     for node in nodes {
         let tagged =
             client.call(&TagNode { node, add: add.clone(), remove: remove.clone() }).await?;
-        console.info(format_args!("{}: {}", tagged.name, or_unknown(Some(&tagged.tags.join(",")))));
+        console.print_info(format_args!(
+            "{}: {}",
+            tagged.name,
+            or_unknown(Some(&tagged.tags.join(",")))
+        ));
         all.push(tagged);
     }
-    if console.wants_json() { console.json(&all) } else { Ok(()) }
+    if console.wants_json() { console.print_json(&all) } else { Ok(()) }
 }

@@ -11,7 +11,7 @@ use crate::Console;
 use crate::table::Table;
 use crate::text::{UNKNOWN, or_unknown};
 
-pub(super) fn table<'g>(guests: impl IntoIterator<Item = &'g Guest>) -> Table {
+pub(super) fn guests_table<'g>(guests: impl IntoIterator<Item = &'g Guest>) -> Table {
     let headings = [
         "NODE",
         "NAME",
@@ -27,15 +27,15 @@ pub(super) fn table<'g>(guests: impl IntoIterator<Item = &'g Guest>) -> Table {
     ];
     let mut table = Table::new(&headings);
     for guest in guests {
-        table.row([
+        table.add_row([
             &guest.node,
             &guest.name,
             guest.engine.as_str(),
             guest.kind.as_str(),
-            &state(guest),
-            or_unknown(since(guest).as_deref()),
-            &cpu(guest),
-            &memory(guest),
+            &format_state(guest),
+            or_unknown(format_time_in_state(guest).as_deref()),
+            &format_cpu(guest),
+            &format_memory(guest),
             or_unknown(guest.addresses.first().map(String::as_str)),
             or_unknown(Some(&guest.tags.join(","))),
             &guest.managed_by.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -46,7 +46,7 @@ pub(super) fn table<'g>(guests: impl IntoIterator<Item = &'g Guest>) -> Table {
 
 /// Formats a guest's state. Adds the status reported by its engine (such as Docker) if that
 /// differs, and the age of the data if it is stale.
-pub(super) fn state(guest: &Guest) -> String {
+pub(super) fn format_state(guest: &Guest) -> String {
     let (state, word) = (guest.state.as_str(), &guest.engine_state);
     match guest.age_s {
         Some(age_s) => {
@@ -57,7 +57,7 @@ pub(super) fn state(guest: &Guest) -> String {
     }
 }
 
-pub(super) fn since(guest: &Guest) -> Option<String> {
+pub(super) fn format_time_in_state(guest: &Guest) -> Option<String> {
     let at = humantime::parse_rfc3339(guest.since.as_deref()?).ok()?;
     Some(
         HumanDuration::from_secs_f64(
@@ -67,20 +67,20 @@ pub(super) fn since(guest: &Guest) -> Option<String> {
     )
 }
 
-pub(super) fn cpu(guest: &Guest) -> String {
+pub(super) fn format_cpu(guest: &Guest) -> String {
     guest.cpu_percent.map_or(UNKNOWN.to_owned(), |percent| format!("{percent:.1}%"))
 }
 
-pub(super) fn memory(guest: &Guest) -> String {
+pub(super) fn format_memory(guest: &Guest) -> String {
     guest.memory_bytes.map_or(UNKNOWN.to_owned(), |bytes| ByteSize(bytes).to_string())
 }
 
 /// Prints why a guest list might be incomplete: nodes that do not respond, and engines that report
 /// errors.
-pub(super) fn print_problems(branches: &[Branch], console: &mut Console) {
+pub(super) fn print_inventory_problems(branches: &[Branch], console: &mut Console) {
     for branch in branches {
         if !branch.known {
-            console.info(format_args!(
+            console.print_info(format_args!(
                 "the guests of {} are not known: it does not respond, and no other node has a \
                  replica of its inventory",
                 branch.name
@@ -89,6 +89,6 @@ pub(super) fn print_problems(branches: &[Branch], console: &mut Console) {
         let engines = branch.engines.iter().filter(|it| it.is_reportable());
         engines
             .filter_map(|engine| engine.error_message(&branch.name))
-            .for_each(|problem| console.info(problem));
+            .for_each(|problem| console.print_info(problem));
     }
 }

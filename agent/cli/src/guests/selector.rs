@@ -4,14 +4,14 @@ use peerage_api::guests::{GetTree, Guest, GuestName, ListGuests};
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 
-use super::rows::print_problems;
+use super::rows::print_inventory_problems;
 use crate::{CliResult, Client, Console};
 
 /// Resolves a name of the form `NODE/[ENGINE:]NAME` to one guest.
 ///
 /// # Errors
 /// If no guest or several guests match. The error lists the matches.
-pub(super) async fn select_one(text: &str, client: &Client) -> Result<Guest, ApiError> {
+pub(super) async fn select_guest(text: &str, client: &Client) -> Result<Guest, ApiError> {
     let name: GuestName = text.parse().map_err(usage_error)?;
     let guests = client.call(&ListGuests { target: format!("node:{}", name.node) }).await?;
     match name.find_matches(&guests)[..] {
@@ -39,18 +39,20 @@ pub(super) struct GuestSelection {
     pub(super) is_target: bool,
     /// The names of nodes whose guests could not be listed. Guests on these nodes might also match
     /// the filter.
-    unknown: Vec<String>,
+    unlisted_nodes: Vec<String>,
 }
 
 impl GuestSelection {
     /// Returns an error if the selection is incomplete, because the guests of some nodes could not
     /// be listed.
     pub(super) fn check_complete(&self) -> CliResult {
-        if self.unknown.is_empty() {
+        if self.unlisted_nodes.is_empty() {
             return Ok(());
         }
-        let message =
-            format!("the guests of {} are not known, and were left out", self.unknown.join(", "));
+        let message = format!(
+            "the guests of {} are not known, and were left out",
+            self.unlisted_nodes.join(", ")
+        );
         Err(ApiError::new(ErrorCode::Failed, message)
             .hint("try again, or select the nodes with node:NAME")
             .into())
@@ -60,28 +62,29 @@ impl GuestSelection {
 /// Resolves several guest names, or a filter such as `tag:prod`, to guests.
 ///
 /// # Errors
-/// Same as [`select_one`], or if the arguments are neither names nor a filter made only of
+/// Same as [`select_guest`], or if the arguments are neither names nor a filter made only of
 /// `key:value` terms.
-pub(super) async fn select_many(
-    words: &[String],
+pub(super) async fn select_guests(
+    selectors: &[String],
     client: &Client,
     console: &mut Console,
 ) -> Result<GuestSelection, ApiError> {
     // A slash alone does not make an argument a `NODE/NAME`: a `key:value` filter term can contain
     // one too, as in an image name.
     let is_name = |word: &String| word.split_once('/').is_some_and(|(node, _)| !node.contains(':'));
-    if words.iter().all(is_name) {
+    if selectors.iter().all(is_name) {
         let mut guests: Vec<Guest> = Vec::new();
-        for word in words {
-            let guest = select_one(word, client).await?;
+        for word in selectors {
+            let guest = select_guest(word, client).await?;
             if !guests.iter().any(|other| other.resource() == guest.resource()) {
                 guests.push(guest);
             }
         }
-        return Ok(GuestSelection { guests, is_target: false, unknown: Vec::new() });
+        return Ok(GuestSelection { guests, is_target: false, unlisted_nodes: Vec::new() });
     }
-    let target = words.join(" ");
-    if words.iter().any(is_name) || !Target::of_guests(&target).map_err(usage_error)?.is_explicit()
+    let target = selectors.join(" ");
+    if selectors.iter().any(is_name)
+        || !Target::of_guests(&target).map_err(usage_error)?.is_explicit()
     {
         let message = format!(
             "{target:?} is neither names such as NODE/NAME, nor a target such as tag:prod name:web-*"
@@ -91,14 +94,14 @@ pub(super) async fn select_many(
         );
     }
     let tree = client.call(&GetTree { target: target.clone(), bare: false }).await?;
-    print_problems(&tree, console);
+    print_inventory_problems(&tree, console);
     let unknown =
         tree.iter().filter(|branch| !branch.known).map(|branch| branch.name.clone()).collect();
     match tree.into_iter().flat_map(|branch| branch.guests).collect::<Vec<_>>() {
         guests if guests.is_empty() => {
             Err(ApiError::new(ErrorCode::NotFound, format!("no guest matches {target}")))
         }
-        guests => Ok(GuestSelection { guests, is_target: true, unknown }),
+        guests => Ok(GuestSelection { guests, is_target: true, unlisted_nodes: unknown }),
     }
 }
 

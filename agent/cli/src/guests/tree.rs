@@ -4,9 +4,9 @@ use clap::Args;
 use peerage_api::guests::{Branch, GetTree, Guest};
 use peerage_api::node::GetStatus;
 
-use super::rows::{print_problems, state};
+use super::rows::{format_state, print_inventory_problems};
 use crate::table::Table;
-use crate::text::{count, one_line};
+use crate::text::{format_count, to_single_line};
 use crate::{CliResult, Client, Console};
 
 /// Show the Data Center with its nodes and their guests.
@@ -16,11 +16,15 @@ pub struct TreeArgs {
     target: Vec<String>,
 }
 
-pub(crate) async fn tree(args: TreeArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(crate) async fn print_tree(
+    args: TreeArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let request = GetTree { target: args.target.join(" "), bare: false };
     let branches = console.with_progress("querying the nodes", client.call(&request)).await?;
     if console.wants_json() {
-        return console.json(&branches);
+        return console.print_json(&branches);
     }
     // Fall back to a generic title on error: a user who is allowed to view a guest might not be
     // allowed to read this node's status.
@@ -31,11 +35,11 @@ pub(crate) async fn tree(args: TreeArgs, client: &Client, console: &mut Console)
         Err(_) => "Data Center".to_owned(),
     };
     let guests = branches.iter().map(|branch| branch.guests.len() as u64).sum();
-    console.line(&format!(
+    console.print_line(&format!(
         "{}: {}, {}",
-        one_line(&name),
-        count(branches.len() as u64, "node"),
-        count(guests, "guest")
+        to_single_line(&name),
+        format_count(branches.len() as u64, "node"),
+        format_count(guests, "guest")
     ))?;
     let is_inside = |branch: &Branch| {
         branches.iter().flat_map(|it| &it.guests).any(|it| it.member.as_ref() == Some(&branch.name))
@@ -44,10 +48,10 @@ pub(crate) async fn tree(args: TreeArgs, client: &Client, console: &mut Console)
         branches.iter().filter(|branch| branch.host.is_none() || !is_inside(branch)).collect();
     let mut drawing = TreePrinter { branches: &branches, table: Table::new(&[]) };
     for (at, branch) in top.iter().enumerate() {
-        drawing.node(branch, "", at + 1 == top.len());
+        drawing.add_node(branch, "", at + 1 == top.len());
     }
-    console.table(&drawing.table)?;
-    print_problems(&branches, console);
+    console.print_table(&drawing.table)?;
+    print_inventory_problems(&branches, console);
     Ok(())
 }
 
@@ -57,34 +61,43 @@ struct TreePrinter<'b> {
 }
 
 impl TreePrinter<'_> {
-    fn node(&mut self, branch: &Branch, stem: &str, is_last: bool) {
+    fn add_node(&mut self, branch: &Branch, prefix: &str, is_last: bool) {
         let state = match &branch.maintenance {
             Some(maintenance) => {
                 format!("{}, in maintenance ({})", branch.state, maintenance.phase.as_str())
             }
             None => branch.state.to_string(),
         };
-        let below = self.row(stem, is_last, [&branch.name, "node", &state, &branch.tags.join(",")]);
+        let below =
+            self.add_row(prefix, is_last, [&branch.name, "node", &state, &branch.tags.join(",")]);
         for (at, guest) in branch.guests.iter().enumerate() {
-            self.guest(guest, &below, at + 1 == branch.guests.len());
+            self.add_guest(guest, &below, at + 1 == branch.guests.len());
         }
     }
 
-    fn guest(&mut self, guest: &Guest, stem: &str, is_last: bool) {
+    fn add_guest(&mut self, guest: &Guest, prefix: &str, is_last: bool) {
         let what = format!("{} {}", guest.engine, guest.kind.as_str());
-        let below =
-            self.row(stem, is_last, [&guest.name, &what, &state(guest), &guest.tags.join(",")]);
+        let below = self.add_row(
+            prefix,
+            is_last,
+            [&guest.name, &what, &format_state(guest), &guest.tags.join(",")],
+        );
         if let Some(inside) =
             self.branches.iter().find(|branch| Some(&branch.name) == guest.member.as_ref())
         {
-            self.node(inside, &below, true);
+            self.add_node(inside, &below, true);
         }
     }
 
     /// Adds a row, and returns the prefix for its children.
-    fn row(&mut self, stem: &str, is_last: bool, [name, what, state, tags]: [&str; 4]) -> String {
+    fn add_row(
+        &mut self,
+        prefix: &str,
+        is_last: bool,
+        [name, what, state, tags]: [&str; 4],
+    ) -> String {
         let (twig, below) = if is_last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
-        self.table.row([&format!("{stem}{twig}{name}"), what, state, tags]);
-        format!("{stem}{below}")
+        self.table.add_row([&format!("{prefix}{twig}{name}"), what, state, tags]);
+        format!("{prefix}{below}")
     }
 }

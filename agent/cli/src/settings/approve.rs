@@ -7,16 +7,16 @@ use peerage_api::approvals::{ApproveDestination, ListPendingApprovals, PendingAp
 use peerage_api::settings::GetDocument;
 use peerage_api::{ApiError, ErrorCode, to_nfc};
 
-use super::super::completion::paths;
+use super::super::completion::path_completer;
 use super::super::table::Table;
-use super::super::text::{one_line, value};
-use super::{CliResult, Client, Console, WaitArgs, check_wait};
+use super::super::text::{format_value, to_single_line};
+use super::{CliResult, Client, Console, WaitArgs, check_replication_reached};
 
 #[derive(Debug, Args)]
 pub struct ApproveArgs {
     /// The document whose destination to approve; if omitted, list the documents that await
     /// approval
-    #[arg(add = paths())]
+    #[arg(add = path_completer())]
     path: Option<String>,
     /// Do not ask for confirmation
     #[arg(long, short, requires = "path")]
@@ -25,27 +25,27 @@ pub struct ApproveArgs {
     wait: WaitArgs,
 }
 
-pub(super) async fn approve(
+pub(super) async fn approve_destination(
     args: ApproveArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     let ApproveArgs { path, yes, wait: WaitArgs { wait, timeout } } = args;
-    let Some(path) = path else { return list(client, console).await };
-    let pending = find_pending(&path, client).await?;
+    let Some(path) = path else { return list_pending_approvals(client, console).await };
+    let pending = find_pending_approval(&path, client).await?;
     if let Some(pending) = pending.as_ref().filter(|_| !yes) {
-        let question = one_line(&format!("Send {} there?", pending.secrets.join(" and ")));
+        let question = to_single_line(&format!("Send {} there?", pending.secrets.join(" and ")));
         if !console.can_prompt() {
             let message = format!("there is no terminal to confirm the destination of {path}");
             let hint = "`peerage settings approve` shows it; then repeat this with --yes";
             return Err(ApiError::new(ErrorCode::NeedsForce, message).hint(hint).into());
         }
-        if !console.confirm(&destination(pending), &question)? {
+        if !console.confirm(&destination_table(pending), &question)? {
             return Err(ApiError::new(ErrorCode::Refused, "nothing was approved").into());
         }
     }
     if let Some(pending) = pending.as_ref().filter(|_| yes && !console.wants_json()) {
-        console.table(&destination(pending))?;
+        console.print_table(&destination_table(pending))?;
     }
     // Send the document's ETag, so that the approval fails if the destination changed after it was
     // shown to the user.
@@ -59,63 +59,73 @@ pub(super) async fn approve(
         ApproveDestination { path, if_match: Some(if_match), wait, timeout: Some(timeout) };
     let outcome = client.call(&request).await?;
     match (console.wants_json(), outcome.changed) {
-        (true, _) => console.json(&outcome)?,
+        (true, _) => console.print_json(&outcome)?,
         (false, true) => {
-            console.info(format_args!("the destination of {} is approved", outcome.path))
+            console.print_info(format_args!("the destination of {} is approved", outcome.path))
         }
-        (false, false) => console.info(format_args!("{} needs no approval", outcome.path)),
+        (false, false) => console.print_info(format_args!("{} needs no approval", outcome.path)),
     }
-    check_wait("the approval", &outcome.wait)
+    check_replication_reached("the approval", &outcome.wait)
 }
 
 /// Warns if a document's secrets are withheld until its destination is approved. Errors are
 /// ignored, because older agents and backups do not support the query.
-pub(super) async fn warn_if_pending(path: &str, client: &Client, console: &mut Console) {
-    if let Ok(Some(pending)) = find_pending(path, client).await {
-        warn(&pending, console);
+pub(super) async fn warn_if_approval_pending(path: &str, client: &Client, console: &mut Console) {
+    if let Ok(Some(pending)) = find_pending_approval(path, client).await {
+        print_approval_warning(&pending, console);
     }
 }
 
 /// Warns about every document whose secrets are withheld until its destination is approved. Called
 /// after a write to many documents.
-pub(super) async fn warn_of_all_pending(client: &Client, console: &mut Console) {
+pub(super) async fn warn_of_all_pending_approvals(client: &Client, console: &mut Console) {
     let all = client.call(&ListPendingApprovals::default()).await.unwrap_or_default();
-    all.iter().for_each(|pending| warn(pending, console));
+    all.iter().for_each(|pending| print_approval_warning(pending, console));
 }
 
-fn warn(PendingApproval { path, secrets, .. }: &PendingApproval, console: &mut Console) {
-    console.warn(one_line(&format!(
+fn print_approval_warning(
+    PendingApproval { path, secrets, .. }: &PendingApproval,
+    console: &mut Console,
+) {
+    console.warn(to_single_line(&format!(
         "{path} does not get {} until its destination is approved: `peerage settings approve {path}`",
         secrets.join(" or ")
     )));
 }
 
-async fn find_pending(path: &str, client: &Client) -> Result<Option<PendingApproval>, ApiError> {
+async fn find_pending_approval(
+    path: &str,
+    client: &Client,
+) -> Result<Option<PendingApproval>, ApiError> {
     let prefix = to_nfc(path).into_owned();
     let all = client.call(&ListPendingApprovals { prefix: prefix.clone() }).await?;
     Ok(all.into_iter().find(|pending| pending.path == prefix))
 }
 
-async fn list(client: &Client, console: &mut Console) -> CliResult {
+async fn list_pending_approvals(client: &Client, console: &mut Console) -> CliResult {
     let all = client.call(&ListPendingApprovals::default()).await?;
     if console.wants_json() {
-        return console.json(&all);
+        return console.print_json(&all);
     }
     for pending in &all {
-        console.line(&one_line(&format!("{}: {}", pending.path, pending.secrets.join(", "))))?;
-        console.table(&destination(pending))?;
+        console.print_line(&to_single_line(&format!(
+            "{}: {}",
+            pending.path,
+            pending.secrets.join(", ")
+        )))?;
+        console.print_table(&destination_table(pending))?;
     }
-    console.info(match all.is_empty() {
+    console.print_info(match all.is_empty() {
         true => "no secret waits for an approval",
         false => "`peerage settings approve PATH` lets the secrets go to that destination",
     });
     Ok(())
 }
 
-fn destination(pending: &PendingApproval) -> Table {
+fn destination_table(pending: &PendingApproval) -> Table {
     let mut table = Table::default();
     for (field, shown) in &pending.destination {
-        table.row([field, &value(shown)]);
+        table.add_row([field, &format_value(shown)]);
     }
     table.indented(2)
 }

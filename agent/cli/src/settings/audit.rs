@@ -8,67 +8,75 @@ use peerage_api::audit::{
 use peerage_api::{ApiError, ErrorCode};
 
 use super::super::table::Table;
-use super::super::text::{count, describe_change, one_line, or_unknown};
-use super::{CliResult, Client, Console, check_wait, lag};
+use super::super::text::{describe_change, format_count, or_unknown, to_single_line};
+use super::{CliResult, Client, Console, check_replication_reached, lag};
 
-pub(super) async fn list(
+pub(super) async fn list_audit_entries(
     request: ListAuditEntries,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     let entries = console.with_progress("asking", client.call(&request)).await?;
     if console.wants_json() {
-        return console.json(&entries);
+        return console.print_json(&entries);
     }
     if entries.is_empty() {
-        console.info(format_args!("no changes signed by {} are stored", request.node));
+        console.print_info(format_args!("no changes signed by {} are stored", request.node));
         return Ok(());
     }
-    console.table(&table(&entries))?;
-    console.info(format_args!(
+    console.print_table(&audit_table(&entries))?;
+    console.print_info(format_args!(
         "to revert its changes to the settings: peerage settings revert --by {} --since TIME",
         request.node
     ));
     Ok(())
 }
 
-fn table(entries: &[AuditEntry]) -> Table {
+fn audit_table(entries: &[AuditEntry]) -> Table {
     let mut table = Table::new(&["AT", "ACTOR", "CURRENT", "CHANGE", "REVERT WITH"]);
     for entry in entries {
         let AuditEntry { change: wrote, path, .. } = entry;
         let did = match entry.kind {
             AuditEntryKind::Settings => {
                 let wrote = describe_change(&wrote.set, &wrote.unset, wrote.removed);
-                one_line(&format!("{path}: {wrote}"))
+                to_single_line(&format!("{path}: {wrote}"))
             }
-            _ => one_line(&entry.message),
+            _ => to_single_line(&entry.message),
         };
         let holds = if entry.current { "yes" } else { "no" };
-        table.row([&*entry.at, &entry.actor, holds, &did, or_unknown(entry.command.as_deref())]);
+        table.add_row([
+            &*entry.at,
+            &entry.actor,
+            holds,
+            &did,
+            or_unknown(entry.command.as_deref()),
+        ]);
     }
     table
 }
 
-pub(super) async fn revert_node(
+pub(super) async fn revert_node_changes(
     request: &RevertNodeChanges,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let taken = lag::with_replication_progress(client.call(request), client, console).await?;
+    let outcome = lag::with_replication_progress(client.call(request), client, console).await?;
     if console.wants_json() {
-        console.json(&taken)?;
+        console.print_json(&outcome)?;
     } else {
-        report_lines(&taken).iter().for_each(|line| console.info(one_line(line)));
+        revert_report_lines(&outcome)
+            .iter()
+            .for_each(|line| console.print_info(to_single_line(line)));
     }
-    if taken.dry_run {
+    if outcome.dry_run {
         return Ok(());
     }
-    super::approve::warn_of_all_pending(client, console).await;
-    check_wait("the revert", &taken.wait)?;
-    match taken.lost.len() {
+    super::approve::warn_of_all_pending_approvals(client, console).await;
+    check_replication_reached("the revert", &outcome.wait)?;
+    match outcome.lost.len() {
         0 => Ok(()),
         lost => {
-            let lost = count(lost as u64, "field");
+            let lost = format_count(lost as u64, "field");
             let message = format!("{lost} could not be reverted: see above");
             let hint = "set them by hand: `peerage settings set PATH FIELD=VALUE`";
             Err(ApiError::new(ErrorCode::Failed, message).hint(hint).into())
@@ -86,8 +94,9 @@ pub(super) fn describe_revert(RevertedDocument { path, set, unset }: &RevertedDo
 
 /// Formats the result of `settings revert --by`: one line per affected document, field, invitation
 /// or member, then a summary.
-fn report_lines(taken: &NodeRevertOutcome) -> Vec<String> {
-    let NodeRevertOutcome { node, documents, lost, invites, members, commits, dry_run, .. } = taken;
+fn revert_report_lines(outcome: &NodeRevertOutcome) -> Vec<String> {
+    let NodeRevertOutcome { node, documents, lost, invites, members, commits, dry_run, .. } =
+        outcome;
     let name = &node.name;
     let mut lines = Vec::new();
     lines.extend(documents.iter().map(describe_revert));
@@ -104,7 +113,7 @@ fn report_lines(taken: &NodeRevertOutcome) -> Vec<String> {
             "{name} admitted {member}, which is still a member: peerage remove {member}"
         ));
     }
-    let all = count(documents.len() as u64, "document");
+    let all = format_count(documents.len() as u64, "document");
     lines.push(match (dry_run, commits) {
         (true, _) => format!("{all} would be reverted; nothing was written"),
         (false, 0 | 1) => format!("{all} reverted"),
@@ -127,7 +136,7 @@ mod tests {
         }))
         .unwrap();
         let texts = |list: &[&str]| list.iter().map(ToString::to_string).collect::<Vec<_>>();
-        let taken = NodeRevertOutcome {
+        let outcome = NodeRevertOutcome {
             node: Named { name: "pve-3".into(), id: "00".into() },
             documents: vec![RevertedDocument {
                 path: "dns/lan".into(),
@@ -148,6 +157,6 @@ mod tests {
             "pve-3 admitted pve-9, which is still a member: peerage remove pve-9",
             "1 document reverted",
         ];
-        assert_eq!(report_lines(&taken), expected);
+        assert_eq!(revert_report_lines(&outcome), expected);
     }
 }

@@ -4,25 +4,25 @@ use peerage_api::ByteSize;
 use peerage_api::settings::{CompactSettings, Compacted, SettingsUsage};
 
 use super::super::table::Table;
-use super::super::text::count;
+use super::super::text::format_count;
 use super::{CliResult, Client, Console};
 
-pub(super) async fn compact(client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn compact_settings(client: &Client, console: &mut Console) -> CliResult {
     let work = client.call(&CompactSettings {});
     let compacted =
         console.with_progress("discarding history and rewriting the journal", work).await?;
     if console.wants_json() {
-        return console.json(&compacted);
+        return console.print_json(&compacted);
     }
-    console.table(&table(&compacted))?;
-    console.info(format_args!("{} discarded", count(compacted.forgotten, "change")));
+    console.print_table(&usage_table(&compacted))?;
+    console.print_info(format_args!("{} discarded", format_count(compacted.forgotten, "change")));
     Ok(())
 }
 
-fn table(Compacted { before, after, .. }: &Compacted) -> Table {
+fn usage_table(Compacted { before, after, .. }: &Compacted) -> Table {
     let mut table = Table::new(&["KEPT", "BEFORE", "AFTER"]);
     let mut row = |name: &str, of: fn(&SettingsUsage) -> u64| {
-        table.row([name, &ByteSize(of(before)).to_string(), &ByteSize(of(after)).to_string()]);
+        table.add_row([name, &ByteSize(of(before)).to_string(), &ByteSize(of(after)).to_string()]);
     };
     row("live", |usage| usage.live_bytes);
     row("history", |usage| usage.history_bytes);
@@ -55,6 +55,6 @@ tombstones      1.0 kB    1.0 kB
 system records  2.0 kB    2.0 kB
 journal         2.4 MB    1.0 MB
 ";
-        assert_eq!(table(&Compacted { forgotten: 17, before, after }).to_string(), expected);
+        assert_eq!(usage_table(&Compacted { forgotten: 17, before, after }).to_string(), expected);
     }
 }

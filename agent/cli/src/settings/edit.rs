@@ -6,16 +6,16 @@ use std::io::Write as _;
 use std::path::Path;
 
 use clap::Args;
-use peerage_api::formats::from_toml;
+use peerage_api::formats::toml_to_json;
 use peerage_api::schema::{FieldInfo, ListSections, SectionInfo};
 use peerage_api::settings::{Fields, GetDocument, SetFields, StampedDocument, WriteOutcome};
 use peerage_api::{ApiError, ErrorCode, text};
 use serde_json::Value;
 use tokio::process::Command;
 
-use super::super::completion::paths;
+use super::super::completion::path_completer;
 use super::write::describe_write;
-use super::{CliError, CliResult, Client, Console, WaitArgs, check_wait, lag};
+use super::{CliError, CliResult, Client, Console, WaitArgs, check_replication_reached, lag};
 
 /// The prefix of the comment lines that show the error of the previous save in the editor.
 const NOTE: &str = "#! ";
@@ -30,26 +30,30 @@ const NOTHING: &str = "nothing";
 #[derive(Debug, Args)]
 pub struct EditArgs {
     /// The document, such as storage/nas1; it is created if it does not exist
-    #[arg(add = paths())]
+    #[arg(add = path_completer())]
     path: String,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
-pub(super) async fn edit(args: EditArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn edit_document(
+    args: EditArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let EditArgs { path, wait } = args;
-    let mut seen = read(&path, client).await?;
+    let mut last_read = read_document_or_empty(&path, client).await?;
     let section = client.call(&ListSections { section: path.clone() }).await;
     let section = section.ok().and_then(|mut found| found.pop());
-    let mut shown = render_toml(&path, &seen.fields, section.as_ref())?;
-    let mut last = EditorContent::Seen;
-    let mut offered = seen.fields.get("type").cloned();
+    let mut editor_text = render_toml(&path, &last_read.fields, section.as_ref())?;
+    let mut last = EditorContent::Stored;
+    let mut offered = last_read.fields.get("type").cloned();
     loop {
-        let edited = run_editor(&shown).await?;
-        if edited == shown {
+        let edited = run_editor(&editor_text).await?;
+        if edited == editor_text {
             match last {
-                EditorContent::Seen => {
-                    console.info(format_args!("{path}: nothing was changed"));
+                EditorContent::Stored => {
+                    console.print_info(format_args!("{path}: nothing was changed"));
                     return Ok(());
                 }
                 // Closing the editor without fixing the error aborts the edit.
@@ -60,9 +64,9 @@ pub(super) async fn edit(args: EditArgs, client: &Client, console: &mut Console)
             }
         }
         let saved = match parse_fields(&edited) {
-            Ok(wanted) => {
+            Ok(edited_fields) => {
                 lag::with_replication_progress(
-                    save(&mut seen, wanted, &wait, client),
+                    save_edit(&mut last_read, edited_fields, &wait, client),
                     client,
                     console,
                 )
@@ -71,9 +75,9 @@ pub(super) async fn edit(args: EditArgs, client: &Client, console: &mut Console)
             Err(error) => Err(EditSaveError { error, merged: None }),
         };
         let EditSaveError { error, merged } = match saved {
-            Ok(Some(outcome)) => return print_outcome(&outcome, console),
+            Ok(Some(outcome)) => return print_write_outcome(&outcome, console),
             Ok(None) => {
-                console.info(format_args!("{path}: nothing to change"));
+                console.print_info(format_args!("{path}: nothing to change"));
                 return Ok(());
             }
             Err(unsaved) => unsaved,
@@ -94,7 +98,7 @@ pub(super) async fn edit(args: EditArgs, client: &Client, console: &mut Console)
         if !console.can_prompt() {
             return Err(save_rejected_text(error, &text).into());
         }
-        shown = with_error_note(&error, &text);
+        editor_text = with_error_note(&error, &text);
         last = if merged.is_some() { EditorContent::Merged } else { EditorContent::Refused(error) };
     }
 }
@@ -102,7 +106,7 @@ pub(super) async fn edit(args: EditArgs, client: &Client, console: &mut Console)
 /// What the editor currently shows.
 enum EditorContent {
     /// The document as it is stored.
-    Seen,
+    Stored,
     /// An edit that was rejected, with the error.
     Refused(ApiError),
     /// The edit merged with concurrent changes to the same fields. Saving it unchanged accepts the
@@ -120,9 +124,9 @@ struct EditSaveError {
 
 /// Saves an edit by writing the fields that differ from the document as last read. Concurrent
 /// changes are merged unless they touch the same field. Returns `None` if nothing differs.
-async fn save(
-    seen: &mut StampedDocument,
-    mut wanted: Fields,
+async fn save_edit(
+    last_read: &mut StampedDocument,
+    mut edited_fields: Fields,
     wait: &WaitArgs,
     client: &Client,
 ) -> Result<Option<WriteOutcome>, EditSaveError> {
@@ -130,9 +134,9 @@ async fn save(
     let mut tries = 0;
     loop {
         tries += 1;
-        let (set, unset) = difference(&seen.fields, &wanted);
+        let (set, unset) = diff_fields(&last_read.fields, &edited_fields);
         let WaitArgs { wait, timeout } = wait.clone();
-        let (path, if_match) = (seen.path.clone(), Some(seen.etag.clone()));
+        let (path, if_match) = (last_read.path.clone(), Some(last_read.etag.clone()));
         if set.is_empty() && unset.is_empty() {
             return Ok(None);
         }
@@ -149,39 +153,39 @@ async fn save(
             Err(error) if error.code == ErrorCode::Changed && tries < TRIES_MAX => {}
             outcome => return outcome.map(Some).map_err(failed),
         }
-        let now = read(&seen.path, client).await.map_err(failed)?;
-        let merged = merge_fields(&seen.fields, &wanted, &now.fields);
-        *seen = now;
-        if !merged.both.is_empty() {
+        let now = read_document_or_empty(&last_read.path, client).await.map_err(failed)?;
+        let merged = merge_fields(&last_read.fields, &edited_fields, &now.fields);
+        *last_read = now;
+        if !merged.conflicts.is_empty() {
             return Err(EditSaveError {
-                error: conflict_error(&merged.both, &seen.fields),
+                error: conflict_error(&merged.conflicts, &last_read.fields),
                 merged: Some(merged.fields),
             });
         }
-        wanted = merged.fields;
+        edited_fields = merged.fields;
     }
 }
 
-fn conflict_error(both: &BTreeSet<String>, now: &Fields) -> ApiError {
+fn conflict_error(conflicts: &BTreeSet<String>, now: &Fields) -> ApiError {
     let is = |field: &String| match now.get(field) {
         Some(value) => format!("{field} is now {value}"),
         None => format!("{field} is now unset"),
     };
-    let fields = both.iter().map(is).collect::<Vec<_>>().join("; ");
+    let fields = conflicts.iter().map(is).collect::<Vec<_>>().join("; ");
     let message = format!("the same fields were changed concurrently: {fields}");
     ApiError::new(ErrorCode::Changed, message).hint("set the values that you want, and save")
 }
 
-fn print_outcome(outcome: &WriteOutcome, console: &mut Console) -> CliResult {
+fn print_write_outcome(outcome: &WriteOutcome, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        console.json(outcome)?;
+        console.print_json(outcome)?;
     } else {
-        console.info(describe_write(outcome));
+        console.print_info(describe_write(outcome));
     }
-    check_wait(&outcome.path, &outcome.wait)
+    check_replication_reached(&outcome.path, &outcome.wait)
 }
 
-async fn read(path: &str, client: &Client) -> Result<StampedDocument, ApiError> {
+async fn read_document_or_empty(path: &str, client: &Client) -> Result<StampedDocument, ApiError> {
     let get = GetDocument { path: path.to_owned(), ..GetDocument::default() };
     match client.call(&get).await {
         Err(error) if error.code == ErrorCode::NotFound => Ok(StampedDocument {
@@ -200,12 +204,12 @@ async fn read(path: &str, client: &Client) -> Result<StampedDocument, ApiError> 
 }
 
 /// Opens `initial_text` in the user's editor and returns the edited text.
-async fn run_editor(shown: &str) -> Result<String, CliError> {
+async fn run_editor(initial_text: &str) -> Result<String, CliError> {
     let failed = |error: &dyn std::fmt::Display| {
         ApiError::new(ErrorCode::Failed, format!("cannot run the editor: {error}"))
     };
     let mut file = tempfile::Builder::new().prefix("peerage-").suffix(".toml").tempfile()?;
-    file.write_all(shown.as_bytes())?;
+    file.write_all(initial_text.as_bytes())?;
     let editor = ["VISUAL", "EDITOR"].into_iter().find_map(|name| env::var(name).ok());
     let editor = editor.filter(|editor| !editor.trim().is_empty()).unwrap_or("vi".to_owned());
     // Run the editor through the shell, because `VISUAL` or `EDITOR` can include options.
@@ -213,7 +217,7 @@ async fn run_editor(shown: &str) -> Result<String, CliError> {
     let ended = Command::new("sh").args(["-c", &command, "sh"]).arg(file.path()).status().await;
     let ended = ended.map_err(|error| failed(&error))?;
     let bytes = std::fs::read(file.path())?;
-    let is_new = bytes != shown.as_bytes();
+    let is_new = bytes != initial_text.as_bytes();
     let text = match ended.success() {
         true => text::decode_text(bytes).map_err(|error| failed(&error)),
         false => Err(failed(&format_args!("{editor} ended with {ended}"))
@@ -221,8 +225,8 @@ async fn run_editor(shown: &str) -> Result<String, CliError> {
     };
     match text {
         Err(error) if is_new => {
-            let (_, place) = file.keep().map_err(|error| error.error)?;
-            Err(with_file_hint(error, &place).into())
+            let (_, saved_path) = file.keep().map_err(|error| error.error)?;
+            Err(with_file_hint(error, &saved_path).into())
         }
         text => Ok(text?),
     }
@@ -236,15 +240,15 @@ fn save_rejected_text(error: ApiError, text: &str) -> ApiError {
         Ok(file.keep()?.1)
     };
     match keep() {
-        Ok(place) => with_file_hint(error, &place),
+        Ok(saved_path) => with_file_hint(error, &saved_path),
         Err(_) => error,
     }
 }
 
 /// Adds the path of the file with the rejected text to the error's hint.
-fn with_file_hint(error: ApiError, place: &Path) -> ApiError {
+fn with_file_hint(error: ApiError, saved_path: &Path) -> ApiError {
     let hint = error.hint.iter().map(|hint| format!("{hint}; ")).collect::<String>();
-    let hint = format!("{hint}what you wrote is in {}", place.display());
+    let hint = format!("{hint}what you wrote is in {}", saved_path.display());
     ApiError::new(error.code, error.message).hint(hint)
 }
 
@@ -260,12 +264,12 @@ fn render_toml(
          # To remove a field, delete its line.\n"
     );
     let of_type = fields.get("type").and_then(Value::as_str);
-    let known = section.map(|section| field_infos(section, of_type)).unwrap_or_default();
+    let schema_fields = section.map(|section| field_infos(section, of_type)).unwrap_or_default();
     for (field, value) in fields {
-        if let Some(info) = known.iter().find(|info| info.name == *field) {
+        if let Some(info) = schema_fields.iter().find(|info| info.name == *field) {
             page += &format!("\n# {}\n", field_help(info));
         }
-        page += &format!("{} = {}\n", key(field), toml_of(path, field, value)?);
+        page += &format!("{} = {}\n", toml_key(field), to_toml_value(path, field, value)?);
     }
     if let Some(section) = section.filter(|section| !section.types.is_empty() && of_type.is_none())
     {
@@ -275,11 +279,11 @@ fn render_toml(
             page += &format!("#type = \"{}\"    # {}\n", one.name, one.about);
         }
     }
-    for info in known.iter().filter(|info| !fields.contains_key(&info.name)) {
+    for info in schema_fields.iter().filter(|info| !fields.contains_key(&info.name)) {
         let example =
             serde_json::from_str(&info.example).unwrap_or(Value::from(info.example.as_str()));
-        let example = toml_of(path, &info.name, &example)?;
-        page += &format!("\n# {}\n#{} = {example}\n", field_help(info), key(&info.name));
+        let example = to_toml_value(path, &info.name, &example)?;
+        page += &format!("\n# {}\n#{} = {example}\n", field_help(info), toml_key(&info.name));
     }
     Ok(page)
 }
@@ -296,12 +300,12 @@ fn field_help(info: &FieldInfo) -> String {
 }
 
 /// Formats a field name as a TOML key.
-fn key(field: &str) -> String {
+fn toml_key(field: &str) -> String {
     let is_bare = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if field.chars().all(is_bare) { field.to_owned() } else { format!("\"{field}\"") }
 }
 
-fn toml_of(path: &str, field: &str, value: &Value) -> Result<toml::Value, ApiError> {
+fn to_toml_value(path: &str, field: &str, value: &Value) -> Result<toml::Value, ApiError> {
     toml::Value::try_from(value).map_err(|_| {
         let message = format!("{field} of {path} has a value that TOML cannot represent");
         ApiError::new(ErrorCode::Refused, message).hint(
@@ -312,13 +316,14 @@ fn toml_of(path: &str, field: &str, value: &Value) -> Result<toml::Value, ApiErr
 
 fn parse_fields(edited: &str) -> Result<Fields, ApiError> {
     let table: Result<toml::Table, _> = toml::from_str(edited);
-    let wrong = |error: toml::de::Error| ApiError::new(ErrorCode::BadRequest, error.to_string());
-    let table = table.map_err(wrong)?;
-    Ok(table.into_iter().map(|(field, value)| (field, from_toml(value))).collect())
+    let parse_error =
+        |error: toml::de::Error| ApiError::new(ErrorCode::BadRequest, error.to_string());
+    let table = table.map_err(parse_error)?;
+    Ok(table.into_iter().map(|(field, value)| (field, toml_to_json(value))).collect())
 }
 
 /// Returns the fields to set and to unset to turn `before` into `after`.
-fn difference(before: &Fields, after: &Fields) -> (Fields, Vec<String>) {
+fn diff_fields(before: &Fields, after: &Fields) -> (Fields, Vec<String>) {
     let set = after.iter().filter(|(field, value)| before.get(*field) != Some(value));
     let unset = before.keys().filter(|field| !after.contains_key(*field));
     (set.map(|(field, value)| (field.clone(), value.clone())).collect(), unset.cloned().collect())
@@ -329,16 +334,16 @@ struct ThreeWayMerge {
     fields: Fields,
     /// The fields that the user and a concurrent writer set to different values. The merge keeps
     /// the user's value for them.
-    both: BTreeSet<String>,
+    conflicts: BTreeSet<String>,
 }
 
 fn merge_fields(before: &Fields, mine: &Fields, theirs: &Fields) -> ThreeWayMerge {
     let names: BTreeSet<&String> = before.keys().chain(mine.keys()).chain(theirs.keys()).collect();
-    let mut merged = ThreeWayMerge { fields: BTreeMap::new(), both: BTreeSet::new() };
+    let mut merged = ThreeWayMerge { fields: BTreeMap::new(), conflicts: BTreeSet::new() };
     for name in names {
         let (was, mine, theirs) = (before.get(name), mine.get(name), theirs.get(name));
         if mine != was && theirs != was && mine != theirs {
-            merged.both.insert(name.clone());
+            merged.conflicts.insert(name.clone());
         }
         let value = if mine == was { theirs } else { mine };
         merged.fields.extend(value.map(|value| (name.clone(), value.clone())));
@@ -350,10 +355,10 @@ fn merge_fields(before: &Fields, mine: &Fields, theirs: &Fields) -> ThreeWayMerg
 fn with_error_note(error: &ApiError, text: &str) -> String {
     let hint = error.hint.iter().flat_map(|hint| hint.lines());
     let note = error.message.lines().chain(hint).map(|line| format!("{NOTE}{line}\n"));
-    format!("{}{}", note.collect::<String>(), without_notes(text))
+    format!("{}{}", note.collect::<String>(), strip_error_notes(text))
 }
 
-fn without_notes(text: &str) -> String {
+fn strip_error_notes(text: &str) -> String {
     let lines = text.lines().skip_while(|line| line.starts_with(NOTE.trim_end()));
     lines.map(|line| format!("{line}\n")).collect()
 }
@@ -364,13 +369,13 @@ mod tests {
 
     use super::*;
 
-    fn of(document: Value) -> Fields {
+    fn fields_from_json(document: Value) -> Fields {
         serde_json::from_value(document).unwrap()
     }
 
     #[test]
     fn rendered_toml_round_trips_and_lists_unset_fields() {
-        let before = of(
+        let before = fields_from_json(
             json!({"type": "nfs", "server": "10.0.0.9", "x y".replace(' ', "+"): {"a": [1, 2.5]},
                                "note": "two\nlines \"quoted\""}),
         );
@@ -382,22 +387,22 @@ mod tests {
             "{page}"
         );
         let chosen = page.replace("#export = \"/srv/data\"", "export = \"/srv/vm\"");
-        let (set, unset) = difference(&before, &parse_fields(&chosen).unwrap());
-        assert_eq!((set, unset), (of(json!({"export": "/srv/vm"})), vec![]));
+        let (set, unset) = diff_fields(&before, &parse_fields(&chosen).unwrap());
+        assert_eq!((set, unset), (fields_from_json(json!({"export": "/srv/vm"})), vec![]));
         let empty = super::render_toml("storage/nas2", &Fields::new(), Some(&section)).unwrap();
         assert!(parse_fields(&empty).unwrap().is_empty());
         let chosen = parse_fields(&empty.replace("#type = \"nfs\"", "type = \"nfs\"")).unwrap();
-        assert_eq!(chosen, of(json!({"type": "nfs"})));
+        assert_eq!(chosen, fields_from_json(json!({"type": "nfs"})));
     }
 
     #[test]
     fn merge_combines_changes_and_reports_conflicts() {
-        let before = of(json!({"a": 1, "b": 1, "c": 1, "d": 1}));
-        let mine = of(json!({"a": 2, "b": 2, "d": 1, "e": 5}));
-        let theirs = of(json!({"a": 1, "b": 3, "c": 1, "d": 4}));
-        let ThreeWayMerge { fields, both } = merge_fields(&before, &mine, &theirs);
-        assert_eq!(fields, of(json!({"a": 2, "b": 2, "d": 4, "e": 5})));
-        assert_eq!(both, ["b".to_owned()].into());
+        let before = fields_from_json(json!({"a": 1, "b": 1, "c": 1, "d": 1}));
+        let mine = fields_from_json(json!({"a": 2, "b": 2, "d": 1, "e": 5}));
+        let theirs = fields_from_json(json!({"a": 1, "b": 3, "c": 1, "d": 4}));
+        let ThreeWayMerge { fields, conflicts } = merge_fields(&before, &mine, &theirs);
+        assert_eq!(fields, fields_from_json(json!({"a": 2, "b": 2, "d": 4, "e": 5})));
+        assert_eq!(conflicts, ["b".to_owned()].into());
     }
 
     #[test]
@@ -410,6 +415,6 @@ mod tests {
             "#! x\na = 1\n"
         );
         let script = "a = '''\n#!/bin/sh\n'''\n";
-        assert_eq!(without_notes(script), script);
+        assert_eq!(strip_error_notes(script), script);
     }
 }

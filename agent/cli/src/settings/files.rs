@@ -12,19 +12,19 @@ use peerage_api::formats::{DocumentFileFormat, parse_detecting_format};
 use peerage_api::settings::{Document, ListDocuments};
 use peerage_api::{ApiError, ErrorCode, to_nfc};
 
-use super::super::source::read_text;
-use super::super::text::{one_line, value};
-use super::{CliError, CliResult, Client, Console, WaitArgs, check_wait, lag};
+use super::super::source::read_text_file;
+use super::super::text::{format_value, to_single_line};
+use super::{CliError, CliResult, Client, Console, WaitArgs, check_replication_reached, lag};
 
 /// Maximum size of a file to apply, in bytes. It is much larger than all settings of a cluster
 /// together.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
-pub(super) async fn export(client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn export_documents(client: &Client, console: &mut Console) -> CliResult {
     let all = ListDocuments::default();
     let documents = console.with_progress("querying the agent", client.call(&all)).await?;
     // Always print indented JSON, even without `--json`, so that two exports can be diffed.
-    console.json_pretty(&documents)
+    console.print_json_pretty(&documents)
 }
 
 /// Write the documents of a file atomically.
@@ -50,9 +50,13 @@ pub struct ApplyArgs {
 }
 
 /// Writes the fields that differ from the file, as one commit.
-pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn apply_documents(
+    args: ApplyArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let ApplyArgs { file, dry_run, prune, parts, wait: WaitArgs { wait, timeout } } = args;
-    let documents = read(&file, console)?;
+    let documents = read_documents(&file, console)?;
     let chunks: Vec<&[Document]> = match parts {
         Some(n) if !documents.is_empty() => documents.chunks(n.get()).collect(),
         _ => vec![&documents],
@@ -82,16 +86,16 @@ pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Consol
             None => error,
         })?;
         all = Some(match all {
-            Some(before) => combine(before, done),
+            Some(before) => combine_apply_results(before, done),
             None => done,
         });
     }
     let Some(applied) = all else { return Ok(()) };
     if !dry_run {
-        super::approve::warn_of_all_pending(client, console).await;
+        super::approve::warn_of_all_pending_approvals(client, console).await;
     }
     if console.wants_json() {
-        console.json(&applied)?;
+        console.print_json(&applied)?;
     } else {
         let (changed, removed) = applied.paths.split_at(applied.changed.min(applied.paths.len()));
         let verbs = match dry_run {
@@ -99,13 +103,13 @@ pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Consol
             false => ["changed", "removed"],
         };
         for (paths, verb) in [changed, removed].into_iter().zip(verbs) {
-            paths.iter().for_each(|path| console.info(format!("{path}: {verb}")));
+            paths.iter().for_each(|path| console.print_info(format!("{path}: {verb}")));
         }
-        console.info(summarize(&applied));
+        console.print_info(summarize_apply_result(&applied));
     }
     match dry_run {
         true => Ok(()),
-        false => check_wait("what was applied", &applied.wait),
+        false => check_replication_reached("what was applied", &applied.wait),
     }
 }
 
@@ -124,7 +128,7 @@ fn check_no_duplicates(documents: &[Document]) -> Result<(), ApiError> {
 }
 
 /// Combines the results of two consecutive writes of `apply --parts`.
-fn combine(before: Applied, after: Applied) -> Applied {
+fn combine_apply_results(before: Applied, after: Applied) -> Applied {
     Applied {
         changed: before.changed + after.changed,
         unchanged: before.unchanged + after.unchanged,
@@ -139,7 +143,7 @@ fn combine(before: Applied, after: Applied) -> Applied {
     }
 }
 
-fn summarize(applied: &Applied) -> String {
+fn summarize_apply_result(applied: &Applied) -> String {
     let Applied { changed, unchanged, removed, dry_run, .. } = applied;
     let done = if *dry_run { "would be " } else { "" };
     let of = |count: &usize| if *count == 1 { "document" } else { "documents" };
@@ -173,18 +177,19 @@ fn too_large_error(size: usize) -> ApiError {
 /// Adds to the error a summary of the parts that `apply --parts` has already written, since these
 /// are not rolled back.
 fn with_partial_result(before: &Applied, error: ApiError) -> ApiError {
-    let message = format!("{} (in the parts before it: {})", error.message, summarize(before));
+    let message =
+        format!("{} (in the parts before it: {})", error.message, summarize_apply_result(before));
     ApiError { message, ..error }
 }
 
 /// Reads the documents of a file, or of all TOML, YAML and JSON files in a directory.
-fn read(file: &Path, console: &mut Console) -> Result<Vec<Document>, CliError> {
+fn read_documents(file: &Path, console: &mut Console) -> Result<Vec<Document>, CliError> {
     let name = file.display().to_string();
     if name == "-" {
-        return Ok(parse_detecting_format(&console.read_all()?, &name)?);
+        return Ok(parse_detecting_format(&console.read_stdin_to_end()?, &name)?);
     }
     if !file.is_dir() {
-        let text = read_text(file, FILE_BYTES_MAX)?;
+        let text = read_text_file(file, FILE_BYTES_MAX)?;
         return Ok(match DocumentFileFormat::from_extension(file) {
             Some(form) => form.read(&text, &name)?,
             None => parse_detecting_format(&text, &name)?,
@@ -204,7 +209,7 @@ fn read(file: &Path, console: &mut Console) -> Result<Vec<Document>, CliError> {
     }
     let mut documents = Vec::new();
     for file in files {
-        documents.extend(read(&file, console)?);
+        documents.extend(read_documents(&file, console)?);
     }
     Ok(documents)
 }
@@ -220,26 +225,34 @@ pub struct DiffArgs {
     prune: Option<String>,
 }
 
-pub(super) async fn diff(args: DiffArgs, client: &Client, console: &mut Console) -> CliResult {
-    let documents = read(&args.file, console)?;
+pub(super) async fn print_diff(
+    args: DiffArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let documents = read_documents(&args.file, console)?;
     check_no_duplicates(&documents)?;
     let request =
         ApplyDocuments { documents, prune: args.prune, dry_run: true, ..ApplyDocuments::default() };
     let applied = console.with_progress("comparing", client.call(&request)).await?;
     if console.wants_json() {
-        return console.json(&applied.changes);
+        return console.print_json(&applied.changes);
     }
     for PlannedChange { path, set, unset, removed, was } in &applied.changes {
-        console.line(&one_line(path))?;
+        console.print_line(&to_single_line(path))?;
         let fields = set.keys().chain(unset).chain(was.keys().filter(|_| *removed));
         for field in fields.collect::<BTreeSet<_>>() {
             for (sign, values) in [('-', was), ('+', set)] {
                 if let Some(shown) = values.get(field) {
-                    console.line(&format!("  {sign} {}={}", one_line(field), value(shown)))?;
+                    console.print_line(&format!(
+                        "  {sign} {}={}",
+                        to_single_line(field),
+                        format_value(shown)
+                    ))?;
                 }
             }
         }
     }
-    console.info(summarize(&applied));
+    console.print_info(summarize_apply_result(&applied));
     Ok(())
 }

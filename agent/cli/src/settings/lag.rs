@@ -5,30 +5,31 @@ use peerage_api::HumanDuration;
 use peerage_api::members::{Lag, ListLag};
 
 use super::super::table::Table;
-use super::super::text::{UNKNOWN, count, or_unknown, short};
+use super::super::text::{UNKNOWN, abbreviate_id, format_count, or_unknown};
 use super::{CliResult, Client, Console};
 
 /// Maximum number of lagging members named in the progress line.
 const NAMED_MAX: usize = 3;
 
-pub(super) async fn lag(client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn print_replication_lag(client: &Client, console: &mut Console) -> CliResult {
     let members = console.with_progress("querying the agent", client.call(&ListLag {})).await?;
     if console.wants_json() {
-        return console.json(&members);
+        return console.print_json(&members);
     }
     let mut table = Table::new(&["NAME", "SETTINGS", "BEHIND", "SINCE", "REPORTED", "REASON"]);
     for member in &members {
         let Lag { name, digest, in_sync, age_s, since, message, .. } = member;
         let holds = match (in_sync, digest) {
             (true, _) => "the same".to_owned(),
-            (false, Some(digest)) => format!("other settings ({})", short(digest)),
+            (false, Some(digest)) => format!("other settings ({})", abbreviate_id(digest)),
             (false, None) => UNKNOWN.to_owned(),
         };
-        let behind = member.behind.map_or(UNKNOWN.to_owned(), |behind| count(behind, "change"));
+        let behind =
+            member.behind.map_or(UNKNOWN.to_owned(), |behind| format_count(behind, "change"));
         let reported = age_s.map_or(UNKNOWN.to_owned(), |age_s| {
             format!("{} ago", HumanDuration::from_secs_f64(age_s).to_compact())
         });
-        table.row([
+        table.add_row([
             name.as_str(),
             &holds,
             &behind,
@@ -37,10 +38,10 @@ pub(super) async fn lag(client: &Client, console: &mut Console) -> CliResult {
             or_unknown(message.as_deref()),
         ]);
     }
-    console.table(&table)?;
+    console.print_table(&table)?;
     match members.iter().filter(|member| !member.in_sync).count() {
-        0 => console.info("all nodes are in sync"),
-        behind => console.info(format_args!(
+        0 => console.print_info("all nodes are in sync"),
+        behind => console.print_info(format_args!(
             "{behind} of {} nodes are not in sync yet; they catch up automatically",
             members.len()
         )),

@@ -100,35 +100,35 @@ pub enum SettingsCommand {
     Compact,
 }
 
-pub(super) async fn run(
+pub(super) async fn run_settings_command(
     command: SettingsCommand,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     match command {
-        SettingsCommand::List(args) => show::list(args, client, console).await,
-        SettingsCommand::Get(args) => show::get(args, client, console).await,
-        SettingsCommand::Set(args) => write::set(args, client, console).await,
-        SettingsCommand::Edit(args) => edit::edit(args, client, console).await,
-        SettingsCommand::Try(args) => write::try_fields(args, client, console).await,
-        SettingsCommand::Confirm(args) => write::confirm(args, client, console).await,
-        SettingsCommand::Unset(args) => write::unset(args, client, console).await,
-        SettingsCommand::History(args) => show::history(args, client, console).await,
-        SettingsCommand::Revert(args) => write::revert(args, client, console).await,
-        SettingsCommand::Schema(args) => schema::schema(args, client, console).await,
-        SettingsCommand::Conflicts => show::conflicts(client, console).await,
-        SettingsCommand::Settle(args) => write::resolve(args, client, console).await,
-        SettingsCommand::Secrets => show::secrets(client, console).await,
-        SettingsCommand::Approve(args) => approve::approve(args, client, console).await,
-        SettingsCommand::Verify => rollback::verify(client, console).await,
-        SettingsCommand::Lag => lag::lag(client, console).await,
-        SettingsCommand::Status(args) => status::status(args, client, console).await,
-        SettingsCommand::Test(args) => status::test(args, client, console).await,
-        SettingsCommand::Watch(args) => watch::watch(args, client, console).await,
-        SettingsCommand::Apply(args) => files::apply(args, client, console).await,
-        SettingsCommand::Diff(args) => files::diff(args, client, console).await,
-        SettingsCommand::Export => files::export(client, console).await,
-        SettingsCommand::Compact => compact::compact(client, console).await,
+        SettingsCommand::List(args) => show::list_documents(args, client, console).await,
+        SettingsCommand::Get(args) => show::print_document(args, client, console).await,
+        SettingsCommand::Set(args) => write::set_fields(args, client, console).await,
+        SettingsCommand::Edit(args) => edit::edit_document(args, client, console).await,
+        SettingsCommand::Try(args) => write::set_fields_on_trial(args, client, console).await,
+        SettingsCommand::Confirm(args) => write::confirm_trial(args, client, console).await,
+        SettingsCommand::Unset(args) => write::unset_fields(args, client, console).await,
+        SettingsCommand::History(args) => show::print_history(args, client, console).await,
+        SettingsCommand::Revert(args) => write::revert_changes(args, client, console).await,
+        SettingsCommand::Schema(args) => schema::print_schema(args, client, console).await,
+        SettingsCommand::Conflicts => show::list_conflicts(client, console).await,
+        SettingsCommand::Settle(args) => write::resolve_conflict(args, client, console).await,
+        SettingsCommand::Secrets => show::list_exposed_secrets(client, console).await,
+        SettingsCommand::Approve(args) => approve::approve_destination(args, client, console).await,
+        SettingsCommand::Verify => rollback::verify_signatures(client, console).await,
+        SettingsCommand::Lag => lag::print_replication_lag(client, console).await,
+        SettingsCommand::Status(args) => status::print_apply_status(args, client, console).await,
+        SettingsCommand::Test(args) => status::test_target(args, client, console).await,
+        SettingsCommand::Watch(args) => watch::watch_settings(args, client, console).await,
+        SettingsCommand::Apply(args) => files::apply_documents(args, client, console).await,
+        SettingsCommand::Diff(args) => files::print_diff(args, client, console).await,
+        SettingsCommand::Export => files::export_documents(client, console).await,
+        SettingsCommand::Compact => compact::compact_settings(client, console).await,
     }
 }
 
@@ -145,7 +145,7 @@ struct WaitArgs {
 }
 
 /// Fails unless the write reached as many nodes as the caller asked for.
-fn check_wait(what: &str, wait: &WaitOutcome) -> Result<(), CliError> {
+fn check_replication_reached(subject: &str, wait: &WaitOutcome) -> Result<(), CliError> {
     if wait.met {
         return Ok(());
     }
@@ -154,7 +154,7 @@ fn check_wait(what: &str, wait: &WaitOutcome) -> Result<(), CliError> {
         names => format!("not yet on {}", names.join(", ")),
     };
     let mut message = format!(
-        "{what} is written here, but {} was not reached in time: on {} of {} nodes, {missing}",
+        "{subject} is written here, but {} was not reached in time: on {} of {} nodes, {missing}",
         wait.wanted, wait.reached, wait.of
     );
     for reason in &wait.reasons {

@@ -7,54 +7,57 @@ use peerage_api::rollback::{
 };
 use peerage_api::{ApiError, ErrorCode};
 
-use super::super::text::{count, one_line};
+use super::super::text::{format_count, to_single_line};
 use super::audit::describe_revert;
-use super::{CliResult, Client, Console, check_wait, lag};
+use super::{CliResult, Client, Console, check_replication_reached, lag};
 
-pub(super) async fn roll_back(
+pub(super) async fn roll_back_settings(
     request: &RevertSettings,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let went = lag::with_replication_progress(client.call(request), client, console).await?;
+    let outcome = lag::with_replication_progress(client.call(request), client, console).await?;
     if console.wants_json() {
-        console.json(&went)?;
+        console.print_json(&outcome)?;
     } else {
-        let RollbackOutcome { documents, lost, dry_run, .. } = &went;
-        documents.iter().for_each(|back| console.info(one_line(&describe_revert(back))));
+        let RollbackOutcome { documents, lost, dry_run, .. } = &outcome;
+        documents
+            .iter()
+            .for_each(|back| console.print_info(to_single_line(&describe_revert(back))));
         for LostField { path, field } in lost {
-            console.info(one_line(&format!(
+            console.print_info(to_single_line(&format!(
                 "{path}: {field} is unchanged: its value at that time is no longer stored"
             )));
         }
-        let all = count(documents.len() as u64, "document");
-        console.info(match dry_run {
+        let all = format_count(documents.len() as u64, "document");
+        console.print_info(match dry_run {
             true => format!("{all} would be rolled back; nothing was written"),
             false => format!("{all} rolled back"),
         });
     }
-    if went.dry_run {
+    if outcome.dry_run {
         return Ok(());
     }
-    super::approve::warn_of_all_pending(client, console).await;
-    check_wait("the rollback", &went.wait)
+    super::approve::warn_of_all_pending_approvals(client, console).await;
+    check_replication_reached("the rollback", &outcome.wait)
 }
 
 /// Asks the agent to verify the signature of every settings change that it stores, and prints the
 /// result.
-pub(super) async fn verify(client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn verify_signatures(client: &Client, console: &mut Console) -> CliResult {
     let verified =
         console.with_progress("checking signatures", client.call(&VerifyHistory {})).await?;
     let Verified { changes, nodes, wrong } = &verified;
     if console.wants_json() {
-        console.json(&verified)?;
+        console.print_json(&verified)?;
     }
     for WrongChange { path, stamp, writer, why } in wrong {
-        console.info(one_line(&format!("{path}, change {stamp} by {writer}: {why}")));
+        console.print_info(to_single_line(&format!("{path}, change {stamp} by {writer}: {why}")));
     }
-    let (changes, nodes) = (count(*changes as u64, "change"), count(*nodes as u64, "node"));
+    let (changes, nodes) =
+        (format_count(*changes as u64, "change"), format_count(*nodes as u64, "node"));
     let Some(first) = wrong.first() else {
-        console.info(format_args!("{changes} by {nodes}: all signatures are valid"));
+        console.print_info(format_args!("{changes} by {nodes}: all signatures are valid"));
         return Ok(());
     };
     let message = format!(

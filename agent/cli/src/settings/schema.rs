@@ -4,7 +4,7 @@ use clap::Args;
 use peerage_api::schema::{FieldInfo, ListSections, SectionInfo};
 use peerage_api::{ApiError, ErrorCode};
 
-use super::super::completion::sections;
+use super::super::completion::section_completer;
 use super::super::table::Table;
 use super::{CliResult, Client, Console};
 
@@ -12,49 +12,54 @@ use super::{CliResult, Client, Console};
 #[derive(Debug, Args)]
 pub struct SchemaArgs {
     /// The section, such as storage, or the path of a document; if omitted, all sections
-    #[arg(add = sections())]
+    #[arg(add = section_completer())]
     section: Option<String>,
     /// A document type of the section, such as nfs
     #[arg(value_name = "TYPE")]
     of_type: Option<String>,
 }
 
-pub(super) async fn schema(args: SchemaArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn print_schema(
+    args: SchemaArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let SchemaArgs { section, of_type } = args;
     let all = section.is_none();
     let sections =
         client.call(&ListSections { section: section.clone().unwrap_or_default() }).await?;
     if console.wants_json() {
-        return console.json(&sections);
+        return console.print_json(&sections);
     }
     if all {
         let mut table = Table::new(&["SECTION", "DESCRIPTION"]);
-        sections.iter().for_each(|section| table.row([&section.name, &section.about]));
-        console.table(&table)?;
-        console.info(
+        sections.iter().for_each(|section| table.add_row([&section.name, &section.about]));
+        console.print_table(&table)?;
+        console.print_info(
             "documents outside these sections may have any fields; `peerage settings schema \
              SECTION` shows the fields",
         );
         return Ok(());
     }
     for section in &sections {
-        show(section, of_type.as_deref(), console)?;
+        print_section(section, of_type.as_deref(), console)?;
     }
     Ok(())
 }
 
-fn show(section: &SectionInfo, of_type: Option<&str>, console: &mut Console) -> CliResult {
+fn print_section(section: &SectionInfo, of_type: Option<&str>, console: &mut Console) -> CliResult {
     let SectionInfo { name, about, types, .. } = section;
-    console.line(&format!("{name}: {about}"))?;
+    console.print_line(&format!("{name}: {about}"))?;
     let Some(wanted) = of_type else {
         if !types.is_empty() {
             let mut table = Table::new(&["TYPE", "DESCRIPTION"]).indented(2);
-            types.iter().for_each(|one| table.row([&one.name, &one.about]));
-            console.table(&table)?;
-            console
-                .info(format!("`peerage settings schema {name} TYPE` shows the fields of a type"));
+            types.iter().for_each(|one| table.add_row([&one.name, &one.about]));
+            console.print_table(&table)?;
+            console.print_info(format!(
+                "`peerage settings schema {name} TYPE` shows the fields of a type"
+            ));
         }
-        return console.table(&fields(section.fields.iter()));
+        return console.print_table(&fields_table(section.fields.iter()));
     };
     let Some(found) = types.iter().find(|one| one.name == wanted) else {
         let names: Vec<_> = types.iter().map(|one| one.name.as_str()).collect();
@@ -65,17 +70,23 @@ fn show(section: &SectionInfo, of_type: Option<&str>, console: &mut Console) -> 
         let message = format!("{name} has no type {wanted:?}");
         return Err(ApiError::new(ErrorCode::NotFound, message).hint(hint).into());
     };
-    console.table(&fields(found.fields.iter().chain(&section.fields)))
+    console.print_table(&fields_table(found.fields.iter().chain(&section.fields)))
 }
 
-fn fields<'f>(fields: impl Iterator<Item = &'f FieldInfo>) -> Table {
+fn fields_table<'f>(fields: impl Iterator<Item = &'f FieldInfo>) -> Table {
     let mut table = Table::new(&["FIELD", "", "DESCRIPTION", "EXPECTED", "DEFAULT"]).indented(2);
     for field in fields {
         let marks =
             [(field.required, "required"), (field.fixed, "fixed"), (field.secret, "secret")];
         let marks: Vec<_> = marks.into_iter().filter(|(is, _)| *is).map(|(_, mark)| mark).collect();
         let default = field.default.as_deref().unwrap_or("-");
-        table.row([&field.name, marks.join(" ").as_str(), &field.about, &field.expected, default]);
+        table.add_row([
+            &field.name,
+            marks.join(" ").as_str(),
+            &field.about,
+            &field.expected,
+            default,
+        ]);
     }
     table
 }

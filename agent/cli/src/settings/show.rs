@@ -13,10 +13,12 @@ use peerage_api::settings::{
 };
 use peerage_api::{ApiError, ErrorCode, Since, to_nfc};
 
-use super::super::completion::{fields as fields_to_name, nodes, paths};
+use super::super::completion::{field_completer as fields_to_name, node_completer, path_completer};
 use super::super::table::Table;
-use super::super::text::{count, describe_change, one_line, printable, unquoted, value};
-use super::approve::warn_if_pending;
+use super::super::text::{
+    describe_change, escape_controls, format_count, format_unquoted, format_value, to_single_line,
+};
+use super::approve::warn_if_approval_pending;
 use super::{CliResult, Client, Console, audit};
 
 /// List documents with their fields.
@@ -24,7 +26,7 @@ use super::{CliResult, Client, Console, audit};
 pub struct ListArgs {
     /// Only documents whose path starts with this string: g for g1 and gateway/lan, storage/ for
     /// all below storage
-    #[arg(default_value = "", hide_default_value = true, add = paths())]
+    #[arg(default_value = "", hide_default_value = true, add = path_completer())]
     prefix: String,
     /// Show who wrote each field, and when
     #[arg(long, conflicts_with = "at")]
@@ -40,7 +42,7 @@ pub struct ListArgs {
 
 /// Returns a client that reads from the backup `file` if one is given, and otherwise from the
 /// agent. Warns if the backup is damaged.
-fn source_client(
+fn client_for_backup_or_agent(
     file: Option<PathBuf>,
     client: &Client,
     console: &mut Console,
@@ -56,23 +58,27 @@ fn source_client(
     Ok(client.with_backup_file(file))
 }
 
-pub(super) async fn list(args: ListArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn list_documents(
+    args: ListArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let request = ListDocuments { prefix: args.prefix, full: args.full, at: args.at };
-    let asked = source_client(args.file, client, console)?;
-    let documents = console.with_progress("asking", asked.call(&request)).await?;
+    let source = client_for_backup_or_agent(args.file, client, console)?;
+    let documents = console.with_progress("asking", source.call(&request)).await?;
     if console.wants_json() {
-        return console.json(&documents);
+        return console.print_json(&documents);
     }
     if documents.is_empty() {
-        console.info("no documents");
+        console.print_info("no documents");
     }
     for document in &documents {
-        console.line(&one_line(&document.path))?;
-        console.table(&fields(&document.fields, document.meta.as_ref()).indented(2))?;
-        warn_violations(&document.path, &document.faults, console);
+        console.print_line(&to_single_line(&document.path))?;
+        console.print_table(&fields_table(&document.fields, document.meta.as_ref()).indented(2))?;
+        warn_of_schema_violations(&document.path, &document.faults, console);
         if !document.lost.is_empty() {
             let fields = document.lost.join(", ");
-            console.warn(one_line(&format!(
+            console.warn(to_single_line(&format!(
                 "{}: the values of {fields} at that time are no longer stored",
                 document.path
             )));
@@ -82,27 +88,28 @@ pub(super) async fn list(args: ListArgs, client: &Client, console: &mut Console)
 }
 
 /// Warns about the schema violations of a document.
-fn warn_violations(path: &str, faults: &[String], console: &mut Console) {
+fn warn_of_schema_violations(path: &str, faults: &[String], console: &mut Console) {
     for fault in faults {
-        console
-            .warn(one_line(&format!("{path} does not match the schema of its section: {fault}")));
+        console.warn(to_single_line(&format!(
+            "{path} does not match the schema of its section: {fault}"
+        )));
     }
 }
 
 /// Renders a table with one row per field. If `meta` is given, each row also shows who wrote the
 /// field and when.
-fn fields(fields: &Fields, meta: Option<&BTreeMap<String, FieldMeta>>) -> Table {
+fn fields_table(fields: &Fields, meta: Option<&BTreeMap<String, FieldMeta>>) -> Table {
     let mut table = match meta {
         Some(_) => Table::new(&["FIELD", "VALUE", "STAMP", "WRITER", "ACTOR"]),
         None => Table::default(),
     };
     for (field, shown) in fields {
-        let shown = value(shown);
+        let shown = format_value(shown);
         match meta.map(|meta| meta.get(field)) {
-            None => table.row([field, &shown]),
-            Some(None) => table.row([field, &shown, "-", "-", "-"]),
+            None => table.add_row([field, &shown]),
+            Some(None) => table.add_row([field, &shown, "-", "-", "-"]),
             Some(Some(meta)) => {
-                table.row([field, &shown, &meta.stamp, &meta.writer, &meta.actor]);
+                table.add_row([field, &shown, &meta.stamp, &meta.writer, &meta.actor]);
             }
         }
     }
@@ -113,7 +120,7 @@ fn fields(fields: &Fields, meta: Option<&BTreeMap<String, FieldMeta>>) -> Table 
 #[derive(Debug, Args)]
 pub struct GetArgs {
     /// The path of the document
-    #[arg(add = paths())]
+    #[arg(add = path_completer())]
     path: String,
     /// Print only the value of this field
     #[arg(add = fields_to_name())]
@@ -136,7 +143,7 @@ pub struct GetArgs {
 /// Fails if requested secrets could not be decrypted, naming each field and the reason.
 fn check_decrypted<'d>(unopened: impl Iterator<Item = (&'d String, &'d String)>) -> CliResult {
     let reasons = Vec::from_iter(
-        unopened.map(|(field, why)| one_line(&format!("cannot decrypt {field}: {why}"))),
+        unopened.map(|(field, why)| to_single_line(&format!("cannot decrypt {field}: {why}"))),
     );
     if reasons.is_empty() {
         Ok(())
@@ -145,31 +152,35 @@ fn check_decrypted<'d>(unopened: impl Iterator<Item = (&'d String, &'d String)>)
     }
 }
 
-pub(super) async fn get(args: GetArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn print_document(
+    args: GetArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let request =
         GetDocument { path: args.path, at: args.at, full: args.full, reveal: args.reveal };
     let is_current = args.file.is_none() && request.at.is_none();
-    let document = source_client(args.file, client, console)?.call(&request).await?;
+    let document = client_for_backup_or_agent(args.file, client, console)?.call(&request).await?;
     let Some(field) = args.field else {
         if console.wants_json() {
             return console
-                .json(&document)
+                .print_json(&document)
                 .and_then(|()| check_decrypted(document.unopened.iter()));
         }
-        console.table(&fields(&document.fields, document.meta.as_ref()))?;
-        warn_violations(&document.path, &document.faults, console);
+        console.print_table(&fields_table(&document.fields, document.meta.as_ref()))?;
+        warn_of_schema_violations(&document.path, &document.faults, console);
         if is_current {
-            warn_if_pending(&document.path, client, console).await;
+            warn_if_approval_pending(&document.path, client, console).await;
         }
         for tried in &document.tried {
             let fields = tried.fields.join(", ");
-            console.info(format_args!(
+            console.print_info(format_args!(
                 "{fields} tried by {} on {} until {}; to keep it: peerage settings confirm {}",
                 tried.actor, tried.writer, tried.until, document.path
             ));
         }
         if let Some(fields) = &document.in_force {
-            console.info(match describe_change(fields, &[], false) {
+            console.print_info(match describe_change(fields, &[], false) {
                 fields if fields.is_empty() => "no valid state is known".to_owned(),
                 fields => format!("the last valid state: {fields}"),
             });
@@ -189,9 +200,9 @@ pub(super) async fn get(args: GetArgs, client: &Client, console: &mut Console) -
         return Err(ApiError::new(ErrorCode::Refused, message).hint(hint).into());
     }
     match (console.wants_json(), console.stdout_is_terminal()) {
-        (true, _) => console.json(found),
-        (false, true) => console.line(&printable(&unquoted(found))),
-        (false, false) => console.line(&unquoted(found)),
+        (true, _) => console.print_json(found),
+        (false, true) => console.print_line(&escape_controls(&format_unquoted(found))),
+        (false, false) => console.print_line(&format_unquoted(found)),
     }
 }
 
@@ -199,10 +210,10 @@ pub(super) async fn get(args: GetArgs, client: &Client, console: &mut Console) -
 #[derive(Debug, Args)]
 pub struct HistoryArgs {
     /// The document; with --by: only the settings at or below this path
-    #[arg(required_unless_present = "by", add = paths())]
+    #[arg(required_unless_present = "by", add = path_completer())]
     path: Option<String>,
     /// Show everything that this node has signed: its name, id or id prefix
-    #[arg(long, value_name = "NODE", conflicts_with = "file", add = nodes())]
+    #[arg(long, value_name = "NODE", conflicts_with = "file", add = node_completer())]
     by: Option<String>,
     /// With --by: show only changes since this time, given as a duration ago (2h), a timestamp
     /// (2026-01-02T03:04:05Z), or `ever`
@@ -214,19 +225,20 @@ pub struct HistoryArgs {
     file: Option<PathBuf>,
 }
 
-pub(super) async fn history(
+pub(super) async fn print_history(
     args: HistoryArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     let HistoryArgs { path, by, since, file } = args;
     if let Some(node) = by {
-        return audit::list(ListAuditEntries { node, since, path }, client, console).await;
+        return audit::list_audit_entries(ListAuditEntries { node, since, path }, client, console)
+            .await;
     }
-    let asked = source_client(file, client, console)?;
-    let entries = asked.call(&GetHistory { path: path.unwrap_or_default() }).await?;
+    let source = client_for_backup_or_agent(file, client, console)?;
+    let entries = source.call(&GetHistory { path: path.unwrap_or_default() }).await?;
     if console.wants_json() {
-        return console.json(&entries);
+        return console.print_json(&entries);
     }
     let mut table = Table::new(&["STAMP", "AT", "WRITER", "ACTOR", "CURRENT", "CHANGE"]);
     for entry in &entries {
@@ -239,7 +251,7 @@ pub(super) async fn history(
             description =
                 format!("{description} (and values of {fields}, which are no longer stored)");
         }
-        table.row([
+        table.add_row([
             entry.stamp.as_str(),
             &entry.at,
             &entry.writer,
@@ -248,13 +260,13 @@ pub(super) async fn history(
             description.trim_start(),
         ]);
     }
-    console.table(&table)
+    console.print_table(&table)
 }
 
-pub(super) async fn secrets(client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn list_exposed_secrets(client: &Client, console: &mut Console) -> CliResult {
     let exposed = client.call(&ListExposed {}).await?;
     if console.wants_json() {
-        return console.json(&exposed);
+        return console.print_json(&exposed);
     }
     let mut table = Table::new(&["DOCUMENT", "FIELD", "KNOWN TO"]);
     for ExposedSecret { path, field, known_to } in &exposed {
@@ -262,25 +274,26 @@ pub(super) async fn secrets(client: &Client, console: &mut Console) -> CliResult
             [] => "no member can decrypt it".to_owned(),
             names => names.join(", "),
         };
-        table.row([&one_line(path), field, &known_to]);
+        table.add_row([&to_single_line(path), field, &known_to]);
     }
     match exposed.len() {
-        0 => console.info("no former member knows a secret"),
+        0 => console.print_info("no former member knows a secret"),
         secrets => {
-            console.table(&table)?;
-            console.info(format_args!(
+            console.print_table(&table)?;
+            console.print_info(format_args!(
                 "{} to rotate: change each where it is used, then here with `peerage settings set`",
-                count(secrets as u64, "secret")
+                format_count(secrets as u64, "secret")
             ));
             if exposed.iter().any(|secret| secret.path.starts_with(USER_PATH_PREFIX)) {
-                console.info("`peerage user totp NAME` gives a user a new TOTP key");
+                console.print_info("`peerage user totp NAME` gives a user a new TOTP key");
             }
             if exposed.iter().any(|secret| secret.path == "ca") {
-                console.info("`peerage ca rotate`, and then --finish, gives the CA a new key");
+                console
+                    .print_info("`peerage ca rotate`, and then --finish, gives the CA a new key");
             }
             let keys = exposed.iter().filter(|secret| secret.field == "key");
             for name in keys.filter_map(|secret| secret.path.strip_prefix("acme/accounts/")) {
-                console.info(format_args!(
+                console.print_info(format_args!(
                     "`peerage acme account rollover {name}` gives that account a new key"
                 ));
             }
@@ -289,22 +302,22 @@ pub(super) async fn secrets(client: &Client, console: &mut Console) -> CliResult
     Ok(())
 }
 
-pub(super) async fn conflicts(client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn list_conflicts(client: &Client, console: &mut Console) -> CliResult {
     let conflicts = client.call(&ListConflicts {}).await?;
     if console.wants_json() {
-        return console.json(&conflicts);
+        return console.print_json(&conflicts);
     }
     if conflicts.is_empty() {
-        console.info("no conflicts");
+        console.print_info("no conflicts");
         return Ok(());
     }
     for conflict in &conflicts {
         let Conflict { path, field, .. } = conflict;
-        console.line(&one_line(&format!("{path} {field}")))?;
-        console.table(&conflict_table(conflict))?;
+        console.print_line(&to_single_line(&format!("{path} {field}")))?;
+        console.print_table(&conflict_table(conflict))?;
     }
-    let conflicts = count(conflicts.len() as u64, "conflict");
-    console.info(format_args!(
+    let conflicts = format_count(conflicts.len() as u64, "conflict");
+    console.print_info(format_args!(
         "{conflicts}; to resolve one: peerage settings resolve PATH FIELD --take mine|theirs|VALUE"
     ));
     Ok(())
@@ -312,16 +325,16 @@ pub(super) async fn conflicts(client: &Client, console: &mut Console) -> CliResu
 
 fn conflict_table(Conflict { winner, losers, .. }: &Conflict) -> Table {
     let mut table = Table::default().indented(2);
-    table.row(edit_row("shows", winner, ""));
+    table.add_row(conflict_edit_row("shows", winner, ""));
     for LosingEdit { edit: lost, change: written } in losers {
         let written = describe_change(&written.set, &written.unset, written.removed);
-        table.row(edit_row("lost", lost, &format!("with: {written}")));
+        table.add_row(conflict_edit_row("lost", lost, &format!("with: {written}")));
     }
     table
 }
 
-fn edit_row(role: &str, edit: &Edit, note: &str) -> [String; 5] {
-    let shown = edit.value.as_ref().map_or("(unset)".to_owned(), value);
+fn conflict_edit_row(role: &str, edit: &Edit, note: &str) -> [String; 5] {
+    let shown = edit.value.as_ref().map_or("(unset)".to_owned(), format_value);
     let by = format!("by {} on {}", edit.actor, edit.writer);
     [role.to_owned(), shown, by, edit.at.clone(), note.to_owned()]
 }

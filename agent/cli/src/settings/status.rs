@@ -14,24 +14,28 @@ pub struct StatusArgs {
     path: String,
 }
 
-pub(super) async fn status(args: StatusArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn print_apply_status(
+    args: StatusArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let request = ListApplyStatus { path: args.path };
-    let effects = console.with_progress("querying the nodes", client.call(&request)).await?;
+    let statuses = console.with_progress("querying the nodes", client.call(&request)).await?;
     if console.wants_json() {
-        return console.json(&effects);
+        return console.print_json(&statuses);
     }
-    console.table(&table(&effects))?;
-    let latest = effects.iter().filter_map(|effect| effect.stamp.as_ref()).max();
+    console.print_table(&apply_status_table(&statuses))?;
+    let latest = statuses.iter().filter_map(|effect| effect.stamp.as_ref()).max();
     let is_good = |effect: &&NodeApplyStatus| {
         effect.answered && effect.stamp.as_ref() == latest && effect.is_in_force()
     };
-    let good = effects.iter().filter(is_good).count();
-    let unused = effects.iter().filter(|effect| effect.answered && effect.uses.is_empty()).count();
+    let good = statuses.iter().filter(is_good).count();
+    let unused = statuses.iter().filter(|effect| effect.answered && effect.uses.is_empty()).count();
     let files = match unused {
         0 => String::new(),
         unused => format!("; on {unused} of them nothing uses it"),
     };
-    console.info(format_args!("applied on {good} of {} nodes{files}", effects.len()));
+    console.print_info(format_args!("applied on {good} of {} nodes{files}", statuses.len()));
     Ok(())
 }
 
@@ -41,19 +45,23 @@ pub struct TestArgs {
     path: String,
 }
 
-pub(super) async fn test(args: TestArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn test_target(
+    args: TestArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let tested =
         console.with_progress("sending", client.call(&TestTarget { path: args.path })).await?;
     if console.wants_json() {
-        return console.json(&tested);
+        return console.print_json(&tested);
     }
-    console.info(format_args!("{} sent a test to {}", tested.node, tested.path));
+    console.print_info(format_args!("{} sent a test to {}", tested.node, tested.path));
     Ok(())
 }
 
-fn table(effects: &[NodeApplyStatus]) -> Table {
+fn apply_status_table(statuses: &[NodeApplyStatus]) -> Table {
     let mut table = Table::new(&["NAME", "SET", "HAS", "USED BY", "WHERE", "WHY"]);
-    for effect in effects {
+    for effect in statuses {
         let set = match (effect.answered, &effect.stamp) {
             (false, _) => UNKNOWN,
             (true, None) => "nothing",
@@ -61,11 +69,11 @@ fn table(effects: &[NodeApplyStatus]) -> Table {
         };
         if effect.uses.is_empty() {
             let why = if effect.answered { UNKNOWN } else { "it does not answer" };
-            table.row([effect.name.as_str(), set, UNKNOWN, UNKNOWN, UNKNOWN, why]);
+            table.add_row([effect.name.as_str(), set, UNKNOWN, UNKNOWN, UNKNOWN, why]);
         }
         for one in &effect.uses {
             let has = one.stamp.as_deref().unwrap_or("nothing");
-            table.row([
+            table.add_row([
                 effect.name.as_str(),
                 set,
                 has,
@@ -86,7 +94,7 @@ mod tests {
 
     #[test]
     fn status_table_shows_stored_and_applied_stamps() {
-        let effects: Vec<NodeApplyStatus> = serde_json::from_value(json!([
+        let statuses: Vec<NodeApplyStatus> = serde_json::from_value(json!([
             {"name": "pve-1", "id": "01", "answered": true, "stamp": "s2", "uses": [
                 {"by": "mirror", "at": "/run/x", "stamp": "s1", "why": "the disk is full"}]},
             {"name": "pve-2", "id": "02", "answered": true, "stamp": "s2", "uses": []},
@@ -99,7 +107,7 @@ pve-1  s2   s1   mirror   /run/x  the disk is full
 pve-2  s2   -    -        -       -
 pve-3  -    -    -        -       it does not answer
 ";
-        assert_eq!(table(&effects).to_string(), expected);
-        assert!(!effects[0].is_in_force() && effects[1].is_in_force());
+        assert_eq!(apply_status_table(&statuses).to_string(), expected);
+        assert!(!statuses[0].is_in_force() && statuses[1].is_in_force());
     }
 }

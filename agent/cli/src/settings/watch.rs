@@ -3,8 +3,8 @@
 use clap::Args;
 use peerage_api::events::{WatchSettings, WatchedChange};
 
-use super::super::follow::{GapArgs, follow};
-use super::super::text::{describe_change, one_line};
+use super::super::follow::{GapArgs, follow_stream};
+use super::super::text::{describe_change, to_single_line};
 use super::{CliResult, Client, Console};
 
 /// Print changes as they happen.
@@ -18,20 +18,24 @@ pub struct WatchArgs {
     gaps: GapArgs,
 }
 
-pub(super) async fn watch(args: WatchArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn watch_settings(
+    args: WatchArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let from = |last_event_id| WatchSettings {
         prefix: args.prefix.clone(),
         last_event_id,
         ..WatchSettings::default()
     };
     let print = |item: &WatchedChange, console: &mut Console| match console.wants_json() {
-        true => console.json_line(item),
-        false => console.line(&line(item)),
+        true => console.print_json_line(item),
+        false => console.print_line(&format_change(item)),
     };
-    follow(from, print, &args.gaps, client, console).await
+    follow_stream(from, print, &args.gaps, client, console).await
 }
 
-fn line(item: &WatchedChange) -> String {
+fn format_change(item: &WatchedChange) -> String {
     let done = describe_change(&item.set, &item.unset, item.removed);
-    one_line(&format!("{}  {done}  (by {} on {})", item.path, item.actor, item.writer))
+    to_single_line(&format!("{}  {done}  (by {} on {})", item.path, item.actor, item.writer))
 }

@@ -16,20 +16,24 @@ use peerage_api::settings::{
 use peerage_api::{ApiError, ErrorCode, JsonResponse, Operation, Since, Span, is_sealed, values};
 use serde_json::Value;
 
-use super::super::completion::{assignments, fields, nodes, paths};
-use super::{CliError, CliResult, Client, Console, WaitArgs, audit, check_wait, lag, rollback};
+use super::super::completion::{
+    assignment_completer, field_completer, node_completer, path_completer,
+};
+use super::{
+    CliError, CliResult, Client, Console, WaitArgs, audit, check_replication_reached, lag, rollback,
+};
 
 /// Set fields of a document.
 #[derive(Debug, Args)]
 pub struct SetArgs {
     /// The document, such as storage/nas1
-    #[arg(add = paths())]
+    #[arg(add = path_completer())]
     path: String,
     /// The fields to set. VALUE is parsed as JSON if possible (true, [1], {"a": 1}), as a number
     /// only if it round-trips (1.5, not 1.50), and otherwise as a string. FIELD=@FILE sets the
     /// exact contents of a file, FIELD=- those of stdin (a terminal prompts for a secret); '"@x"'
     /// is a string that starts with @
-    #[arg(required = true, value_name = "FIELD=VALUE", add = assignments())]
+    #[arg(required = true, value_name = "FIELD=VALUE", add = assignment_completer())]
     fields: Vec<Assignment>,
     /// Write only if the document still has this ETag, as shown by `get --json`; with `nothing`,
     /// only if the document does not exist
@@ -47,7 +51,7 @@ pub struct SetArgs {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Assignment {
     field: String,
-    given: AssignmentSource,
+    source: AssignmentSource,
 }
 
 /// The source of an assignment's value.
@@ -64,12 +68,12 @@ enum AssignmentSource {
 impl AssignmentSource {
     /// Reads the value from its source. If the source is stdin and `prompt` is set, the user is
     /// asked to type one line, without echo.
-    fn value(self, prompt: Option<&str>, console: &mut Console) -> Result<Value, CliError> {
+    fn read_value(self, prompt: Option<&str>, console: &mut Console) -> Result<Value, CliError> {
         match self {
             Self::Literal(value) => Ok(value),
             Self::Stdin => match prompt {
                 Some(field) => prompt_secret(field, console).map(Value::String),
-                None => Ok(Value::String(console.read_all()?)),
+                None => Ok(Value::String(console.read_stdin_to_end()?)),
             },
             // Do not trim or decode the file, because the program that later uses the value needs
             // its exact contents.
@@ -105,18 +109,18 @@ impl FromStr for Assignment {
         if field.is_empty() {
             return Err("there is no field before the =".to_owned());
         }
-        let given = match value.strip_prefix('@') {
+        let source = match value.strip_prefix('@') {
             Some(file) if !file.is_empty() => AssignmentSource::File(file.into()),
             _ if value == "-" => AssignmentSource::Stdin,
             _ => AssignmentSource::Literal(
                 values::parse_cli_value(value).map_err(|error| error.to_string())?,
             ),
         };
-        Ok(Self { field: field.to_owned(), given })
+        Ok(Self { field: field.to_owned(), source })
     }
 }
 
-pub(super) async fn set(args: SetArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn set_fields(args: SetArgs, client: &Client, console: &mut Console) -> CliResult {
     let set = read_assignments(&args.path, args.fields, args.secret, client, console).await?;
     let request = SetFields {
         path: args.path,
@@ -127,20 +131,20 @@ pub(super) async fn set(args: SetArgs, client: &Client, console: &mut Console) -
         timeout: Some(args.wait.timeout),
         ..SetFields::default()
     };
-    write(&request, client, console).await
+    write_and_check_replication(&request, client, console).await
 }
 
 /// Set fields of a document temporarily. They are reverted unless you confirm them.
 #[derive(Debug, Args)]
 pub struct TryArgs {
     /// The path of the document
-    #[arg(add = paths())]
+    #[arg(add = path_completer())]
     path: String,
     /// The fields to set, as for `set`
-    #[arg(required_unless_present = "unset", value_name = "FIELD=VALUE", add = assignments())]
+    #[arg(required_unless_present = "unset", value_name = "FIELD=VALUE", add = assignment_completer())]
     fields: Vec<Assignment>,
     /// A field to remove; may be repeated
-    #[arg(long, value_name = "FIELD", add = fields())]
+    #[arg(long, value_name = "FIELD", add = field_completer())]
     unset: Vec<String>,
     /// Store the values as encrypted secrets, as with `settings set --secret`
     #[arg(long)]
@@ -152,7 +156,11 @@ pub struct TryArgs {
     wait: WaitArgs,
 }
 
-pub(super) async fn try_fields(args: TryArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn set_fields_on_trial(
+    args: TryArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let TryArgs { path, fields, unset, secret, lasts, wait } = args;
     let WaitArgs { wait, timeout } = wait;
     let set = read_assignments(&path, fields, secret, client, console).await?;
@@ -170,32 +178,36 @@ pub(super) async fn try_fields(args: TryArgs, client: &Client, console: &mut Con
     if outcome.changed {
         // Print this before checking replication. A trial that disconnects nodes fails that check,
         // and the user must still learn that it will be reverted.
-        console.info(format_args!(
+        console.print_info(format_args!(
             "all nodes revert automatically in {lasts}, unless you run: peerage settings confirm \
              {path}"
         ));
     }
-    check_wait(&outcome.path, &outcome.wait)
+    check_replication_reached(&outcome.path, &outcome.wait)
 }
 
 /// Confirm the changes made to a document with `settings try`, so that they are not reverted.
 #[derive(Debug, Args)]
 pub struct ConfirmArgs {
     /// The path of the document
-    #[arg(add = paths())]
+    #[arg(add = path_completer())]
     path: String,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
-pub(super) async fn confirm(
+pub(super) async fn confirm_trial(
     args: ConfirmArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     let ConfirmArgs { path, wait: WaitArgs { wait, timeout } } = args;
-    write(&ConfirmTrial { path, wait, timeout: Some(timeout), if_match: None }, client, console)
-        .await
+    write_and_check_replication(
+        &ConfirmTrial { path, wait, timeout: Some(timeout), if_match: None },
+        client,
+        console,
+    )
+    .await
 }
 
 /// Reads the value of each assignment from its argument, file or stdin.
@@ -209,20 +221,20 @@ pub(crate) async fn read_assignments(
     let mut set = BTreeMap::new();
     let mut stdin_is_read = false;
     let secrets = secret_fields(path, client).await;
-    for Assignment { field, given } in fields {
+    for Assignment { field, source } in fields {
         let is_secret = are_secret || secrets.contains(&field);
-        if is_secret && matches!(given, AssignmentSource::Literal(_)) {
-            warn_of_secret(&field, console);
+        if is_secret && matches!(source, AssignmentSource::Literal(_)) {
+            warn_of_secret_argument(&field, console);
         }
         let prompt = (is_secret && console.can_prompt()).then_some(field.as_str());
-        if given == AssignmentSource::Stdin
+        if source == AssignmentSource::Stdin
             && prompt.is_none()
             && mem::replace(&mut stdin_is_read, true)
         {
             let message = "stdin can be the value of one field only";
             return Err(ApiError::new(ErrorCode::BadRequest, message).into());
         }
-        if set.insert(field.clone(), given.value(prompt, console)?).is_some() {
+        if set.insert(field.clone(), source.read_value(prompt, console)?).is_some() {
             let message = format!("the field {field:?} is set twice");
             return Err(ApiError::new(ErrorCode::BadRequest, message).into());
         }
@@ -251,7 +263,7 @@ async fn secret_fields(path: &str, client: &Client) -> BTreeSet<String> {
 
 /// Warns about a secret passed as an argument: other users can see it while the command runs, and
 /// it stays in the shell history.
-fn warn_of_secret(field: &str, console: &mut Console) {
+fn warn_of_secret_argument(field: &str, console: &mut Console) {
     console.warn(format_args!(
         "{field} is a secret, and is now in your shell's history: prefer {field}=- or {field}=@FILE"
     ));
@@ -261,10 +273,10 @@ fn warn_of_secret(field: &str, console: &mut Console) {
 #[derive(Debug, Args)]
 pub struct UnsetArgs {
     /// The path of the document
-    #[arg(add = paths())]
+    #[arg(add = path_completer())]
     path: String,
     /// The fields to remove; if omitted, the whole document is removed
-    #[arg(value_name = "FIELD", add = fields())]
+    #[arg(value_name = "FIELD", add = field_completer())]
     fields: Vec<String>,
     /// Also remove the documents that refer to this document; without this option, a referenced
     /// document is not removed
@@ -277,23 +289,27 @@ pub struct UnsetArgs {
     wait: WaitArgs,
 }
 
-pub(super) async fn unset(args: UnsetArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn unset_fields(
+    args: UnsetArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let UnsetArgs { path, fields, force, if_match, wait: WaitArgs { wait, timeout } } = args;
     let timeout = Some(timeout);
     if fields.is_empty() {
         let request = RemoveDocument { path, force, wait, timeout, if_match };
-        return write(&request, client, console).await;
+        return write_and_check_replication(&request, client, console).await;
     }
     let request =
         SetFields { path, unset: fields, if_match, wait, timeout, ..SetFields::default() };
-    write(&request, client, console).await
+    write_and_check_replication(&request, client, console).await
 }
 
 /// Revert a document to an earlier state, or revert the changes of a node.
 #[derive(Debug, Args)]
 pub struct RevertArgs {
     /// The document; with --by or --all: only the settings at or below this path
-    #[arg(required_unless_present_any = ["by", "all"], add = paths())]
+    #[arg(required_unless_present_any = ["by", "all"], add = path_completer())]
     path: Option<String>,
     /// The stamp of the change to revert to, as listed by `history`
     #[arg(required_unless_present_any = ["by", "all"], conflicts_with_all = ["by", "all"])]
@@ -306,7 +322,7 @@ pub struct RevertArgs {
     #[arg(long, value_name = "TIME", requires = "all")]
     at: Option<Since>,
     /// Revert the changes of this node: its name, id or id prefix
-    #[arg(long, value_name = "NODE", requires = "since", add = nodes())]
+    #[arg(long, value_name = "NODE", requires = "since", add = node_completer())]
     by: Option<String>,
     /// With --by: revert only changes since this time, given as a duration ago (2h), a timestamp
     /// (2026-01-02T03:04:05Z), or `ever`
@@ -319,31 +335,35 @@ pub struct RevertArgs {
     wait: WaitArgs,
 }
 
-pub(super) async fn revert(args: RevertArgs, client: &Client, console: &mut Console) -> CliResult {
+pub(super) async fn revert_changes(
+    args: RevertArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let RevertArgs { path, stamp, all: _, at, by, since, dry_run, wait } = args;
     let WaitArgs { wait, timeout } = wait;
     if let Some(at) = at {
         let request = RevertSettings { at, path, dry_run, wait, timeout: Some(timeout) };
-        return rollback::roll_back(&request, client, console).await;
+        return rollback::roll_back_settings(&request, client, console).await;
     }
     if let (Some(node), Some(since)) = (by, since) {
         let request =
             RevertNodeChanges { node, since, path, dry_run, wait, timeout: Some(timeout) };
-        return audit::revert_node(&request, client, console).await;
+        return audit::revert_node_changes(&request, client, console).await;
     }
     let (path, stamp) = (path.unwrap_or_default(), stamp.unwrap_or_default());
     let request = Revert { path, stamp, if_match: None, wait, timeout: Some(timeout) };
-    write(&request, client, console).await
+    write_and_check_replication(&request, client, console).await
 }
 
 /// Resolve a conflict.
 #[derive(Debug, Args)]
 pub struct ResolveArgs {
     /// The path of the document
-    #[arg(add = paths())]
+    #[arg(add = path_completer())]
     path: String,
     /// The field, as listed by `conflicts`
-    #[arg(add = fields())]
+    #[arg(add = field_completer())]
     field: String,
     /// The value to keep: mine (the edit written on this node), theirs (the edit written on another
     /// node), or any other value, as for `set`
@@ -356,7 +376,7 @@ pub struct ResolveArgs {
     wait: WaitArgs,
 }
 
-pub(super) async fn resolve(
+pub(super) async fn resolve_conflict(
     args: ResolveArgs,
     client: &Client,
     console: &mut Console,
@@ -366,7 +386,7 @@ pub(super) async fn resolve(
         Some(side) if ["mine", "theirs"].contains(&side.as_str()) => (Some(side), None),
         Some(value) => {
             if secret_fields(&path, client).await.contains(&field) {
-                warn_of_secret(&field, console);
+                warn_of_secret_argument(&field, console);
             }
             let value = values::parse_cli_value(&value);
             let wrong = |error: values::CliValueError| {
@@ -377,15 +397,19 @@ pub(super) async fn resolve(
         None => (stamp, None),
     };
     let request = SettleConflict { path, field, take, value, wait, timeout: Some(timeout) };
-    write(&request, client, console).await
+    write_and_check_replication(&request, client, console).await
 }
 
-async fn write<O>(request: &O, client: &Client, console: &mut Console) -> CliResult
+async fn write_and_check_replication<O>(
+    request: &O,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult
 where
     O: Operation<Answer = JsonResponse<WriteOutcome>>,
 {
     let outcome = write_and_print(request, client, console).await?;
-    check_wait(&outcome.path, &outcome.wait)
+    check_replication_reached(&outcome.path, &outcome.wait)
 }
 
 /// Sends a write and prints its outcome.
@@ -399,12 +423,12 @@ where
 {
     let outcome = lag::with_replication_progress(client.call(request), client, console).await?;
     if console.wants_json() {
-        console.json(&outcome)?;
+        console.print_json(&outcome)?;
     } else {
-        console.info(describe_write(&outcome));
+        console.print_info(describe_write(&outcome));
     }
     if outcome.changed {
-        super::approve::warn_if_pending(&outcome.path, client, console).await;
+        super::approve::warn_if_approval_pending(&outcome.path, client, console).await;
     }
     Ok(outcome)
 }
@@ -426,8 +450,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn value_is_json_only_if_it_round_trips() {
-        let given = |text: &str| text.parse::<Assignment>().unwrap().given;
+    fn assignment_value_is_parsed_as_json_or_string() {
+        let source = |text: &str| text.parse::<Assignment>().unwrap().source;
         for (text, value) in [
             ("a=1", json!(1)),
             ("a=true", json!(true)),
@@ -441,10 +465,10 @@ mod tests {
             ("a=\"@x\"", json!("@x")),
             ("a=\"-\"", json!("-")),
         ] {
-            assert_eq!(given(text), AssignmentSource::Literal(value), "{text}");
+            assert_eq!(source(text), AssignmentSource::Literal(value), "{text}");
         }
-        assert_eq!(given("a=@/b"), AssignmentSource::File("/b".into()));
-        assert_eq!(given("a=-"), AssignmentSource::Stdin);
+        assert_eq!(source("a=@/b"), AssignmentSource::File("/b".into()));
+        assert_eq!(source("a=-"), AssignmentSource::Stdin);
         for wrong in ["a", "=a", "a={\"b\":1,}", "a=[1.10]"] {
             assert!(wrong.parse::<Assignment>().is_err(), "{wrong}");
         }

@@ -16,20 +16,20 @@ const HOOK: &str = "[dns.own]\nvariables = ['KEY']\nrun = ['sh', '~/hook']\n";
 async fn http01_port_is_passed_if_allowed_and_free() {
     let host = TestHelper::with_allowlist("");
     assert_refused(host.client.listen().await, "[http-01]");
-    host.write("helper.toml", "[http-01]\nlisten = '[::]:0'");
+    host.write_file("helper.toml", "[http-01]\nlisten = '[::]:0'");
     let listener = host.client.listen().await.unwrap();
     let port = listener.local_addr().unwrap().port();
     assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
     TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
-    host.write("helper.toml", &format!("[http-01]\nlisten = '[::]:{port}'"));
+    host.write_file("helper.toml", &format!("[http-01]\nlisten = '[::]:{port}'"));
     assert_refused(host.client.listen().await, "webroot or proxy");
 }
 
 #[tokio::test]
 async fn allowed_webroot_accepts_only_challenge_responses() {
     let host = TestHelper::with_allowlist("[webroot]\nfolders = ['~/www', '~/linked']");
-    host.write("www/index.html", "");
-    host.write("linked/index.html", "");
+    host.write_file("www/index.html", "");
+    host.write_file("linked/index.html", "");
     symlink("../www/.well-known", host.path("linked/.well-known")).unwrap();
     let ask = async |root: &str, token: &str, text: Option<&str>| {
         let (root, token, text) = (host.path(root), token.into(), text.map(Into::into));
@@ -39,17 +39,17 @@ async fn allowed_webroot_accepts_only_challenge_responses() {
     assert_eq!(ask("www", "t", Some("t.k")).await, Ok(true));
     assert_eq!(ask("www", "t", Some("t.k")).await, Ok(false));
     let file = "www/.well-known/acme-challenge/t";
-    assert_eq!((host.read(file).as_str(), host.mode(file)), ("t.k", 0o644));
+    assert_eq!((host.read_file(file).as_str(), host.file_mode(file)), ("t.k", 0o644));
     assert_refused(ask("other", "t", Some("t.k")).await, "allows no webroot");
     assert_refused(ask("linked", "t", None).await, "no link is followed");
     assert_refused(ask("www", "../../index.html", None).await, "letters");
     assert_refused(ask("www", "t", Some("<script>")).await, "letters");
     assert_eq!(ask("www", "t", None).await, Ok(true));
-    assert!(host.names("www/.well-known/acme-challenge").is_empty());
+    assert!(host.list_dir("www/.well-known/acme-challenge").is_empty());
 }
 
 #[tokio::test]
-async fn each_hook_style_uses_its_clients_arguments() {
+async fn hook_arguments_match_each_acme_client_style() {
     for (style, add, remove, rest) in [
         ("'peerage'", "add", "remove", "_acme-challenge.alias.example v"),
         ("'lego'", "present", "cleanup", "_acme-challenge.alias.example. v"),
@@ -58,9 +58,12 @@ async fn each_hook_style_uses_its_clients_arguments() {
         ("'mod_md'", "setup", "teardown", "alias.example v"),
     ] {
         let host = TestHelper::with_allowlist(&format!("{HOOK}style = {style}"));
-        host.write("hook", "echo \"$*\" $CERTBOT_DOMAIN $CERTBOT_VALIDATION $KEY >>~/calls");
-        host.add_and_remove().await;
-        assert_eq!(host.read("calls"), format!("{add} {rest} hunter2\n{remove} {rest} hunter2\n"));
+        host.write_file("hook", "echo \"$*\" $CERTBOT_DOMAIN $CERTBOT_VALIDATION $KEY >>~/calls");
+        host.add_and_remove_txt_record().await;
+        assert_eq!(
+            host.read_file("calls"),
+            format!("{add} {rest} hunter2\n{remove} {rest} hunter2\n")
+        );
     }
 }
 
@@ -68,25 +71,25 @@ async fn each_hook_style_uses_its_clients_arguments() {
 async fn acme_sh_provider_has_its_library_and_saves_no_credentials() {
     let list = "[dns.own]\nstyle = 'acme.sh'\nrun = ['~/dns_xx.sh']\nlibrary = '~/acme.sh'\nvariables = ['KEY']";
     let host = TestHelper::with_allowlist(list);
-    host.write(
+    host.write_file(
         "acme.sh",
         "_post() { echo $* >>~/calls; }; _saveaccountconf() { _post saved; }; \"$@\"",
     );
-    host.write(
+    host.write_file(
         "dns_xx.sh",
         "dns_xx_add() { _saveaccountconf KEY $KEY && _post add $* $KEY; }
          dns_xx_rm() { _post rm $*; printf %s $HOME >~/home; }",
     );
-    host.add_and_remove().await;
+    host.add_and_remove_txt_record().await;
     let fqdn = dns_change().fqdn;
-    assert_eq!(host.read("calls"), format!("add {fqdn} v hunter2\nrm {fqdn} v\n"));
-    assert!(!Path::new(&host.read("home")).exists());
+    assert_eq!(host.read_file("calls"), format!("add {fqdn} v hunter2\nrm {fqdn} v\n"));
+    assert!(!Path::new(&host.read_file("home")).exists());
 }
 
 #[tokio::test]
 async fn hook_gets_only_allowed_variables_and_leaks_no_secret() {
     let host = TestHelper::with_allowlist(HOOK);
-    host.write("hook", "echo denied $KEY; exit 1");
+    host.write_file("hook", "echo denied $KEY; exit 1");
     let unlisted = [("BASH_ENV".to_owned(), "hunter2".to_owned())].into();
     for (change, expected) in [
         (DnsChange { hook: "other".into(), ..dns_change() }, "[dns.other]"),
@@ -95,7 +98,7 @@ async fn hook_gets_only_allowed_variables_and_leaks_no_secret() {
         (DnsChange { environment: [].into(), ..dns_change() }, "denied"),
         (dns_change(), "output is hidden"),
     ] {
-        assert_refused(host.dns(change).await, expected);
+        assert_refused(host.request_dns_change(change).await, expected);
     }
     for (list, expected) in [
         (HOOK.replace("KEY", "LD_PRELOAD"), "no variable that settings may set"),
@@ -103,24 +106,27 @@ async fn hook_gets_only_allowed_variables_and_leaks_no_secret() {
         (format!("{HOOK}style = 'certbot'\ncleanup = []"), "names no program"),
         (format!("{HOOK}style = 'acme.sh'"), "one file of dnsapi"),
     ] {
-        host.write("helper.toml", &list);
-        assert_refused(host.dns(dns_change()).await, expected);
+        host.write_file("helper.toml", &list);
+        assert_refused(host.request_dns_change(dns_change()).await, expected);
     }
 }
 
 #[tokio::test]
 async fn hung_hook_is_killed() {
     let host = TestHelper::with_allowlist(&format!("{HOOK}timeout = 2"));
-    host.write("hook", "printf %s $$ >~/pid; sleep 600");
-    assert_refused(host.dns(dns_change()).await, "took longer than 2 s");
-    assert!(!Path::new("/proc").join(host.read("pid")).exists());
+    host.write_file("hook", "printf %s $$ >~/pid; sleep 600");
+    assert_refused(host.request_dns_change(dns_change()).await, "took longer than 2 s");
+    assert!(!Path::new("/proc").join(host.read_file("pid")).exists());
 }
 
 #[tokio::test]
 async fn calls_of_one_hook_never_overlap() {
     let host = TestHelper::with_allowlist(HOOK);
-    host.write("hook", "mkdir ~/alone && rmdir ~/alone");
-    assert_eq!(join_all((0..32).map(|_| host.dns(dns_change()))).await, vec![Ok(true); 32]);
+    host.write_file("hook", "mkdir ~/alone && rmdir ~/alone");
+    assert_eq!(
+        join_all((0..32).map(|_| host.request_dns_change(dns_change()))).await,
+        vec![Ok(true); 32]
+    );
 }
 
 fn dns_change() -> DnsChange {
@@ -136,13 +142,16 @@ fn dns_change() -> DnsChange {
 }
 
 impl TestHelper {
-    async fn dns(&self, change: DnsChange) -> Result<bool, String> {
+    async fn request_dns_change(&self, change: DnsChange) -> Result<bool, String> {
         self.client.request(&Request::Dns(change)).await
     }
 
-    async fn add_and_remove(&self) {
+    async fn add_and_remove_txt_record(&self) {
         for is_added in [true, false] {
-            assert_eq!(self.dns(DnsChange { is_added, ..dns_change() }).await, Ok(true));
+            assert_eq!(
+                self.request_dns_change(DnsChange { is_added, ..dns_change() }).await,
+                Ok(true)
+            );
         }
     }
 }

@@ -26,7 +26,7 @@ impl TestHelper {
         let socket = folder.path().join("socket");
         let listener = UnixListener::bind(&socket).unwrap();
         let host = Self { folder, client: HelperClient::at(socket) };
-        host.write("helper.toml", list);
+        host.write_file("helper.toml", list);
         let work = HelperServer::new(host.path("helper.toml"));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -41,22 +41,22 @@ impl TestHelper {
     }
 
     /// Writes a file. `~/` in the text is replaced by the test directory.
-    fn write(&self, name: &str, text: &str) {
+    fn write_file(&self, name: &str, text: &str) {
         let path = self.path(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, text.replace("~/", self.path("").to_str().unwrap())).unwrap();
         fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
     }
 
-    fn read(&self, name: &str) -> String {
+    fn read_file(&self, name: &str) -> String {
         fs::read_to_string(self.path(name)).unwrap()
     }
 
-    fn mode(&self, name: &str) -> u32 {
+    fn file_mode(&self, name: &str) -> u32 {
         fs::metadata(self.path(name)).unwrap().permissions().mode() & 0o7777
     }
 
-    fn names(&self, folder: &str) -> Vec<String> {
+    fn list_dir(&self, folder: &str) -> Vec<String> {
         let entries = fs::read_dir(self.path(folder)).unwrap();
         let mut names: Vec<_> =
             entries.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();

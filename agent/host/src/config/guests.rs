@@ -10,7 +10,9 @@ use peerage_model::guests::Engine;
 const OFF: &str = "off";
 
 /// Parses the socket path of each listed engine. `None` means that the engine is disabled.
-pub(super) fn read(value: Option<Value>) -> Result<BTreeMap<Engine, Option<PathBuf>>, String> {
+pub(super) fn parse_engine_sockets(
+    value: Option<Value>,
+) -> Result<BTreeMap<Engine, Option<PathBuf>>, String> {
     let parse_entry = |(name, value): (String, Value)| {
         let engine: Engine = name.parse()?;
         match value.as_str() {

@@ -37,7 +37,7 @@ impl Provider for Layer {
     }
 }
 
-pub(super) fn defaults() -> Layer {
+pub(super) fn defaults_layer() -> Layer {
     let texts = [
         ("data_dir", "/var/lib/peerage"),
         ("socket", SOCKET),
@@ -58,8 +58,10 @@ pub(super) fn defaults() -> Layer {
 }
 
 /// Loads the configuration file. An explicitly named file must exist; the default file is optional.
-pub(super) fn file(named: Option<&Path>) -> Result<Option<Layer>, ConfigError> {
-    match (read(named.unwrap_or(Path::new(FILE))), named) {
+pub(super) fn config_file_layer(
+    explicit_path: Option<&Path>,
+) -> Result<Option<Layer>, ConfigError> {
+    match (read_toml_layer(explicit_path.unwrap_or(Path::new(FILE))), explicit_path) {
         (Err(ConfigError::Unreadable { source, .. }), None)
             if source.kind() == io::ErrorKind::NotFound =>
         {
@@ -69,7 +71,7 @@ pub(super) fn file(named: Option<&Path>) -> Result<Option<Layer>, ConfigError> {
     }
 }
 
-pub(super) fn read(path: &Path) -> Result<Layer, ConfigError> {
+pub(super) fn read_toml_layer(path: &Path) -> Result<Layer, ConfigError> {
     let source = path.display().to_string();
     let unreadable = |error| ConfigError::Unreadable { file: path.to_owned(), source: error };
     let text = fs::read(path).and_then(|bytes| {
@@ -96,7 +98,7 @@ pub(super) fn read(path: &Path) -> Result<Layer, ConfigError> {
 }
 
 /// Returns the key that a variable sets, given its name without the prefix.
-fn variable_key(name: &str) -> String {
+fn key_for_variable(name: &str) -> String {
     let name = name.to_ascii_lowercase();
     KEY_ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, key)| (*key).to_owned())
 }
@@ -105,7 +107,7 @@ fn variable_key(name: &str) -> String {
 /// orchestrator for a service called peerage (`PEERAGE_PORT_4747_UDP`).
 pub(super) fn unknown_variables(environment: &Environment) -> Vec<String> {
     let is_unknown = |variable: &&String| {
-        let key = variable.strip_prefix(ENVIRONMENT_PREFIX).map(variable_key);
+        let key = variable.strip_prefix(ENVIRONMENT_PREFIX).map(key_for_variable);
         *variable != FILE_VARIABLE && key.is_some_and(|key| !KEYS.contains(&key.as_str()))
     };
     environment.keys().filter(is_unknown).cloned().collect()
@@ -113,7 +115,7 @@ pub(super) fn unknown_variables(environment: &Environment) -> Vec<String> {
 
 /// Returns one layer per variable, so that an error can name the variable. Skips empty and unknown
 /// variables.
-pub(super) fn environment(environment: &Environment) -> Result<Vec<Layer>, ConfigError> {
+pub(super) fn environment_layers(environment: &Environment) -> Result<Vec<Layer>, ConfigError> {
     let mut layers = Vec::new();
     for (variable, text) in environment {
         let Some(key) = variable.strip_prefix(ENVIRONMENT_PREFIX) else { continue };
@@ -121,7 +123,7 @@ pub(super) fn environment(environment: &Environment) -> Result<Vec<Layer>, Confi
             continue;
         }
         let source = format!("the environment variable {variable}");
-        let key = variable_key(key);
+        let key = key_for_variable(key);
         if !KEYS.contains(&key.as_str()) {
             continue;
         }
@@ -148,17 +150,17 @@ pub(super) fn environment(environment: &Environment) -> Result<Vec<Layer>, Confi
 }
 
 /// Returns one layer per flag that was given.
-pub(super) fn flags(given: &Flags) -> Vec<Layer> {
+pub(super) fn flag_layers(flags: &Flags) -> Vec<Layer> {
     let path =
         |path: &Option<PathBuf>| path.as_ref().map(|path| path.to_string_lossy().into_owned());
     let texts = [
-        ("data_dir", path(&given.data_dir)),
-        ("socket", path(&given.socket)),
-        ("listen", given.listen.clone()),
-        ("name", given.name.clone()),
-        ("join", given.join.clone()),
-        ("join_file", path(&given.join_file)),
-        ("web", given.web.clone()),
+        ("data_dir", path(&flags.data_dir)),
+        ("socket", path(&flags.socket)),
+        ("listen", flags.listen.clone()),
+        ("name", flags.name.clone()),
+        ("join", flags.join.clone()),
+        ("join_file", path(&flags.join_file)),
+        ("web", flags.web.clone()),
     ];
     let layer = |key: &str, value: Value| Layer {
         source: format!("the flag --{}", key.replace('_', "-")),
@@ -168,11 +170,11 @@ pub(super) fn flags(given: &Flags) -> Vec<Layer> {
         .into_iter()
         .filter_map(|(key, text)| text.map(|text| layer(key, Value::from(text))))
         .collect();
-    if given.replace {
+    if flags.replace {
         layers.push(layer("replace", Value::from(true)));
     }
-    if !given.advertise.is_empty() {
-        layers.push(layer("advertise", Value::from(given.advertise.clone())));
+    if !flags.advertise.is_empty() {
+        layers.push(layer("advertise", Value::from(flags.advertise.clone())));
     }
     layers
 }

@@ -8,7 +8,7 @@ use figment::Figment;
 use peerage_types::links::{Link, LinkError, Priority, validate_and_sort};
 use serde::Deserialize;
 
-use super::{ConfigError, source_of};
+use super::{ConfigError, source_name_of_key};
 
 /// A `[[link]]` table before validation.
 #[derive(Debug, Clone, Deserialize)]
@@ -38,12 +38,13 @@ impl RawLink {
 
 /// Returns the configured links, most preferred first, and the name of the file, variable or flag
 /// that sets them. Returns `None` if none are configured.
-pub(super) fn read(
+pub(super) fn parse_configured_links(
     figment: &Figment,
     advertise: &[String],
     tables: Vec<RawLink>,
 ) -> Result<Option<(Vec<Link>, String)>, ConfigError> {
-    let (of_list, of_tables) = (source_of(figment, "advertise"), source_of(figment, "link"));
+    let (of_list, of_tables) =
+        (source_name_of_key(figment, "advertise"), source_name_of_key(figment, "link"));
     let (key, source, links) = match (advertise.is_empty(), tables.is_empty()) {
         (true, true) => return Ok(None),
         (false, false) if of_list == of_tables => return Err(ConfigError::TwoLinkLists(of_list)),

@@ -287,12 +287,13 @@ impl Config {
     /// # Errors
     /// The first [`ConfigError`] found.
     pub fn load(flags: &Flags, environment: &Environment) -> Result<Self, ConfigError> {
-        let mut figment = Figment::from(layers::defaults());
-        let named = flags.config.clone().or_else(|| named_file(environment).map(Into::into));
-        for layer in layers::file(named.as_deref())?
+        let mut figment = Figment::from(layers::defaults_layer());
+        let named =
+            flags.config.clone().or_else(|| config_file_from_env(environment).map(Into::into));
+        for layer in layers::config_file_layer(named.as_deref())?
             .into_iter()
-            .chain(layers::environment(environment)?)
-            .chain(layers::flags(flags))
+            .chain(layers::environment_layers(environment)?)
+            .chain(layers::flag_layers(flags))
         {
             figment = figment.merge(layer);
         }
@@ -304,31 +305,32 @@ impl Config {
 
     fn parse(figment: &Figment) -> Result<Self, ConfigError> {
         let raw: UnvalidatedConfig = figment.extract().map_err(to_config_error)?;
-        let wrong = |key: &str, message: String| ConfigError::Invalid {
+        let invalid = |key: &str, message: String| ConfigError::Invalid {
             key: key.to_owned(),
-            source_name: source_of(figment, key),
+            source_name: source_name_of_key(figment, key),
             message,
         };
-        let listen = match source_of(figment, "listen").as_str() {
+        let listen = match source_name_of_key(figment, "listen").as_str() {
             DEFAULTS => Listen::Default,
-            _ => raw.listen.parse().map_err(|message| wrong("listen", message))?,
+            _ => raw.listen.parse().map_err(|message| invalid("listen", message))?,
         };
-        let links = links::read(figment, &raw.advertise, raw.link)?;
+        let links = links::parse_configured_links(figment, &raw.advertise, raw.link)?;
         let join = match (raw.join, raw.join_file) {
             (Some(_), Some(_)) => {
                 return Err(ConfigError::TwoJoins {
-                    join: source_of(figment, "join"),
-                    join_file: source_of(figment, "join_file"),
+                    join: source_name_of_key(figment, "join"),
+                    join_file: source_name_of_key(figment, "join_file"),
                 });
             }
             (Some(token), None) => Some(JoinSource::Token(token)),
             (None, file) => file.map(JoinSource::File),
         };
-        let name =
-            raw.name.map(|name| name.parse().map_err(|e: NameError| wrong("name", e.to_string())));
+        let name = raw
+            .name
+            .map(|name| name.parse().map_err(|e: NameError| invalid("name", e.to_string())));
         for (key, path) in [("data_dir", &raw.data_dir), ("socket", &raw.socket)] {
             if path.as_os_str().is_empty() {
-                return Err(wrong(key, "it is empty".to_owned()));
+                return Err(invalid(key, "it is empty".to_owned()));
             }
         }
         let length = raw.socket.as_os_str().len();
@@ -338,32 +340,32 @@ impl Config {
                  for a socket: give a shorter one, and the same to the commands (--socket or \
                  PEERAGE_SOCKET)"
             );
-            return Err(wrong("socket", message));
+            return Err(invalid("socket", message));
         }
         let web = WebConfig {
-            listen: raw.web.parse().map_err(|message| wrong("web", message))?,
+            listen: raw.web.parse().map_err(|message| invalid("web", message))?,
             certificate: match (raw.web_certificate, raw.web_key) {
                 (None, None) => None,
                 (Some(certificate), Some(key)) => Some((certificate, key)),
                 (Some(_), None) => {
-                    return Err(wrong("web_certificate", "web_key is missing beside it".into()));
+                    return Err(invalid("web_certificate", "web_key is missing beside it".into()));
                 }
                 (None, Some(_)) => {
-                    return Err(wrong("web_key", "web_certificate is missing beside it".into()));
+                    return Err(invalid("web_key", "web_certificate is missing beside it".into()));
                 }
             },
             trusted_origins: raw.web_trusted_origins,
             trusted_proxies: raw.web_trusted_proxies,
             metrics_open: raw.web_metrics_open,
         };
-        if let Some(origin) = web.trusted_origins.iter().find(|origin| !is_origin(origin)) {
+        if let Some(origin) = web.trusted_origins.iter().find(|origin| !is_web_origin(origin)) {
             let message = format!("{origin:?} is no origin, such as https://dc.example.org");
-            return Err(wrong("web_trusted_origins", message));
+            return Err(invalid("web_trusted_origins", message));
         }
-        for (key, place) in [("mirror", &raw.mirror), ("credentials", &raw.credentials)] {
-            if let Some(place) = place.as_ref().filter(|place| !place.is_absolute()) {
-                let message = format!("{place:?} does not begin with /, so it is no certain place");
-                return Err(wrong(key, message));
+        for (key, dir) in [("mirror", &raw.mirror), ("credentials", &raw.credentials)] {
+            if let Some(dir) = dir.as_ref().filter(|dir| !dir.is_absolute()) {
+                let message = format!("{dir:?} does not begin with /, so it is no certain place");
+                return Err(invalid(key, message));
             }
         }
         let secrets = raw.mirror_secrets;
@@ -382,8 +384,9 @@ impl Config {
             credentials: raw.credentials,
             hands: raw.helper,
             connections: parse_connections(&raw.connections)
-                .map_err(|message| wrong("connections", message))?,
-            guests: guests::read(raw.guests).map_err(|message| wrong("guests", message))?,
+                .map_err(|message| invalid("connections", message))?,
+            guests: guests::parse_engine_sockets(raw.guests)
+                .map_err(|message| invalid("guests", message))?,
             entries: display_entries(figment),
             unknown_variables: Vec::new(),
         })
@@ -393,7 +396,7 @@ impl Config {
     /// immediately; other changes need a restart.
     pub fn reload_message(&self, new: &Self) -> String {
         let value = |config: &Self, key: &str| {
-            config.entries.iter().find(|shown| shown.key == key).map(|shown| shown.value.clone())
+            config.entries.iter().find(|entry| entry.key == key).map(|entry| entry.value.clone())
         };
         // The display entries hide the join token, so the tokens themselves are compared to detect
         // a change.
@@ -445,12 +448,12 @@ impl Config {
 /// name.
 pub fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    short_name(&name).to_owned()
+    short_host_name(&name).to_owned()
 }
 
 /// Returns the first label of a host name: `web1` for `web1.example.org`. An IP address is returned
 /// unchanged.
-fn short_name(name: &str) -> &str {
+fn short_host_name(name: &str) -> &str {
     let is_address = name.parse::<IpAddr>().is_ok();
     if is_address { name } else { name.split('.').next().unwrap_or_default() }
 }
@@ -461,8 +464,8 @@ fn short_name(name: &str) -> &str {
 pub fn client_socket(flag: Option<PathBuf>, environment: &Environment) -> PathBuf {
     let variable = || environment.get("PEERAGE_SOCKET").filter(|path| !path.is_empty());
     let in_file = || {
-        let named = named_file(environment).map_or(FILE, String::as_str);
-        let layer = layers::read(Path::new(named)).ok()?;
+        let named = config_file_from_env(environment).map_or(FILE, String::as_str);
+        let layer = layers::read_toml_layer(Path::new(named)).ok()?;
         layer.values.get("socket")?.as_str().map(PathBuf::from)
     };
     flag.or_else(|| variable().map(PathBuf::from))
@@ -471,7 +474,7 @@ pub fn client_socket(flag: Option<PathBuf>, environment: &Environment) -> PathBu
 }
 
 /// Returns the configuration file named by the environment. An empty variable counts as unset.
-fn named_file(environment: &Environment) -> Option<&String> {
+fn config_file_from_env(environment: &Environment) -> Option<&String> {
     environment.get(FILE_VARIABLE).filter(|path| !path.is_empty())
 }
 
@@ -517,11 +520,11 @@ fn parse_connections(value: &Value) -> Result<usize, String> {
 }
 
 /// Returns whether `text` is a web origin: a scheme, a host and an optional port.
-fn is_origin(text: &str) -> bool {
+fn is_web_origin(text: &str) -> bool {
     !text.contains('*') && CsrfLayer::new().add_trusted_origin(text).is_ok()
 }
 
-fn source_of(figment: &Figment, key: &str) -> String {
+fn source_name_of_key(figment: &Figment, key: &str) -> String {
     figment.find_metadata(key).map_or("nobody".to_owned(), |metadata| metadata.name.to_string())
 }
 
@@ -548,7 +551,7 @@ fn display_entries(figment: &Figment) -> Vec<ConfigEntry> {
             }
             Err(_) => return ConfigEntry { key, value: vec![], source: DEFAULTS.to_owned() },
         };
-        ConfigEntry { key, value, source: source_of(figment, key) }
+        ConfigEntry { key, value, source: source_name_of_key(figment, key) }
     };
     let aliases = KEY_ALIASES.map(|(alias, key)| ConfigEntry { key: alias, ..row(key) });
     KEYS.into_iter().map(row).chain(aliases).collect()

@@ -3,14 +3,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{
-    Config, ConfigError, Environment, Flags, JoinSource, Listen, client_socket, short_name,
+    Config, ConfigError, Environment, Flags, JoinSource, Listen, client_socket, short_host_name,
 };
 
 #[test]
-fn the_later_layer_wins_value_by_value() {
+fn later_layers_override_individual_keys() {
     let (_folder, file) =
         write_config("name = 'from-file'\ngroup = 'wheel'\nlisten = '0.0.0.0:1'\n");
-    let environment = environment(&[("PEERAGE_NAME", "from-env"), ("PEERAGE_LISTEN", "[::1]:2")]);
+    let environment =
+        environment_with(&[("PEERAGE_NAME", "from-env"), ("PEERAGE_LISTEN", "[::1]:2")]);
     let flags = Flags { config: Some(file), listen: Some("[::1]:3".into()), ..Flags::default() };
     let config = Config::load(&flags, &environment).unwrap();
     assert_eq!(config.group, "wheel");
@@ -25,7 +26,8 @@ fn each_value_reports_its_source() {
         write_config("group = 'wheel'\nadvertise = ['192.0.2.7', '[2001:db8::7]:9']\n");
     let source = file.display().to_string();
     let flags = Flags { config: Some(file), name: Some("n".into()), ..Flags::default() };
-    let config = Config::load(&flags, &environment(&[("PEERAGE_JOIN", "peerage1-x")])).unwrap();
+    let config =
+        Config::load(&flags, &environment_with(&[("PEERAGE_JOIN", "peerage1-x")])).unwrap();
     let shown = |key| config.entries().iter().find(|shown| shown.key == key).unwrap().clone();
     assert_eq!(shown("group").source, source);
     assert_eq!(shown("advertise").value, ["192.0.2.7", "[2001:db8::7]:9"]);
@@ -41,14 +43,14 @@ fn each_value_reports_its_source() {
 fn unknown_key_error_names_the_key_and_file() {
     let (_folder, file) = write_config("data-dir = '/x'\n");
     let name = file.display().to_string();
-    let error = load(file, &[]).unwrap_err();
+    let error = load_config(file, &[]).unwrap_err();
     assert!(error.contains("\"data-dir\"") && error.contains(&name), "{error}");
     assert!(error.contains("data_dir"), "{error}");
 }
 
 #[test]
 fn unknown_variable_only_causes_a_warning() {
-    let given = [
+    let variables = [
         ("PEERAGE_LISTN", "x"),
         ("PEERAGE_PORT", "tcp://10.96.0.7:4747"),
         ("PEERAGE_SERVICE_HOST", "10.96.0.7"),
@@ -58,7 +60,7 @@ fn unknown_variable_only_causes_a_warning() {
     ];
     let (_folder, file) = write_config("");
     let flags = Flags { config: Some(file), ..Flags::default() };
-    let config = Config::load(&flags, &environment(&given)).unwrap();
+    let config = Config::load(&flags, &environment_with(&variables)).unwrap();
     assert_eq!(config.name, Some("pve-7".parse().unwrap()));
     let warning = config.warning().unwrap();
     assert!(
@@ -66,29 +68,30 @@ fn unknown_variable_only_causes_a_warning() {
         "all are named, and no other: {warning}"
     );
     assert!(warning.contains("peerage config show"), "{warning}");
-    assert_eq!(Config::load(&flags, &environment(&given[3..])).unwrap().warning(), None);
+    assert_eq!(Config::load(&flags, &environment_with(&variables[3..])).unwrap().warning(), None);
 
     let many: Vec<String> = (10..30).map(|n| format!("PEERAGE_{n}")).collect();
     let many: Vec<_> = many.iter().map(|name| (name.as_str(), "")).collect();
-    let warning = Config::load(&flags, &environment(&many)).unwrap().warning().unwrap();
+    let warning = Config::load(&flags, &environment_with(&many)).unwrap().warning().unwrap();
     assert!(warning.contains("PEERAGE_17 and 12 more"), "{warning}");
 }
 
 #[test]
-fn disk_error_is_not_a_final_config_error() {
+fn disk_read_error_is_treated_as_transient() {
     let error = |source: io::Error| ConfigError::Unreadable { file: "/x".into(), source };
     assert!(!error(io::Error::from_raw_os_error(5)).is_final(), "EIO passes");
     assert!(error(io::ErrorKind::PermissionDenied.into()).is_final());
     let missing = Flags { config: Some("/no/such/file".into()), ..Flags::default() };
-    assert!(Config::load(&missing, &environment(&[])).unwrap_err().is_final());
+    assert!(Config::load(&missing, &environment_with(&[])).unwrap_err().is_final());
 }
 
 #[test]
 fn file_may_use_bom_crlf_or_utf16() {
     let text = "\u{feff}# mine\r\nname = 'pve-7'\r\n[[link]]\r\naddress = '10.0.1.5' # storage\r\n";
     let (_folder, file) = write_config(text);
-    let read =
-        |file| Config::load(&Flags { config: Some(file), ..Flags::default() }, &environment(&[]));
+    let read = |file| {
+        Config::load(&Flags { config: Some(file), ..Flags::default() }, &environment_with(&[]))
+    };
     assert_eq!(read(file.clone()).unwrap().name, Some("pve-7".parse().unwrap()));
     let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(&file, wide).unwrap();
@@ -102,7 +105,7 @@ fn file_may_use_bom_crlf_or_utf16() {
 fn reload_reports_when_changes_take_effect() {
     let (_folder, file) = write_config("log = 'info'\njoin = 'peerage1-x'\n");
     let flags = Flags { config: Some(file.clone()), ..Flags::default() };
-    let load = || Config::load(&flags, &environment(&[])).unwrap();
+    let load = || Config::load(&flags, &environment_with(&[])).unwrap();
     let before = load();
     assert_eq!(
         before.reload_message(&load()),
@@ -126,7 +129,7 @@ fn short_name_strips_the_domain_but_keeps_ip_addresses() {
         ("fd00::1", "fd00::1"),
         ("", ""),
     ] {
-        assert_eq!(short_name(host), name);
+        assert_eq!(short_host_name(host), name);
     }
 }
 
@@ -135,12 +138,12 @@ fn long_socket_path_error_gives_length_and_source() {
     let text = format!("socket = '/{}'\n", "x".repeat(107));
     let (_folder, file) = write_config(&text);
     let name = file.display().to_string();
-    let error = load(file, &[]).unwrap_err();
+    let error = load_config(file, &[]).unwrap_err();
     for word in ["socket", &name, "108 bytes", "107 at most", "--socket"] {
         assert!(error.contains(word), "{word:?} is not in {error:?}");
     }
     let long = text.trim_start_matches("socket = '").trim_end_matches("'\n").to_owned();
-    let error = Config::load(&Flags::default(), &environment(&[("PEERAGE_SOCKET", &long)]));
+    let error = Config::load(&Flags::default(), &environment_with(&[("PEERAGE_SOCKET", &long)]));
     assert!(error.unwrap_err().to_string().contains("PEERAGE_SOCKET"));
     let fits = Flags { socket: Some(long[..107].into()), ..Flags::default() };
     assert!(Config::load(&fits, &Environment::new()).is_ok());
@@ -148,7 +151,7 @@ fn long_socket_path_error_gives_length_and_source() {
 
 #[test]
 fn invalid_value_error_says_what_is_expected() {
-    for (text, words) in [
+    for (text, expected) in [
         ("name = 5\n", ["name", "string"]),
         ("listen = 'here'\n", ["listen", "ADDRESS:PORT"]),
         ("advertise = ['0.0.0.0']\n", ["advertise", "nobody can be found"]),
@@ -158,15 +161,15 @@ fn invalid_value_error_says_what_is_expected() {
     ] {
         let (_folder, file) = write_config(text);
         let name = file.display().to_string();
-        let error = load(file, &[]).unwrap_err();
+        let error = load_config(file, &[]).unwrap_err();
         assert!(error.contains(&name), "{error}");
-        assert!(words.iter().all(|word| error.contains(word)), "{error}");
+        assert!(expected.iter().all(|word| error.contains(word)), "{error}");
     }
 }
 
 #[test]
-fn a_file_that_was_named_must_exist() {
-    let error = load("/no/such/file.toml".into(), &[]).unwrap_err();
+fn explicit_config_file_must_exist() {
+    let error = load_config("/no/such/file.toml".into(), &[]).unwrap_err();
     assert!(error.contains("/no/such/file.toml"), "{error}");
 }
 
@@ -174,9 +177,9 @@ fn a_file_that_was_named_must_exist() {
 fn helper_socket_can_be_set_under_either_name() {
     for name in ["helper", "hands"] {
         let (_directory, file) = write_config(&format!("{name} = '/run/file.sock'"));
-        assert_eq!(load(file.clone(), &[]).unwrap().hands, Path::new("/run/file.sock"));
+        assert_eq!(load_config(file.clone(), &[]).unwrap().hands, Path::new("/run/file.sock"));
         for variable in ["PEERAGE_HELPER", "PEERAGE_HANDS"] {
-            let config = load(file.clone(), &[(variable, "/run/variable.sock")]).unwrap();
+            let config = load_config(file.clone(), &[(variable, "/run/variable.sock")]).unwrap();
             assert_eq!(config.hands, Path::new("/run/variable.sock"));
             assert_eq!(config.warning(), None);
             let entry = config.entries().iter().find(|entry| entry.key == name).unwrap();
@@ -184,14 +187,14 @@ fn helper_socket_can_be_set_under_either_name() {
         }
     }
     let (_directory, file) = write_config("helper = '/a'\nhands = '/b'");
-    let error = load(file, &[]).unwrap_err();
+    let error = load_config(file, &[]).unwrap_err();
     assert!(error.contains("hands is another name for it"), "{error}");
 }
 
 #[test]
 fn join_and_join_file_conflict() {
     let (_folder, file) = write_config("join_file = '/x'\n");
-    let error = load(file, &[("PEERAGE_JOIN", "peerage1-x")]).unwrap_err();
+    let error = load_config(file, &[("PEERAGE_JOIN", "peerage1-x")]).unwrap_err();
     assert!(error.contains("PEERAGE_JOIN") && error.contains("join_file"), "{error}");
     assert!(!error.contains("peerage1-x"), "{error}");
 }
@@ -199,7 +202,7 @@ fn join_and_join_file_conflict() {
 #[test]
 fn environment_list_is_comma_separated() {
     let environment =
-        environment(&[("PEERAGE_ADVERTISE", "192.0.2.7, 192.0.2.8:5"), ("PEERAGE_LOG", "")]);
+        environment_with(&[("PEERAGE_ADVERTISE", "192.0.2.7, 192.0.2.8:5"), ("PEERAGE_LOG", "")]);
     let config = Config::load(&Flags::default(), &environment).unwrap();
     assert_eq!(config.links.unwrap().0.len(), 2);
     assert_eq!(config.log, "info", "an empty variable says nothing");
@@ -213,7 +216,7 @@ fn links_are_stably_sorted_by_priority() {
          [[link]]\naddress = '[2001:db8::5]:99'\npriority = 2\n",
     );
     let flags = Flags { config: Some(file.clone()), ..Flags::default() };
-    let config = Config::load(&flags, &environment(&[])).unwrap();
+    let config = Config::load(&flags, &environment_with(&[])).unwrap();
     let (links, source) = config.links.clone().unwrap();
     let links: Vec<String> = links.iter().map(ToString::to_string).collect();
     assert_eq!(links, ["10.0.2.5:99@1 (storage)", "pve-1.example.org@2", "[2001:db8::5]:99@2"]);
@@ -231,7 +234,7 @@ fn advertise_keeps_its_order_and_overrides_file_links() {
     let (_folder, file) = write_config("[[link]]\naddress = '10.0.1.5'\n");
     let advertise = vec!["10.0.9.9".to_owned(), "10.0.3.3:7".to_owned()];
     let flags = Flags { config: Some(file), advertise, ..Flags::default() };
-    let (links, source) = Config::load(&flags, &environment(&[])).unwrap().links.unwrap();
+    let (links, source) = Config::load(&flags, &environment_with(&[])).unwrap().links.unwrap();
     let links: Vec<String> = links.iter().map(ToString::to_string).collect();
     assert_eq!(
         (links, source.as_str()),
@@ -241,7 +244,7 @@ fn advertise_keeps_its_order_and_overrides_file_links() {
 
 #[test]
 fn invalid_link_error_gives_key_and_reason() {
-    for (text, words) in [
+    for (text, expected) in [
         ("[[link]]\naddress = '10.0.0.300'\n", ["link", "four numbers from 0 to 255"]),
         ("[[link]]\naddress = 'pve_1..lan'\n", ["link", "nothing before one of its dots"]),
         ("[[link]]\naddress = 'fe80::1'\n", ["link", "link-local"]),
@@ -255,32 +258,32 @@ fn invalid_link_error_gives_key_and_reason() {
     ] {
         let (_folder, file) = write_config(text);
         let name = file.display().to_string();
-        let error = load(file, &[]).unwrap_err();
+        let error = load_config(file, &[]).unwrap_err();
         assert!(error.contains(&name), "{text}: {error}");
-        assert!(words.iter().all(|word| error.contains(word)), "{text}: {error}");
+        assert!(expected.iter().all(|word| error.contains(word)), "{text}: {error}");
     }
-    let error = Config::load(&Flags::default(), &environment(&[("PEERAGE_LINK", "10.0.1.5")]));
+    let error = Config::load(&Flags::default(), &environment_with(&[("PEERAGE_LINK", "10.0.1.5")]));
     let error = error.unwrap_err().to_string();
     assert!(error.contains("PEERAGE_LINK") && error.contains("PEERAGE_ADVERTISE"), "{error}");
 }
 
 #[test]
-fn a_client_finds_the_socket_where_the_agent_does() {
+fn client_socket_follows_config_precedence() {
     let (_folder, file) = write_config("socket = '/from/file'\n");
     let file = file.display().to_string();
-    let both = environment(&[("PEERAGE_CONFIG", &file), ("PEERAGE_SOCKET", "/from/env")]);
-    let only_file = environment(&[("PEERAGE_CONFIG", &file)]);
-    let none = environment(&[("PEERAGE_CONFIG", "/no/such/file")]);
+    let both = environment_with(&[("PEERAGE_CONFIG", &file), ("PEERAGE_SOCKET", "/from/env")]);
+    let only_file = environment_with(&[("PEERAGE_CONFIG", &file)]);
+    let none = environment_with(&[("PEERAGE_CONFIG", "/no/such/file")]);
     assert_eq!(client_socket(Some("/flag".into()), &both), Path::new("/flag"));
     assert_eq!(client_socket(None, &both), Path::new("/from/env"));
     assert_eq!(client_socket(None, &only_file), Path::new("/from/file"));
     assert_eq!(client_socket(None, &none), Path::new(super::SOCKET));
-    assert_eq!(super::named_file(&environment(&[("PEERAGE_CONFIG", "")])), None);
+    assert_eq!(super::config_file_from_env(&environment_with(&[("PEERAGE_CONFIG", "")])), None);
 }
 
-fn load(file: PathBuf, variables: &[(&str, &str)]) -> Result<Config, String> {
+fn load_config(file: PathBuf, variables: &[(&str, &str)]) -> Result<Config, String> {
     let flags = Flags { config: Some(file), ..Flags::default() };
-    Config::load(&flags, &environment(variables)).map_err(|error| error.to_string())
+    Config::load(&flags, &environment_with(variables)).map_err(|error| error.to_string())
 }
 
 fn write_config(text: &str) -> (tempfile::TempDir, PathBuf) {
@@ -290,6 +293,6 @@ fn write_config(text: &str) -> (tempfile::TempDir, PathBuf) {
     (folder, file)
 }
 
-fn environment(variables: &[(&str, &str)]) -> Environment {
+fn environment_with(variables: &[(&str, &str)]) -> Environment {
     variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }

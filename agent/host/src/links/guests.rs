@@ -58,7 +58,7 @@ struct Interface {
 ///
 /// # Errors
 /// The netlink request failed.
-pub(super) fn guest_bridges() -> io::Result<BTreeSet<u32>> {
+pub(super) fn query_guest_only_bridges() -> io::Result<BTreeSet<u32>> {
     let flags = SocketFlags::CLOEXEC;
     let socket = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, None)?;
     set_socket_timeout(&socket, Timeout::Recv, Some(RESPONSE_TIMEOUT))?;
@@ -69,40 +69,40 @@ pub(super) fn guest_bridges() -> io::Result<BTreeSet<u32>> {
     // The rest is zero: the sequence number, the port id, and the filter (all interfaces).
     request.resize(HEADER_LEN + INTERFACE_LEN, 0);
     sendto(&socket, &request, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
-    let mut answer = vec![0; RESPONSE_BYTES];
-    let mut found = Vec::new();
+    let mut response = vec![0; RESPONSE_BYTES];
+    let mut interfaces = Vec::new();
     for _ in 0..RESPONSES_MAX {
-        let (length, _) = recv(&socket, &mut answer[..], RecvFlags::empty())?;
-        if parse_response(&answer[..length.min(RESPONSE_BYTES)], &mut found)? {
+        let (length, _) = recv(&socket, &mut response[..], RecvFlags::empty())?;
+        if parse_response(&response[..length.min(RESPONSE_BYTES)], &mut interfaces)? {
             break;
         }
     }
-    Ok(guest_only_bridges(&found))
+    Ok(guest_only_bridges(&interfaces))
 }
 
-fn guest_only_bridges(found: &[Interface]) -> BTreeSet<u32> {
+fn guest_only_bridges(interfaces: &[Interface]) -> BTreeSet<u32> {
     let is_bridge = |interface: &&Interface| interface.kind.as_deref() == Some(b"bridge");
     let ends_in_a_guest =
         |port: &Interface| port.kind.as_deref().is_some_and(|kind| GUEST_KINDS.contains(&kind));
     let inner = |bridge: &&Interface| {
-        found.iter().filter(|port| port.master == Some(bridge.index)).all(ends_in_a_guest)
+        interfaces.iter().filter(|port| port.master == Some(bridge.index)).all(ends_in_a_guest)
     };
-    found.iter().filter(is_bridge).filter(inner).map(|bridge| bridge.index).collect()
+    interfaces.iter().filter(is_bridge).filter(inner).map(|bridge| bridge.index).collect()
 }
 
 /// Parses one netlink response and appends its interfaces to `interfaces`. Returns whether it was
 /// the last response.
-fn parse_response(mut answer: &[u8], found: &mut Vec<Interface>) -> io::Result<bool> {
-    while let Some((header, _)) = answer.split_first_chunk::<HEADER_LEN>() {
+fn parse_response(mut response: &[u8], interfaces: &mut Vec<Interface>) -> io::Result<bool> {
+    while let Some((header, _)) = response.split_first_chunk::<HEADER_LEN>() {
         let length = u32::from_ne_bytes([header[0], header[1], header[2], header[3]]) as usize;
-        let Some(message) = answer.get(HEADER_LEN..length) else { break };
+        let Some(message) = response.get(HEADER_LEN..length) else { break };
         match u16::from_ne_bytes([header[4], header[5]]) {
             NLMSG_DONE => return Ok(true),
             NLMSG_ERROR => return Err(io::Error::other("the kernel lists no interfaces")),
-            RTM_NEWLINK => found.extend(parse_interface(message)),
+            RTM_NEWLINK => interfaces.extend(parse_interface(message)),
             _ => {}
         }
-        answer = answer.get(aligned(length)..).unwrap_or_default();
+        response = response.get(netlink_aligned_len(length)..).unwrap_or_default();
     }
     Ok(false)
 }
@@ -110,32 +110,32 @@ fn parse_response(mut answer: &[u8], found: &mut Vec<Interface>) -> io::Result<b
 fn parse_interface(message: &[u8]) -> Option<Interface> {
     let (fixed, attributes) = message.split_first_chunk::<INTERFACE_LEN>()?;
     let number = |bytes: &[u8]| Some(u32::from_ne_bytes(bytes.try_into().ok()?));
-    let info = attribute(attributes, IFLA_LINKINFO).unwrap_or_default();
+    let info = find_attribute(attributes, IFLA_LINKINFO).unwrap_or_default();
     // Strings are NUL-terminated.
     let text = |bytes: &[u8]| bytes.split(|byte| *byte == 0).next().map(<[u8]>::to_vec);
     Some(Interface {
         index: number(&fixed[4..8])?,
-        master: attribute(attributes, IFLA_MASTER).and_then(number),
-        kind: attribute(info, IFLA_INFO_KIND).and_then(text),
+        master: find_attribute(attributes, IFLA_MASTER).and_then(number),
+        kind: find_attribute(info, IFLA_INFO_KIND).and_then(text),
     })
 }
 
 /// Returns the payload of the first netlink attribute of the given type. Attributes are encoded as
 /// length, type, payload.
-fn attribute(mut row: &[u8], wanted: u16) -> Option<&[u8]> {
+fn find_attribute(mut attributes: &[u8], attribute_type: u16) -> Option<&[u8]> {
     loop {
-        let (header, _) = row.split_first_chunk::<4>()?;
+        let (header, _) = attributes.split_first_chunk::<4>()?;
         let length = usize::from(u16::from_ne_bytes([header[0], header[1]]));
-        let content = row.get(header.len()..length)?;
-        if u16::from_ne_bytes([header[2], header[3]]) & ATTRIBUTE_TYPE == wanted {
+        let content = attributes.get(header.len()..length)?;
+        if u16::from_ne_bytes([header[2], header[3]]) & ATTRIBUTE_TYPE == attribute_type {
             return Some(content);
         }
-        row = row.get(aligned(length)..)?;
+        attributes = attributes.get(netlink_aligned_len(length)..)?;
     }
 }
 
 /// Rounds `length` up to the 4-byte netlink alignment.
-fn aligned(length: usize) -> usize {
+fn netlink_aligned_len(length: usize) -> usize {
     length.next_multiple_of(4)
 }
 
@@ -145,35 +145,35 @@ mod tests {
 
     use super::*;
 
-    fn interface(index: u32, master: u32, kind: &str) -> Interface {
+    fn test_interface(index: u32, master: u32, kind: &str) -> Interface {
         let kind = (!kind.is_empty()).then(|| kind.into());
         Interface { index, master: (master > 0).then_some(master), kind }
     }
 
     #[test]
     fn bridge_without_an_uplink_is_guest_only() {
-        let found = [
-            interface(2, 10, ""),
-            interface(3, 11, "veth"),
-            interface(4, 11, "tun"),
-            interface(5, 12, "bond"),
-            interface(6, 12, "veth"),
-            interface(7, 13, "vlan"),
-            interface(8, 14, "vxlan"),
-            interface(10, 0, "bridge"),
-            interface(11, 0, "bridge"),
-            interface(12, 0, "bridge"),
-            interface(13, 0, "bridge"),
-            interface(14, 0, "bridge"),
-            interface(15, 0, "bridge"),
-            interface(16, 0, "veth"),
+        let interfaces = [
+            test_interface(2, 10, ""),
+            test_interface(3, 11, "veth"),
+            test_interface(4, 11, "tun"),
+            test_interface(5, 12, "bond"),
+            test_interface(6, 12, "veth"),
+            test_interface(7, 13, "vlan"),
+            test_interface(8, 14, "vxlan"),
+            test_interface(10, 0, "bridge"),
+            test_interface(11, 0, "bridge"),
+            test_interface(12, 0, "bridge"),
+            test_interface(13, 0, "bridge"),
+            test_interface(14, 0, "bridge"),
+            test_interface(15, 0, "bridge"),
+            test_interface(16, 0, "veth"),
         ];
-        assert_eq!(guest_only_bridges(&found), BTreeSet::from([11, 15]));
+        assert_eq!(guest_only_bridges(&interfaces), BTreeSet::from([11, 15]));
     }
 
     #[test]
     fn netlink_query_works_on_this_host() {
-        guest_bridges().expect("the kernel answers");
+        query_guest_only_bridges().expect("the kernel answers");
     }
 
     proptest! {
@@ -185,7 +185,7 @@ mod tests {
             framed.extend([0; 10]);
             framed.extend(&bytes);
             let _ = parse_response(&framed, &mut Vec::new());
-            let _ = attribute(&bytes, IFLA_MASTER);
+            let _ = find_attribute(&bytes, IFLA_MASTER);
         }
     }
 }

@@ -14,7 +14,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use peerage_swim::isolation::{Network, NetworkCard};
 use peerage_types::links::{ADDRESSES_MAX, is_reserved};
 
-use super::guests::guest_bridges;
+use super::guests::query_guest_only_bridges;
 
 /// Name prefixes of interfaces that serve only local guests. Many hosts use the same addresses on
 /// them.
@@ -69,8 +69,8 @@ pub struct HostAddress {
 /// Returns at most [`ADDRESSES_MAX`] addresses that are likely to be reachable from other hosts,
 /// best first. Empty if the host has only loopback.
 pub fn host_addresses() -> Vec<HostAddress> {
-    let marks = parse_ipv6_flags(&fs::read_to_string(IPV6_TABLE).unwrap_or_default());
-    filter_and_sort(list_addresses(&marks).unwrap_or_default().into_iter())
+    let ipv6_flags = parse_ipv6_flags(&fs::read_to_string(IPV6_TABLE).unwrap_or_default());
+    filter_and_sort_addresses(list_addresses(&ipv6_flags).unwrap_or_default().into_iter())
 }
 
 /// Returns the source addresses of this host's default routes, IPv4 first. Empty if there is no
@@ -93,12 +93,12 @@ pub fn default_route_addresses() -> Vec<IpAddr> {
 pub fn host_network() -> Network {
     // The IPv6 address flags are left out. A NIC without a carrier has only tentative addresses,
     // and would otherwise be missing from the result.
-    let Ok(found) = list_addresses(&BTreeMap::new()) else { return Network::Unknown };
-    network(found)
+    let Ok(addresses_found) = list_addresses(&BTreeMap::new()) else { return Network::Unknown };
+    network_state_from_addresses(addresses_found)
 }
 
-fn network(found: Vec<HostAddress>) -> Network {
-    let mut cards: Vec<NetworkCard> = filter_and_sort(found.into_iter())
+fn network_state_from_addresses(addresses_found: Vec<HostAddress>) -> Network {
+    let mut cards: Vec<NetworkCard> = filter_and_sort_addresses(addresses_found.into_iter())
         .into_iter()
         .map(|address| NetworkCard { name: address.interface, is_up: address.is_up })
         .collect();
@@ -107,36 +107,39 @@ fn network(found: Vec<HostAddress>) -> Network {
     if cards.is_empty() { Network::Gone } else { Network::Cards(cards) }
 }
 
-fn list_addresses(marks: &BTreeMap<IpAddr, u8>) -> io::Result<Vec<HostAddress>> {
-    let bridges = guest_bridges().unwrap_or_default();
+fn list_addresses(ipv6_flags: &BTreeMap<IpAddr, u8>) -> io::Result<Vec<HostAddress>> {
+    let bridges = query_guest_only_bridges().unwrap_or_default();
     let address = |interface: if_addrs::Interface| HostAddress {
         ip: interface.ip().to_canonical(),
         is_guest_bridge: interface.index.is_some_and(|index| bridges.contains(&index)),
         index: interface.index.unwrap_or(u32::MAX),
         tunnel: interface.is_p2p(),
-        flags: marks.get(&interface.ip()).copied().unwrap_or(0),
+        flags: ipv6_flags.get(&interface.ip()).copied().unwrap_or(0),
         is_up: interface.is_oper_up(),
         interface: interface.name,
     };
     Ok(if_addrs::get_if_addrs()?.into_iter().map(address).collect())
 }
 
-fn filter_and_sort(found: impl Iterator<Item = HostAddress>) -> Vec<HostAddress> {
-    let mut reachable: Vec<_> = found.filter(is_reachable).collect();
+fn filter_and_sort_addresses(
+    addresses_found: impl Iterator<Item = HostAddress>,
+) -> Vec<HostAddress> {
+    let mut reachable: Vec<_> = addresses_found.filter(is_reachable_from_other_hosts).collect();
     // Addresses on container and VM bridges are dropped only if the host has another address.
     // Otherwise the host is probably a guest itself and needs them.
     if reachable.iter().any(|address| !is_guest_interface(&address.interface)) {
         reachable.retain(|address| !is_guest_interface(&address.interface));
     }
-    reachable
-        .sort_by_key(|address| (rank(address), address.ip.is_ipv6(), address.index, address.ip));
+    reachable.sort_by_key(|address| {
+        (address_rank(address), address.ip.is_ipv6(), address.index, address.ip)
+    });
     let mut seen = BTreeSet::new();
     reachable.retain(|address| seen.insert(address.ip));
     reachable.truncate(ADDRESSES_MAX);
     reachable
 }
 
-fn is_reachable(address: &HostAddress) -> bool {
+fn is_reachable_from_other_hosts(address: &HostAddress) -> bool {
     let v4 = |ip: Ipv4Addr| {
         !ip.is_loopback() && !ip.is_link_local() && !ip.is_unspecified() && !is_reserved(ip.into())
     };
@@ -157,7 +160,7 @@ fn is_guest_interface(interface: &str) -> bool {
 }
 
 /// Returns the preference rank of an address. Lower is better.
-fn rank(address: &HostAddress) -> u8 {
+fn address_rank(address: &HostAddress) -> u8 {
     let shared = |ip: Ipv4Addr| ip.octets()[0] == 100 && ip.octets()[1] & 0xc0 == 64;
     match address.ip {
         _ if address.is_guest_bridge => 4,
@@ -176,8 +179,8 @@ fn parse_ipv6_flags(table: &str) -> BTreeMap<IpAddr, u8> {
     let line = |line: &str| {
         let mut words = line.split_ascii_whitespace();
         let ip = u128::from_str_radix(words.next()?, 16).ok()?;
-        let marks = u8::from_str_radix(words.nth(3)?, 16).ok()?;
-        Some((IpAddr::from(Ipv6Addr::from_bits(ip)), marks))
+        let ipv6_flags = u8::from_str_radix(words.nth(3)?, 16).ok()?;
+        Some((IpAddr::from(Ipv6Addr::from_bits(ip)), ipv6_flags))
     };
     table.lines().filter_map(line).collect()
 }
@@ -186,36 +189,39 @@ fn parse_ipv6_flags(table: &str) -> BTreeMap<IpAddr, u8> {
 mod tests {
     use super::*;
 
-    fn address(ip: &str, interface: &str, index: u32) -> HostAddress {
+    fn test_address(ip: &str, interface: &str, index: u32) -> HostAddress {
         let ip = ip.parse().unwrap();
         let interface = interface.into();
-        let (tunnel, of_guests, marks) = (false, false, 0);
+        let (tunnel, of_guests, ipv6_flags) = (false, false, 0);
         HostAddress {
             ip,
             interface,
             index,
             tunnel,
             is_guest_bridge: of_guests,
-            flags: marks,
+            flags: ipv6_flags,
             is_up: true,
         }
     }
 
-    fn ordered(found: Vec<HostAddress>) -> Vec<String> {
-        filter_and_sort(found.into_iter()).iter().map(|address| address.ip.to_string()).collect()
+    fn ranked_ip_strings(addresses_found: Vec<HostAddress>) -> Vec<String> {
+        filter_and_sort_addresses(addresses_found.into_iter())
+            .iter()
+            .map(|address| address.ip.to_string())
+            .collect()
     }
 
     #[test]
     fn private_ranks_before_global_before_tunnel() {
-        let tunnel = HostAddress { tunnel: true, ..address("10.99.0.1", "wg0", 5) };
-        let found = vec![
+        let tunnel = HostAddress { tunnel: true, ..test_address("10.99.0.1", "wg0", 5) };
+        let addresses_found = vec![
             tunnel,
-            address("100.64.0.9", "cg0", 6),
-            address("2001:db8::7", "eth0", 2),
-            address("192.0.2.7", "eth0", 2),
-            address("fd00::7", "eth1", 3),
-            address("10.0.1.7", "eth2", 4),
-            address("192.168.1.7", "eth1", 3),
+            test_address("100.64.0.9", "cg0", 6),
+            test_address("2001:db8::7", "eth0", 2),
+            test_address("192.0.2.7", "eth0", 2),
+            test_address("fd00::7", "eth1", 3),
+            test_address("10.0.1.7", "eth2", 4),
+            test_address("192.168.1.7", "eth1", 3),
         ];
         let expected = [
             "192.168.1.7",
@@ -226,28 +232,28 @@ mod tests {
             "10.99.0.1",
             "100.64.0.9",
         ];
-        let mut turned = found.clone();
+        let mut turned = addresses_found.clone();
         turned.reverse();
-        assert_eq!(ordered(found), expected);
-        assert_eq!(ordered(turned), expected, "the kernel's order does not matter");
+        assert_eq!(ranked_ip_strings(addresses_found), expected);
+        assert_eq!(ranked_ip_strings(turned), expected, "the kernel's order does not matter");
     }
 
     #[test]
     fn unreachable_addresses_are_excluded() {
-        let tentative = HostAddress { flags: TENTATIVE, ..address("fd00::8", "eth0", 2) };
-        let found = vec![
-            address("127.0.0.1", "lo", 1),
-            address("::1", "lo", 1),
-            address("169.254.7.7", "eth0", 2),
-            address("fe80::7", "eth0", 2),
+        let tentative = HostAddress { flags: TENTATIVE, ..test_address("fd00::8", "eth0", 2) };
+        let addresses_found = vec![
+            test_address("127.0.0.1", "lo", 1),
+            test_address("::1", "lo", 1),
+            test_address("169.254.7.7", "eth0", 2),
+            test_address("fe80::7", "eth0", 2),
             tentative,
-            address("172.17.0.1", "docker0", 3),
-            address("172.18.0.1", "br-0123456789ab", 4),
-            address("192.168.122.1", "virbr0", 5),
-            address("10.0.0.7", "br-lan", 6),
-            address("10.0.0.8", "vmbr0", 7),
+            test_address("172.17.0.1", "docker0", 3),
+            test_address("172.18.0.1", "br-0123456789ab", 4),
+            test_address("192.168.122.1", "virbr0", 5),
+            test_address("10.0.0.7", "br-lan", 6),
+            test_address("10.0.0.8", "vmbr0", 7),
         ];
-        assert_eq!(ordered(found), ["10.0.0.7", "10.0.0.8"]);
+        assert_eq!(ranked_ip_strings(addresses_found), ["10.0.0.7", "10.0.0.8"]);
     }
 
     /// Twenty guest bridges must not push the real network address out of the truncated list.
@@ -255,18 +261,20 @@ mod tests {
     fn guest_bridges_rank_last_regardless_of_name() {
         let bridge = |n: u32| HostAddress {
             is_guest_bridge: true,
-            ..address(&format!("10.10.{n}.1"), &format!("lan{n}"), n)
+            ..test_address(&format!("10.10.{n}.1"), &format!("lan{n}"), n)
         };
-        let found = (1..=20).map(bridge).chain([address("192.0.2.9", "eth9", 42)]).collect();
-        let kept = ordered(found);
-        assert_eq!((kept.len(), kept[0].as_str()), (ADDRESSES_MAX, "192.0.2.9"));
-        assert_eq!(kept[1], "10.10.1.1");
+        let addresses_found =
+            (1..=20).map(bridge).chain([test_address("192.0.2.9", "eth9", 42)]).collect();
+        let ranked = ranked_ip_strings(addresses_found);
+        assert_eq!((ranked.len(), ranked[0].as_str()), (ADDRESSES_MAX, "192.0.2.9"));
+        assert_eq!(ranked[1], "10.10.1.1");
     }
 
     #[test]
     fn guest_network_address_is_used_as_a_last_resort() {
-        let found = vec![address("127.0.0.1", "lo", 1), address("172.17.0.2", "docker0", 3)];
-        assert_eq!(ordered(found), ["172.17.0.2"]);
+        let addresses_found =
+            vec![test_address("127.0.0.1", "lo", 1), test_address("172.17.0.2", "docker0", 3)];
+        assert_eq!(ranked_ip_strings(addresses_found), ["172.17.0.2"]);
     }
 
     #[test]
@@ -277,37 +285,48 @@ fd000000000000000000000000000001 02 40 00 80 eth0
 fd0000000000000000000000000000bb 02 40 00 20 eth0
 nonsense
 ";
-        let marks = parse_ipv6_flags(table);
-        let found = ["fd00::aa", "fd00::bb", "fd00::1", "2001:db8::7"].map(|ip| {
-            let found = address(ip, "eth0", 2);
-            HostAddress { flags: marks.get(&found.ip).copied().unwrap_or(0), ..found }
+        let ipv6_flags = parse_ipv6_flags(table);
+        let addresses_found = ["fd00::aa", "fd00::bb", "fd00::1", "2001:db8::7"].map(|ip| {
+            let addresses_found = test_address(ip, "eth0", 2);
+            HostAddress {
+                flags: ipv6_flags.get(&addresses_found.ip).copied().unwrap_or(0),
+                ..addresses_found
+            }
         });
-        assert_eq!(ordered(found.into()), ["fd00::1", "2001:db8::7", "fd00::aa", "fd00::bb"]);
+        assert_eq!(
+            ranked_ip_strings(addresses_found.into()),
+            ["fd00::1", "2001:db8::7", "fd00::aa", "fd00::bb"]
+        );
     }
 
     #[test]
     fn truncation_keeps_the_best_addresses() {
-        let many = (1..=40).map(|n| address(&format!("192.0.2.{n}"), "eth0", 2));
-        let found = many.chain([address("10.0.0.1", "eth1", 3)]).collect();
-        let kept = ordered(found);
-        assert_eq!((kept.len(), kept[0].as_str()), (ADDRESSES_MAX, "10.0.0.1"));
+        let many = (1..=40).map(|n| test_address(&format!("192.0.2.{n}"), "eth0", 2));
+        let addresses_found = many.chain([test_address("10.0.0.1", "eth1", 3)]).collect();
+        let ranked = ranked_ip_strings(addresses_found);
+        assert_eq!((ranked.len(), ranked[0].as_str()), (ADDRESSES_MAX, "10.0.0.1"));
     }
 
     #[test]
-    fn network_lists_addressed_nics_or_is_gone() {
-        let pulled = HostAddress { is_up: false, ..address("10.0.0.7", "eth0", 2) };
-        let both = HostAddress { is_up: false, ..address("fd00::7", "eth0", 2) };
-        let found = vec![pulled, both, address("10.0.1.7", "eth1", 3)];
+    fn network_state_lists_nics_with_usable_addresses() {
+        let pulled = HostAddress { is_up: false, ..test_address("10.0.0.7", "eth0", 2) };
+        let both = HostAddress { is_up: false, ..test_address("fd00::7", "eth0", 2) };
+        let addresses_found = vec![pulled, both, test_address("10.0.1.7", "eth1", 3)];
         let card = |name: &str, is_up| NetworkCard { name: name.into(), is_up };
         let cards = vec![card("eth0", false), card("eth1", true)];
-        assert_eq!(network(found), Network::Cards(cards));
-        let alone = vec![address("127.0.0.1", "lo", 1), address("fe80::7", "eth0", 2)];
-        assert_eq!(network(alone), Network::Gone);
+        assert_eq!(network_state_from_addresses(addresses_found), Network::Cards(cards));
+        let alone = vec![test_address("127.0.0.1", "lo", 1), test_address("fe80::7", "eth0", 2)];
+        assert_eq!(network_state_from_addresses(alone), Network::Gone);
     }
 
     #[test]
-    fn this_host_can_be_read() {
-        let found = host_addresses();
-        assert!(found.iter().all(|address| is_reachable(address) && !address.interface.is_empty()));
+    fn host_addresses_are_reachable_and_name_an_interface() {
+        let addresses_found = host_addresses();
+        assert!(
+            addresses_found
+                .iter()
+                .all(|address| is_reachable_from_other_hosts(address)
+                    && !address.interface.is_empty())
+        );
     }
 }

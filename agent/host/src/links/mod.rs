@@ -111,7 +111,7 @@ pub struct LinkInputs {
 struct LinkTrial {
     ends: Instant,
     until_ms: u64,
-    before: Option<Vec<Link>>,
+    previous_links: Option<Vec<Link>>,
 }
 
 /// The parsed form of [`LinkInputs`].
@@ -123,9 +123,9 @@ struct LinkSources {
 }
 
 impl LinkSources {
-    fn of(inputs: LinkInputs) -> Self {
-        let LinkInputs { configured, kept, bound } = inputs;
-        let set = kept.and_then(|kept| match serde_json::from_slice::<Vec<Link>>(&kept) {
+    fn from_inputs(inputs: LinkInputs) -> Self {
+        let LinkInputs { configured, kept: stored, bound } = inputs;
+        let set = stored.and_then(|stored| match serde_json::from_slice::<Vec<Link>>(&stored) {
             Ok(links) => Some(links).filter(|links| !links.is_empty()),
             Err(error) => {
                 warn!(%error, "cannot parse the stored links: set them again with `peerage links set`");
@@ -142,12 +142,12 @@ impl LinkSources {
     }
 
     /// Returns whether the links are derived from the host's interface addresses.
-    fn follows_host(&self) -> bool {
+    fn uses_interface_addresses(&self) -> bool {
         self.set.is_none() && self.configured.is_none() && self.bound.ip().is_unspecified()
     }
 
     /// Returns this node's links, given the host's current addresses.
-    fn resolve(&self, host: &[HostAddress]) -> OwnLinks {
+    fn effective_links(&self, host: &[HostAddress]) -> OwnLinks {
         let port = self.bound.port();
         let interface = |address: &Address| {
             let ip = address.ip()?.ip();
@@ -159,7 +159,7 @@ impl LinkSources {
             priority,
             name,
         };
-        let given = |links: &[Link]| {
+        let to_own_links = |links: &[Link]| {
             let each =
                 links.iter().map(|l| (l.address.with_port(port), l.priority, l.name.clone()));
             // An address without a port gets the listen port. That can produce duplicates, which
@@ -176,13 +176,18 @@ impl LinkSources {
         match (&self.set, &self.configured) {
             (Some(links), _) => OwnLinks {
                 origin: Origin::Set,
-                links: given(links),
+                links: to_own_links(links),
                 overruled,
                 tried_until_ms: None,
             },
             (None, Some((links, source))) => {
                 let origin = Origin::Configured(source.clone());
-                OwnLinks { origin, links: given(links), overruled: None, tried_until_ms: None }
+                OwnLinks {
+                    origin,
+                    links: to_own_links(links),
+                    overruled: None,
+                    tried_until_ms: None,
+                }
             }
             (None, None) if self.bound.ip().is_unspecified() => {
                 let ips = host.iter().map(|found| found.ip);
@@ -235,7 +240,7 @@ pub enum LinksError {
 /// A cloneable handle to the task that owns the links.
 #[derive(Debug, Clone)]
 pub struct LinksHandle {
-    orders: mpsc::Sender<LinksTaskCommand>,
+    commands: mpsc::Sender<LinksTaskCommand>,
     own: watch::Receiver<OwnLinks>,
     addresses: watch::Receiver<Vec<Address>>,
 }
@@ -245,7 +250,9 @@ impl std::fmt::Debug for LinksTaskCommand {
         match self {
             Self::Set(links, _) => f.debug_tuple("Set").field(links).finish(),
             Self::Confirm(_) => f.write_str("Confirm"),
-            Self::Try(links, lasts, _) => f.debug_tuple("Try").field(links).field(lasts).finish(),
+            Self::Try(links, duration, _) => {
+                f.debug_tuple("Try").field(links).field(duration).finish()
+            }
         }
     }
 }
@@ -253,9 +260,9 @@ impl std::fmt::Debug for LinksTaskCommand {
 impl LinksHandle {
     /// Starts the task. Needs tokio's runtime.
     pub fn spawn(inputs: LinkInputs, store: Store, clock: Clock) -> Self {
-        let sources = LinkSources::of(inputs);
-        let links = sources.resolve(&host_addresses());
-        let (orders, inbox) = mpsc::channel(COMMANDS_MAX);
+        let sources = LinkSources::from_inputs(inputs);
+        let links = sources.effective_links(&host_addresses());
+        let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
         let (own, own_seen) = watch::channel(links.clone());
         let (addresses, addresses_seen) = watch::channel(links.addresses());
         let task = Task {
@@ -263,12 +270,12 @@ impl LinksHandle {
             trial: None,
             store,
             clock,
-            own,
+            own_links: own,
             addresses,
-            steadiness: FlapDamper::default(),
+            flap_damper: FlapDamper::default(),
         };
         tokio::spawn(task.run(inbox));
-        Self { orders, own: own_seen, addresses: addresses_seen }
+        Self { commands, own: own_seen, addresses: addresses_seen }
     }
 
     /// Returns this node's current links.
@@ -287,7 +294,7 @@ impl LinksHandle {
     /// # Errors
     /// [`LinksError`]; the links are unchanged.
     pub async fn set(&self, links: Option<Vec<Link>>) -> Result<(), LinksError> {
-        self.send_command(|answer| LinksTaskCommand::Set(links, answer)).await
+        self.send_command(|reply_sender| LinksTaskCommand::Set(links, reply_sender)).await
     }
 
     /// Sets the links temporarily. The previous links are restored after `duration` unless the new
@@ -295,8 +302,8 @@ impl LinksHandle {
     ///
     /// # Errors
     /// [`LinksError`]; the links are unchanged.
-    pub async fn try_out(&self, links: Vec<Link>, lasts: Duration) -> Result<(), LinksError> {
-        self.send_command(|answer| LinksTaskCommand::Try(links, lasts, answer)).await
+    pub async fn try_out(&self, links: Vec<Link>, duration: Duration) -> Result<(), LinksError> {
+        self.send_command(|reply_sender| LinksTaskCommand::Try(links, duration, reply_sender)).await
     }
 
     /// Makes temporary links permanent. Returns `false` if no links await confirmation.
@@ -309,11 +316,11 @@ impl LinksHandle {
 
     async fn send_command<T>(
         &self,
-        order: impl FnOnce(oneshot::Sender<Result<T, StoreError>>) -> LinksTaskCommand,
+        command: impl FnOnce(oneshot::Sender<Result<T, StoreError>>) -> LinksTaskCommand,
     ) -> Result<T, LinksError> {
-        let (answer, answered) = oneshot::channel();
-        self.orders.send(order(answer)).await.map_err(|_| LinksError::Stopping)?;
-        Ok(answered.await.map_err(|_| LinksError::Stopping)??)
+        let (reply_sender, reply_receiver) = oneshot::channel();
+        self.commands.send(command(reply_sender)).await.map_err(|_| LinksError::Stopping)?;
+        Ok(reply_receiver.await.map_err(|_| LinksError::Stopping)??)
     }
 }
 
@@ -322,32 +329,32 @@ struct Task {
     trial: Option<LinkTrial>,
     store: Store,
     clock: Clock,
-    own: watch::Sender<OwnLinks>,
+    own_links: watch::Sender<OwnLinks>,
     addresses: watch::Sender<Vec<Address>>,
-    steadiness: FlapDamper,
+    flap_damper: FlapDamper,
 }
 
 impl Task {
-    async fn run(mut self, mut orders: mpsc::Receiver<LinksTaskCommand>) {
+    async fn run(mut self, mut commands: mpsc::Receiver<LinksTaskCommand>) {
         let mut host = HostChanges::NotStarted;
         // When to read the host's addresses next, if at all.
         let mut due: Option<Instant> = None;
         loop {
-            let follow = self.sources.follows_host();
+            let follow = self.sources.uses_interface_addresses();
             tokio::select! {
-                order = orders.recv() => match order {
-                    Some(LinksTaskCommand::Set(links, answer)) => {
-                        let _ = answer.send(self.set(links).await);
+                command = commands.recv() => match command {
+                    Some(LinksTaskCommand::Set(links, reply_sender)) => {
+                        let _ = reply_sender.send(self.set_links(links).await);
                         // Re-read the host's addresses now, because they were not tracked while
                         // explicit links were in effect.
                         due = Some(Instant::now());
                     }
-                    Some(LinksTaskCommand::Try(links, lasts, answer)) => {
-                        self.start_trial(links, lasts);
-                        let _ = answer.send(Ok(()));
+                    Some(LinksTaskCommand::Try(links, duration, reply_sender)) => {
+                        self.start_trial(links, duration);
+                        let _ = reply_sender.send(Ok(()));
                     }
-                    Some(LinksTaskCommand::Confirm(answer)) => {
-                        let _ = answer.send(self.confirm().await);
+                    Some(LinksTaskCommand::Confirm(reply_sender)) => {
+                        let _ = reply_sender.send(self.confirm_links().await);
                     }
                     None => return,
                 },
@@ -355,13 +362,13 @@ impl Task {
                     self.revert_trial();
                     due = Some(Instant::now());
                 }
-                () = host.changed(), if follow => due = due.or(Some(Instant::now() + DEBOUNCE)),
-                () = sleep_until_or_forever(due), if follow => due = self.refresh(),
+                () = host.wait_for_change(), if follow => due = due.or(Some(Instant::now() + DEBOUNCE)),
+                () = sleep_until_or_forever(due), if follow => due = self.refresh_host_addresses(),
             }
         }
     }
 
-    async fn set(&mut self, links: Option<Vec<Link>>) -> Result<(), StoreError> {
+    async fn set_links(&mut self, links: Option<Vec<Link>>) -> Result<(), StoreError> {
         let write = match &links {
             Some(links) => {
                 let value = serde_json::to_vec(links).expect("links are plain text and numbers");
@@ -372,78 +379,79 @@ impl Task {
         self.store.commit(vec![write]).await?;
         self.trial = None;
         self.sources.set = links;
-        let links = self.sources.resolve(&host_addresses());
+        let links = self.sources.effective_links(&host_addresses());
         info!(links = format_addresses(&links), "this node's links were set");
-        self.publish(links);
+        self.publish_links(links);
         Ok(())
     }
 
-    async fn confirm(&mut self) -> Result<bool, StoreError> {
+    async fn confirm_links(&mut self) -> Result<bool, StoreError> {
         if self.trial.is_none() {
             return Ok(false);
         }
-        self.set(self.sources.set.clone()).await.map(|()| true)
+        self.set_links(self.sources.set.clone()).await.map(|()| true)
     }
 
-    fn start_trial(&mut self, links: Vec<Link>, lasts: Duration) {
+    fn start_trial(&mut self, links: Vec<Link>, duration: Duration) {
         let before = match self.trial.take() {
-            Some(trial) => trial.before,
+            Some(trial) => trial.previous_links,
             None => self.sources.set.take(),
         };
-        let until_ms = self.clock.now().wall_ms + lasts.as_millis() as u64;
-        self.trial = Some(LinkTrial { ends: Instant::now() + lasts, until_ms, before });
+        let until_ms = self.clock.now().wall_ms + duration.as_millis() as u64;
+        self.trial =
+            Some(LinkTrial { ends: Instant::now() + duration, until_ms, previous_links: before });
         self.sources.set = Some(links);
-        let links = self.sources.resolve(&host_addresses());
+        let links = self.sources.effective_links(&host_addresses());
         info!(
             links = format_addresses(&links),
             "these links are tried for {}",
-            HumanDuration(lasts)
+            HumanDuration(duration)
         );
-        self.publish(links);
+        self.publish_links(links);
     }
 
     /// Restores the previous links after a trial has expired unconfirmed.
     fn revert_trial(&mut self) {
         let Some(trial) = self.trial.take() else { return };
-        self.sources.set = trial.before;
-        let links = self.sources.resolve(&host_addresses());
+        self.sources.set = trial.previous_links;
+        let links = self.sources.effective_links(&host_addresses());
         warn!(
             links = format_addresses(&links),
             "nobody has confirmed the links that were tried: back to those before"
         );
-        self.publish(links);
+        self.publish_links(links);
     }
 
     /// Re-reads the host's addresses and publishes them if they changed. If flap damping delays the
     /// update, returns when to try again.
-    fn refresh(&mut self) -> Option<Instant> {
+    fn refresh_host_addresses(&mut self) -> Option<Instant> {
         let host = host_addresses();
-        let links = self.sources.resolve(&host);
+        let links = self.sources.effective_links(&host);
         let cut_off = links.links.iter().all(|link| link.address.is_loopback());
-        if cut_off || links == *self.own.borrow() {
+        if cut_off || links == *self.own_links.borrow() {
             // Keep the current links if nothing changed or only loopback is left. A host without
             // addresses cannot notify any peer, and its old addresses can come back.
             return None;
         }
         let now = self.clock.now().mono;
-        let wait = self.steadiness.wait(now);
+        let wait = self.flap_damper.wait(now);
         if !wait.is_zero() {
             return Some(Instant::now() + wait);
         }
-        self.steadiness.record_announcement(now);
+        self.flap_damper.record_announcement(now);
         info!(links = format_addresses(&links), "this host's addresses changed");
-        self.publish(links);
+        self.publish_links(links);
         None
     }
 
-    fn publish(&self, mut links: OwnLinks) {
+    fn publish_links(&self, mut links: OwnLinks) {
         links.tried_until_ms = self.trial.as_ref().map(|trial| trial.until_ms);
         let addresses = links.addresses();
-        self.own.send_replace(links);
+        self.own_links.send_replace(links);
         self.addresses.send_if_modified(|published| {
-            let news = *published != addresses;
+            let is_changed = *published != addresses;
             *published = addresses;
-            news
+            is_changed
         });
     }
 }
@@ -469,7 +477,7 @@ enum HostChanges {
 
 impl HostChanges {
     fn listen() -> Self {
-        AddressChanges::listen().map_or_else(Self::fall_back_to_polling, Self::Netlink)
+        AddressChanges::subscribe().map_or_else(Self::fall_back_to_polling, Self::Netlink)
     }
 
     fn fall_back_to_polling(error: io::Error) -> Self {
@@ -478,12 +486,12 @@ impl HostChanges {
         Self::Polling
     }
 
-    async fn changed(&mut self) {
+    async fn wait_for_change(&mut self) {
         if let Self::NotStarted = self {
             *self = Self::listen();
         }
         if let Self::Netlink(changes) = self {
-            match changes.changed().await {
+            match changes.wait_for_change().await {
                 Ok(()) => return,
                 Err(error) => *self = Self::fall_back_to_polling(error),
             }
@@ -496,7 +504,7 @@ impl HostChanges {
 mod tests {
     use super::*;
 
-    fn sources(configured: &[&str], set: &[&str], bound: &str) -> LinkSources {
+    fn link_sources(configured: &[&str], set: &[&str], bound: &str) -> LinkSources {
         let links = |texts: &[&str]| {
             let link = |text: &&str| Link {
                 address: text.parse().unwrap(),
@@ -512,31 +520,38 @@ mod tests {
         }
     }
 
-    fn resolved(sources: &LinkSources) -> (Origin, Vec<String>) {
-        let links = sources.resolve(&[]);
+    fn origin_and_addresses(sources: &LinkSources) -> (Origin, Vec<String>) {
+        let links = sources.effective_links(&[]);
         (links.origin.clone(), links.addresses().iter().map(ToString::to_string).collect())
     }
 
     #[test]
-    fn set_links_override_config_which_overrides_listen() {
-        let both = sources(&["192.0.2.1"], &["192.0.2.2", "[2001:db8::2]:7"], "127.0.0.1:5000");
+    fn link_precedence_is_runtime_then_config_then_listen() {
+        let both =
+            link_sources(&["192.0.2.1"], &["192.0.2.2", "[2001:db8::2]:7"], "127.0.0.1:5000");
         let set = vec!["192.0.2.2:5000".to_owned(), "[2001:db8::2]:7".to_owned()];
-        assert_eq!(resolved(&both), (Origin::Set, set));
-        assert_eq!(both.resolve(&[]).overruled.as_deref(), Some("a file"));
-        let configured = sources(&["192.0.2.1"], &[], "0.0.0.0:5000");
+        assert_eq!(origin_and_addresses(&both), (Origin::Set, set));
+        assert_eq!(both.effective_links(&[]).overruled.as_deref(), Some("a file"));
+        let configured = link_sources(&["192.0.2.1"], &[], "0.0.0.0:5000");
         let from_file = Origin::Configured("a file".into());
-        assert_eq!(resolved(&configured), (from_file, vec!["192.0.2.1:5000".to_owned()]));
-        assert!(!configured.follows_host());
-        let bound = sources(&[], &[], "127.0.0.1:5000");
-        assert_eq!(resolved(&bound), (Origin::Listen, vec!["127.0.0.1:5000".to_owned()]));
+        assert_eq!(
+            origin_and_addresses(&configured),
+            (from_file, vec!["192.0.2.1:5000".to_owned()])
+        );
+        assert!(!configured.uses_interface_addresses());
+        let bound = link_sources(&[], &[], "127.0.0.1:5000");
+        assert_eq!(
+            origin_and_addresses(&bound),
+            (Origin::Listen, vec!["127.0.0.1:5000".to_owned()])
+        );
     }
 
     #[test]
     fn wildcard_socket_advertises_host_addresses() {
         for (bound, v6) in [("0.0.0.0:5000", false), ("[::]:5000", true)] {
-            let sources = sources(&[], &[], bound);
-            assert!(sources.follows_host());
-            let addresses = sources.resolve(&host_addresses()).addresses();
+            let sources = link_sources(&[], &[], bound);
+            assert!(sources.uses_interface_addresses());
+            let addresses = sources.effective_links(&host_addresses()).addresses();
             assert!(!addresses.is_empty());
             assert!(
                 addresses
@@ -544,27 +559,29 @@ mod tests {
                     .all(|a| { a.ip().is_some_and(|ip| v6 || ip.is_ipv4()) && a.port() == 5000 })
             );
         }
-        let alone = resolved(&sources(&[], &[], "[::]:5000")).1;
+        let alone = origin_and_addresses(&link_sources(&[], &[], "[::]:5000")).1;
         assert_eq!(alone, ["127.0.0.1:5000"], "a host without a network");
     }
 
     #[test]
     fn ipv4_mapped_address_is_advertised_as_ipv4() {
-        let bound = sources(&[], &[], "[::ffff:127.0.0.1]:5000");
-        assert_eq!(resolved(&bound).1, ["127.0.0.1:5000"]);
+        let bound = link_sources(&[], &[], "[::ffff:127.0.0.1]:5000");
+        assert_eq!(origin_and_addresses(&bound).1, ["127.0.0.1:5000"]);
     }
 
     #[test]
     fn equivalent_addresses_are_deduplicated() {
-        let twice = sources(&["192.0.2.1:5000", "192.0.2.1", "192.0.2.1:6"], &[], "0.0.0.0:5000");
-        assert_eq!(resolved(&twice).1, ["192.0.2.1:5000", "192.0.2.1:6"]);
+        let twice =
+            link_sources(&["192.0.2.1:5000", "192.0.2.1", "192.0.2.1:6"], &[], "0.0.0.0:5000");
+        assert_eq!(origin_and_addresses(&twice).1, ["192.0.2.1:5000", "192.0.2.1:6"]);
     }
 
     #[test]
     fn unparsable_stored_links_are_ignored() {
-        let kept = Some(br#"[{"address":"fe80::1"}]"#.to_vec());
+        let stored = Some(br#"[{"address":"fe80::1"}]"#.to_vec());
         let bound = "127.0.0.1:5000".parse().unwrap();
-        let sources = LinkSources::of(LinkInputs { configured: None, kept, bound });
-        assert_eq!(resolved(&sources).0, Origin::Listen);
+        let sources =
+            LinkSources::from_inputs(LinkInputs { configured: None, kept: stored, bound });
+        assert_eq!(origin_and_addresses(&sources).0, Origin::Listen);
     }
 }

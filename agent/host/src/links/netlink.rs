@@ -27,7 +27,7 @@ impl AddressChanges {
     ///
     /// # Errors
     /// The socket cannot be opened, for example because `AF_NETLINK` is not allowed.
-    pub(super) fn listen() -> io::Result<Self> {
+    pub(super) fn subscribe() -> io::Result<Self> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         // The default protocol (0) is rtnetlink.
         let socket = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, None)?;
@@ -39,12 +39,12 @@ impl AddressChanges {
     ///
     /// # Errors
     /// Receiving failed; the socket is then unusable.
-    pub(super) async fn changed(&self) -> io::Result<()> {
+    pub(super) async fn wait_for_change(&self) -> io::Result<()> {
         let mut message = [0; MESSAGE_BYTES];
         // `recv` is cancel-safe: it waits for readiness before it consumes a message.
-        ignore_overflow(self.0.recv(&mut message).await)?;
+        ignore_buffer_overflow(self.0.recv(&mut message).await)?;
         loop {
-            match ignore_overflow(self.0.try_recv(&mut message)) {
+            match ignore_buffer_overflow(self.0.try_recv(&mut message)) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error),
@@ -54,7 +54,7 @@ impl AddressChanges {
 }
 
 /// Treats ENOBUFS as a notification: dropped messages also mean that addresses changed.
-fn ignore_overflow(received: io::Result<usize>) -> io::Result<()> {
+fn ignore_buffer_overflow(received: io::Result<usize>) -> io::Result<()> {
     match received {
         Err(error) if error.raw_os_error() == Some(Errno::NOBUFS.raw_os_error()) => Ok(()),
         other => other.map(drop),

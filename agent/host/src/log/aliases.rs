@@ -1,7 +1,7 @@
 //! Lets log filters name modules by their public paths, such as `peerage::mesh`.
 //!
 //! The target of a log event is its module path in the internal crate that emits it, such as
-//! `peerage_mesh::pool`.
+//! `peerage_mesh::pool_mut`.
 
 use super::compat::RENAMED_MODULES;
 
@@ -39,7 +39,7 @@ const ALIASES: &[(&str, &str)] = &[
 
 /// Returns the log filter extended with a directive for the internal crate path of each public
 /// module path that it names.
-pub(super) fn expand(filter: &str) -> String {
+pub(super) fn expand_module_aliases(filter: &str) -> String {
     let directives = filter.split(',').filter_map(|it| Some(it.split_at(it.find(['[', '='])?)));
     let mut public: Vec<_> = directives.filter(|(path, _)| path.starts_with("peerage:")).collect();
     // Of two directives with the same target the later wins, so the more specific one goes last.

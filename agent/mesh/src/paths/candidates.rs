@@ -38,7 +38,7 @@ impl DialCandidate {
 
     /// Formats the candidate's address for error messages. Returns `None` for a relay, whose
     /// address is only an internal placeholder.
-    pub(crate) fn label(&self) -> Option<String> {
+    pub(crate) fn display_address(&self) -> Option<String> {
         match self {
             Self::Direct(address, None) => Some(canonical(*address).to_string()),
             Self::Direct(address, Some(name)) => Some(format!("{} of {name}", canonical(*address))),

@@ -20,7 +20,7 @@ use quinn_proto::TransportErrorCode;
 
 use super::candidates::DialCandidate;
 use crate::wire::hello::HelloError;
-use crate::wire::mtu::mtu_hint;
+use crate::wire::mtu::small_mtu_hint;
 use crate::wire::tls::Identity;
 
 /// Delay before the next address is dialled in parallel.
@@ -115,7 +115,7 @@ pub enum DialError {
 
 impl DialError {
     /// Classifies this error for the backoff policy.
-    pub(crate) fn failure(&self) -> Failure {
+    pub(crate) fn failure_kind(&self) -> Failure {
         match self {
             Self::NoAddress => Failure::NoAddress,
             Self::Refused(_) | Self::RefusedHere(_) | Self::NoHello(_) => Failure::Cheap,
@@ -184,7 +184,7 @@ pub(crate) struct Dialler {
     pub(crate) relay_transport: Arc<TransportConfig>,
     pub(crate) identity: Identity,
     /// Resolves names to IP addresses.
-    pub(crate) names: Resolver,
+    pub(crate) resolver: Resolver,
 }
 
 /// The result of trying one candidate.
@@ -205,40 +205,40 @@ enum CandidateState {
 /// The state of a race over a node's candidates.
 struct DialRace {
     /// Candidates that have not been started.
-    waiting: VecDeque<DialCandidate>,
+    queued: VecDeque<DialCandidate>,
     /// The number of DNS lookups that this race is still allowed to make.
     names_left: usize,
-    begun: Vec<(DialCandidate, CandidateState)>,
+    started: Vec<(DialCandidate, CandidateState)>,
 }
 
 impl DialRace {
     fn new(candidates: &[DialCandidate]) -> Self {
         Self {
-            waiting: candidates.iter().cloned().collect(),
+            queued: candidates.iter().cloned().collect(),
             names_left: NAMES_MAX,
-            begun: Vec::new(),
+            started: Vec::new(),
         }
     }
 
     /// Starts the next candidate. Skips duplicate addresses, and names beyond the lookup limit.
-    fn start_next(&mut self) -> Option<(usize, DialCandidate)> {
-        while let Some(candidate) = self.waiting.pop_front() {
+    fn start_next_candidate(&mut self) -> Option<(usize, DialCandidate)> {
+        while let Some(candidate) = self.queued.pop_front() {
             let is_new = match &candidate {
-                DialCandidate::Direct(address, _) => !self.has_begun(*address),
+                DialCandidate::Direct(address, _) => !self.has_tried_address(*address),
                 DialCandidate::Named(..) => self.names_left > 0,
                 DialCandidate::Relay(_) => true,
             };
             if is_new {
                 self.names_left -= usize::from(matches!(candidate, DialCandidate::Named(..)));
-                self.begun.push((candidate.clone(), CandidateState::Pending));
-                return Some((self.begun.len() - 1, candidate));
+                self.started.push((candidate.clone(), CandidateState::Pending));
+                return Some((self.started.len() - 1, candidate));
             }
         }
         None
     }
 
-    fn has_begun(&self, address: SocketAddr) -> bool {
-        self.begun.iter().any(|(candidate, _)| match candidate {
+    fn has_tried_address(&self, address: SocketAddr) -> bool {
+        self.started.iter().any(|(candidate, _)| match candidate {
             DialCandidate::Direct(other, _) => canonical(*other) == canonical(address),
             DialCandidate::Named(..) | DialCandidate::Relay(_) => false,
         })
@@ -246,53 +246,56 @@ impl DialRace {
 
     /// Queues the addresses that a name resolved to, ahead of the other candidates.
     fn on_resolved(&mut self, index: usize, to: Vec<SocketAddr>) {
-        let (candidate, state) = &mut self.begun[index];
+        let (candidate, state) = &mut self.started[index];
         *state = CandidateState::Resolved;
         if let DialCandidate::Named(name, _) = candidate {
             for address in to.into_iter().rev() {
-                self.waiting.push_front(DialCandidate::Direct(address, Some(name.clone())));
+                self.queued.push_front(DialCandidate::Direct(address, Some(name.clone())));
             }
         }
     }
 
     fn on_failed(&mut self, index: usize, error: DialError) {
-        self.begun[index].1 = CandidateState::Failed(error);
+        self.started[index].1 = CandidateState::Failed(error);
     }
 
     /// Invalidates the cached addresses of the resolved names after a failed race, since they may
     /// be stale.
-    fn invalidate_names(&self, names: &Resolver) {
-        let led = self.begun.iter().filter(|(_, state)| matches!(state, CandidateState::Resolved));
-        for (candidate, _) in led {
+    fn invalidate_resolved_names(&self, resolver: &Resolver) {
+        let resolved =
+            self.started.iter().filter(|(_, state)| matches!(state, CandidateState::Resolved));
+        for (candidate, _) in resolved {
             if let DialCandidate::Named(name, _) = candidate {
-                names.report_unreachable(name);
+                resolver.report_unreachable(name);
             }
         }
     }
 
     /// Builds the error for a failed race.
     fn into_error(self, after: Duration) -> DialError {
-        let (mut tried, mut wrong, mut only) = (Vec::new(), None, None);
+        let (mut tried, mut wrong_key, mut only) = (Vec::new(), None, None);
         for (candidate, state) in
-            self.begun.into_iter().chain(self.waiting.into_iter().map(as_pending))
+            self.started.into_iter().chain(self.queued.into_iter().map(with_pending_state))
         {
             // Relay candidates are left out of the error, because their placeholder addresses mean
             // nothing to an operator.
-            let Some(shown) = candidate.label() else { continue };
+            let Some(label) = candidate.display_address() else { continue };
             match state {
                 CandidateState::Resolved => {}
-                CandidateState::Pending => tried.push((shown, describe_pending(&candidate))),
+                CandidateState::Pending => {
+                    tried.push((label, describe_pending_candidate(&candidate)))
+                }
                 CandidateState::Failed(error) => {
-                    tried.push((shown, error.to_string()));
+                    tried.push((label, error.to_string()));
                     match &error {
-                        DialError::WrongKey { is_self: false, .. } => wrong = Some(error),
+                        DialError::WrongKey { is_self: false, .. } => wrong_key = Some(error),
                         _ => only = Some(error),
                     }
                 }
             }
         }
-        match (wrong, only) {
-            (Some(wrong), _) => wrong,
+        match (wrong_key, only) {
+            (Some(wrong_key), _) => wrong_key,
             // With only one address, its error is the complete explanation.
             (
                 None,
@@ -306,15 +309,15 @@ impl DialRace {
     }
 }
 
-fn as_pending(candidate: DialCandidate) -> (DialCandidate, CandidateState) {
+fn with_pending_state(candidate: DialCandidate) -> (DialCandidate, CandidateState) {
     (candidate, CandidateState::Pending)
 }
 
 /// Describes a candidate that has no result yet.
-fn describe_pending(candidate: &DialCandidate) -> String {
+fn describe_pending_candidate(candidate: &DialCandidate) -> String {
     match candidate {
         DialCandidate::Direct(address, _) => {
-            mtu_hint(*address).unwrap_or_else(|| "silent".to_owned())
+            small_mtu_hint(*address).unwrap_or_else(|| "silent".to_owned())
         }
         DialCandidate::Named(..) | DialCandidate::Relay(_) => "not looked up yet".to_owned(),
     }
@@ -323,7 +326,7 @@ fn describe_pending(candidate: &DialCandidate) -> String {
 impl Dialler {
     /// Dials the addresses in parallel and returns an authenticated connection over the first that
     /// responds. Attempts start [`STAGGER`] apart, or immediately after a failure.
-    pub(crate) async fn race(
+    pub(crate) async fn race_addresses(
         &self,
         peer: NodeId,
         alpn: &[u8],
@@ -331,18 +334,18 @@ impl Dialler {
     ) -> Result<Connection, DialError> {
         let candidates =
             DialCandidate::from_addresses(&addresses[..addresses.len().min(ADDRESSES_MAX)]);
-        let pace = DialTiming { timeout: DIAL_TIMEOUT, relay_delay: STAGGER };
-        self.race_over(peer, alpn, &candidates, pace).await
+        let timing = DialTiming { timeout: DIAL_TIMEOUT, relay_delay: STAGGER };
+        self.race_candidates(peer, alpn, &candidates, timing).await
     }
 
-    /// Like [`Self::race`], over arbitrary candidates: best first, relays last. A name is resolved
+    /// Like [`Self::race_addresses`], over arbitrary candidates: best first, relays last. A name is resolved
     /// when its turn comes, and its addresses are tried next.
-    pub(crate) async fn race_over(
+    pub(crate) async fn race_candidates(
         &self,
         peer: NodeId,
         alpn: &[u8],
         candidates: &[DialCandidate],
-        pace: DialTiming,
+        timing: DialTiming,
     ) -> Result<Connection, DialError> {
         if candidates.is_empty() {
             return Err(DialError::NoAddress);
@@ -351,12 +354,13 @@ impl Dialler {
         let mut race = DialRace::new(candidates);
         let mut relay_started = false;
         let mut attempts = FuturesUnordered::new();
-        attempts.extend(race.start_next().map(|next| self.attempt(peer, alpn, next)));
-        let ended = tokio::time::timeout(pace.timeout, async {
+        attempts
+            .extend(race.start_next_candidate().map(|next| self.try_candidate(peer, alpn, next)));
+        let ended = tokio::time::timeout(timing.timeout, async {
             loop {
-                let is_relay = matches!(race.waiting.front(), Some(DialCandidate::Relay(_)));
+                let is_relay = matches!(race.queued.front(), Some(DialCandidate::Relay(_)));
                 let stagger =
-                    if is_relay && !relay_started { pace.relay_delay } else { STAGGER };
+                    if is_relay && !relay_started { timing.relay_delay } else { STAGGER };
                 let next = tokio::select! {
                     biased;
                     Some((index, result)) = attempts.next() => {
@@ -365,26 +369,26 @@ impl Dialler {
                             Ok(AttemptOutcome::Resolved(to)) => race.on_resolved(index, to),
                             Err(error) => race.on_failed(index, error),
                         }
-                        race.start_next()
+                        race.start_next_candidate()
                     }
-                    () = tokio::time::sleep(stagger), if !race.waiting.is_empty() => race.start_next(),
+                    () = tokio::time::sleep(stagger), if !race.queued.is_empty() => race.start_next_candidate(),
                     else => return None,
                 };
                 relay_started |= matches!(next, Some((_, DialCandidate::Relay(_))));
-                attempts.extend(next.map(|next| self.attempt(peer, alpn, next)));
+                attempts.extend(next.map(|next| self.try_candidate(peer, alpn, next)));
             }
         })
         .await;
         match ended {
             Ok(Some(reached)) => Ok(reached),
             Ok(None) | Err(_) => {
-                race.invalidate_names(&self.names);
+                race.invalidate_resolved_names(&self.resolver);
                 Err(race.into_error(started.elapsed()))
             }
         }
     }
 
-    async fn attempt(
+    async fn try_candidate(
         &self,
         peer: NodeId,
         alpn: &[u8],
@@ -396,9 +400,13 @@ impl Dialler {
                 self.handshake(peer, alpn, *address, at, &self.transport).await
             }
             DialCandidate::Named(name, port) => {
-                let found = self.names.resolve(name).await;
-                let led = found.map(|ips| ips.into_iter().map(|ip| (ip, *port).into()).collect());
-                return (index, led.map(AttemptOutcome::Resolved).map_err(DialError::Unresolved));
+                let found = self.resolver.resolve(name).await;
+                let resolved =
+                    found.map(|ips| ips.into_iter().map(|ip| (ip, *port).into()).collect());
+                return (
+                    index,
+                    resolved.map(AttemptOutcome::Resolved).map_err(DialError::Unresolved),
+                );
             }
             DialCandidate::Relay(relay_path) => {
                 let at = Path::Through(relay_path.through);
@@ -427,8 +435,8 @@ impl Dialler {
         transport: &Arc<TransportConfig>,
     ) -> Result<Connection, DialError> {
         let unreachable = |error: String| DialError::Lost(error);
-        let (crypto, wrong) =
-            self.identity.client(peer, alpn).map_err(|e| unreachable(e.to_string()))?;
+        let (crypto, wrong_key) =
+            self.identity.client_config(peer, alpn).map_err(|e| unreachable(e.to_string()))?;
         let mut config = ClientConfig::new(Arc::new(crypto));
         config.transport_config(transport.clone());
         let connecting = self
@@ -436,19 +444,19 @@ impl Dialler {
             // The server name is not sent: keys identify nodes, and SNI is off.
             .connect_with(config, address, "peerage")
             .map_err(|e| unreachable(e.to_string()))?;
-        connecting.await.map_err(|error| match wrong.get() {
-            Some(wrong) => {
-                let is_self = self.identity.is_self(wrong.found);
-                DialError::WrongKey { at, found: wrong.found, is_self }
+        connecting.await.map_err(|error| match wrong_key.get() {
+            Some(wrong_key) => {
+                let is_self = self.identity.is_self(wrong_key.found);
+                DialError::WrongKey { at, found: wrong_key.found, is_self }
             }
-            None if is_full(&error) => DialError::Full,
+            None if is_refused_for_capacity(&error) => DialError::Full,
             None => unreachable(error.to_string()),
         })
     }
 }
 
 /// Whether the node refused the handshake because it is at capacity (RFC 9000, section 5.2.2).
-fn is_full(error: &ConnectionError) -> bool {
+fn is_refused_for_capacity(error: &ConnectionError) -> bool {
     matches!(error, ConnectionError::ConnectionClosed(close)
         if close.error_code == TransportErrorCode::CONNECTION_REFUSED)
 }
@@ -468,13 +476,13 @@ mod tests {
                 ConnectionClose { error_code, frame_type: None, reason: Default::default() };
             ConnectionError::ConnectionClosed(close)
         };
-        assert!(is_full(&closed(TransportErrorCode::CONNECTION_REFUSED)));
-        assert!(!is_full(&closed(TransportErrorCode::PROTOCOL_VIOLATION)));
-        assert!(!is_full(&ConnectionError::TimedOut));
+        assert!(is_refused_for_capacity(&closed(TransportErrorCode::CONNECTION_REFUSED)));
+        assert!(!is_refused_for_capacity(&closed(TransportErrorCode::PROTOCOL_VIOLATION)));
+        assert!(!is_refused_for_capacity(&ConnectionError::TimedOut));
         let failure = |addresses: &[&str]| {
             let candidate = |address: &&str| DialCandidate::Direct(address.parse().unwrap(), None);
             let mut race = DialRace::new(&addresses.iter().map(candidate).collect::<Vec<_>>());
-            while let Some((index, _)) = race.start_next() {
+            while let Some((index, _)) = race.start_next_candidate() {
                 race.on_failed(index, DialError::Full);
             }
             race.into_error(Duration::from_secs(1))

@@ -46,16 +46,16 @@ pub(crate) struct RelayPath {
     pub(crate) address: SocketAddr,
     /// Notified when the relay reports that it cannot reach the peer.
     pub(crate) refused: Notify,
-    used: Mutex<Instant>,
+    last_used: Mutex<Instant>,
 }
 
 impl RelayPath {
     fn touch(&self) {
-        *self.used.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.last_used.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    fn idle_since(&self) -> Instant {
-        *self.used.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_used_at(&self) -> Instant {
+        *self.last_used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct OutboundRelayPacket {
 /// The relay paths of this node.
 pub(crate) struct RelayPaths {
     /// Whether the socket is IPv6, so that QUIC expects IPv4-mapped addresses.
-    mapped: bool,
+    is_ipv6: bool,
     table: Mutex<RelayPathTable>,
     inbound: mpsc::Sender<(SocketAddr, Bytes)>,
 }
@@ -92,23 +92,23 @@ impl RelayPaths {
     /// is full.
     pub(crate) fn get_or_insert(&self, peer: NodeId, through: NodeId) -> Option<Arc<RelayPath>> {
         let mut table = self.lock();
-        if let Some(known) = table.get(peer, through) {
-            known.touch();
-            return Some(known);
+        if let Some(existing) = table.get(peer, through) {
+            existing.touch();
+            return Some(existing);
         }
-        if table.by_ends.len() >= RELAY_PATHS_MAX && !table.evict_idle() {
+        if table.by_ends.len() >= RELAY_PATHS_MAX && !table.evict_idle_path() {
             return None;
         }
-        let number = table.free_number();
+        let number = table.next_free_path_number();
         let [_, a, b, c] = number.to_be_bytes();
         let v4 = Ipv4Addr::new(PREFIX, a, b, c);
-        let address = if self.mapped {
+        let address = if self.is_ipv6 {
             (v4.to_ipv6_mapped(), PORT).into()
         } else {
             SocketAddrV4::new(v4, PORT).into()
         };
         let (refused, used) = (Notify::new(), Mutex::new(Instant::now()));
-        let relay_path = Arc::new(RelayPath { peer, through, address, refused, used });
+        let relay_path = Arc::new(RelayPath { peer, through, address, refused, last_used: used });
         table.by_number.insert(number, relay_path.clone());
         table.by_ends.insert((peer, through), number);
         Some(relay_path)
@@ -121,7 +121,7 @@ impl RelayPaths {
     }
 
     /// Converts a remote address reported by QUIC to a direct or relayed path.
-    pub(crate) fn path(&self, address: SocketAddr) -> Path {
+    pub(crate) fn path_for_address(&self, address: SocketAddr) -> Path {
         match self.by_address(address) {
             Some(relay_path) => Path::Through(relay_path.through),
             None => Path::Direct(canonical(address)),
@@ -135,13 +135,13 @@ impl RelayPaths {
 
     /// Passes a packet from `peer`, relayed by `through`, to QUIC. Returns `false` if it was
     /// dropped.
-    pub(crate) fn inject(&self, peer: NodeId, through: NodeId, packet: Bytes) -> bool {
+    pub(crate) fn inject_packet(&self, peer: NodeId, through: NodeId, packet: Bytes) -> bool {
         let Some(relay_path) = self.get_or_insert(peer, through) else { return false };
         self.inbound.try_send((relay_path.address, packet)).is_ok()
     }
 
     /// Fails pending dials over this path immediately, because the relay cannot reach the peer.
-    pub(crate) fn refuse(&self, peer: NodeId, through: NodeId) {
+    pub(crate) fn notify_relay_refused(&self, peer: NodeId, through: NodeId) {
         if let Some(relay_path) = self.lock().get(peer, through) {
             relay_path.refused.notify_waiters();
         }
@@ -160,10 +160,10 @@ impl RelayPathTable {
 
     /// Evicts the least recently used path, provided that it has been idle for longer than a
     /// connection survives. Returns whether there is space for a new path.
-    fn evict_idle(&mut self) -> bool {
-        let oldest = self.by_number.iter().min_by_key(|(_, relay_path)| relay_path.idle_since());
+    fn evict_idle_path(&mut self) -> bool {
+        let oldest = self.by_number.iter().min_by_key(|(_, relay_path)| relay_path.last_used_at());
         let Some((number, relay_path)) = oldest else { return true };
-        if relay_path.idle_since().elapsed() < IDLE_TIMEOUT {
+        if relay_path.last_used_at().elapsed() < IDLE_TIMEOUT {
             return false;
         }
         let (number, ends) = (*number, (relay_path.peer, relay_path.through));
@@ -173,7 +173,7 @@ impl RelayPathTable {
     }
 
     /// Returns an unused path number. The 24-bit range is far larger than [`RELAY_PATHS_MAX`].
-    fn free_number(&mut self) -> u32 {
+    fn next_free_path_number(&mut self) -> u32 {
         loop {
             self.next = (self.next + 1) % (1 << 24);
             if !self.by_number.contains_key(&self.next) {
@@ -210,7 +210,7 @@ impl RelaySocket {
         let (outbound, packets) = mpsc::channel(PACKETS_MAX);
         let (inbound, injected) = mpsc::channel(PACKETS_MAX);
         let mapped = socket.local_addr()?.is_ipv6();
-        let relays = Arc::new(RelayPaths { mapped, table: Mutex::default(), inbound });
+        let relays = Arc::new(RelayPaths { is_ipv6: mapped, table: Mutex::default(), inbound });
         Ok((Arc::new(Self { socket, relays, outbound, injected: Mutex::new(injected) }), packets))
     }
 }

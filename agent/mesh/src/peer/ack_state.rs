@@ -68,7 +68,7 @@ impl AckState {
     }
 
     /// Returns the numbers of sends, ack-eliciting frames and ACKs so far.
-    pub(crate) fn counts(&self) -> Counts {
+    pub(crate) fn send_and_ack_counts(&self) -> Counts {
         let handed_over = self.send_count();
         let stats = self.connection.stats();
         let questions = stats.frame_tx.datagram + stats.frame_tx.stream + stats.frame_tx.ping;
@@ -78,7 +78,7 @@ impl AckState {
     /// Returns the number of ACKs received. Only ACKs are counted, because other packets from the
     /// peer do not prove that our packets arrive.
     pub(crate) fn ack_count(&self) -> u64 {
-        self.counts().answers
+        self.send_and_ack_counts().answers
     }
 
     /// Returns whether an ACK timed out on this connection and none has arrived since.
@@ -88,8 +88,8 @@ impl AckState {
     }
 
     /// Marks the connection as suspect, given the current ACK count.
-    pub(crate) fn mark_suspect(&self, answers: u64) {
-        self.acks_at_suspicion.store(answers, Ordering::Release);
+    pub(crate) fn mark_suspect(&self, acks: u64) {
+        self.acks_at_suspicion.store(acks, Ordering::Release);
         self.suspect.store(true, Ordering::Release);
     }
 
@@ -106,12 +106,12 @@ impl AckState {
     /// Waits until ACKs resume (`true`) or the connection closes (`false`). Several ACKs are
     /// required, because a peer that receives nothing can still retransmit an old one.
     pub(crate) async fn wait_for_recovery(&self) -> bool {
-        let (mut answers, mut times) = (self.ack_count(), 0);
+        let (mut acks, mut times) = (self.ack_count(), 0);
         while self.connection.close_reason().is_none() {
             sleep(POLL_INTERVAL).await;
             let now = self.ack_count();
-            if now != answers {
-                answers = now;
+            if now != acks {
+                acks = now;
                 times += 1;
             }
             if times == ACKS_TO_RECOVER {

@@ -32,19 +32,19 @@ pub(crate) struct BlackHoleState {
     /// Whether a monitor task is running.
     monitored: AtomicBool,
     /// Whether sending large data is paused because the path drops large packets.
-    held: watch::Sender<bool>,
+    paused: watch::Sender<bool>,
     /// When the black hole began. `None` until it has lasted long enough to be reported.
     reported_since: watch::Sender<Option<Instant>>,
     /// A lock that allows only one send at a time during a black hole.
-    turn: Arc<Mutex<()>>,
+    send_lock: Arc<Mutex<()>>,
     /// Timeout for sending a small payload during a black hole, in milliseconds.
     send_timeout_ms: AtomicU64,
 }
 
 impl BlackHoleState {
     /// Returns whether sending large data is paused because the path drops large packets.
-    pub(crate) fn is_held(&self) -> bool {
-        *self.held.borrow()
+    pub(crate) fn is_large_data_paused(&self) -> bool {
+        *self.paused.borrow()
     }
 
     /// Returns when the black hole began, if it has lasted long enough to be reported.
@@ -53,23 +53,23 @@ impl BlackHoleState {
     }
 
     /// Waits until sending large data is paused by a black hole.
-    pub(crate) async fn wait_held(&self) {
-        self.wait_for(true).await;
+    pub(crate) async fn wait_until_paused(&self) {
+        self.wait_for_pause_state(true).await;
     }
 
     /// Waits until sending large data is allowed again.
-    pub(crate) async fn wait_released(&self) {
-        self.wait_for(false).await;
+    pub(crate) async fn wait_until_resumed(&self) {
+        self.wait_for_pause_state(false).await;
     }
 
     /// Tries to take the lock that allows one send at a time during a black hole.
     pub(crate) fn try_lock_send(&self) -> Option<OwnedMutexGuard<()>> {
-        self.turn.clone().try_lock_owned().ok()
+        self.send_lock.clone().try_lock_owned().ok()
     }
 
     /// Waits for the lock that allows one send at a time during a black hole.
     pub(crate) async fn lock_send(&self) -> OwnedMutexGuard<()> {
-        self.turn.clone().lock_owned().await
+        self.send_lock.clone().lock_owned().await
     }
 
     /// Registers the caller as the connection's only black-hole monitor task. Returns `false` if
@@ -84,8 +84,8 @@ impl BlackHoleState {
     }
 
     /// Pauses the sending of large data.
-    pub(crate) fn hold(&self) {
-        self.held.send_replace(true);
+    pub(crate) fn pause_large_data(&self) {
+        self.paused.send_replace(true);
     }
 
     /// Records that a black hole beginning at `since` has been reported.
@@ -94,9 +94,9 @@ impl BlackHoleState {
     }
 
     /// Resumes the sending of large data.
-    pub(crate) fn release(&self) {
+    pub(crate) fn resume_large_data(&self) {
         self.reported_since.send_replace(None);
-        self.held.send_replace(false);
+        self.paused.send_replace(false);
     }
 
     /// Sets the timeout for sending a small payload during a black hole.
@@ -105,9 +105,9 @@ impl BlackHoleState {
         self.send_timeout_ms.store(ms, Ordering::Relaxed);
     }
 
-    async fn wait_for(&self, held: bool) {
+    async fn wait_for_pause_state(&self, is_paused: bool) {
         // Cannot fail: `self` owns the sender.
-        let _ = self.held.subscribe().wait_for(|now| *now == held).await;
+        let _ = self.paused.subscribe().wait_for(|now| *now == is_paused).await;
     }
 }
 
@@ -119,7 +119,7 @@ pub(crate) fn cancel_stream(stream: &mut SendStream) {
 
 /// Sends a small payload on its own stream during an MTU black hole, and resets the stream on
 /// timeout. The caller must hold the send lock. Returns whether the payload was acknowledged.
-pub(crate) async fn send_small(
+pub(crate) async fn send_small_payload(
     connection: &Connection,
     black_hole: &BlackHoleState,
     kind: StreamKind,
@@ -146,6 +146,6 @@ pub(crate) async fn send_small(
 pub(crate) async fn wait_acked_or_cancel(mut stream: SendStream, black_hole: &BlackHoleState) {
     tokio::select! {
         _ = stream.stopped() => {}
-        () = black_hole.wait_held() => cancel_stream(&mut stream),
+        () = black_hole.wait_until_paused() => cancel_stream(&mut stream),
     }
 }

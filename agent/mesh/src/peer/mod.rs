@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use self::ack_state::AckState;
 use self::black_hole::{
-    BlackHoleState, FALLBACK_BYTES_MAX, SMALL_BYTES_MAX, send_small, wait_acked_or_cancel,
+    BlackHoleState, FALLBACK_BYTES_MAX, SMALL_BYTES_MAX, send_small_payload, wait_acked_or_cancel,
 };
 use self::outbox::{EnqueueOutcome, OUTBOX_BYTES_MAX, Outbox, write_frames};
 use self::router::poll_or_spawn;
@@ -32,7 +32,7 @@ use super::paths::relay::RelayPaths;
 use super::wire::congestion_observer::AckObserver;
 use super::wire::frames::{OpenError, kind_byte};
 use super::wire::hello::HelloOutcome;
-use super::wire::tls::connection_name;
+use super::wire::tls::derive_connection_id;
 
 /// Maximum number of in-flight messages per peer. More are dropped.
 pub(super) const MESSAGES_OUT_MAX: usize = 32;
@@ -49,9 +49,9 @@ pub(super) struct Peer {
     pub(super) hello: Arc<Hello>,
     /// Whether this node opened the connection.
     pub(super) dialled: bool,
-    pub(super) since: Instant,
+    pub(super) connected_at: Instant,
     /// The connection's id, which only its two ends can derive.
-    pub(super) name: u64,
+    pub(super) connection_id: u64,
     /// The id of the older connection that this one replaces, if any.
     pub(super) supersedes: Option<u64>,
     /// ACK tracking for this connection.
@@ -61,8 +61,8 @@ pub(super) struct Peer {
     clock_ahead_ms: Option<i64>,
     counters: Arc<Counters>,
     relays: Arc<RelayPaths>,
-    messages: Arc<Semaphore>,
-    packets: Arc<Semaphore>,
+    message_permits: Arc<Semaphore>,
+    relay_packet_permits: Arc<Semaphore>,
     outbox: Arc<Outbox>,
     /// The code and message with which this node closed the connection, if it did.
     closed_with: OnceLock<(CloseCode, String)>,
@@ -72,36 +72,36 @@ impl Peer {
     pub(super) fn new(
         id: NodeId,
         connection: Connection,
-        greeted: HelloOutcome,
+        hello_outcome: HelloOutcome,
         dialled: bool,
         counters: Arc<Counters>,
         relays: Arc<RelayPaths>,
     ) -> Self {
-        if let Some(gauge) = AckObserver::of(&connection) {
-            gauge.clear_unacked();
+        if let Some(observer) = AckObserver::for_connection(&connection) {
+            observer.clear_unacked();
         }
         Self {
             id,
-            name: connection_name(&connection),
+            connection_id: derive_connection_id(&connection),
             ack_state: AckState::new(&connection),
             connection,
-            hello: greeted.hello,
+            hello: hello_outcome.hello,
             dialled,
-            since: Instant::now(),
-            supersedes: greeted.supersedes,
+            connected_at: Instant::now(),
+            supersedes: hello_outcome.supersedes,
             black_hole: Arc::default(),
-            clock_ahead_ms: greeted.clock_ahead_ms,
+            clock_ahead_ms: hello_outcome.clock_ahead_ms,
             counters,
             relays,
-            messages: Arc::new(Semaphore::new(MESSAGES_OUT_MAX)),
-            packets: Arc::new(Semaphore::new(PACKETS_OUT_MAX)),
+            message_permits: Arc::new(Semaphore::new(MESSAGES_OUT_MAX)),
+            relay_packet_permits: Arc::new(Semaphore::new(PACKETS_OUT_MAX)),
             outbox: Arc::default(),
             closed_with: OnceLock::new(),
         }
     }
 
     /// Returns the connection's state for path selection.
-    pub(super) fn condition(&self) -> Condition {
+    pub(super) fn path_condition(&self) -> Condition {
         Condition {
             path: self.path(),
             dialled: self.dialled,
@@ -112,12 +112,12 @@ impl Peer {
 
     /// Returns the attributes that decide which of two connections to the same peer is kept. `own`
     /// is this node's id.
-    pub(super) fn precedence_info(&self, own: NodeId) -> ConnectionRank {
+    pub(super) fn connection_rank(&self, own: NodeId) -> ConnectionRank {
         ConnectionRank {
             boot: self.hello.boot,
             dialler: if self.dialled { own } else { self.id },
             is_direct: self.path().is_direct(),
-            name: self.name,
+            name: self.connection_id,
             supersedes: self.supersedes,
         }
     }
@@ -135,15 +135,15 @@ impl Peer {
 
     /// Sends a small payload on its own stream during an MTU black hole. Returns `false` if it is
     /// too large or another send is in flight.
-    fn try_send_small(&self, kind: StreamKind, bytes: Bytes) -> bool {
+    fn try_send_small_payload(&self, kind: StreamKind, bytes: Bytes) -> bool {
         if bytes.len() > FALLBACK_BYTES_MAX {
             return false;
         }
-        let Some(turn) = self.black_hole.try_lock_send() else { return false };
+        let Some(send_guard) = self.black_hole.try_lock_send() else { return false };
         let (connection, black_hole) = (self.connection.clone(), self.black_hole.clone());
         poll_or_spawn(async move {
-            let _turn = turn;
-            if !send_small(&connection, &black_hole, kind, bytes).await {
+            let _send_guard = send_guard;
+            if !send_small_payload(&connection, &black_hole, kind, bytes).await {
                 tracing::debug!(?kind, "something small did not arrive");
             }
         });
@@ -153,14 +153,14 @@ impl Peer {
     /// Sends a message on its own stream, or drops it if too many are in flight. During an MTU
     /// black hole, only one small message is sent at a time and all others are dropped.
     pub(super) fn send_message(&self, kind: StreamKind, bytes: Bytes) {
-        if self.black_hole.is_held() {
-            let is_sent = self.try_send_small(kind, bytes);
+        if self.black_hole.is_large_data_paused() {
+            let is_sent = self.try_send_small_payload(kind, bytes);
             let count =
                 if is_sent { &self.counters.messages_out } else { &self.counters.messages_dropped };
             return count.add(1);
         }
         let is_large = bytes.len() > SMALL_BYTES_MAX;
-        let Ok(permit) = self.messages.clone().try_acquire_owned() else {
+        let Ok(permit) = self.message_permits.clone().try_acquire_owned() else {
             return self.counters.messages_dropped.add(1);
         };
         self.counters.messages_out.add(1);
@@ -187,14 +187,14 @@ impl Peer {
 
     /// Sends a relay message. Drops it and returns `false` if too many are in flight.
     pub(super) fn send_relay_message(&self, message: Vec<u8>) -> bool {
-        if self.black_hole.is_held() {
-            let is_sent = self.try_send_small(StreamKind::Detour, message.into());
+        if self.black_hole.is_large_data_paused() {
+            let is_sent = self.try_send_small_payload(StreamKind::Detour, message.into());
             if !is_sent {
                 self.counters.carried_dropped.add(1);
             }
             return is_sent;
         }
-        let Ok(permit) = self.packets.clone().try_acquire_owned() else {
+        let Ok(permit) = self.relay_packet_permits.clone().try_acquire_owned() else {
             self.counters.carried_dropped.add(1);
             return false;
         };
@@ -217,13 +217,13 @@ impl Peer {
     /// Returns the current path. The path of an inbound connection changes when the peer's address
     /// changes.
     pub(super) fn path(&self) -> Path {
-        self.relays.path(self.connection.remote_address())
+        self.relays.path_for_address(self.connection.remote_address())
     }
 
     /// Returns whether this peer can be used for relaying: it supports relaying, is connected
     /// directly, is responsive and has no MTU black hole.
     pub(super) fn can_relay(&self) -> bool {
-        let is_sound = !self.is_suspect() && !self.black_hole.is_held();
+        let is_sound = !self.is_suspect() && !self.black_hole.is_large_data_paused();
         self.hello.carries && self.path().is_direct() && is_sound
     }
 
@@ -234,19 +234,19 @@ impl Peer {
 
     /// Returns the bytes that are queued in the outbox or being written.
     pub(super) fn outbox_bytes(&self) -> usize {
-        self.outbox.bytes()
+        self.outbox.queued_bytes()
     }
 
     /// Queues a frame for the push stream. Returns `false` if it was dropped. During an MTU black
     /// hole, only small frames are queued, up to a low limit. A full outbox also closes the
     /// connection.
-    pub(super) fn push(&self, frame: Bytes) -> bool {
-        if self.black_hole.is_held() && !self.outbox.can_queue_small(&frame) {
+    pub(super) fn push_frame(&self, frame: Bytes) -> bool {
+        if self.black_hole.is_large_data_paused() && !self.outbox.can_queue_small(&frame) {
             self.counters.frames_dropped.add(1);
             return false;
         }
-        match self.outbox.put(frame) {
-            EnqueueOutcome::Queued => self.outbox.wake(),
+        match self.outbox.enqueue_frame(frame) {
+            EnqueueOutcome::Queued => self.outbox.wake_writer(),
             EnqueueOutcome::First => {
                 tokio::spawn(write_frames(
                     self.connection.clone(),
@@ -268,7 +268,7 @@ impl Peer {
     }
 
     /// Opens a session and sends its kind byte, which makes the stream visible to the peer.
-    pub(super) async fn open(
+    pub(super) async fn open_session(
         &self,
         kind: StreamKind,
     ) -> Result<(SendStream, RecvStream), OpenError> {
@@ -287,7 +287,7 @@ impl Peer {
     }
 
     /// Converts a connection error to a [`DisconnectReason`].
-    pub(super) fn reason(&self, error: &ConnectionError) -> DisconnectReason {
+    pub(super) fn disconnect_reason(&self, error: &ConnectionError) -> DisconnectReason {
         match error {
             ConnectionError::ApplicationClosed(close) => DisconnectReason::ByPeer {
                 code: CloseCode::from(close.error_code.into_inner()),
@@ -317,12 +317,12 @@ impl Peer {
             doubted: self.is_suspect(),
             local: self.connection.local_ip().map(|ip| ip.to_canonical()),
             rtt: self.connection.rtt(),
-            age: self.since.elapsed(),
+            age: self.connected_at.elapsed(),
             boot: self.hello.boot,
             hello: self.hello.clone(),
             clock_ahead_ms: self.clock_ahead_ms,
             dialled: self.dialled,
-            outbox_bytes: self.outbox.bytes(),
+            outbox_bytes: self.outbox.queued_bytes(),
             stalled: self.black_hole.stalled_since().map(|since| since.elapsed()),
         }
     }

@@ -10,7 +10,7 @@ use quinn::{Connection, ConnectionError, SendStream, WriteError};
 use tokio::sync::Notify;
 
 use super::black_hole::{
-    BlackHoleState, FALLBACK_BYTES_MAX, FALLBACK_QUEUE_BYTES_MAX, cancel_stream, send_small,
+    BlackHoleState, FALLBACK_BYTES_MAX, FALLBACK_QUEUE_BYTES_MAX, cancel_stream, send_small_payload,
 };
 use super::stats::Counters;
 use crate::wire::frames::{OpenError, PREFIX_BYTES, kind_byte, put_frame};
@@ -29,7 +29,7 @@ const PUSH_PRIORITY: i32 = 1;
 #[derive(Default)]
 pub(crate) struct Outbox {
     queue: Mutex<OutboxQueue>,
-    more: Notify,
+    frames_available: Notify,
 }
 
 #[derive(Default)]
@@ -52,7 +52,7 @@ pub(crate) enum EnqueueOutcome {
 
 impl Outbox {
     /// Queues a frame unless the outbox is full.
-    pub(crate) fn put(&self, frame: Bytes) -> EnqueueOutcome {
+    pub(crate) fn enqueue_frame(&self, frame: Bytes) -> EnqueueOutcome {
         let mut queue = self.lock();
         let size = PREFIX_BYTES + frame.len();
         if queue.bytes + size > OUTBOX_BYTES_MAX {
@@ -71,19 +71,19 @@ impl Outbox {
     /// within the queue limit.
     pub(crate) fn can_queue_small(&self, frame: &Bytes) -> bool {
         let size = PREFIX_BYTES + frame.len();
-        size <= FALLBACK_BYTES_MAX && self.bytes() + size <= FALLBACK_QUEUE_BYTES_MAX
+        size <= FALLBACK_BYTES_MAX && self.queued_bytes() + size <= FALLBACK_QUEUE_BYTES_MAX
     }
 
     /// Moves queued frames into `buffer`: at least one, and more up to `max_bytes`. Returns the
     /// number of frames moved.
-    fn take_batch(&self, buffer: &mut BytesMut, most: usize) -> u64 {
+    fn take_batch(&self, buffer: &mut BytesMut, max_bytes: usize) -> u64 {
         let mut queue = self.lock();
         let mut count = 0;
         while let Some(frame) = queue.frames.pop_front() {
             put_frame(buffer, &frame);
             count += 1;
             let next = queue.frames.front().map_or(0, Bytes::len);
-            if buffer.len() + PREFIX_BYTES + next > most {
+            if buffer.len() + PREFIX_BYTES + next > max_bytes {
                 break;
             }
         }
@@ -98,14 +98,14 @@ impl Outbox {
     /// if the connection closes.
     async fn wait_for_frames(&self, connection: &Connection) -> Result<(), ConnectionError> {
         tokio::select! {
-            () = self.more.notified() => Ok(()),
+            () = self.frames_available.notified() => Ok(()),
             error = connection.closed() => Err(error),
         }
     }
 
     /// Wakes the writer task.
-    pub(crate) fn wake(&self) {
-        self.more.notify_one();
+    pub(crate) fn wake_writer(&self) {
+        self.frames_available.notify_one();
     }
 
     fn mark_written(&self, count: usize) {
@@ -114,21 +114,21 @@ impl Outbox {
 
     /// Discards the current write and all queued frames, except those small enough to be sent
     /// during an MTU black hole. Returns the number of queued frames discarded.
-    fn keep_small(&self) -> u64 {
+    fn retain_small_frames(&self) -> u64 {
         let mut queue = self.lock();
-        let (before, mut kept) = (queue.frames.len(), 0);
+        let (before, mut kept_bytes) = (queue.frames.len(), 0);
         queue.frames.retain(|frame| {
             let size = PREFIX_BYTES + frame.len();
-            let keeps = size <= FALLBACK_BYTES_MAX && kept + size <= FALLBACK_QUEUE_BYTES_MAX;
-            kept += if keeps { size } else { 0 };
+            let keeps = size <= FALLBACK_BYTES_MAX && kept_bytes + size <= FALLBACK_QUEUE_BYTES_MAX;
+            kept_bytes += if keeps { size } else { 0 };
             keeps
         });
-        queue.bytes = kept;
+        queue.bytes = kept_bytes;
         (before - queue.frames.len()) as u64
     }
 
     /// Returns the bytes that are queued or being written.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.lock().bytes
     }
 
@@ -138,7 +138,7 @@ impl Outbox {
 }
 
 /// Writes the outbox's frames to a push stream until a write fails.
-async fn write(
+async fn write_push_stream(
     connection: &Connection,
     outbox: &Outbox,
     stream: &mut SendStream,
@@ -160,26 +160,26 @@ async fn write(
 
 /// Sends small frames for as long as an MTU black hole lasts, a few per stream. The frames stay in
 /// order, since each stream ends before the next begins. Frames that do not arrive are dropped.
-async fn write_small(
+async fn write_frames_during_black_hole(
     connection: &Connection,
     outbox: &Outbox,
     black_hole: &BlackHoleState,
     counters: &Counters,
 ) -> Result<(), OpenError> {
     let mut buffer = BytesMut::new();
-    while black_hole.is_held() {
+    while black_hole.is_large_data_paused() {
         if outbox.is_empty() {
             tokio::select! {
-                () = black_hole.wait_released() => {}
+                () = black_hole.wait_until_resumed() => {}
                 come = outbox.wait_for_frames(connection) => come?,
             }
             continue;
         }
-        let _turn = black_hole.lock_send().await;
+        let _send_guard = black_hole.lock_send().await;
         let count = outbox.take_batch(&mut buffer, FALLBACK_BYTES_MAX);
         let batch = buffer.split().freeze();
         let size = batch.len();
-        if !send_small(connection, black_hole, StreamKind::Push, batch).await {
+        if !send_small_payload(connection, black_hole, StreamKind::Push, batch).await {
             counters.frames_dropped.add(count);
         }
         outbox.mark_written(size);
@@ -201,17 +201,17 @@ pub(crate) async fn write_frames(
 ) {
     let written: Result<Infallible, OpenError> = async {
         loop {
-            write_small(&connection, &outbox, &black_hole, &counters).await?;
+            write_frames_during_black_hole(&connection, &outbox, &black_hole, &counters).await?;
             let mut stream = connection.open_uni().await?;
             let _ = stream.set_priority(PUSH_PRIORITY);
             let held = tokio::select! {
                 biased;
-                () = black_hole.wait_held() => Ok(()),
-                Err(error) = write(&connection, &outbox, &mut stream) => Err(error),
+                () = black_hole.wait_until_paused() => Ok(()),
+                Err(error) = write_push_stream(&connection, &outbox, &mut stream) => Err(error),
             };
             held?;
             cancel_stream(&mut stream);
-            counters.frames_dropped.add(outbox.keep_small());
+            counters.frames_dropped.add(outbox.retain_small_frames());
         }
     }
     .await;

@@ -64,7 +64,7 @@ pub struct Session {
 impl Session {
     /// Rejects the session because this node is busy.
     pub fn refuse_as_busy(self) {
-        refuse(self.send, self.recv, StreamCode::Busy);
+        refuse_session(self.send, self.recv, StreamCode::Busy);
     }
 }
 
@@ -165,7 +165,7 @@ impl Router {
     }
 
     /// Queues a join connection. Returns it as the error if the queue is full or missing.
-    pub(crate) fn join(&self, join: IncomingJoin) -> Result<(), IncomingJoin> {
+    pub(crate) fn enqueue_join(&self, join: IncomingJoin) -> Result<(), IncomingJoin> {
         match &self.joins {
             Some(joins) => joins.try_send(join).map_err(mpsc::error::TrySendError::into_inner),
             None => Err(join),
@@ -174,20 +174,15 @@ impl Router {
 }
 
 /// Dispatches all incoming data until the connection ends, and returns the reason.
-pub(crate) async fn deliver(
+pub(crate) async fn dispatch_incoming(
     connection: Connection,
     from: NodeId,
     router: Arc<Router>,
     counters: Arc<Counters>,
 ) -> ConnectionError {
-    let places = router.frame_limits.for_peer(from);
-    let inbound = InboundDispatcher {
-        connection: connection.clone(),
-        from,
-        router,
-        counters,
-        frame_permits: places,
-    };
+    let frame_permits = router.frame_limits.semaphore_for_peer(from);
+    let inbound =
+        InboundDispatcher { connection: connection.clone(), from, router, counters, frame_permits };
     loop {
         tokio::select! {
             biased;
@@ -240,17 +235,17 @@ impl InboundDispatcher {
         let kind = match timeout(MESSAGE_TIMEOUT, recv.read_u8()).await {
             Ok(Ok(byte)) => StreamKind::from_byte(byte),
             Ok(Err(_)) => return,
-            Err(_) => return stop(&mut recv, StreamCode::TooSlow),
+            Err(_) => return stop_stream(&mut recv, StreamCode::TooSlow),
         };
         let Some(kind) = kind else {
-            return stop(&mut recv, StreamCode::UnknownKind);
+            return stop_stream(&mut recv, StreamCode::UnknownKind);
         };
         if let Some(queue) = self.router.messages.get(&kind) {
             self.receive_message(kind, queue, recv).await;
         } else if let Some(queue) = self.router.frames.get(&kind) {
             self.receive_frames(kind, queue, recv).await;
         } else {
-            stop(&mut recv, StreamCode::UnknownKind);
+            stop_stream(&mut recv, StreamCode::UnknownKind);
         }
     }
 
@@ -260,16 +255,17 @@ impl InboundDispatcher {
         queue: &mpsc::Sender<Message>,
         mut recv: RecvStream,
     ) {
-        match timeout(MESSAGE_TIMEOUT, read_rest(&mut recv, kind.frame_bytes_max())).await {
+        match timeout(MESSAGE_TIMEOUT, read_to_end_bounded(&mut recv, kind.frame_bytes_max())).await
+        {
             Ok(Ok(Some(bytes))) => {
                 self.counters.messages_in.add(1);
                 if queue.try_send(Message { from: self.from, bytes }).is_err() {
                     self.counters.messages_dropped.add(1);
                 }
             }
-            Ok(Ok(None)) => stop(&mut recv, StreamCode::TooLong),
+            Ok(Ok(None)) => stop_stream(&mut recv, StreamCode::TooLong),
             Ok(Err(_)) => {}
-            Err(_) => stop(&mut recv, StreamCode::TooSlow),
+            Err(_) => stop_stream(&mut recv, StreamCode::TooSlow),
         }
     }
 
@@ -287,7 +283,7 @@ impl InboundDispatcher {
                     let place = self.frame_permits.clone().acquire_many_owned(count).await;
                     let Ok(place) = place else { return };
                     if queue.send(Frame { from: self.from, bytes, place }).await.is_err() {
-                        return stop(&mut recv, StreamCode::UnknownKind);
+                        return stop_stream(&mut recv, StreamCode::UnknownKind);
                     }
                 }
                 Ok(None) | Err(FrameError::CutShort | FrameError::Stream(_)) => return,
@@ -306,10 +302,10 @@ impl InboundDispatcher {
         let kind = match timeout(MESSAGE_TIMEOUT, recv.read_u8()).await {
             Ok(Ok(byte)) => StreamKind::from_byte(byte),
             Ok(Err(_)) => return,
-            Err(_) => return refuse(send, recv, StreamCode::TooSlow),
+            Err(_) => return refuse_session(send, recv, StreamCode::TooSlow),
         };
         let Some(queue) = kind.and_then(|kind| self.router.sessions.get(&kind)) else {
-            return refuse(send, recv, StreamCode::UnknownKind);
+            return refuse_session(send, recv, StreamCode::UnknownKind);
         };
         self.counters.sessions_in.add(1);
         // Queue capacity is reserved before the session is built. A failed send would drop the
@@ -319,7 +315,7 @@ impl InboundDispatcher {
             Err(_) => {
                 self.counters.sessions_refused.add(1);
                 let _ = send.reset(StreamCode::Busy.number().into());
-                stop(&mut recv, StreamCode::Busy);
+                stop_stream(&mut recv, StreamCode::Busy);
             }
         }
     }
@@ -331,11 +327,14 @@ impl InboundDispatcher {
 /// two must not be mixed on one stream (quinn-proto 0.11.19): after a duplicated packet it returns
 /// bytes that were already read, which corrupts the message and overflows quinn's byte count when
 /// the stream is dropped.
-async fn read_rest(recv: &mut RecvStream, bound: usize) -> Result<Option<Bytes>, ReadError> {
+async fn read_to_end_bounded(
+    recv: &mut RecvStream,
+    max_bytes: usize,
+) -> Result<Option<Bytes>, ReadError> {
     let mut whole = BytesMut::new();
-    while let Some(chunk) = recv.read_chunk(bound + 1 - whole.len(), true).await? {
+    while let Some(chunk) = recv.read_chunk(max_bytes + 1 - whole.len(), true).await? {
         whole.extend_from_slice(&chunk.bytes);
-        if whole.len() > bound {
+        if whole.len() > max_bytes {
             return Ok(None);
         }
     }
@@ -343,11 +342,11 @@ async fn read_rest(recv: &mut RecvStream, bound: usize) -> Result<Option<Bytes>,
 }
 
 /// Stops a receive stream, ignoring the error if it is already closed.
-fn stop(recv: &mut RecvStream, code: StreamCode) {
+fn stop_stream(recv: &mut RecvStream, code: StreamCode) {
     let _ = recv.stop(code.number().into());
 }
 
-fn refuse(mut send: SendStream, mut recv: RecvStream, code: StreamCode) {
+fn refuse_session(mut send: SendStream, mut recv: RecvStream, code: StreamCode) {
     let _ = send.reset(code.number().into());
-    stop(&mut recv, code);
+    stop_stream(&mut recv, code);
 }

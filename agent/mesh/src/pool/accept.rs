@@ -32,13 +32,13 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Accepts connections until the endpoint is closed.
-pub(crate) async fn accept(pool: Arc<Pool>, accepting: AcceptConfig) {
+pub(crate) async fn accept_connections(pool: Arc<Pool>, accept_config: AcceptConfig) {
     let limiter = Arc::new(PreauthLimiter::new());
     let endpoint = pool.dialler.endpoint.clone();
     while let Some(incoming) = endpoint.accept().await {
         let address = canonical(incoming.remote_address()).ip();
         let is_proven = incoming.remote_address_validated();
-        if !is_proven && limiter.is_crowded(address) && incoming.may_retry() {
+        if !is_proven && limiter.needs_address_validation(address) && incoming.may_retry() {
             // `may_retry` was checked above, so this cannot fail.
             let _ = incoming.retry();
             continue;
@@ -47,13 +47,19 @@ pub(crate) async fn accept(pool: Arc<Pool>, accepting: AcceptConfig) {
         // A relayed connection counts as coming from a member, because only members can send
         // packets through a relay.
         let is_relayed = pool.relays.by_address(incoming.remote_address()).is_some();
-        let is_members = || is_relayed || pool.gate.is_member_address(address);
-        match limiter.enter(address, is_members).filter(|_| has_capacity) {
-            Some((permit, open)) => {
+        let is_from_member = || is_relayed || pool.gate.is_member_address(address);
+        match limiter.admit_handshake(address, is_from_member).filter(|_| has_capacity) {
+            Some((permit, guard)) => {
                 pool.counters.handshakes_in.add(1);
-                let settings = accepting.for_connection(open.clone());
-                let handshake =
-                    handshake(pool.clone(), limiter.clone(), incoming, settings, permit, open);
+                let settings = accept_config.for_connection(guard.clone());
+                let handshake = complete_inbound_handshake(
+                    pool.clone(),
+                    limiter.clone(),
+                    incoming,
+                    settings,
+                    permit,
+                    guard,
+                );
                 tokio::spawn(handshake);
             }
             None => {
@@ -65,13 +71,13 @@ pub(crate) async fn accept(pool: Arc<Pool>, accepting: AcceptConfig) {
     }
 }
 
-async fn handshake(
+async fn complete_inbound_handshake(
     pool: Arc<Pool>,
     limiter: Arc<PreauthLimiter>,
     incoming: Incoming,
     settings: Arc<ServerConfig>,
     permit: PreauthPermit,
-    open: Arc<PreauthGuard>,
+    guard: Arc<PreauthGuard>,
 ) {
     let remote = canonical(incoming.remote_address());
     let connecting = async { incoming.accept_with(settings)?.await };
@@ -84,21 +90,21 @@ async fn handshake(
             return tracing::debug!(%remote, "a handshake was evicted in favour of another source");
         }
     };
-    let Some(peer) = tls::peer_of(&connection) else {
+    let Some(peer) = tls::peer_node_id(&connection) else {
         return connection.close(CloseCode::Protocol.number().into(), b"no key was shown");
     };
-    match tls::alpn_of(&connection).as_deref() {
-        Some(ALPN_MEMBER) => accept_member(&pool, connection, peer, permit, &open).await,
+    match tls::negotiated_alpn(&connection).as_deref() {
+        Some(ALPN_MEMBER) => accept_member(&pool, connection, peer, permit, &guard).await,
         Some(ALPN_JOIN) => {
             drop(permit);
-            accept_join(&pool, &limiter, connection, peer, open).await;
+            accept_join(&pool, &limiter, connection, peer, guard).await;
         }
         _ => connection.close(CloseCode::Protocol.number().into(), b"no protocol was agreed"),
     }
 }
 
 /// Raises the flow-control limits of an accepted peer to those of a member.
-fn raise_limits(connection: &Connection) {
+fn raise_flow_control_limits(connection: &Connection) {
     connection.set_receive_window(VarInt::from_u32(RECEIVE_WINDOW_BYTES));
     connection.set_max_concurrent_bi_streams(SESSIONS_PER_PEER_MAX.into());
     connection.set_max_concurrent_uni_streams(STREAMS_IN_PER_PEER_MAX.into());
@@ -109,38 +115,44 @@ async fn accept_member(
     connection: Connection,
     peer: NodeId,
     permit: PreauthPermit,
-    open: &PreauthGuard,
+    guard: &PreauthGuard,
 ) {
-    let welcomed = permit
-        .run_until_evicted(accept_hello(&connection, peer, &pool.key, &*pool.gate, raise_limits))
+    let hello_result = permit
+        .run_until_evicted(accept_hello(
+            &connection,
+            peer,
+            &pool.key,
+            &*pool.gate,
+            raise_flow_control_limits,
+        ))
         .await;
-    let Some(welcomed) = welcomed else {
+    let Some(hello_result) = hello_result else {
         let reason = b"too many callers have not said who they are, try again";
         return connection.close(CloseCode::Busy.number().into(), reason);
     };
     drop(permit);
-    if welcomed.is_ok() {
-        open.mark_authenticated();
+    if hello_result.is_ok() {
+        guard.mark_authenticated();
     }
-    match welcomed {
+    match hello_result {
         // The remote node connected only to read our hello, and is expected to close the
         // connection.
-        Ok(greeted) if greeted.hello.only_looks => {
+        Ok(hello_outcome) if hello_outcome.hello.only_looks => {
             if timeout(HELLO_TIMEOUT, connection.closed()).await.is_err() {
                 connection.close(CloseCode::TooSlow.number().into(), b"looked for long enough");
             }
         }
-        Ok(greeted) => pool.install(Peer::new(
+        Ok(hello_outcome) => pool.install_connection(Peer::new(
             peer,
             connection,
-            greeted,
+            hello_outcome,
             false,
             pool.counters.clone(),
             pool.relays.clone(),
         )),
         Err(error) => {
             pool.counters.refused.add(1);
-            let remote = pool.relays.path(connection.remote_address());
+            let remote = pool.relays.path_for_address(connection.remote_address());
             let (id, peer) = (peer, peer.short());
             match error {
                 // The peer dropped this connection for another one or stopped, or this node is not
@@ -169,16 +181,16 @@ async fn accept_join(
     limiter: &Arc<PreauthLimiter>,
     connection: Connection,
     peer: NodeId,
-    open: Arc<PreauthGuard>,
+    guard: Arc<PreauthGuard>,
 ) {
     let busy = CloseCode::Busy.number().into();
     let remote = canonical(connection.remote_address());
-    let Some(at_door) = limiter.enter_to_join(remote.ip(), open) else {
+    let Some(at_door) = limiter.admit_join_connection(remote.ip(), guard) else {
         return connection.close(busy, b"too many nodes join at once, try again");
     };
     let end = at_door.eviction_token();
-    let handed = IncomingJoin { connection: connection.clone(), peer, remote, at_door };
-    if pool.router.join(handed).is_err() {
+    let incoming_join = IncomingJoin { connection: connection.clone(), peer, remote, at_door };
+    if pool.router.enqueue_join(incoming_join).is_err() {
         return connection.close(busy, b"joining is not served here now");
     }
     pool.counters.joins_in.add(1);

@@ -22,16 +22,16 @@ impl Pool {
 
 /// Runs until all sent data is acknowledged, or marks the connection as suspect on timeout.
 async fn monitor_acks(pool: Arc<Pool>, peer: Arc<Peer>) {
-    let watch = &peer.ack_state;
+    let ack_state = &peer.ack_state;
     loop {
-        let seen = match wait_until_acked(&pool, &peer).await {
-            Some(seen) => seen,
+        let send_count = match wait_until_acked(&pool, &peer).await {
+            Some(send_count) => send_count,
             None => return,
         };
-        watch.stop_monitor();
+        ack_state.stop_monitor();
         // A send that happened just before `stop_monitor` did not start a new monitor task. In that
         // case this task must keep running.
-        if watch.send_count() == seen || !watch.try_start_monitor() {
+        if ack_state.send_count() == send_count || !ack_state.try_start_monitor() {
             return;
         }
     }
@@ -40,8 +40,8 @@ async fn monitor_acks(pool: Arc<Pool>, peer: Arc<Peer>) {
 /// Waits until all sent data is acknowledged, or QUIC has had nothing to acknowledge for a while.
 /// Returns the send count at that point, or `None` if an ACK timed out or the connection closed.
 async fn wait_until_acked(pool: &Arc<Pool>, peer: &Arc<Peer>) -> Option<u64> {
-    let watch = &peer.ack_state;
-    let mut look = AckCheck::new(watch.counts(), pool.now());
+    let ack_state = &peer.ack_state;
+    let mut check = AckCheck::new(ack_state.send_and_ack_counts(), pool.now());
     let counts = loop {
         let ack_timeout = pool.ack_timeout_for(peer.connection.rtt());
         tokio::select! {
@@ -49,21 +49,21 @@ async fn wait_until_acked(pool: &Arc<Pool>, peer: &Arc<Peer>) -> Option<u64> {
             _ = peer.connection.closed() => return None,
         }
         pool.ensure_black_hole_monitor(peer);
-        let counts = watch.counts();
-        match look.after_step(counts, ack_timeout, pool.now()) {
+        let counts = ack_state.send_and_ack_counts();
+        match check.after_step(counts, ack_timeout, pool.now()) {
             AckOutcome::Answer => pool.lock_ack_timeout().narrow(),
             AckOutcome::Open => {}
             AckOutcome::Done => return Some(counts.handed_over),
             AckOutcome::Silent => break counts,
         }
     };
-    watch.mark_suspect(counts.answers);
-    if watch.is_abandoned() {
+    ack_state.mark_suspect(counts.answers);
+    if ack_state.is_abandoned() {
         peer.close(CloseCode::Done, "no answer");
         return None;
     }
     // The next send starts a new monitor.
-    watch.stop_monitor();
+    ack_state.stop_monitor();
     pool.counters.doubts.add(1);
     tracing::debug!(peer = %peer.id.short(), path = %peer.path(), "ACK timeout");
     pool.check_path(peer.id);

@@ -22,7 +22,7 @@ use crate::wire::socket::REFUSALS_MAX;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Turns ICMP errors into events until the socket or the mesh is dropped.
-pub(crate) async fn follow_refusals(
+pub(crate) async fn forward_icmp_errors(
     pool: Weak<Pool>,
     mut refusals: broadcast::Receiver<SocketAddr>,
 ) {
@@ -30,7 +30,7 @@ pub(crate) async fn follow_refusals(
         for _ in 0..REFUSALS_MAX {
             match refusals.recv().await {
                 Ok(address) => match pool.upgrade() {
-                    Some(pool) => pool.on_refused(address),
+                    Some(pool) => pool.on_port_unreachable(address),
                     None => return,
                 },
                 Err(RecvError::Lagged(_)) => {}
@@ -44,14 +44,14 @@ pub(crate) async fn follow_refusals(
 impl Pool {
     /// Emits [`Event::Refused`] for each node that is connected or being dialled at `address`,
     /// which returned ICMP port unreachable.
-    fn on_refused(&self, address: SocketAddr) {
+    fn on_port_unreachable(&self, address: SocketAddr) {
         let (peers, dialled): (Vec<Arc<Peer>>, Vec<NodeId>) = {
-            let table = self.read();
+            let table = self.read_state();
             (table.peers.values().cloned().collect(), table.dials.keys().copied().collect())
         };
         let peers = peers.iter().filter(|peer| peer.path().address() == Some(address));
         let dialled = dialled.into_iter().filter(|id| {
-            let addresses = self.dialler.names.resolve_cached(&self.known_addresses(*id));
+            let addresses = self.dialler.resolver.resolve_cached(&self.known_addresses(*id));
             !addresses.is_empty() && addresses.iter().all(|known| canonical(*known) == address)
         });
         for peer in peers.map(|peer| peer.id).chain(dialled) {

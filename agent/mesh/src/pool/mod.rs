@@ -62,7 +62,7 @@ const RELAY_DELAY: Duration = Duration::from_secs(2);
 const DIAL: DialTiming = DialTiming { timeout: DIAL_TIMEOUT, relay_delay: STAGGER };
 
 pub(super) struct Pool {
-    pub(super) own: NodeId,
+    pub(super) own_id: NodeId,
     pub(super) key: Keypair,
     pub(super) dialler: Dialler,
     pub(super) gate: Arc<dyn AnyGate>,
@@ -77,13 +77,13 @@ pub(super) struct Pool {
     start: Instant,
     ack_timeout: Mutex<AdaptiveTimeout>,
     /// This host's overload factor, by which timeouts are stretched; 1 if it is not overloaded.
-    pub(super) lateness: AtomicU32,
+    pub(super) overload_factor: AtomicU32,
     dials: Semaphore,
     pub(super) failovers: Semaphore,
     pub(super) upgrades: Semaphore,
     /// Wakes pending dials so that they re-check whether they should try relays now.
     pub(super) relays_due: Notify,
-    table: RwLock<PoolState>,
+    state: RwLock<PoolState>,
 }
 
 #[derive(Default)]
@@ -100,8 +100,8 @@ pub(super) struct PoolState {
 }
 
 impl PoolState {
-    fn is_dial_over(&self, id: NodeId, mark: &Arc<()>) -> bool {
-        self.dials.get(&id).is_none_or(|dial| !Arc::ptr_eq(&dial.mark, mark))
+    fn is_dial_over(&self, id: NodeId, dial_token: &Arc<()>) -> bool {
+        self.dials.get(&id).is_none_or(|dial| !Arc::ptr_eq(&dial.token, dial_token))
     }
 }
 
@@ -110,7 +110,7 @@ pub(super) struct DialPermit<'t>(Option<SemaphorePermit<'t>>);
 
 impl DialPermit<'_> {
     /// Releases all permits but one.
-    fn keep_one(&mut self) {
+    fn release_extra_permits(&mut self) {
         if let Some(held) = &mut self.0 {
             drop(held.split(held.num_permits().saturating_sub(1)));
         }
@@ -119,13 +119,13 @@ impl DialPermit<'_> {
     /// Runs the dial `work` under this permit. If it takes longer than a normal handshake, all
     /// permits but one are released, because the dial then only waits for a silent host and uses no
     /// CPU.
-    pub(super) async fn run<T>(&mut self, work: impl Future<Output = T>) -> T {
+    pub(super) async fn run_dial<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         tokio::select! {
             biased;
             done = &mut work => done,
             () = sleep(HANDSHAKE_USUAL) => {
-                self.keep_one();
+                self.release_extra_permits();
                 work.await
             }
         }
@@ -143,7 +143,7 @@ impl Pool {
         relays: Arc<RelayPaths>,
     ) -> Self {
         Self {
-            own: key.node_id(),
+            own_id: key.node_id(),
             key,
             dialler,
             gate,
@@ -155,45 +155,45 @@ impl Pool {
             refusals: KeyedLogThrottle::new(),
             start: Instant::now(),
             ack_timeout: Mutex::default(),
-            lateness: AtomicU32::new(1),
+            overload_factor: AtomicU32::new(1),
             dials: Semaphore::new(DIALS_MAX),
             failovers: Semaphore::new(FAILOVERS_MAX),
             upgrades: Semaphore::new(UPGRADES_MAX),
             relays_due: Notify::new(),
-            table: RwLock::default(),
+            state: RwLock::default(),
         }
     }
 
     pub(super) fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
-        self.read().peers.get(&id).cloned()
+        self.read_state().peers.get(&id).cloned()
     }
 
     pub(super) fn peers(&self) -> Vec<Arc<Peer>> {
-        self.read().peers.values().cloned().collect()
+        self.read_state().peers.values().cloned().collect()
     }
 
     /// Sends on the active connection. Without one, starts a dial and buffers `outgoing`, unless
     /// the node is in backoff. Returns `false` if the data was dropped, which is counted.
     pub(super) fn send(self: &Arc<Self>, id: NodeId, outgoing: Outgoing) -> bool {
-        if let Some((found, bound)) = outgoing.excess() {
+        if let Some((found, bound)) = outgoing.size_limit_violation() {
             tracing::error!(found, bound, "what was to be sent is over its bound");
-            outgoing.drop_counted(&self.counters);
+            outgoing.count_as_dropped(&self.counters);
             return false;
         }
         if let Some(peer) = self.peer(id) {
             self.expect_ack(&peer);
             return outgoing.send_to(&peer);
         }
-        let mut table = self.write();
+        let mut table = self.write_state();
         // The node may have connected since the check above.
         if let Some(peer) = table.peers.get(&id).cloned() {
             self.expect_ack(&peer);
             return outgoing.send_to(&peer);
         }
         match self.ensure_dial(&mut table, id, false) {
-            Ok(dial) => dial.queue(outgoing, &self.counters),
+            Ok(dial) => dial.buffer_outgoing(outgoing, &self.counters),
             Err(_) => {
-                outgoing.drop_counted(&self.counters);
+                outgoing.count_as_dropped(&self.counters);
                 false
             }
         }
@@ -204,15 +204,15 @@ impl Pool {
     pub(super) async fn get_or_dial(
         self: &Arc<Self>,
         id: NodeId,
-        on_news: bool,
+        skip_backoff: bool,
     ) -> Result<Arc<Peer>, DialError> {
         let connected = {
-            let mut table = self.write();
+            let mut table = self.write_state();
             if let Some(peer) = table.peers.get(&id) {
                 return Ok(peer.clone());
             }
             let (waiter, connected) = oneshot::channel();
-            self.ensure_dial(&mut table, id, on_news)?.waiters.push(waiter);
+            self.ensure_dial(&mut table, id, skip_backoff)?.waiters.push(waiter);
             connected
         };
         connected.await.unwrap_or(Err(DialError::Stopped))
@@ -220,7 +220,7 @@ impl Pool {
 
     /// Starts dialling a node unless it is connected or in backoff.
     pub(super) fn dial_in_background(self: &Arc<Self>, id: NodeId) {
-        let mut table = self.write();
+        let mut table = self.write_state();
         if !table.peers.contains_key(&id) {
             // The result is ignored: an error only means that the node cannot be dialled right now.
             let _ = self.ensure_dial(&mut table, id, false);
@@ -231,7 +231,7 @@ impl Pool {
     /// not use relays itself. Otherwise each relay would dial in turn, until all members were
     /// dialling a dead node.
     pub(super) fn dial_for_relaying(self: &Arc<Self>, id: NodeId) {
-        let mut table = self.write();
+        let mut table = self.write_state();
         let is_new = !table.peers.contains_key(&id) && !table.dials.contains_key(&id);
         let is_due = is_new && !table.routes.is_backing_off(id, self.now());
         if is_due && let Ok(dial) = self.ensure_dial(&mut table, id, false) {
@@ -244,16 +244,16 @@ impl Pool {
         self: &Arc<Self>,
         table: &'t mut PoolState,
         id: NodeId,
-        on_news: bool,
+        skip_backoff: bool,
     ) -> Result<&'t mut PendingDial, DialError> {
         if table.stopped {
             return Err(DialError::Stopped);
         }
-        if id == self.own {
+        if id == self.own_id {
             return Err(DialError::Own);
         }
         if !table.dials.contains_key(&id) {
-            table.routes.begin_dial(id, on_news, self.now()).map_err(|held| {
+            table.routes.begin_dial(id, skip_backoff, self.now()).map_err(|held| {
                 match (held, table.errors.get(&id)) {
                     (DialDelay::Resting(wait), Some(last)) => {
                         DialError::Resting { wait, last: last.clone() }
@@ -263,8 +263,8 @@ impl Pool {
                     }
                 }
             })?;
-            let mark = table.dials.entry(id).or_default().mark.clone();
-            self.spawn_dial(id, mark);
+            let dial_token = table.dials.entry(id).or_default().token.clone();
+            self.spawn_dial(id, dial_token);
         }
         let dial = table.dials.entry(id).or_default();
         if std::mem::take(&mut dial.is_for_relaying) {
@@ -273,36 +273,36 @@ impl Pool {
         Ok(dial)
     }
 
-    fn spawn_dial(self: &Arc<Self>, id: NodeId, mark: Arc<()>) {
-        tokio::spawn(self.clone().dial(id, mark));
+    fn spawn_dial(self: &Arc<Self>, id: NodeId, dial_token: Arc<()>) {
+        tokio::spawn(self.clone().run_pending_dial(id, dial_token));
     }
 
-    async fn dial(self: Arc<Self>, id: NodeId, mark: Arc<()>) {
-        let mut turn = self.acquire_dial_permit(&self.dials, DIALS_MAX).await;
-        if self.is_dial_over(id, &mark) {
+    async fn run_pending_dial(self: Arc<Self>, id: NodeId, dial_token: Arc<()>) {
+        let mut permit = self.acquire_dial_permit(&self.dials, DIALS_MAX).await;
+        if self.is_dial_over(id, &dial_token) {
             return;
         }
         let addresses = self.known_addresses(id);
-        let greeted = turn.run(async {
-            let connection = self.dial_everywhere(id, &addresses).await?;
-            if self.is_dial_over(id, &mark) {
+        let hello_result = permit.run_dial(async {
+            let connection = self.dial_directly_or_via_relays(id, &addresses).await?;
+            if self.is_dial_over(id, &dial_token) {
                 // The peer connected to us in the meantime. Drop our connection, because it is
                 // newer and would needlessly replace that one.
                 return Ok(None);
             }
             self.exchange_hellos(id, connection, None).await.map(Some)
         });
-        match greeted.await {
-            Ok(Some(peer)) => self.install(peer),
+        match hello_result.await {
+            Ok(Some(peer)) => self.install_connection(peer),
             Ok(None) => {}
-            Err(error) => self.on_dial_failed(id, &mark, addresses, error),
+            Err(error) => self.on_dial_failed(id, &dial_token, addresses, error),
         }
     }
 
     /// Whether the dial is over, because the node connected to us meanwhile or the mesh has
     /// stopped.
-    fn is_dial_over(&self, id: NodeId, mark: &Arc<()>) -> bool {
-        self.read().is_dial_over(id, mark)
+    fn is_dial_over(&self, id: NodeId, dial_token: &Arc<()>) -> bool {
+        self.read_state().is_dial_over(id, dial_token)
     }
 
     /// Connects to a node directly or through relays.
@@ -313,40 +313,42 @@ impl Pool {
     ///
     /// The caller sends a hello only on the returned connection, because a hello on a connection
     /// that is then dropped would make the node lose its existing one.
-    async fn dial_everywhere(
+    async fn dial_directly_or_via_relays(
         &self,
         id: NodeId,
         addresses: &[Address],
     ) -> Result<Connection, DialError> {
-        self.begin_dial()?;
+        self.count_dial_and_check_membership()?;
         let direct = DialCandidate::from_addresses(addresses);
-        let direct = self.dialler.race_over(id, ALPN_MEMBER, &direct, DIAL);
+        let direct = self.dialler.race_candidates(id, ALPN_MEMBER, &direct, DIAL);
         let failed = Notify::new();
-        let around = async {
+        let relayed = async {
             let heard = async {
-                self.wait_for_relay_condition(|| self.is_heard_elsewhere(id)).await;
+                self.wait_for_relay_condition(|| self.is_reachable_via_relay(id)).await;
                 sleep(self.relay_delay()).await;
             };
             tokio::select! {
                 () = heard => {}
-                () = self.sleep_while_late(self.relay_delay_without_hint(id)) => {}
+                () = self.sleep_while_overloaded(self.relay_delay_without_hint(id)) => {}
                 () = failed.notified() => {}
             }
-            self.wait_for_relay_condition(|| self.is_own_dial(id)).await;
-            self.dialler.race_over(id, ALPN_MEMBER, &self.relay_candidates(id, None), DIAL).await
+            self.wait_for_relay_condition(|| self.is_dial_for_own_traffic(id)).await;
+            self.dialler
+                .race_candidates(id, ALPN_MEMBER, &self.relay_candidates(id, None), DIAL)
+                .await
         };
-        let (mut direct, mut around) = (pin!(direct), pin!(around));
+        let (mut direct, mut relayed) = (pin!(direct), pin!(relayed));
         tokio::select! {
             biased;
             reached = &mut direct => match reached {
-                Err(direct) if !addresses.is_empty() && self.may_use_relays(id) => {
+                Err(direct) if !addresses.is_empty() && self.should_try_relays(id) => {
                     failed.notify_one();
-                    let around = timeout(DIAL_TIMEOUT, around).await;
-                    around.ok().and_then(Result::ok).ok_or(direct)
+                    let relayed = timeout(DIAL_TIMEOUT, relayed).await;
+                    relayed.ok().and_then(Result::ok).ok_or(direct)
                 }
                 reached => reached,
             },
-            reached = &mut around => match reached {
+            reached = &mut relayed => match reached {
                 Ok(connection) => Ok(connection),
                 Err(_) => direct.await,
             },
@@ -356,15 +358,15 @@ impl Pool {
     /// Returns the delay before relays are tried if no other member is known to reach the node. It
     /// is shorter after a failed dial.
     fn relay_delay_without_hint(&self, id: NodeId) -> Duration {
-        let failed = self.read().routes.has_failed(id);
+        let failed = self.read_state().routes.has_failed(id);
         if failed { self.relay_delay() } else { RELAY_DELAY }
     }
 
     /// Waits until `condition` returns true. It is re-checked each time `relays_due` is notified.
-    async fn wait_for_relay_condition(&self, holds: impl Fn() -> bool) {
+    async fn wait_for_relay_condition(&self, condition: impl Fn() -> bool) {
         loop {
             let next = self.relays_due.notified();
-            if holds() {
+            if condition() {
                 return;
             }
             next.await;
@@ -372,69 +374,71 @@ impl Pool {
     }
 
     /// Sleeps for `wait`, and repeats as long as this host is overloaded.
-    async fn sleep_while_late(&self, wait: Duration) {
+    async fn sleep_while_overloaded(&self, wait: Duration) {
         loop {
             sleep(wait).await;
-            if !self.is_late() {
+            if !self.is_overloaded() {
                 return;
             }
         }
     }
 
-    fn may_use_relays(&self, id: NodeId) -> bool {
-        (!self.is_late() || self.is_heard_elsewhere(id)) && self.is_own_dial(id)
+    fn should_try_relays(&self, id: NodeId) -> bool {
+        (!self.is_overloaded() || self.is_reachable_via_relay(id))
+            && self.is_dial_for_own_traffic(id)
     }
 
-    fn is_own_dial(&self, id: NodeId) -> bool {
-        self.read().dials.get(&id).is_some_and(|dial| !dial.is_for_relaying)
+    fn is_dial_for_own_traffic(&self, id: NodeId) -> bool {
+        self.read_state().dials.get(&id).is_some_and(|dial| !dial.is_for_relaying)
     }
 
-    fn is_late(&self) -> bool {
-        self.lateness.load(Ordering::Relaxed) > 1
+    fn is_overloaded(&self) -> bool {
+        self.overload_factor.load(Ordering::Relaxed) > 1
     }
 
-    fn is_heard_elsewhere(&self, id: NodeId) -> bool {
-        self.read().routes.has_relay_hint(id)
+    fn is_reachable_via_relay(&self, id: NodeId) -> bool {
+        self.read_state().routes.has_relay_hint(id)
     }
 
     /// Returns the delay before relays are tried. It is longer when this host is overloaded.
     pub(super) fn relay_delay(&self) -> Duration {
-        self.lock_ack_timeout().relay_delay(self.lateness.load(Ordering::Relaxed))
+        self.lock_ack_timeout().relay_delay(self.overload_factor.load(Ordering::Relaxed))
     }
 
     /// Returns the ACK timeout for this round-trip time.
     pub(super) fn ack_timeout_for(&self, rtt: Duration) -> Duration {
-        self.lock_ack_timeout().timeout(rtt, self.lateness.load(Ordering::Relaxed))
+        self.lock_ack_timeout().timeout(rtt, self.overload_factor.load(Ordering::Relaxed))
     }
 
     /// Acquires a dial permit from a semaphore of size `capacity`. When this host is overloaded,
     /// each dial takes several permits, which lowers the concurrency.
     pub(super) async fn acquire_dial_permit<'t>(
         &self,
-        of: &'t Semaphore,
-        turns: usize,
+        semaphore: &'t Semaphore,
+        capacity: usize,
     ) -> DialPermit<'t> {
-        let places = || permits_per_dial(turns, self.lateness.load(Ordering::Relaxed));
+        let permit_count =
+            || permits_per_dial(capacity, self.overload_factor.load(Ordering::Relaxed));
         // The semaphore is never closed.
-        let mut turn = DialPermit(of.acquire_many(places()).await.ok());
-        if places() == 1 {
-            turn.keep_one();
+        let mut permit = DialPermit(semaphore.acquire_many(permit_count()).await.ok());
+        if permit_count() == 1 {
+            permit.release_extra_permits();
         }
-        turn
+        permit
     }
 
     /// Dials the candidates in parallel and returns the first connection to the node.
-    pub(super) async fn race(
+    pub(super) async fn race_to_member(
         &self,
         id: NodeId,
-        ways: &[DialCandidate],
-        pace: DialTiming,
+        candidates: &[DialCandidate],
+        timing: DialTiming,
     ) -> Result<Connection, DialError> {
-        self.begin_dial()?;
-        self.dialler.race_over(id, ALPN_MEMBER, ways, pace).await
+        self.count_dial_and_check_membership()?;
+        self.dialler.race_candidates(id, ALPN_MEMBER, candidates, timing).await
     }
 
-    fn begin_dial(&self) -> Result<(), DialError> {
+    fn count_dial_and_check_membership(&self) -> Result<(), DialError> {
         self.counters.dials.add(1);
         self.gate.hello().map(drop).ok_or(DialError::Standalone)
     }
@@ -446,15 +450,15 @@ impl Pool {
         connection: Connection,
         supersedes: Option<u64>,
     ) -> Result<Peer, DialError> {
-        let greeted = initiate_hello(&connection, id, supersedes, &*self.gate).await?;
+        let hello_result = initiate_hello(&connection, id, supersedes, &*self.gate).await?;
         let (counters, relays) = (self.counters.clone(), self.relays.clone());
-        Ok(Peer::new(id, connection, greeted, true, counters, relays))
+        Ok(Peer::new(id, connection, hello_result, true, counters, relays))
     }
 
     /// Returns a node's addresses, best first.
     pub(super) fn known_addresses(&self, id: NodeId) -> Vec<Address> {
         let roster = self.addresses.of(id);
-        self.read().routes.addresses(id, roster)
+        self.read_state().routes.addresses(id, roster)
     }
 
     /// Returns a few relay candidates for a node, most promising first.
@@ -465,7 +469,7 @@ impl Pool {
     ) -> Vec<DialCandidate> {
         let others = self.peers().into_iter().filter(|it| Some(it.id) != except && it.can_relay());
         let others = others.map(|other| other.id).collect();
-        let through = self.read().routes.order_relays(id, others, &mut rand::rng());
+        let through = self.read_state().routes.order_relays(id, others, &mut rand::rng());
         let relays = through.into_iter().filter_map(|other| self.relays.get_or_insert(id, other));
         relays.take(RELAYS_TRIED_MAX).map(DialCandidate::Relay).collect()
     }
@@ -476,24 +480,24 @@ impl Pool {
     fn on_dial_failed(
         self: &Arc<Self>,
         id: NodeId,
-        mark: &Arc<()>,
+        dial_token: &Arc<()>,
         addresses: Vec<Address>,
         error: DialError,
     ) {
         self.counters.dials_failed.add(1);
         tracing::debug!(peer = %id.short(), %error, "a dial failed");
         if let DialError::Refused(refusal) = &error {
-            self.gate.refused(id, refusal.clone());
+            self.gate.on_refused(id, refusal.clone());
         }
-        let mut table = self.write();
-        if table.is_dial_over(id, mark) {
+        let mut table = self.write_state();
+        if table.is_dial_over(id, dial_token) {
             return;
         }
-        table.routes.dial_failed(id, error.failure(), self.now(), rand::random());
+        table.routes.dial_failed(id, error.failure_kind(), self.now(), rand::random());
         if matches!(error, DialError::Unreachable { .. })
-            && table.routes.retry_if_back(id, self.now())
+            && table.routes.retry_dial_if_node_returned(id, self.now())
         {
-            return self.spawn_dial(id, mark.clone());
+            return self.spawn_dial(id, dial_token.clone());
         }
         match table.routes.has_failed(id) {
             true => table.errors.insert(id, Arc::new(error.clone())),
@@ -503,19 +507,19 @@ impl Pool {
         if dial.is_for_relaying {
             // This dial tried only direct paths. The node could still be reachable through a relay,
             // so it is not reported as unreachable.
-            return table.routes.relay_dial_failed(id);
+            return table.routes.record_relay_dial_failure(id);
         }
-        dial.fail(&error, &self.counters);
+        dial.fail_waiters(&error, &self.counters);
         // Sending fails only if there are no subscribers, which is fine.
         let _ = self.events.send(Event::Unreachable { peer: id, addresses, error });
     }
 
     /// Prevents new dials and fails the pending ones.
     pub(super) fn stop(&self) {
-        let mut table = self.write();
+        let mut table = self.write_state();
         table.stopped = true;
         for (_, dial) in table.dials.drain() {
-            dial.fail(&DialError::Stopped, &self.counters);
+            dial.fail_waiters(&DialError::Stopped, &self.counters);
         }
     }
 
@@ -528,11 +532,11 @@ impl Pool {
         self.ack_timeout.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn read(&self) -> RwLockReadGuard<'_, PoolState> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn read_state(&self) -> RwLockReadGuard<'_, PoolState> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn write(&self) -> RwLockWriteGuard<'_, PoolState> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn write_state(&self) -> RwLockWriteGuard<'_, PoolState> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

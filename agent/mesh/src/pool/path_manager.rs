@@ -34,7 +34,7 @@ impl Pool {
     /// Wakes the peer's path manager task, or starts one if the path is broken or a better one
     /// could exist.
     pub(crate) fn check_path(self: &Arc<Self>, id: NodeId) {
-        self.check_path_locked(&mut self.write(), id);
+        self.check_path_locked(&mut self.write_state(), id);
     }
 
     pub(crate) fn check_path_locked(self: &Arc<Self>, table: &mut PoolState, id: NodeId) {
@@ -63,14 +63,14 @@ impl Pool {
             Some(peer) => self.expect_ack(&peer),
             None => self.dial_in_background(id),
         }
-        self.write().routes.set_relay_hint(id, through);
+        self.write_state().routes.set_relay_hint(id, through);
         self.relays_due.notify_waiters();
     }
 
     /// Handles a relay's report that it cannot reach the peer. A connection through that relay is
     /// treated as unresponsive immediately.
     pub(crate) fn on_relay_refused(self: &Arc<Self>, id: NodeId, through: NodeId) {
-        self.relays.refuse(id, through);
+        self.relays.notify_relay_refused(id, through);
         let peer = self.peer(id);
         if let Some(peer) = peer.filter(|peer| peer.path() == Path::Through(through)) {
             peer.ack_state.mark_suspect(peer.ack_state.ack_count());
@@ -80,7 +80,7 @@ impl Pool {
 
     /// Clears the dial backoff of a node that is known to be online again.
     pub(crate) fn reset_backoff(&self, id: NodeId) {
-        let mut table = self.write();
+        let mut table = self.write_state();
         table.routes.reset_backoff(id);
         if let Some(peer) = table.peers.get(&id) {
             peer.ack_state.set_abandoned(false);
@@ -89,7 +89,7 @@ impl Pool {
 
     /// Marks the peer as presumed dead. Its connection is closed as soon as an ACK times out, so
     /// that the next send dials again.
-    pub(crate) fn abandon(&self, id: NodeId) {
+    pub(crate) fn mark_presumed_dead(&self, id: NodeId) {
         let Some(peer) = self.peer(id) else { return };
         peer.ack_state.set_abandoned(true);
         if peer.is_suspect() {
@@ -98,42 +98,49 @@ impl Pool {
     }
 
     fn path_action(&self, table: &PoolState, peer: &Peer) -> PathAction {
-        let known = |addresses: &[Address]| self.dialler.names.resolve_cached(addresses);
-        table.routes.path_action(peer.id, peer.condition(), self.addresses.of(peer.id), known)
+        let resolve = |addresses: &[Address]| self.dialler.resolver.resolve_cached(addresses);
+        table.routes.path_action(
+            peer.id,
+            peer.path_condition(),
+            self.addresses.of(peer.id),
+            resolve,
+        )
     }
 
     /// Returns the peer, the action that its path needs, and the number of consecutive path
     /// failures. If no action is needed, deregisters the path manager task and returns `None`.
     fn next_path_action(&self, id: NodeId) -> Option<(Arc<Peer>, PathAction, u32)> {
-        let mut table = self.write();
+        let mut table = self.write_state();
         let peer = table.peers.get(&id).filter(|_| !table.stopped);
         match peer.map(|peer| (peer, self.path_action(&table, peer))) {
             None | Some((_, PathAction::Nothing)) => {
                 table.path_managers.remove(&id);
                 None
             }
-            Some((peer, want)) => Some((peer.clone(), want, table.routes.flap_count(id))),
+            Some((peer, action)) => Some((peer.clone(), action, table.routes.flap_count(id))),
         }
     }
 
     /// Exchanges hellos on a new connection and replaces the old one with it. Returns whether that
     /// succeeded.
-    async fn replace(
+    async fn replace_connection(
         self: &Arc<Self>,
         old: &Arc<Peer>,
-        reached: Result<Connection, DialError>,
+        dial_result: Result<Connection, DialError>,
     ) -> bool {
-        let greeted = match reached {
-            Ok(connection) => self.exchange_hellos(old.id, connection, Some(old.name)).await,
+        let hello_result = match dial_result {
+            Ok(connection) => {
+                self.exchange_hellos(old.id, connection, Some(old.connection_id)).await
+            }
             Err(error) => Err(error),
         };
-        match greeted {
+        match hello_result {
             Ok(new) => {
                 if old.is_suspect() && new.path() == old.path() {
                     // The same path works, so the ACK timeout was a false alarm.
                     self.lock_ack_timeout().widen();
                 }
-                self.install(new);
+                self.install_connection(new);
                 true
             }
             Err(error) => {
@@ -146,23 +153,23 @@ impl Pool {
 
     /// Looks for another path to an unresponsive peer. Returns whether the peer is reachable again,
     /// on a new path or the old one.
-    async fn fail_over(self: &Arc<Self>, old: &Arc<Peer>, not_through: Option<NodeId>) -> bool {
+    async fn fail_over(self: &Arc<Self>, old: &Arc<Peer>, excluded_relay: Option<NodeId>) -> bool {
         let other_path = async {
-            let mut turn = self.acquire_dial_permit(&self.failovers, FAILOVERS_MAX).await;
-            let pace = DialTiming { timeout: FAILOVER_TIMEOUT, relay_delay: self.relay_delay() };
-            let candidates = self.failover_candidates(old, not_through);
-            turn.run(self.race(old.id, &candidates, pace)).await
+            let mut permit = self.acquire_dial_permit(&self.failovers, FAILOVERS_MAX).await;
+            let timing = DialTiming { timeout: FAILOVER_TIMEOUT, relay_delay: self.relay_delay() };
+            let candidates = self.failover_candidates(old, excluded_relay);
+            permit.run_dial(self.race_to_member(old.id, &candidates, timing)).await
         };
-        let reached = tokio::select! {
-            reached = other_path => reached,
-            answers = old.ack_state.wait_for_recovery() => {
-                if answers {
+        let dial_result = tokio::select! {
+            dial_result = other_path => dial_result,
+            has_recovered = old.ack_state.wait_for_recovery() => {
+                if has_recovered {
                     self.lock_ack_timeout().widen();
                 }
-                return answers;
+                return has_recovered;
             }
         };
-        self.replace(old, reached).await
+        self.replace_connection(old, dial_result).await
     }
 
     /// Returns all candidates for a peer except the current path.
@@ -172,12 +179,16 @@ impl Pool {
         candidates.into_iter().filter(|way| way.path() != Some(path)).collect()
     }
 
-    fn failover_candidates(&self, old: &Peer, not_through: Option<NodeId>) -> Vec<DialCandidate> {
+    fn failover_candidates(
+        &self,
+        old: &Peer,
+        excluded_relay: Option<NodeId>,
+    ) -> Vec<DialCandidate> {
         let addresses = self.known_addresses(old.id).into_iter().map(DialCandidate::from);
-        let relays = self.relay_candidates(old.id, not_through);
+        let relays = self.relay_candidates(old.id, excluded_relay);
         // If the failed path was relayed, other relays are tried before direct addresses, because
         // the direct ones are already known to fail.
-        match not_through {
+        match excluded_relay {
             Some(_) => relays.into_iter().chain(addresses).collect(),
             None => addresses.chain(relays).collect(),
         }
@@ -187,12 +198,12 @@ impl Pool {
 /// Manages a peer's path until no action is needed.
 async fn manage_path(pool: Arc<Pool>, id: NodeId, wake: Arc<Notify>) {
     let mut attempts = Attempts::default();
-    while let Some((peer, want, falls)) = pool.next_path_action(id) {
-        match want {
+    while let Some((peer, action, flap_count)) = pool.next_path_action(id) {
+        match action {
             PathAction::Nothing => return,
-            PathAction::Rescue { not_through } => {
-                let is_reached = pool.fail_over(&peer, not_through).await;
-                let Some(wait) = attempts.after_failover(is_reached, rand::random()) else {
+            PathAction::Rescue { not_through: excluded_relay } => {
+                let is_reached = pool.fail_over(&peer, excluded_relay).await;
+                let Some(wait) = attempts.record_failover_result(is_reached, rand::random()) else {
                     continue;
                 };
                 tokio::select! {
@@ -201,26 +212,26 @@ async fn manage_path(pool: Arc<Pool>, id: NodeId, wake: Arc<Notify>) {
                 }
             }
             PathAction::Wider | PathAction::Better { .. } => {
-                let (candidates, wait_max) = match want {
+                let (candidates, wait_max) = match action {
                     PathAction::Better { addresses, wait_max } => {
                         (DialCandidate::from_addresses(&addresses), wait_max)
                     }
                     _ => (pool.candidates_except_current(&peer), UPGRADE_DELAY_MAX),
                 };
-                let wait = attempts.upgrade_delay(wait_max, falls, rand::random());
+                let wait = attempts.upgrade_delay(wait_max, flap_count, rand::random());
                 tokio::select! {
                     () = wake.notified() => continue,
                     () = sleep(wait) => {}
                 }
                 let better_path = async {
-                    let mut turn = pool.acquire_dial_permit(&pool.upgrades, UPGRADES_MAX).await;
-                    turn.run(pool.race(id, &candidates, UPGRADE_TIMING)).await
+                    let mut permit = pool.acquire_dial_permit(&pool.upgrades, UPGRADES_MAX).await;
+                    permit.run_dial(pool.race_to_member(id, &candidates, UPGRADE_TIMING)).await
                 };
-                let reached = tokio::select! {
-                    reached = better_path => reached,
+                let dial_result = tokio::select! {
+                    dial_result = better_path => dial_result,
                     () = wait_until_suspect(&peer, &wake) => continue,
                 };
-                attempts.after_upgrade(pool.replace(&peer, reached).await);
+                attempts.record_upgrade_result(pool.replace_connection(&peer, dial_result).await);
             }
         }
     }

@@ -30,11 +30,11 @@ type Waiter = oneshot::Sender<Result<Arc<Peer>, DialError>>;
 #[derive(Default)]
 pub(crate) struct PendingDial {
     /// Identity token that distinguishes this dial from a later one to the same node.
-    pub(crate) mark: Arc<()>,
+    pub(crate) token: Arc<()>,
     pub(crate) waiters: Vec<Waiter>,
     /// Whether this dial is only for relaying other nodes' packets.
     pub(crate) is_for_relaying: bool,
-    short: VecDeque<Outgoing>,
+    datagrams_and_messages: VecDeque<Outgoing>,
     frames: Vec<Bytes>,
     frames_bytes: usize,
 }
@@ -44,14 +44,14 @@ impl Outgoing {
         match self {
             Self::Datagram(bytes) => peer.send_datagram(bytes),
             Self::Message(kind, bytes) => peer.send_message(kind, bytes),
-            Self::Frame(bytes) => return peer.push(bytes),
+            Self::Frame(bytes) => return peer.push_frame(bytes),
         }
         true
     }
 
     /// Returns the length and the limit if the payload is oversized. The peer would stop the stream
     /// of such a message, and close the connection for such a frame.
-    pub(crate) fn excess(&self) -> Option<(usize, usize)> {
+    pub(crate) fn size_limit_violation(&self) -> Option<(usize, usize)> {
         let (found, bound) = match self {
             // QUIC enforces the datagram limit, which depends on the path.
             Self::Datagram(_) => return None,
@@ -61,7 +61,7 @@ impl Outgoing {
         (found > bound).then_some((found, bound))
     }
 
-    pub(crate) fn drop_counted(self, counters: &Counters) {
+    pub(crate) fn count_as_dropped(self, counters: &Counters) {
         match self {
             Self::Datagram(_) => counters.datagrams_dropped.add(1),
             Self::Message(..) => counters.messages_dropped.add(1),
@@ -71,7 +71,7 @@ impl Outgoing {
 }
 
 impl PendingDial {
-    pub(crate) fn queue(&mut self, outgoing: Outgoing, counters: &Counters) -> bool {
+    pub(crate) fn buffer_outgoing(&mut self, outgoing: Outgoing, counters: &Counters) -> bool {
         if let Outgoing::Frame(frame) = outgoing {
             let size = PREFIX_BYTES + frame.len();
             if self.frames_bytes + size > OUTBOX_BYTES_MAX {
@@ -82,20 +82,20 @@ impl PendingDial {
             self.frames.push(frame);
             return true;
         }
-        if self.short.len() >= WAITING_MAX
-            && let Some(oldest) = self.short.pop_front()
+        if self.datagrams_and_messages.len() >= WAITING_MAX
+            && let Some(oldest) = self.datagrams_and_messages.pop_front()
         {
-            oldest.drop_counted(counters);
+            oldest.count_as_dropped(counters);
         }
-        self.short.push_back(outgoing);
+        self.datagrams_and_messages.push_back(outgoing);
         true
     }
 
-    pub(crate) fn deliver(self, peer: &Arc<Peer>) {
+    pub(crate) fn flush_to_peer(self, peer: &Arc<Peer>) {
         for frame in self.frames {
-            peer.push(frame);
+            peer.push_frame(frame);
         }
-        for outgoing in self.short {
+        for outgoing in self.datagrams_and_messages {
             outgoing.send_to(peer);
         }
         for waiter in self.waiters {
@@ -104,10 +104,10 @@ impl PendingDial {
         }
     }
 
-    pub(crate) fn fail(self, error: &DialError, counters: &Counters) {
+    pub(crate) fn fail_waiters(self, error: &DialError, counters: &Counters) {
         counters.frames_dropped.add(self.frames.len() as u64);
-        for outgoing in self.short {
-            outgoing.drop_counted(counters);
+        for outgoing in self.datagrams_and_messages {
+            outgoing.count_as_dropped(counters);
         }
         for waiter in self.waiters {
             let _ = waiter.send(Err(error.clone()));

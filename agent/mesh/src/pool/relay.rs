@@ -31,18 +31,18 @@ const RELAY_RATE_LIMIT: RateLimit = RateLimit { per_second: 2000.0, burst: 500.0
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Sends QUIC's outgoing relay packets to their relays, until the mesh ends.
-pub(crate) async fn send_packets(
+pub(crate) async fn send_packets_to_relays(
     pool: Weak<Pool>,
     mut packets: mpsc::Receiver<OutboundRelayPacket>,
 ) {
     while let Some(OutboundRelayPacket { relay_path, bytes }) = packets.recv().await {
         let Some(pool) = pool.upgrade() else { return };
         let (peer, through) = (relay_path.peer, relay_path.through);
-        match pool.peer(through).filter(|between| between.path().is_direct()) {
-            Some(between) => {
-                between
+        match pool.peer(through).filter(|relay_peer| relay_peer.path().is_direct()) {
+            Some(relay_peer) => {
+                relay_peer
                     .send_relay_message(RelayMessage::Carry { to: peer, packet: &bytes }.encode());
-                pool.expect_ack(&between);
+                pool.expect_ack(&relay_peer);
             }
             None => pool.on_relay_refused(peer, through),
         }
@@ -50,14 +50,14 @@ pub(crate) async fn send_packets(
 }
 
 /// Handles incoming relay messages until the mesh ends.
-pub(crate) async fn relay(pool: Weak<Pool>, mut messages: mpsc::Receiver<Message>) {
+pub(crate) async fn handle_relay_messages(pool: Weak<Pool>, mut messages: mpsc::Receiver<Message>) {
     let mut limiter = RelayRateLimiter::new(Instant::now());
     while let Some(Message { from, bytes }) = messages.recv().await {
         let Some(pool) = pool.upgrade() else { return };
         match RelayMessage::decode(&bytes) {
             Ok(RelayMessage::Carry { to, packet }) => {
-                if limiter.spend(from, Instant::now()) {
-                    forward(&pool, from, to, packet);
+                if limiter.try_take_token(from, Instant::now()) {
+                    forward_packet(&pool, from, to, packet);
                 } else {
                     pool.counters.carried_dropped.add(1);
                 }
@@ -65,10 +65,11 @@ pub(crate) async fn relay(pool: Weak<Pool>, mut messages: mpsc::Receiver<Message
             Ok(RelayMessage::Carried { from: peer, packet }) => {
                 // The original sender must be a known member or already have a relay path.
                 // Otherwise forged sender ids could fill the relay table.
-                let known = pool.relays.contains(peer, from) || pool.addresses.of(peer).is_known();
-                if known && peer != pool.own {
+                let is_known =
+                    pool.relays.contains(peer, from) || pool.addresses.of(peer).is_known();
+                if is_known && peer != pool.own_id {
                     let packet = bytes.slice_ref(packet);
-                    if !pool.relays.inject(peer, from, packet) {
+                    if !pool.relays.inject_packet(peer, from, packet) {
                         pool.counters.carried_dropped.add(1);
                     }
                 }
@@ -82,8 +83,8 @@ pub(crate) async fn relay(pool: Weak<Pool>, mut messages: mpsc::Receiver<Message
 }
 
 /// Forwards a packet between two directly connected peers, or replies that it cannot.
-fn forward(pool: &Arc<Pool>, from: NodeId, to: NodeId, packet: &[u8]) {
-    let Some(asker) = pool.peer(from).filter(|asker| asker.path().is_direct()) else { return };
+fn forward_packet(pool: &Arc<Pool>, from: NodeId, to: NodeId, packet: &[u8]) {
+    let Some(sender) = pool.peer(from).filter(|sender| sender.path().is_direct()) else { return };
     if let Some(target) = pool.peer(to).filter(|target| target.can_relay()) {
         if target.send_relay_message(RelayMessage::Carried { from, packet }.encode()) {
             pool.counters.carried.add(1);
@@ -91,7 +92,7 @@ fn forward(pool: &Arc<Pool>, from: NodeId, to: NodeId, packet: &[u8]) {
         }
         return;
     }
-    asker.send_relay_message(RelayMessage::Cannot { to }.encode());
+    sender.send_relay_message(RelayMessage::Cannot { to }.encode());
     // Dial the target so that the next attempt may succeed. If it is unreachable from here too,
     // this costs one dial per backoff period.
     if pool.addresses.of(to).is_known() {
@@ -112,7 +113,7 @@ impl RelayRateLimiter {
         Self { start, buckets: HashMap::new(), last_pruned: None }
     }
 
-    fn spend(&mut self, peer: NodeId, now: Instant) -> bool {
+    fn try_take_token(&mut self, peer: NodeId, now: Instant) -> bool {
         let time = now.saturating_duration_since(self.start);
         if self.last_pruned.is_none_or(|then| now > then + PRUNE_INTERVAL) {
             self.buckets.retain(|_, bucket| {
@@ -136,14 +137,14 @@ mod tests {
         let start = Instant::now();
         let mut limiter = RelayRateLimiter::new(start);
         let (a, b) = (NodeId([1; 32]), NodeId([2; 32]));
-        let burst = (0..10_000).filter(|_| limiter.spend(a, start)).count();
+        let burst = (0..10_000).filter(|_| limiter.try_take_token(a, start)).count();
         assert_eq!(burst, RELAY_RATE_LIMIT.burst as usize);
-        assert!(limiter.spend(b, start));
+        assert!(limiter.try_take_token(b, start));
         let second = start + Duration::from_millis(100);
-        let more = (0..10_000).filter(|_| limiter.spend(a, second)).count();
+        let more = (0..10_000).filter(|_| limiter.try_take_token(a, second)).count();
         assert_eq!(more, (RELAY_RATE_LIMIT.per_second / 10.0) as usize);
         // The bucket of an idle peer is pruned.
-        assert!(limiter.spend(b, start + PRUNE_INTERVAL * 2));
+        assert!(limiter.try_take_token(b, start + PRUNE_INTERVAL * 2));
         assert_eq!(limiter.buckets.len(), 1);
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Pool;
 use crate::peer::Peer;
-use crate::peer::router::deliver;
+use crate::peer::router::dispatch_incoming;
 use crate::peer::stats::{DisconnectReason, Event};
 
 /// Idle time after which a superseded connection is closed. The delay allows in-flight data to
@@ -22,27 +22,33 @@ const RETIREMENT_MAX: Duration = Duration::from_secs(15);
 impl Pool {
     /// Adds a connection that has completed the hello. If there already is one, decides which stays
     /// active.
-    pub(crate) fn install(self: &Arc<Self>, new: Peer) {
+    pub(crate) fn install_connection(self: &Arc<Self>, new: Peer) {
         let new = Arc::new(new);
-        let mut table = self.write();
+        let mut table = self.write_state();
         if table.stopped {
             return new.close(CloseCode::Shutdown, "the agent stops");
         }
         self.counters.connections.add(1);
         let old = table.peers.get(&new.id).cloned();
-        let present = old.as_ref().map(|old| ExistingConnection {
-            standing: old.precedence_info(self.own),
-            age: old.since.elapsed(),
+        let existing = old.as_ref().map(|old| ExistingConnection {
+            standing: old.connection_rank(self.own_id),
+            age: old.connected_at.elapsed(),
             is_doubted: old.is_suspect(),
         });
-        let precedence = table.routes.install(new.id, new.precedence_info(self.own), present);
+        let precedence = table.routes.install(new.id, new.connection_rank(self.own_id), existing);
         let is_new = precedence.is_none_or(Precedence::new_wins);
         let current = old.clone().filter(|_| !is_new).unwrap_or_else(|| new.clone());
         table.peers.insert(new.id, current.clone());
         if precedence != Some(Precedence::Stale) {
-            let known = |addresses: &[Address]| self.dialler.names.resolve_cached(addresses);
+            let resolve = |addresses: &[Address]| self.dialler.resolver.resolve_cached(addresses);
             let roster = self.addresses.of(new.id);
-            table.routes.record_hello(new.id, &new.hello.addresses, roster, new.condition(), known);
+            table.routes.record_hello(
+                new.id,
+                &new.hello.addresses,
+                roster,
+                new.path_condition(),
+                resolve,
+            );
         }
         table.errors.remove(&new.id);
         let (dial, path) = (table.dials.remove(&new.id), new.path());
@@ -60,19 +66,20 @@ impl Pool {
                 let _ = self.events.send(Event::Connected { peer, hello });
             }
             (Some(Precedence::Better), Some(old)) => {
-                let (from, lossy) = (old.path(), old.is_suspect() || old.black_hole.is_held());
+                let (from, lossy) =
+                    (old.path(), old.is_suspect() || old.black_hole.is_large_data_paused());
                 if lossy || from != path {
                     let _ = self.events.send(Event::Moved { peer, from, to: path, lossy });
                 }
-                self.retire(old);
+                self.retire_connection(old);
             }
-            (Some(Precedence::Worse), Some(_)) => self.retire(new.clone()),
+            (Some(Precedence::Worse), Some(_)) => self.retire_connection(new.clone()),
             (Some(Precedence::Stale), Some(_)) => {
                 new.close(CloseCode::Replaced, "of an earlier start of this node");
             }
         }
         if let Some(dial) = dial {
-            dial.deliver(&current);
+            dial.flush_to_peer(&current);
             self.expect_ack(&current);
         }
         if is_new {
@@ -86,14 +93,14 @@ impl Pool {
         let pool = self.clone();
         tokio::spawn(async move {
             let (router, counters) = (pool.router.clone(), pool.counters.clone());
-            let error = deliver(new.connection.clone(), new.id, router, counters).await;
+            let error = dispatch_incoming(new.connection.clone(), new.id, router, counters).await;
             pool.on_connection_lost(&new, &error);
         });
     }
 
     /// Closes a superseded connection once it has drained, or once the active connection is lost
     /// too.
-    fn retire(self: &Arc<Self>, peer: Arc<Peer>) {
+    fn retire_connection(self: &Arc<Self>, peer: Arc<Peer>) {
         self.counters.duplicates.add(1);
         let pool = self.clone();
         tokio::spawn(async move {
@@ -119,10 +126,10 @@ impl Pool {
         let stats = peer.connection.stats();
         self.counters.bytes_in.add(stats.udp_rx.bytes);
         self.counters.bytes_out.add(stats.udp_tx.bytes);
-        let reason = peer.reason(error);
-        let mut table = self.write();
-        let counted = table.peers.get(&peer.id).is_some_and(|current| Arc::ptr_eq(current, peer));
-        if !counted {
+        let reason = peer.disconnect_reason(error);
+        let mut table = self.write_state();
+        let is_active = table.peers.get(&peer.id).is_some_and(|current| Arc::ptr_eq(current, peer));
+        if !is_active {
             return;
         }
         table.peers.remove(&peer.id);

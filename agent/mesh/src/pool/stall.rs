@@ -31,9 +31,9 @@ const LARGE_PROBE_BYTES: usize = 4 * 1024;
 impl Peer {
     /// Sends `bytes` of padding. Returns whether it was acknowledged in time. For a large probe,
     /// one acknowledged full packet is enough.
-    async fn probe(&self, bytes: usize, time_limit: Duration) -> bool {
-        let Some(gauge) = AckObserver::of(&self.connection) else { return true };
-        let confirmed = gauge.acked_count();
+    async fn send_padding_probe(&self, bytes: usize, time_limit: Duration) -> bool {
+        let Some(observer) = AckObserver::for_connection(&self.connection) else { return true };
+        let confirmed = observer.acked_count();
         let Ok(Ok(mut stream)) = timeout(time_limit, self.connection.open_uni()).await else {
             return false;
         };
@@ -48,7 +48,7 @@ impl Peer {
         if !arrived {
             cancel_stream(&mut stream);
         }
-        arrived || (bytes > SMALL_BYTES_MAX && gauge.acked_count() > confirmed)
+        arrived || (bytes > SMALL_BYTES_MAX && observer.acked_count() > confirmed)
     }
 
     fn packets_received(&self) -> u64 {
@@ -59,8 +59,8 @@ impl Peer {
 impl Pool {
     /// Starts a black-hole monitor if large data is in flight to the peer and none is running.
     pub(crate) fn ensure_black_hole_monitor(self: &Arc<Self>, peer: &Arc<Peer>) {
-        let waits =
-            AckObserver::of(&peer.connection).is_some_and(|gauge| gauge.unacked_since().is_some());
+        let waits = AckObserver::for_connection(&peer.connection)
+            .is_some_and(|observer| observer.unacked_since().is_some());
         if waits && peer.black_hole.try_start_monitor() {
             tokio::spawn(monitor_black_hole(self.clone(), peer.clone()));
         }
@@ -76,7 +76,7 @@ impl Pool {
 
 async fn monitor_black_hole(pool: Arc<Pool>, peer: Arc<Peer>) {
     if let Some(since) = detect_stall(&pool, &peer).await {
-        hold_back(&pool, &peer, since).await;
+        pause_large_data_until_recovered(&pool, &peer, since).await;
     }
     peer.black_hole.stop_monitor();
 }
@@ -85,13 +85,13 @@ async fn monitor_black_hole(pool: Arc<Pool>, peer: Arc<Peer>) {
 /// `None` if the data arrived or the connection closed.
 async fn detect_stall(pool: &Pool, peer: &Peer) -> Option<Instant> {
     let waits_since =
-        || Some(Instant::from_std(AckObserver::of(&peer.connection)?.unacked_since()?));
-    let (mut watch, start) = (BlackHoleDetector::default(), waits_since()?);
+        || Some(Instant::from_std(AckObserver::for_connection(&peer.connection)?.unacked_since()?));
+    let (mut detector, start) = (BlackHoleDetector::default(), waits_since()?);
     loop {
         let since = waits_since()?;
         let wait = UnackedPeriod { since: since.saturating_duration_since(start) };
-        let (now, heard) = (start.elapsed(), peer.packets_received());
-        if watch.poll_stalled(now, Some(wait), heard, pool.black_hole_timeout(peer)) {
+        let (now, packets_received) = (start.elapsed(), peer.packets_received());
+        if detector.poll_stalled(now, Some(wait), packets_received, pool.black_hole_timeout(peer)) {
             return Some(since);
         }
         tokio::select! {
@@ -102,32 +102,32 @@ async fn detect_stall(pool: &Pool, peer: &Peer) -> Option<Instant> {
 }
 
 /// Pauses the sending of large data until a large probe succeeds or the connection closes.
-async fn hold_back(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
+async fn pause_large_data_until_recovered(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
     let black_hole = &peer.black_hole;
     let small_only = |small_only| {
-        if let Some(gauge) = AckObserver::of(&peer.connection) {
-            gauge.set_small_only(small_only);
-            gauge.clear_unacked();
+        if let Some(observer) = AckObserver::for_connection(&peer.connection) {
+            observer.set_small_only(small_only);
+            observer.clear_unacked();
         }
     };
     black_hole.set_send_timeout(pool.black_hole_timeout(peer) * 2);
-    black_hole.hold();
+    black_hole.pause_large_data();
     // Yield so that the sending tasks reset their streams first. Otherwise more large packets would
     // fill the congestion window that the small ones need.
     yield_now().await;
     small_only(true);
     pool.counters.stalls.add(1);
     tracing::debug!(peer = %peer.id.short(), path = %peer.path(), "nothing large gets through");
-    let mut trials = BlackHoleProbes::new(Duration::ZERO);
+    let mut probes = BlackHoleProbes::new(Duration::ZERO);
     let mut closed = pin!(peer.connection.closed());
     loop {
         let time_limit = pool.black_hole_timeout(peer);
         black_hole.set_send_timeout(time_limit * 2);
         let (mut small, mut large) = (false, false);
         let trial = async {
-            let _turn = black_hole.lock_send().await;
-            small = peer.probe(1, time_limit * 2).await;
-            large = small && peer.probe(LARGE_PROBE_BYTES, time_limit).await;
+            let _send_guard = black_hole.lock_send().await;
+            small = peer.send_padding_probe(1, time_limit * 2).await;
+            large = small && peer.send_padding_probe(LARGE_PROBE_BYTES, time_limit).await;
         };
         tokio::select! {
             () = trial => {}
@@ -137,22 +137,22 @@ async fn hold_back(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
         if large {
             break;
         }
-        if trials.record_failure(since.elapsed(), small) {
+        if probes.record_failure(since.elapsed(), small) {
             black_hole.mark_reported(since);
             // Sending fails only if there are no subscribers, which is fine.
             let _ = pool.events.send(Event::Stalled { peer: peer.id });
             pool.check_path(peer.id);
         }
         tokio::select! {
-            () = sleep(trials.wait()) => {}
+            () = sleep(probes.wait()) => {}
             _ = &mut closed => return,
         }
     }
-    if trials.is_first() {
+    if probes.is_first() {
         // The first probe succeeded, so this was a false alarm.
         pool.lock_ack_timeout().widen();
     }
     tracing::debug!(peer = %peer.id.short(), "what is large gets through again");
-    black_hole.release();
+    black_hole.resume_large_data();
     let _ = pool.events.send(Event::Released { peer: peer.id });
 }

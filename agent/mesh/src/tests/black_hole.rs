@@ -5,13 +5,13 @@ use super::*;
 const NARROW_BYTES: usize = 1100;
 
 /// Returns two members, of which the first has detected a black hole towards the second.
-async fn pair_with_black_hole(world: &TestMeshNetwork) -> (Node, Node) {
-    let (a, mut b) = (world.member(1), world.member(2));
+async fn pair_with_black_hole(network: &TestMeshNetwork) -> (Node, Node) {
+    let (a, mut b) = (network.start_member(1), network.start_member(2));
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
-    world.faults.limit_mtu_one_way(a.address(), b.address(), NARROW_BYTES);
+    network.faults.limit_mtu_one_way(a.address(), b.address(), NARROW_BYTES);
     assert!(a.mesh.push(b.id, vec![7; 100_000].into()));
     let heard = async {
-        while !is_held_back(&a.mesh, b.id) {
+        while !is_large_data_paused(&a.mesh, b.id) {
             a.mesh.send_datagram(b.id, Bytes::from_static(b"ping"));
             // b also sends to a, as it would when two nodes probe each other. Packets of any size
             // pass in that direction.
@@ -25,8 +25,8 @@ async fn pair_with_black_hole(world: &TestMeshNetwork) -> (Node, Node) {
 
 #[tokio::test]
 async fn ethernet_mtu_is_found_with_one_probe() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member(2));
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     let peer = a.mesh.pool.peer(b.id).unwrap();
     let path = || peer.connection.stats().path;
@@ -39,8 +39,8 @@ async fn ethernet_mtu_is_found_with_one_probe() {
 /// without which other nodes cannot learn that this node stored a write.
 #[tokio::test]
 async fn small_frames_arrive_in_order_in_a_black_hole() {
-    let world = TestMeshNetwork::default();
-    let (a, mut b) = pair_with_black_hole(&world).await;
+    let network = TestMeshNetwork::default();
+    let (a, mut b) = pair_with_black_hole(&network).await;
     assert!(!a.mesh.push(b.id, vec![8; 2_000].into()));
     let sent: Vec<Bytes> = (0..30).map(|n| vec![n; 100].into()).collect();
     for frame in &sent {
@@ -49,10 +49,10 @@ async fn small_frames_arrive_in_order_in_a_black_hole() {
     for frame in &sent {
         assert_eq!(with_timeout(b.frames.recv()).await.unwrap().bytes, frame);
     }
-    assert!(is_held_back(&a.mesh, b.id));
+    assert!(is_large_data_paused(&a.mesh, b.id));
 
-    world.faults.heal();
-    wait_until("what is large gets through", || !is_held_back(&a.mesh, b.id)).await;
+    network.faults.heal();
+    wait_until("what is large gets through", || !is_large_data_paused(&a.mesh, b.id)).await;
     let large = Bytes::from(vec![9; 100_000]);
     assert!(a.mesh.push(b.id, large.clone()));
     assert_eq!(with_timeout(b.frames.recv()).await.unwrap().bytes, large);
@@ -62,15 +62,15 @@ async fn small_frames_arrive_in_order_in_a_black_hole() {
 /// which would be dropped.
 #[tokio::test]
 async fn black_hole_allows_one_small_message_in_flight() {
-    let world = TestMeshNetwork::default();
-    let (a, mut b) = pair_with_black_hole(&world).await;
+    let network = TestMeshNetwork::default();
+    let (a, mut b) = pair_with_black_hole(&network).await;
     let peer = a.mesh.pool.peer(b.id).unwrap();
-    let turn = with_timeout(peer.black_hole.lock_send()).await;
+    let send_guard = with_timeout(peer.black_hole.lock_send()).await;
     let dropped = || a.mesh.totals().messages_dropped;
     let before = dropped();
     a.mesh.send_message(b.id, StreamKind::Vitals, vec![1; 300].into());
     assert_eq!(dropped(), before + 1, "another one is on its way");
-    drop(turn);
+    drop(send_guard);
     a.mesh.send_message(b.id, StreamKind::Vitals, vec![2; 900].into());
     assert_eq!(dropped(), before + 2, "it would fill a packet with what else there is");
     let arrives = async {
@@ -86,6 +86,6 @@ async fn black_hole_allows_one_small_message_in_flight() {
 }
 
 /// Returns whether sending large data to the peer is paused because of an MTU black hole.
-fn is_held_back(mesh: &Mesh, peer: NodeId) -> bool {
-    mesh.pool.peer(peer).is_some_and(|peer| peer.black_hole.is_held())
+fn is_large_data_paused(mesh: &Mesh, peer: NodeId) -> bool {
+    mesh.pool.peer(peer).is_some_and(|peer| peer.black_hole.is_large_data_paused())
 }

@@ -6,31 +6,31 @@ use super::*;
 
 #[tokio::test]
 async fn wrong_key_is_rejected_in_the_handshake() {
-    let world = TestMeshNetwork::default();
-    let (a, b, c) = (world.member(1), world.member(2), world.member(3));
+    let network = TestMeshNetwork::default();
+    let (a, b, c) = (network.start_member(1), network.start_member(2), network.start_member(3));
     let address = c.address();
-    world.set_socket_addrs(b.id, vec![address]);
+    network.set_socket_addrs(b.id, vec![address]);
     let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err();
     let DialError::WrongKey { at, found, .. } = error else { panic!("{error:?}") };
     assert_eq!((at, found), (Path::Direct(address), c.id));
     assert_eq!(c.mesh.totals().connections, 0);
 
     // A correct second address is still tried after the wrong one.
-    world.set_socket_addrs(b.id, vec![address, b.address()]);
+    network.set_socket_addrs(b.id, vec![address, b.address()]);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     assert_eq!(a.mesh.peer(b.id).unwrap().path, Path::Direct(b.address()));
 }
 
 #[tokio::test]
 async fn slow_host_limits_concurrent_dials() {
-    let world = TestMeshNetwork::default();
-    let a = world.member(1);
+    let network = TestMeshNetwork::default();
+    let a = network.start_member(1);
     // This socket is never read, so dials to it hang.
     let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let others: Vec<NodeId> = (10..20).map(|n| Keypair::from_seed([n; 32]).node_id()).collect();
     a.mesh.slow_down(7);
     for other in &others {
-        world.set_socket_addrs(*other, vec![silent.local_addr().unwrap()]);
+        network.set_socket_addrs(*other, vec![silent.local_addr().unwrap()]);
         a.mesh.send_datagram(*other, Bytes::from_static(b"is anybody there?"));
     }
     let dials = || a.mesh.totals().dials;
@@ -48,11 +48,12 @@ async fn slow_host_limits_concurrent_dials() {
 
 #[tokio::test]
 async fn backoff_grows_and_is_reset_by_a_connection() {
-    let world = TestMeshNetwork::default();
-    let (mut a, b, other) = (world.member(1), world.member(2), world.member(3));
+    let network = TestMeshNetwork::default();
+    let (mut a, b, other) =
+        (network.start_member(1), network.start_member(2), network.start_member(3));
     // Pointing b's address at a node with another key makes each dial fail at once, without a
     // timeout.
-    world.set_socket_addrs(b.id, vec![other.address()]);
+    network.set_socket_addrs(b.id, vec![other.address()]);
     let mut longest = Vec::new();
     for _ in 0..4 {
         let wait = with_timeout(async {
@@ -81,13 +82,13 @@ async fn backoff_grows_and_is_reset_by_a_connection() {
     );
 
     // An explicit connect skips the backoff.
-    world.set_socket_addrs(b.id, vec![b.address()]);
+    network.set_socket_addrs(b.id, vec![b.address()]);
     let _ = a.mesh.open(b.id, StreamKind::Sync).await;
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
 
     // An inbound connection from the node also ends the backoff.
-    let c = world.member(4);
-    world.set_socket_addrs(c.id, vec![other.address()]);
+    let c = network.start_member(4);
+    network.set_socket_addrs(c.id, vec![other.address()]);
     with_timeout(async {
         loop {
             match a.mesh.open(c.id, StreamKind::Sync).await {
@@ -98,7 +99,7 @@ async fn backoff_grows_and_is_reset_by_a_connection() {
         }
     })
     .await;
-    world.set_socket_addrs(c.id, vec![c.address()]);
+    network.set_socket_addrs(c.id, vec![c.address()]);
     with_timeout(c.mesh.connect(a.id)).await.unwrap();
     wait_until("a knows c", || a.mesh.is_connected(c.id)).await;
     a.mesh.close(c.id, CloseCode::Done, "");
@@ -110,17 +111,17 @@ async fn backoff_grows_and_is_reset_by_a_connection() {
 /// must not be reported as unreachable because of that.
 #[tokio::test]
 async fn dial_started_before_a_restart_is_retried() {
-    let world = TestMeshNetwork::default();
-    let (mut a, b) = (world.member(1), world.member(2));
+    let network = TestMeshNetwork::default();
+    let (mut a, b) = (network.start_member(1), network.start_member(2));
     let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let dead = Keypair::from_seed([3; 32]).node_id();
     for node in [b.id, dead] {
-        world.set_socket_addrs(node, vec![silent.local_addr().unwrap()]);
+        network.set_socket_addrs(node, vec![silent.local_addr().unwrap()]);
         a.mesh.connect_in_background(node);
     }
     wait_until("both are dialled", || a.mesh.totals().dials == 2).await;
 
-    world.set_socket_addrs(b.id, vec![b.address()]);
+    network.set_socket_addrs(b.id, vec![b.address()]);
     a.mesh.reset_backoff(b.id);
     a.mesh.reset_backoff(dead);
 
@@ -133,20 +134,20 @@ async fn dial_started_before_a_restart_is_retried() {
 
 #[tokio::test]
 async fn dual_stack_socket_reports_ipv4_addresses() {
-    let world = TestMeshNetwork::default();
-    let a = world.start(1, (Ipv6Addr::UNSPECIFIED, 0).into(), 1);
-    let b = world.start(2, (Ipv6Addr::UNSPECIFIED, 0).into(), 1);
+    let network = TestMeshNetwork::default();
+    let a = network.start_node(1, (Ipv6Addr::UNSPECIFIED, 0).into(), 1);
+    let b = network.start_node(2, (Ipv6Addr::UNSPECIFIED, 0).into(), 1);
     let port = b.mesh.local_address().unwrap().port();
     let known = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    world.set_socket_addrs(b.id, vec![known]);
+    network.set_socket_addrs(b.id, vec![known]);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     assert_eq!(a.mesh.peer(b.id).unwrap().path, Path::Direct(known));
 }
 
 #[tokio::test]
 async fn dial_to_self_or_unknown_node_fails() {
-    let world = TestMeshNetwork::default();
-    let a = world.member(1);
+    let network = TestMeshNetwork::default();
+    let a = network.start_member(1);
     assert!(matches!(with_timeout(a.mesh.connect(a.id)).await, Err(DialError::Own)));
     let unknown = NodeId([9; 32]);
     assert!(matches!(with_timeout(a.mesh.connect(unknown)).await, Err(DialError::NoAddress)));

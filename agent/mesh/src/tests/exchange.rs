@@ -7,8 +7,8 @@ use super::*;
 
 #[tokio::test]
 async fn peers_exchange_all_kinds_of_traffic() {
-    let world = TestMeshNetwork::default();
-    let (a, mut b) = (world.member(1), world.member(2));
+    let network = TestMeshNetwork::default();
+    let (a, mut b) = (network.start_member(1), network.start_member(2));
 
     a.mesh.send_datagram(b.id, Bytes::from_static(b"ping"));
     let datagram = with_timeout(b.datagrams.recv()).await.unwrap();
@@ -49,8 +49,8 @@ async fn peers_exchange_all_kinds_of_traffic() {
 
 #[tokio::test]
 async fn unknown_stream_kind_only_fails_that_stream() {
-    let world = TestMeshNetwork::default();
-    let (a, mut b) = (world.member(1), world.member(2));
+    let network = TestMeshNetwork::default();
+    let (a, mut b) = (network.start_member(1), network.start_member(2));
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     let connection = a.mesh.pool.peer(b.id).unwrap().connection.clone();
     let unknown = VarInt::from_u32(StreamCode::UnknownKind.number());
@@ -80,13 +80,13 @@ async fn unknown_stream_kind_only_fails_that_stream() {
     // An oversized frame on a push stream closes the connection.
     let mut push = connection.open_uni().await.unwrap();
     push.write_all(&[StreamKind::Push.byte(), 0xff, 0xff, 0xff, 0xff]).await.unwrap();
-    assert_eq!(closed_with(&connection).await, CloseCode::Protocol);
+    assert_eq!(wait_for_close_code(&connection).await, CloseCode::Protocol);
 }
 
 #[tokio::test]
 async fn full_queues_drop_or_refuse_without_blocking() {
-    let world = TestMeshNetwork::default();
-    let (a, mut b) = (world.member(1), world.member(2));
+    let network = TestMeshNetwork::default();
+    let (a, mut b) = (network.start_member(1), network.start_member(2));
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     for _ in 0..QUEUE + 10 {
         a.mesh.send_datagram(b.id, Bytes::from_static(b"x"));
@@ -120,8 +120,8 @@ async fn full_queues_drop_or_refuse_without_blocking() {
 
 #[tokio::test]
 async fn oversized_payloads_are_not_sent() {
-    let world = TestMeshNetwork::default();
-    let (a, mut b) = (world.member(1), world.member(2));
+    let network = TestMeshNetwork::default();
+    let (a, mut b) = (network.start_member(1), network.start_member(2));
     let long = vec![0; StreamKind::Push.frame_bytes_max() + 1];
     assert!(!a.mesh.push(b.id, long.into()));
     a.mesh.send_message(b.id, StreamKind::Vitals, vec![0; 65 * 1024].into());
@@ -134,8 +134,9 @@ async fn oversized_payloads_are_not_sent() {
 
 #[tokio::test]
 async fn slow_peer_is_disconnected_without_affecting_others() {
-    let world = TestMeshNetwork::default();
-    let (mut a, mut slow, mut good) = (world.member(1), world.member(2), world.member(3));
+    let network = TestMeshNetwork::default();
+    let (mut a, mut slow, mut good) =
+        (network.start_member(1), network.start_member(2), network.start_member(3));
     with_timeout(a.mesh.connect(slow.id)).await.unwrap();
     with_timeout(a.mesh.connect(good.id)).await.unwrap();
     let _ = (a.events.try_recv(), a.events.try_recv(), slow.events.recv().await);

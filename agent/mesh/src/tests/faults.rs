@@ -25,35 +25,35 @@ struct State {
     /// Blocked (source port, destination port) pairs.
     directions: HashSet<(u16, u16)>,
     /// Maximum packet size per (source port, destination port).
-    widths: HashMap<(u16, u16), usize>,
+    mtu_limits: HashMap<(u16, u16), usize>,
 }
 
 impl NetworkFaults {
     /// Wraps an underlay so that these faults apply to it.
-    pub(super) fn wrap(&self, underlay: Underlay) -> Underlay {
-        let socket = Arc::new(CutSocket { socket: underlay.socket, cuts: self.clone() });
+    pub(super) fn wrap_underlay(&self, underlay: Underlay) -> Underlay {
+        let socket = Arc::new(CutSocket { socket: underlay.socket, faults: self.clone() });
         Underlay { socket, ..underlay }
     }
 
     /// Drops all packets to and from the address.
-    pub(super) fn cut_address(&self, address: SocketAddr) {
+    pub(super) fn block_address(&self, address: SocketAddr) {
         self.state.lock().unwrap().addresses.insert(address);
     }
 
     /// Drops all packets from `from` to `to`.
-    pub(super) fn cut_one_way(&self, from: SocketAddr, to: SocketAddr) {
+    pub(super) fn block_one_way(&self, from: SocketAddr, to: SocketAddr) {
         self.state.lock().unwrap().directions.insert((from.port(), to.port()));
     }
 
     /// Drops packets from `from` to `to` whose UDP payload exceeds `bytes`.
     pub(super) fn limit_mtu_one_way(&self, from: SocketAddr, to: SocketAddr, bytes: usize) {
-        self.state.lock().unwrap().widths.insert((from.port(), to.port()), bytes);
+        self.state.lock().unwrap().mtu_limits.insert((from.port(), to.port()), bytes);
     }
 
     /// Drops all packets between the two nodes.
-    pub(super) fn cut_between(&self, a: SocketAddr, b: SocketAddr) {
-        self.cut_one_way(a, b);
-        self.cut_one_way(b, a);
+    pub(super) fn block_between(&self, a: SocketAddr, b: SocketAddr) {
+        self.block_one_way(a, b);
+        self.block_one_way(b, a);
     }
 
     /// Removes all faults.
@@ -69,14 +69,14 @@ impl NetworkFaults {
         state.addresses.contains(&to)
             || from.is_some_and(|from| state.addresses.contains(&from))
             || state.directions.contains(&(from_port, to.port()))
-            || state.widths.get(&(from_port, to.port())).is_some_and(|width| size > *width)
+            || state.mtu_limits.get(&(from_port, to.port())).is_some_and(|width| size > *width)
     }
 }
 
 #[derive(Debug)]
 struct CutSocket {
     socket: Arc<dyn AsyncUdpSocket>,
-    cuts: NetworkFaults,
+    faults: NetworkFaults,
 }
 
 impl AsyncUdpSocket for CutSocket {
@@ -86,7 +86,11 @@ impl AsyncUdpSocket for CutSocket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let port = self.socket.local_addr()?.port();
-        if self.cuts.should_drop(port, transmit) { Ok(()) } else { self.socket.try_send(transmit) }
+        if self.faults.should_drop(port, transmit) {
+            Ok(())
+        } else {
+            self.socket.try_send(transmit)
+        }
     }
 
     fn poll_recv(

@@ -4,9 +4,9 @@ use super::*;
 
 #[tokio::test]
 async fn clock_offset_is_measured_on_both_sides() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member(2));
-    b.gate.change(|hello| hello.wall_ms += 5000);
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
+    b.gate.modify_hello(|hello| hello.wall_ms += 5000);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
     let ahead = a.mesh.peer(b.id).unwrap().clock_ahead_ms.unwrap();
@@ -18,9 +18,9 @@ async fn clock_offset_is_measured_on_both_sides() {
 /// A joining node delays incoming hellos. The delay must not be mistaken for clock skew.
 #[tokio::test]
 async fn delayed_hello_gives_no_clock_sample() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member(2));
-    *b.gate.settles_in.lock().unwrap() = Duration::from_millis(1500);
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
+    *b.gate.hello_delay.lock().unwrap() = Duration::from_millis(1500);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
     assert_eq!(a.mesh.peer(b.id).unwrap().clock_ahead_ms, None);
@@ -29,8 +29,8 @@ async fn delayed_hello_gives_no_clock_sample() {
 
 #[tokio::test]
 async fn non_member_is_rejected_and_its_data_dropped() {
-    let world = TestMeshNetwork::default();
-    let (mut a, non_member) = (world.member(1), world.non_member(9));
+    let network = TestMeshNetwork::default();
+    let (mut a, non_member) = (network.start_member(1), network.start_non_member(9));
 
     let error = with_timeout(non_member.mesh.connect(a.id)).await.unwrap_err();
     let DialError::Refused(refusal) = error else { panic!("{error:?}") };
@@ -39,10 +39,10 @@ async fn non_member_is_rejected_and_its_data_dropped() {
         (RefusalCode::NotMember, "not in the roster")
     );
     assert_eq!(refusal.evidence, vec![ByteBuf::from(b"evidence".to_vec())]);
-    assert_eq!(*non_member.gate.refused.lock().unwrap(), vec![(a.id, refusal)]);
+    assert_eq!(*non_member.gate.refusals.lock().unwrap(), vec![(a.id, refusal)]);
 
     // The non-member now sends data without waiting for the response.
-    let connection = non_member.connect_raw(&a).await;
+    let connection = non_member.connect_without_hello(&a).await;
     connection.send_datagram(Bytes::from_static(b"early")).unwrap();
     let hello = non_member.gate.hello().unwrap().encode();
     let (mut send, _recv) = connection.open_bi().await.unwrap();
@@ -50,7 +50,7 @@ async fn non_member_is_rejected_and_its_data_dropped() {
     // A caller cannot open more streams until it is accepted, which never happens here.
     assert!(with_timeout(connection.open_uni()).await.is_err());
     assert!(with_timeout(connection.open_bi()).await.is_err());
-    assert_eq!(closed_with(&connection).await, CloseCode::Refused);
+    assert_eq!(wait_for_close_code(&connection).await, CloseCode::Refused);
     assert!(!a.mesh.is_connected(non_member.id));
     assert!(a.datagrams.try_recv().is_err());
     assert!(a.messages.try_recv().is_err());
@@ -60,14 +60,14 @@ async fn non_member_is_rejected_and_its_data_dropped() {
 
 #[tokio::test]
 async fn missing_or_malformed_hello_closes_the_connection() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member(2));
-    let silent = b.connect_raw(&a).await;
-    let claims = b.connect_raw(&a).await;
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
+    let silent = b.connect_without_hello(&a).await;
+    let claims = b.connect_without_hello(&a).await;
     let (mut send, _recv) = claims.open_bi().await.unwrap();
     send.write_all(&[0xff; 8]).await.unwrap();
-    assert_eq!(closed_with(&claims).await, CloseCode::Protocol);
-    let babbles = b.connect_raw(&a).await;
+    assert_eq!(wait_for_close_code(&claims).await, CloseCode::Protocol);
+    let babbles = b.connect_without_hello(&a).await;
     let (mut send, mut recv) = babbles.open_bi().await.unwrap();
     write_frame(&mut send, b"hi", 100).await.unwrap();
     let answer = with_timeout(read_frame(&mut recv, 1000)).await.unwrap().unwrap();
@@ -77,21 +77,21 @@ async fn missing_or_malformed_hello_closes_the_connection() {
     };
     assert_eq!(refusal.code, RefusalCode::Malformed);
     drop(recv);
-    assert_eq!(closed_with(&babbles).await, CloseCode::Refused);
-    assert_eq!(closed_with(&silent).await, CloseCode::TooSlow);
+    assert_eq!(wait_for_close_code(&babbles).await, CloseCode::Refused);
+    assert_eq!(wait_for_close_code(&silent).await, CloseCode::TooSlow);
     assert!(!a.mesh.is_connected(b.id));
 }
 
 #[tokio::test]
 async fn other_cluster_and_standalone_nodes_are_rejected() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member(2));
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
     let refused_with =
         async |from: &Node, to: &Node| match with_timeout(from.mesh.connect(to.id)).await {
             Err(DialError::Refused(refusal)) => refusal.code,
             other => panic!("{other:?}"),
         };
-    b.gate.change(|hello| hello.datacenter = DataCenterId([8; 16]));
+    b.gate.modify_hello(|hello| hello.datacenter = DataCenterId([8; 16]));
     assert_eq!(refused_with(&a, &b).await, RefusalCode::WrongDataCenter);
     assert_eq!(refused_with(&b, &a).await, RefusalCode::WrongDataCenter);
 
@@ -99,8 +99,8 @@ async fn other_cluster_and_standalone_nodes_are_rejected() {
     assert_eq!(refused_with(&a, &b).await, RefusalCode::Standalone);
     assert!(matches!(with_timeout(b.mesh.connect(a.id)).await, Err(DialError::Standalone)));
 
-    let c = world.member(3);
-    c.gate.change(|hello| hello.wire_version = 0);
+    let c = network.start_member(3);
+    c.gate.modify_hello(|hello| hello.wire_version = 0);
     assert_eq!(refused_with(&c, &a).await, RefusalCode::Version);
     assert!(
         matches!(with_timeout(a.mesh.connect(c.id)).await, Err(DialError::RefusedHere(refusal))

@@ -5,8 +5,8 @@ use crate::preauth::UNVERIFIED_JOINS_MAX;
 
 #[tokio::test]
 async fn join_connections_are_isolated_and_limited() {
-    let world = TestMeshNetwork::default();
-    let (mut seed, joiner) = (world.member(1), world.non_member(9));
+    let network = TestMeshNetwork::default();
+    let (mut seed, joiner) = (network.start_member(1), network.start_non_member(9));
     *joiner.gate.hello.lock().unwrap() = None;
     let at = [seed.address().into()];
     let wrong = with_timeout(joiner.mesh.dial_join(NodeId([3; 32]), &at)).await.unwrap_err();
@@ -36,7 +36,7 @@ async fn join_connections_are_isolated_and_limited() {
     assert!(!seed.mesh.is_connected(joiner.id));
 
     let many = with_timeout(joiner.mesh.dial_join(seed.id, &at)).await.unwrap();
-    assert_eq!(closed_with(&many).await, CloseCode::Busy);
+    assert_eq!(wait_for_close_code(&many).await, CloseCode::Busy);
     // Closing one join connection frees its slot for a new one.
     held.pop().unwrap().1.connection.close(CloseCode::Done.number().into(), b"");
     with_timeout(async {
@@ -50,5 +50,5 @@ async fn join_connections_are_isolated_and_limited() {
     .await;
     let back =
         with_timeout(seed.mesh.dial_join(joiner.id, &[joiner.address().into()])).await.unwrap();
-    assert_eq!(tls::peer_of(&back), Some(joiner.id));
+    assert_eq!(tls::peer_node_id(&back), Some(joiner.id));
 }

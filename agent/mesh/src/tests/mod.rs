@@ -65,19 +65,19 @@ struct Node {
 }
 
 impl TestMeshNetwork {
-    fn member(&self, number: u8) -> Node {
-        let node = self.start(number, LOCAL, 1);
+    fn start_member(&self, number: u8) -> Node {
+        let node = self.start_node(number, LOCAL, 1);
         self.set_socket_addrs(node.id, vec![node.address()]);
         node
     }
 
-    fn non_member(&self, number: u8) -> Node {
-        let node = self.member(number);
+    fn start_non_member(&self, number: u8) -> Node {
+        let node = self.start_member(number);
         self.members.lock().unwrap().remove(&node.id);
         node
     }
 
-    fn start(&self, number: u8, address: SocketAddr, boot: u64) -> Node {
+    fn start_node(&self, number: u8, address: SocketAddr, boot: u64) -> Node {
         let keypair = Keypair::from_seed([number; 32]);
         let id = keypair.node_id();
         self.members.lock().unwrap().insert(id);
@@ -102,9 +102,9 @@ impl TestMeshNetwork {
         let gate = Arc::new(TestGate {
             hello: Mutex::new(Some(hello)),
             members: self.members.clone(),
-            refused: Mutex::default(),
-            settles_in: Mutex::default(),
-            heard: Mutex::default(),
+            refusals: Mutex::default(),
+            hello_delay: Mutex::default(),
+            source_addresses: Mutex::default(),
         });
         let mut router = Router::new();
         let datagrams = router.datagrams(QUEUE);
@@ -112,10 +112,11 @@ impl TestMeshNetwork {
         let frames = router.frames(QUEUE);
         let sessions = router.sessions(StreamKind::Sync, SESSIONS_WAITING);
         let joins = router.joins(QUEUE);
-        let places = self.addresses.clone();
-        let addresses =
-            move |peer: NodeId| places.lock().unwrap().get(&peer).cloned().unwrap_or_default();
-        let underlay = self.faults.wrap(Underlay::bind(address).unwrap());
+        let address_book = self.addresses.clone();
+        let addresses = move |peer: NodeId| {
+            address_book.lock().unwrap().get(&peer).cloned().unwrap_or_default()
+        };
+        let underlay = self.faults.wrap_underlay(Underlay::bind(address).unwrap());
         let underlay = Underlay { names: self.names.resolver(), ..underlay };
         let mesh = Mesh::start(&keypair, underlay, gate.clone(), addresses, router).unwrap();
         let events = mesh.events();
@@ -137,9 +138,11 @@ impl Node {
     }
 
     /// Opens a connection that has completed the TLS handshake but sent no hello.
-    async fn connect_raw(&self, to: &Self) -> quinn::Connection {
+    async fn connect_without_hello(&self, to: &Self) -> quinn::Connection {
         let dialler = &self.mesh.pool.dialler;
-        with_timeout(dialler.race(to.id, ALPN_MEMBER, &[to.address().into()])).await.unwrap()
+        with_timeout(dialler.race_addresses(to.id, ALPN_MEMBER, &[to.address().into()]))
+            .await
+            .unwrap()
     }
 }
 
@@ -147,21 +150,21 @@ impl Node {
 struct TestGate {
     hello: Mutex<Option<Hello>>,
     members: Arc<Mutex<HashSet<NodeId>>>,
-    refused: Mutex<Vec<(NodeId, Refusal)>>,
-    settles_in: Mutex<Duration>,
+    refusals: Mutex<Vec<(NodeId, Refusal)>>,
+    hello_delay: Mutex<Duration>,
     /// The last source address of each node.
-    heard: Mutex<HashMap<NodeId, SocketAddr>>,
+    source_addresses: Mutex<HashMap<NodeId, SocketAddr>>,
 }
 
 impl TestGate {
-    fn change(&self, change: impl FnOnce(&mut Hello)) {
+    fn modify_hello(&self, change: impl FnOnce(&mut Hello)) {
         change(self.hello.lock().unwrap().as_mut().unwrap());
     }
 }
 
 impl Gate for TestGate {
     async fn settled(&self) {
-        let wait = *self.settles_in.lock().unwrap();
+        let wait = *self.hello_delay.lock().unwrap();
         tokio::time::sleep(wait).await;
     }
 
@@ -174,7 +177,7 @@ impl Gate for TestGate {
     }
 
     async fn judge(&self, peer: NodeId, hello: &Hello, remote: SocketAddr) -> Verdict {
-        self.heard.lock().unwrap().insert(peer, remote);
+        self.source_addresses.lock().unwrap().insert(peer, remote);
         let ours = self.hello.lock().unwrap().as_ref().map(|ours| ours.datacenter);
         if ours.is_none() {
             return Verdict::Refuse(Refusal::new(RefusalCode::Standalone, "nowhere"));
@@ -191,7 +194,7 @@ impl Gate for TestGate {
     }
 
     fn refused(&self, peer: NodeId, refusal: Refusal) {
-        self.refused.lock().unwrap().push((peer, refusal));
+        self.refusals.lock().unwrap().push((peer, refusal));
     }
 }
 
@@ -199,15 +202,15 @@ async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
     timeout(BOUND, future).await.expect("it took too long")
 }
 
-async fn wait_until(what: &str, done: impl Fn() -> bool) {
+async fn wait_until(description: &str, done: impl Fn() -> bool) {
     let start = Instant::now();
     while !done() {
-        assert!(start.elapsed() < BOUND, "never true: {what}");
+        assert!(start.elapsed() < BOUND, "never true: {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-async fn closed_with(connection: &quinn::Connection) -> CloseCode {
+async fn wait_for_close_code(connection: &quinn::Connection) -> CloseCode {
     match with_timeout(connection.closed()).await {
         ConnectionError::ApplicationClosed(close) => CloseCode::from(close.error_code.into_inner()),
         other => panic!("{other:?}"),

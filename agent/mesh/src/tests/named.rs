@@ -8,10 +8,10 @@ fn named_address(name: &str, node: &Node) -> Address {
 
 #[tokio::test]
 async fn name_is_resolved_again_after_its_address_changes() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member(2));
-    world.names.set("b.lan", &["127.0.0.1"]);
-    world.set_addresses(b.id, vec![named_address("b.lan", &b)]);
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
+    network.names.set("b.lan", &["127.0.0.1"]);
+    network.set_addresses(b.id, vec![named_address("b.lan", &b)]);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     assert_eq!(a.mesh.peer(b.id).unwrap().path, Path::Direct(b.address()));
 
@@ -19,9 +19,9 @@ async fn name_is_resolved_again_after_its_address_changes() {
     let port = b.address().port();
     b.mesh.shutdown(CloseCode::Shutdown, "").await;
     drop(b);
-    let b = world.start(2, (Ipv4Addr::new(127, 0, 0, 3), port).into(), 2);
+    let b = network.start_node(2, (Ipv4Addr::new(127, 0, 0, 3), port).into(), 2);
     wait_until("a forgot b", || !a.mesh.is_connected(b.id)).await;
-    world.names.set("b.lan", &["127.0.0.3"]);
+    network.names.set("b.lan", &["127.0.0.3"]);
 
     let found = async {
         while let Err(error) = a.mesh.connect(b.id).await {
@@ -35,10 +35,10 @@ async fn name_is_resolved_again_after_its_address_changes() {
 
 #[tokio::test]
 async fn slow_lookup_does_not_delay_other_addresses() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member(2));
-    world.names.set_latency(Duration::from_secs(3600));
-    world.set_addresses(b.id, vec![named_address("b.lan", &b), b.address().into()]);
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
+    network.names.set_latency(Duration::from_secs(3600));
+    network.set_addresses(b.id, vec![named_address("b.lan", &b), b.address().into()]);
     let before = Instant::now();
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     assert!(before.elapsed() < Duration::from_secs(1), "{:?}", before.elapsed());
@@ -47,9 +47,9 @@ async fn slow_lookup_does_not_delay_other_addresses() {
 
 #[tokio::test]
 async fn unresolvable_name_is_reported() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member(2));
-    world.set_addresses(b.id, vec![named_address("b.lan", &b)]);
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
+    network.set_addresses(b.id, vec![named_address("b.lan", &b)]);
     let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err();
     assert!(matches!(error, DialError::Unresolved(_)), "{error:?}");
     let message = error.to_string();
@@ -58,8 +58,8 @@ async fn unresolvable_name_is_reported() {
 
     // With an additional unresponsive address, the error mentions both.
     let nowhere = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 9), 9));
-    world.faults.cut_address(nowhere);
-    world.set_addresses(b.id, vec![named_address("b.lan", &b), nowhere.into()]);
+    network.faults.block_address(nowhere);
+    network.set_addresses(b.id, vec![named_address("b.lan", &b), nowhere.into()]);
     let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err().to_string();
     assert!(
         error.contains("does not resolve") && error.contains("127.0.0.9:9 (silent)"),
@@ -69,19 +69,19 @@ async fn unresolvable_name_is_reported() {
 
 #[tokio::test]
 async fn joiner_dials_its_seed_by_name() {
-    let world = TestMeshNetwork::default();
-    let (seed, joiner) = (world.member(1), world.non_member(9));
+    let network = TestMeshNetwork::default();
+    let (seed, joiner) = (network.start_member(1), network.start_non_member(9));
     // Nothing listens on the name's first address.
-    world.names.set("seed.lan", &["127.0.0.9", "127.0.0.1"]);
+    network.names.set("seed.lan", &["127.0.0.9", "127.0.0.1"]);
     let silent = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 9), seed.address().port()));
-    world.faults.cut_address(silent);
+    network.faults.block_address(silent);
     let at = [named_address("seed.lan", &seed)];
     let connection = with_timeout(joiner.mesh.dial_join(seed.id, &at)).await.unwrap();
     assert_eq!(connection.remote_address(), seed.address());
     // The error names the host name behind each address.
     let error = with_timeout(joiner.mesh.dial_join(NodeId([3; 32]), &at)).await.unwrap_err();
     assert!(matches!(error, DialError::WrongKey { is_self: false, .. }), "{error}");
-    world.names.set("other.lan", &["127.0.0.9"]);
+    network.names.set("other.lan", &["127.0.0.9"]);
     let at = [format!("other.lan:{}", silent.port()).parse().unwrap()];
     let error =
         with_timeout(joiner.mesh.dial_join(NodeId([3; 32]), &at)).await.unwrap_err().to_string();
@@ -91,13 +91,13 @@ async fn joiner_dials_its_seed_by_name() {
 /// A host can have a member's address on a local bridge, so that the dial reaches the host itself.
 /// That must not be reported as the member having a different key.
 #[tokio::test]
-async fn reaching_oneself_is_not_a_wrong_key_of_the_peer() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member(2));
+async fn dial_reaching_own_host_is_not_reported_as_wrong_key() {
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
     let nowhere = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 9), 9));
-    world.faults.cut_address(nowhere);
-    for places in [vec![a.address(), nowhere], vec![nowhere, a.address()]] {
-        world.set_socket_addrs(b.id, places);
+    network.faults.block_address(nowhere);
+    for addresses in [vec![a.address(), nowhere], vec![nowhere, a.address()]] {
+        network.set_socket_addrs(b.id, addresses);
         let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err();
         let DialError::Unreachable { .. } = &error else { panic!("{error:?}") };
         let message = error.to_string();
@@ -105,13 +105,13 @@ async fn reaching_oneself_is_not_a_wrong_key_of_the_peer() {
         assert!(message.contains("127.0.0.9:9 (silent)"), "{message}");
     }
     // If the dialling host's own address is the only one, the error reports just that.
-    world.set_socket_addrs(b.id, vec![a.address()]);
+    network.set_socket_addrs(b.id, vec![a.address()]);
     let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err();
     assert!(matches!(error, DialError::WrongKey { is_self: true, .. }), "{error:?}");
     assert_eq!(error.to_string(), "that address is this very host's");
     // If another host responds at one of the addresses, the error reports that.
-    let c = world.member(3);
-    world.set_socket_addrs(b.id, vec![c.address(), a.address()]);
+    let c = network.start_member(3);
+    network.set_socket_addrs(b.id, vec![c.address(), a.address()]);
     let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err();
     assert!(matches!(error, DialError::WrongKey { is_self: false, .. }), "{error:?}");
 }

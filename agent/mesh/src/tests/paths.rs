@@ -11,16 +11,16 @@ const SEND_EVERY: Duration = Duration::from_millis(20);
 
 #[tokio::test]
 async fn traffic_fails_over_and_returns_to_the_best_address() {
-    let world = TestMeshNetwork::default();
-    let (mut a, mut b) = (world.member(1), world.member_with_two_addresses(2));
-    let [best, second] = world.addresses_of(&b);
+    let network = TestMeshNetwork::default();
+    let (mut a, mut b) = (network.start_member(1), network.member_with_two_addresses(2));
+    let [best, second] = network.addresses_of(&b);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
-    assert_eq!(path(&a, &b), Some(Path::Direct(best)));
+    assert_eq!(current_path(&a, &b), Some(Path::Direct(best)));
     assert!(matches!(with_timeout(a.events.recv()).await, Ok(Event::Connected { .. })));
 
-    world.faults.cut_address(best);
+    network.faults.block_address(best);
     assert_frames_pass(&a, &mut b, 1, MOVED_WITHIN).await;
-    assert_eq!(path(&a, &b), Some(Path::Direct(second)));
+    assert_eq!(current_path(&a, &b), Some(Path::Direct(second)));
     let moved = with_timeout(a.events.recv()).await.unwrap();
     assert!(
         matches!(moved, Event::Moved { peer, from, to, lossy: true }
@@ -28,8 +28,8 @@ async fn traffic_fails_over_and_returns_to_the_best_address() {
         "{moved:?}"
     );
 
-    world.faults.heal();
-    wait_until("it moved back", || path(&a, &b) == Some(Path::Direct(best))).await;
+    network.faults.heal();
+    wait_until("it moved back", || current_path(&a, &b) == Some(Path::Direct(best))).await;
     let moved = with_timeout(a.events.recv()).await.unwrap();
     assert!(matches!(moved, Event::Moved { lossy: false, .. }), "{moved:?}");
     assert_frames_pass(&a, &mut b, 2, MOVED_WITHIN).await;
@@ -39,41 +39,41 @@ async fn traffic_fails_over_and_returns_to_the_best_address() {
 
 #[tokio::test]
 async fn connection_upgrades_to_the_best_address() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member_with_two_addresses(2));
-    let [best, second] = world.addresses_of(&b);
-    world.faults.cut_address(best);
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.member_with_two_addresses(2));
+    let [best, second] = network.addresses_of(&b);
+    network.faults.block_address(best);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
-    assert_eq!(path(&a, &b), Some(Path::Direct(second)));
-    world.faults.heal();
-    wait_until("it moved", || path(&a, &b) == Some(Path::Direct(best))).await;
+    assert_eq!(current_path(&a, &b), Some(Path::Direct(second)));
+    network.faults.heal();
+    wait_until("it moved", || current_path(&a, &b) == Some(Path::Direct(best))).await;
 }
 
 #[tokio::test]
 async fn connection_follows_changed_address_priority() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member_with_two_addresses(2));
-    let [best, second] = world.addresses_of(&b);
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.member_with_two_addresses(2));
+    let [best, second] = network.addresses_of(&b);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
-    assert_eq!(path(&a, &b), Some(Path::Direct(best)));
-    world.set_socket_addrs(b.id, vec![second, best]);
+    assert_eq!(current_path(&a, &b), Some(Path::Direct(best)));
+    network.set_socket_addrs(b.id, vec![second, best]);
     a.mesh.review_paths();
-    wait_until("it moved", || path(&a, &b) == Some(Path::Direct(second))).await;
+    wait_until("it moved", || current_path(&a, &b) == Some(Path::Direct(second))).await;
 }
 
 #[tokio::test]
 async fn simultaneous_failovers_end_in_one_connection() {
-    let world = TestMeshNetwork::default();
+    let network = TestMeshNetwork::default();
     for round in 0..4 {
         let (a, b) = (
-            world.member_with_two_addresses(2 * round + 1),
-            world.member_with_two_addresses(2 * round + 2),
+            network.member_with_two_addresses(2 * round + 1),
+            network.member_with_two_addresses(2 * round + 2),
         );
-        let ([best_of_a, _], [best_of_b, _]) = (world.addresses_of(&a), world.addresses_of(&b));
+        let ([best_of_a, _], [best_of_b, _]) = (network.addresses_of(&a), network.addresses_of(&b));
         with_timeout(a.mesh.connect(b.id)).await.unwrap();
         wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
-        world.faults.cut_address(best_of_a);
-        world.faults.cut_address(best_of_b);
+        network.faults.block_address(best_of_a);
+        network.faults.block_address(best_of_b);
         let (mut a, mut b) = (a, b);
         for number in 0..200u32 {
             a.mesh.push(b.id, Bytes::copy_from_slice(&number.to_be_bytes()));
@@ -82,7 +82,7 @@ async fn simultaneous_failovers_end_in_one_connection() {
         }
         assert_frames_pass(&a, &mut b, 7, MOVED_WITHIN).await;
         assert_frames_pass(&b, &mut a, 7, MOVED_WITHIN).await;
-        world.faults.heal();
+        network.faults.heal();
         let open = |node: &Node| node.mesh.pool.dialler.endpoint.open_connections();
         let at_best = || match (a.mesh.peer(b.id), b.mesh.peer(a.id)) {
             (Some(at_a), Some(_)) if at_a.dialled => at_a.path == Path::Direct(best_of_b),
@@ -100,25 +100,25 @@ async fn simultaneous_failovers_end_in_one_connection() {
 
 #[tokio::test]
 async fn moved_node_is_dialled_at_its_hello_address() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member(2));
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
     // b's roster address is unreachable, but b knows a's address.
     let nowhere = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 9), 9));
-    world.set_socket_addrs(b.id, vec![nowhere]);
-    world.faults.cut_address(nowhere);
-    b.gate.change(|hello| hello.addresses = vec![b.address().into()]);
+    network.set_socket_addrs(b.id, vec![nowhere]);
+    network.faults.block_address(nowhere);
+    b.gate.modify_hello(|hello| hello.addresses = vec![b.address().into()]);
     with_timeout(b.mesh.connect(a.id)).await.unwrap();
     wait_until("a knows b", || a.mesh.is_connected(b.id)).await;
     a.mesh.close(b.id, CloseCode::Done, "");
     wait_until("a forgets b", || !a.mesh.is_connected(b.id)).await;
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
-    assert_eq!(path(&a, &b), Some(Path::Direct(b.address())));
+    assert_eq!(current_path(&a, &b), Some(Path::Direct(b.address())));
 }
 
 #[tokio::test]
-async fn ack_stops_the_monitor_without_a_dial() {
-    let world = TestMeshNetwork::default();
-    let (a, mut b) = (world.member(1), world.member(2));
+async fn timely_ack_stops_the_ack_monitor_without_redialling() {
+    let network = TestMeshNetwork::default();
+    let (a, mut b) = (network.start_member(1), network.start_member(2));
     assert_frames_pass(&a, &mut b, 1, MOVED_WITHIN).await;
     let looked_at = || a.mesh.pool.peer(b.id).unwrap().ack_state.is_monitored();
     assert!(looked_at(), "what was sent is looked at");
@@ -128,14 +128,14 @@ async fn ack_stops_the_monitor_without_a_dial() {
 }
 
 #[tokio::test]
-async fn abandoned_peer_is_closed_only_if_unresponsive() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member(2));
+async fn presumed_dead_peer_is_closed_only_if_unresponsive() {
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     a.mesh.abandon(b.id);
     assert!(a.mesh.peer(b.id).is_some_and(|peer| !peer.doubted));
     a.mesh.reset_backoff(b.id);
-    world.faults.cut_between(a.address(), b.address());
+    network.faults.block_between(a.address(), b.address());
     wait_until("it is suspect", || {
         a.mesh.send_datagram(b.id, Bytes::from_static(b"there?"));
         a.mesh.peer(b.id).is_some_and(|peer| peer.doubted)
@@ -145,7 +145,7 @@ async fn abandoned_peer_is_closed_only_if_unresponsive() {
     wait_until("it is let go", || !a.mesh.is_connected(b.id)).await;
     // The network heals, and the dial backoff expires within seconds.
     let _ = with_timeout(a.mesh.open(b.id, StreamKind::Sync)).await;
-    world.faults.heal();
+    network.faults.heal();
     wait_until("it is reached again", || {
         a.mesh.send_datagram(b.id, Bytes::from_static(b"there?"));
         a.mesh.is_connected(b.id)
@@ -154,7 +154,7 @@ async fn abandoned_peer_is_closed_only_if_unresponsive() {
 
     // This time b is marked as presumed dead before any ACK has timed out.
     a.mesh.abandon(b.id);
-    world.faults.cut_between(a.address(), b.address());
+    network.faults.block_between(a.address(), b.address());
     wait_until("it is let go when it does not answer", || {
         a.mesh.send_datagram(b.id, Bytes::from_static(b"there?"));
         !a.mesh.is_connected(b.id)
@@ -165,7 +165,7 @@ async fn abandoned_peer_is_closed_only_if_unresponsive() {
 impl TestMeshNetwork {
     /// Starts a node on the wildcard address that advertises two loopback addresses.
     fn member_with_two_addresses(&self, number: u8) -> Node {
-        let node = self.start(number, (Ipv4Addr::UNSPECIFIED, 0).into(), 1);
+        let node = self.start_node(number, (Ipv4Addr::UNSPECIFIED, 0).into(), 1);
         let port = node.address().port();
         let at = |last| SocketAddr::from((Ipv4Addr::new(127, 0, 0, last), port));
         self.set_socket_addrs(node.id, vec![at(2), at(3)]);
@@ -173,14 +173,14 @@ impl TestMeshNetwork {
     }
 
     fn addresses_of(&self, node: &Node) -> [SocketAddr; 2] {
-        let places = self.addresses.lock().unwrap()[&node.id].clone();
-        let places: Vec<SocketAddr> = places.iter().filter_map(Address::ip).collect();
-        places.try_into().unwrap()
+        let addresses = self.addresses.lock().unwrap()[&node.id].clone();
+        let addresses: Vec<SocketAddr> = addresses.iter().filter_map(Address::ip).collect();
+        addresses.try_into().unwrap()
     }
 }
 
 /// Returns the current path from one node to another.
-pub(super) fn path(from: &Node, to: &Node) -> Option<Path> {
+pub(super) fn current_path(from: &Node, to: &Node) -> Option<Path> {
     from.mesh.peer(to.id).map(|peer| peer.path)
 }
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::paths::{assert_frames_pass, path};
+use super::paths::{assert_frames_pass, current_path};
 use super::*;
-use crate::wire::endpoint::endpoint;
+use crate::wire::endpoint::create_endpoint;
 
 /// Time limit for a failover. The design target is two seconds; the rest is slack for a loaded test
 /// machine.
@@ -12,14 +12,15 @@ const MOVED_WITHIN: Duration = Duration::from_secs(6);
 
 #[tokio::test]
 async fn partitioned_pair_uses_a_relay_until_healed() {
-    let world = TestMeshNetwork::default();
-    let (a, mut b, mut c) = (world.member(1), world.member(2), world.member(3));
-    connect_all(&c, &[&a, &b]).await;
-    world.faults.cut_between(a.address(), b.address());
+    let network = TestMeshNetwork::default();
+    let (a, mut b, mut c) =
+        (network.start_member(1), network.start_member(2), network.start_member(3));
+    connect_to_all(&c, &[&a, &b]).await;
+    network.faults.block_between(a.address(), b.address());
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
-    assert_eq!(path(&a, &b), Some(Path::Through(c.id)));
-    assert_eq!(path(&b, &a), Some(Path::Through(c.id)));
+    assert_eq!(current_path(&a, &b), Some(Path::Through(c.id)));
+    assert_eq!(current_path(&b, &a), Some(Path::Through(c.id)));
 
     a.mesh.send_datagram(b.id, Bytes::from_static(b"ping"));
     assert_eq!(with_timeout(b.datagrams.recv()).await.unwrap().from, a.id);
@@ -51,10 +52,10 @@ async fn partitioned_pair_uses_a_relay_until_healed() {
     assert!(c.datagrams.try_recv().is_err() && c.messages.try_recv().is_err());
     assert!(c.frames.try_recv().is_err() && c.sessions.try_recv().is_err());
 
-    world.faults.heal();
+    network.faults.heal();
     wait_until("it is direct again", || {
-        path(&a, &b) == Some(Path::Direct(b.address()))
-            && path(&b, &a) == Some(Path::Direct(a.address()))
+        current_path(&a, &b) == Some(Path::Direct(b.address()))
+            && current_path(&b, &a) == Some(Path::Direct(a.address()))
     })
     .await;
     assert_frames_pass(&a, &mut b, 9, MOVED_WITHIN).await;
@@ -62,14 +63,14 @@ async fn partitioned_pair_uses_a_relay_until_healed() {
 
 #[tokio::test]
 async fn relayed_connection_reports_its_relay() {
-    let world = TestMeshNetwork::default();
-    let (a, b, c) = (world.member(1), world.member(2), world.member(3));
-    connect_all(&c, &[&a, &b]).await;
-    world.faults.cut_between(a.address(), b.address());
+    let network = TestMeshNetwork::default();
+    let (a, b, c) = (network.start_member(1), network.start_member(2), network.start_member(3));
+    connect_to_all(&c, &[&a, &b]).await;
+    network.faults.block_between(a.address(), b.address());
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
 
-    let spoke_from = |node: NodeId| b.gate.heard.lock().unwrap()[&node];
+    let spoke_from = |node: NodeId| b.gate.source_addresses.lock().unwrap()[&node];
     let (relayed, direct) = (spoke_from(a.id), spoke_from(c.id));
 
     assert_eq!(b.mesh.path_of(relayed), Path::Through(c.id));
@@ -80,17 +81,19 @@ async fn relayed_connection_reports_its_relay() {
 #[tokio::test]
 async fn one_way_partition_fails_over_to_a_relay() {
     for a_is_cut in [true, false] {
-        let world = TestMeshNetwork::default();
-        let (mut a, mut b, c) = (world.member(1), world.member(2), world.member(3));
-        connect_all(&c, &[&a, &b]).await;
+        let network = TestMeshNetwork::default();
+        let (mut a, mut b, c) =
+            (network.start_member(1), network.start_member(2), network.start_member(3));
+        connect_to_all(&c, &[&a, &b]).await;
         with_timeout(a.mesh.connect(b.id)).await.unwrap();
         wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
         let (from, to) = if a_is_cut { (&a, &b) } else { (&b, &a) };
-        world.faults.cut_one_way(from.address(), to.address());
+        network.faults.block_one_way(from.address(), to.address());
         assert_frames_pass(&a, &mut b, 1, MOVED_WITHIN).await;
         assert_frames_pass(&b, &mut a, 2, MOVED_WITHIN).await;
         wait_until("both know of it", || {
-            path(&a, &b) == Some(Path::Through(c.id)) && path(&b, &a) == Some(Path::Through(c.id))
+            current_path(&a, &b) == Some(Path::Through(c.id))
+                && current_path(&b, &a) == Some(Path::Through(c.id))
         })
         .await;
     }
@@ -98,52 +101,59 @@ async fn one_way_partition_fails_over_to_a_relay() {
 
 #[tokio::test]
 async fn dead_relay_is_replaced_by_another() {
-    let world = TestMeshNetwork::default();
-    let (a, mut b) = (world.member(1), world.member(2));
-    let between = [world.member(3), world.member(4)];
+    let network = TestMeshNetwork::default();
+    let (a, mut b) = (network.start_member(1), network.start_member(2));
+    let between = [network.start_member(3), network.start_member(4)];
     for other in &between {
-        connect_all(other, &[&a, &b]).await;
+        connect_to_all(other, &[&a, &b]).await;
     }
-    world.faults.cut_between(a.address(), b.address());
+    network.faults.block_between(a.address(), b.address());
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     assert_frames_pass(&a, &mut b, 1, MOVED_WITHIN).await;
-    let Some(Path::Through(first)) = path(&a, &b) else { panic!("{:?}", path(&a, &b)) };
+    let Some(Path::Through(first)) = current_path(&a, &b) else {
+        panic!("{:?}", current_path(&a, &b))
+    };
     let (dead, left) = match between {
         [c, d] if c.id == first => (c, d),
         [c, d] => (d, c),
     };
     for other in [&a, &b] {
-        world.faults.cut_between(dead.address(), other.address());
+        network.faults.block_between(dead.address(), other.address());
     }
     assert_frames_pass(&a, &mut b, 2, MOVED_WITHIN).await;
-    assert_eq!(path(&a, &b), Some(Path::Through(left.id)));
+    assert_eq!(current_path(&a, &b), Some(Path::Through(left.id)));
 }
 
 #[tokio::test]
 async fn relay_that_cannot_reach_the_peer_is_skipped() {
-    let world = TestMeshNetwork::default();
-    let (a, b) = (world.member(1), world.member(2));
-    let (useless, useful) = (world.member(3), world.member(4));
-    connect_all(&useless, &[&a]).await;
-    connect_all(&useful, &[&a, &b]).await;
-    world.faults.cut_between(a.address(), b.address());
-    world.faults.cut_between(useless.address(), b.address());
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
+    let (useless, useful) = (network.start_member(3), network.start_member(4));
+    connect_to_all(&useless, &[&a]).await;
+    connect_to_all(&useful, &[&a, &b]).await;
+    network.faults.block_between(a.address(), b.address());
+    network.faults.block_between(useless.address(), b.address());
     // The working relay is chosen even if `useless` is suggested as the relay.
     a.mesh.suggest_relay(b.id, useless.id);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
-    assert_eq!(path(&a, &b), Some(Path::Through(useful.id)));
+    assert_eq!(current_path(&a, &b), Some(Path::Through(useful.id)));
     assert_eq!(useless.mesh.totals().carried, 0);
 }
 
 /// A relay must not ask other relays to reach the target for it. Such requests would cascade until
 /// all members were endlessly dialling a dead node.
 #[tokio::test]
-async fn relay_uses_other_relays_only_for_its_own_dials() {
-    let world = TestMeshNetwork::default();
-    let (a, b, c, d) = (world.member(1), world.member(2), world.member(3), world.member(4));
-    connect_all(&c, &[&a, &d]).await;
-    connect_all(&d, &[&b]).await;
-    world.faults.cut_between(c.address(), b.address());
+async fn relay_does_not_chain_through_other_relays() {
+    let network = TestMeshNetwork::default();
+    let (a, b, c, d) = (
+        network.start_member(1),
+        network.start_member(2),
+        network.start_member(3),
+        network.start_member(4),
+    );
+    connect_to_all(&c, &[&a, &d]).await;
+    connect_to_all(&d, &[&b]).await;
+    network.faults.block_between(c.address(), b.address());
     let mut c_events = c.mesh.events();
     let ask_to_carry = async || {
         let dials = c.mesh.totals().dials;
@@ -166,21 +176,29 @@ async fn relay_uses_other_relays_only_for_its_own_dials() {
     // Wait past the point at which this dial would have tried relays.
     tokio::time::sleep(2 * c.mesh.pool.relay_delay()).await;
     with_timeout(c.mesh.connect(b.id)).await.unwrap();
-    assert_eq!((path(&c, &b), c.mesh.totals().dials_failed), (Some(Path::Through(d.id)), 1));
+    assert_eq!(
+        (current_path(&c, &b), c.mesh.totals().dials_failed),
+        (Some(Path::Through(d.id)), 1)
+    );
 }
 
 #[tokio::test]
 async fn relaying_is_single_hop_and_members_only() {
-    let world = TestMeshNetwork::default();
-    let (a, b, c, d) = (world.member(1), world.member(2), world.member(3), world.member(4));
+    let network = TestMeshNetwork::default();
+    let (a, b, c, d) = (
+        network.start_member(1),
+        network.start_member(2),
+        network.start_member(3),
+        network.start_member(4),
+    );
     // The only route is a - c - d - b, which needs two relays.
-    connect_all(&c, &[&a, &d]).await;
-    connect_all(&d, &[&b]).await;
+    connect_to_all(&c, &[&a, &d]).await;
+    connect_to_all(&d, &[&b]).await;
     for (one, other) in [(&a, &b), (&a, &d), (&b, &c)] {
-        world.faults.cut_between(one.address(), other.address());
+        network.faults.block_between(one.address(), other.address());
     }
     with_timeout(a.mesh.connect(d.id)).await.unwrap();
-    assert_eq!(path(&a, &d), Some(Path::Through(c.id)));
+    assert_eq!(current_path(&a, &d), Some(Path::Through(c.id)));
     assert!(matches!(with_timeout(a.mesh.connect(b.id)).await, Err(DialError::Unreachable { .. })));
     // Even if c has a relayed connection to b by now, it does not relay a's packets over it.
     assert!(!a.mesh.is_connected(b.id) && !b.mesh.is_connected(a.id));
@@ -197,11 +215,12 @@ async fn relaying_is_single_hop_and_members_only() {
 }
 
 #[tokio::test]
-async fn relay_flood_is_bounded_and_blocks_nobody() {
-    let world = TestMeshNetwork::default();
-    let (a, mut b, mut c) = (world.member(1), world.member(2), world.member(3));
-    connect_all(&c, &[&a, &b]).await;
-    world.faults.cut_between(a.address(), b.address());
+async fn relay_flood_is_dropped_without_blocking_other_traffic() {
+    let network = TestMeshNetwork::default();
+    let (a, mut b, mut c) =
+        (network.start_member(1), network.start_member(2), network.start_member(3));
+    connect_to_all(&c, &[&a, &b]).await;
+    network.faults.block_between(a.address(), b.address());
     a.mesh.suggest_relay(b.id, c.id);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     let at_a = a.mesh.pool.peer(c.id).unwrap();
@@ -219,18 +238,18 @@ async fn relay_flood_is_bounded_and_blocks_nobody() {
 
 #[tokio::test]
 async fn node_without_relay_support_is_not_used() {
-    let world = TestMeshNetwork::default();
-    let (a, b, old) = (world.member(1), world.member(2), world.member(3));
-    old.gate.change(|hello| hello.carries = false);
-    connect_all(&old, &[&a, &b]).await;
-    world.faults.cut_between(a.address(), b.address());
+    let network = TestMeshNetwork::default();
+    let (a, b, old) = (network.start_member(1), network.start_member(2), network.start_member(3));
+    old.gate.modify_hello(|hello| hello.carries = false);
+    connect_to_all(&old, &[&a, &b]).await;
+    network.faults.block_between(a.address(), b.address());
     a.mesh.suggest_relay(b.id, old.id);
     assert!(matches!(with_timeout(a.mesh.connect(b.id)).await, Err(DialError::Unreachable { .. })));
     assert_eq!(old.mesh.totals().messages_in, 0);
-    let new = world.member(4);
-    connect_all(&new, &[&a, &b]).await;
+    let new = network.start_member(4);
+    connect_to_all(&new, &[&a, &b]).await;
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
-    assert_eq!(path(&a, &b), Some(Path::Through(new.id)));
+    assert_eq!(current_path(&a, &b), Some(Path::Through(new.id)));
 }
 
 /// The test acts as the relay and inspects the packets that it forwards.
@@ -244,9 +263,9 @@ async fn relay_cannot_read_the_traffic() {
         let relays = socket.relays.clone();
         let underlay = Underlay { socket, ..underlay };
         let names = underlay.names.clone();
-        let (endpoint, transport, _) = endpoint(underlay, &keypair, &identity).unwrap();
-        let relay_transport = Arc::new(crate::wire::endpoint::transport(false));
-        let dialler = Dialler { endpoint, transport, relay_transport, identity, names };
+        let (endpoint, transport, _) = create_endpoint(underlay, &keypair, &identity).unwrap();
+        let relay_transport = Arc::new(crate::wire::endpoint::transport_config(false));
+        let dialler = Dialler { endpoint, transport, relay_transport, identity, resolver: names };
         (keypair.node_id(), dialler, relays, packets)
     });
     let between = NodeId([3; 32]);
@@ -260,12 +279,12 @@ async fn relay_cannot_read_the_traffic() {
             let packet = tokio::select! {
                 packet = a.3.recv() => {
                     let packet = packet.unwrap().bytes;
-                    to_b.inject(id_of_a, between, packet.clone());
+                    to_b.inject_packet(id_of_a, between, packet.clone());
                     packet
                 }
                 packet = b.3.recv() => {
                     let packet = packet.unwrap().bytes;
-                    to_a.inject(id_of_b, between, packet.clone());
+                    to_a.inject_packet(id_of_b, between, packet.clone());
                     packet
                 }
             };
@@ -280,11 +299,12 @@ async fn relay_cannot_read_the_traffic() {
     let heard = tokio::spawn(async move {
         let connection = listening.endpoint.accept().await.unwrap().await.unwrap();
         let output = connection.read_datagram().await.unwrap();
-        (tls::peer_of(&connection), output)
+        (tls::peer_node_id(&connection), output)
     });
-    let pace = crate::paths::dial::DialTiming { timeout: BOUND, relay_delay: Duration::ZERO };
-    let ways = [crate::paths::candidates::DialCandidate::Relay(from_a)];
-    let connection = with_timeout(a.1.race_over(b.0, ALPN_MEMBER, &ways, pace)).await.unwrap();
+    let timing = crate::paths::dial::DialTiming { timeout: BOUND, relay_delay: Duration::ZERO };
+    let candidates = [crate::paths::candidates::DialCandidate::Relay(from_a)];
+    let connection =
+        with_timeout(a.1.race_candidates(b.0, ALPN_MEMBER, &candidates, timing)).await.unwrap();
     connection.send_datagram(Bytes::from_static(secret)).unwrap();
     let (who, output) = with_timeout(heard).await.unwrap();
     assert_eq!((who, &output[..]), (Some(a.0), secret.as_slice()));
@@ -293,9 +313,9 @@ async fn relay_cannot_read_the_traffic() {
 }
 
 /// Connects `node` to each of `others`, and waits until both sides see the connection.
-async fn connect_all(one: &Node, others: &[&Node]) {
+async fn connect_to_all(node: &Node, others: &[&Node]) {
     for other in others {
-        with_timeout(one.mesh.connect(other.id)).await.unwrap();
-        wait_until("both know", || other.mesh.is_connected(one.id)).await;
+        with_timeout(node.mesh.connect(other.id)).await.unwrap();
+        wait_until("both know", || other.mesh.is_connected(node.id)).await;
     }
 }

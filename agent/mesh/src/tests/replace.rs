@@ -5,9 +5,10 @@ use crate::wire::hello::initiate_hello;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn simultaneous_dials_end_in_one_connection_on_both_sides() {
-    let world = TestMeshNetwork::default();
-    let pairs: Vec<_> =
-        (0..24).map(|n| (world.member(2 * n + 1), world.member(2 * n + 2))).collect();
+    let network = TestMeshNetwork::default();
+    let pairs: Vec<_> = (0..24)
+        .map(|n| (network.start_member(2 * n + 1), network.start_member(2 * n + 2)))
+        .collect();
     for (a, b) in &pairs {
         // Both nodes dial at once, each with data queued.
         assert!(a.mesh.push(b.id, Bytes::from_static(b"from a")));
@@ -43,11 +44,11 @@ fn killed_and_restarted_peer_is_reached_immediately() {
     let runtime =
         || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let ours = runtime().unwrap();
-    let world = TestMeshNetwork::default();
-    let mut a = ours.block_on(async { world.member(1) });
+    let network = TestMeshNetwork::default();
+    let mut a = ours.block_on(async { network.start_member(1) });
 
     let theirs = runtime().unwrap();
-    let b = theirs.block_on(async { world.member(2) });
+    let b = theirs.block_on(async { network.start_member(2) });
     let (id, address) = (b.id, b.address());
     ours.block_on(with_timeout(a.mesh.connect(id))).unwrap();
     // Dropping the runtime simulates a kill: nothing more is sent.
@@ -56,7 +57,7 @@ fn killed_and_restarted_peer_is_reached_immediately() {
     assert!(a.mesh.is_connected(id));
 
     let theirs = runtime().unwrap();
-    let mut b = theirs.block_on(async { world.start(2, address, 2) });
+    let mut b = theirs.block_on(async { network.start_node(2, address, 2) });
     let (took, first) = ours.block_on(async {
         let start = Instant::now();
         let first = with_timeout(async {
@@ -90,15 +91,15 @@ fn killed_and_restarted_peer_is_reached_immediately() {
 }
 
 #[tokio::test]
-async fn only_a_later_boot_replaces_a_connection() {
-    let world = TestMeshNetwork::default();
-    let (mut a, b) = (world.member(1), world.member(2));
+async fn only_a_newer_agent_run_replaces_a_connection() {
+    let network = TestMeshNetwork::default();
+    let (mut a, b) = (network.start_member(1), network.start_member(2));
     with_timeout(b.mesh.connect(a.id)).await.unwrap();
     wait_until("a knows b", || a.mesh.is_connected(b.id)).await;
 
     // Two agents with b's key now connect: first one with a higher start counter (`boot`), then the
     // original with its lower one.
-    let again = world.start(2, LOCAL, 7);
+    let again = network.start_node(2, LOCAL, 7);
     with_timeout(again.mesh.connect(a.id)).await.unwrap();
     wait_until("the later start counts", || a.mesh.peer(b.id).is_some_and(|p| p.boot == 7)).await;
     wait_until("the old connection is closed", || !b.mesh.is_connected(a.id)).await;
@@ -114,8 +115,8 @@ async fn only_a_later_boot_replaces_a_connection() {
 
 #[tokio::test]
 async fn close_reason_reaches_the_peer() {
-    let world = TestMeshNetwork::default();
-    let (a, mut b) = (world.member(1), world.member(2));
+    let network = TestMeshNetwork::default();
+    let (a, mut b) = (network.start_member(1), network.start_member(2));
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     assert!(matches!(with_timeout(b.events.recv()).await, Ok(Event::Connected { .. })));
     a.mesh.close(b.id, CloseCode::Removed, "removed by an operator");
@@ -143,9 +144,9 @@ async fn close_reason_reaches_the_peer() {
 
 #[tokio::test]
 async fn dropped_connection_is_not_a_graceful_leave() {
-    let world = TestMeshNetwork::default();
-    let (a, mut b) = (world.member(1), world.member(2));
-    let connection = a.connect_raw(&b).await;
+    let network = TestMeshNetwork::default();
+    let (a, mut b) = (network.start_member(1), network.start_member(2));
+    let connection = a.connect_without_hello(&b).await;
     let dial = initiate_hello(&connection, b.id, None, &*a.mesh.pool.gate);
     with_timeout(dial).await.unwrap();
     assert!(matches!(with_timeout(b.events.recv()).await.unwrap(), Event::Connected { .. }));

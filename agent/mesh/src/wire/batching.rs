@@ -25,7 +25,7 @@ pub(crate) struct Batching {
 
 impl Batching {
     /// Records a sent packet, or batch of packets, of this size.
-    pub(crate) fn record(&self, packet_bytes: usize) {
+    pub(crate) fn record_sent_packet(&self, packet_bytes: usize) {
         let load = self.load.load(Ordering::Relaxed);
         let load = match packet_bytes > HANDSHAKE_BYTES {
             true => (load + FULL_WEIGHT).min(LOAD_MAX),
@@ -35,7 +35,7 @@ impl Batching {
     }
 
     /// Whether batching is currently enabled.
-    pub(crate) fn is_on(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.load.load(Ordering::Relaxed) >= BATCHING_LOAD
     }
 }
@@ -45,11 +45,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batching_is_on_only_during_a_transfer() {
+    fn batching_is_enabled_only_during_bulk_transfers() {
         let batching = Batching::default();
         let after = |packets: &[usize]| {
-            packets.repeat(100).into_iter().for_each(|bytes| batching.record(bytes));
-            batching.is_on()
+            packets.repeat(100).into_iter().for_each(|bytes| batching.record_sent_packet(bytes));
+            batching.is_enabled()
         };
         assert!(!after(&[1200, 1200, 300, 1452, 40]), "handshakes, and probes for the size");
         assert!(after(&[1452, 1452, 40]));

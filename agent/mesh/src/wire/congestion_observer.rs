@@ -26,14 +26,14 @@ pub(crate) struct ObservedCubicFactory {
     cubic: Arc<CubicConfig>,
     /// Keeps the connection counted as unauthenticated. QUIC drops this factory together with the
     /// connection, which releases the count.
-    _open: Option<Arc<PreauthGuard>>,
+    _preauth_guard: Option<Arc<PreauthGuard>>,
 }
 
 impl ObservedCubicFactory {
     /// Creates a factory for one inbound connection. It holds `guard` for as long as QUIC keeps the
     /// connection.
-    pub(crate) fn with_guard(open: Arc<PreauthGuard>) -> Self {
-        Self { _open: Some(open), ..Self::default() }
+    pub(crate) fn with_guard(guard: Arc<PreauthGuard>) -> Self {
+        Self { _preauth_guard: Some(guard), ..Self::default() }
     }
 }
 
@@ -50,16 +50,16 @@ pub(crate) struct AckObserver {
     /// When the oldest full-size packet that still awaits an ACK was sent. Any full-size ACK resets
     /// it.
     waits_since: Mutex<Option<Instant>>,
-    confirmed: AtomicU64,
+    acked_full_packets: AtomicU64,
     /// Whether a packet was lost during the current wait for a full-size ACK.
-    lost: AtomicBool,
+    has_lost_packet: AtomicBool,
     /// Whether large data has been cancelled, so that only small data is being sent.
     small_only: AtomicBool,
 }
 
 impl AckObserver {
     /// Returns the observer of the connection's current path.
-    pub(crate) fn of(connection: &Connection) -> Option<Arc<Self>> {
+    pub(crate) fn for_connection(connection: &Connection) -> Option<Arc<Self>> {
         let controller = connection.congestion_state().into_any().downcast::<ObservedCubic>();
         controller.ok().map(|controller| controller.observer)
     }
@@ -72,7 +72,7 @@ impl AckObserver {
 
     /// Returns the number of acknowledged full packets.
     pub(crate) fn acked_count(&self) -> u64 {
-        self.confirmed.load(Ordering::Relaxed)
+        self.acked_full_packets.load(Ordering::Relaxed)
     }
 
     /// Forgets the outstanding full-size packets. Call it when no ACK is expected for them: after
@@ -90,28 +90,28 @@ impl AckObserver {
     fn on_sent(&self, now: Instant, bytes: u64) {
         if bytes >= LARGE_BYTES {
             self.lock().get_or_insert_with(|| {
-                self.lost.store(false, Ordering::Relaxed);
+                self.has_lost_packet.store(false, Ordering::Relaxed);
                 now
             });
         }
     }
 
     fn on_lost(&self) {
-        self.lost.store(true, Ordering::Relaxed);
+        self.has_lost_packet.store(true, Ordering::Relaxed);
     }
 
     /// Handles the end of a batch of ACKs. quinn reports one size for a whole GSO batch, so several
     /// small packets can look like a large one. If nothing is in flight and nothing was lost, no
     /// full packet is outstanding.
     fn on_end_acks(&self, in_flight: u64) {
-        if in_flight == 0 && !self.lost.load(Ordering::Relaxed) {
+        if in_flight == 0 && !self.has_lost_packet.load(Ordering::Relaxed) {
             self.clear_unacked();
         }
     }
 
     fn on_ack(&self, bytes: u64) {
         if bytes >= LARGE_BYTES {
-            self.confirmed.fetch_add(1, Ordering::Relaxed);
+            self.acked_full_packets.fetch_add(1, Ordering::Relaxed);
             *self.lock() = None;
         }
     }
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wait_spans_first_full_packet_to_first_full_ack() {
+    fn unacked_timer_runs_from_full_packet_to_its_ack() {
         let (observer, start) = (AckObserver::default(), Instant::now());
         observer.on_sent(start, LARGE_BYTES - 1);
         assert_eq!(observer.unacked_since(), None);
@@ -218,7 +218,7 @@ mod tests {
 
     /// Two 1,000-byte datagrams in one batch must not count as a full packet that never arrives.
     #[test]
-    fn batched_small_packets_clear_once_all_are_acked() {
+    fn batch_of_small_packets_is_not_an_unacked_full_packet() {
         let (observer, start) = (AckObserver::default(), Instant::now());
         observer.on_sent(start, 2_000);
         observer.on_ack(1_000);

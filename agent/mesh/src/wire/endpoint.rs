@@ -156,9 +156,9 @@ pub(crate) struct AcceptConfig {
 impl AcceptConfig {
     /// Returns the server config for one inbound connection. The config owns `guard`, so the
     /// connection counts as unauthenticated until QUIC frees it.
-    pub(crate) fn for_connection(&self, open: Arc<PreauthGuard>) -> Arc<ServerConfig> {
-        let mut transport = restrict_for_preauth(transport(self.mtu_discovery));
-        transport.congestion_controller_factory(Arc::new(ObservedCubicFactory::with_guard(open)));
+    pub(crate) fn for_connection(&self, guard: Arc<PreauthGuard>) -> Arc<ServerConfig> {
+        let mut transport = restrict_for_preauth(transport_config(self.mtu_discovery));
+        transport.congestion_controller_factory(Arc::new(ObservedCubicFactory::with_guard(guard)));
         let mut server = self.server.clone();
         server.transport_config(Arc::new(transport));
         Arc::new(server)
@@ -166,13 +166,13 @@ impl AcceptConfig {
 }
 
 /// Creates this node's endpoint. Also returns the configs for outbound and inbound connections.
-pub(crate) fn endpoint(
+pub(crate) fn create_endpoint(
     underlay: Underlay,
     keypair: &Keypair,
     identity: &Identity,
 ) -> io::Result<(Endpoint, Arc<TransportConfig>, AcceptConfig)> {
     let mtu_discovery = underlay.mtu_discovery;
-    let crypto = identity.server().map_err(io::Error::other)?;
+    let crypto = identity.server_config().map_err(io::Error::other)?;
     let mut server = ServerConfig::with_crypto(Arc::new(crypto));
     server
         .max_incoming(INCOMING_MAX)
@@ -182,16 +182,16 @@ pub(crate) fn endpoint(
     let reset_key = hmac::Key::new(hmac::HMAC_SHA256, &derive_secret(keypair, b"peerage reset 1"));
     let mut config = EndpointConfig::new(Arc::new(reset_key));
     config.rng_seed(underlay.rng_seed).min_reset_interval(MIN_RESET_INTERVAL);
-    let ids = connection_ids(keypair);
+    let ids = connection_id_generator(keypair);
     config.cid_generator(move || Box::new(ids.clone()));
-    let accepting = AcceptConfig { server: server.clone(), mtu_discovery };
+    let accept_config = AcceptConfig { server: server.clone(), mtu_discovery };
     let endpoint = Endpoint::new_with_abstract_socket(
         config,
         Some(server),
         underlay.socket,
         underlay.runtime,
     )?;
-    Ok((endpoint, Arc::new(transport(mtu_discovery)), accepting))
+    Ok((endpoint, Arc::new(transport_config(mtu_discovery)), accept_config))
 }
 
 /// Restricts a transport config for callers that have not authenticated yet.
@@ -204,7 +204,7 @@ fn restrict_for_preauth(mut config: TransportConfig) -> TransportConfig {
 }
 
 /// Returns the QUIC transport config. Without `mtu_discovery`, packets are at most 1200 bytes.
-pub(crate) fn transport(mtu_discovery: bool) -> TransportConfig {
+pub(crate) fn transport_config(mtu_discovery: bool) -> TransportConfig {
     let mut probing = MtuDiscoveryConfig::default();
     probing.minimum_change(MTU_STEP_BYTES);
     let mut config = TransportConfig::default();
@@ -224,7 +224,7 @@ pub(crate) fn transport(mtu_discovery: bool) -> TransportConfig {
     config
 }
 
-fn connection_ids(keypair: &Keypair) -> ConnectionIds {
+fn connection_id_generator(keypair: &Keypair) -> ConnectionIds {
     ConnectionIds::new(&derive_secret(keypair, b"peerage connection ids 2"))
 }
 
@@ -263,14 +263,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn connections_of_an_earlier_boot_are_reset() {
+    async fn connections_from_before_a_restart_are_reset() {
         const PACKET_BYTES: usize = 60;
         let keypair = Keypair::from_seed([1; 32]);
         let underlay = Underlay::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let address = underlay.local_address().unwrap();
-        let _endpoint = endpoint(underlay, &keypair, &Identity::new(&keypair).unwrap()).unwrap();
+        let _endpoint =
+            create_endpoint(underlay, &keypair, &Identity::new(&keypair).unwrap()).unwrap();
         let peers = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let mut ids = connection_ids(&keypair);
+        let mut ids = connection_id_generator(&keypair);
         for _ in 0..32 {
             // A packet with a short header (RFC 9000, section 17.3.1).
             let mut packet = [&[0x40], &ids.generate_cid()[..]].concat();
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcard_falls_back_only_without_ipv6() {
+    fn ipv4_fallback_applies_only_if_ipv6_is_unavailable() {
         use rustix::io::Errno;
         let lacks = |errno: Errno| is_ipv6_unavailable(&io::Error::from(errno));
         assert!(lacks(Errno::AFNOSUPPORT) && lacks(Errno::ADDRNOTAVAIL));

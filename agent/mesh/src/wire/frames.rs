@@ -63,11 +63,11 @@ pub(crate) fn kind_byte(kind: StreamKind) -> Bytes {
 
 /// Appends a frame to a buffer. The caller must have checked its size.
 pub(crate) fn put_frame(buffer: &mut BytesMut, frame: &[u8]) {
-    buffer.put_slice(&prefix(frame));
+    buffer.put_slice(&length_prefix(frame));
     buffer.put_slice(frame);
 }
 
-fn prefix(frame: &[u8]) -> [u8; PREFIX_BYTES] {
+fn length_prefix(frame: &[u8]) -> [u8; PREFIX_BYTES] {
     u32::try_from(frame.len()).expect("bounds of frames are far below 4 GiB").to_be_bytes()
 }
 
@@ -75,15 +75,19 @@ fn prefix(frame: &[u8]) -> [u8; PREFIX_BYTES] {
 ///
 /// # Errors
 /// [`FrameError::TooLong`] before anything is written, or a stream error.
-pub async fn write_frame<S>(stream: &mut S, frame: &[u8], bound: usize) -> Result<(), FrameError>
+pub async fn write_frame<S>(
+    stream: &mut S,
+    frame: &[u8],
+    max_bytes: usize,
+) -> Result<(), FrameError>
 where
     S: AsyncWrite + Unpin,
 {
-    if frame.len() > bound {
-        return Err(FrameError::TooLong { found: frame.len(), bound });
+    if frame.len() > max_bytes {
+        return Err(FrameError::TooLong { found: frame.len(), bound: max_bytes });
     }
     // Two writes do not cause two packets, because QUIC buffers both before it sends.
-    stream.write_all(&prefix(frame)).await.map_err(FrameError::Stream)?;
+    stream.write_all(&length_prefix(frame)).await.map_err(FrameError::Stream)?;
     stream.write_all(frame).await.map_err(FrameError::Stream)
 }
 
@@ -91,22 +95,22 @@ where
 ///
 /// # Errors
 /// [`FrameError`]; a partially read frame is lost.
-pub async fn read_frame<S>(stream: &mut S, bound: usize) -> Result<Option<Bytes>, FrameError>
+pub async fn read_frame<S>(stream: &mut S, max_bytes: usize) -> Result<Option<Bytes>, FrameError>
 where
     S: AsyncRead + Unpin,
 {
     let mut prefix = [0; PREFIX_BYTES];
-    let mut have = 0;
-    while have < PREFIX_BYTES {
-        match stream.read(&mut prefix[have..]).await.map_err(FrameError::Stream)? {
-            0 if have == 0 => return Ok(None),
+    let mut filled = 0;
+    while filled < PREFIX_BYTES {
+        match stream.read(&mut prefix[filled..]).await.map_err(FrameError::Stream)? {
+            0 if filled == 0 => return Ok(None),
             0 => return Err(FrameError::CutShort),
-            count => have += count,
+            count => filled += count,
         }
     }
     let length = u32::from_be_bytes(prefix) as usize;
-    if length > bound {
-        return Err(FrameError::TooLong { found: length, bound });
+    if length > max_bytes {
+        return Err(FrameError::TooLong { found: length, bound: max_bytes });
     }
     let mut frame = BytesMut::new();
     while frame.len() < length {

@@ -121,15 +121,15 @@ pub enum Verdict {
 
 /// [`Gate`] as a trait object, so that the pool need not know the type of its gate.
 pub(crate) trait AnyGate: Send + Sync {
-    fn settled<'a>(&'a self) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
+    fn wait_until_ready<'a>(&'a self) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
     fn hello(&self) -> Option<Hello>;
-    fn judge<'a>(
+    fn authorize_peer<'a>(
         &'a self,
         peer: NodeId,
         hello: &'a Hello,
         remote: SocketAddr,
     ) -> Pin<Box<dyn Future<Output = Verdict> + Send + 'a>>;
-    fn refused(&self, peer: NodeId, refusal: Refusal);
+    fn on_refused(&self, peer: NodeId, refusal: Refusal);
     fn is_member_address(&self, address: IpAddr) -> bool;
 }
 
@@ -138,7 +138,7 @@ impl<G: Gate> AnyGate for G {
         Gate::is_members(self, address)
     }
 
-    fn settled<'a>(&'a self) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+    fn wait_until_ready<'a>(&'a self) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
         Box::pin(Gate::settled(self))
     }
 
@@ -146,7 +146,7 @@ impl<G: Gate> AnyGate for G {
         Gate::hello(self)
     }
 
-    fn judge<'a>(
+    fn authorize_peer<'a>(
         &'a self,
         peer: NodeId,
         hello: &'a Hello,
@@ -155,7 +155,7 @@ impl<G: Gate> AnyGate for G {
         Box::pin(Gate::judge(self, peer, hello, remote))
     }
 
-    fn refused(&self, peer: NodeId, refusal: Refusal) {
+    fn on_refused(&self, peer: NodeId, refusal: Refusal) {
         Gate::refused(self, peer, refusal);
     }
 }
@@ -221,9 +221,10 @@ pub(crate) async fn initiate_hello(
             HelloResponse::Hello(hello) => hello,
             HelloResponse::Refusal(refusal) => return Err(HelloError::RefusedByPeer(refusal)),
         };
-        let waited = sent.elapsed().saturating_sub(connection.rtt());
-        let clock_ahead_ms = clock_ahead_ms(&ours, &theirs, one_way_delay_ms(connection), waited);
-        match authorize(connection, peer, &theirs, gate).await {
+        let processing_delay = sent.elapsed().saturating_sub(connection.rtt());
+        let clock_ahead_ms =
+            clock_ahead_ms(&ours, &theirs, one_way_delay_ms(connection), processing_delay);
+        match check_version_and_authorize(connection, peer, &theirs, gate).await {
             Verdict::Welcome => {
                 Ok(HelloOutcome { hello: Arc::new(theirs), clock_ahead_ms, supersedes })
             }
@@ -245,8 +246,8 @@ pub(crate) async fn send_hello(
 ) -> Result<HelloResponse, HelloError> {
     let (mut send, mut recv) = connection.open_bi().await?;
     write_frame(&mut send, &ours.encode(), HELLO_BYTES_MAX).await?;
-    let answer = read_frame(&mut recv, HELLO_BYTES_MAX).await?.ok_or(FrameError::CutShort)?;
-    Ok(HelloResponse::decode(&answer)?)
+    let response = read_frame(&mut recv, HELLO_BYTES_MAX).await?.ok_or(FrameError::CutShort)?;
+    Ok(HelloResponse::decode(&response)?)
 }
 
 /// Runs the acceptor's side: reads the hello, authorizes it and responds.
@@ -255,44 +256,46 @@ pub(crate) async fn accept_hello(
     peer: NodeId,
     key: &Keypair,
     gate: &dyn AnyGate,
-    trust: fn(&Connection),
+    raise_limits: fn(&Connection),
 ) -> Result<HelloOutcome, HelloError> {
     let exchange = async {
         let (mut send, mut recv) = connection.accept_bi().await?;
         let hello = read_frame(&mut recv, HELLO_BYTES_MAX).await?.ok_or(FrameError::CutShort)?;
         let theirs = Hello::decode(&hello);
-        let heard = Instant::now();
-        gate.settled().await;
-        let waited = heard.elapsed();
+        let received_at = Instant::now();
+        gate.wait_until_ready().await;
+        let processing_delay = received_at.elapsed();
         let ours = gate.hello();
         let verdict = match (&theirs, &ours) {
-            (Err(error), _) => refuse(RefusalCode::Malformed, format!("not a hello: {error}")),
+            (Err(error), _) => {
+                refusal_verdict(RefusalCode::Malformed, format!("not a hello: {error}"))
+            }
             (Ok(_), Some(_)) if peer == key.node_id() => {
-                refuse(RefusalCode::DuplicateIdentity, "this node has the same identity")
+                refusal_verdict(RefusalCode::DuplicateIdentity, "this node has the same identity")
             }
             // The gate is consulted even if this node is not in a cluster, because its refusal
             // explains to the peer how this node's last membership ended.
-            (Ok(theirs), _) => authorize(connection, peer, theirs, gate).await,
+            (Ok(theirs), _) => check_version_and_authorize(connection, peer, theirs, gate).await,
         };
         match (verdict, theirs, ours) {
             (Verdict::Welcome, Ok(theirs), Some(ours)) => {
                 let clock_ahead_ms =
-                    clock_ahead_ms(&ours, &theirs, -one_way_delay_ms(connection), waited);
+                    clock_ahead_ms(&ours, &theirs, -one_way_delay_ms(connection), processing_delay);
                 let starts = ours.boot_id().zip(theirs.beside);
                 let word = starts.map(|(own, other)| DuplicateIdentityProof::sign(key, own, other));
-                let answer = HelloResponse::Hello(Hello { word, ..ours }).encode();
+                let response = HelloResponse::Hello(Hello { word, ..ours }).encode();
                 // Raise the flow-control limits before responding, because the peer can send more
                 // data as soon as it reads the response.
-                trust(connection);
-                write_frame(&mut send, &answer, HELLO_BYTES_MAX).await?;
+                raise_limits(connection);
+                write_frame(&mut send, &response, HELLO_BYTES_MAX).await?;
                 // This fails only if the stream is already closed.
                 let _ = send.finish();
                 let supersedes = theirs.supersedes;
                 Ok(HelloOutcome { hello: Arc::new(theirs), clock_ahead_ms, supersedes })
             }
             (Verdict::Refuse(refusal), _, _) => {
-                let answer = HelloResponse::Refusal(refusal.clone()).encode();
-                write_frame(&mut send, &answer, HELLO_BYTES_MAX).await?;
+                let response = HelloResponse::Refusal(refusal.clone()).encode();
+                write_frame(&mut send, &response, HELLO_BYTES_MAX).await?;
                 let _ = send.finish();
                 // If the connection were closed at once, the close could overtake the refusal.
                 let _ = tokio::time::timeout(REFUSAL_LINGER, send.stopped()).await;
@@ -309,7 +312,7 @@ pub(crate) async fn accept_hello(
     result
 }
 
-async fn authorize(
+async fn check_version_and_authorize(
     connection: &Connection,
     peer: NodeId,
     theirs: &Hello,
@@ -321,22 +324,27 @@ async fn authorize(
              newer one needs {WIRE_VERSION_OLDEST} or later: upgrade the older one",
             theirs.wire_version
         );
-        return refuse(RefusalCode::Version, message);
+        return refusal_verdict(RefusalCode::Version, message);
     }
-    gate.judge(peer, theirs, canonical(connection.remote_address())).await
+    gate.authorize_peer(peer, theirs, canonical(connection.remote_address())).await
 }
 
-fn refuse(code: RefusalCode, message: impl Into<String>) -> Verdict {
+fn refusal_verdict(code: RefusalCode, message: impl Into<String>) -> Verdict {
     Verdict::Refuse(Refusal::new(code, message))
 }
 
 /// Returns how far the peer's clock is ahead of ours, in milliseconds. `later_ms` is how long after
 /// ours the peer's clock was read. Returns `None` if the hello was delayed by more than
 /// [`SAMPLE_WAIT_MAX`].
-fn clock_ahead_ms(ours: &Hello, theirs: &Hello, later_ms: i64, waited: Duration) -> Option<i64> {
+fn clock_ahead_ms(
+    ours: &Hello,
+    theirs: &Hello,
+    later_ms: i64,
+    processing_delay: Duration,
+) -> Option<i64> {
     let ahead = i128::from(theirs.wall_ms) - i128::from(ours.wall_ms) - i128::from(later_ms);
     let ahead = ahead.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
-    (waited <= SAMPLE_WAIT_MAX).then_some(ahead)
+    (processing_delay <= SAMPLE_WAIT_MAX).then_some(ahead)
 }
 
 /// Returns the one-way delay to the peer, estimated as half the RTT.

@@ -21,23 +21,23 @@ const IPV6_BYTES: u32 = 40;
 
 /// Returns an explanation with advice if the known path MTU to `address` is too small for QUIC.
 /// Sends no packets.
-pub fn mtu_hint(address: SocketAddr) -> Option<String> {
-    mtu_problem(address).map(|narrow| {
-        format!("{narrow}: raise the MTU of the link or tunnel, or take another address")
+pub fn small_mtu_hint(address: SocketAddr) -> Option<String> {
+    small_mtu_problem(address).map(|problem| {
+        format!("{problem}: raise the MTU of the link or tunnel, or take another address")
     })
 }
 
 /// Describes the path MTU to `address` if the kernel knows it to be too small for QUIC. Sends no
 /// packets.
-pub fn mtu_problem(address: SocketAddr) -> Option<String> {
+pub fn small_mtu_problem(address: SocketAddr) -> Option<String> {
     let address = canonical(address);
     let header = if address.is_ipv4() { IPV4_BYTES } else { IPV6_BYTES };
     describe_small_mtu(path_mtu(address).ok()?, PAYLOAD_BYTES + UDP_BYTES + header)
 }
 
-fn describe_small_mtu(width: u32, needed: u32) -> Option<String> {
-    (width < needed)
-        .then(|| format!("the way there takes packets of {width} bytes, and QUIC needs {needed}"))
+fn describe_small_mtu(mtu: u32, needed: u32) -> Option<String> {
+    (mtu < needed)
+        .then(|| format!("the way there takes packets of {mtu} bytes, and QUIC needs {needed}"))
 }
 
 /// Returns the kernel's path MTU to `address`, including headers.
@@ -68,7 +68,7 @@ mod tests {
         for address in ["127.0.0.1:9", "[::ffff:127.0.0.1]:9"] {
             let address = address.parse().unwrap();
             assert!(path_mtu(canonical(address)).unwrap() > 1228);
-            assert_eq!(mtu_hint(address), None);
+            assert_eq!(small_mtu_hint(address), None);
         }
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct SendErrorLog {
 
 impl SendErrorLog {
     /// Logs a send error, unless one was recently logged for this address.
-    pub(crate) fn log(&self, to: SocketAddr, error: &io::Error) {
+    pub(crate) fn log_send_error(&self, to: SocketAddr, error: &io::Error) {
         // EMSGSIZE is not logged, because MTU probes are expected to fail with it.
         if error.raw_os_error() == Some(Errno::MSGSIZE.raw_os_error()) {
             return;
@@ -89,14 +89,14 @@ mod tests {
 
     #[test]
     fn each_address_is_logged_once_per_hour() {
-        let (unsent, start) = (SendErrorLog::default(), Instant::now());
+        let (error_log, start) = (SendErrorLog::default(), Instant::now());
         let ip = |n: u32| IpAddr::from(Ipv4Addr::from_bits(n));
-        assert!(unsent.should_log(ip(1), start));
-        assert!(!unsent.should_log(ip(1), start + LOG_INTERVAL / 2));
-        assert!(unsent.should_log(ip(2), start + LOG_INTERVAL / 2));
-        assert!(unsent.should_log(ip(1), start + LOG_INTERVAL));
+        assert!(error_log.should_log(ip(1), start));
+        assert!(!error_log.should_log(ip(1), start + LOG_INTERVAL / 2));
+        assert!(error_log.should_log(ip(2), start + LOG_INTERVAL / 2));
+        assert!(error_log.should_log(ip(1), start + LOG_INTERVAL));
         // The number of messages stays bounded if a host loses all its networks.
-        let more = (10..500).filter(|n| unsent.should_log(ip(*n), start + LOG_INTERVAL)).count();
+        let more = (10..500).filter(|n| error_log.should_log(ip(*n), start + LOG_INTERVAL)).count();
         assert!(more <= ADDRESSES_MAX, "{more}");
     }
 }

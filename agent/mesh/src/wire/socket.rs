@@ -63,7 +63,7 @@ impl Default for Refusals {
 
 impl Refusals {
     /// Reports that `address` returned ICMP port unreachable.
-    pub fn report(&self, address: SocketAddr) {
+    pub fn report_port_unreachable(&self, address: SocketAddr) {
         // Sending fails if there is no subscriber, which is normal before the mesh starts and after
         // it ends.
         let _ = self.0.send(canonical(address));
@@ -82,11 +82,11 @@ pub(crate) struct IcmpAwareSocket {
     state: UdpSocketState,
     refusals: Refusals,
     /// The pending wait for packets or errors, if any.
-    waiting: Mutex<Option<ReadinessFuture>>,
+    readiness: Mutex<Option<ReadinessFuture>>,
     /// Whether the last send found the buffer full.
-    full: AtomicBool,
+    is_send_buffer_full: AtomicBool,
     /// Throttled logging of send errors.
-    unsent: SendErrorLog,
+    send_errors: SendErrorLog,
     batching: Batching,
 }
 
@@ -109,9 +109,9 @@ impl IcmpAwareSocket {
             state: UdpSocketState::new((&socket).into())?,
             io: Arc::new(UdpSocket::from_std(socket)?),
             refusals,
-            waiting: Mutex::new(None),
-            full: AtomicBool::new(false),
-            unsent: SendErrorLog::default(),
+            readiness: Mutex::new(None),
+            is_send_buffer_full: AtomicBool::new(false),
+            send_errors: SendErrorLog::default(),
             batching: Batching::default(),
         })
     }
@@ -121,7 +121,7 @@ impl IcmpAwareSocket {
             // When the queue is empty, `try_io` clears the readiness, so that the next wait does
             // not return at once.
             match self.io.try_io(Interest::ERROR, || read_icmp_error(&self.io)) {
-                Ok(Some(address)) => self.refusals.report(address),
+                Ok(Some(address)) => self.refusals.report_port_unreachable(address),
                 Ok(None) => {}
                 Err(_) => return,
             }
@@ -159,13 +159,13 @@ impl AsyncUdpSocket for IcmpAwareSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.batching.record(transmit.segment_size.unwrap_or(transmit.contents.len()));
+        self.batching.record_sent_packet(transmit.segment_size.unwrap_or(transmit.contents.len()));
         let full = |error: &io::Error| error.kind() == io::ErrorKind::WouldBlock;
         for _ in 1..SEND_TRIES_MAX {
             match self.state.try_send((&*self.io).into(), transmit) {
                 Err(error) if !full(&error) => {}
                 result => {
-                    self.full.store(result.is_err(), Ordering::Relaxed);
+                    self.is_send_buffer_full.store(result.is_err(), Ordering::Relaxed);
                     return result;
                 }
             }
@@ -173,12 +173,12 @@ impl AsyncUdpSocket for IcmpAwareSocket {
         // If the last try fails too, the packet counts as lost.
         let result = match self.state.try_send((&*self.io).into(), transmit) {
             Err(error) if !full(&error) => {
-                self.unsent.log(transmit.destination, &error);
+                self.send_errors.log_send_error(transmit.destination, &error);
                 Ok(())
             }
             result => result,
         };
-        self.full.store(result.is_err(), Ordering::Relaxed);
+        self.is_send_buffer_full.store(result.is_err(), Ordering::Relaxed);
         result
     }
 
@@ -188,7 +188,7 @@ impl AsyncUdpSocket for IcmpAwareSocket {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.readiness.lock().unwrap_or_else(PoisonError::into_inner);
         let mut errors = 0;
         loop {
             let ready = waiting.get_or_insert_with(|| {
@@ -221,7 +221,7 @@ impl AsyncUdpSocket for IcmpAwareSocket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        if self.batching.is_on() { self.state.max_gso_segments() } else { 1 }
+        if self.batching.is_enabled() { self.state.max_gso_segments() } else { 1 }
     }
 
     fn max_receive_segments(&self) -> usize {
@@ -249,7 +249,7 @@ struct SendBufferPoller {
 
 impl UdpPoller for SendBufferPoller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.pause.is_none() && self.socket.full.swap(false, Ordering::Relaxed) {
+        if self.pause.is_none() && self.socket.is_send_buffer_full.swap(false, Ordering::Relaxed) {
             self.pause = Some(Box::pin(sleep(FULL_PAUSE)));
         }
         if let Some(pause) = &mut self.pause {
@@ -277,19 +277,21 @@ mod tests {
 
     const BOUND: Duration = Duration::from_secs(5);
 
-    fn socket(address: impl Into<SocketAddr>) -> Option<(Arc<IcmpAwareSocket>, Refusals)> {
+    fn bind_test_socket(
+        address: impl Into<SocketAddr>,
+    ) -> Option<(Arc<IcmpAwareSocket>, Refusals)> {
         let refusals = Refusals::default();
         let socket = std::net::UdpSocket::bind(address.into()).ok()?;
         Some((Arc::new(IcmpAwareSocket::new(socket, refusals.clone()).unwrap()), refusals))
     }
 
-    fn send(socket: &IcmpAwareSocket, destination: SocketAddr, contents: &[u8]) {
+    fn send_packet(socket: &IcmpAwareSocket, destination: SocketAddr, contents: &[u8]) {
         let transmit =
             Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None };
         socket.try_send(&transmit).unwrap();
     }
 
-    async fn receive(socket: &IcmpAwareSocket) -> Vec<u8> {
+    async fn receive_packet(socket: &IcmpAwareSocket) -> Vec<u8> {
         let mut buffer = [0; 2048];
         let mut meta = [RecvMeta::default()];
         let count =
@@ -299,22 +301,24 @@ mod tests {
     }
 
     /// Returns an address with a closed port.
-    fn closed_port(ip: impl Into<std::net::IpAddr>) -> SocketAddr {
+    fn closed_port_address(ip: impl Into<std::net::IpAddr>) -> SocketAddr {
         std::net::UdpSocket::bind(SocketAddr::new(ip.into(), 0)).unwrap().local_addr().unwrap()
     }
 
     #[tokio::test]
     async fn closed_port_is_reported_without_losing_packets() {
-        let mut cases =
-            vec![(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), closed_port(Ipv4Addr::LOCALHOST))];
+        let mut cases = vec![(
+            SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            closed_port_address(Ipv4Addr::LOCALHOST),
+        )];
         if std::net::UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
             let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-            let port = closed_port(Ipv4Addr::LOCALHOST).port();
+            let port = closed_port_address(Ipv4Addr::LOCALHOST).port();
             cases.push((wildcard, (Ipv4Addr::LOCALHOST.to_ipv6_mapped(), port).into()));
-            cases.push((wildcard, closed_port(Ipv6Addr::LOCALHOST)));
+            cases.push((wildcard, closed_port_address(Ipv6Addr::LOCALHOST)));
         }
         for (bind, dead) in cases {
-            let (socket, refusals) = socket(bind).unwrap();
+            let (socket, refusals) = bind_test_socket(bind).unwrap();
             let mut reports = refusals.subscribe();
             let mut alive = dead;
             let other = std::net::UdpSocket::bind(SocketAddr::new(dead.ip(), 0)).unwrap();
@@ -325,10 +329,10 @@ mod tests {
 
             // Each packet to the dead port leaves an error for the next call on the socket.
             for n in 0..20u8 {
-                send(&socket, dead, b"to the dead");
-                send(&socket, alive, &[n]);
+                send_packet(&socket, dead, b"to the dead");
+                send_packet(&socket, alive, &[n]);
                 other.send_to(&[n], here).unwrap();
-                assert_eq!(receive(&socket).await, [n]);
+                assert_eq!(receive_packet(&socket).await, [n]);
             }
 
             let mut buffer = [0; 16];
@@ -345,14 +349,14 @@ mod tests {
     /// a packet.
     #[tokio::test]
     async fn send_error_drops_the_packet_and_is_logged_once() {
-        let (socket, _) = socket((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
+        let (socket, _) = bind_test_socket((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
         let lines = Arc::new(Mutex::new(Vec::new()));
         let writer = Lines(lines.clone());
         let layer = tracing_subscriber::fmt::layer().with_writer(move || writer.clone());
         let subscriber = tracing_subscriber::registry().with(layer.with_ansi(false));
         tracing::subscriber::with_default(subscriber, || {
             for _ in 0..5 {
-                send(&socket, (Ipv4Addr::BROADCAST, 9).into(), b"to all");
+                send_packet(&socket, (Ipv4Addr::BROADCAST, 9).into(), b"to all");
             }
         });
         let lines = String::from_utf8(lines.lock().unwrap().clone()).unwrap();
@@ -377,15 +381,15 @@ mod tests {
 
     #[tokio::test]
     async fn icmp_error_alone_wakes_the_reader() {
-        let (socket, refusals) = socket((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let (socket, refusals) = bind_test_socket((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let mut reports = refusals.subscribe();
         let reader = {
             let socket = socket.clone();
-            tokio::spawn(async move { receive(&socket).await })
+            tokio::spawn(async move { receive_packet(&socket).await })
         };
         tokio::task::yield_now().await;
-        let dead = closed_port(Ipv4Addr::LOCALHOST);
-        send(&socket, dead, b"is anybody there?");
+        let dead = closed_port_address(Ipv4Addr::LOCALHOST);
+        send_packet(&socket, dead, b"is anybody there?");
         let reports = tokio::time::timeout(BOUND, reports.recv()).await.expect("it is reported");
         assert_eq!(reports.unwrap(), dead);
         assert!(!reader.is_finished(), "there is nothing to read");

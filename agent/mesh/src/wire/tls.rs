@@ -50,7 +50,7 @@ pub(crate) struct WrongKeyError {
 pub(crate) struct Identity {
     provider: Arc<CryptoProvider>,
     key: Arc<CertifiedKey>,
-    own: NodeId,
+    own_id: NodeId,
 }
 
 impl Identity {
@@ -64,16 +64,16 @@ impl Identity {
         let key = provider.key_provider.load_private_key(PrivatePkcs8KeyDer::from(pkcs8).into())?;
         let spki = [SPKI_PREFIX.as_slice(), keypair.node_id().as_bytes()].concat();
         let key = Arc::new(CertifiedKey::new(vec![CertificateDer::from(spki)], key));
-        Ok(Self { provider: Arc::new(provider), key, own: keypair.node_id() })
+        Ok(Self { provider: Arc::new(provider), key, own_id: keypair.node_id() })
     }
 
     /// Whether `node` is this node itself.
     pub(crate) fn is_self(&self, node: NodeId) -> bool {
-        self.own == node
+        self.own_id == node
     }
 
     /// Returns a server config for both ALPN protocols that accepts any client that proves its key.
-    pub(crate) fn server(&self) -> Result<QuicServerConfig, Error> {
+    pub(crate) fn server_config(&self) -> Result<QuicServerConfig, Error> {
         let verifier = AnyKeyVerifier { provider: self.provider.clone() };
         let mut config = rustls::ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -87,14 +87,17 @@ impl Identity {
 
     /// Returns a client config pinned to the key of `expected`. Any other key fails the handshake
     /// and is stored in the returned cell.
-    pub(crate) fn client(
+    pub(crate) fn client_config(
         &self,
         expected: NodeId,
         alpn: &[u8],
     ) -> Result<(QuicClientConfig, Arc<OnceLock<WrongKeyError>>), Error> {
-        let wrong = Arc::new(OnceLock::new());
-        let verifier =
-            PinnedKeyVerifier { expected, wrong: wrong.clone(), provider: self.provider.clone() };
+        let key_mismatch = Arc::new(OnceLock::new());
+        let verifier = PinnedKeyVerifier {
+            expected,
+            key_mismatch: key_mismatch.clone(),
+            provider: self.provider.clone(),
+        };
         let mut config = rustls::ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
@@ -107,18 +110,18 @@ impl Identity {
         config.enable_sni = false;
         let config =
             QuicClientConfig::try_from(config).map_err(|e| Error::General(e.to_string()))?;
-        Ok((config, wrong))
+        Ok((config, key_mismatch))
     }
 }
 
 /// Returns the remote node id of an established connection.
-pub(crate) fn peer_of(connection: &quinn::Connection) -> Option<NodeId> {
+pub(crate) fn peer_node_id(connection: &quinn::Connection) -> Option<NodeId> {
     let identity = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    node_of(identity.first()?)
+    node_id_from_spki(identity.first()?)
 }
 
 /// Returns the ALPN protocol of an established connection.
-pub(crate) fn alpn_of(connection: &quinn::Connection) -> Option<Vec<u8>> {
+pub(crate) fn negotiated_alpn(connection: &quinn::Connection) -> Option<Vec<u8>> {
     let data = connection.handshake_data()?;
     data.downcast::<quinn::crypto::rustls::HandshakeData>().ok()?.protocol
 }
@@ -133,7 +136,7 @@ pub fn joining_binding(connection: &quinn::Connection) -> Option<Binding> {
 
 /// Returns an id for the connection that only its two ends can derive. Returns zero, which matches
 /// no connection, before the handshake is complete.
-pub(crate) fn connection_name(connection: &quinn::Connection) -> u64 {
+pub(crate) fn derive_connection_id(connection: &quinn::Connection) -> u64 {
     let mut name = [0; 8];
     let label = b"EXPORTER-peerage-connection-name";
     match connection.export_keying_material(&mut name, label, b"") {
@@ -142,12 +145,12 @@ pub(crate) fn connection_name(connection: &quinn::Connection) -> u64 {
     }
 }
 
-fn node_of(spki: &CertificateDer<'_>) -> Option<NodeId> {
+fn node_id_from_spki(spki: &CertificateDer<'_>) -> Option<NodeId> {
     let key = spki.strip_prefix(SPKI_PREFIX.as_slice())?;
     Some(NodeId(key.try_into().ok()?))
 }
 
-fn verify(
+fn verify_handshake_signature(
     provider: &CryptoProvider,
     message: &[u8],
     spki: &CertificateDer<'_>,
@@ -165,7 +168,7 @@ fn verify(
     )
 }
 
-fn not_tls13<T>() -> Result<T, Error> {
+fn tls13_required_error<T>() -> Result<T, Error> {
     Err(Error::PeerIncompatible(PeerIncompatible::Tls13RequiredForQuic))
 }
 
@@ -173,7 +176,7 @@ fn not_tls13<T>() -> Result<T, Error> {
 #[derive(Debug)]
 struct PinnedKeyVerifier {
     expected: NodeId,
-    wrong: Arc<OnceLock<WrongKeyError>>,
+    key_mismatch: Arc<OnceLock<WrongKeyError>>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -186,13 +189,13 @@ impl ServerCertVerifier for PinnedKeyVerifier {
         _ocsp: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match node_of(spki) {
+        match node_id_from_spki(spki) {
             Some(found) if found == self.expected => Ok(ServerCertVerified::assertion()),
             Some(found) => {
-                let wrong = WrongKeyError { expected: self.expected, found };
+                let key_mismatch = WrongKeyError { expected: self.expected, found };
                 // A handshake presents only one key, so the cell is still empty.
-                let _ = self.wrong.set(wrong);
-                Err(CertificateError::Other(OtherError(Arc::new(wrong))).into())
+                let _ = self.key_mismatch.set(key_mismatch);
+                Err(CertificateError::Other(OtherError(Arc::new(key_mismatch))).into())
             }
             None => Err(CertificateError::BadEncoding.into()),
         }
@@ -204,7 +207,7 @@ impl ServerCertVerifier for PinnedKeyVerifier {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        not_tls13()
+        tls13_required_error()
     }
 
     fn verify_tls13_signature(
@@ -213,7 +216,7 @@ impl ServerCertVerifier for PinnedKeyVerifier {
         spki: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify(&self.provider, message, spki, dss)
+        verify_handshake_signature(&self.provider, message, spki, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -243,7 +246,7 @@ impl ClientCertVerifier for AnyKeyVerifier {
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        match node_of(spki) {
+        match node_id_from_spki(spki) {
             Some(_) => Ok(ClientCertVerified::assertion()),
             None => Err(CertificateError::BadEncoding.into()),
         }
@@ -255,7 +258,7 @@ impl ClientCertVerifier for AnyKeyVerifier {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        not_tls13()
+        tls13_required_error()
     }
 
     fn verify_tls13_signature(
@@ -264,7 +267,7 @@ impl ClientCertVerifier for AnyKeyVerifier {
         spki: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify(&self.provider, message, spki, dss)
+        verify_handshake_signature(&self.provider, message, spki, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -27,7 +27,8 @@ use tracing::info;
 
 use super::dial_back::dial_back;
 use super::exchange::{
-    AdmissionError, FRAME_TIMEOUT, read, read_request, refuse, with_preauth_timeout, write,
+    AdmissionError, FRAME_TIMEOUT, read_join_request, read_joiner_frame, send_refusal,
+    with_preauth_timeout, write_member_frame,
 };
 use super::pending::{PendingAdmissionGuard, PendingAdmissions};
 use super::transport::AdmissionTransport;
@@ -87,29 +88,30 @@ impl<S: AdmissionTransport> Admitter<S> {
         pending_join: PendingJoin,
     ) -> Result<(), AdmissionError> {
         let (mut send, mut recv) = with_preauth_timeout(connection.accept_bi()).await??;
-        let (request, binding) = match read_request(connection, &mut recv).await? {
+        let (request, binding) = match read_join_request(connection, &mut recv).await? {
             Ok(request) => request,
-            Err(refusal) => return refuse(&mut send, refusal).await,
+            Err(refusal) => return send_refusal(&mut send, refusal).await,
         };
-        let Some(_served) = self.pending.try_serve(joiner, connection.remote_address()) else {
+        let Some(_served) = self.pending.try_register_joiner(joiner, connection.remote_address())
+        else {
             let cause = "another host with this node's key is being admitted right now".to_owned();
-            return refuse(&mut send, Refusal::Busy(cause)).await;
+            return send_refusal(&mut send, Refusal::Busy(cause)).await;
         };
         let attempt = JoinAttempt { request, joiner, binding, remote: connection.remote_address() };
         if attempt.request.only_looks {
-            return match self.dry_run(&attempt, pending_join).await {
+            return match self.dry_run_join(&attempt, pending_join).await {
                 Ok(member) => {
-                    write(&mut send, &MemberFrame::Welcome { member }).await?;
+                    write_member_frame(&mut send, &MemberFrame::Welcome { member }).await?;
                     let _ = send.finish();
                     let _ = timeout(FRAME_TIMEOUT, connection.closed()).await;
                     Ok(())
                 }
-                Err(refusal) => refuse(&mut send, refusal).await,
+                Err(refusal) => send_refusal(&mut send, refusal).await,
             };
         }
-        match self.admit(connection, &mut send, &mut recv, &attempt, pending_join).await {
-            Ok(judged) => {
-                info!(name = %judged.name, node = %joiner.short(), "admitted");
+        match self.admit_joiner(connection, &mut send, &mut recv, &attempt, pending_join).await {
+            Ok(validated) => {
+                info!(name = %validated.name, node = %joiner.short(), "admitted");
                 // Wait for the joining node to close the connection, which it does once it has
                 // stored the last frame.
                 let _ = timeout(FRAME_TIMEOUT, connection.closed()).await;
@@ -121,7 +123,7 @@ impl<S: AdmissionTransport> Admitter<S> {
                     let (name, node) = (&attempt.request.name, joiner.short());
                     info!(name, %node, cause = %refusal, "not admitted{repeated}");
                 }
-                refuse(&mut send, refusal).await
+                send_refusal(&mut send, refusal).await
             }
             Err(AdmitAbort::Failed(error)) => Err(error),
         }
@@ -129,20 +131,20 @@ impl<S: AdmissionTransport> Admitter<S> {
 
     /// Checks a join request without admitting the node, and returns this member's name. Other
     /// members are not notified of the attempt, so it does not delay real joins.
-    async fn dry_run(
+    async fn dry_run_join(
         &self,
         attempt: &JoinAttempt,
         pending_join: PendingJoin,
     ) -> Result<String, Refusal> {
-        let judged = self.validate(attempt)?;
+        let validated = self.validate_attempt(attempt)?;
         let busy = || Refusal::Busy("too many nodes are joining right now".to_owned());
-        let _turn = pending_join.into_turn().await.ok_or_else(busy)?;
-        self.check_gone(&judged).await?;
-        self.check_reachable(attempt).await?;
+        let _join_permit = pending_join.wait_for_join_permit().await.ok_or_else(busy)?;
+        self.check_replaced_member_is_gone(&validated).await?;
+        self.check_joiner_reachable(attempt).await?;
         Ok(self.roster().name_of(&self.me))
     }
 
-    async fn admit(
+    async fn admit_joiner(
         &self,
         connection: &Connection,
         send: &mut SendStream,
@@ -151,59 +153,65 @@ impl<S: AdmissionTransport> Admitter<S> {
         pending_join: PendingJoin,
     ) -> Result<ValidatedJoin, AdmitAbort> {
         let joiner = attempt.joiner;
-        let judged = self.validate(attempt)?;
+        let validated = self.validate_attempt(attempt)?;
         let busy = || Refusal::Busy("too many nodes are joining right now".to_owned());
-        let _turn = pending_join.into_turn().await.ok_or_else(busy)?;
-        let _pending =
-            PendingAdmissionGuard { pending: &self.pending, invite: judged.terms.invite, joiner };
-        if judged.already {
+        let _join_permit = pending_join.wait_for_join_permit().await.ok_or_else(busy)?;
+        let _pending = PendingAdmissionGuard {
+            pending: &self.pending,
+            invite: validated.terms.invite,
+            joiner,
+        };
+        if validated.already {
             self.check_not_cloned(joiner).await?;
         } else {
-            self.check_uses(&judged.terms, joiner).await?;
+            self.check_invite_has_uses_left(&validated.terms, joiner).await?;
         }
-        self.check_gone(&judged).await?;
-        let seen = self.check_reachable(attempt).await?;
-        let comes_alone = judged.terms.needs_usage_query(self.me);
-        let preparing = (!comes_alone).then(|| self.pending.batch.prepare());
+        self.check_replaced_member_is_gone(&validated).await?;
+        let observed_addresses = self.check_joiner_reachable(attempt).await?;
+        let skips_batching = validated.terms.needs_usage_query(self.me);
+        let batch_ticket = (!skips_batching).then(|| self.pending.batch.add_joiner());
         let member = self.roster().name_of(&self.me);
-        write(send, &MemberFrame::Welcome { member }).await?;
-        let given = |replica: &Replica| (replica.snapshot(), replica.gc_round_count());
-        let (ReplicaSnapshot { changes, vector, tallies, floor }, agreements) =
-            self.replica.read(given).await?;
+        write_member_frame(send, &MemberFrame::Welcome { member }).await?;
+        let take_snapshot = |replica: &Replica| (replica.snapshot(), replica.gc_round_count());
+        let (ReplicaSnapshot { changes, vector, tallies, floor }, gc_rounds_at_snapshot) =
+            self.replica.read(take_snapshot).await?;
         for changes in chunks(&changes) {
-            write(send, &MemberFrame::Changes(changes)).await?;
+            write_member_frame(send, &MemberFrame::Changes(changes)).await?;
         }
         for part in watermark_fragments(&floor) {
-            write(send, &MemberFrame::Floor(part)).await?;
+            write_member_frame(send, &MemberFrame::Floor(part)).await?;
         }
-        write(send, &MemberFrame::Done(ProvenVector { vector, tallies })).await?;
-        if read(recv).await? != JoinerFrame::Ready {
+        write_member_frame(send, &MemberFrame::Done(ProvenVector { vector, tallies })).await?;
+        if read_joiner_frame(recv).await? != JoinerFrame::Ready {
             return Err(AdmissionError::Joiner("said something out of turn").into());
         }
-        if let Some(preparing) = preparing {
-            preparing.wait_for_batch(join_batch_delay(self.roster().count())).await;
+        if let Some(batch_ticket) = batch_ticket {
+            batch_ticket.wait_for_batch(join_batch_delay(self.roster().count())).await;
             // Stop if the joining node closed the connection during the wait.
             connection.close_reason().map_or(Ok(()), Err)?;
         }
-        if !judged.already {
+        if !validated.already {
             // Check again right before the write, because another member could have admitted a node
             // in the meantime.
-            self.check_uses(&judged.terms, joiner).await?;
-            self.check_gone(&judged).await?;
+            self.check_invite_has_uses_left(&validated.terms, joiner).await?;
+            self.check_replaced_member_is_gone(&validated).await?;
         }
-        let judged = self.write_admission(judged, attempt, &seen, agreements).await?;
+        let validated = self
+            .write_admission(validated, attempt, &observed_addresses, gc_rounds_at_snapshot)
+            .await?;
         // The removal of the replaced member is sent too, so that the joining node sees that the
         // name is now its own.
-        let records = [Some(joiner), judged.replaces].map(|node| node.map(|id| member_path(&id)));
+        let records =
+            [Some(joiner), validated.replaces].map(|node| node.map(|id| member_path(&id)));
         let admission = self.replica.read(move |replica| {
             let documents = records.iter().flatten().filter_map(|path| replica.document(path));
             let history = documents.flat_map(|document| document.history());
             history.map(|(change, _)| change.clone()).collect::<Vec<_>>()
         });
         let changes = chunks(&admission.await?).flatten().collect();
-        write(send, &MemberFrame::Admitted(changes)).await?;
+        write_member_frame(send, &MemberFrame::Admitted(changes)).await?;
         let _ = send.finish();
-        Ok(judged)
+        Ok(validated)
     }
 
     /// Returns the current roster.
@@ -211,8 +219,8 @@ impl<S: AdmissionTransport> Admitter<S> {
         self.replica.views().borrow().roster.clone()
     }
 
-    fn validate(&self, attempt: &JoinAttempt) -> Result<ValidatedJoin, Refusal> {
-        self.admission_context().validate(&self.roster(), attempt)
+    fn validate_attempt(&self, attempt: &JoinAttempt) -> Result<ValidatedJoin, Refusal> {
+        self.admission_context().validate_attempt(&self.roster(), attempt)
     }
 
     /// Returns the current inputs for validation, other than the roster.
@@ -227,7 +235,10 @@ impl<S: AdmissionTransport> Admitter<S> {
 
     /// Checks that this node can connect to the joining node. Returns the addresses, other than its
     /// advertised ones, at which it responded.
-    async fn check_reachable(&self, attempt: &JoinAttempt) -> Result<Vec<SocketAddr>, Refusal> {
+    async fn check_joiner_reachable(
+        &self,
+        attempt: &JoinAttempt,
+    ) -> Result<Vec<SocketAddr>, Refusal> {
         let JoinAttempt { request, joiner, remote, .. } = attempt;
         let (transport, joiner) = (self.surroundings.clone(), *joiner);
         let dial = move |address| {
@@ -235,10 +246,10 @@ impl<S: AdmissionTransport> Admitter<S> {
             async move { transport.dial_back(joiner, address).await }
         };
         let reached = dial_back(&request.addresses, *remote, &self.names, dial).await;
-        let shown = |at: &Address| at.clone().canonical().to_string();
+        let format_address = |at: &Address| at.clone().canonical().to_string();
         reached.map_err(|cause| Refusal::Unreachable {
             member: self.roster().name_of(&self.me),
-            addresses: request.addresses.iter().map(shown).collect(),
+            addresses: request.addresses.iter().map(format_address).collect(),
             cause,
         })
     }
@@ -249,43 +260,44 @@ impl<S: AdmissionTransport> Admitter<S> {
     /// when it received its snapshot.
     async fn write_admission(
         &self,
-        judged: ValidatedJoin,
+        validated: ValidatedJoin,
         attempt: &JoinAttempt,
-        seen: &[SocketAddr],
-        agreements: u64,
+        observed_addresses: &[SocketAddr],
+        gc_rounds_at_snapshot: u64,
     ) -> Result<ValidatedJoin, AdmitAbort> {
         let (context, attempt, replaces) =
-            (self.admission_context(), attempt.clone(), judged.replaces);
-        let seen = seen.to_vec();
-        let actor = Actor { who: judged.terms.issuer_name.clone(), via: VIA_JOIN.into() };
+            (self.admission_context(), attempt.clone(), validated.replaces);
+        let observed_addresses = observed_addresses.to_vec();
+        let actor = Actor { who: validated.terms.issuer_name.clone(), via: VIA_JOIN.into() };
         let decide = move |replica: &Replica, views: &Views| {
-            let judged = context.validate(&views.roster, &attempt)?;
-            if judged.replaces != replaces {
+            let validated = context.validate_attempt(&views.roster, &attempt)?;
+            if validated.replaces != replaces {
                 // The requested name now belongs to a different member, which has not been checked
                 // for being offline.
                 return Err(Refusal::Busy("the name is just being given to another".into()));
             }
-            if replica.gc_round_count() != agreements {
+            if replica.gc_round_count() != gc_rounds_at_snapshot {
                 // A garbage-collection round completed after the snapshot was sent, so the joining
                 // node could lack changes that have since been discarded.
                 return Err(Refusal::Busy(
                     "the members have just garbage-collected deleted settings".into(),
                 ));
             }
-            let mut edits = context.admission_edits(&views.roster, &judged, &attempt, &seen);
-            if let Some(replaced) = judged.replaces {
+            let mut edits =
+                context.admission_edits(&views.roster, &validated, &attempt, &observed_addresses);
+            if let Some(replaced) = validated.replaces {
                 edits.extend(Access::replace_node_edits(replica, replaced, attempt.joiner));
             }
-            Ok((judged, edits))
+            Ok((validated, edits))
         };
         let written = self.replica.transact(actor, false, decide).await;
-        let (judged, _) = written.map_err(|why| match why {
+        let (validated, _) = written.map_err(|why| match why {
             TransactionError::Decided(refusal) => AdmitAbort::Refused(refusal),
             TransactionError::Failed(failure) => AdmitAbort::Failed(AdmissionError::Own(failure)),
         })?;
-        if let Some(replaced) = judged.replaces {
-            info!(name = %judged.name, old = %replaced.short(), "replaced");
+        if let Some(replaced) = validated.replaces {
+            info!(name = %validated.name, old = %replaced.short(), "replaced");
         }
-        Ok(judged)
+        Ok(validated)
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 #[derive(Debug, Default)]
 pub(super) struct AdmissionBatch {
     /// The number of joining nodes that are not ready yet.
-    preparing: AtomicUsize,
+    unready_count: AtomicUsize,
     /// Releases the joiners that are ready.
     release: Notify,
 }
@@ -25,8 +25,8 @@ pub(super) struct BatchTicket<'a>(&'a AdmissionBatch);
 
 impl AdmissionBatch {
     /// Adds a joiner to the batch.
-    pub(super) fn prepare(&self) -> BatchTicket<'_> {
-        self.preparing.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn add_joiner(&self) -> BatchTicket<'_> {
+        self.unready_count.fetch_add(1, Ordering::Relaxed);
         BatchTicket(self)
     }
 }
@@ -46,7 +46,7 @@ impl BatchTicket<'_> {
 
 impl Drop for BatchTicket<'_> {
     fn drop(&mut self) {
-        if self.0.preparing.fetch_sub(1, Ordering::Relaxed) == 1 {
+        if self.0.unready_count.fetch_sub(1, Ordering::Relaxed) == 1 {
             self.0.release.notify_waiters();
         }
     }
@@ -63,31 +63,39 @@ mod tests {
 
     /// Simulates a joining node that needs `needs_ms` to get ready. Returns the milliseconds until
     /// the batch releases it.
-    async fn released_after_ms(together: &AdmissionBatch, needs_ms: u64) -> u128 {
-        let (preparing, begun) = (together.prepare(), Instant::now());
+    async fn measure_release_delay_ms(batch: &AdmissionBatch, needs_ms: u64) -> u128 {
+        let (ticket, begun) = (batch.add_joiner(), Instant::now());
         sleep(Duration::from_millis(needs_ms)).await;
-        preparing.wait_for_batch(WAIT).await;
+        ticket.wait_for_batch(WAIT).await;
         begun.elapsed().as_millis()
     }
 
     #[tokio::test(start_paused = true)]
     async fn batch_is_released_when_the_last_joiner_is_ready() {
-        let it = &AdmissionBatch::default();
+        let batch = &AdmissionBatch::default();
         assert_eq!(
-            join!(released_after_ms(it, 10), released_after_ms(it, 50), released_after_ms(it, 30)),
+            join!(
+                measure_release_delay_ms(batch, 10),
+                measure_release_delay_ms(batch, 50),
+                measure_release_delay_ms(batch, 30)
+            ),
             (50, 50, 50)
         );
-        assert_eq!(released_after_ms(it, 10).await, 10);
+        assert_eq!(measure_release_delay_ms(batch, 10).await, 10);
     }
 
     #[tokio::test(start_paused = true)]
     async fn slow_or_failed_joiner_causes_a_bounded_delay() {
-        let it = &AdmissionBatch::default();
+        let batch = &AdmissionBatch::default();
         assert_eq!(
-            join!(released_after_ms(it, 10), released_after_ms(it, 60), released_after_ms(it, 900)),
+            join!(
+                measure_release_delay_ms(batch, 10),
+                measure_release_delay_ms(batch, 60),
+                measure_release_delay_ms(batch, 900)
+            ),
             (110, 110, 900)
         );
-        let fails = timeout(Duration::from_millis(40), released_after_ms(it, 900));
-        assert_eq!(join!(released_after_ms(it, 10), fails).0, 40);
+        let fails = timeout(Duration::from_millis(40), measure_release_delay_ms(batch, 900));
+        assert_eq!(join!(measure_release_delay_ms(batch, 10), fails).0, 40);
     }
 }

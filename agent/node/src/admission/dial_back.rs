@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use peerage_base::resolver::Resolver;
 use peerage_cluster::roster::{ADDRESSES_MAX, SEEN_MAX};
-use peerage_mesh::mtu_hint;
+use peerage_mesh::small_mtu_hint;
 use peerage_types::address::Address;
 use peerage_types::links::{NAMES_MAX, canonical, is_dialable};
 use peerage_types::time::HumanDuration;
@@ -38,7 +38,7 @@ struct DialBackCauses {
     /// The errors for names that do not resolve.
     unresolved: Vec<String>,
     /// The last dial error.
-    silent: Option<String>,
+    last_dial_error: Option<String>,
 }
 
 /// Dials a joiner at its advertised and observed addresses. Succeeds once it responds anywhere, and
@@ -49,7 +49,7 @@ struct DialBackCauses {
 pub(super) async fn dial_back<F>(
     advertised: &[Address],
     remote: SocketAddr,
-    names: &Resolver,
+    resolver: &Resolver,
     dial: impl Fn(SocketAddr) -> F + Clone + Send + Sync + 'static,
 ) -> Result<Vec<SocketAddr>, String>
 where
@@ -62,9 +62,9 @@ where
         let may_resolve = address.name().is_none() || names_left > 0;
         names_left -= usize::from(address.name().is_some() && may_resolve);
         if may_resolve {
-            let (names, dial) = (names.clone(), dial.clone());
+            let (resolver, dial) = (resolver.clone(), dial.clone());
             dialling.spawn(async move {
-                (DialBackCandidate::Advertised, dial_advertised(address, names, dial).await)
+                (DialBackCandidate::Advertised, dial_advertised(address, resolver, dial).await)
             });
         }
     }
@@ -75,7 +75,7 @@ where
             (DialBackCandidate::Observed(source), dialled.map_err(DialBackError::Silent))
         });
     }
-    let (mut is_reached, mut seen, mut open) = (false, Vec::new(), sources.len());
+    let (mut is_reached, mut responding_sources, mut open) = (false, Vec::new(), sources.len());
     let mut causes = DialBackCauses::default();
     let mut until = None;
     while !(is_reached && open == 0) {
@@ -89,10 +89,10 @@ where
             (DialBackCandidate::Advertised, Ok(())) => is_reached = true,
             (DialBackCandidate::Observed(source), Ok(())) => {
                 is_reached = true;
-                seen.push(source);
+                responding_sources.push(source);
             }
             (DialBackCandidate::Advertised, Err(DialBackError::Silent(cause))) => {
-                causes.silent = Some(cause)
+                causes.last_dial_error = Some(cause)
             }
             (DialBackCandidate::Advertised, Err(DialBackError::Unresolved(cause))) => {
                 causes.unresolved.push(cause)
@@ -109,14 +109,14 @@ where
     // Drop observed addresses that an advertised name resolves to, because a stored IP address
     // would go stale after a DNS change. First wait for the lookups, which can be slower than the
     // dial.
-    if let (Some(until), false) = (until, seen.is_empty()) {
+    if let (Some(until), false) = (until, responding_sources.is_empty()) {
         let lookups = advertised.iter().filter_map(Address::name).take(NAMES_MAX);
-        let lookups = futures_util::future::join_all(lookups.map(|name| names.resolve(name)));
+        let lookups = futures_util::future::join_all(lookups.map(|name| resolver.resolve(name)));
         let _too_late = timeout_at(until, lookups).await;
     }
-    let led = names.resolve_cached(advertised);
-    seen.retain(|source| !led.iter().any(|at| canonical(*at) == *source));
-    Ok(seen)
+    let resolved = resolver.resolve_cached(advertised);
+    responding_sources.retain(|source| !resolved.iter().any(|at| canonical(*at) == *source));
+    Ok(responding_sources)
 }
 
 /// Why the joiner was not reached at one advertised address.
@@ -127,16 +127,16 @@ enum DialBackError {
 
 async fn dial_advertised<F>(
     address: Address,
-    names: Resolver,
+    resolver: Resolver,
     dial: impl Fn(SocketAddr) -> F,
 ) -> Result<(), DialBackError>
 where
     F: Future<Output = Result<(), String>> + Send,
 {
-    let led = match &address {
+    let resolved = match &address {
         Address::Ip(address) => vec![*address],
         Address::Name { host, port } => {
-            let found = names.resolve(host).await;
+            let found = resolver.resolve(host).await;
             let found = found.map_err(|error| DialBackError::Unresolved(error.to_string()))?;
             found.into_iter().map(|ip| (ip, *port).into()).collect()
         }
@@ -146,7 +146,7 @@ where
         async move { (at, dialled.await) }
     };
     let mut dialling: futures_util::stream::FuturesUnordered<_> =
-        led.into_iter().map(dial).collect();
+        resolved.into_iter().map(dial).collect();
     let mut silent = String::new();
     while let Some((at, outcome)) = futures_util::StreamExt::next(&mut dialling).await {
         silent = match (outcome, address.name()) {
@@ -164,7 +164,7 @@ where
 {
     let silent = || format!("no answer within {}", HumanDuration(DIAL_BACK_TIMEOUT));
     let dialled = timeout(DIAL_BACK_TIMEOUT, dial(at)).await;
-    dialled.unwrap_or_else(|_| Err(mtu_hint(at).unwrap_or_else(silent)))
+    dialled.unwrap_or_else(|_| Err(small_mtu_hint(at).unwrap_or_else(silent)))
 }
 
 /// Returns the addresses to try besides the advertised ones: the source address `remote`, and the
@@ -188,7 +188,7 @@ fn observed_candidates(advertised: &[Address], remote: SocketAddr) -> Vec<Socket
 }
 
 fn describe_failure(causes: DialBackCauses, sources: &[SocketAddr]) -> String {
-    let DialBackCauses { unresolved, silent } = causes;
+    let DialBackCauses { unresolved, last_dial_error: silent } = causes;
     let mut causes: Vec<String> = silent.into_iter().chain(unresolved).collect();
     if causes.is_empty() {
         causes.push("it gave no address".to_owned());
@@ -208,7 +208,7 @@ mod tests {
 
     use super::*;
 
-    fn at(text: &str) -> SocketAddr {
+    fn socket_addr(text: &str) -> SocketAddr {
         text.parse().unwrap()
     }
 
@@ -223,14 +223,15 @@ mod tests {
         advertised: &[Address],
         remote: &str,
         zone: &Zone,
-        answers: &[(&str, u64)],
+        responses: &[(&str, u64)],
     ) -> (Result<Vec<SocketAddr>, String>, BTreeSet<SocketAddr>) {
         let tried = Arc::new(Mutex::new(BTreeSet::new()));
-        let answers: Vec<(SocketAddr, u64)> = answers.iter().map(|(a, ms)| (at(a), *ms)).collect();
+        let responses: Vec<(SocketAddr, u64)> =
+            responses.iter().map(|(a, ms)| (socket_addr(a), *ms)).collect();
         let seen = tried.clone();
         let dial = move |to: SocketAddr| {
             seen.lock().unwrap().insert(to);
-            let answer = answers.iter().find(|(at, _)| *at == to).map(|(_, ms)| *ms);
+            let answer = responses.iter().find(|(at, _)| *at == to).map(|(_, ms)| *ms);
             async move {
                 match answer {
                     Some(ms) => {
@@ -241,7 +242,7 @@ mod tests {
                 }
             }
         };
-        let reached = dial_back(advertised, at(remote), &zone.resolver(), dial).await;
+        let reached = dial_back(advertised, socket_addr(remote), &zone.resolver(), dial).await;
         let tried = tried.lock().unwrap().clone();
         (reached, tried)
     }
@@ -254,25 +255,25 @@ mod tests {
         let zone = Zone::default();
         let (found, tried) =
             run_dial_back(&parse_addresses(&[ADVERTISED]), SOURCE, &zone, &[(SOURCE, 50)]).await;
-        assert_eq!(found, Ok(vec![at(SOURCE)]));
-        let all = [ADVERTISED, SOURCE, "203.0.113.9:4747"].map(at);
+        assert_eq!(found, Ok(vec![socket_addr(SOURCE)]));
+        let all = [ADVERTISED, SOURCE, "203.0.113.9:4747"].map(socket_addr);
         assert_eq!(tried, all.into());
         // The source IP with the advertised port is tried too, in case a router forwards that port.
         let forwarded = "203.0.113.9:4747";
         let (found, _) =
             run_dial_back(&parse_addresses(&[ADVERTISED]), SOURCE, &zone, &[(forwarded, 50)]).await;
-        assert_eq!(found, Ok(vec![at(forwarded)]));
+        assert_eq!(found, Ok(vec![socket_addr(forwarded)]));
     }
 
     #[tokio::test(start_paused = true)]
     async fn observed_address_is_kept_if_it_responds_in_time() {
         let zone = Zone::default();
-        for (after_ms, kept) in [(400, vec![at(SOURCE)]), (900, vec![])] {
-            let answers = [(ADVERTISED, 10), (SOURCE, after_ms)];
+        for (after_ms, expected) in [(400, vec![socket_addr(SOURCE)]), (900, vec![])] {
+            let responses = [(ADVERTISED, 10), (SOURCE, after_ms)];
             let before = Instant::now();
             let (found, _) =
-                run_dial_back(&parse_addresses(&[ADVERTISED]), SOURCE, &zone, &answers).await;
-            assert_eq!(found, Ok(kept), "{after_ms}");
+                run_dial_back(&parse_addresses(&[ADVERTISED]), SOURCE, &zone, &responses).await;
+            assert_eq!(found, Ok(expected), "{after_ms}");
             assert!(before.elapsed() <= Duration::from_millis(510));
         }
         // If the source address equals the advertised one, there is no extra address to wait for.
@@ -280,7 +281,7 @@ mod tests {
         let (found, tried) =
             run_dial_back(&parse_addresses(&[ADVERTISED]), ADVERTISED, &zone, &[(ADVERTISED, 10)])
                 .await;
-        assert_eq!((found, tried), (Ok(vec![]), [at(ADVERTISED)].into()));
+        assert_eq!((found, tried), (Ok(vec![]), [socket_addr(ADVERTISED)].into()));
         assert_eq!(before.elapsed(), Duration::from_millis(10));
     }
 
@@ -320,9 +321,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn name_lookups_are_limited() {
-        let (zone, names) = (Zone::default(), (1..=16).map(|n| format!("host-{n}.lan:4747")));
-        let names: Vec<Address> = names.map(|name| name.parse().unwrap()).collect();
-        let (found, _) = run_dial_back(&names, "127.0.0.1:4747", &zone, &[]).await;
+        let (zone, resolver) = (Zone::default(), (1..=16).map(|n| format!("host-{n}.lan:4747")));
+        let resolver: Vec<Address> = resolver.map(|name| name.parse().unwrap()).collect();
+        let (found, _) = run_dial_back(&resolver, "127.0.0.1:4747", &zone, &[]).await;
         assert!(found.is_err());
         assert_eq!(zone.lookup_count(), NAMES_MAX);
     }
@@ -333,9 +334,12 @@ mod tests {
         for remote in
             ["127.0.0.1:4747", "[::1]:4747", "[fe80::1]:4747", "240.0.0.7:1", "169.254.0.1:7"]
         {
-            assert_eq!(observed_candidates(&advertised, at(remote)), [], "{remote}");
+            assert_eq!(observed_candidates(&advertised, socket_addr(remote)), [], "{remote}");
         }
-        assert_eq!(observed_candidates(&advertised, at("[::ffff:10.0.0.5]:4747")), []);
-        assert_eq!(observed_candidates(&advertised, at("[::ffff:10.0.0.5]:9")), [at("10.0.0.5:9")]);
+        assert_eq!(observed_candidates(&advertised, socket_addr("[::ffff:10.0.0.5]:4747")), []);
+        assert_eq!(
+            observed_candidates(&advertised, socket_addr("[::ffff:10.0.0.5]:9")),
+            [socket_addr("10.0.0.5:9")]
+        );
     }
 }

@@ -48,7 +48,7 @@ pub fn binding(connection: &Connection) -> Result<Binding, Refusal> {
 /// A joiner's initial request, or the reason for rejecting it.
 pub(super) type FirstRequest = Result<(JoinRequest, Binding), Refusal>;
 
-pub(super) async fn read_request(
+pub(super) async fn read_join_request(
     connection: &Connection,
     recv: &mut RecvStream,
 ) -> Result<FirstRequest, AdmissionError> {
@@ -61,8 +61,11 @@ pub(super) async fn read_request(
     })
 }
 
-pub(super) async fn refuse(send: &mut SendStream, refusal: Refusal) -> Result<(), AdmissionError> {
-    write(send, &MemberFrame::Refused(refusal)).await?;
+pub(super) async fn send_refusal(
+    send: &mut SendStream,
+    refusal: Refusal,
+) -> Result<(), AdmissionError> {
+    write_member_frame(send, &MemberFrame::Refused(refusal)).await?;
     let _ = send.finish();
     // Wait until the joining node has received the refusal, so that closing the connection does not
     // discard it.
@@ -70,13 +73,15 @@ pub(super) async fn refuse(send: &mut SendStream, refusal: Refusal) -> Result<()
     Ok(())
 }
 
-pub(super) async fn read(recv: &mut RecvStream) -> Result<JoinerFrame, AdmissionError> {
+pub(super) async fn read_joiner_frame(
+    recv: &mut RecvStream,
+) -> Result<JoinerFrame, AdmissionError> {
     let frame = with_frame_timeout(read_frame(recv, REQUEST_BYTES_MAX)).await??;
     let frame = frame.ok_or(AdmissionError::Joiner("hung up before it was ready"))?;
     JoinerFrame::decode(&frame).map_err(|_| AdmissionError::Joiner("sent what does not read"))
 }
 
-pub(super) async fn write(
+pub(super) async fn write_member_frame(
     send: &mut SendStream,
     frame: &MemberFrame,
 ) -> Result<(), AdmissionError> {

@@ -25,45 +25,50 @@ const USES_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<S: AdmissionTransport> Admitter<S> {
     /// Checks with the live members that the invitation has uses left.
-    pub(super) async fn check_uses(&self, terms: &Terms, joiner: NodeId) -> Result<(), Refusal> {
+    pub(super) async fn check_invite_has_uses_left(
+        &self,
+        terms: &Terms,
+        joiner: NodeId,
+    ) -> Result<(), Refusal> {
         if !terms.needs_usage_query(self.me) {
             return Ok(());
         }
-        let question = InviteUsageRequest { invite: terms.invite, joiner };
-        let mut asked = self.surroundings.alive();
+        let request = InviteUsageRequest { invite: terms.invite, joiner };
+        let mut members_to_query = self.surroundings.alive();
         if terms.strict && terms.issuer != self.me {
-            asked.insert(terms.issuer);
+            members_to_query.insert(terms.issuer);
         }
-        let mut asking = tokio::task::JoinSet::new();
-        for member in asked {
+        let mut queries = tokio::task::JoinSet::new();
+        for member in members_to_query {
             let transport = self.surroundings.clone();
-            asking.spawn(async move {
-                let answer = timeout(USES_TIMEOUT, transport.ask_uses(member, question)).await;
-                (member, answer.ok().flatten())
+            queries.spawn(async move {
+                let response = timeout(USES_TIMEOUT, transport.ask_uses(member, request)).await;
+                (member, response.ok().flatten())
             });
         }
-        let own = uses_response(&self.roster(), &self.pending, question);
-        let mut answers = vec![(self.me, Some(own))];
-        while let Some(Ok(answer)) = asking.join_next().await {
-            answers.push(answer);
+        let own = record_and_build_usage_response(&self.roster(), &self.pending, request);
+        let mut responses = vec![(self.me, Some(own))];
+        while let Some(Ok(response)) = queries.join_next().await {
+            responses.push(response);
         }
-        let silent = |(member, answer): &(NodeId, Option<InviteUsageResponse>)| {
-            *member == terms.issuer && answer.is_none()
+        let silent = |(member, response): &(NodeId, Option<InviteUsageResponse>)| {
+            *member == terms.issuer && response.is_none()
         };
-        if terms.strict && answers.iter().any(silent) {
+        if terms.strict && responses.iter().any(silent) {
             return Err(Refusal::IssuerSilent { issuer: terms.issuer_name.clone() });
         }
-        let answers: Vec<_> = answers.into_iter().filter_map(|(_, answer)| answer).collect();
-        if answers.iter().any(|answer| answer.revoked) {
+        let responses: Vec<_> =
+            responses.into_iter().filter_map(|(_, response)| response).collect();
+        if responses.iter().any(|response| response.revoked) {
             return Err(Refusal::Revoked);
         }
-        let admitted = answers.iter().flat_map(|answer| &answer.admitted).copied();
+        let admitted = responses.iter().flat_map(|response| &response.admitted).copied();
         let mut used: BTreeSet<_> = admitted.filter(|id| *id != joiner).collect();
         check_uses_left(terms, used.len())?;
         // When nodes join concurrently, pending joins with a lower node id count as uses, so every
         // member picks the same winner. The winner's join can still fail, so the loser gets a
         // retryable refusal instead of "used up".
-        used.extend(answers.iter().flat_map(|a| &a.pending).filter(|id| **id < joiner));
+        used.extend(responses.iter().flat_map(|a| &a.pending).filter(|id| **id < joiner));
         check_uses_left(terms, used.len()).map_err(|_| {
             Refusal::Busy("other nodes are joining with the same Join Information right now".into())
         })
@@ -71,14 +76,14 @@ impl<S: AdmissionTransport> Admitter<S> {
 }
 
 /// Builds the response to a use-count query, and records the pending admission.
-fn uses_response(
+fn record_and_build_usage_response(
     roster: &Roster,
     pending: &PendingAdmissions,
-    question: InviteUsageRequest,
+    request: InviteUsageRequest,
 ) -> InviteUsageResponse {
-    let admitted = roster.admitted_with(&question.invite).take(LISTED_MAX).collect();
-    let revoked = roster.invite(&question.invite).is_some_and(|record| record.revoked);
-    let pending = pending.record(question.invite, question.joiner);
+    let admitted = roster.admitted_with(&request.invite).take(LISTED_MAX).collect();
+    let revoked = roster.invite(&request.invite).is_some_and(|record| record.revoked);
+    let pending = pending.record_pending_join(request.invite, request.joiner);
     InviteUsageResponse { admitted, pending, revoked }
 }
 
@@ -86,7 +91,7 @@ fn uses_response(
 ///
 /// # Errors
 /// [`AdmissionError`].
-pub async fn serve_uses_query(
+pub async fn serve_invite_usage_query(
     roster: &Roster,
     pending: &PendingAdmissions,
     send: &mut SendStream,
@@ -95,8 +100,8 @@ pub async fn serve_uses_query(
     let bound = StreamKind::InviteUses.frame_bytes_max();
     let frame = with_frame_timeout(read_frame(recv, bound)).await??;
     let frame = frame.ok_or(AdmissionError::Joiner("asked nothing"))?;
-    let question = InviteUsageRequest::decode(&frame)
+    let request = InviteUsageRequest::decode(&frame)
         .map_err(|_| AdmissionError::Joiner("asked what does not read"))?;
-    let answer = uses_response(roster, pending, question).encode();
-    Ok(with_frame_timeout(write_response(send, StreamKind::InviteUses, &answer)).await??)
+    let response = record_and_build_usage_response(roster, pending, request).encode();
+    Ok(with_frame_timeout(write_response(send, StreamKind::InviteUses, &response)).await??)
 }

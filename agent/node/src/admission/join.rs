@@ -16,7 +16,7 @@ use peerage_cluster::wire::{WIRE_VERSION, WIRE_VERSION_OLDEST};
 use peerage_crdt::sync::{FRAME_BYTES_MAX, ProvenVector, verify_changes};
 use peerage_crdt::{GcWatermark, Limits, Outputs, Replica, ReplicaSnapshot, Resync, SignedChange};
 use peerage_host::clock::Clock;
-use peerage_mesh::{mtu_hint, read_frame, write_frame};
+use peerage_mesh::{read_frame, small_mtu_hint, write_frame};
 use peerage_store::{Store, StoreError};
 use peerage_types::address::Address;
 use peerage_types::codec::DecodeError;
@@ -99,12 +99,12 @@ impl JoinError {
     }
 
     /// Whether a retry with the same seed might succeed.
-    fn is_busy(&self) -> bool {
+    fn is_transient(&self) -> bool {
         matches!(self, Self::BrokeOff(_) | Self::Refused { refusal: Refusal::Busy(_), .. })
     }
 
     /// Returns how informative this error is, for choosing among the errors of several seeds.
-    fn weight(&self) -> u8 {
+    fn informativeness(&self) -> u8 {
         match self {
             Self::Refused { refusal, .. } => refusal.weight(),
             Self::BrokeOff(_) | Self::Newer(_) | Self::Unreachable { .. } | Self::Disk { .. } => {
@@ -123,10 +123,12 @@ struct FailedJoinRound {
 }
 
 impl FailedJoinRound {
-    fn merge(self, next: Self) -> Self {
-        let may_pass = self.is_transient || next.is_transient;
-        let error = if next.error.weight() >= self.error.weight() { next } else { self }.error;
-        Self { error, is_transient: may_pass }
+    fn combine_with(self, next: Self) -> Self {
+        let is_transient = self.is_transient || next.is_transient;
+        let error =
+            if next.error.informativeness() >= self.error.informativeness() { next } else { self }
+                .error;
+        Self { error, is_transient }
     }
 }
 
@@ -212,16 +214,16 @@ impl Joiner {
     ) -> Result<Admission, JoinError> {
         let until = Instant::now() + BUSY_FOR;
         let invitation = &information.invitation;
-        let ask = |connection: Connection| async move {
-            self.join_via(invitation, secret, &connection).await
+        let exchange = |connection: Connection| async move {
+            self.join_through_seed(invitation, secret, &connection).await
         };
         loop {
-            let declined = match self.try_seeds(invitation, dialler, ask).await {
+            let failed_round = match self.try_seeds(invitation, dialler, exchange).await {
                 Ok(admission) => return Ok(admission),
-                Err(declined) => declined,
+                Err(failed_round) => failed_round,
             };
-            if !declined.is_transient || Instant::now() > until {
-                return Err(declined.error);
+            if !failed_round.is_transient || Instant::now() > until {
+                return Err(failed_round.error);
             }
             let wait = rand::rng().random_range(BUSY_WAIT_MS);
             tokio::time::sleep(Duration::from_millis(wait)).await;
@@ -240,10 +242,12 @@ impl Joiner {
         dialler: &impl Dialler,
     ) -> Result<String, JoinError> {
         let invitation = &information.invitation;
-        let ask = |connection: Connection| async move {
-            Ok(self.request(invitation, secret, &connection, true).await?.seed)
+        let exchange = |connection: Connection| async move {
+            Ok(self.send_join_request(invitation, secret, &connection, true).await?.seed)
         };
-        self.try_seeds(invitation, dialler, ask).await.map_err(|declined| declined.error)
+        self.try_seeds(invitation, dialler, exchange)
+            .await
+            .map_err(|failed_round| failed_round.error)
     }
 
     /// Runs `exchange` against each seed member in order until one succeeds.
@@ -251,22 +255,22 @@ impl Joiner {
         &self,
         invitation: &Invitation,
         dialler: &impl Dialler,
-        ask: impl Fn(Connection) -> F,
+        exchange: impl Fn(Connection) -> F,
     ) -> Result<T, FailedJoinRound>
     where
         F: Future<Output = Result<T, JoinError>>,
     {
         let start = Instant::now();
         let mut tried = Vec::new();
-        let mut declined: Option<FailedJoinRound> = None;
+        let mut failed_round: Option<FailedJoinRound> = None;
         for seed in &invitation.terms().seeds {
             let Some(connection) = dial_seed(seed, dialler, &mut tried).await else { continue };
             self.steps
                 .record(JoinProgress::REACHED, canonical(connection.remote_address()).to_string());
-            let outcome = ask(connection.clone()).await;
+            let outcome = exchange(connection.clone()).await;
             connection.close(0u32.into(), b"done");
             let error = match outcome {
-                Ok(given) => return Ok(given),
+                Ok(value) => return Ok(value),
                 Err(error) => error,
             };
             // Give up unless the failure is specific to this seed or transient. A seed that now
@@ -274,13 +278,13 @@ impl Joiner {
             if !error.is_seed_specific() {
                 return Err(FailedJoinRound { is_transient: false, error });
             }
-            let next = FailedJoinRound { is_transient: error.is_busy(), error };
-            declined = Some(match declined {
-                Some(before) => before.merge(next),
+            let next = FailedJoinRound { is_transient: error.is_transient(), error };
+            failed_round = Some(match failed_round {
+                Some(before) => before.combine_with(next),
                 None => next,
             });
         }
-        Err(declined.unwrap_or_else(|| FailedJoinRound {
+        Err(failed_round.unwrap_or_else(|| FailedJoinRound {
             is_transient: false,
             error: JoinError::Unreachable { tried, after: start.elapsed() },
         }))
@@ -288,12 +292,12 @@ impl Joiner {
 
     /// Sends the join request and waits for the seed's welcome. Neither side has written anything
     /// at that point.
-    async fn request(
+    async fn send_join_request(
         &self,
         invitation: &Invitation,
         secret: &Secret,
         connection: &Connection,
-        only_looks: bool,
+        is_dry_run: bool,
     ) -> Result<SeedSession, JoinError> {
         let refused = |refusal| JoinError::Refused { member: "this node".into(), refusal };
         let binding = binding(connection).map_err(refused)?;
@@ -309,19 +313,19 @@ impl Joiner {
             wire_version_oldest: WIRE_VERSION_OLDEST,
             wall_ms: self.clock.now().wall_ms,
             replace: self.replace,
-            only_looks,
+            only_looks: is_dry_run,
         };
         let (mut send, mut recv) =
             connection.open_bi().await.map_err(|e| JoinError::BrokeOff(e.to_string()))?;
-        write(&mut send, &JoinerFrame::Request(request)).await?;
-        let name_of_seed = seed_name(connection);
-        match read(&mut recv).await? {
+        write_joiner_frame(&mut send, &JoinerFrame::Request(request)).await?;
+        let name_of_seed = describe_seed_by_address(connection);
+        match read_member_frame(&mut recv).await? {
             MemberFrame::Welcome { member } => Ok(SeedSession { seed: member, send, recv }),
             other => Err(unexpected_frame_error(other, &name_of_seed)),
         }
     }
 
-    async fn join_via(
+    async fn join_through_seed(
         &self,
         invitation: &Invitation,
         secret: &Secret,
@@ -329,11 +333,11 @@ impl Joiner {
     ) -> Result<Admission, JoinError> {
         let (terms, me) = (invitation.terms(), self.key.node_id());
         let SeedSession { seed, mut send, mut recv } =
-            self.request(invitation, secret, connection, false).await?;
+            self.send_join_request(invitation, secret, connection, false).await?;
         self.steps.record(JoinProgress::WELCOME, &seed);
         let (mut changes, mut gc_watermark) = (Vec::new(), Vec::new());
         let ProvenVector { vector, tallies } = loop {
-            match read(&mut recv).await? {
+            match read_member_frame(&mut recv).await? {
                 MemberFrame::Changes(some) => changes.extend(verify_received_changes(some)?),
                 MemberFrame::Floor(part) => gc_watermark.extend_from_slice(&part),
                 MemberFrame::Done(seen) => break seen,
@@ -342,21 +346,24 @@ impl Joiner {
         };
         let gc_watermark =
             GcWatermark::decode(&gc_watermark).map_err(|e| JoinError::BrokeOff(e.to_string()))?;
-        let holdings = ReplicaSnapshot { changes, vector, tallies, floor: gc_watermark };
-        if !holdings.is_complete() {
+        let snapshot = ReplicaSnapshot { changes, vector, tallies, floor: gc_watermark };
+        if !snapshot.is_complete() {
             return Err(JoinError::BrokeOff("the seed left out values that show".to_owned()));
         }
-        let nothing = Replica::new(terms.datacenter, self.key.clone(), self.limits.clone());
-        let Resync { mut replica, commit, .. } = nothing.resync_from(holdings, self.clock.now());
+        let empty_replica = Replica::new(terms.datacenter, self.key.clone(), self.limits.clone());
+        let Resync { mut replica, commit, .. } =
+            empty_replica.resync_from(snapshot, self.clock.now());
         let mut outputs = Outputs { commit, ..Outputs::default() };
         self.steps.record(JoinProgress::SETTINGS, outputs.commit.ops.len().to_string());
         // Test that the disk has enough space before reporting ready. Once admitted, this node
         // counts as a member even if it cannot store the data.
         let tried = self.store.probe_write(replica.bytes() + ADMISSION_RESERVE_BYTES).await;
         tried.map_err(|error| JoinError::Disk { seed: seed.clone(), error })?;
-        write(&mut send, &JoinerFrame::Ready).await?;
-        match read(&mut recv).await? {
-            MemberFrame::Admitted(changes) => self.merge(&mut replica, &mut outputs, changes)?,
+        write_joiner_frame(&mut send, &JoinerFrame::Ready).await?;
+        match read_member_frame(&mut recv).await? {
+            MemberFrame::Admitted(changes) => {
+                self.merge_admission_changes(&mut replica, &mut outputs, changes)?
+            }
             other => return Err(unexpected_frame_error(other, &seed)),
         }
         self.steps.record(JoinProgress::ADMITTED, &seed);
@@ -366,7 +373,7 @@ impl Joiner {
         Ok(Admission { replica, outputs, seed })
     }
 
-    fn merge(
+    fn merge_admission_changes(
         &self,
         replica: &mut Replica,
         outputs: &mut Outputs,
@@ -413,7 +420,7 @@ async fn dial_seed(
         };
         let dialled = timeout(time_limit, dialling).await;
         let silent = || format!("no answer within {}", HumanDuration(DIAL_TIMEOUT));
-        let why = || address.ip().and_then(mtu_hint).unwrap_or_else(silent);
+        let why = || address.ip().and_then(small_mtu_hint).unwrap_or_else(silent);
         let dialled = dialled.unwrap_or_else(|_| Err(SeedDialError::Failed(why())));
         (address.canonical(), dialled)
     };
@@ -428,7 +435,7 @@ async fn dial_seed(
     None
 }
 
-fn seed_name(connection: &Connection) -> String {
+fn describe_seed_by_address(connection: &Connection) -> String {
     format!("the node at {}", canonical(connection.remote_address()))
 }
 
@@ -439,14 +446,14 @@ fn unexpected_frame_error(frame: MemberFrame, member: &str) -> JoinError {
     }
 }
 
-async fn write(send: &mut SendStream, frame: &JoinerFrame) -> Result<(), JoinError> {
+async fn write_joiner_frame(send: &mut SendStream, frame: &JoinerFrame) -> Result<(), JoinError> {
     let bytes = frame.encode();
     let written = timeout(FRAME_TIMEOUT, write_frame(send, &bytes, FRAME_BYTES_MAX)).await;
     let written = written.map_err(|_| JoinError::BrokeOff("the seed takes nothing in".into()))?;
     written.map_err(|e| JoinError::BrokeOff(e.to_string()))
 }
 
-async fn read(recv: &mut RecvStream) -> Result<MemberFrame, JoinError> {
+async fn read_member_frame(recv: &mut RecvStream) -> Result<MemberFrame, JoinError> {
     let broke = |cause: String| JoinError::BrokeOff(cause);
     let frame = timeout(FRAME_TIMEOUT, read_frame(recv, FRAME_BYTES_MAX)).await;
     let frame = frame.map_err(|_| broke("the seed fell silent".into()))?;
@@ -464,30 +471,35 @@ mod tests {
 
     use super::*;
 
-    fn declined(error: JoinError) -> FailedJoinRound {
-        FailedJoinRound { is_transient: error.is_busy(), error }
+    fn failed_round_with(error: JoinError) -> FailedJoinRound {
+        FailedJoinRound { is_transient: error.is_transient(), error }
     }
 
-    fn refused(refusal: Refusal) -> JoinError {
+    fn refusal_error(refusal: Refusal) -> JoinError {
         JoinError::Refused { member: "pve-1".into(), refusal }
     }
 
     /// The position of a seed in the list must not decide which error is shown or whether to retry.
     #[test]
     fn best_error_is_shown_and_busy_seeds_are_retried() {
-        let clock_off = || refused(Refusal::ClockOff { ahead_ms: 1, member: "pve-1".into() });
-        let elsewhere =
-            || refused(Refusal::WrongDataCenter { wanted: "a".into(), found: None, ended: None });
+        let clock_off = || refusal_error(Refusal::ClockOff { ahead_ms: 1, member: "pve-1".into() });
+        let elsewhere = || {
+            refusal_error(Refusal::WrongDataCenter { wanted: "a".into(), found: None, ended: None })
+        };
         let broke_off = || JoinError::BrokeOff("the seed hung up".into());
         for [less, more] in [[broke_off(), clock_off()], [elsewhere(), broke_off()]] {
-            let (less, more) = (declined(less), declined(more));
+            let (less, more) = (failed_round_with(less), failed_round_with(more));
             let expected = more.error.to_string();
-            let both = less.merge(more);
+            let both = less.combine_with(more);
             assert_eq!((both.error.to_string(), both.is_transient), (expected, true));
         }
-        let both = declined(clock_off()).merge(declined(broke_off()));
+        let both = failed_round_with(clock_off()).combine_with(failed_round_with(broke_off()));
         assert!(both.error.to_string().contains("clock") && both.is_transient, "{}", both.error);
-        assert!(!declined(clock_off()).merge(declined(elsewhere())).is_transient);
+        assert!(
+            !failed_round_with(clock_off())
+                .combine_with(failed_round_with(elsewhere()))
+                .is_transient
+        );
     }
 
     /// A dialler that fails with "at capacity" a given number of times, and then with "no

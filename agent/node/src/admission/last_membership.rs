@@ -79,55 +79,55 @@ mod tests {
 
     use super::*;
 
-    fn key(n: u8) -> Keypair {
+    fn test_keypair(n: u8) -> Keypair {
         Keypair::from_seed([n; 32])
     }
 
-    fn write(replica: &mut Replica, member: u8, edit: Edit, wall_ms: u64) {
+    fn write_member_record(replica: &mut Replica, member: u8, edit: Edit, wall_ms: u64) {
         let actor = Actor { who: "root".into(), via: "test".into() };
         let now = Now { mono: Duration::ZERO, wall_ms };
-        let path = member_path(&key(member).node_id());
+        let path = member_path(&test_keypair(member).node_id());
         let _ = replica.write(&path, edit, actor, 1, now).expect("within the bounds");
     }
 
-    fn admit(replica: &mut Replica, member: u8, wall_ms: u64) {
+    fn admit_member(replica: &mut Replica, member: u8, wall_ms: u64) {
         let name = format!("n{member}").parse().expect("a name");
-        let id = key(member).node_id();
+        let id = test_keypair(member).node_id();
         let edit = Roster::of(replica).admission(&id, &name, &[], None, wall_ms);
-        write(replica, member, edit, wall_ms);
+        write_member_record(replica, member, edit, wall_ms);
     }
 
     /// The leave record must come last in the evidence. A node that has merged it rejects any
     /// further admissions signed by the departed node.
     #[test]
-    fn evidence_has_latest_admissions_then_the_end() {
-        let datacenter = DataCenterId::founded(&key(1).node_id(), 1001);
-        let mut replica = Replica::new(datacenter, key(1), Limits::default());
-        (1..=20).for_each(|n| admit(&mut replica, n, 1000 + u64::from(n)));
+    fn evidence_lists_admissions_before_the_leave_record() {
+        let datacenter = DataCenterId::founded(&test_keypair(1).node_id(), 1001);
+        let mut replica = Replica::new(datacenter, test_keypair(1), Limits::default());
+        (1..=20).for_each(|n| admit_member(&mut replica, n, 1000 + u64::from(n)));
         let me = replica.node_id();
-        write(&mut replica, 1, Roster::leave_edit(2000), 2000);
+        write_member_record(&mut replica, 1, Roster::leave_edit(2000), 2000);
 
-        let past = LastMembership::of(&replica, &me, "left North: root".into());
+        let last_membership = LastMembership::of(&replica, &me, "left North: root".into());
 
-        let shown: Vec<_> = past
+        let changes: Vec<_> = last_membership
             .evidence
             .iter()
             .map(|bytes| SignedChange::decode_trusted(bytes.to_vec().into()).expect("a change"))
             .collect();
-        let (end, admissions) = shown.split_last().expect("the end at least");
+        let (end, admissions) = changes.split_last().expect("the end at least");
         assert!(end.set.contains_key("left") && end.path == member_path(&me));
-        let expected: Vec<_> = (14..=20).map(|n| member_path(&key(n).node_id())).collect();
+        let expected: Vec<_> = (14..=20).map(|n| member_path(&test_keypair(n).node_id())).collect();
         assert_eq!(admissions.iter().map(|c| c.path.clone()).collect::<Vec<_>>(), expected);
-        let encoded = past.encode();
+        let encoded = last_membership.encode();
         assert!(encoded.len() < PAST_BYTES_MAX / 4);
-        assert_eq!(LastMembership::decode(&encoded), Some(past));
+        assert_eq!(LastMembership::decode(&encoded), Some(last_membership));
         assert_eq!(LastMembership::decode(b"something else"), None);
     }
 
     /// An upgraded node must be able to read its old record.
     #[test]
     fn disk_format_is_stable() {
-        let past = LastMembership {
+        let last_membership = LastMembership {
             datacenter: DataCenterId([1; 16]),
             how: "left North: root on pve-1".into(),
             evidence: [b"one".to_vec(), b"two".to_vec()].map(ByteBuf::from).into(),
@@ -135,7 +135,7 @@ mod tests {
         let golden = "83aa6461746163656e746572c41001010101010101010101010101010101\
                       a3686f77b96c656674204e6f7274683a20726f6f74206f6e207076652d31\
                       a865766964656e636592c4036f6e65c40374776f";
-        assert_eq!(data_encoding::HEXLOWER.encode(&past.encode()), golden);
-        assert_eq!(LastMembership::decode(&past.encode()), Some(past));
+        assert_eq!(data_encoding::HEXLOWER.encode(&last_membership.encode()), golden);
+        assert_eq!(LastMembership::decode(&last_membership.encode()), Some(last_membership));
     }
 }

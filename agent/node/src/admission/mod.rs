@@ -18,7 +18,7 @@ mod validate;
 
 pub use admit::{Admitter, Refusals};
 pub use exchange::{AdmissionError, binding};
-pub use invite_usage::serve_uses_query;
+pub use invite_usage::serve_invite_usage_query;
 pub use pending::PendingAdmissions;
 pub use standalone::refuse_as_standalone;
 pub use transport::{AdmissionTransport, Presence};

@@ -28,7 +28,7 @@ pub struct PendingAdmissions {
 impl PendingAdmissions {
     /// Records a pending admission. Returns the other nodes that are pending with the same
     /// invitation.
-    pub(super) fn record(&self, invite: InviteId, joiner: NodeId) -> Vec<NodeId> {
+    pub(super) fn record_pending_join(&self, invite: InviteId, joiner: NodeId) -> Vec<NodeId> {
         let now = Instant::now();
         let mut invites = self.invites.lock().unwrap_or_else(PoisonError::into_inner);
         for joiners in invites.values_mut() {
@@ -42,11 +42,15 @@ impl PendingAdmissions {
 
     /// Registers a joining node as being served. Returns `None` if a host with the same key,
     /// possibly a clone, is being served from another address.
-    pub(super) fn try_serve(&self, joiner: NodeId, remote: SocketAddr) -> Option<ServingGuard<'_>> {
+    pub(super) fn try_register_joiner(
+        &self,
+        joiner: NodeId,
+        remote: SocketAddr,
+    ) -> Option<ServingGuard<'_>> {
         let mut served = self.lock_served();
-        let (first, times) = served.entry(joiner).or_insert((remote, 0));
+        let (first, connection_count) = served.entry(joiner).or_insert((remote, 0));
         let is_the_same = *first == remote;
-        *times += usize::from(is_the_same);
+        *connection_count += usize::from(is_the_same);
         is_the_same.then(|| ServingGuard { pending: self, joiner })
     }
 
@@ -55,7 +59,7 @@ impl PendingAdmissions {
     }
 
     /// Removes a finished admission.
-    fn forget(&self, invite: InviteId, joiner: NodeId) {
+    fn remove_pending_join(&self, invite: InviteId, joiner: NodeId) {
         let mut invites = self.invites.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(joiners) = invites.get_mut(&invite) {
             joiners.remove(&joiner);
@@ -72,9 +76,9 @@ pub(super) struct ServingGuard<'a> {
 impl Drop for ServingGuard<'_> {
     fn drop(&mut self) {
         let mut served = self.pending.lock_served();
-        if let Some((_, times)) = served.get_mut(&self.joiner) {
-            *times -= 1;
-            if *times == 0 {
+        if let Some((_, connection_count)) = served.get_mut(&self.joiner) {
+            *connection_count -= 1;
+            if *connection_count == 0 {
                 served.remove(&self.joiner);
             }
         }
@@ -90,7 +94,7 @@ pub(super) struct PendingAdmissionGuard<'a> {
 
 impl Drop for PendingAdmissionGuard<'_> {
     fn drop(&mut self) {
-        self.pending.forget(self.invite, self.joiner);
+        self.pending.remove_pending_join(self.invite, self.joiner);
     }
 }
 
@@ -104,13 +108,13 @@ mod tests {
     fn only_one_host_per_key_is_served_at_a_time() {
         let (pending, joiner) = (PendingAdmissions::default(), NodeId([1; 32]));
         let at = |n: u8| SocketAddr::from(([192, 0, 2, n], 4747));
-        let first = pending.try_serve(joiner, at(1)).expect("nobody else is there");
-        assert!(pending.try_serve(joiner, at(2)).is_none());
-        let again = pending.try_serve(joiner, at(1)).expect("it hung up and comes again");
-        assert!(pending.try_serve(NodeId([2; 32]), at(2)).is_some(), "another key");
+        let first = pending.try_register_joiner(joiner, at(1)).expect("nobody else is there");
+        assert!(pending.try_register_joiner(joiner, at(2)).is_none());
+        let again = pending.try_register_joiner(joiner, at(1)).expect("it hung up and comes again");
+        assert!(pending.try_register_joiner(NodeId([2; 32]), at(2)).is_some(), "another key");
         drop(first);
-        assert!(pending.try_serve(joiner, at(2)).is_none());
+        assert!(pending.try_register_joiner(joiner, at(2)).is_none());
         drop(again);
-        assert!(pending.try_serve(joiner, at(2)).is_some());
+        assert!(pending.try_register_joiner(joiner, at(2)).is_some());
     }
 }

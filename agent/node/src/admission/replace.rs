@@ -22,24 +22,27 @@ impl<S: AdmissionTransport> Admitter<S> {
 
     /// Checks that the member whose name is being taken over is offline. It must not respond, and
     /// this node must reach enough other members to rule out being partitioned itself.
-    pub(super) async fn check_gone(&self, judged: &ValidatedJoin) -> Result<(), Refusal> {
-        let Some(holder) = judged.replaces else { return Ok(()) };
-        let presence = match holder == self.me {
+    pub(super) async fn check_replaced_member_is_gone(
+        &self,
+        validated: &ValidatedJoin,
+    ) -> Result<(), Refusal> {
+        let Some(replaced) = validated.replaces else { return Ok(()) };
+        let presence = match replaced == self.me {
             true => Presence::There("it is the node that was asked".to_owned()),
-            false => self.surroundings.presence(holder).await,
+            false => self.surroundings.presence(replaced).await,
         };
         let roster = self.roster();
-        let (name, short) = (judged.name.to_string(), holder.short());
+        let (name, short) = (validated.name.to_string(), replaced.short());
         let why = match presence {
             Presence::There(why) => {
-                let addresses = roster.member(&holder).map(|member| member.addresses.as_slice());
+                let addresses = roster.member(&replaced).map(|member| member.addresses.as_slice());
                 let addresses = addresses.unwrap_or_default().iter().map(Address::to_string);
                 let addresses = addresses.collect();
                 return Err(Refusal::NotGone { name, holder: short, why, addresses });
             }
             Presence::Lately(why) => why,
             Presence::Gone => {
-                let others = roster.others(self.me).filter(|other| *other != holder).count();
+                let others = roster.others(self.me).filter(|other| *other != replaced).count();
                 let alive = self.surroundings.alive().len();
                 // Require a majority, so that neither half of an even split replaces a member.
                 if others == 0 || alive * 2 > others {

@@ -11,7 +11,7 @@ pub struct JoinProgress(Arc<Mutex<Option<JoinProgressState>>>);
 
 #[derive(Debug)]
 struct JoinProgressState {
-    begun: Instant,
+    started_at: Instant,
     steps: Vec<Step>,
 }
 
@@ -39,24 +39,24 @@ impl JoinProgress {
 
     /// Starts tracking a join, until the returned guard is dropped.
     pub fn begin(&self) -> JoinProgressGuard {
-        *self.lock() = Some(JoinProgressState { begun: Instant::now(), steps: Vec::new() });
+        *self.lock() = Some(JoinProgressState { started_at: Instant::now(), steps: Vec::new() });
         JoinProgressGuard(self.clone())
     }
 
     /// Records a completed step.
-    pub fn record(&self, word: &'static str, detail: impl Into<String>) {
-        if let Some(way) = &mut *self.lock() {
-            if word == Self::REACHED {
-                way.steps.clear();
+    pub fn record(&self, step_name: &'static str, detail: impl Into<String>) {
+        if let Some(state) = &mut *self.lock() {
+            if step_name == Self::REACHED {
+                state.steps.clear();
             }
-            let after = way.begun.elapsed();
-            way.steps.push(Step { word, detail: detail.into(), after });
+            let after = state.started_at.elapsed();
+            state.steps.push(Step { word: step_name, detail: detail.into(), after });
         }
     }
 
     /// Returns the steps so far, or `None` if no join is running.
-    pub fn completed(&self) -> Option<Vec<Step>> {
-        self.lock().as_ref().map(|way| way.steps.clone())
+    pub fn completed_steps(&self) -> Option<Vec<Step>> {
+        self.lock().as_ref().map(|state| state.steps.clone())
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<JoinProgressState>> {

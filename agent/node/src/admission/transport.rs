@@ -20,7 +20,7 @@ pub trait AdmissionTransport: Send + Sync + 'static {
     fn ask_uses(
         &self,
         member: NodeId,
-        question: InviteUsageRequest,
+        request: InviteUsageRequest,
     ) -> impl Future<Output = Option<InviteUsageResponse>> + Send;
 
     /// Returns the other members that are believed to be alive.

@@ -34,7 +34,7 @@ pub(super) struct AdmissionContext {
 
 impl AdmissionContext {
     /// Decides whether to admit the joiner, and under which name.
-    pub(super) fn validate(
+    pub(super) fn validate_attempt(
         &self,
         roster: &Roster,
         attempt: &JoinAttempt,
@@ -57,25 +57,25 @@ impl AdmissionContext {
     pub(super) fn admission_edits(
         &self,
         roster: &Roster,
-        judged: &ValidatedJoin,
+        validated: &ValidatedJoin,
         attempt: &JoinAttempt,
-        seen: &[SocketAddr],
+        observed_addresses: &[SocketAddr],
     ) -> Edits {
         let JoinAttempt { request, joiner, .. } = attempt;
         // A node that is already a member gets a new admission record, because it could have left
         // without this node knowing and the later record wins. It keeps its original invitation, so
         // that no use of the new one is consumed.
         let member = roster.member(joiner).filter(|member| member.is_current());
-        let invite = member.map_or(Some(judged.terms.invite), |member| member.invite);
+        let invite = member.map_or(Some(validated.terms.invite), |member| member.invite);
         let at_ms = self.wall_ms;
-        let edit = roster.admission(joiner, &judged.name, &request.addresses, invite, at_ms);
-        let edit = roster.with_observed_addresses(joiner, seen, edit);
+        let edit = roster.admission(joiner, &validated.name, &request.addresses, invite, at_ms);
+        let edit = roster.with_observed_addresses(joiner, observed_addresses, edit);
         let mut edits = Edits::new();
         if let Some(invitation) = unrecorded_invitation(roster, request) {
             let path = invite_path(&invitation.terms().invite);
             edits.push((path, Roster::invite_edit(&invitation)));
         }
-        let edit = match &judged.replaces {
+        let edit = match &validated.replaces {
             Some(replaced) => {
                 // The removal must come directly before the admission, or the joining node would
                 // not get the replaced member's name.

@@ -17,13 +17,13 @@ impl Backup {
             node_id: file.node.map(|node| node.to_string()).unwrap_or_default(),
             made: file.made.clone(),
             identity: file.key.is_some(),
-            members: sorted(roster.current().map(|member| &*member.name)),
+            members: sorted_names(roster.current().map(|member| &*member.name)),
             invitations: invitations.map(|invite| invite.id.to_string()).collect(),
-            users: sorted(access.accounts().map(|account| &*account.name.shown)),
-            groups: sorted(access.groups().map(|group| &*group.name.shown)),
-            roles: sorted(access.custom_roles().map(|role| &*role.name.shown)),
+            users: sorted_names(access.accounts().map(|account| &*account.name.shown)),
+            groups: sorted_names(access.groups().map(|group| &*group.name.shown)),
+            roles: sorted_names(access.custom_roles().map(|role| &*role.name.shown)),
             grants: count(access.grants().count()),
-            tokens: sorted(access.tokens().map(|token| &*token.name.shown)),
+            tokens: sorted_names(access.tokens().map(|token| &*token.name.shown)),
             documents: count(replica.count()),
             changes: count(file.image.changes.len()),
             bytes: file.bytes,
@@ -32,7 +32,7 @@ impl Backup {
     }
 }
 
-fn sorted<'n>(names: impl Iterator<Item = &'n str>) -> Vec<String> {
+fn sorted_names<'n>(names: impl Iterator<Item = &'n str>) -> Vec<String> {
     let mut names: Vec<String> = names.map(str::to_owned).collect();
     names.sort();
     names

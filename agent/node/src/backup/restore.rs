@@ -24,16 +24,22 @@ impl Backup {
     /// Returns the backup's settings and permissions as edits for a new cluster whose only member
     /// is this node. This node inherits the permissions of the old member with the same id, or else
     /// with the same name.
-    pub fn restore_plan(&self, me: NodeId, name: &str, touch: &AuditStamp) -> ClusterRestorePlan {
-        let shown = |(path, document): (&Path, &Document)| {
+    pub fn restore_plan(
+        &self,
+        me: NodeId,
+        name: &str,
+        audit_stamp: &AuditStamp,
+    ) -> ClusterRestorePlan {
+        let to_edit = |(path, document): (&Path, &Document)| {
             let fields = document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
             (path.clone(), Edit { set: fields.collect(), ..Edit::default() })
         };
-        let was = predecessor(&self.roster, me, name);
-        let takes_place = |node: &NodeId| (Some(*node) == was).then_some(me);
-        let access = Access::plan_restore(&self.access, &self.roster, takes_place, touch);
-        let records = access.edits.into_iter().chain(approval::export(&self.replica));
-        let edits = self.replica.documents("").map(shown).chain(records).collect();
+        let old_member = find_matching_old_member(&self.roster, me, name);
+        let takes_place = |node: &NodeId| (Some(*node) == old_member).then_some(me);
+        let access = Access::plan_restore(&self.access, &self.roster, takes_place, audit_stamp);
+        let records =
+            access.edits.into_iter().chain(approval::export_approval_records(&self.replica));
+        let edits = self.replica.documents("").map(to_edit).chain(records).collect();
         let lost = self.replica.conflicts().map(|(path, conflicts)| {
             let fields: Vec<&str> = conflicts.iter().map(|c| c.field.as_str()).collect();
             let fields = fields.join(", ");
@@ -51,7 +57,7 @@ impl Backup {
     }
 }
 
-fn predecessor(roster: &Roster, me: NodeId, name: &str) -> Option<NodeId> {
+fn find_matching_old_member(roster: &Roster, me: NodeId, name: &str) -> Option<NodeId> {
     let by_name = || roster.current().find(|member| is_same_name(&member.name, name));
     roster.member(&me).or_else(by_name).map(|member| member.id)
 }

@@ -36,7 +36,7 @@ impl FeedEvent {
 
     /// Creates an event without structured data, for something that only this node observed. `name`
     /// is the node that it is about.
-    pub fn local(kind: &'static str, name: &str, message: String) -> Self {
+    pub fn local_observation(kind: &'static str, name: &str, message: String) -> Self {
         Self { kind, node: Some(name.to_owned()), message, data: Value::Null }
     }
 
@@ -56,19 +56,19 @@ impl FeedEvent {
                 Self { data, ..named("joined", &member.name, member.id, message) }
             }
             RosterEvent::Left(member, ending) => {
-                let on = roster.name_of(&ending.by);
-                let message = format!("{} left: {} on {on}", member.name, ending.who);
+                let node_name = roster.name_of(&ending.by);
+                let message = format!("{} left: {} on {node_name}", member.name, ending.who);
                 let data = json!({ "id": member.id, "ended_ms": ending.at_ms });
                 Self { data, ..named("left", &member.name, member.id, message) }
             }
             RosterEvent::Removed(member, ending) => {
-                let on = roster.name_of(&ending.by);
-                let message = format!("{} was removed: {} on {on}", member.name, ending.who);
+                let node_name = roster.name_of(&ending.by);
+                let message = format!("{} was removed: {} on {node_name}", member.name, ending.who);
                 let data = json!({ "id": member.id, "ended_ms": ending.at_ms });
                 Self { data, ..named("removed", &member.name, member.id, message) }
             }
-            RosterEvent::Objected(member, asked) => {
-                let (name, who) = (&member.name, asked.describe(roster));
+            RosterEvent::Objected(member, removal_request) => {
+                let (name, who) = (&member.name, removal_request.describe(roster));
                 let message = format!(
                     "{name} objects to its removal, which {who} asked for: it stays until another \
                      member says so, too (`peerage members confirm {name}`)"
@@ -106,8 +106,8 @@ impl FeedEvent {
             RosterEvent::Accepted(member) => {
                 let message = match &member.accepted {
                     Some(MembershipStamp { by, who, .. }) => {
-                        let on = roster.name_of(by);
-                        format!("{} was accepted: {who} on {on}", member.name)
+                        let node_name = roster.name_of(by);
+                        format!("{} was accepted: {who} on {node_name}", member.name)
                     }
                     None => format!("{} is accepted with the one it came in by", member.name),
                 };
@@ -151,46 +151,50 @@ impl FeedEvent {
 
     /// Creates the event for an administrator's approval of the destination to which the secrets of
     /// the document `path` are sent.
-    pub(crate) fn of_approval(change: &SignedChange, path: &Path, roster: &Roster) -> Self {
-        let (who, on) = (&change.actor.who, roster.name_of(&change.dot.writer.node));
+    pub(crate) fn from_secret_approval(
+        change: &SignedChange,
+        path: &Path,
+        roster: &Roster,
+    ) -> Self {
+        let (who, node_name) = (&change.actor.who, roster.name_of(&change.dot.writer.node));
         let message =
-            format!("{path}: the destination of its secrets was approved by {who} on {on}");
+            format!("{path}: the destination of its secrets was approved by {who} on {node_name}");
         let data = json!({ "path": path, "stamp": change.stamp().to_string() });
-        Self { kind: "secrets", node: Some(on), message, data }
+        Self { kind: "secrets", node: Some(node_name), message, data }
     }
 
     /// Creates the event for a temporary change that was reverted because it was not confirmed in
     /// time.
     pub fn of_ended_trial(trial: &SignedChange, roster: &Roster) -> Self {
-        let on = roster.name_of(&trial.dot.writer.node);
+        let node_name = roster.name_of(&trial.dot.writer.node);
         let fields = trial.touched_fields().map(|field| field.as_str()).take(FIELDS_LISTED_MAX);
         let fields = fields.collect::<Vec<_>>().join(", ");
         let message = format!(
-            "{}: {fields} as before again: nobody confirmed the trial of {} on {on}",
+            "{}: {fields} as before again: nobody confirmed the trial of {} on {node_name}",
             trial.path, trial.actor.who
         );
         let data = json!({ "path": trial.path, "stamp": trial.stamp().to_string() });
-        Self { kind: "settings", node: Some(on), message, data }
+        Self { kind: "settings", node: Some(node_name), message, data }
     }
 
     /// Creates the event for a settings change that was written on the node with the given name.
-    pub fn of_change(change: &SignedChange, on: String) -> Self {
+    pub fn of_change(change: &SignedChange, node_name: String) -> Self {
         let who = &change.actor.who;
         let touched = change.set.keys().chain(&change.unset).map(|field| field.as_str());
         let touched = touched.take(FIELDS_LISTED_MAX).collect::<Vec<_>>();
         let message = if let Some(trial) = &change.trial {
             let lasts = trial.until_ms.saturating_sub(change.at.wall_ms());
             let (fields, lasts) = (touched.join(", "), HumanDuration(Duration::from_millis(lasts)));
-            format!("{}: {fields} tried by {who} on {on}, for {lasts}", change.path)
+            format!("{}: {fields} tried by {who} on {node_name}, for {lasts}", change.path)
         } else if change.remove {
-            format!("{} removed by {who} on {on}", change.path)
+            format!("{} removed by {who} on {node_name}", change.path)
         } else {
-            format!("{}: {} by {who} on {on}", change.path, touched.join(", "))
+            format!("{}: {} by {who} on {node_name}", change.path, touched.join(", "))
         };
         let data = json!({
             "path": change.path, "fields": touched, "stamp": change.stamp().to_string(),
         });
-        Self { kind: "settings", node: Some(on), message, data }
+        Self { kind: "settings", node: Some(node_name), message, data }
     }
 
     /// Summarizes a large batch of changes as one event per user and node.
@@ -203,9 +207,14 @@ impl FeedEvent {
             *counts.entry((change.dot.writer.node, &change.actor.who)).or_default() += 1;
         }
         let to_event = |((node, who), count): ((NodeId, &str), usize)| {
-            let on = roster.name_of(&node);
-            let message = format!("{count} documents: written or removed by {who} on {on}");
-            Self { kind: "settings", node: Some(on), message, data: json!({ "documents": count }) }
+            let node_name = roster.name_of(&node);
+            let message = format!("{count} documents: written or removed by {who} on {node_name}");
+            Self {
+                kind: "settings",
+                node: Some(node_name),
+                message,
+                data: json!({ "documents": count }),
+            }
         };
         counts.into_iter().map(to_event).collect()
     }

@@ -79,8 +79,8 @@ impl<T> Deref for FeedItem<T> {
 
     fn deref(&self) -> &T {
         match self {
-            Self::Made(thing) => thing,
-            Self::Lazy(thing) => thing,
+            Self::Made(item) => item,
+            Self::Lazy(item) => item,
         }
     }
 }
@@ -93,7 +93,7 @@ struct Ring<T> {
 
 impl<T> Ring<T> {
     /// Returns the number of the oldest item, or the next number if the ring is empty.
-    fn oldest(&self) -> u64 {
+    fn oldest_number(&self) -> u64 {
         self.items.front().map_or(self.next, |(number, _, _)| *number)
     }
 }
@@ -104,13 +104,13 @@ pub struct Feed<T> {
     /// Estimates an item's size in bytes.
     weight: fn(&T) -> usize,
     ring: Arc<Mutex<Ring<T>>>,
-    grown: watch::Sender<u64>,
+    published_count: watch::Sender<u64>,
 }
 
 impl<T> Clone for Feed<T> {
     fn clone(&self) -> Self {
-        let Self { boot, weight, ring, grown } = self;
-        Self { boot: *boot, weight: *weight, ring: ring.clone(), grown: grown.clone() }
+        let Self { boot, weight, ring, published_count: grown } = self;
+        Self { boot: *boot, weight: *weight, ring: ring.clone(), published_count: grown.clone() }
     }
 }
 
@@ -119,12 +119,17 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     /// estimates an item's size in bytes.
     pub fn new(boot: u64, weight: fn(&T) -> usize) -> Self {
         let ring = Ring { next: 1, items: VecDeque::new(), bytes: 0 };
-        Self { boot, weight, ring: Arc::new(Mutex::new(ring)), grown: watch::channel(0).0 }
+        Self {
+            boot,
+            weight,
+            ring: Arc::new(Mutex::new(ring)),
+            published_count: watch::channel(0).0,
+        }
     }
 
     /// Publishes an item.
-    pub fn publish(&self, thing: T, at_ms: u64) {
-        self.publish_all([thing], at_ms);
+    pub fn publish(&self, item: T, at_ms: u64) {
+        self.publish_all([item], at_ms);
     }
 
     /// Publishes a batch of items. The whole batch is kept until the next publish, even beyond the
@@ -137,25 +142,26 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     /// built on first read.
     pub fn publish_all_lazy(&self, items: impl IntoIterator<Item = FeedItem<T>>, at_ms: u64) {
         let weight = |held: &FeedItem<T>| match held {
-            FeedItem::Made(thing) => (self.weight)(thing),
+            FeedItem::Made(item) => (self.weight)(item),
             FeedItem::Lazy(_) => LAZY_BYTES_MAX,
         };
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let first = ring.next;
-        for thing in items {
+        for item in items {
             let number = ring.next;
             ring.next += 1;
-            ring.bytes += weight(&thing);
-            ring.items.push_back((number, at_ms, Arc::new(thing)));
+            ring.bytes += weight(&item);
+            ring.items.push_back((number, at_ms, Arc::new(item)));
         }
-        while ring.oldest() < first && (ring.items.len() > RING_MAX || ring.bytes > RING_BYTES_MAX)
+        while ring.oldest_number() < first
+            && (ring.items.len() > RING_MAX || ring.bytes > RING_BYTES_MAX)
         {
             let Some((_, _, oldest)) = ring.items.pop_front() else { break };
             ring.bytes -= weight(&oldest);
         }
         let latest = ring.next - 1;
         drop(ring);
-        self.grown.send_replace(latest);
+        self.published_count.send_replace(latest);
     }
 
     /// Returns the number of items published since the agent started.
@@ -165,7 +171,7 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
 
     /// Returns a watch channel of the number of published items.
     pub fn watch_count(&self) -> watch::Receiver<u64> {
-        self.grown.subscribe()
+        self.published_count.subscribe()
     }
 
     /// Returns a snapshot of the ring, newest first. Iterating does not hold the lock.
@@ -174,10 +180,10 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         let items: Vec<_> = ring.items.iter().rev().cloned().collect();
         drop(ring);
         let boot = self.boot;
-        let numbered = move |(number, at_ms, thing)| FeedEntry {
+        let numbered = move |(number, at_ms, item)| FeedEntry {
             id: format!("{boot}-{number}"),
             at_ms,
-            thing,
+            thing: item,
         };
         items.into_iter().map(numbered)
     }
@@ -185,7 +191,7 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     /// Returns the cursor of the latest item.
     pub fn latest(&self) -> String {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        self.cursor(ring.next - 1)
+        self.format_cursor(ring.next - 1)
     }
 
     /// Subscribes to the items after the cursor `from`, or to all items in the ring if it is
@@ -197,27 +203,28 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     pub fn follow(
         &self,
         from: Option<&str>,
-        go_on: bool,
+        include_future: bool,
     ) -> Result<FeedSubscription<T>, InvalidCursorError> {
         let (mut at, mut gap) = match from {
-            None => (self.oldest() - 1, None),
+            None => (self.oldest_number() - 1, None),
             Some(id) => self.resume_point(id)?,
         };
-        let from = gap.as_ref().map_or_else(|| self.cursor(at), |gap: &Gap| gap.from.clone());
+        let from =
+            gap.as_ref().map_or_else(|| self.format_cursor(at), |gap: &Gap| gap.from.clone());
         let (sender, next) = mpsc::channel(FOLLOWER_QUEUE_MAX);
         let feed = self.clone();
         tokio::spawn(async move {
-            let mut grown = feed.grown.subscribe();
+            let mut grown = feed.published_count.subscribe();
             loop {
                 grown.borrow_and_update();
                 while let Some(next) =
-                    gap.take().map(FeedMessage::Gap).or_else(|| feed.next_after(&mut at))
+                    gap.take().map(FeedMessage::Gap).or_else(|| feed.next_message_after(&mut at))
                 {
                     if sender.send(next).await.is_err() {
                         return;
                     }
                 }
-                if !go_on {
+                if !include_future {
                     return;
                 }
                 tokio::select! {
@@ -231,24 +238,24 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
 
     /// Returns the number of subscribers.
     #[cfg(any(test, feature = "test-util"))]
-    pub fn followers(&self) -> usize {
-        self.grown.receiver_count()
+    pub fn subscriber_count(&self) -> usize {
+        self.published_count.receiver_count()
     }
 
-    fn cursor(&self, number: u64) -> String {
+    fn format_cursor(&self, number: u64) -> String {
         format!("{}-{number}", self.boot)
     }
 
     /// Parses a cursor and returns the number after which to resume, plus a gap if the next item is
     /// no longer in the ring.
     fn resume_point(&self, id: &str) -> Result<(u64, Option<Gap>), InvalidCursorError> {
-        let no_place = || InvalidCursorError(id.chars().take(64).collect());
-        let (boot, number) = id.split_once('-').ok_or_else(no_place)?;
-        let boot: u64 = boot.parse().map_err(|_| no_place())?;
-        let number: u64 = number.parse().map_err(|_| no_place())?;
+        let invalid_cursor = || InvalidCursorError(id.chars().take(64).collect());
+        let (boot, number) = id.split_once('-').ok_or_else(invalid_cursor)?;
+        let boot: u64 = boot.parse().map_err(|_| invalid_cursor())?;
+        let number: u64 = number.parse().map_err(|_| invalid_cursor())?;
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = ring.oldest() - 1;
-        let (from, to) = (id.to_owned(), self.cursor(before));
+        let before = ring.oldest_number() - 1;
+        let (from, to) = (id.to_owned(), self.format_cursor(before));
         Ok(match number {
             _ if boot != self.boot || number >= ring.next => {
                 (before, Some(Gap::of_another_run(from, to)))
@@ -258,39 +265,39 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         })
     }
 
-    fn oldest(&self) -> u64 {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner).oldest()
+    fn oldest_number(&self) -> u64 {
+        self.ring.lock().unwrap_or_else(PoisonError::into_inner).oldest_number()
     }
 
     /// Calls `visit` for each item with a sequence number above `at`, and sets `at` to the latest
     /// number. Returns `false` if some of those items were already evicted. The feed is locked
     /// during the calls.
-    pub fn catch_up(&self, at: &mut u64, mut look: impl FnMut(&T)) -> bool {
+    pub fn catch_up(&self, at: &mut u64, mut visit: impl FnMut(&T)) -> bool {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let before = std::mem::replace(at, ring.next - 1);
         let first = ring.items.partition_point(|(number, _, _)| *number <= before);
-        ring.items.range(first..).for_each(|(_, _, thing)| look(thing));
-        ring.oldest() <= before + 1
+        ring.items.range(first..).for_each(|(_, _, item)| visit(item));
+        ring.oldest_number() <= before + 1
     }
 
     /// Returns the item that follows sequence number `at`, or a gap if it was evicted, and advances
     /// `at`. Returns `None` if there is nothing new.
-    fn next_after(&self, at: &mut u64) -> Option<FeedMessage<T>> {
+    fn next_message_after(&self, at: &mut u64) -> Option<FeedMessage<T>> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         if *at + 1 >= ring.next {
             return None;
         }
-        let before = ring.oldest() - 1;
+        let before = ring.oldest_number() - 1;
         if *at < before {
-            let (from, to) = (self.cursor(*at), self.cursor(before));
+            let (from, to) = (self.format_cursor(*at), self.format_cursor(before));
             let missed = before - *at;
             *at = before;
             return Some(FeedMessage::Gap(Gap::of_slow_reader(missed, from, to)));
         }
-        let (number, at_ms, thing) = ring.items.get(usize::try_from(*at - before).ok()?)?;
+        let (number, at_ms, item) = ring.items.get(usize::try_from(*at - before).ok()?)?;
         *at = *number;
-        let id = self.cursor(*number);
-        Some(FeedMessage::Thing(FeedEntry { id, at_ms: *at_ms, thing: T::clone(thing) }))
+        let id = self.format_cursor(*number);
+        Some(FeedMessage::Thing(FeedEntry { id, at_ms: *at_ms, thing: T::clone(item) }))
     }
 }
 
@@ -298,30 +305,30 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
 mod tests {
     use super::*;
 
-    async fn collect_messages(mut following: FeedSubscription<u64>) -> Vec<FeedMessage<u64>> {
+    async fn collect_messages(mut subscription: FeedSubscription<u64>) -> Vec<FeedMessage<u64>> {
         let mut messages = Vec::new();
-        while let Some(next) = following.next.recv().await {
+        while let Some(next) = subscription.next.recv().await {
             messages.push(next);
         }
         messages
     }
 
-    async fn numbers(following: FeedSubscription<u64>) -> Vec<u64> {
+    async fn collect_items(subscription: FeedSubscription<u64>) -> Vec<u64> {
         let number = |next| match next {
             FeedMessage::Thing(numbered) => numbered.thing,
             FeedMessage::Gap(gap) => panic!("{gap:?}"),
         };
-        collect_messages(following).await.into_iter().map(number).collect()
+        collect_messages(subscription).await.into_iter().map(number).collect()
     }
 
     #[tokio::test]
     async fn subscriber_gets_each_item_once_and_can_resume() {
         let feed = Feed::new(7, |_| 8);
         (1..=3).for_each(|n| feed.publish(n, 0));
-        assert_eq!(numbers(feed.follow(None, false).unwrap()).await, [1, 2, 3]);
-        let place = feed.latest();
+        assert_eq!(collect_items(feed.follow(None, false).unwrap()).await, [1, 2, 3]);
+        let cursor = feed.latest();
         feed.publish(4, 0);
-        assert_eq!(numbers(feed.follow(Some(&place), false).unwrap()).await, [4]);
+        assert_eq!(collect_items(feed.follow(Some(&cursor), false).unwrap()).await, [4]);
         let mut live = feed.follow(Some(&feed.latest()), true).unwrap();
         assert_eq!(live.from, "7-4");
         feed.publish(5, 9);
@@ -331,19 +338,19 @@ mod tests {
 
     #[tokio::test]
     async fn lazy_item_is_built_once_and_only_when_read() {
-        let (feed, made) = (Feed::new(7, |_| 8), Arc::new(Mutex::new(Vec::new())));
+        let (feed, built) = (Feed::new(7, |_| 8), Arc::new(Mutex::new(Vec::new())));
         let lazy = |n| {
-            let made = made.clone();
+            let built = built.clone();
             FeedItem::lazy(move || {
-                made.lock().unwrap().push(n);
+                built.lock().unwrap().push(n);
                 n
             })
         };
         feed.publish_all_lazy((1..=3).map(lazy), 0);
         for _ in 0..2 {
-            assert_eq!(numbers(feed.follow(Some("7-1"), false).unwrap()).await, [2, 3]);
+            assert_eq!(collect_items(feed.follow(Some("7-1"), false).unwrap()).await, [2, 3]);
         }
-        assert_eq!(*made.lock().unwrap(), [2, 3]);
+        assert_eq!(*built.lock().unwrap(), [2, 3]);
     }
 
     #[test]
@@ -361,24 +368,24 @@ mod tests {
     async fn large_items_evict_more_old_ones() {
         let feed = Feed::new(7, |_| RING_BYTES_MAX / 2);
         (1..=5).for_each(|n| feed.publish(n, 0));
-        assert_eq!(numbers(feed.follow(None, false).unwrap()).await, [4, 5]);
+        assert_eq!(collect_items(feed.follow(None, false).unwrap()).await, [4, 5]);
     }
 
     #[tokio::test]
     async fn slow_subscriber_gets_a_gap_and_continues() {
         let feed = Feed::new(7, |_| 8);
-        let following = feed.follow(None, true).unwrap();
+        let subscription = feed.follow(None, true).unwrap();
         let many = (RING_MAX + FOLLOWER_QUEUE_MAX + 1000) as u64;
         (1..=FOLLOWER_QUEUE_MAX as u64).for_each(|n| feed.publish(n, 0));
         // The subscriber's queue fills up, and it reads nothing while the ring wraps around.
-        while following.next.len() < FOLLOWER_QUEUE_MAX {
+        while subscription.next.len() < FOLLOWER_QUEUE_MAX {
             tokio::task::yield_now().await;
         }
         (FOLLOWER_QUEUE_MAX as u64 + 1..=many).for_each(|n| feed.publish(n, 0));
-        let mut following = following;
+        let mut subscription = subscription;
         let (mut messages, mut missed) = (Vec::new(), 0);
         while messages.last() != Some(&many) {
-            match following.next.recv().await.unwrap() {
+            match subscription.next.recv().await.unwrap() {
                 FeedMessage::Thing(numbered) => messages.push(numbered.thing),
                 FeedMessage::Gap(gap) => {
                     assert_eq!(gap.from, format!("7-{}", messages.last().unwrap()));
@@ -398,16 +405,16 @@ mod tests {
     #[tokio::test]
     async fn evicted_cursor_gives_a_gap() {
         let feed = Feed::new(7, |_| 8);
-        let place = feed.latest();
+        let cursor = feed.latest();
         (0..RING_MAX as u64 + 9).for_each(|n| feed.publish(n, 0));
-        let messages = collect_messages(feed.follow(Some(&place), false).unwrap()).await;
+        let messages = collect_messages(feed.follow(Some(&cursor), false).unwrap()).await;
         let gap = Gap::of_slow_reader(9, "7-0".into(), "7-9".into());
         assert_eq!((messages.len(), &messages[0]), (RING_MAX + 1, &FeedMessage::Gap(gap)));
-        assert_eq!(numbers(feed.follow(None, false).unwrap()).await.len(), RING_MAX);
+        assert_eq!(collect_items(feed.follow(None, false).unwrap()).await.len(), RING_MAX);
     }
 
     #[tokio::test]
-    async fn foreign_cursor_gives_a_gap_and_garbage_an_error() {
+    async fn unknown_cursor_gives_gap_and_malformed_cursor_gives_error() {
         let feed = Feed::new(7, |_| 8);
         feed.publish(1, 0);
         for id in ["6-9", "8-0", "7-99999"] {

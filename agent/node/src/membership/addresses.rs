@@ -35,7 +35,7 @@ pub(super) async fn publish_addresses(
         }
         hello_state.set_addresses(&now);
         node_meta.update(|own| own.addresses = now.iter().map(Address::to_string).collect());
-        write_to_roster(&members, &replica, &now).await;
+        write_addresses_to_roster(&members, &replica, &now).await;
         if let Ok(Err(_)) = tokio::time::timeout(RECHECK_INTERVAL, addresses.changed()).await {
             return;
         }
@@ -46,16 +46,21 @@ pub(super) async fn publish_addresses(
 /// happens just after the host boots. The recorded addresses are then kept, since no other host can
 /// use a loopback address.
 fn has_no_network(members: &Members, addresses: &[Address]) -> bool {
-    let alone = |addresses: &[Address]| addresses.iter().all(Address::is_loopback);
+    let is_loopback_only = |addresses: &[Address]| addresses.iter().all(Address::is_loopback);
     let roster = members.roster();
-    alone(addresses) && roster.member(&members.me).is_some_and(|me| !alone(&me.addresses))
+    is_loopback_only(addresses)
+        && roster.member(&members.me).is_some_and(|me| !is_loopback_only(&me.addresses))
 }
 
 /// Writes these addresses into this node's record in the roster, unless it holds them already.
-async fn write_to_roster(members: &Members, replica: &ReplicaHandle, addresses: &[Address]) {
+async fn write_addresses_to_roster(
+    members: &Members,
+    replica: &ReplicaHandle,
+    addresses: &[Address],
+) {
     let roster = members.roster();
-    let known = roster.member(&members.me).filter(|me| me.is_current());
-    if known.is_none_or(|me| me.addresses == addresses) {
+    let own_record = roster.member(&members.me).filter(|me| me.is_current());
+    if own_record.is_none_or(|me| me.addresses == addresses) {
         return;
     }
     let actor = Actor::agent();

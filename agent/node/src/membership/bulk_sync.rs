@@ -16,25 +16,25 @@ const SESSIONS_MAX: usize = 8;
 /// Syncs with every reachable member after a commit that was too large to push. Each member has one
 /// session at a time, followed by another if a further large commit arrived meanwhile.
 pub(super) async fn sync_large_commits(
-    large: Arc<Notify>,
+    large_commit_signal: Arc<Notify>,
     members: Members,
     sessions: Sessions,
     tasks: Tasks,
 ) {
     let session_slots = Arc::new(Semaphore::new(SESSIONS_MAX));
     // The members with a pending or running session, and whether they need another one.
-    let under_way: Arc<PendingSyncs> = Arc::default();
+    let pending_syncs: Arc<PendingSyncs> = Arc::default();
     loop {
-        large.notified().await;
-        for peer in members.reachable() {
-            if locked(&under_way).insert(peer, true).is_some() {
+        large_commit_signal.notified().await;
+        for peer in members.reachable_members() {
+            if lock_pending_syncs(&pending_syncs).insert(peer, true).is_some() {
                 continue;
             }
-            let (sessions, session_slots, under_way) =
-                (sessions.clone(), session_slots.clone(), under_way.clone());
+            let (sessions, session_slots, pending_syncs) =
+                (sessions.clone(), session_slots.clone(), pending_syncs.clone());
             tasks.spawn(async move {
-                while take_due(&under_way, peer) {
-                    let Ok(_place) = session_slots.acquire().await else { return };
+                while take_pending_sync(&pending_syncs, peer) {
+                    let Ok(_permit) = session_slots.acquire().await else { return };
                     // Errors are ignored, because periodic anti-entropy repairs whatever a failed
                     // session missed.
                     let _ = sessions.synchronise(peer).await;
@@ -48,20 +48,20 @@ type PendingSyncs = Mutex<BTreeMap<NodeId, bool>>;
 
 /// Returns whether `peer` needs another sync session, and clears its flag. If it needs none,
 /// removes it from the map.
-fn take_due(due: &PendingSyncs, peer: NodeId) -> bool {
-    let mut due = locked(due);
-    match due.get_mut(&peer) {
-        Some(news @ true) => {
-            *news = false;
+fn take_pending_sync(pending: &PendingSyncs, peer: NodeId) -> bool {
+    let mut pending = lock_pending_syncs(pending);
+    match pending.get_mut(&peer) {
+        Some(needs_sync @ true) => {
+            *needs_sync = false;
             true
         }
         _ => {
-            due.remove(&peer);
+            pending.remove(&peer);
             false
         }
     }
 }
 
-fn locked(due: &PendingSyncs) -> MutexGuard<'_, BTreeMap<NodeId, bool>> {
-    due.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_pending_syncs(pending: &PendingSyncs) -> MutexGuard<'_, BTreeMap<NodeId, bool>> {
+    pending.lock().unwrap_or_else(PoisonError::into_inner)
 }

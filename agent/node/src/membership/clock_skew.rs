@@ -13,7 +13,7 @@ use peerage_host::clock::Clock;
 use peerage_mesh::{self as mesh, Mesh, Session, read_frame, write_response};
 use peerage_types::id::NodeId;
 use peerage_types::notice::{NoticeKind, NoticeText};
-use peerage_types::skew::{ClockOff, ClockOffset, Estimate, Level, Skew, may_be_delay};
+use peerage_types::skew::{ClockOff, ClockOffset, Estimate, Level, Skew, could_be_network_delay};
 use peerage_types::time::{HumanDuration, Now};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -86,7 +86,7 @@ struct Measurements {
     ahead_ms: Vec<(NodeId, i64)>,
     /// How often the local clock had been stepped when these samples were taken. Samples from
     /// before a later step are discarded.
-    era: u64,
+    clock_step_count: u64,
     /// Whether these samples are the complete result of querying peers, and so are evaluated at
     /// once.
     is_round: bool,
@@ -103,14 +103,14 @@ pub(super) struct ClockStatusSinks {
 
 impl ClockStatusSinks {
     /// Publishes the clock status to all consumers.
-    fn publish(&self, now: ClockSkewStatus) {
-        self.status.send_replace(now);
+    fn publish_status(&self, status: ClockSkewStatus) {
+        self.status.send_replace(status);
         self.node_meta.update(|own| {
-            own.clock_ahead_ms = now.estimate.map(|estimate| estimate.ahead_ms);
+            own.clock_ahead_ms = status.estimate.map(|estimate| estimate.ahead_ms);
         });
-        self.replica.refuse_writes(now.blocking_offset());
-        let state = now.warning().map(|warning| NoticeText::new(warning, CLOCK_HINT));
-        let is_refusing = u8::from(now.level == Level::Refusing);
+        self.replica.refuse_writes(status.blocking_offset());
+        let state = status.warning().map(|warning| NoticeText::new(warning, CLOCK_HINT));
+        let is_refusing = u8::from(status.level == Level::Refusing);
         self.notices.set(NoticeKind::Clock, state.map(|state| state.grade(is_refusing)));
     }
 }
@@ -121,13 +121,13 @@ pub(super) struct ClockSkewMonitor {
     members: watch::Receiver<BTreeSet<NodeId>>,
     clock: Clock,
     skew: Skew,
-    era: u64,
+    clock_step_count: u64,
     /// The peers whose last clock sample could have been distorted by network delay. They are
     /// queried on the next tick.
-    unsure: BTreeSet<NodeId>,
-    listeners: ClockStatusSinks,
+    peers_to_requery: BTreeSet<NodeId>,
+    sinks: ClockStatusSinks,
     tasks: Tasks,
-    measured: mpsc::Sender<Measurements>,
+    measurement_sender: mpsc::Sender<Measurements>,
     measurements: mpsc::Receiver<Measurements>,
 }
 
@@ -137,29 +137,40 @@ impl ClockSkewMonitor {
         mesh: Mesh,
         members: watch::Receiver<BTreeSet<NodeId>>,
         clock: Clock,
-        listeners: ClockStatusSinks,
+        sinks: ClockStatusSinks,
         tasks: Tasks,
     ) -> Self {
         let (measured, measurements) = mpsc::channel(MEASUREMENTS_MAX);
         let (skew, era, unsure) = (Skew::default(), 0, BTreeSet::new());
-        Self { mesh, members, clock, skew, era, unsure, listeners, tasks, measured, measurements }
+        Self {
+            mesh,
+            members,
+            clock,
+            skew,
+            clock_step_count: era,
+            peers_to_requery: unsure,
+            sinks,
+            tasks,
+            measurement_sender: measured,
+            measurements,
+        }
     }
 
     /// Monitors the skew and serves clock queries until the membership ends.
-    pub(super) async fn run(mut self, questions: SharedReceiver<Session>) {
-        let mut questions = questions.lock().await;
+    pub(super) async fn run(mut self, queries: SharedReceiver<Session>) {
+        let mut queries = queries.lock().await;
         let mut events = self.mesh.events();
-        let mut looks = tokio::time::interval(STEP_CHECK_INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut offset_ms = offset_ms(self.clock.now());
+        let mut step_checks = tokio::time::interval(STEP_CHECK_INTERVAL);
+        step_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut offset_ms = wall_minus_monotonic_ms(self.clock.now());
         let mut ask_at = Instant::now() + SAMPLE_INTERVAL;
         for status in self.mesh.peers() {
             self.on_passive_sample(status.peer, status.clock_ahead_ms);
         }
         loop {
             tokio::select! {
-                Some(Measurements { ahead_ms, era, is_round }) = self.measurements.recv() => {
-                    if era == self.era {
+                Some(Measurements { ahead_ms, clock_step_count: era, is_round }) = self.measurements.recv() => {
+                    if era == self.clock_step_count {
                         for (peer, ahead_ms) in ahead_ms {
                             match is_round {
                                 true => self.record_sample(peer, ahead_ms),
@@ -167,7 +178,7 @@ impl ClockSkewMonitor {
                             }
                         }
                         if is_round {
-                            self.evaluate();
+                            self.evaluate_samples();
                         }
                     }
                 }
@@ -179,32 +190,32 @@ impl ClockSkewMonitor {
                     Ok(_) | Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return,
                 },
-                question = questions.recv() => match question {
-                    Some(question) => self.serve_query(question),
+                query = queries.recv() => match query {
+                    Some(query) => self.serve_clock_query(query),
                     None => return,
                 },
-                _ = looks.tick() => {
-                    let before = std::mem::replace(&mut offset_ms, self::offset_ms(self.clock.now()));
+                _ = step_checks.tick() => {
+                    let before = std::mem::replace(&mut offset_ms, self::wall_minus_monotonic_ms(self.clock.now()));
                     let was_set = before.abs_diff(offset_ms) >= STEP_MIN_MS;
                     if was_set {
                         let by_ms = offset_ms - before;
                         let way = if by_ms < 0 { "back" } else { "forward" };
                         let by = HumanDuration::ms(by_ms.unsigned_abs());
                         info!("the clock of this host was set {way} by {by}");
-                        self.era += 1;
+                        self.clock_step_count += 1;
                         self.skew.on_clock_step();
                     }
                     if was_set || Instant::now() >= ask_at {
                         ask_at = Instant::now() + SAMPLE_INTERVAL.mul_f64(rand::rng().random_range(0.8..1.2));
                         let peers = self.mesh.peers();
                         let asked = peers.sample(&mut rand::rng(), if was_set { SAMPLE_PEERS_AFTER_STEP } else { SAMPLE_PEERS });
-                        self.query_peers(asked.map(|status| status.peer).collect());
+                        self.query_peer_clocks(asked.map(|status| status.peer).collect());
                     }
                     // Evaluate the samples once per tick. If some could have been distorted by
                     // delay, query those peers first; their responses trigger the evaluation.
-                    match std::mem::take(&mut self.unsure) {
-                        unsure if unsure.is_empty() => self.evaluate(),
-                        unsure => self.query_peers(unsure.into_iter().collect()),
+                    match std::mem::take(&mut self.peers_to_requery) {
+                        unsure if unsure.is_empty() => self.evaluate_samples(),
+                        unsure => self.query_peer_clocks(unsure.into_iter().collect()),
                     }
                 }
             }
@@ -216,9 +227,11 @@ impl ClockSkewMonitor {
     /// queries the peer on the next tick, so that many messages cause only one query.
     fn on_passive_sample(&mut self, peer: NodeId, ahead_ms: Option<i64>) {
         match ahead_ms {
-            Some(ahead_ms) if may_be_delay(ahead_ms) => _ = self.unsure.insert(peer),
+            Some(ahead_ms) if could_be_network_delay(ahead_ms) => {
+                _ = self.peers_to_requery.insert(peer)
+            }
             Some(ahead_ms) => self.record_sample(peer, ahead_ms),
-            None => self.query_peers(vec![peer]),
+            None => self.query_peer_clocks(vec![peer]),
         }
     }
 
@@ -227,56 +240,62 @@ impl ClockSkewMonitor {
     }
 
     /// Evaluates the samples and publishes the status if it has changed.
-    fn evaluate(&mut self) {
+    fn evaluate_samples(&mut self) {
         let level = self.skew.update_level(&self.members.borrow(), self.clock.now().mono);
-        let before = *self.listeners.status.borrow();
+        let before = *self.sinks.status.borrow();
         // If there is no new estimate, keep the previous one, so that an active warning can still
         // show the offset.
         let stale = before.estimate.filter(|_| level != Level::Good);
         let now = ClockSkewStatus { estimate: self.skew.estimate().or(stale), level };
         if now != before {
-            self.listeners.publish(now);
+            self.sinks.publish_status(now);
         }
     }
 
     /// Queries each of these peers for its clock, in the background.
-    fn query_peers(&self, asked: Vec<NodeId>) {
+    fn query_peer_clocks(&self, peers: Vec<NodeId>) {
         let (mesh, clock) = (self.mesh.clone(), self.clock);
-        let (measured, era) = (self.measured.clone(), self.era);
+        let (measured, era) = (self.measurement_sender.clone(), self.clock_step_count);
         self.tasks.spawn(async move {
-            let asking = asked.into_iter().map(|peer| {
+            let requests = peers.into_iter().map(|peer| {
                 let mesh = mesh.clone();
-                async move { Some((peer, query_clock(&mesh, peer, clock).await?)) }
+                async move { Some((peer, query_peer_clock(&mesh, peer, clock).await?)) }
             });
-            let answers = futures_util::future::join_all(asking).await;
+            let answers = futures_util::future::join_all(requests).await;
             let ahead_ms = answers.into_iter().flatten().collect();
             // If the queue is full, these samples are dropped and the next round takes new ones.
-            let _ = measured.try_send(Measurements { ahead_ms, era, is_round: true });
+            let _ =
+                measured.try_send(Measurements { ahead_ms, clock_step_count: era, is_round: true });
         });
     }
 
     /// Responds to a clock query, and takes a sample from the query's timestamp.
-    fn serve_query(&self, question: Session) {
-        let Session { from, mut send, mut recv } = question;
+    fn serve_clock_query(&self, query: Session) {
+        let Session { from, mut send, mut recv } = query;
         let way = self.mesh.peer(from).map_or(Duration::ZERO, |peer| peer.rtt / 2);
-        let (clock, measured, era) = (self.clock, self.measured.clone(), self.era);
+        let (clock, measured, era) =
+            (self.clock, self.measurement_sender.clone(), self.clock_step_count);
         self.tasks.spawn(async move {
             let kind = StreamKind::Clock;
             let exchange = async {
-                let question = read_frame(&mut recv, kind.frame_bytes_max()).await?;
+                let query = read_frame(&mut recv, kind.frame_bytes_max()).await?;
                 let now = clock.now();
                 let answer = ClockReading { wall_ms: now.wall_ms };
                 write_response(&mut send, kind, &answer.encode()).await?;
                 // An empty query has no timestamp and is only a liveness probe.
-                let theirs = question.and_then(|q| ClockReading::decode(&q).ok());
+                let theirs = query.and_then(|q| ClockReading::decode(&q).ok());
                 Ok::<_, mesh::FrameError>(
-                    theirs.map(|t| ahead_ms(answer, t.wall_ms, way).saturating_neg()),
+                    theirs.map(|t| peer_clock_ahead_ms(answer, t.wall_ms, way).saturating_neg()),
                 )
             };
             match timeout(RESPONSE_TIMEOUT, exchange).await {
                 Ok(Ok(Some(ahead_ms))) => {
                     let ahead_ms = vec![(from, ahead_ms)];
-                    let _ = measured.try_send(Measurements { ahead_ms, era, is_round: false });
+                    let _ = measured.try_send(Measurements {
+                        ahead_ms,
+                        clock_step_count: era,
+                        is_round: false,
+                    });
                 }
                 Ok(Ok(None)) => {}
                 other => debug!(peer = %from.short(), ?other, "a clock query failed"),
@@ -286,24 +305,24 @@ impl ClockSkewMonitor {
 }
 
 /// Returns how far a peer's clock is ahead, or `None` if it does not respond.
-async fn query_clock(mesh: &Mesh, peer: NodeId, clock: Clock) -> Option<i64> {
-    let asked = clock.now();
-    let question = ClockReading { wall_ms: asked.wall_ms }.encode();
-    let answer = mesh.request(peer, StreamKind::Clock, &question, RESPONSE_TIMEOUT).await;
+async fn query_peer_clock(mesh: &Mesh, peer: NodeId, clock: Clock) -> Option<i64> {
+    let sent_at = clock.now();
+    let query = ClockReading { wall_ms: sent_at.wall_ms }.encode();
+    let answer = mesh.request(peer, StreamKind::Clock, &query, RESPONSE_TIMEOUT).await;
     let (answer, took) = answer.ok()?;
     let theirs = ClockReading::decode(&answer).ok()?;
-    Some(ahead_ms(theirs, asked.wall_ms, took / 2))
+    Some(peer_clock_ahead_ms(theirs, sent_at.wall_ms, took / 2))
 }
 
 /// Returns how far the peer's clock reading is ahead of `ours_ms`, in milliseconds. `later` is how
 /// long after ours the peer's clock was read.
-fn ahead_ms(theirs: ClockReading, ours_ms: u64, later: Duration) -> i64 {
+fn peer_clock_ahead_ms(theirs: ClockReading, ours_ms: u64, later: Duration) -> i64 {
     let ahead = i128::from(theirs.wall_ms) - i128::from(ours_ms) - later.as_millis() as i128;
     ahead.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 
 /// Returns the wall clock minus the monotonic clock, which changes when the clock is stepped.
-fn offset_ms(now: Now) -> i64 {
+fn wall_minus_monotonic_ms(now: Now) -> i64 {
     now.wall_ms as i64 - now.mono.as_millis() as i64
 }
 

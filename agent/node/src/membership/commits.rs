@@ -55,8 +55,9 @@ impl Outlet for CommitPublisher {
         // Approving a destination for secrets changes no settings document, so it is published
         // separately for subscribers to notice it.
         for change in changes {
-            let Some(path) = approval::approved_by(change) else { continue };
-            self.events.publish(FeedEvent::of_approval(change, &path, &views.roster), at_ms);
+            let Some(path) = approval::approved_document_path(change) else { continue };
+            self.events
+                .publish(FeedEvent::from_secret_approval(change, &path, &views.roster), at_ms);
             self.changes.publish(change.clone(), at_ms);
         }
         match settings().count() {
@@ -88,10 +89,10 @@ fn settings_events(
     changes: &[SignedChange],
     roster: &Roster,
 ) -> impl Iterator<Item = FeedItem<FeedEvent>> {
-    let on: Arc<str> = roster.name_of(&changes[0].dot.writer.node).into();
+    let node_name: Arc<str> = roster.name_of(&changes[0].dot.writer.node).into();
     changes.iter().filter(|change| !change.path.is_reserved()).cloned().map(move |change| {
-        let (is_small, on) = (change.size_bytes() <= LAZY_BYTES_MAX, on.clone());
-        let make = move || FeedEvent::of_change(&change, on.to_string());
+        let (is_small, node_name) = (change.size_bytes() <= LAZY_BYTES_MAX, node_name.clone());
+        let make = move || FeedEvent::of_change(&change, node_name.to_string());
         if is_small { FeedItem::lazy(make) } else { FeedItem::Made(make()) }
     })
 }

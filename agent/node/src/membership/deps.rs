@@ -63,18 +63,18 @@ pub struct MembershipDeps<D> {
 
 impl<D> MembershipDeps<D> {
     /// Returns this node's initial metadata.
-    pub(super) fn node_meta(&self) -> NodeMeta {
+    pub(super) fn initial_node_meta(&self) -> NodeMeta {
         NodeMeta {
             version: Some(self.version.clone()),
             boot: Some(self.boot),
-            started_ms: Some(started_ms(self.clock.now())),
+            started_ms: Some(agent_start_time_ms(self.clock.now())),
             addresses: self.addresses.borrow().iter().map(Address::to_string).collect(),
             ..NodeMeta::default()
         }
     }
 
     /// Returns the initial hello, without the fields that depend on the roster.
-    pub(super) fn hello(&self) -> Hello {
+    pub(super) fn initial_hello(&self) -> Hello {
         Hello {
             wire_version: WIRE_VERSION,
             datacenter: self.replica.datacenter(),
@@ -97,6 +97,6 @@ impl<D> MembershipDeps<D> {
 }
 
 /// Returns the agent's start time according to the current wall clock, saturating at zero.
-fn started_ms(now: Now) -> u64 {
+fn agent_start_time_ms(now: Now) -> u64 {
     now.wall_ms.saturating_sub(now.mono.as_millis() as u64)
 }

@@ -56,17 +56,17 @@ pub(super) async fn publish_digest(
 ) {
     let (mut progress, mut views) = (replica.progress(), replica.views());
     loop {
-        let (digest, held) = {
+        let (digest, change_count) = {
             let progress = progress.borrow_and_update();
-            let held = ChangeCount { cuts: progress.cuts, changes: progress.changes };
-            (HEXLOWER.decode(progress.digest.as_bytes()).ok(), held)
+            let change_count = ChangeCount { cuts: progress.cuts, changes: progress.changes };
+            (HEXLOWER.decode(progress.digest.as_bytes()).ok(), change_count)
         };
         let name = views.borrow_and_update().roster.name_of(&me);
         let start = digest.as_ref().and_then(|digest| digest.first_chunk().copied());
         liveness.set_short_digest(start.map_or(0, u32::from_be_bytes));
         node_meta.update(|own| {
             own.digest = digest;
-            own.held = Some(held);
+            own.held = Some(change_count);
             own.name = Some(name);
         });
         tokio::time::sleep(PUBLISH_INTERVAL).await;
@@ -79,34 +79,34 @@ pub(super) async fn publish_digest(
 
 /// Gossips this node's digest, and syncs with members that send a different one.
 pub(super) async fn compare_digests(
-    from: SharedReceiver<Message>,
+    inbox: SharedReceiver<Message>,
     mut mismatches: watch::Receiver<Option<NodeId>>,
     members: Members,
     sessions: Sessions,
     mesh: Mesh,
     tasks: Tasks,
 ) {
-    let mut from = from.lock().await;
+    let mut inbox = inbox.lock().await;
     let session_slots = Arc::new(Semaphore::new(SESSIONS_BEGUN_MAX));
     let (started, mut differences) = (Instant::now(), DigestMismatches::default());
-    let mut send_at = started + jittered(COMPARE_EVERY);
+    let mut send_at = started + with_jitter(COMPARE_EVERY);
     // The digest being gossiped, and its remaining sends.
     let (mut gossiped, mut sends_left) = (String::new(), 0);
-    let mut answered: Option<Instant> = None;
+    let mut last_reply_at: Option<Instant> = None;
     let send_digest =
         |peer: NodeId| mesh.send_message(peer, StreamKind::Digest, sessions.digest().into());
     loop {
         let due = differences.deadline().map(|deadline| started + deadline);
         tokio::select! {
-            message = from.recv() => {
+            message = inbox.recv() => {
                 let Some(Message { from: peer, bytes: theirs }) = message else { return };
                 let ours = sessions.digest();
                 if sessions.compare_digest(peer, &theirs).await {
                     differences.record_match(started.elapsed(), Some(peer));
                     // Reply with our own digest, because the peer could be waiting for a match and
                     // this node has no other reason to send one.
-                    if sends_left == 0 && answered.is_none_or(|at| at.elapsed() >= REPLY_INTERVAL) {
-                        answered = Some(Instant::now());
+                    if sends_left == 0 && last_reply_at.is_none_or(|at| at.elapsed() >= REPLY_INTERVAL) {
+                        last_reply_at = Some(Instant::now());
                         send_digest(peer);
                     }
                 } else {
@@ -115,7 +115,7 @@ pub(super) async fn compare_digests(
             }
             Ok(()) = mismatches.changed() => mismatches.borrow_and_update().iter().copied().for_each(send_digest),
             () = tokio::time::sleep_until(send_at) => {
-                send_at = Instant::now() + jittered(COMPARE_EVERY);
+                send_at = Instant::now() + with_jitter(COMPARE_EVERY);
                 let ours = sessions.digest();
                 if ours != gossiped {
                     (gossiped, sends_left) = (ours, DIGEST_SENDS);
@@ -131,7 +131,7 @@ pub(super) async fn compare_digests(
                         send_digest(*peer);
                     }
                     if rand::random_ratio(1, FORCED_SYNC_ONE_IN) {
-                        try_start_session(*peer, &sessions, &session_slots, &tasks);
+                        try_start_sync_session(*peer, &sessions, &session_slots, &tasks);
                     }
                 }
             }
@@ -142,7 +142,7 @@ pub(super) async fn compare_digests(
                         SyncTarget::Differing(peer) => peer,
                         SyncTarget::DrawnOr(peer) => *members.active_view().alive.choose(&mut rand::rng()).unwrap_or(&peer),
                     };
-                    try_start_session(peer, &sessions, &session_slots, &tasks);
+                    try_start_sync_session(peer, &sessions, &session_slots, &tasks);
                 }
             }
         }
@@ -151,7 +151,7 @@ pub(super) async fn compare_digests(
 
 /// Spawns a sync session with a member if a slot is free. A session that hangs blocks only its own
 /// slot.
-fn try_start_session(
+fn try_start_sync_session(
     peer: NodeId,
     sessions: &Sessions,
     session_slots: &Arc<Semaphore>,
@@ -167,6 +167,6 @@ fn try_start_session(
 }
 
 /// Adds ±50% jitter, so that nodes that started together do not send in lockstep.
-fn jittered(about: Duration) -> Duration {
-    about.mul_f64(rand::random_range(0.5..1.5))
+fn with_jitter(interval: Duration) -> Duration {
+    interval.mul_f64(rand::random_range(0.5..1.5))
 }

@@ -23,7 +23,7 @@ impl EventSink {
     }
 
     /// Publishes an event about a member, as observed by this node.
-    pub fn publish_about(&self, member: &str, kind: &'static str, message: String) {
-        self.publish(FeedEvent::local(kind, member, message));
+    pub fn publish_member_event(&self, member: &str, kind: &'static str, message: String) {
+        self.publish(FeedEvent::local_observation(kind, member, message));
     }
 }

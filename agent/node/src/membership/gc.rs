@@ -77,57 +77,59 @@ pub struct GcCoordinator {
     mesh: Mesh,
     clock: Clock,
     /// Notified to request a full GC, which includes recent tombstones.
-    all: Arc<Notify>,
+    full_gc_requested: Arc<Notify>,
 }
 
 impl GcCoordinator {
     pub(super) fn new(members: Members, replica: ReplicaHandle, mesh: Mesh, clock: Clock) -> Self {
-        Self { members, replica, mesh, clock, all: Arc::default() }
+        Self { members, replica, mesh, clock, full_gc_requested: Arc::default() }
     }
 
     /// Requests collection of all tombstones, as soon as all members are reachable.
     pub fn request_full_gc(&self) {
-        self.all.notify_one();
+        self.full_gc_requested.notify_one();
     }
 
     /// Proposes a GC round whenever it is this node's turn.
     pub(super) async fn run(self, notices: Notices) {
-        let mut away_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
+        let mut offline_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
         // Whether a full GC is pending.
-        let (mut all, mut tries) = (false, 0);
+        let (mut is_full_gc, mut tries) = (false, 0);
         loop {
             let others = self.members.roster().others(self.members.me).count();
-            let every = GC_INTERVAL.mul_f64(1.0 + others as f64 / 100.0);
-            let wait = if all { FULL_GC_RETRY.wait(tries) } else { every };
+            let interval = GC_INTERVAL.mul_f64(1.0 + others as f64 / 100.0);
+            let wait = if is_full_gc { FULL_GC_RETRY.wait(tries) } else { interval };
             tokio::select! {
                 () = sleep(wait.mul_f64(rand::random_range(0.9..1.1))) => {}
-                () = self.all.notified() => (all, tries) = (true, 0),
+                () = self.full_gc_requested.notified() => (is_full_gc, tries) = (true, 0),
             }
             let (roster, reached) = (self.members.roster(), self.members.alive());
-            let away = roster.others(self.members.me).filter(|node| !reached.contains(node));
-            let away: BTreeSet<NodeId> = away.collect();
-            away_since.retain(|node, _| away.contains(node));
-            away.iter().for_each(|node| _ = away_since.entry(*node).or_insert_with(Instant::now));
+            let offline = roster.others(self.members.me).filter(|node| !reached.contains(node));
+            let offline: BTreeSet<NodeId> = offline.collect();
+            offline_since.retain(|node, _| offline.contains(node));
+            offline
+                .iter()
+                .for_each(|node| _ = offline_since.entry(*node).or_insert_with(Instant::now));
             let is_first = reached.iter().all(|node| self.members.me < *node);
-            let kept = self.blocked_notice(&roster, &away_since).filter(|_| is_first);
-            notices.set(NoticeKind::Away, kept);
-            if away.is_empty() && (all || self.is_proposer(&reached, every)) {
+            let notice = self.gc_blocked_notice(&roster, &offline_since).filter(|_| is_first);
+            notices.set(NoticeKind::Away, notice);
+            if offline.is_empty() && (is_full_gc || self.is_proposer(&reached, interval)) {
                 // A round has a size limit, so repeat until nothing is left.
                 let last = loop {
-                    match self.run_round(&roster, all).await {
+                    match self.run_round(&roster, is_full_gc).await {
                         GcRoundOutcome::Agreed => {}
                         last => break last,
                     }
                 };
-                all &= last == GcRoundOutcome::NotYet;
+                is_full_gc &= last == GcRoundOutcome::NotYet;
             }
             tries += 1;
         }
     }
 
     /// Returns whether it is this node's turn to propose a GC round.
-    fn is_proposer(&self, others: &BTreeSet<NodeId>, every: Duration) -> bool {
-        let turn = self.clock.now().wall_ms / every.as_millis() as u64;
+    fn is_proposer(&self, others: &BTreeSet<NodeId>, interval: Duration) -> bool {
+        let turn = self.clock.now().wall_ms / interval.as_millis() as u64;
         let turn = turn.wrapping_add(self.replica.progress().borrow().cuts);
         let members = others.iter().chain([&self.members.me]).collect::<BTreeSet<_>>();
         let next = turn as usize % members.len();
@@ -135,12 +137,12 @@ impl GcCoordinator {
     }
 
     /// Returns the notice to show if an offline member has blocked GC for too long.
-    fn blocked_notice(
+    fn gc_blocked_notice(
         &self,
         roster: &Roster,
-        away: &BTreeMap<NodeId, Instant>,
+        offline: &BTreeMap<NodeId, Instant>,
     ) -> Option<NoticeText> {
-        let (node, since) = away.iter().min_by_key(|(_, since)| **since)?;
+        let (node, since) = offline.iter().min_by_key(|(_, since)| **since)?;
         let name = roster.name_of(node);
         let (lasted, progress) = (since.elapsed(), self.replica.progress().borrow().clone());
         let bytes = progress.room.settings.markers + progress.room.records.markers;
@@ -157,20 +159,21 @@ impl GcCoordinator {
     }
 
     /// Runs one GC round with all members.
-    async fn run_round(&self, roster: &Roster, all: bool) -> GcRoundOutcome {
+    async fn run_round(&self, roster: &Roster, is_full_gc: bool) -> GcRoundOutcome {
         let members = gc_membership(roster);
-        let mut writing = BTreeSet::new();
+        let mut active_writers = BTreeSet::new();
         let Ok(before) = self.replica.read(|replica| replica.durable_vector().clone()).await else {
             return GcRoundOutcome::Nothing;
         };
         sleep(PROPAGATION_DELAY).await;
         for _ in 0..TRIES {
-            let (asked, in_use, now) = (members.clone(), writing.clone(), self.clock.now());
+            let (round_members, in_use, now) =
+                (members.clone(), active_writers.clone(), self.clock.now());
             let before = before.clone();
             let propose = move |replica: &Replica| {
                 let is_stored =
                     replica.gc_watermark().version() == replica.stored_gc_watermark().version();
-                (is_stored, replica.propose_gc(&asked, &before, &in_use, all, now))
+                (is_stored, replica.propose_gc(&round_members, &before, &in_use, is_full_gc, now))
             };
             let proposal = match self.replica.read(propose).await {
                 Ok((_, Some(proposal))) => proposal,
@@ -178,23 +181,25 @@ impl GcCoordinator {
                 _ => return GcRoundOutcome::Nothing,
             };
             match self.collect_acks(&members, &proposal).await {
-                Ok(consents) => {
+                Ok(acks) => {
                     debug!(
                         closes = proposal.closes.len(),
                         forgets = proposal.forgets.len(),
                         "agreed"
                     );
-                    let agreed = GcCertificate { cut: proposal, consents };
+                    let certificate = GcCertificate { cut: proposal, consents: acks };
                     if !matches!(
-                        self.replica.add_gc_certificates(vec![agreed.clone()]).await,
+                        self.replica.add_gc_certificates(vec![certificate.clone()]).await,
                         Ok(true)
                     ) {
                         return GcRoundOutcome::NotYet;
                     }
-                    self.broadcast_agreement(&members, agreed).await;
+                    self.broadcast_agreement(&members, certificate).await;
                     return GcRoundOutcome::Agreed;
                 }
-                Err(Some(still)) if !still.is_subset(&writing) => writing.extend(still),
+                Err(Some(still)) if !still.is_subset(&active_writers) => {
+                    active_writers.extend(still)
+                }
                 Err(_) => return GcRoundOutcome::NotYet,
             }
         }
@@ -212,38 +217,40 @@ impl GcCoordinator {
         let Ok(Ok(own)) = self.replica.ack_gc_proposal(proposal.clone()).await else {
             return Err(None);
         };
-        let mut consents = vec![(self.members.me, own)];
-        let mut writing = BTreeSet::new();
-        let question = GcRequest::Agree(proposal.clone()).encode();
-        let mut answers = stream::iter(self.others(members))
+        let mut acks = vec![(self.members.me, own)];
+        let mut active_writers = BTreeSet::new();
+        let request = GcRequest::Agree(proposal.clone()).encode();
+        let mut responses = stream::iter(self.other_current_members(members))
             .map(async |peer| {
                 (
                     peer,
-                    send_gc_request((&self.members, &self.mesh), peer, &question, RESPONSE_TIMEOUT)
+                    send_gc_request((&self.members, &self.mesh), peer, &request, RESPONSE_TIMEOUT)
                         .await,
                 )
             })
             .buffer_unordered(CONCURRENT_REQUESTS);
-        while let Some((peer, answer)) = answers.next().await {
-            match answer.ok().and_then(|answer| GcResponse::decode(&answer).ok()) {
+        while let Some((peer, response)) = responses.next().await {
+            match response.ok().and_then(|response| GcResponse::decode(&response).ok()) {
                 Some(GcResponse::Agreed(consent)) if consent.is_valid_for(&peer, proposal) => {
-                    consents.push((peer, consent));
+                    acks.push((peer, consent));
                 }
-                Some(GcResponse::No(GcRejection::Writes(writer))) => _ = writing.insert(writer),
+                Some(GcResponse::No(GcRejection::Writes(writer))) => {
+                    _ = active_writers.insert(writer)
+                }
                 objection => {
                     debug!(?objection, "the members do not agree on a GC watermark yet");
                     return Err(None);
                 }
             }
         }
-        if writing.is_empty() { Ok(consents) } else { Err(Some(writing)) }
+        if active_writers.is_empty() { Ok(acks) } else { Err(Some(active_writers)) }
     }
 
     /// Sends the agreed GC certificate to all members. Members that miss it receive it in their
     /// next sync session.
-    async fn broadcast_agreement(&self, members: &Membership, agreed: GcCertificate) {
-        let request = GcRequest::Add(agreed).encode();
-        let requests = stream::iter(self.others(members))
+    async fn broadcast_agreement(&self, members: &Membership, certificate: GcCertificate) {
+        let request = GcRequest::Add(certificate).encode();
+        let requests = stream::iter(self.other_current_members(members))
             .map(|peer| {
                 send_gc_request((&self.members, &self.mesh), peer, &request, RESPONSE_TIMEOUT)
             })
@@ -251,20 +258,20 @@ impl GcCoordinator {
         requests.for_each(|_| async {}).await;
     }
 
-    fn others(&self, members: &Membership) -> Vec<NodeId> {
+    fn other_current_members(&self, members: &Membership) -> Vec<NodeId> {
         members.current.iter().copied().filter(|node| *node != self.members.me).collect()
     }
 }
 
 /// Serves GC requests from other members.
 pub(super) async fn serve_gc_requests(
-    questions: SharedReceiver<Session>,
+    requests: SharedReceiver<Session>,
     members: Members,
     replica: ReplicaHandle,
     tasks: Tasks,
 ) {
-    let mut questions = questions.lock().await;
-    while let Some(Session { from, mut send, mut recv }) = questions.recv().await {
+    let mut requests = requests.lock().await;
+    while let Some(Session { from, mut send, mut recv }) = requests.recv().await {
         let (roster, replica) = (members.roster(), replica.clone());
         if !roster.is_current(&from) {
             continue;
@@ -272,11 +279,11 @@ pub(super) async fn serve_gc_requests(
         tasks.spawn(async move {
             let kind = StreamKind::Cut;
             let exchange = async {
-                let Ok(Some(question)) = read_frame(&mut recv, kind.frame_bytes_max()).await else {
+                let Ok(Some(request)) = read_frame(&mut recv, kind.frame_bytes_max()).await else {
                     return;
                 };
-                let question = match GcRequest::decode(&question) {
-                    Ok(question) => question,
+                let request = match GcRequest::decode(&request) {
+                    Ok(request) => request,
                     Err(DecodeError::Unknown(_)) => {
                         // This fails only if the requester is gone.
                         let _ = send.reset(StreamCode::Unknown.number().into());
@@ -284,9 +291,9 @@ pub(super) async fn serve_gc_requests(
                     }
                     Err(_) => return,
                 };
-                if let Some(answer) = handle_gc_request(&roster, &replica, question).await {
+                if let Some(response) = handle_gc_request(&roster, &replica, request).await {
                     // This fails only if the requester is gone.
-                    let _ = write_response(&mut send, kind, &answer.encode()).await;
+                    let _ = write_response(&mut send, kind, &response.encode()).await;
                 }
             };
             let _ = timeout(RESPONSE_TIMEOUT, exchange).await;
@@ -298,13 +305,13 @@ pub(super) async fn serve_gc_requests(
 async fn handle_gc_request(
     roster: &Roster,
     replica: &ReplicaHandle,
-    question: GcRequest,
+    request: GcRequest,
 ) -> Option<GcResponse> {
     let yes_or = |yes: bool| match yes {
         true => GcResponse::Yes,
         false => GcResponse::No(GcRejection::Differs),
     };
-    Some(match question {
+    Some(match request {
         GcRequest::Agree(proposal) if proposal.members != gc_membership(roster).fingerprint() => {
             GcResponse::No(GcRejection::Members)
         }
@@ -316,7 +323,9 @@ async fn handle_gc_request(
             .await
             .ok()?
             .map_or_else(GcResponse::No, GcResponse::Agreed),
-        GcRequest::Add(agreed) => yes_or(replica.add_gc_certificates(vec![agreed]).await.ok()?),
+        GcRequest::Add(certificate) => {
+            yes_or(replica.add_gc_certificates(vec![certificate]).await.ok()?)
+        }
         GcRequest::Stand(watermark_id) => yes_or(
             replica
                 .read(move |replica| replica.stored_gc_watermark().descends_from(watermark_id))

@@ -23,7 +23,7 @@ pub(super) struct HelloState {
 }
 
 impl HelloState {
-    /// Creates the state from an initial `hello`. [`HelloState::refresh`] fills in the name and the
+    /// Creates the state from an initial `hello`. [`HelloState::refresh_from_roster`] fills in the name and the
     /// proof.
     pub(super) fn new(me: NodeId, replica: ReplicaHandle, hello: Hello) -> Self {
         Self { me, replica, hello: watch::Sender::new(hello) }
@@ -37,19 +37,19 @@ impl HelloState {
 
     /// Updates the node name and the membership proof in the hello from the roster. The proof
     /// includes this node's objection to a pending removal, if there is one.
-    pub(super) async fn refresh(&self) {
+    pub(super) async fn refresh_from_roster(&self) {
         let me = self.me;
         let roster = self.replica.views().borrow().roster.clone();
         let objects = roster.member(&me).and_then(Member::pending_removal).is_some();
-        let shown = self.replica.read(move |replica| {
+        let proof = self.replica.read(move |replica| {
             let objection = refutation_of(replica, &me).filter(|_| objects);
             let chain = admission_chain(replica, &me, PROOF_LINKS);
             objection.into_iter().chain(chain).collect::<Vec<_>>()
         });
-        let shown = encode_proof(&shown.await.unwrap_or_default());
+        let proof = encode_proof(&proof.await.unwrap_or_default());
         self.hello.send_modify(|hello| {
             hello.name = roster.name_of(&me);
-            hello.proof = shown;
+            hello.proof = proof;
         });
     }
 

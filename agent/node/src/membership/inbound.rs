@@ -13,7 +13,7 @@ use super::members::Members;
 use super::node_meta::ReceivedMessage;
 use super::sessions::Sessions;
 use super::tasks::Tasks;
-use crate::admission::{PendingAdmissions, serve_uses_query};
+use crate::admission::{PendingAdmissions, serve_invite_usage_query};
 use crate::replica::sync::SyncError;
 use crate::replica::{ReplicaHandle, WriteFailure};
 
@@ -80,8 +80,8 @@ pub(super) async fn receive_pushes(
     while let Some(Frame { from, bytes, place: permit }) = frames.recv().await {
         // Pushes are also accepted from a peer that was just removed, as long as it can still
         // contest its removal.
-        let has_say = |peer: &Member| peer.is_current() || peer.can_refute();
-        if !members.roster().member(&from).is_some_and(has_say) {
+        let is_allowed = |peer: &Member| peer.is_current() || peer.can_refute();
+        if !members.roster().member(&from).is_some_and(is_allowed) {
             continue;
         }
         let (sessions, mesh) = (sessions.clone(), mesh.clone());
@@ -106,17 +106,18 @@ pub(super) async fn receive_pushes(
     }
 }
 
-pub(super) async fn serve_sessions(
-    asked: SharedReceiver<Session>,
+pub(super) async fn serve_sync_sessions(
+    incoming: SharedReceiver<Session>,
     replica: ReplicaHandle,
     sessions: Sessions,
     tasks: Tasks,
 ) {
-    let mut asked = asked.lock().await;
+    let mut incoming = incoming.lock().await;
     let session_slots = Arc::new(Semaphore::new(SESSIONS_SERVED_MAX));
     let peer_limits = PerPeerLimits::new(SESSIONS_EACH_MAX);
-    while let Some(session) = asked.recv().await {
-        let Ok(of_peer) = peer_limits.for_peer(session.from).try_acquire_owned() else {
+    while let Some(session) = incoming.recv().await {
+        let Ok(peer_permit) = peer_limits.semaphore_for_peer(session.from).try_acquire_owned()
+        else {
             session.refuse_as_busy();
             continue;
         };
@@ -129,25 +130,27 @@ pub(super) async fn serve_sessions(
         tasks.spawn(async move {
             let Ok(permit) = session_slots.acquire_owned().await else { return };
             let Session { from, send, recv } = session;
-            if let Err(error) = sessions.run(from, send, recv).await {
+            if let Err(error) = sessions.run_session_with_retries(from, send, recv).await {
                 debug!(peer = %from.short(), %error, "a session ended early");
             }
-            drop((permit, of_peer));
+            drop((permit, peer_permit));
         });
     }
 }
 
 pub(super) async fn serve_invite_queries(
-    questions: SharedReceiver<Session>,
+    queries: SharedReceiver<Session>,
     members: Members,
     pending: Arc<PendingAdmissions>,
     tasks: Tasks,
 ) {
-    let mut questions = questions.lock().await;
-    while let Some(Session { from, mut send, mut recv }) = questions.recv().await {
+    let mut queries = queries.lock().await;
+    while let Some(Session { from, mut send, mut recv }) = queries.recv().await {
         let (roster, pending) = (members.roster(), pending.clone());
         tasks.spawn(async move {
-            if let Err(error) = serve_uses_query(&roster, &pending, &mut send, &mut recv).await {
+            if let Err(error) =
+                serve_invite_usage_query(&roster, &pending, &mut send, &mut recv).await
+            {
                 debug!(peer = %from.short(), %error, "a question was not answered");
             }
         });

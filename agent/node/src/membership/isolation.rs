@@ -44,32 +44,32 @@ impl IsolationDetector {
 
     /// Returns which members this node reaches, and whether it appears to be isolated.
     pub fn connectivity(&self) -> Connectivity {
-        let standings = self.members.statuses();
-        Connectivity::of(standings.values(), &self.network(&standings))
+        let statuses = self.members.statuses();
+        Connectivity::of(statuses.values(), &self.network_state(&statuses))
     }
 
     /// Like [`Self::connectivity`], but first probes the members that are suspected to be down,
     /// because an overloaded host wrongly suspects live ones.
     pub async fn probe_connectivity(&self) -> Connectivity {
-        let mut standings = self.members.statuses().as_ref().clone();
-        let suspects = standings.iter().filter(|(_, standing)| standing.state == State::Suspect);
-        let asked = suspects.map(|(node, _)| async {
+        let mut statuses = self.members.statuses().as_ref().clone();
+        let suspects = statuses.iter().filter(|(_, status)| status.state == State::Suspect);
+        let probes = suspects.map(|(node, _)| async {
             (*node, self.mesh.is_responsive(*node, PROBE_TIMEOUT).await)
         });
-        let asked: Vec<_> = asked.collect::<FuturesUnordered<_>>().collect().await;
-        for (node, answered) in asked {
-            if answered && let Some(standing) = standings.get_mut(&node) {
-                standing.state = State::Alive;
+        let probes: Vec<_> = probes.collect::<FuturesUnordered<_>>().collect().await;
+        for (node, has_responded) in probes {
+            if has_responded && let Some(status) = statuses.get_mut(&node) {
+                status.state = State::Alive;
             }
         }
-        let standings = MemberStatuses::new(standings);
-        Connectivity::of(standings.values(), &self.network(&standings))
+        let statuses = MemberStatuses::new(statuses);
+        Connectivity::of(statuses.values(), &self.network_state(&statuses))
     }
 
     /// Returns the state of the host's network interfaces. Returns [`Network::Unknown`] without
     /// checking if all members are alive or this node uses only loopback.
-    fn network(&self, standings: &MemberStatuses) -> Network {
-        let is_missed = standings.values().any(|standing| standing.state != State::Alive);
+    fn network_state(&self, statuses: &MemberStatuses) -> Network {
+        let is_missed = statuses.values().any(|status| status.state != State::Alive);
         // The interfaces are not checked if this node advertises only loopback addresses, because
         // it then does not depend on them.
         if is_missed && self.hello_state.has_external_address() {
@@ -82,15 +82,15 @@ impl IsolationDetector {
 
 /// Shows a notice to the operator for as long as this node appears to be isolated.
 pub(super) async fn update_isolation_notice(detector: IsolationDetector, notices: Notices) {
-    let mut standings = detector.members.watch_statuses();
+    let mut statuses = detector.members.watch_statuses();
     loop {
-        standings.borrow_and_update();
+        statuses.borrow_and_update();
         let isolation = detector.connectivity().isolation;
         let is_alone = isolation.is_some();
         let state = isolation.map(|i| notice::NoticeText::new(i.to_string(), i.hint()));
         notices.set(NoticeKind::Peers, state);
         tokio::select! {
-            changed = standings.changed() => if changed.is_err() { return },
+            changed = statuses.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(RECHECK_INTERVAL), if is_alone => {}
         }
     }

@@ -30,15 +30,15 @@ const BATCH_PAUSE: Duration = Duration::from_millis(100);
 const WRAPPED_AT_ONCE: usize = 64;
 
 /// Distributes keys until the membership ends.
-pub(super) async fn share_keys(members: Members, replica: ReplicaHandle) {
+pub(super) async fn distribute_secret_keys(members: Members, replica: ReplicaHandle) {
     let mut views = replica.views();
-    let mut seen: BTreeMap<Wrap, Instant> = BTreeMap::new();
+    let mut missing_since: BTreeMap<Wrap, Instant> = BTreeMap::new();
     let (mut published, mut repaired) = (None, None);
     loop {
         views.mark_unchanged();
         // Rate-limit republishing, in case another node keeps overwriting the key.
         if published.is_none_or(|at: Instant| at.elapsed() >= RETRY) {
-            match publish(&members, &replica).await {
+            match publish_sealing_key(&members, &replica).await {
                 Ok(true) => published = Some(Instant::now()),
                 Ok(false) => {}
                 Err(()) => {
@@ -51,7 +51,7 @@ pub(super) async fn share_keys(members: Members, replica: ReplicaHandle) {
             repaired = Some(Instant::now());
             run_key_repair(&replica).await;
         }
-        let next = share_due_keys(&members, &replica, &mut seen).await;
+        let next = share_due_keys(&members, &replica, &mut missing_since).await;
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
             () = sleep(next) => {}
@@ -62,7 +62,7 @@ pub(super) async fn share_keys(members: Members, replica: ReplicaHandle) {
 /// Writes the public key with which this node receives secrets to its roster record. Does nothing
 /// if it is already there or no secrets are in use. Returns whether it was written, or an error if
 /// the write failed.
-async fn publish(members: &Members, replica: &ReplicaHandle) -> Result<bool, ()> {
+async fn publish_sealing_key(members: &Members, replica: &ReplicaHandle) -> Result<bool, ()> {
     let me = members.me;
     let decide = move |replica: &Replica, views: &Views| {
         let key = replica.keyring().own().public();
@@ -88,33 +88,33 @@ async fn publish(members: &Members, replica: &ReplicaHandle) -> Result<bool, ()>
 async fn share_due_keys(
     members: &Members,
     replica: &ReplicaHandle,
-    seen: &mut BTreeMap<Wrap, Instant>,
+    missing_since: &mut BTreeMap<Wrap, Instant>,
 ) -> Duration {
     let roster = members.roster();
-    let Ok(lacking) = replica.read(move |replica| missing_keys(replica, &roster)).await else {
+    let Ok(missing) = replica.read(move |replica| missing_keys(replica, &roster)).await else {
         return CHECK_INTERVAL;
     };
-    if lacking.is_empty() {
-        seen.clear();
+    if missing.is_empty() {
+        missing_since.clear();
         return CHECK_INTERVAL;
     }
     let (now, me, mut alive) = (Instant::now(), members.me, members.alive());
     alive.insert(me);
-    let still: BTreeSet<Wrap> = lacking.iter().map(|(wrap, _)| *wrap).collect();
-    seen.retain(|wrap, _| still.contains(wrap));
+    let still: BTreeSet<Wrap> = missing.iter().map(|(wrap, _)| *wrap).collect();
+    missing_since.retain(|wrap, _| still.contains(wrap));
     let due = |(wrap, holders): &(Wrap, BTreeSet<_>)| {
-        let turn = holders.intersection(&alive).take_while(|node| **node != me).count();
-        let since = *seen.entry(*wrap).or_insert(now);
-        (*wrap, since + HOLDER_STAGGER * u32::try_from(turn).unwrap_or(u32::MAX))
+        let rank = holders.intersection(&alive).take_while(|node| **node != me).count();
+        let since = *missing_since.entry(*wrap).or_insert(now);
+        (*wrap, since + HOLDER_STAGGER * u32::try_from(rank).unwrap_or(u32::MAX))
     };
-    let due: Vec<(Wrap, Instant)> = lacking.iter().map(due).collect();
+    let due: Vec<(Wrap, Instant)> = missing.iter().map(due).collect();
     let (ready, later): (Vec<_>, Vec<_>) = due.into_iter().partition(|(_, at)| *at <= now);
     let wraps: BTreeSet<Wrap> = ready.iter().map(|(wrap, _)| *wrap).take(WRAPPED_AT_ONCE).collect();
     if !wraps.is_empty() {
         // Failed keys are retried later, after the others.
-        let given = write_wrapped_keys(members, replica, &wraps).await;
-        for wrap in wraps.iter().filter(|_| !given) {
-            seen.insert(*wrap, now + CHECK_INTERVAL);
+        let is_written = write_wrapped_keys(members, replica, &wraps).await;
+        for wrap in wraps.iter().filter(|_| !is_written) {
+            missing_since.insert(*wrap, now + CHECK_INTERVAL);
         }
         if ready.len() > wraps.len() {
             return BATCH_PAUSE;
@@ -131,16 +131,16 @@ async fn write_wrapped_keys(
     replica: &ReplicaHandle,
     wraps: &BTreeSet<Wrap>,
 ) -> bool {
-    let (roster, wanted, wraps) = (members.roster(), wraps.len(), wraps.clone());
-    let look = replica.read(move |replica| prepare_wrap_jobs(replica, &roster, &wraps)).await;
+    let (roster, expected_count, wraps) = (members.roster(), wraps.len(), wraps.clone());
+    let jobs = replica.read(move |replica| prepare_wrap_jobs(replica, &roster, &wraps)).await;
     let mut edits: BTreeMap<Path, Edit> = BTreeMap::new();
-    for wrapping in look.unwrap_or_default() {
-        if let Some((path, field, wrap)) = wrapping.wrap(&mut rand::rng()) {
+    for wrapping in jobs.unwrap_or_default() {
+        if let Some((path, field, wrap)) = wrapping.wrap_key(&mut rand::rng()) {
             edits.entry(path).or_default().set.insert(field, wrap);
         }
     }
     let wrapped = edits.values().map(|edit| edit.set.len()).sum::<usize>();
-    let mut all = wrapped == wanted;
+    let mut all = wrapped == expected_count;
     for (path, edit) in edits {
         let written = replica.write(path, edit, Actor::agent(), false).await;
         if let Err(error) = written {

@@ -37,10 +37,10 @@ impl LagTracker {
         node_meta: NodeMetaHandle,
         clock: Clock,
     ) {
-        let mut looks = interval(CHECK_INTERVAL);
+        let mut ticks = interval(CHECK_INTERVAL);
         let (mut seen, mut seen_own) = (AllNodeMeta::default(), None);
         loop {
-            looks.tick().await;
+            ticks.tick().await;
             let (all, own) =
                 (node_meta.all().borrow().clone(), replica.progress().borrow().digest.clone());
             // Skip the comparison if neither the members' metadata nor our digest has changed.
@@ -49,14 +49,14 @@ impl LagTracker {
             }
             seen = all.clone();
             let own = HEXLOWER.decode(seen_own.insert(own).as_bytes()).ok();
-            let holds = |node: &NodeId| {
+            let is_in_sync = |node: &NodeId| {
                 all.get(node).is_some_and(|vital| {
                     vital.vitals.digest.is_some() && vital.vitals.digest == own
                 })
             };
             let now_ms = clock.now().wall_ms;
             let differing: Vec<NodeId> =
-                members.roster().others(members.me).filter(|node| !holds(node)).collect();
+                members.roster().others(members.me).filter(|node| !is_in_sync(node)).collect();
             let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let before = std::mem::take(&mut *since);
             let of = |node: NodeId| (node, before.get(&node).copied().unwrap_or(now_ms));

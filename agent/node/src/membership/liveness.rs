@@ -81,11 +81,11 @@ enum LivenessCommand {
 #[derive(Debug, Clone)]
 pub struct LivenessHandle {
     commands: mpsc::Sender<LivenessCommand>,
-    standings: watch::Receiver<MemberStatuses>,
+    statuses: watch::Receiver<MemberStatuses>,
     health: watch::Receiver<u32>,
     events: broadcast::Sender<Arc<LivenessEvent>>,
     short_digest: Arc<AtomicU32>,
-    differing: watch::Receiver<Option<NodeId>>,
+    digest_mismatch: watch::Receiver<Option<NodeId>>,
 }
 
 impl LivenessHandle {
@@ -95,50 +95,51 @@ impl LivenessHandle {
     pub fn spawn(
         key: Keypair,
         core: Liveness,
-        kept: watch::Sender<ActiveView>,
+        active_view: watch::Sender<ActiveView>,
         clock: Clock,
         members: watch::Receiver<BTreeSet<NodeId>>,
         inbox: mpsc::Receiver<ReceivedDatagram>,
         datagrams: impl Datagrams,
     ) -> Self {
         let (commands, command_rx) = mpsc::channel(COMMANDS_LEN);
-        let (standings_tx, standings) = watch::channel(MemberStatuses::default());
+        let (statuses_tx, statuses) = watch::channel(MemberStatuses::default());
         let (health_tx, health) = watch::channel(1);
         let (events, _) = broadcast::channel(EVENTS_LEN);
-        let (mark, (differing_tx, differing)) = (Arc::<AtomicU32>::default(), watch::channel(None));
+        let (short_digest, (differing_tx, differing)) =
+            (Arc::<AtomicU32>::default(), watch::channel(None));
         let task = LivenessTask {
             core,
-            kept,
-            short_digest: mark.clone(),
-            differing: differing_tx,
+            active_view,
+            short_digest: short_digest.clone(),
+            digest_mismatch: differing_tx,
             heartbeat: None,
             key,
             clock,
             datagrams,
-            standings: standings_tx,
+            statuses: statuses_tx,
             health: health_tx,
             events: events.clone(),
-            published: clock.zero(),
-            unpublished: false,
+            published_at: clock.zero(),
+            has_unpublished_updates: false,
             pending_events: Vec::new(),
         };
         tokio::spawn(task.run(members, inbox, command_rx));
-        Self { commands, standings, health, events, short_digest: mark, differing }
+        Self { commands, statuses, health, events, short_digest, digest_mismatch: differing }
     }
 
     /// Sets the short replica digest that heartbeats carry.
-    pub fn set_short_digest(&self, mark: u32) {
-        self.short_digest.store(mark, Ordering::Relaxed);
+    pub fn set_short_digest(&self, short_digest: u32) {
+        self.short_digest.store(short_digest, Ordering::Relaxed);
     }
 
     /// Returns a watch channel of the last member whose heartbeat carried a different digest.
     pub fn digest_mismatches(&self) -> watch::Receiver<Option<NodeId>> {
-        self.differing.clone()
+        self.digest_mismatch.clone()
     }
 
     /// Returns a watch channel of the members' statuses.
     pub fn statuses(&self) -> watch::Receiver<MemberStatuses> {
-        self.standings.clone()
+        self.statuses.clone()
     }
 
     /// Returns a watch channel of this host's overload factor, from 1 (not overloaded) to 9.
@@ -187,21 +188,21 @@ impl LivenessHandle {
 
 struct LivenessTask<D> {
     core: Liveness,
-    kept: watch::Sender<ActiveView>,
+    active_view: watch::Sender<ActiveView>,
     short_digest: Arc<AtomicU32>,
-    differing: watch::Sender<Option<NodeId>>,
+    digest_mismatch: watch::Sender<Option<NodeId>>,
     /// The recipient of the last heartbeat, and the number of ACKs received from it before that
     /// heartbeat was sent.
     heartbeat: Option<(NodeId, u64)>,
     key: Keypair,
     clock: Clock,
     datagrams: D,
-    standings: watch::Sender<MemberStatuses>,
+    statuses: watch::Sender<MemberStatuses>,
     health: watch::Sender<u32>,
     events: broadcast::Sender<Arc<LivenessEvent>>,
-    published: Instant,
+    published_at: Instant,
     /// Whether a datagram has been received since the statuses were last published.
-    unpublished: bool,
+    has_unpublished_updates: bool,
     /// The events that occurred since the statuses were last published. They are sent after the
     /// next publication.
     pending_events: Vec<LivenessEvent>,
@@ -261,30 +262,30 @@ impl<D: Datagrams> LivenessTask<D> {
                             }
                         }
                     }
-                    self.unpublished = true;
+                    self.has_unpublished_updates = true;
                     // A flood of datagrams must not starve the timers.
                     if count == BATCH_MAX {
-                        self.expire_if_due();
+                        self.handle_timeout_if_due();
                     }
                 }
-                () = sleep_until_or_forever(deadline) => self.expire_if_due(),
+                () = sleep_until_or_forever(deadline) => self.handle_timeout_if_due(),
             }
             let health = self.core.local_health_multiplier();
             self.health.send_if_modified(|known| std::mem::replace(known, health) != health);
-            if *self.kept.borrow() != *self.core.active_view() {
-                self.kept.send_replace(self.core.active_view().clone());
+            if *self.active_view.borrow() != *self.core.active_view() {
+                self.active_view.send_replace(self.core.active_view().clone());
             }
             // The statuses are published at most once per batch, because that copies a map as large
             // as the roster.
             if !self.pending_events.is_empty()
-                || (self.unpublished && self.published.elapsed() >= REFRESH)
+                || (self.has_unpublished_updates && self.published_at.elapsed() >= REFRESH)
             {
-                self.publish();
+                self.publish_statuses();
             }
         }
     }
 
-    fn expire_if_due(&mut self) {
+    fn handle_timeout_if_due(&mut self) {
         let now = self.clock.now();
         if self.core.next_deadline().is_some_and(|deadline| deadline <= now.mono) {
             if let Some((node, before)) = self.heartbeat.take()
@@ -306,8 +307,8 @@ impl<D: Datagrams> LivenessTask<D> {
     fn set_members(&mut self, members: &BTreeSet<NodeId>) {
         let outputs = self.core.set_members(self.clock.now(), members.iter().copied().collect());
         self.apply_outputs(outputs);
-        self.kept.send_replace(self.core.active_view().clone());
-        self.publish();
+        self.active_view.send_replace(self.core.active_view().clone());
+        self.publish_statuses();
     }
 
     fn apply_outputs(&mut self, outputs: Outputs) {
@@ -319,15 +320,15 @@ impl<D: Datagrams> LivenessTask<D> {
             self.datagrams.send_beat(node, heartbeat.into());
         }
         if outputs.differs.is_some() {
-            self.differing.send_replace(outputs.differs);
+            self.digest_mismatch.send_replace(outputs.differs);
         }
         self.pending_events.extend(outputs.notify);
     }
 
-    fn publish(&mut self) {
-        self.standings.send_replace(Arc::new(self.core.statuses().collect()));
-        self.published = Instant::now();
-        self.unpublished = false;
+    fn publish_statuses(&mut self) {
+        self.statuses.send_replace(Arc::new(self.core.statuses().collect()));
+        self.published_at = Instant::now();
+        self.has_unpublished_updates = false;
         for event in self.pending_events.drain(..) {
             // Sending fails only if there are no subscribers, which is fine.
             let _ = self.events.send(Arc::new(event));
@@ -361,19 +362,19 @@ mod tests {
         _members: watch::Sender<BTreeSet<NodeId>>,
     }
 
-    fn key(node: u8) -> Keypair {
+    fn test_keypair(node: u8) -> Keypair {
         Keypair::from_seed([node; 32])
     }
 
-    fn id(node: u8) -> NodeId {
-        key(node).node_id()
+    fn test_node_id(node: u8) -> NodeId {
+        test_keypair(node).node_id()
     }
 
-    fn start(node: u8, boot: u64, of: u8, inboxes: &Inboxes) -> Node {
-        let id_of_me = id(node);
+    fn start_node(node: u8, boot: u64, node_count: u8, inboxes: &Inboxes) -> Node {
+        let id_of_me = test_node_id(node);
         let (inbox_tx, inbox) = mpsc::channel(INBOX_LEN);
         inboxes.lock().unwrap().insert(id_of_me, inbox_tx);
-        let (members_tx, members) = watch::channel((0..of).map(id).collect());
+        let (members_tx, members) = watch::channel((0..node_count).map(test_node_id).collect());
         let inboxes = inboxes.clone();
         let send = move |to: NodeId, bytes: Bytes| {
             if let Some(inbox) = inboxes.lock().unwrap().get(&to) {
@@ -381,16 +382,23 @@ mod tests {
             }
         };
         let rng = StdRng::seed_from_u64(u64::from(node));
-        let (core, kept) =
+        let (core, active_view) =
             (Liveness::new(id_of_me, boot, ACTIVE_VIEW_MAX, rng), watch::Sender::default());
-        let handle =
-            LivenessHandle::spawn(key(node), core, kept, Clock::start(), members, inbox, send);
+        let handle = LivenessHandle::spawn(
+            test_keypair(node),
+            core,
+            active_view,
+            Clock::start(),
+            members,
+            inbox,
+            send,
+        );
         Node { id: id_of_me, handle, _members: members_tx }
     }
 
-    fn fleet(of: u8) -> (Vec<Node>, Inboxes) {
+    fn start_nodes(node_count: u8) -> (Vec<Node>, Inboxes) {
         let inboxes = Inboxes::default();
-        ((0..of).map(|node| start(node, 1, of, &inboxes)).collect(), inboxes)
+        ((0..node_count).map(|node| start_node(node, 1, node_count, &inboxes)).collect(), inboxes)
     }
 
     /// Waits until `node` sees the member `about` in `state`. Panics after `time_limit`.
@@ -398,11 +406,11 @@ mod tests {
         node: &Node,
         about: NodeId,
         state: State,
-        bound: Duration,
+        time_limit: Duration,
     ) -> MemberStatus {
-        let mut standings = node.handle.statuses();
-        let seen = standings.wait_for(|s| s.get(&about).is_some_and(|s| s.state == state));
-        let seen = tokio::time::timeout(bound, seen).await.expect("in time").expect("it runs");
+        let mut statuses = node.handle.statuses();
+        let seen = statuses.wait_for(|s| s.get(&about).is_some_and(|s| s.state == state));
+        let seen = tokio::time::timeout(time_limit, seen).await.expect("in time").expect("it runs");
         seen[&about].clone()
     }
 
@@ -416,53 +424,56 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn leave_is_seen_by_all_immediately() {
-        let (nodes, inboxes) = fleet(5);
+        let (nodes, inboxes) = start_nodes(5);
         wait_all_alive(&nodes).await;
         let mut events = nodes[1].handle.events();
         nodes[0].handle.leave().await;
         inboxes.lock().unwrap().remove(&nodes[0].id);
         for node in &nodes[1..] {
-            let standing =
-                wait_for_state(node, id(0), State::Left, Duration::from_millis(200)).await;
-            assert_eq!(standing.why, StateReason::Goodbye);
+            let status =
+                wait_for_state(node, test_node_id(0), State::Left, Duration::from_millis(200))
+                    .await;
+            assert_eq!(status.why, StateReason::Goodbye);
         }
         let event = events.recv().await.unwrap();
-        assert_eq!((event.node, event.to), (id(0), State::Left));
+        assert_eq!((event.node, event.to), (test_node_id(0), State::Left));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn silent_node_is_down_until_its_next_boot() {
-        let (mut nodes, inboxes) = fleet(5);
+    async fn silent_node_is_down_until_it_restarts() {
+        let (mut nodes, inboxes) = start_nodes(5);
         wait_all_alive(&nodes).await;
-        inboxes.lock().unwrap().remove(&id(0));
+        inboxes.lock().unwrap().remove(&test_node_id(0));
         drop(nodes.remove(0));
         for node in &nodes {
-            wait_for_state(node, id(0), State::Down, Duration::from_secs(4)).await;
+            wait_for_state(node, test_node_id(0), State::Down, Duration::from_secs(4)).await;
         }
-        nodes.push(start(0, 2, 5, &inboxes));
+        nodes.push(start_node(0, 2, 5, &inboxes));
         for node in &nodes[..4] {
-            let standing = wait_for_state(node, id(0), State::Alive, Duration::from_secs(4)).await;
-            assert_eq!(standing.boot, Some(2));
+            let status =
+                wait_for_state(node, test_node_id(0), State::Alive, Duration::from_secs(4)).await;
+            assert_eq!(status.boot, Some(2));
         }
     }
 
     /// The limit on accepted restart counters (`boot`) must grow over time. If a member forges the
     /// largest accepted value for a node, that node has to exceed it on its next start.
     #[tokio::test(start_paused = true)]
-    async fn accepted_boot_number_limit_grows_with_time() {
+    async fn restart_counter_above_the_initial_limit_is_accepted() {
         let inboxes = Inboxes::default();
-        wait_all_alive(&[start(0, (1 << 40) + 1, 2, &inboxes), start(1, 1, 2, &inboxes)]).await;
+        wait_all_alive(&[start_node(0, (1 << 40) + 1, 2, &inboxes), start_node(1, 1, 2, &inboxes)])
+            .await;
     }
 
     #[tokio::test(start_paused = true)]
     async fn removed_member_has_no_status() {
-        let (nodes, _inboxes) = fleet(3);
+        let (nodes, _inboxes) = start_nodes(3);
         wait_all_alive(&nodes).await;
-        nodes[0]._members.send_replace([id(0), id(1)].into());
-        let mut standings = nodes[0].handle.statuses();
-        let vanished = standings.wait_for(|standings| !standings.contains_key(&id(2)));
+        nodes[0]._members.send_replace([test_node_id(0), test_node_id(1)].into());
+        let mut statuses = nodes[0].handle.statuses();
+        let vanished = statuses.wait_for(|statuses| !statuses.contains_key(&test_node_id(2)));
         tokio::time::timeout(Duration::from_secs(1), vanished).await.unwrap().unwrap();
         tokio::time::sleep(Duration::from_secs(10)).await;
-        assert!(!standings.borrow().contains_key(&id(2)));
+        assert!(!statuses.borrow().contains_key(&test_node_id(2)));
     }
 }

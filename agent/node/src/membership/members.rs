@@ -19,8 +19,8 @@ pub struct Members {
     /// This node.
     pub me: NodeId,
     views: watch::Receiver<Views>,
-    standings: watch::Receiver<MemberStatuses>,
-    kept: watch::Receiver<ActiveView>,
+    statuses: watch::Receiver<MemberStatuses>,
+    active_view: watch::Receiver<ActiveView>,
 }
 
 impl Members {
@@ -28,19 +28,19 @@ impl Members {
         me: NodeId,
         replica: &ReplicaHandle,
         liveness: &LivenessHandle,
-        kept: watch::Receiver<ActiveView>,
+        active_view: watch::Receiver<ActiveView>,
     ) -> Self {
-        Self { me, views: replica.views(), standings: liveness.statuses(), kept }
+        Self { me, views: replica.views(), statuses: liveness.statuses(), active_view }
     }
 
     /// Returns the active view: the members to which this node keeps a connection.
     pub fn active_view(&self) -> ActiveView {
-        self.kept.borrow().clone()
+        self.active_view.borrow().clone()
     }
 
     /// Returns a watch channel of the members to which this node keeps a connection.
     pub(super) fn watch_active_view(&self) -> watch::Receiver<ActiveView> {
-        self.kept.clone()
+        self.active_view.clone()
     }
 
     /// Returns the roster as of the last commit.
@@ -50,37 +50,37 @@ impl Members {
 
     /// Returns a watch channel of the state derived from the replica: the roster, permissions and
     /// tags.
-    pub(super) fn views(&self) -> watch::Receiver<Views> {
+    pub(super) fn watch_views(&self) -> watch::Receiver<Views> {
         self.views.clone()
     }
 
     /// Returns the status of every other member.
     pub fn statuses(&self) -> MemberStatuses {
-        self.standings.borrow().clone()
+        self.statuses.borrow().clone()
     }
 
     /// Returns a watch channel of the members' statuses.
     pub fn watch_statuses(&self) -> watch::Receiver<MemberStatuses> {
-        self.standings.clone()
+        self.statuses.clone()
     }
 
     /// Returns the status of another member.
     pub fn status(&self, node: &NodeId) -> Option<MemberStatus> {
-        self.standings.borrow().get(node).cloned()
+        self.statuses.borrow().get(node).cloned()
     }
 
     /// Returns the other current members that are believed to be alive.
     pub fn alive(&self) -> BTreeSet<NodeId> {
-        let standings = self.statuses();
-        let alive = |id: &NodeId| standings.get(id).is_some_and(|s| s.state == State::Alive);
+        let statuses = self.statuses();
+        let alive = |id: &NodeId| statuses.get(id).is_some_and(|s| s.state == State::Alive);
         self.roster().others(self.me).filter(alive).collect()
     }
 
     /// Returns the other current members that are not known to be down or stopped.
-    pub fn reachable(&self) -> BTreeSet<NodeId> {
-        let standings = self.statuses();
+    pub fn reachable_members(&self) -> BTreeSet<NodeId> {
+        let statuses = self.statuses();
         let is_away = |id: &NodeId| {
-            standings.get(id).is_some_and(|s| matches!(s.state, State::Down | State::Left))
+            statuses.get(id).is_some_and(|s| matches!(s.state, State::Down | State::Left))
         };
         self.roster().others(self.me).filter(|id| !is_away(id)).collect()
     }

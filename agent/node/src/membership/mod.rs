@@ -142,7 +142,7 @@ impl Membership {
 
     /// Returns the tags and maintenance states as of the last commit.
     pub fn marks(&self) -> Arc<Labels> {
-        self.members.views().borrow().marks.clone()
+        self.members.watch_views().borrow().marks.clone()
     }
 
     /// Returns the hello message that this node sends on new connections, without the wall-clock

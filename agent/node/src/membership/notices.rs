@@ -42,21 +42,21 @@ pub(super) async fn update_member_notices(
     node_meta: NodeMetaHandle,
     notices: Notices,
 ) {
-    let mut views = members.views();
+    let mut views = members.watch_views();
     let mut circles = node_meta.watch_subset_size();
     let mut board = notices.subscribe();
     loop {
         let roster = views.borrow_and_update().roster.clone();
-        let circle = *circles.borrow_and_update();
+        let subset_size = *circles.borrow_and_update();
         let me = roster.member(&members.me);
         let removal = me.and_then(|me| pending_removal_notice(me, &roster));
         notices.set(NoticeKind::Removal, removal.map(|(what, to_do)| NoticeText::new(what, to_do)));
         let clash = me.and_then(|me| name_clash(me, &roster));
         notices.set(NoticeKind::Name, clash.map(|clash| NoticeText::new(clash.0, clash.1)));
-        let held_back = me.and_then(|me| unaccepted_notice(me, &roster));
+        let held_back = me.and_then(|me| cannot_admit_notice(me, &roster));
         notices.set(NoticeKind::Invitation, held_back);
         let others = roster.others(members.me).count();
-        notices.set(NoticeKind::Vitals, partial_metadata_notice(others, circle));
+        notices.set(NoticeKind::Vitals, partial_metadata_notice(others, subset_size));
         let summary = board.borrow_and_update().to_shared();
         node_meta.update(|own| own.notices = summary);
         tokio::select! {
@@ -75,15 +75,16 @@ pub(super) async fn update_settings_notices(
     notices: Notices,
 ) {
     let mut progress = replica.progress();
-    let mut stands = false;
+    let mut was_nearly_full = false;
     loop {
         let now = progress.borrow_and_update().clone();
-        let shortage = now.room.nearly_full_warning(stands);
-        stands = shortage.is_some();
+        let shortage = now.room.nearly_full_warning(was_nearly_full);
+        was_nearly_full = shortage.is_some();
         let shortage = shortage.map(|message| quota_notice(message, &now, &members.roster()));
         notices.set(NoticeKind::Store, shortage);
-        let twice = progress.borrow().twice.clone();
-        notices.set(NoticeKind::Contradiction, equivocation_notice(&twice, &members.roster()));
+        let equivocations = progress.borrow().twice.clone();
+        notices
+            .set(NoticeKind::Contradiction, equivocation_notice(&equivocations, &members.roster()));
         if progress.changed().await.is_err() {
             return;
         }
@@ -118,24 +119,27 @@ pub fn pending_removal_notice(
     member: &roster::Member,
     roster: &Roster,
 ) -> Option<(String, String)> {
-    let asked = member.pending_removal()?;
+    let request = member.pending_removal()?;
     let name = &member.name;
     Some((
         format!(
             "{} asked to remove {name}, which objects: it stays until another member says so, too",
-            asked.describe(roster)
+            request.describe(roster)
         ),
         format!(
             "if it is to go: `peerage members confirm {name}` on a member other than {}",
-            roster.name_of(&asked.by)
+            roster.name_of(&request.by)
         ),
     ))
 }
 
 /// Returns the notice for a member that has equivocated: signed two different changes with the same
 /// sequence number.
-fn equivocation_notice(twice: &BTreeMap<NodeId, u64>, roster: &Roster) -> Option<NoticeText> {
-    let (node, seq) = twice.iter().find(|(node, _)| roster.is_current(node))?;
+fn equivocation_notice(
+    equivocations: &BTreeMap<NodeId, u64>,
+    roster: &Roster,
+) -> Option<NoticeText> {
+    let (node, seq) = equivocations.iter().find(|(node, _)| roster.is_current(node))?;
     let name = roster.name_of(node);
     let message = format!(
         "{name} signed two different changes as its change {seq}, which no unaltered agent does: its \
@@ -147,19 +151,19 @@ fn equivocation_notice(twice: &BTreeMap<NodeId, u64>, roster: &Roster) -> Option
 /// Returns the message and hint for a member whose name got a suffix because another member has the
 /// same name.
 pub fn name_clash(member: &roster::Member, roster: &Roster) -> Option<(String, String)> {
-    let holder = roster.name_conflict_winner(member)?;
+    let winner = roster.name_conflict_winner(member)?;
     Some((
         format!(
             "the name {} went to {} too, which was given it earlier",
             member.given_name,
-            holder.id.short()
+            winner.id.short()
         ),
         format!("give this one another: `peerage rename {} NEW`", member.name),
     ))
 }
 
 /// Returns a notice if this node is not yet allowed to admit other nodes.
-fn unaccepted_notice(me: &roster::Member, roster: &Roster) -> Option<NoticeText> {
+fn cannot_admit_notice(me: &roster::Member, roster: &Roster) -> Option<NoticeText> {
     let why = roster.why_unaccepted(me)?;
     let hint = format!("if it is to stay: `peerage members accept {}` on another member", me.name);
     Some(NoticeText::new(format!("this node may not let others in: {why}"), hint))
@@ -167,10 +171,10 @@ fn unaccepted_notice(me: &roster::Member, roster: &Roster) -> Option<NoticeText>
 
 /// Returns the notice for a cluster so large that this node exchanges metadata with only some
 /// members.
-fn partial_metadata_notice(others: usize, circle: usize) -> Option<NoticeText> {
-    (others > CIRCLE_MAX && circle < others).then(|| {
+fn partial_metadata_notice(others: usize, subset_size: usize) -> Option<NoticeText> {
+    (others > CIRCLE_MAX && subset_size < others).then(|| {
         let message = format!(
-            "of {others} other members {circle} send this node their version, load and digest; who \
+            "of {others} other members {subset_size} send this node their version, load and digest; who \
              is alive is known of all"
         );
         NoticeText::new(message, "ask another node for the members that are not shown here")

@@ -23,13 +23,13 @@ use super::rejections::{MembershipRejections, has_left_cluster};
 /// Interval for checking whether there are nodes to dial.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Initial delay between rounds of dialling removed nodes. It backs off up to [`CALL_WAIT_MAX`].
-const CALL_WAIT: Duration = Duration::from_secs(10);
-const CALL_WAIT_MAX: Duration = Duration::from_secs(600);
-const BETWEEN_CALLS: Backoff = Backoff::new(CALL_WAIT, CALL_WAIT_MAX);
+/// Initial delay between rounds of dialling removed nodes. It backs off up to [`DIAL_DELAY_MAX`].
+const DIAL_DELAY_MIN: Duration = Duration::from_secs(10);
+const DIAL_DELAY_MAX: Duration = Duration::from_secs(600);
+const DIAL_BACKOFF: Backoff = Backoff::new(DIAL_DELAY_MIN, DIAL_DELAY_MAX);
 
 /// Maximum number of nodes dialled per round.
-const CALLED_MAX: usize = 8;
+const DIALS_PER_ROUND_MAX: usize = 8;
 
 /// Decides when to dial removed nodes, and which ones.
 #[derive(Debug)]
@@ -38,32 +38,32 @@ struct RemovedDialSchedule {
     /// The number of rounds since the backoff was reset.
     rounds: u32,
     /// The removed nodes that needed dialling at the last check.
-    known: BTreeSet<NodeId>,
+    targets: BTreeSet<NodeId>,
     /// The node dialled last. The next round starts after its id.
-    last: Option<NodeId>,
+    last_dialled: Option<NodeId>,
 }
 
 impl RemovedDialSchedule {
     fn new(now: Instant) -> Self {
-        Self { due: now, rounds: 0, known: BTreeSet::new(), last: None }
+        Self { due: now, rounds: 0, targets: BTreeSet::new(), last_dialled: None }
     }
 
-    /// Returns up to `CALLED_MAX` of `targets` to dial now. A new node in `targets` resets the
+    /// Returns up to `DIALS_PER_ROUND_MAX` of `targets` to dial now. A new node in `targets` resets the
     /// backoff.
-    fn next_round(&mut self, wanted: BTreeSet<NodeId>, now: Instant) -> Vec<NodeId> {
-        if !wanted.is_subset(&self.known) {
+    fn next_round(&mut self, targets: BTreeSet<NodeId>, now: Instant) -> Vec<NodeId> {
+        if !targets.is_subset(&self.targets) {
             (self.due, self.rounds) = (now, 0);
         }
-        self.known = wanted;
-        if now < self.due || self.known.is_empty() {
+        self.targets = targets;
+        if now < self.due || self.targets.is_empty() {
             return Vec::new();
         }
-        self.due = now + BETWEEN_CALLS.wait(self.rounds);
+        self.due = now + DIAL_BACKOFF.wait(self.rounds);
         self.rounds = self.rounds.saturating_add(1);
         let (behind, rest): (Vec<_>, Vec<_>) =
-            self.known.iter().copied().partition(|node| Some(*node) <= self.last);
-        let round: Vec<_> = rest.into_iter().chain(behind).take(CALLED_MAX).collect();
-        self.last = round.last().copied();
+            self.targets.iter().copied().partition(|node| Some(*node) <= self.last_dialled);
+        let round: Vec<_> = rest.into_iter().chain(behind).take(DIALS_PER_ROUND_MAX).collect();
+        self.last_dialled = round.last().copied();
         round
     }
 }
@@ -82,29 +82,29 @@ impl RemovalNotifier {
     /// found.
     pub(super) fn new(
         members: Members,
-        objections: MembershipRejections,
-        vitals: NodeMetaHandle,
+        rejections: MembershipRejections,
+        node_meta: NodeMetaHandle,
         mesh: Mesh,
     ) -> Self {
-        Self { members, rejections: objections, node_meta: vitals, mesh }
+        Self { members, rejections, node_meta, mesh }
     }
 
     /// Periodically dials the removed nodes for which this node is responsible.
     pub(super) async fn run(self) {
         let mut rounds = RemovedDialSchedule::new(Instant::now());
         // Nodes that know of their removal: they have left the cluster or have a new identity.
-        let mut settled: BTreeSet<NodeId> = BTreeSet::new();
+        let mut informed: BTreeSet<NodeId> = BTreeSet::new();
         loop {
             sleep(CHECK_INTERVAL).await;
-            let wanted = self.targets(&settled);
-            for node in rounds.next_round(wanted, Instant::now()) {
+            let targets = self.nodes_to_dial(&informed);
+            for node in rounds.next_round(targets, Instant::now()) {
                 // If the removed node rejects the dial,
                 // [`NodeGate`](crate::peer_auth::gate::NodeGate) records that. If it accepts, this
                 // node rejects it in turn, and it learns why when it dials back.
                 match self.mesh.connect(node).await {
-                    Err(DialError::WrongKey { is_self: false, .. }) => drop(settled.insert(node)),
+                    Err(DialError::WrongKey { is_self: false, .. }) => drop(informed.insert(node)),
                     Err(DialError::Refused(refusal)) if has_left_cluster(refusal.code) => {
-                        settled.insert(node);
+                        informed.insert(node);
                     }
                     _ => {}
                 }
@@ -114,7 +114,7 @@ impl RemovalNotifier {
 
     /// Dials back a removed node that has connected as if it were a member, to find out whether it
     /// has removed this node in turn. Does nothing unless this node is responsible for dialling it.
-    pub(crate) fn call_back(&self, peer: NodeId) {
+    pub(crate) fn dial_back_removed_node(&self, peer: NodeId) {
         if !self.rejections.contains(&peer) && self.is_responsible_for(&self.members.roster(), peer)
         {
             // The handshake code records the peer's response, and the mesh applies its usual
@@ -125,17 +125,17 @@ impl RemovalNotifier {
 
     /// Returns the removed nodes to dial: those for which this node is responsible, and those that
     /// another member has found.
-    fn targets(&self, settled: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    fn nodes_to_dial(&self, informed: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let roster = self.members.roster();
         let removed =
             roster.all().filter(|member| matches!(member.standing, MembershipState::Removed(_)));
         let mut open: BTreeSet<_> = removed.map(|member| member.id).collect();
-        open.retain(|node| !settled.contains(node) && !self.rejections.contains(node));
+        open.retain(|node| !informed.contains(node) && !self.rejections.contains(node));
         if open.is_empty() {
             return open;
         }
-        let vitals = self.node_meta.all().borrow().clone();
-        let of_members = vitals.iter().filter(|(node, _)| roster.is_current(node));
+        let node_meta = self.node_meta.all().borrow().clone();
+        let of_members = node_meta.iter().filter(|(node, _)| roster.is_current(node));
         let found: BTreeSet<_> =
             of_members.flat_map(|(_, vital)| vital.vitals.objectors.clone()).collect();
         open.retain(|node| found.contains(node) || self.is_responsible_for(&roster, *node));
@@ -162,7 +162,7 @@ impl RemovalNotifier {
 mod tests {
     use super::*;
 
-    fn nodes(range: std::ops::Range<u8>) -> BTreeSet<NodeId> {
+    fn node_ids(range: std::ops::Range<u8>) -> BTreeSet<NodeId> {
         range.map(|n| NodeId([n; 32])).collect()
     }
 
@@ -175,11 +175,11 @@ mod tests {
             ticks.filter(|now| !rounds.next_round(wanted.clone(), *now).is_empty()).count()
         };
         assert_eq!(called(1, BTreeSet::new(), begun), 0);
-        let first_hour = called(1, nodes(1..2), begun);
-        let second_hour = called(1, nodes(1..2), begun + Duration::from_secs(3_600));
+        let first_hour = called(1, node_ids(1..2), begun);
+        let second_hour = called(1, node_ids(1..2), begun + Duration::from_secs(3_600));
         assert!((8..=14).contains(&first_hour), "{first_hour}");
         assert_eq!(second_hour, 6);
-        let with_another = called(1, nodes(1..3), begun + Duration::from_secs(7_200));
+        let with_another = called(1, node_ids(1..3), begun + Duration::from_secs(7_200));
         assert_eq!(with_another, first_hour);
     }
 
@@ -189,11 +189,11 @@ mod tests {
         let mut rounds = RemovedDialSchedule::new(now);
         let mut called = BTreeSet::new();
         for _ in 0..3 {
-            let round = rounds.next_round(nodes(0..20), now);
-            assert!(round.len() <= CALLED_MAX);
+            let round = rounds.next_round(node_ids(0..20), now);
+            assert!(round.len() <= DIALS_PER_ROUND_MAX);
             called.extend(round);
-            now += CALL_WAIT_MAX;
+            now += DIAL_DELAY_MAX;
         }
-        assert_eq!(called, nodes(0..20));
+        assert_eq!(called, node_ids(0..20));
     }
 }

@@ -36,33 +36,38 @@ pub(super) struct PeerEventHandler {
 
 impl PeerEventHandler {
     /// Handles mesh events until the mesh ends.
-    pub(super) async fn run(self) {
+    pub(super) async fn handle_mesh_events(self) {
         let session_slots = Arc::new(Semaphore::new(SESSIONS_MAX));
         let mut events = self.mesh.events();
         let connected = self.mesh.peers();
-        let mut past = sync_trigger::ConnectSyncTrigger::new(self.members.me);
+        let mut sync_trigger_state = sync_trigger::ConnectSyncTrigger::new(self.members.me);
         let connected = connected.into_iter();
         connected.for_each(|connected| {
-            self.on_connected(connected.peer, None, &session_slots, &mut past)
+            self.on_connected(connected.peer, None, &session_slots, &mut sync_trigger_state)
         });
         loop {
             let event = events.recv().await;
-            if may_change_stalls(&event) {
-                stalls::update_notice(&self.members, &self.mesh, &self.notices);
+            if can_affect_black_holes(&event) {
+                stalls::update_black_hole_notice(&self.members, &self.mesh, &self.notices);
             }
             match event {
                 Ok(Event::Connected { peer, hello }) => {
-                    self.on_connected(peer, hello.digest.clone(), &session_slots, &mut past);
+                    self.on_connected(
+                        peer,
+                        hello.digest.clone(),
+                        &session_slots,
+                        &mut sync_trigger_state,
+                    );
                 }
                 Ok(Event::Moved { peer, from, to, lossy }) => {
                     self.report_path_change(peer, from, to);
                     if lossy {
                         // Pushes on the previous path may be lost.
-                        self.catch_up(peer);
+                        self.spawn_sync(peer);
                     }
                 }
                 Ok(Event::Disconnected { peer, reason }) => {
-                    self.on_disconnected(peer, &reason, &mut past)
+                    self.on_disconnected(peer, &reason, &mut sync_trigger_state)
                 }
                 Ok(Event::Refused { peer, .. }) => {
                     self.liveness.report_evidence(peer, Evidence::Refused);
@@ -74,7 +79,7 @@ impl PeerEventHandler {
                 }
                 Ok(Event::Unreachable { .. }) => {}
                 Ok(Event::Stalled { .. }) | Err(RecvError::Lagged(_)) => {}
-                Ok(Event::Released { peer }) => self.catch_up(peer),
+                Ok(Event::Released { peer }) => self.spawn_sync(peer),
                 Err(RecvError::Closed) => return,
             }
         }
@@ -85,9 +90,9 @@ impl PeerEventHandler {
     fn on_connected(
         &self,
         peer: NodeId,
-        theirs: Option<String>,
+        peer_digest: Option<String>,
         session_slots: &Arc<Semaphore>,
-        past: &mut sync_trigger::ConnectSyncTrigger,
+        sync_trigger_state: &mut sync_trigger::ConnectSyncTrigger,
     ) {
         if !self.members.roster().is_current(&peer) {
             // The peer was removed after its hello.
@@ -96,15 +101,16 @@ impl PeerEventHandler {
         let state = self.members.status(&peer).map(|standing| standing.state);
         let was_away = matches!(state, Some(State::Down | State::Left));
         let is_among_many = self.members.watch_active_view().borrow().is_partial;
-        let begins = past.on_connected(PeerConnected { peer, was_away, is_among_many });
+        let begins =
+            sync_trigger_state.on_connected(PeerConnected { peer, was_away, is_among_many });
         self.liveness.on_connected(peer);
         // Skip the session if the digests match. If many peers connect at once, only a few get a
         // session; the digest exchange repairs the rest.
         let sessions = self.sessions.clone();
         let permit = begins.then(|| session_slots.clone().try_acquire_owned().ok()).flatten();
         self.tasks.spawn(async move {
-            let same = match &theirs {
-                Some(theirs) => sessions.compare_digest(peer, theirs.as_bytes()).await,
+            let same = match &peer_digest {
+                Some(peer_digest) => sessions.compare_digest(peer, peer_digest.as_bytes()).await,
                 None => false,
             };
             if !same && permit.is_some() {
@@ -118,10 +124,10 @@ impl PeerEventHandler {
         &self,
         peer: NodeId,
         reason: &DisconnectReason,
-        past: &mut sync_trigger::ConnectSyncTrigger,
+        sync_trigger_state: &mut sync_trigger::ConnectSyncTrigger,
     ) {
         let roster = self.members.roster();
-        past.retain(|node| roster.is_current(node));
+        sync_trigger_state.retain(|node| roster.is_current(node));
         match reason {
             DisconnectReason::ByPeer { code: CloseCode::Shutdown | CloseCode::Leaving, .. } => {
                 self.liveness.on_peer_left(peer)
@@ -130,12 +136,12 @@ impl PeerEventHandler {
             DisconnectReason::ByPeer { code: CloseCode::Dropped, .. }
             | DisconnectReason::Silent
             | DisconnectReason::Failed(_) => {
-                past.on_connection_lost(peer);
+                sync_trigger_state.on_connection_lost(peer);
                 self.liveness.report_evidence(peer, Evidence::Unreachable);
             }
             // The send queue overflowed, so queued pushes are lost. Start a sync from this side,
             // because the peer cannot detect that it missed changes.
-            DisconnectReason::Here { code: CloseCode::Overrun, .. } => self.catch_up(peer),
+            DisconnectReason::Here { code: CloseCode::Overrun, .. } => self.spawn_sync(peer),
             // None of these suggests that the peer is down. A reset comes from an agent that has
             // restarted.
             DisconnectReason::Here { .. }
@@ -154,11 +160,11 @@ impl PeerEventHandler {
         let (from, to) = (way(from), way(to));
         let message = format!("{name} is reached another way: {to}, and before {from}");
         info!("{message}");
-        self.events.publish_about(&name, "path", message);
+        self.events.publish_member_event(&name, "path", message);
     }
 
     /// Spawns a sync session with a member that might have missed pushed changes.
-    fn catch_up(&self, peer: NodeId) {
+    fn spawn_sync(&self, peer: NodeId) {
         let sessions = self.sessions.clone();
         self.tasks.spawn(async move {
             let _ = sessions.synchronise(peer).await;
@@ -168,7 +174,7 @@ impl PeerEventHandler {
 
 /// Returns whether this event can change the set of peers that only small packets reach (MTU black
 /// holes).
-fn may_change_stalls(event: &Result<Event, RecvError>) -> bool {
+fn can_affect_black_holes(event: &Result<Event, RecvError>) -> bool {
     match event {
         Ok(event) => matches!(
             event,

@@ -44,16 +44,16 @@ pub(super) struct RemovalRefuter {
 impl RemovalRefuter {
     /// Tries to refute this node's removal, which is possible if the removal still needs a second
     /// member's confirmation. Returns whether this node remains a member.
-    pub(super) async fn try_refute(&self) -> bool {
-        if self.own_record(Member::can_refute) == Some(false)
-            && let Some(by) = self.own_record(Member::removed_alone_by).flatten()
+    pub(super) async fn try_refute_removal(&self) -> bool {
+        if self.read_own_roster_entry(Member::can_refute) == Some(false)
+            && let Some(by) = self.read_own_roster_entry(Member::removed_alone_by).flatten()
         {
-            self.consult_others(by).await;
+            self.sync_with_other_members(by).await;
         }
-        if self.own_record(Member::is_current) == Some(true) {
+        if self.read_own_roster_entry(Member::is_current) == Some(true) {
             return true;
         }
-        if self.own_record(Member::can_refute) != Some(true) {
+        if self.read_own_roster_entry(Member::can_refute) != Some(true) {
             return false;
         }
         let actor = Actor::agent();
@@ -73,35 +73,35 @@ impl RemovalRefuter {
         }
     }
 
-    fn own_record<T>(&self, read: impl FnOnce(&Member) -> T) -> Option<T> {
+    fn read_own_roster_entry<T>(&self, read: impl FnOnce(&Member) -> T) -> Option<T> {
         self.members.roster().member(&self.members.me).map(read)
     }
 
     /// Syncs with the reachable members, except the one that removed this node.
-    async fn consult_others(&self, remover: NodeId) {
-        let mut others: Vec<_> = self.members.reachable().into_iter().collect();
+    async fn sync_with_other_members(&self, remover: NodeId) {
+        let mut others: Vec<_> = self.members.reachable_members().into_iter().collect();
         others.retain(|other| *other != remover);
         others.shuffle(&mut rand::rng());
         others.truncate(CONSULTED_MAX);
-        let heard = stream::iter(others).map(|other| self.consult(other));
-        let heard = heard.buffer_unordered(CONSULTED_AT_ONCE).collect::<Vec<()>>();
+        let syncs = stream::iter(others).map(|other| self.sync_with_member(other));
+        let syncs = syncs.buffer_unordered(CONSULTED_AT_ONCE).collect::<Vec<()>>();
         // Members that do not respond in time are ignored.
-        let _ = timeout(CONSULT_TIMEOUT, heard).await;
+        let _ = timeout(CONSULT_TIMEOUT, syncs).await;
     }
 
-    async fn consult(&self, other: NodeId) {
+    async fn sync_with_member(&self, other: NodeId) {
         match self.mesh.connect(other).await {
             Ok(()) => drop(self.sessions.synchronise(other).await),
-            Err(DialError::Refused(refusal)) => self.merge_evidence(&refusal).await,
+            Err(DialError::Refused(refusal)) => self.merge_removal_evidence(&refusal).await,
             Err(_) => {}
         }
     }
 
     /// Merges the evidence of this node's removal from a member's refusal.
-    async fn merge_evidence(&self, refusal: &Refusal) {
-        let shown = refusal.evidence.iter().take(PROOF_CHANGES_MAX);
-        let shown = shown.filter_map(|b| SignedChange::verify(Arc::from(b.as_slice())).ok());
-        let endings = filter_departure_proof(shown.collect(), &self.members.me);
+    async fn merge_removal_evidence(&self, refusal: &Refusal) {
+        let evidence = refusal.evidence.iter().take(PROOF_CHANGES_MAX);
+        let evidence = evidence.filter_map(|b| SignedChange::verify(Arc::from(b.as_slice())).ok());
+        let endings = filter_departure_proof(evidence.collect(), &self.members.me);
         if let Err(error) = self.replica.merge_proof(endings, false).await {
             warn!(%error, "what a member showed of this node's removal could not be kept");
         }

@@ -37,9 +37,9 @@ pub(super) struct RosterWatcher {
 
 impl RosterWatcher {
     /// Watches the roster until this node is no longer a member.
-    pub(super) async fn run(self) {
+    pub(super) async fn watch_roster(self) {
         let me = self.members.me;
-        let mut views = self.members.views();
+        let mut views = self.members.watch_views();
         let mut before = views.borrow_and_update().roster.clone();
         loop {
             let roster = views.borrow_and_update().roster.clone();
@@ -54,14 +54,14 @@ impl RosterWatcher {
                 *current = now;
                 changed
             });
-            self.hello_state.refresh().await;
+            self.hello_state.refresh_from_roster().await;
             self.mesh.review_paths();
             if before.member(&me).is_some_and(|me| !me.is_current()) {
                 self.reconnect_active_view();
             }
             self.disconnect_ex_members(&roster);
             let is_out = roster.member(&me).is_some_and(|me| !me.is_current());
-            if is_out && !self.refuter.try_refute().await {
+            if is_out && !self.refuter.try_refute_removal().await {
                 let standing = self.members.roster().member(&me).map(|me| me.standing.clone());
                 let standing = standing.unwrap_or(MembershipState::Member);
                 let _ = self.ended.send(MembershipEnd::Standing(standing)).await;

@@ -41,10 +41,10 @@ pub struct Sessions {
     receipts: Arc<Receipts>,
     mesh: Mesh,
     /// Throttles log messages about members with a newer version.
-    newer: Arc<KeyedLogThrottle<NodeId>>,
+    newer_version_log: Arc<KeyedLogThrottle<NodeId>>,
     /// Throttles log messages about members that claim to have changes for which they show no
     /// signature.
-    claiming: Arc<KeyedLogThrottle<NodeId>>,
+    unproven_claim_log: Arc<KeyedLogThrottle<NodeId>>,
 }
 
 impl Sessions {
@@ -54,26 +54,33 @@ impl Sessions {
         receipts: Arc<Receipts>,
         mesh: Mesh,
     ) -> Self {
-        Self { members, replica, receipts, mesh, newer: Arc::default(), claiming: Arc::default() }
+        Self {
+            members,
+            replica,
+            receipts,
+            mesh,
+            newer_version_log: Arc::default(),
+            unproven_claim_log: Arc::default(),
+        }
     }
 
     /// Runs a session with a member. Returns whether it completed, in which case the member has
     /// stored everything that this node had stored.
     pub async fn synchronise(&self, peer: NodeId) -> bool {
-        match self.session(peer).await {
+        match self.open_and_run_session(peer).await {
             // That session was a full resync, which only copies from the member. Run a second one
             // to send the changes that only this node has.
             Some(SessionReport { returned: true, .. }) => {
-                let next = self.session(peer).await;
+                let next = self.open_and_run_session(peer).await;
                 next.is_some_and(|report| !report.returned)
             }
             report => report.is_some(),
         }
     }
 
-    async fn session(&self, peer: NodeId) -> Option<SessionReport> {
-        let (send, recv) = self.open(peer).await?;
-        let outcome = self.run(peer, send, recv).await;
+    async fn open_and_run_session(&self, peer: NodeId) -> Option<SessionReport> {
+        let (send, recv) = self.open_sync_stream(peer).await?;
+        let outcome = self.run_session_with_retries(peer, send, recv).await;
         match &outcome {
             Ok(report) if report.sent + report.received > 0 => {
                 info!(
@@ -89,54 +96,54 @@ impl Sessions {
         outcome.ok()
     }
 
-    async fn open(&self, peer: NodeId) -> Option<(SendStream, RecvStream)> {
+    async fn open_sync_stream(&self, peer: NodeId) -> Option<(SendStream, RecvStream)> {
         let opened = self.mesh.open(peer, StreamKind::Sync).await;
         opened.inspect_err(|error| debug!(peer = %peer.short(), %error, "no session")).ok()
     }
 
     /// Runs a sync session on a stream. If it is postponed because a large sync with another member
     /// is running, retries afterwards, since this peer could have different changes.
-    pub(super) async fn run(
+    pub(super) async fn run_session_with_retries(
         &self,
         peer: NodeId,
         send: SendStream,
         recv: RecvStream,
     ) -> Result<SessionReport, SyncError> {
-        let mut outcome = self.run_once(peer, send, recv).await;
+        let mut outcome = self.run_session_once(peer, send, recv).await;
         for _ in 0..SESSION_RETRIES_MAX {
             if !matches!(outcome, Err(SyncError::Brought))
                 || !self.replica.wait_for_sync_turn(peer).await
             {
                 break;
             }
-            let Some((send, recv)) = self.open(peer).await else { break };
-            outcome = self.run_once(peer, send, recv).await;
+            let Some((send, recv)) = self.open_sync_stream(peer).await else { break };
+            outcome = self.run_session_once(peer, send, recv).await;
         }
         outcome
     }
 
     /// Runs one sync session on a stream. If the path drops large packets (an MTU black hole),
     /// resets the stream so that its data does not block small messages.
-    async fn run_once(
+    async fn run_session_once(
         &self,
         peer: NodeId,
         mut send: SendStream,
         mut recv: RecvStream,
     ) -> Result<SessionReport, SyncError> {
         let sessions = self.clone();
-        let stands = move |watermark_id| {
+        let confirm_watermark = move |watermark_id| {
             async move { sessions.majority_confirms_watermark(watermark_id, peer).await }.boxed()
         };
         let outcome = tokio::select! {
             biased;
             () = self.mesh.wait_for_black_hole(peer) => None,
-            outcome = run_session(peer, &mut send, &mut recv, &self.replica, &self.receipts, stands) => {
+            outcome = run_session(peer, &mut send, &mut recv, &self.replica, &self.receipts, confirm_watermark) => {
                 Some(outcome)
             }
         };
         let outcome = outcome.unwrap_or(Err(SyncError::Stalled));
         if outcome.as_ref().is_ok_and(|report| report.claims_more)
-            && let Some(repeated) = self.claiming.record(peer)
+            && let Some(repeated) = self.unproven_claim_log.record(peer)
         {
             let name = self.members.roster().name_of(&peer);
             warn!(
@@ -147,7 +154,7 @@ impl Sessions {
         let code = match &outcome {
             Err(SyncError::Stalled) => StreamCode::TooSlow,
             Err(error) if error.is_of_a_newer_version() => {
-                if let Some(repeated) = self.newer.record(peer) {
+                if let Some(repeated) = self.newer_version_log.record(peer) {
                     let name = self.members.roster().name_of(&peer);
                     warn!("no session with {name}: {error}{repeated}");
                 }
@@ -164,18 +171,18 @@ impl Sessions {
     /// Whether a majority of the other members, including `peer`, confirms this GC watermark.
     /// Members that do not respond count against it.
     async fn majority_confirms_watermark(&self, watermark_id: u64, peer: NodeId) -> bool {
-        let question = GcRequest::Stand(watermark_id).encode();
+        let request = GcRequest::Stand(watermark_id).encode();
         let roster = self.members.roster();
         let others = roster.others(self.members.me).filter(|node| *node != peer);
         let others: Vec<NodeId> = others.sample(&mut rand::rng(), WATERMARK_VOTERS_MAX);
-        let asked = others.len();
+        let voter_count = others.len();
         let answers = others.into_iter().map(|member| {
-            send_gc_request((&self.members, &self.mesh), member, &question, VOTE_TIMEOUT)
+            send_gc_request((&self.members, &self.mesh), member, &request, VOTE_TIMEOUT)
         });
         let answers = join_all(answers).await.into_iter().flatten();
         let answers: Vec<_> = answers.filter_map(|a| GcResponse::decode(&a).ok()).collect();
         let agreeing = answers.iter().filter(|answer| **answer == GcResponse::Yes).count();
-        1 + agreeing > asked - agreeing
+        1 + agreeing > voter_count - agreeing
     }
 
     /// Handles a pushed frame of changes or receipts.
@@ -202,21 +209,21 @@ impl Sessions {
     /// Returns whether the peer's digest equals ours. A match proves that the peer has all of this
     /// node's changes. That is recorded as an acknowledgement if the match is new or a writer is
     /// waiting for one.
-    pub(super) async fn compare_digest(&self, peer: NodeId, theirs: &[u8]) -> bool {
-        if self.digest().as_bytes() != theirs {
+    pub(super) async fn compare_digest(&self, peer: NodeId, peer_digest: &[u8]) -> bool {
+        if self.digest().as_bytes() != peer_digest {
             return false;
         }
-        if self.receipts.has_waiters() || !self.receipts.is_last_matching_digest(theirs) {
+        if self.receipts.has_waiters() || !self.receipts.is_last_matching_digest(peer_digest) {
             let held = |replica: &Replica| {
                 let vector = replica.durable_vector().clone();
                 (replica.digest(), vector, replica.shared_gc_watermark())
             };
             // An error means that this node is stopping.
             if let Ok((ours, vector, watermark_id)) = self.replica.read(held).await
-                && ours.as_bytes() == theirs
+                && ours.as_bytes() == peer_digest
             {
                 self.receipts.record_vector(peer, &vector, &watermark_id);
-                self.receipts.record_matching_digest(theirs);
+                self.receipts.record_matching_digest(peer_digest);
             }
         }
         true

@@ -1,6 +1,6 @@
 //! Reports members that are reachable, but only by small packets (MTU black holes).
 
-use peerage_mesh::{Mesh, PeerStatus, mtu_problem};
+use peerage_mesh::{Mesh, PeerStatus, small_mtu_problem};
 use peerage_types::notice::{NoticeKind, NoticeText};
 use peerage_types::time::HumanDuration;
 
@@ -24,12 +24,12 @@ pub fn describe_black_hole(peer: &PeerStatus) -> Option<String> {
 
 /// Formats the kernel's path MTU to a peer in parentheses, if it is too small.
 fn mtu_suffix(peer: &PeerStatus) -> String {
-    let narrow = peer.path.address().and_then(mtu_problem);
+    let narrow = peer.path.address().and_then(small_mtu_problem);
     narrow.map(|narrow| format!(" ({narrow})")).unwrap_or_default()
 }
 
 /// Updates the notice that lists the members behind an MTU black hole.
-pub(super) fn update_notice(members: &Members, mesh: &Mesh, notices: &Notices) {
+pub(super) fn update_black_hole_notice(members: &Members, mesh: &Mesh, notices: &Notices) {
     let roster = members.roster();
     let mut stalled: Vec<String> = mesh
         .peers()

@@ -18,7 +18,7 @@ use rand::rngs::StdRng;
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::Membership;
-use super::active_view::keep_connections;
+use super::active_view::maintain_connections;
 use super::addresses::publish_addresses;
 use super::bulk_sync::sync_large_commits;
 use super::clock_skew::{ClockSkewMonitor, ClockSkewStatus, ClockStatusSinks};
@@ -31,10 +31,10 @@ use super::gc::{GcCoordinator, serve_gc_requests};
 use super::hello::HelloState;
 use super::inbound::{
     Inbound, forward_datagrams, forward_messages, receive_pushes, serve_invite_queries,
-    serve_sessions,
+    serve_sync_sessions,
 };
 use super::isolation::{IsolationDetector, update_isolation_notice};
-use super::key_distribution::share_keys;
+use super::key_distribution::distribute_secret_keys;
 use super::lag::LagTracker;
 use super::liveness::{self, LivenessHandle, ReceivedDatagram};
 use super::members::Members;
@@ -57,25 +57,25 @@ use crate::replica::{Disk, ReplicaTask, Views};
 pub struct MembershipStartup {
     inbound: Inbound,
     /// The failure detector's inbox.
-    heard: mpsc::Sender<ReceivedDatagram>,
+    liveness_inbox: mpsc::Sender<ReceivedDatagram>,
     /// The metadata task's inbox.
-    received: mpsc::Sender<ReceivedMessage>,
+    node_meta_inbox: mpsc::Sender<ReceivedMessage>,
     others: watch::Sender<BTreeSet<NodeId>>,
     addresses: watch::Receiver<Vec<Address>>,
     clock: Clock,
-    look: node_meta::host::HostSampler,
-    time: watch::Sender<ClockSkewStatus>,
+    host_sampler: node_meta::host::HostSampler,
+    clock_status: watch::Sender<ClockSkewStatus>,
     /// Notified when a commit is too large to be pushed to the other members.
-    large: Arc<Notify>,
+    large_commit: Arc<Notify>,
 }
 
 impl Membership {
     /// Starts the parts of the membership that need no other node. Publish the result to the code
     /// that authorizes peers, then call [`Membership::open`].
-    pub async fn start<D: Disk>(parts: MembershipDeps<D>) -> (Arc<Self>, MembershipStartup) {
-        let (me, datacenter) = (parts.key.node_id(), parts.replica.datacenter());
-        let (own, hello) = (parts.node_meta(), parts.hello());
-        let (clock, mesh) = (parts.clock, parts.mesh);
+    pub async fn start<D: Disk>(deps: MembershipDeps<D>) -> (Arc<Self>, MembershipStartup) {
+        let (me, datacenter) = (deps.key.node_id(), deps.replica.datacenter());
+        let (own, hello) = (deps.initial_node_meta(), deps.initial_hello());
+        let (clock, mesh) = (deps.clock, deps.mesh);
         let tasks = Tasks::default();
         let receipts = Arc::new(Receipts::default());
         let large = Arc::new(Notify::new());
@@ -83,17 +83,17 @@ impl Membership {
         let outlet = |views: watch::Receiver<Views>| {
             let outbox = Arc::new(MeshOutbox(mesh.clone()));
             let pusher = Pusher::new(me, outbox, views.clone(), kept.clone(), rand::random());
-            let (changes, events) = (parts.changes, parts.happenings.clone());
+            let (changes, events) = (deps.changes, deps.happenings.clone());
             CommitPublisher { pusher, changes, events, views, large: large.clone(), clock }
         };
         let (task, replica) =
-            ReplicaTask::new(parts.replica, parts.disk, outlet, receipts.clone(), clock);
+            ReplicaTask::new(deps.replica, deps.disk, outlet, receipts.clone(), clock);
         let others: watch::Sender<BTreeSet<NodeId>> =
             watch::Sender::new(replica.views().borrow().roster.others(me).collect());
         let (heard, datagrams) = mpsc::channel(liveness::INBOX_LEN);
         let liveness = LivenessHandle::spawn(
-            parts.key.clone(),
-            Liveness::new(me, parts.boot, parts.connections, StdRng::seed_from_u64(rand::random())),
+            deps.key.clone(),
+            Liveness::new(me, deps.boot, deps.connections, StdRng::seed_from_u64(rand::random())),
             keeps,
             clock,
             others.subscribe(),
@@ -102,23 +102,23 @@ impl Membership {
         );
         let (received, messages) = mpsc::channel(node_meta::INBOX_LEN);
         let vitals = NodeMetaHandle::spawn(
-            parts.key.clone(),
-            parts.boot,
+            deps.key.clone(),
+            deps.boot,
             datacenter,
             own,
             (others.subscribe(), kept.clone()),
             messages,
             MeshMessages(mesh.clone()),
         );
-        tasks.spawn(run_replica(task, parts.ended.clone()));
+        tasks.spawn(run_replica(task, deps.ended.clone()));
 
         let greeting = HelloState::new(me, replica.clone(), hello);
-        greeting.refresh().await;
+        greeting.refresh_from_roster().await;
         let members = Members::new(me, &replica, &liveness, kept);
         let objections = MembershipRejections::new(
             members.clone(),
             mesh.clone(),
-            parts.notices.clone(),
+            deps.notices.clone(),
             vitals.clone(),
             tasks.clone(),
         );
@@ -131,7 +131,7 @@ impl Membership {
                 members.clone(),
                 mesh.clone(),
                 greeting.clone(),
-                parts.network,
+                deps.network,
             ),
             calling: RemovalNotifier::new(
                 members.clone(),
@@ -140,12 +140,12 @@ impl Membership {
                 mesh.clone(),
             ),
             forgetting: GcCoordinator::new(members.clone(), replica.clone(), mesh.clone(), clock),
-            chronicle: EventSink::new(parts.happenings, clock),
+            chronicle: EventSink::new(deps.happenings, clock),
             lagging: LagTracker::default(),
             pending: Arc::default(),
-            notices: parts.notices,
+            notices: deps.notices,
             hello_state: greeting,
-            ended: parts.ended,
+            ended: deps.ended,
             time: time_rx,
             members,
             objections,
@@ -155,23 +155,23 @@ impl Membership {
             mesh,
             tasks,
         });
-        let opening = MembershipStartup {
-            inbound: parts.inbound,
-            heard,
-            received,
+        let startup = MembershipStartup {
+            inbound: deps.inbound,
+            liveness_inbox: heard,
+            node_meta_inbox: received,
             others,
-            addresses: parts.addresses,
+            addresses: deps.addresses,
             clock,
-            look: parts.look,
-            time,
-            large,
+            host_sampler: deps.look,
+            clock_status: time,
+            large_commit: large,
         };
-        (this, opening)
+        (this, startup)
     }
 
     /// Starts the tasks that communicate with other members.
-    pub fn open(&self, opening: MembershipStartup) {
-        let MembershipStartup { inbound, others, time, clock, .. } = opening;
+    pub fn open(&self, startup: MembershipStartup) {
+        let MembershipStartup { inbound, others, clock_status: time, clock, .. } = startup;
         let (members, mesh) = (|| self.members.clone(), || self.mesh.clone());
         let (replica, sessions) = (|| self.replica.clone(), || self.sessions.clone());
         let (liveness, vitals) = (|| self.liveness.clone(), || self.vitals.clone());
@@ -179,10 +179,10 @@ impl Membership {
         let (greeting, tasks) = (|| self.hello_state.clone(), || self.tasks.clone());
 
         // Incoming traffic.
-        self.tasks.spawn(forward_datagrams(inbound.datagrams, opening.heard));
-        self.tasks.spawn(forward_messages(inbound.vitals, opening.received));
+        self.tasks.spawn(forward_datagrams(inbound.datagrams, startup.liveness_inbox));
+        self.tasks.spawn(forward_messages(inbound.vitals, startup.node_meta_inbox));
         self.tasks.spawn(receive_pushes(inbound.frames, members(), sessions(), mesh(), tasks()));
-        self.tasks.spawn(serve_sessions(inbound.sessions, replica(), sessions(), tasks()));
+        self.tasks.spawn(serve_sync_sessions(inbound.sessions, replica(), sessions(), tasks()));
         self.tasks.spawn(serve_invite_queries(
             inbound.questions,
             members(),
@@ -226,7 +226,7 @@ impl Membership {
             ended: self.ended.clone(),
             tasks: tasks(),
         };
-        self.tasks.spawn(belonging.run());
+        self.tasks.spawn(belonging.watch_roster());
         let meetings = PeerEventHandler {
             members: members(),
             mesh: mesh(),
@@ -236,8 +236,8 @@ impl Membership {
             events: chronicle(),
             tasks: tasks(),
         };
-        self.tasks.spawn(meetings.run());
-        self.tasks.spawn(keep_connections(members(), mesh(), tasks()));
+        self.tasks.spawn(meetings.handle_mesh_events());
+        self.tasks.spawn(maintain_connections(members(), mesh(), tasks()));
         self.tasks.spawn(handle_liveness_events(
             liveness(),
             members(),
@@ -248,19 +248,19 @@ impl Membership {
         self.tasks.spawn(forward_relay_hints(self.liveness.statuses(), mesh()));
         self.tasks.spawn(forward_local_health(self.liveness.local_health_multiplier(), mesh()));
         self.tasks.spawn(publish_addresses(
-            opening.addresses,
+            startup.addresses,
             members(),
             greeting(),
             vitals(),
             replica(),
         ));
-        self.tasks.spawn(sync_large_commits(opening.large, members(), sessions(), tasks()));
+        self.tasks.spawn(sync_large_commits(startup.large_commit, members(), sessions(), tasks()));
 
         // Publishing and periodic work.
         self.tasks.spawn(publish_digest(self.me, replica(), vitals(), liveness()));
-        self.tasks.spawn(share_keys(members(), replica()));
+        self.tasks.spawn(distribute_secret_keys(members(), replica()));
         self.tasks.spawn(self.lagging.clone().run(members(), replica(), vitals(), clock));
-        self.tasks.spawn(node_meta::host::publish_samples(vitals(), opening.look));
+        self.tasks.spawn(node_meta::host::publish_samples(vitals(), startup.host_sampler));
         self.tasks.spawn(update_member_notices(members(), vitals(), notices()));
         self.tasks.spawn(update_isolation_notice(self.horizon.clone(), notices()));
         self.tasks.spawn(update_settings_notices(replica(), members(), notices()));

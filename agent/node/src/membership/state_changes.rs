@@ -103,13 +103,10 @@ pub(super) async fn forward_local_health(mut health: watch::Receiver<u32>, mesh:
 
 /// Suggests relays to the mesh for members that respond only to indirect probes, since their direct
 /// path may be broken.
-pub(super) async fn forward_relay_hints(
-    mut standings: watch::Receiver<MemberStatuses>,
-    mesh: Mesh,
-) {
+pub(super) async fn forward_relay_hints(mut statuses: watch::Receiver<MemberStatuses>, mesh: Mesh) {
     let mut before = BTreeMap::new();
     loop {
-        let now: BTreeMap<NodeId, NodeId> = standings
+        let now: BTreeMap<NodeId, NodeId> = statuses
             .borrow_and_update()
             .iter()
             .filter_map(|(node, standing)| Some((*node, standing.through?)))
@@ -120,7 +117,7 @@ pub(super) async fn forward_relay_hints(
             }
         }
         before = now;
-        if standings.changed().await.is_err() {
+        if statuses.changed().await.is_err() {
             return;
         }
     }

@@ -30,12 +30,13 @@ impl Node {
         &self,
         replica: &ReplicaHandle,
         datacenter: DataCenterId,
-        how: String,
+        description: String,
     ) -> LastMembership {
         let me = self.id();
-        let without = LastMembership { datacenter, how: how.clone(), evidence: Vec::new() };
-        let past = replica.read(move |replica| LastMembership::of(replica, &me, how)).await;
-        past.unwrap_or_else(|error| {
+        let without = LastMembership { datacenter, how: description.clone(), evidence: Vec::new() };
+        let last_membership =
+            replica.read(move |replica| LastMembership::of(replica, &me, description)).await;
+        last_membership.unwrap_or_else(|error| {
             warn!(%error, "the end of this node's membership cannot be shown");
             without
         })
@@ -44,40 +45,40 @@ impl Node {
     /// Makes the node standalone and archives the replica. Returns the archive's path.
     pub(super) async fn become_standalone(
         &self,
-        turn: &mut TransitionState,
+        transition: &mut TransitionState,
         notice: Notice,
-        past: LastMembership,
+        last_membership: LastMembership,
         reason: &'static str,
     ) -> Result<PathBuf, NodeError> {
         let writes = vec![
             Write::MetaDelete { name: META_DATACENTER },
-            notice.to_write(META_NOTICE),
-            Write::Meta { name: META_PAST, value: past.encode() },
+            notice.to_store_write(META_NOTICE),
+            Write::Meta { name: META_PAST, value: last_membership.encode() },
         ];
-        if let Err(error) = self.parts.store.commit(writes).await {
+        if let Err(error) = self.deps.store.commit(writes).await {
             // The membership's tasks have stopped, but its end cannot be stored, so the agent must
             // restart.
             let _ = self.ended.try_send(MembershipEnd::Disk(error.to_string().into()));
             return Err(error.into());
         }
-        self.parts.past.send_replace(Some(Arc::new(past)));
-        self.parts.membership.send_replace(None);
+        self.deps.past.send_replace(Some(Arc::new(last_membership)));
+        self.deps.membership.send_replace(None);
         self.notice.send_replace(Some(notice));
-        self.show_notices();
-        self.archive(turn, reason).await
+        self.refresh_departure_notices();
+        self.archive_cluster_data(transition, reason).await
     }
 
     /// Archives the data of the last membership and returns the archive's path.
-    pub(super) async fn archive(
+    pub(super) async fn archive_cluster_data(
         &self,
-        turn: &mut TransitionState,
+        transition: &mut TransitionState,
         reason: &'static str,
     ) -> Result<PathBuf, NodeError> {
-        turn.pending_archive = Some(reason);
+        transition.pending_archive = Some(reason);
         let at = rfc3339(self.now().wall_ms).replace(':', "");
-        let put = self.parts.store.archive(&format!("{reason}-{at}")).await;
+        let put = self.deps.store.archive(&format!("{reason}-{at}")).await;
         let backup = put.map_err(NodeError::PutAside)?;
-        turn.pending_archive = None;
+        transition.pending_archive = None;
         info!(backup = %backup.display(), "the cluster data was archived");
         Ok(backup)
     }
@@ -85,10 +86,10 @@ impl Node {
     /// Retries a failed archive step, so that the store is free for a new membership.
     pub(super) async fn finish_pending_archive(
         &self,
-        turn: &mut TransitionState,
+        transition: &mut TransitionState,
     ) -> Result<(), NodeError> {
-        match turn.pending_archive {
-            Some(reason) => self.archive(turn, reason).await.map(drop),
+        match transition.pending_archive {
+            Some(reason) => self.archive_cluster_data(transition, reason).await.map(drop),
             None => Ok(()),
         }
     }

@@ -52,19 +52,19 @@ impl Disk for StoreDisk {
 }
 
 impl Node {
-    pub(super) fn disk(&self, datacenter: DataCenterId) -> StoreDisk {
+    pub(super) fn replica_disk(&self, datacenter: DataCenterId) -> StoreDisk {
         StoreDisk {
-            store: self.parts.store.clone(),
+            store: self.deps.store.clone(),
             datacenter,
-            key: self.parts.key.clone(),
+            key: self.deps.key.clone(),
             limits: self.limits.clone(),
-            clock: self.parts.clock,
+            clock: self.deps.clock,
         }
     }
 
     /// The size of the journal on disk, in bytes.
     pub fn journal_bytes(&self) -> u64 {
-        self.parts.store.size_bytes()
+        self.deps.store.size_bytes()
     }
 
     /// Rewrites the journal without obsolete records.
@@ -72,7 +72,7 @@ impl Node {
     /// # Errors
     /// [`StoreError`]; committed data is unaffected.
     pub async fn compact_journal(&self) -> Result<(), StoreError> {
-        self.parts.store.compact().await
+        self.deps.store.compact().await
     }
 }
 

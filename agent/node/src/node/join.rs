@@ -46,27 +46,27 @@ impl Node {
     /// # Errors
     /// [`NodeError`].
     pub async fn create(&self, name: &str, actor: Actor) -> Result<Arc<Membership>, NodeError> {
-        self.create_with(name, actor, Edits::new()).await
+        self.create_with_edits(name, actor, Edits::new()).await
     }
 
     /// Creates a cluster with additional edits in its first commit.
     ///
     /// # Errors
     /// [`NodeError`].
-    pub async fn create_with(
+    pub async fn create_with_edits(
         &self,
         name: &str,
         actor: Actor,
         initial: Edits,
     ) -> Result<Arc<Membership>, NodeError> {
-        let mut turn = self.transition.lock().await;
+        let mut transition = self.transition.lock().await;
         self.check_standalone()?;
         let name = datacenter_name(name)?;
         let own = self.own_name()?;
-        self.finish_pending_archive(&mut turn).await?;
+        self.finish_pending_archive(&mut transition).await?;
         let (me, now) = (self.id(), self.now());
         let datacenter = DataCenterId::founded(&me, now.wall_ms);
-        let mut replica = Replica::new(datacenter, self.parts.key.clone(), self.limits.clone());
+        let mut replica = Replica::new(datacenter, self.deps.key.clone(), self.limits.clone());
         let admission =
             Roster::default().admission(&me, &own, &self.addresses(), None, now.wall_ms);
         let founding = Roster::create_cluster_edit(&name, now.wall_ms);
@@ -91,14 +91,14 @@ impl Node {
         name: Option<&str>,
         replace: bool,
     ) -> Result<(Arc<Membership>, String), NodeError> {
-        let mut turn = self.transition.lock().await;
+        let mut transition = self.transition.lock().await;
         self.check_standalone()?;
         let (information, secret) = parse_join_information(token, password)?;
-        let joiner = self.joiner(name, replace)?;
-        self.finish_pending_archive(&mut turn).await?;
-        let _entering = JoiningGuard::begin(&self.parts.entering);
-        let _way = self.steps.begin();
-        let dialler = JoinDialler(self.parts.mesh.clone());
+        let joiner = self.build_joiner(name, replace)?;
+        self.finish_pending_archive(&mut transition).await?;
+        let _entering = JoiningGuard::mark_joining(&self.deps.entering);
+        let _way = self.join_progress.begin();
+        let dialler = JoinDialler(self.deps.mesh.clone());
         // The join is cancellable because the seed nodes can be slow, and must not hold up a
         // shutdown.
         let joining = joiner.join(&information, &secret, &dialler);
@@ -119,20 +119,20 @@ impl Node {
     ///
     /// # Errors
     /// [`NodeError`].
-    pub async fn check_join(&self, asked: &CheckJoin) -> Result<String, NodeError> {
+    pub async fn check_join(&self, request: &CheckJoin) -> Result<String, NodeError> {
         // Fail instead of waiting for a running create, join or leave.
         let _turn = self.transition.try_lock().map_err(|_| NodeError::Turning)?;
         self.check_standalone()?;
         let (information, secret) =
-            parse_join_information(&asked.token, asked.password.as_deref())?;
-        let mut joiner = self.joiner(asked.name.as_deref(), asked.replace)?;
-        if !asked.addresses.is_empty() {
-            joiner.addresses.clone_from(&asked.addresses);
+            parse_join_information(&request.token, request.password.as_deref())?;
+        let mut joiner = self.build_joiner(request.name.as_deref(), request.replace)?;
+        if !request.addresses.is_empty() {
+            joiner.addresses.clone_from(&request.addresses);
         }
         // The seed node dials back during the check, and that connection is accepted only while
         // this node is marked as joining.
-        let _entering = JoiningGuard::begin(&self.parts.entering);
-        let dialler = JoinDialler(self.parts.mesh.clone());
+        let _entering = JoiningGuard::mark_joining(&self.deps.entering);
+        let dialler = JoinDialler(self.deps.mesh.clone());
         let checking = timeout(CHECK_JOIN_TIMEOUT, joiner.check(&information, &secret, &dialler));
         let seed =
             self.stopping.run_until_cancelled(checking).await.ok_or(WriteFailure::Stopping)?;
@@ -142,25 +142,25 @@ impl Node {
 
     /// Returns the progress of a running join.
     pub fn steps(&self) -> &JoinProgress {
-        &self.steps
+        &self.join_progress
     }
 
     /// Builds the [`Joiner`] for this node.
-    fn joiner(&self, name: Option<&str>, replace: bool) -> Result<Joiner, NodeError> {
+    fn build_joiner(&self, name: Option<&str>, replace: bool) -> Result<Joiner, NodeError> {
         let name = match name {
             Some(name) => name.parse::<NodeName>()?,
             None => self.own_name()?,
         };
         Ok(Joiner {
-            key: self.parts.key.clone(),
+            key: self.deps.key.clone(),
             name: name.to_string(),
             addresses: self.addresses(),
-            version: self.parts.version.clone(),
+            version: self.deps.version.clone(),
             replace,
             limits: self.limits.clone(),
-            store: self.parts.store.clone(),
-            clock: self.parts.clock,
-            steps: self.steps.clone(),
+            store: self.deps.store.clone(),
+            clock: self.deps.clock,
+            steps: self.join_progress.clone(),
         })
     }
 
@@ -173,7 +173,9 @@ impl Node {
         }
         match self.membership() {
             None => Ok(()),
-            Some(membership) => Err(already_member(&membership.roster(), membership.datacenter)),
+            Some(membership) => {
+                Err(already_member_error(&membership.roster(), membership.datacenter))
+            }
         }
     }
 
@@ -192,13 +194,13 @@ impl Node {
         let is_back =
             self.last_membership().is_some_and(|past| past.datacenter == replica.datacenter());
         writes.extend(is_back.then_some(Write::MetaDelete { name: META_PAST }));
-        self.parts.store.commit(writes).await?;
+        self.deps.store.commit(writes).await?;
         replica.committed(&outputs.commit);
-        self.parts.past.send_if_modified(|past| is_back && past.take().is_some());
+        self.deps.past.send_if_modified(|past| is_back && past.take().is_some());
         self.notice.send_replace(None);
-        self.show_notices();
+        self.refresh_departure_notices();
         self.notices.set(NoticeKind::Joins, None);
-        self.start(replica).await;
+        self.start_membership(replica).await;
         Ok(())
     }
 }
@@ -221,7 +223,7 @@ fn parse_join_information(
 }
 
 /// Returns the error for a member that tries to create or join a cluster.
-pub(super) fn already_member(roster: &Roster, datacenter: DataCenterId) -> NodeError {
+pub(super) fn already_member_error(roster: &Roster, datacenter: DataCenterId) -> NodeError {
     NodeError::AlreadyMember { name: roster.datacenter_name.clone(), id: datacenter }
 }
 
@@ -229,7 +231,7 @@ pub(super) fn already_member(roster: &Roster, datacenter: DataCenterId) -> NodeE
 struct JoiningGuard<'a>(&'a watch::Sender<bool>);
 
 impl<'a> JoiningGuard<'a> {
-    fn begin(entering: &'a watch::Sender<bool>) -> Self {
+    fn mark_joining(entering: &'a watch::Sender<bool>) -> Self {
         entering.send_replace(true);
         Self(entering)
     }

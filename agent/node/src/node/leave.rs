@@ -52,7 +52,7 @@ impl Node {
     /// # Errors
     /// [`NodeError`]; after [`NodeError::Loss`] the node is still a member.
     pub async fn leave(&self, actor: Actor, force: bool) -> Result<LeaveOutcome, NodeError> {
-        let mut turn = self.transition.lock().await;
+        let mut transition = self.transition.lock().await;
         if let Some(notice) = &*self.duplicate_identity.borrow() {
             return Err(NodeError::Twin(notice.message.clone()));
         }
@@ -63,9 +63,12 @@ impl Node {
         // Barrier: earlier writes are on disk after this, so the sessions below include them.
         membership.replica.read(|_| ()).await?;
         if !force
-            && let Some(loss) =
-                potential_loss(&membership.members, &membership.sessions, &membership.replica)
-                    .await?
+            && let Some(loss) = changes_lost_by_leaving(
+                &membership.members,
+                &membership.sessions,
+                &membership.replica,
+            )
+            .await?
         {
             return Err(NodeError::Loss(loss));
         }
@@ -77,7 +80,7 @@ impl Node {
         let acked_by = match &acknowledged.receipts {
             Some(receipts) => {
                 let deadline = Instant::now() + LEAVE_ACK_TIMEOUT;
-                receipts.wait_until(deadline, |nodes| nodes.is_superset(&alive)).await
+                receipts.wait_for_confirmations(deadline, |nodes| nodes.is_superset(&alive)).await
             }
             None => Default::default(),
         };
@@ -90,9 +93,9 @@ impl Node {
             )
             .await;
         membership.stop(true).await;
-        self.parts.mesh.disconnect_all(CloseCode::Leaving, "the node leaves the Data Center");
+        self.deps.mesh.disconnect_all(CloseCode::Leaving, "the node leaves the Data Center");
         let is_heard = !acked_by.is_empty() || roster.others(me).next().is_none();
-        let unheard = (!is_heard).then(|| unacknowledged_notice(&roster.name_of(&me)));
+        let unheard = (!is_heard).then(|| unacknowledged_leave_notice(&roster.name_of(&me)));
         // Persisted, so that Join Information left in the configuration does not rejoin the node
         // automatically.
         let notice = Notice {
@@ -107,7 +110,7 @@ impl Node {
             },
             removed: false,
         };
-        let backup = self.become_standalone(&mut turn, notice, past, "left").await?;
+        let backup = self.become_standalone(&mut transition, notice, past, "left").await?;
         let heard = if is_heard { "" } else { ", and nobody heard" };
         self.publish_event("left", format!("{who} left {datacenter}{heard}"));
         Ok(LeaveOutcome {
@@ -123,16 +126,16 @@ impl Node {
 /// Returns the changes that would be lost if the node left now. A completed sync session proves
 /// that a member has stored all of this node's changes. A leaving member runs no sessions, so two
 /// nodes that leave at once cannot rely on each other.
-async fn potential_loss(
+async fn changes_lost_by_leaving(
     members: &Members,
     sessions: &Sessions,
     replica: &ReplicaHandle,
 ) -> Result<Option<Loss>, NodeError> {
-    let mut reached: Vec<NodeId> = members.reachable().into_iter().collect();
+    let mut reached: Vec<NodeId> = members.reachable_members().into_iter().collect();
     reached.shuffle(&mut rand::rng());
     let confirmed = {
-        let asked = stream::iter(reached.clone()).map(|member| sessions.synchronise(member));
-        let confirmed = asked.buffer_unordered(CONCURRENT_SYNCS).any(|held| async move { held });
+        let syncs = stream::iter(reached.clone()).map(|member| sessions.synchronise(member));
+        let confirmed = syncs.buffer_unordered(CONCURRENT_SYNCS).any(|held| async move { held });
         timeout(SYNC_TIMEOUT, confirmed).await.unwrap_or(false)
     };
     let seen = sessions.seen_elsewhere();
@@ -141,7 +144,7 @@ async fn potential_loss(
 }
 
 /// Returns the notice for a leave that no member acknowledged.
-fn unacknowledged_notice(name: &str) -> Notice {
+fn unacknowledged_leave_notice(name: &str) -> Notice {
     Notice {
         message: "no other member confirmed that it heard, so they show this node as down".into(),
         hint: format!(

@@ -49,7 +49,7 @@ pub use leave::LeaveOutcome;
 pub use notice::{DUPLICATE_IDENTITY_HINT, Notice};
 pub use own_name::{NAMELESS_HINT, OwnName};
 pub use reconnect::SeedReconnectResult;
-pub use repair::{META_BOOT, META_PORT, repair};
+pub use repair::{META_BOOT, META_PORT, repair_data_dir};
 pub use reset_identity::{IdentityResetOutcome, KeyLocation, reset_stopped};
 pub use restore::RestoredCluster;
 pub use restore_identity::{IdentityRestore, restore_identity_offline};
@@ -60,7 +60,7 @@ use run::handle_membership_ends;
 
 /// This node, either standalone or a cluster member.
 pub struct Node {
-    parts: NodeDeps,
+    deps: NodeDeps,
     limits: Limits,
     /// A random id for this run of the agent process.
     instance: u64,
@@ -74,7 +74,7 @@ pub struct Node {
     /// Held during a transition: create, join, leave or removal.
     transition: Mutex<TransitionState>,
     /// The progress of a running join.
-    steps: JoinProgress,
+    join_progress: JoinProgress,
     /// Cancelled when the agent is stopping.
     stopping: CancellationToken,
     ended: mpsc::Sender<MembershipEnd>,
@@ -85,14 +85,14 @@ impl Node {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn begin(parts: NodeDeps, image: RecoveredState) -> Result<Arc<Self>, StoreError> {
+    pub async fn begin(deps: NodeDeps, image: RecoveredState) -> Result<Arc<Self>, StoreError> {
         let (ended, ends) = mpsc::channel(4);
-        let notice = Notice::read(&image, META_NOTICE);
-        let duplicate_identity = Notice::read(&image, META_DUPLICATE_IDENTITY);
-        let events = Feed::new(parts.boot, FeedEvent::bytes);
+        let notice = Notice::read_from_meta(&image, META_NOTICE);
+        let duplicate_identity = Notice::read_from_meta(&image, META_DUPLICATE_IDENTITY);
+        let events = Feed::new(deps.boot, FeedEvent::bytes);
         let named = {
-            let (membership, name) = (parts.membership.subscribe(), parts.name.clone());
-            let me = parts.key.node_id();
+            let (membership, name) = (deps.membership.subscribe(), deps.name.clone());
+            let me = deps.key.node_id();
             move || match &*membership.borrow() {
                 Some(membership) => membership.roster().name_of(&me),
                 None => name.display_name(),
@@ -102,32 +102,32 @@ impl Node {
             limits: Limits::default(),
             instance: rand::random(),
             duplicate_identity: watch::Sender::new(duplicate_identity),
-            changes: Feed::new(parts.boot, |change| change.size_bytes()),
-            notices: Notices::new(events.clone(), parts.clock, named),
+            changes: Feed::new(deps.boot, |change| change.size_bytes()),
+            notices: Notices::new(events.clone(), deps.clock, named),
             events,
             notice: watch::Sender::new(notice),
             transition: Mutex::default(),
-            steps: JoinProgress::default(),
+            join_progress: JoinProgress::default(),
             stopping: CancellationToken::new(),
             ended,
-            parts,
+            deps,
         });
-        node.show_notices();
+        node.refresh_departure_notices();
         node.report_identity_restore(&image).await;
         let past = image.meta.get(META_PAST).and_then(|past| LastMembership::decode(past));
-        node.parts.past.send_replace(past.map(Arc::new));
+        node.deps.past.send_replace(past.map(Arc::new));
         let id = image.meta.get(META_DATACENTER).and_then(|id| id.as_slice().try_into().ok());
         let duplicate_identity = node.duplicate_identity.borrow().clone();
         match (id.map(DataCenterId), duplicate_identity) {
             (Some(_), Some(notice)) => error!("{}; {}", notice.message, notice.hint),
             (Some(datacenter), None) => {
-                let replica = load_replica(datacenter, node.disk(datacenter), image);
-                node.start(replica).await;
+                let replica = load_replica(datacenter, node.replica_disk(datacenter), image);
+                node.start_membership(replica).await;
             }
             // A leave was interrupted after its commit, so archive the remaining data now.
             (None, _) if !image.changes.is_empty() => {
-                let mut turn = node.transition.lock().await;
-                if let Err(error) = node.archive(&mut turn, "left").await {
+                let mut transition = node.transition.lock().await;
+                if let Err(error) = node.archive_cluster_data(&mut transition, "left").await {
                     error!("{error}");
                 }
             }
@@ -139,55 +139,55 @@ impl Node {
 
     /// Returns the membership, or `None` while standalone.
     pub fn membership(&self) -> Option<Arc<Membership>> {
-        self.parts.membership.borrow().clone()
+        self.deps.membership.borrow().clone()
     }
 
     /// Returns a watch channel of the membership.
     pub fn watch_membership(&self) -> watch::Receiver<Option<Arc<Membership>>> {
-        self.parts.membership.subscribe()
+        self.deps.membership.subscribe()
     }
 
     /// This node's id.
     pub fn id(&self) -> NodeId {
-        self.parts.key.node_id()
+        self.deps.key.node_id()
     }
 
     /// This node's key.
     pub fn key(&self) -> &Keypair {
-        &self.parts.key
+        &self.deps.key
     }
 
     /// Returns the node's name in the cluster, or the name that it would join with.
     pub fn name(&self) -> String {
         match self.membership() {
             Some(membership) => membership.roster().name_of(&self.id()),
-            None => self.parts.name.display_name(),
+            None => self.deps.name.display_name(),
         }
     }
 
     /// Returns the boot number, which increases each time the agent starts.
     pub fn boot(&self) -> u64 {
-        self.parts.boot
+        self.deps.boot
     }
 
     /// Returns this node's addresses, best first.
     pub fn addresses(&self) -> Vec<Address> {
-        self.parts.addresses.borrow().clone()
+        self.deps.addresses.borrow().clone()
     }
 
     /// The version of the agent.
     pub fn version(&self) -> &str {
-        &self.parts.version
+        &self.deps.version
     }
 
     /// Returns the current time.
     pub fn now(&self) -> Now {
-        self.parts.clock.now()
+        self.deps.clock.now()
     }
 
     /// Returns how this node's last membership ended. `None` once it has rejoined that cluster.
     pub fn last_membership(&self) -> Option<Arc<LastMembership>> {
-        self.parts.past.borrow().clone()
+        self.deps.past.borrow().clone()
     }
 
     /// Returns this node's notices: conditions that need an operator.
@@ -207,7 +207,7 @@ impl Node {
 
     /// The mesh.
     pub fn mesh(&self) -> &Mesh {
-        &self.parts.mesh
+        &self.deps.mesh
     }
 
     /// Returns the feed of settings changes.
@@ -225,7 +225,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Nameless`] if the host name is not a valid node name.
     pub fn own_name(&self) -> Result<NodeName, NodeError> {
-        self.parts.name.read().map_err(NodeError::Nameless)
+        self.deps.name.read().map_err(NodeError::Nameless)
     }
 
     /// Whether the agent is stopping.
@@ -240,12 +240,12 @@ impl Node {
         if let Some(membership) = self.membership() {
             membership.stop(true).await;
         }
-        self.parts.mesh.shutdown(CloseCode::Shutdown, "the agent stops").await;
-        self.parts.store.close().await;
+        self.deps.mesh.shutdown(CloseCode::Shutdown, "the agent stops").await;
+        self.deps.store.close().await;
     }
 
     fn publish_event(&self, kind: &'static str, message: String) {
-        let event = FeedEvent::local(kind, &self.name(), message);
+        let event = FeedEvent::local_observation(kind, &self.name(), message);
         self.events.publish(event, self.now().wall_ms);
     }
 }
@@ -253,6 +253,6 @@ impl Node {
 impl Drop for Node {
     /// Breaks the reference cycle between the mesh's gate, the membership and the mesh.
     fn drop(&mut self) {
-        self.parts.membership.send_replace(None);
+        self.deps.membership.send_replace(None);
     }
 }

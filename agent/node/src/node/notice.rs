@@ -33,7 +33,7 @@ pub struct Notice {
 }
 
 impl Notice {
-    pub(super) fn to_write(&self, name: &'static str) -> Write {
+    pub(super) fn to_store_write(&self, name: &'static str) -> Write {
         Write::Meta { name, value: self.encode() }
     }
 
@@ -43,7 +43,7 @@ impl Notice {
     }
 
     /// Reads the notice stored under a metadata key.
-    pub(super) fn read(image: &RecoveredState, name: &str) -> Option<Self> {
+    pub(super) fn read_from_meta(image: &RecoveredState, name: &str) -> Option<Self> {
         image.meta.get(name).and_then(|notice| serde_json::from_slice(notice).ok())
     }
 }
@@ -51,7 +51,7 @@ impl Notice {
 impl Node {
     /// Sets the notices that explain why this node is no longer a member. Emits no events, because
     /// the code that ends a membership publishes its own.
-    pub(super) fn show_notices(&self) {
+    pub(super) fn refresh_departure_notices(&self) {
         let state = |notice: &watch::Sender<Option<Notice>>| {
             notice.borrow().as_ref().map(|n| NoticeText::new(n.message.clone(), n.hint.clone()))
         };

@@ -13,7 +13,7 @@ use peerage_types::address::Address;
 use peerage_types::id::NodeId;
 use tracing::info;
 
-use super::join::already_member;
+use super::join::already_member_error;
 use super::{Node, NodeError, ReconnectError};
 
 /// The result of reconnecting with Join Information.
@@ -38,7 +38,7 @@ impl Node {
         let information = JoinInformation::parse(token)?;
         let terms = information.invitation.terms();
         if terms.datacenter != membership.datacenter {
-            return Err(already_member(&membership.roster(), membership.datacenter));
+            return Err(already_member_error(&membership.roster(), membership.datacenter));
         }
         let me = self.id();
         let meeting = |seed: &Seed| {

@@ -33,39 +33,40 @@ pub const META_PORT: &str = "port";
 ///
 /// # Errors
 /// [`StoreError`]: too little is left to remain the same node, or the disk failed.
-pub async fn repair(
-    home: &mut DataDir,
+pub async fn repair_data_dir(
+    data_dir: &mut DataDir,
     name: Option<NodeName>,
     now: Now,
 ) -> Result<Vec<String>, StoreError> {
-    if home.image.damage.is_none() && !home.is_behind {
+    if data_dir.image.damage.is_none() && !data_dir.is_behind {
         return Ok(Vec::new());
     }
-    let mut image = home.image.clone();
-    let traces = RecoveredCluster::all(&image, &home.key, now);
+    let mut image = data_dir.image.clone();
+    let clusters = RecoveredCluster::all(&image, &data_dir.key, now);
     let found = RepairContext {
-        key: &home.key,
-        about: home.about.as_ref(),
-        is_behind: home.is_behind,
+        key: &data_dir.key,
+        about: data_dir.about.as_ref(),
+        is_behind: data_dir.is_behind,
         now,
     };
     let ended = || {
-        home.backups().find_map(|backup| {
+        data_dir.backups().find_map(|backup| {
             found.find_ended_membership(&RecoveredCluster::all(&backup, found.key, now))
         })
     };
-    let plan =
-        found.plan(&mut image, traces, name, ended).map_err(|lost| home.data_loss_error(&lost))?;
-    home.store.commit(plan.writes).await?;
-    if let (true, Some(about)) = (home.is_behind, &home.about) {
+    let plan = found
+        .plan_repair(&mut image, clusters, name, ended)
+        .map_err(|lost| data_dir.data_loss_error(&lost))?;
+    data_dir.store.commit(plan.writes).await?;
+    if let (true, Some(about)) = (data_dir.is_behind, &data_dir.about) {
         // Rewrite the `node.about` file, which still describes the journal as it was before it lost
         // its tail.
-        home.store.label(about.label.clone()).await?;
+        data_dir.store.label(about.label.clone()).await?;
     }
-    for words in &plan.messages {
-        warn!("{words}");
+    for message in &plan.messages {
+        warn!("{message}");
     }
-    home.image = image;
+    data_dir.image = image;
     Ok(plan.messages)
 }
 
@@ -87,38 +88,38 @@ struct RepairPlan {
 
 impl RepairPlan {
     /// Sets a metadata value in the loaded state and adds the corresponding disk write to the plan.
-    fn set(&mut self, image: &mut RecoveredState, name: &'static str, value: Vec<u8>) {
+    fn set_meta(&mut self, image: &mut RecoveredState, name: &'static str, value: Vec<u8>) {
         image.meta.insert(name.into(), value.clone());
         self.writes.push(Write::Meta { name, value });
     }
 
-    fn delete(&mut self, image: &mut RecoveredState, name: &'static str) {
+    fn delete_meta(&mut self, image: &mut RecoveredState, name: &'static str) {
         image.meta.remove(name);
         self.writes.push(Write::MetaDelete { name });
     }
 
-    fn report(&mut self, words: impl Into<String>) {
-        self.messages.push(words.into());
+    fn add_message(&mut self, message: impl Into<String>) {
+        self.messages.push(message.into());
     }
 }
 
 impl RepairContext<'_> {
-    fn me(&self) -> NodeId {
+    fn own_id(&self) -> NodeId {
         self.key.node_id()
     }
 
     /// Returns the repair plan, or a description of what is irrecoverably lost. `find_in_archives`
     /// searches the archived data for a record of how the last membership ended.
-    fn plan(
+    fn plan_repair(
         &self,
         image: &mut RecoveredState,
-        mut traces: Vec<RecoveredCluster>,
+        mut clusters: Vec<RecoveredCluster>,
         name: Option<NodeName>,
-        ended: impl FnOnce() -> Option<LastMembership>,
+        find_in_archives: impl FnOnce() -> Option<LastMembership>,
     ) -> Result<RepairPlan, String> {
         let mut plan = RepairPlan::default();
         if !image.damage.is_none() {
-            plan.report(format!(
+            plan.add_message(format!(
                 "the journal was damaged: {}. What is left of it counts, what a change said comes \
                  back from the members that have it, and the file as it was is kept as \
                  journal.damaged",
@@ -126,31 +127,32 @@ impl RepairContext<'_> {
             ));
         }
         if self.is_behind {
-            plan.report(format!(
+            plan.add_message(format!(
                 "the journal lost its end, commits that had been acknowledged: {} changes are left. \
                  What other members hold comes back from them, what only this node held is gone",
                 image.changes.len()
             ));
         }
-        let datacenter = self.repair_datacenter(image, &traces, &mut plan)?;
-        let place = traces.iter().position(|trace| Some(trace.replica.datacenter()) == datacenter);
-        let own = place.map(|place| traces.remove(place));
+        let datacenter = self.repair_datacenter(image, &clusters, &mut plan)?;
+        let index =
+            clusters.iter().position(|cluster| Some(cluster.replica.datacenter()) == datacenter);
+        let own = index.map(|index| clusters.remove(index));
         if let Some(datacenter) = datacenter {
-            let Some(mut trace) = own else {
+            let Some(mut cluster) = own else {
                 return Err(format!(
                     "all that it held of its Data Center ({}) is lost",
                     datacenter.short()
                 ));
             };
-            self.repair_own_membership(image, &mut trace, name, &mut plan)?;
-            self.repair_addresses(image, &trace, &mut plan);
-            drop_foreign_changes(&traces, &mut plan);
-        } else if is_lost(image, META_LINKS) {
-            plan.delete(image, META_LINKS);
-            plan.report("this node's links, as `peerage links set` kept them, were damaged and are lost: set them again");
+            self.repair_own_membership(image, &mut cluster, name, &mut plan)?;
+            self.repair_addresses(image, &cluster, &mut plan);
+            drop_foreign_changes(&clusters, &mut plan);
+        } else if is_meta_lost(image, META_LINKS) {
+            plan.delete_meta(image, META_LINKS);
+            plan.add_message("this node's links, as `peerage links set` kept them, were damaged and are lost: set them again");
         }
-        self.repair_last_membership(image, datacenter, &traces, ended, &mut plan);
-        if is_lost(image, META_DUPLICATE_IDENTITY) {
+        self.repair_last_membership(image, datacenter, &clusters, find_in_archives, &mut plan);
+        if is_meta_lost(image, META_DUPLICATE_IDENTITY) {
             let notice = Notice {
                 message: "this host keeps apart: that another host with its node.key was alive is \
                           on its disk, and which one is damaged"
@@ -158,13 +160,13 @@ impl RepairContext<'_> {
                 hint: DUPLICATE_IDENTITY_HINT.into(),
                 removed: false,
             };
-            plan.set(image, META_DUPLICATE_IDENTITY, notice.encode());
-            plan.report(notice.message);
+            plan.set_meta(image, META_DUPLICATE_IDENTITY, notice.encode());
+            plan.add_message(notice.message);
         }
         self.repair_boot(image, &mut plan);
-        if is_lost(image, META_PORT) {
-            plan.delete(image, META_PORT);
-            plan.report(
+        if is_meta_lost(image, META_PORT) {
+            plan.delete_meta(image, META_PORT);
+            plan.add_message(
                 "the port that this agent had was damaged and is lost: it may take another",
             );
         }
@@ -176,27 +178,27 @@ impl RepairContext<'_> {
     fn repair_datacenter(
         &self,
         image: &mut RecoveredState,
-        traces: &[RecoveredCluster],
+        clusters: &[RecoveredCluster],
         plan: &mut RepairPlan,
     ) -> Result<Option<DataCenterId>, String> {
         let stated = image.meta.get(META_DATACENTER);
         let stated = stated.and_then(|id| id.as_slice().try_into().ok()).map(DataCenterId);
-        let by_about = self.about.and_then(|about| about.label.datacenter.as_ref());
-        let by_about = by_about.map(|(datacenter, _)| *datacenter);
+        let labelled = self.about.and_then(|about| about.label.datacenter.as_ref());
+        let labelled = labelled.map(|(datacenter, _)| *datacenter);
         let is_uncertain = image.damage.unnamed > 0 || self.is_behind;
         if let (Some(stated), true, Some(_)) = (stated, is_uncertain, self.about) {
-            let stands = |trace: &RecoveredCluster| {
-                trace.replica.datacenter() == stated && trace.roster.is_current(&self.me())
+            let stands = |cluster: &RecoveredCluster| {
+                cluster.replica.datacenter() == stated && cluster.roster.is_current(&self.own_id())
             };
-            return match by_about {
+            return match labelled {
                 Some(later) if later != stated && self.is_behind => Err(format!(
                     "its end is lost, in which this node went from the Data Center {} to {}",
                     stated.short(),
                     later.short()
                 )),
-                None if self.is_behind || !traces.iter().any(stands) => {
-                    plan.delete(image, META_DATACENTER);
-                    plan.report(
+                None if self.is_behind || !clusters.iter().any(stands) => {
+                    plan.delete_meta(image, META_DATACENTER);
+                    plan.add_message(
                         "that this node left its Data Center is in a part of the journal that is \
                          lost: it stays out",
                     );
@@ -206,63 +208,64 @@ impl RepairContext<'_> {
             };
         }
         let is_sure =
-            !is_lost(image, META_DATACENTER) && image.damage.unnamed == 0 && !self.is_behind;
+            !is_meta_lost(image, META_DATACENTER) && image.damage.unnamed == 0 && !self.is_behind;
         if stated.is_some() || is_sure {
             return Ok(stated);
         }
-        let found = self.derive_datacenter(traces, by_about)?;
+        let found = self.derive_datacenter(clusters, labelled)?;
         match found {
-            Some(trace) => {
-                let datacenter = trace.replica.datacenter();
-                plan.set(image, META_DATACENTER, datacenter.0.to_vec());
-                plan.report(format!(
+            Some(cluster) => {
+                let datacenter = cluster.replica.datacenter();
+                plan.set_meta(image, META_DATACENTER, datacenter.0.to_vec());
+                plan.add_message(format!(
                     "which Data Center this node is in was damaged; its signed changes say {} ({})",
-                    trace.roster.datacenter_name,
+                    cluster.roster.datacenter_name,
                     datacenter.short()
                 ));
             }
             None => {
-                if is_lost(image, META_DATACENTER) {
+                if is_meta_lost(image, META_DATACENTER) {
                     let is_known =
-                        self.about.is_some() || self.find_ended_membership(traces).is_some();
+                        self.about.is_some() || self.find_ended_membership(clusters).is_some();
                     if !is_known {
                         return Err("which Data Center this node is in is lost, and all that was \
                                     decided there"
                             .into());
                     }
-                    plan.report(
+                    plan.add_message(
                         "which Data Center this node was in was damaged; it is in none any more",
                     );
                 }
-                plan.delete(image, META_DATACENTER);
+                plan.delete_meta(image, META_DATACENTER);
             }
         }
-        Ok(found.map(|trace| trace.replica.datacenter()))
+        Ok(found.map(|cluster| cluster.replica.datacenter()))
     }
 
     /// Returns the cluster that the node is in according to the signed changes, if any.
     fn derive_datacenter<'t>(
         &self,
-        traces: &'t [RecoveredCluster],
-        by_about: Option<DataCenterId>,
+        clusters: &'t [RecoveredCluster],
+        labelled: Option<DataCenterId>,
     ) -> Result<Option<&'t RecoveredCluster>, String> {
-        let me = self.me();
+        let me = self.own_id();
         // The `node.about` file names no cluster. Trust it, because it is at least as recent as a
         // journal that lost its tail.
-        if self.is_behind && self.about.is_some() && by_about.is_none() {
+        if self.is_behind && self.about.is_some() && labelled.is_none() {
             return Ok(None);
         }
-        let is_ended =
-            |trace: &RecoveredCluster| trace.roster.member(&me).is_some_and(|m| !m.is_current());
-        let named = traces.iter().find(|trace| Some(trace.replica.datacenter()) == by_about);
-        let current: Vec<_> = traces.iter().filter(|t| t.roster.is_current(&me)).collect();
+        let is_ended = |cluster: &RecoveredCluster| {
+            cluster.roster.member(&me).is_some_and(|m| !m.is_current())
+        };
+        let named = clusters.iter().find(|cluster| Some(cluster.replica.datacenter()) == labelled);
+        let current: Vec<_> = clusters.iter().filter(|t| t.roster.is_current(&me)).collect();
         match (&current[..], named) {
             ([one], _) => Ok(Some(one)),
             ([_, ..], Some(named)) if named.roster.is_current(&me) => Ok(Some(named)),
             ([_, ..], _) => Err("which of several Data Centers this node is in is lost".into()),
             // The node's own admission is among the lost changes.
             ([], Some(named)) if !is_ended(named) => Ok(Some(named)),
-            ([], None) => match (by_about, traces) {
+            ([], None) => match (labelled, clusters) {
                 (Some(datacenter), _) => Err(format!(
                     "all that it held of its Data Center ({}) is lost",
                     datacenter.short()
@@ -279,15 +282,15 @@ impl RepairContext<'_> {
     fn repair_own_membership(
         &self,
         image: &mut RecoveredState,
-        trace: &mut RecoveredCluster,
+        cluster: &mut RecoveredCluster,
         name: Option<NodeName>,
         plan: &mut RepairPlan,
     ) -> Result<(), String> {
-        let me = self.me();
+        let me = self.own_id();
         let label = self.about.map(|about| &about.label);
-        let datacenter = trace.replica.datacenter();
+        let datacenter = cluster.replica.datacenter();
         let by_me = |at_ms: &u64| DataCenterId::founded(&me, *at_ms) == datacenter;
-        if trace.roster.current().next().is_none() && trace.roster.member(&me).is_none() {
+        if cluster.roster.current().next().is_none() && cluster.roster.member(&me).is_none() {
             let only_that = image.damage.changes.len() == 1 && image.damage.unnamed == 0;
             if !only_that || self.is_behind {
                 return Err("no member of its Data Center is left in it, this node included".into());
@@ -297,30 +300,30 @@ impl RepairContext<'_> {
                 .or(name)
                 .or_else(|| format!("node-{}", me.short()).parse().ok())
                 .ok_or("this node has no name")?;
-            let record = trace.replica.document(&datacenter_path());
+            let record = cluster.replica.document(&datacenter_path());
             let founded = record.and_then(|record| record.value("founded_ms")?.as_u64());
             let at_ms = founded.filter(by_me).ok_or(
                 "this node's own admission was damaged, and no other member is left that could let it in",
             )?;
-            let admission = trace.roster.admission(&me, &name, &[], None, at_ms);
-            self.write_change(image, trace, member_path(&me), admission, plan)?;
-            plan.report(
+            let admission = cluster.roster.admission(&me, &name, &[], None, at_ms);
+            self.write_change(image, cluster, member_path(&me), admission, plan)?;
+            plan.add_message(
                 "this node's own admission was damaged, and no other member holds it: it is \
                  written again",
             );
         }
-        let alone = trace.roster.others(me).next().is_none();
+        let alone = cluster.roster.others(me).next().is_none();
         if let (true, "", Some((_, name))) = (
             alone,
-            trace.roster.datacenter_name.as_str(),
+            cluster.roster.datacenter_name.as_str(),
             label.and_then(|label| label.datacenter.as_ref()),
         ) {
-            let own = trace.replica.document(&member_path(&me));
+            let own = cluster.replica.document(&member_path(&me));
             let admitted = own.and_then(|own| own.value("admitted")?["at_ms"].as_u64());
             let founded = admitted.filter(by_me).unwrap_or(self.now.wall_ms);
             let founding = Roster::create_cluster_edit(name, founded);
-            self.write_change(image, trace, datacenter_path(), founding, plan)?;
-            plan.report(format!("the Data Center's name was damaged: it is {name} again"));
+            self.write_change(image, cluster, datacenter_path(), founding, plan)?;
+            plan.add_message(format!("the Data Center's name was damaged: it is {name} again"));
         }
         Ok(())
     }
@@ -328,13 +331,13 @@ impl RepairContext<'_> {
     fn write_change(
         &self,
         image: &mut RecoveredState,
-        trace: &mut RecoveredCluster,
+        cluster: &mut RecoveredCluster,
         path: Path,
         edit: Edit,
         plan: &mut RepairPlan,
     ) -> Result<(), String> {
         let actor = Actor::agent();
-        let written = trace.replica.write(&path, edit, actor, rand::random(), self.now);
+        let written = cluster.replica.write(&path, edit, actor, rand::random(), self.now);
         let (_, outputs) = written.map_err(|error| error.to_string())?;
         let Outputs { commit, .. } = outputs;
         for op in &commit.ops {
@@ -343,7 +346,7 @@ impl RepairContext<'_> {
             }
         }
         plan.writes.extend(commit.ops.into_iter().map(Write::Replica));
-        trace.roster = Roster::of(&trace.replica);
+        cluster.roster = Roster::of(&cluster.replica);
         Ok(())
     }
 
@@ -351,37 +354,37 @@ impl RepairContext<'_> {
     fn repair_addresses(
         &self,
         image: &mut RecoveredState,
-        trace: &RecoveredCluster,
+        cluster: &RecoveredCluster,
         plan: &mut RepairPlan,
     ) {
-        let addresses = trace.roster.member(&self.me()).map(|me| me.addresses.clone());
+        let addresses = cluster.roster.member(&self.own_id()).map(|me| me.addresses.clone());
         let addresses: Vec<Address> = addresses.unwrap_or_default();
-        if is_lost(image, META_PORT)
+        if is_meta_lost(image, META_PORT)
             && let Some(address) = addresses.first()
         {
-            plan.set(image, META_PORT, address.port().to_be_bytes().to_vec());
-            plan.report(format!(
+            plan.set_meta(image, META_PORT, address.port().to_be_bytes().to_vec());
+            plan.add_message(format!(
                 "the agent's port was damaged; its own record says {}",
                 address.port()
             ));
         }
-        if !is_lost(image, META_LINKS) {
+        if !is_meta_lost(image, META_LINKS) {
             return;
         }
-        let link = |(place, address): (usize, &Address)| {
+        let link = |(index, address): (usize, &Address)| {
             let address = address.to_string().parse().ok()?;
-            Some(Link { address, priority: Priority::from_index(place), name: None })
+            Some(Link { address, priority: Priority::from_index(index), name: None })
         };
         let links: Vec<_> = addresses.iter().enumerate().filter_map(link).collect();
         match links.is_empty() {
             true => {
-                plan.delete(image, META_LINKS);
-                plan.report("this node's links, as `peerage links set` kept them, were damaged and are lost: set them again");
+                plan.delete_meta(image, META_LINKS);
+                plan.add_message("this node's links, as `peerage links set` kept them, were damaged and are lost: set them again");
             }
             false => {
                 let value = serde_json::to_vec(&links).expect("links are plain text and numbers");
-                plan.set(image, META_LINKS, value);
-                plan.report(
+                plan.set_meta(image, META_LINKS, value);
+                plan.add_message(
                     "this node's links, as `peerage links set` kept them, were damaged: the \
                      addresses are those that the others know, and their names are lost (`peerage \
                      links`)",
@@ -396,20 +399,20 @@ impl RepairContext<'_> {
         &self,
         image: &mut RecoveredState,
         datacenter: Option<DataCenterId>,
-        traces: &[RecoveredCluster],
-        ended: impl FnOnce() -> Option<LastMembership>,
+        clusters: &[RecoveredCluster],
+        find_in_archives: impl FnOnce() -> Option<LastMembership>,
         plan: &mut RepairPlan,
     ) {
         let went_out = datacenter.is_none() && !image.meta.contains_key(META_NOTICE);
-        if is_lost(image, META_PAST) {
-            match self.find_ended_membership(traces).or_else(ended) {
+        if is_meta_lost(image, META_PAST) {
+            match self.find_ended_membership(clusters).or_else(find_in_archives) {
                 Some(past) => {
-                    plan.set(image, META_PAST, past.encode());
-                    plan.report("how this node's last membership ended was damaged; its signed changes say it");
+                    plan.set_meta(image, META_PAST, past.encode());
+                    plan.add_message("how this node's last membership ended was damaged; its signed changes say it");
                 }
                 None => {
-                    plan.delete(image, META_PAST);
-                    plan.report(
+                    plan.delete_meta(image, META_PAST);
+                    plan.add_message(
                         "how this node's last membership ended was damaged and is lost: who still \
                          takes it for a member there hears no proof (`peerage remove` there helps)",
                     );
@@ -417,23 +420,24 @@ impl RepairContext<'_> {
             }
         }
         let past = image.meta.get(META_PAST).and_then(|past| LastMembership::decode(past));
-        let leftover = traces.iter().any(|trace| trace.roster.member(&self.me()).is_some());
+        let leftover =
+            clusters.iter().any(|cluster| cluster.roster.member(&self.own_id()).is_some());
         let is_hidden = image.damage.unnamed > 0 && (past.is_some() || leftover);
-        let wants = is_lost(image, META_NOTICE) || self.is_behind || is_hidden;
+        let wants = is_meta_lost(image, META_NOTICE) || self.is_behind || is_hidden;
         if datacenter.is_some() {
-            if is_lost(image, META_NOTICE) {
-                plan.delete(image, META_NOTICE);
+            if is_meta_lost(image, META_NOTICE) {
+                plan.delete_meta(image, META_NOTICE);
             }
         } else if went_out && wants {
-            let removed = past.as_ref().is_some_and(|past| past.was_removed(&self.me()));
+            let removed = past.as_ref().is_some_and(|past| past.was_removed(&self.own_id()));
             let how = past.map_or_else(
                 || "may have left a Data Center: what would say so on its disk is lost".into(),
                 |past| past.how,
             );
             let hint = if removed { REMOVED_HINT } else { LEFT_HINT };
             let notice = Notice { message: format!("this node {how}"), hint: hint.into(), removed };
-            plan.set(image, META_NOTICE, notice.encode());
-            plan.report(
+            plan.set_meta(image, META_NOTICE, notice.encode());
+            plan.add_message(
                 "whether this node was taken out of a Data Center is lost: it joins one only when \
                  it is explicitly asked to",
             );
@@ -441,12 +445,12 @@ impl RepairContext<'_> {
     }
 
     /// Returns the end of this node's membership, if a signed change records it.
-    fn find_ended_membership(&self, traces: &[RecoveredCluster]) -> Option<LastMembership> {
-        let me = self.me();
-        let ended = |trace: &&RecoveredCluster| {
-            !departure_proof(&trace.replica, &trace.roster, &me).is_empty()
+    fn find_ended_membership(&self, clusters: &[RecoveredCluster]) -> Option<LastMembership> {
+        let me = self.own_id();
+        let ended = |cluster: &&RecoveredCluster| {
+            !departure_proof(&cluster.replica, &cluster.roster, &me).is_empty()
         };
-        let RecoveredCluster { replica, roster } = traces.iter().find(ended)?;
+        let RecoveredCluster { replica, roster } = clusters.iter().find(ended)?;
         let datacenter = &roster.datacenter_name;
         let how = match &roster.member(&me)?.standing {
             MembershipState::Member => return None,
@@ -463,36 +467,36 @@ impl RepairContext<'_> {
 
     /// Raises the boot number to the highest known value.
     fn repair_boot(&self, image: &mut RecoveredState, plan: &mut RepairPlan) {
-        let kept = image.meta.get(META_BOOT).and_then(|boot| boot.as_slice().try_into().ok());
-        let kept = kept.map(u64::from_be_bytes);
-        let by_about = self.about.map(|about| about.label.boot);
-        let known = kept.max(by_about);
-        if known != kept || is_lost(image, META_BOOT) {
-            plan.set(image, META_BOOT, known.unwrap_or(0).to_be_bytes().to_vec());
+        let stored = image.meta.get(META_BOOT).and_then(|boot| boot.as_slice().try_into().ok());
+        let stored = stored.map(u64::from_be_bytes);
+        let labelled = self.about.map(|about| about.label.boot);
+        let highest = stored.max(labelled);
+        if highest != stored || is_meta_lost(image, META_BOOT) {
+            plan.set_meta(image, META_BOOT, highest.unwrap_or(0).to_be_bytes().to_vec());
         }
-        if is_lost(image, META_BOOT) {
-            plan.report("the number of this node's starts was damaged: it goes on from the last that is known, and the clock");
+        if is_meta_lost(image, META_BOOT) {
+            plan.add_message("the number of this node's starts was damaged: it goes on from the last that is known, and the clock");
         }
     }
 }
 
 /// Whether a metadata value was damaged and has not been repaired.
-fn is_lost(image: &RecoveredState, name: &str) -> bool {
+fn is_meta_lost(image: &RecoveredState, name: &str) -> bool {
     image.damage.meta.iter().any(|lost| lost == name) && !image.meta.contains_key(name)
 }
 
 /// Drops the changes of clusters that this node is no longer in. They were already archived, but
 /// the journal record that cleared them is lost.
-fn drop_foreign_changes(traces: &[RecoveredCluster], plan: &mut RepairPlan) {
+fn drop_foreign_changes(clusters: &[RecoveredCluster], plan: &mut RepairPlan) {
     let mut forgotten = 0;
-    for trace in traces {
-        for change in trace.replica.changes() {
+    for cluster in clusters {
+        for change in cluster.replica.changes() {
             plan.writes.push(Write::Replica(StoreOp::Forget(change.dot)));
             forgotten += 1;
         }
     }
     if forgotten > 0 {
-        plan.report(format!(
+        plan.add_message(format!(
             "{forgotten} changes of a Data Center that this node is not in are forgotten"
         ));
     }

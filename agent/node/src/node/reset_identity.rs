@@ -54,26 +54,26 @@ impl Node {
     /// # Errors
     /// [`NodeError`]: a member must leave first. After [`NodeError::Store`] the old key is still in use, although the data may already be archived; the call can be retried.
     pub async fn reset_identity(&self) -> Result<IdentityResetOutcome, NodeError> {
-        let mut turn = self.transition.lock().await;
+        let mut transition = self.transition.lock().await;
         if let Some(membership) = self.membership() {
             let name = membership.roster().datacenter_name.clone();
             return Err(NodeError::StillMember { name });
         }
-        let place = self.parts.key_place.as_ref().ok_or(NodeError::NoKeyPlace)?;
+        let key_location = self.deps.key_place.as_ref().ok_or(NodeError::NoKeyPlace)?;
         let notice = self.notice.borrow().clone();
-        self.parts.store.commit(standalone_writes(notice)).await?;
-        let backup = match self.has_duplicate_identity() || turn.pending_archive.is_some() {
-            true => Some(self.archive(&mut turn, REASON).await?),
+        self.deps.store.commit(standalone_writes(notice)).await?;
+        let backup = match self.has_duplicate_identity() || transition.pending_archive.is_some() {
+            true => Some(self.archive_cluster_data(&mut transition, REASON).await?),
             false => None,
         };
-        let new = NewKey::prepare(&place.folder)?;
-        self.parts.store.rebind(new.node_id()).await?;
+        let new = NewKey::prepare(&key_location.folder)?;
+        self.deps.store.rebind(new.node_id()).await?;
         // The directory now belongs to the new node, whatever happens next, so no new work may
         // start under the old key.
         self.stopping.cancel();
         // A full queue means that the restart is already requested. If publishing the key fails
         // after this point, the next start completes it.
-        let _ = place.replaced.try_send(());
+        let _ = key_location.replaced.try_send(());
         let (key, old_key) = new.publish()?;
         warn!(was = %self.id().short(), is = %key.node_id().short(), "this host has a new identity");
         Ok(IdentityResetOutcome { was: Some(self.id()), is: key.node_id(), backup, old_key })
@@ -90,22 +90,22 @@ pub async fn reset_stopped(data_dir: &Path) -> Result<IdentityResetOutcome, Stor
     let folder = Arc::new(Folder::open(data_dir)?);
     let at = rfc3339(Clock::start().now().wall_ms).replace(':', "");
     let name = format!("{REASON}-{at}");
-    let home = match DataDir::open(folder.clone()) {
+    let opened_dir = match DataDir::open(folder.clone()) {
         Err(error) if error.needs_operator() => {
             warn!("{error}");
             return archive_and_reinitialize(folder, &name).await;
         }
-        Ok(home) if !home.image.damage.is_none() || home.is_behind => {
+        Ok(opened_dir) if !opened_dir.image.damage.is_none() || opened_dir.is_behind => {
             // Do not close the store: closing writes to the directory, which must be archived
             // unchanged.
-            drop(home);
+            drop(opened_dir);
             return archive_and_reinitialize(folder, &name).await;
         }
         opened => opened?,
     };
     let outcome = async {
-        let DataDir { store, image, key, .. } = &home;
-        store.commit(standalone_writes(Notice::read(image, META_NOTICE))).await?;
+        let DataDir { store, image, key, .. } = &opened_dir;
+        store.commit(standalone_writes(Notice::read_from_meta(image, META_NOTICE))).await?;
         let backup = match image.changes.is_empty() {
             true => None,
             false => Some(store.archive(&name).await?),
@@ -116,7 +116,7 @@ pub async fn reset_stopped(data_dir: &Path) -> Result<IdentityResetOutcome, Stor
         Ok(IdentityResetOutcome { was: Some(key.node_id()), is: is.node_id(), backup, old_key })
     };
     let outcome = outcome.await;
-    home.store.close().await;
+    opened_dir.store.close().await;
     outcome
 }
 
@@ -126,19 +126,24 @@ async fn archive_and_reinitialize(
     name: &str,
 ) -> Result<IdentityResetOutcome, StoreError> {
     let ArchivedNodeData { was, backup, key, image } = DataDir::archive_node(&folder, name)?;
-    let home = DataDir::open(folder)?;
-    let notice = image.and_then(|image| Notice::read(&image, META_NOTICE));
-    let committed = home.store.commit(standalone_writes(notice)).await;
-    home.store.close().await;
+    let opened_dir = DataDir::open(folder)?;
+    let notice = image.and_then(|image| Notice::read_from_meta(&image, META_NOTICE));
+    let committed = opened_dir.store.commit(standalone_writes(notice)).await;
+    opened_dir.store.close().await;
     committed?;
-    Ok(IdentityResetOutcome { was, is: home.key.node_id(), backup: Some(backup), old_key: key })
+    Ok(IdentityResetOutcome {
+        was,
+        is: opened_dir.key.node_id(),
+        backup: Some(backup),
+        old_key: key,
+    })
 }
 
 /// Returns the writes that make a node standalone at its next start. The notice about its departure
 /// is kept, but the `removed` flag is cleared because the new key was never removed.
 fn standalone_writes(notice: Option<Notice>) -> Vec<Write> {
     let kept = notice.map(|notice| {
-        Notice { hint: LEFT_HINT.into(), removed: false, ..notice }.to_write(META_NOTICE)
+        Notice { hint: LEFT_HINT.into(), removed: false, ..notice }.to_store_write(META_NOTICE)
     });
     let forgotten = Write::MetaDelete { name: META_NOTICE };
     let mut writes: Vec<_> = [META_DATACENTER, META_PAST, META_DUPLICATE_IDENTITY]

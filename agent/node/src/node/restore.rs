@@ -15,7 +15,8 @@ use peerage_crdt::{
 use peerage_host::clock::rfc3339;
 use peerage_model::access::AuditStamp;
 use peerage_store::{
-    RecoveredState, Write, forget_received, keep_received, receive, received_dir, strip_received,
+    RecoveredState, Write, backup_upload_dir, forget_received, keep_received, receive,
+    strip_received,
 };
 use peerage_types::id::DataCenterId;
 use tokio::task::spawn_blocking;
@@ -50,9 +51,9 @@ impl Node {
     /// [`NodeError`].
     pub async fn back_up(&self, actor: &Actor, with_identity: bool) -> Result<File, NodeError> {
         let membership = self.membership().ok_or(NodeError::Standalone)?;
-        let key = with_identity.then(|| self.parts.key.clone());
-        let made = rfc3339(self.now().wall_ms);
-        let file = self.parts.store.back_up(self.id(), key, made).await?;
+        let key = with_identity.then(|| self.deps.key.clone());
+        let created_at = rfc3339(self.now().wall_ms);
+        let file = self.deps.store.back_up(self.id(), key, created_at).await?;
         let datacenter = membership.roster().datacenter_name.clone();
         let keys = if with_identity { ", with the keys of this node" } else { "" };
         self.publish_event("backup", format!("{} made a backup of {datacenter}{keys}", actor.who));
@@ -64,17 +65,17 @@ impl Node {
     ///
     /// # Errors
     /// [`NodeError`], for example if the node is not standalone or earlier chunks are missing.
-    pub async fn receive_backup_chunk(&self, at: u64, part: Vec<u8>) -> Result<u64, NodeError> {
+    pub async fn receive_backup_chunk(&self, at: u64, chunk: Vec<u8>) -> Result<u64, NodeError> {
         let _turn = self.transition.try_lock().map_err(|_| NodeError::Turning)?;
-        self.receive(at, part).await
+        self.store_backup_chunk(at, chunk).await
     }
 
-    async fn receive(&self, at: u64, part: Vec<u8>) -> Result<u64, NodeError> {
+    async fn store_backup_chunk(&self, at: u64, chunk: Vec<u8>) -> Result<u64, NodeError> {
         self.check_standalone()?;
         let folder = self.data_dir()?;
-        let whole = at + part.len() as u64;
+        let whole = at + chunk.len() as u64;
         let receiving = run_blocking(move || {
-            receive(&folder, at, &part).inspect_err(|_| forget_received(&folder))
+            receive(&folder, at, &chunk).inspect_err(|_| forget_received(&folder))
         });
         let there = receiving.await??;
         if there == whole { Ok(there) } else { Err(NodeError::OtherPart { at, there }) }
@@ -89,22 +90,22 @@ impl Node {
         &self,
         name: Option<&str>,
         at: u64,
-        part: Vec<u8>,
+        chunk: Vec<u8>,
         actor: Actor,
     ) -> Result<RestoredCluster, NodeError> {
-        let mut turn = self.transition.lock().await;
-        self.receive(at, part).await?;
+        let mut transition = self.transition.lock().await;
+        self.store_backup_chunk(at, chunk).await?;
         let folder = self.data_dir()?;
-        let place = received_dir(&folder);
+        let place = backup_upload_dir(&folder);
         let refounded = async {
             let own = self.own_name()?;
             let name = name.map(datacenter_name).transpose()?;
-            self.finish_pending_archive(&mut turn).await?;
+            self.finish_pending_archive(&mut transition).await?;
             let (me, now, addresses) = (self.id(), self.now(), self.addresses());
             let touch = AuditStamp { by: me, actor: actor.clone(), at_ms: now.wall_ms };
             let mut replica = Replica::new(
                 DataCenterId::founded(&me, now.wall_ms),
-                self.parts.key.clone(),
+                self.deps.key.clone(),
                 self.limits.clone(),
             );
             let data_folder = folder.clone();
@@ -146,15 +147,16 @@ impl Node {
         // The cluster exists now, so failing to keep the backup file is not fatal.
         let kept = keep_received(&folder, &format!("restored-{at}")).unwrap_or_else(|error| {
             tracing::warn!(%error, "the restored backup is kept only until the next start");
-            received_dir(&folder)
+            backup_upload_dir(&folder)
         });
         left_out.extend(refused.iter().map(|(path, error)| {
             format!("{error}; to read it: peerage settings get {path} --in {}", kept.display())
         }));
         let membership = self.membership().ok_or(NodeError::Standalone)?;
         let (new, old) = (&membership.roster().datacenter_name, &backup.datacenter);
-        let made = backup.made.as_ref().map(|made| format!(" of {made}")).unwrap_or_default();
-        let message = format!("{} created {new} from a backup{made} of {old}", actor.who);
+        let created_at =
+            backup.made.as_ref().map(|created_at| format!(" of {created_at}")).unwrap_or_default();
+        let message = format!("{} created {new} from a backup{created_at} of {old}", actor.who);
         self.publish_event("restored", message);
         Ok(RestoredCluster { membership, backup, left_out, kept })
     }
@@ -165,13 +167,13 @@ impl Node {
         let Some(message) = image.meta.get(META_RESTORED) else { return };
         self.publish_event("restored", String::from_utf8_lossy(message).into_owned());
         let clear_flag = Write::MetaDelete { name: META_RESTORED };
-        if let Err(error) = self.parts.store.commit(vec![clear_flag]).await {
+        if let Err(error) = self.deps.store.commit(vec![clear_flag]).await {
             tracing::warn!(%error, "the identity restore will be reported again at the next start");
         }
     }
 
     fn data_dir(&self) -> Result<PathBuf, NodeError> {
-        let place = self.parts.key_place.as_ref().ok_or(NodeError::NoKeyPlace)?;
+        let place = self.deps.key_place.as_ref().ok_or(NodeError::NoKeyPlace)?;
         Ok(place.folder.clone())
     }
 }

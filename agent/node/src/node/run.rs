@@ -20,36 +20,36 @@ use crate::membership::{Membership, MembershipDeps, MembershipEnd};
 
 impl Node {
     /// Starts the membership for `replica`, publishes it, and begins to accept peers.
-    pub(super) async fn start(&self, replica: Replica) {
+    pub(super) async fn start_membership(&self, replica: Replica) {
         let datacenter = replica.datacenter();
         let starting = Membership::start(MembershipDeps {
-            key: self.parts.key.clone(),
-            boot: self.parts.boot,
+            key: self.deps.key.clone(),
+            boot: self.deps.boot,
             instance: self.instance,
             machine: machine(datacenter).map(Vec::from),
-            version: self.parts.version.clone(),
-            addresses: self.parts.addresses.clone(),
-            clock: self.parts.clock,
-            look: self.parts.look,
-            connections: self.parts.connections,
-            network: self.parts.network,
+            version: self.deps.version.clone(),
+            addresses: self.deps.addresses.clone(),
+            clock: self.deps.clock,
+            look: self.deps.look,
+            connections: self.deps.connections,
+            network: self.deps.network,
             replica,
-            disk: Arc::new(self.disk(datacenter)),
-            mesh: self.parts.mesh.clone(),
-            inbound: self.parts.inbound.clone(),
+            disk: Arc::new(self.replica_disk(datacenter)),
+            mesh: self.deps.mesh.clone(),
+            inbound: self.deps.inbound.clone(),
             changes: self.changes.clone(),
             happenings: self.events.clone(),
             notices: self.notices.clone(),
             ended: self.ended.clone(),
         });
         let (membership, opening) = starting.await;
-        self.parts.membership.send_replace(Some(membership.clone()));
+        self.deps.membership.send_replace(Some(membership.clone()));
         membership.open(opening);
     }
 
     /// Archives the cluster data and becomes standalone after other nodes ended this membership.
-    async fn on_membership_ended(&self, standing: &MembershipState) -> Result<(), NodeError> {
-        let mut turn = self.transition.lock().await;
+    async fn on_membership_ended(&self, state: &MembershipState) -> Result<(), NodeError> {
+        let mut transition = self.transition.lock().await;
         let Some(membership) = self.membership() else { return Ok(()) };
         let roster = membership.roster();
         if roster.is_current(&self.id()) {
@@ -57,7 +57,7 @@ impl Node {
             return Ok(());
         }
         let datacenter = &roster.datacenter_name;
-        let (removed, ending) = match standing {
+        let (removed, ending) = match state {
             MembershipState::Removed(ending) => (true, ending),
             MembershipState::Left(ending) => (false, ending),
             MembershipState::Member => return Ok(()),
@@ -88,11 +88,11 @@ impl Node {
         let past =
             self.last_membership_record(&membership.replica, membership.datacenter, how).await;
         membership.stop(false).await;
-        self.parts.mesh.disconnect_all(CloseCode::Leaving, "no longer a member");
+        self.deps.mesh.disconnect_all(CloseCode::Leaving, "no longer a member");
         warn!("{}", notice.message);
         let reason = if removed { "removed" } else { "left" };
         self.publish_event(reason, notice.message.clone());
-        self.become_standalone(&mut turn, notice, past, reason).await.map(drop)
+        self.become_standalone(&mut transition, notice, past, reason).await.map(drop)
     }
 
     /// Disconnects from the cluster because its members know another host by this node's key. The
@@ -108,16 +108,16 @@ impl Node {
         };
         membership.stop(false).await;
         // Not `Leaving`, because the other host remains a member under this identity.
-        self.parts.mesh.disconnect_all(CloseCode::Done, "another host has this identity");
+        self.deps.mesh.disconnect_all(CloseCode::Done, "another host has this identity");
         if let Err(error) =
-            self.parts.store.commit(vec![notice.to_write(META_DUPLICATE_IDENTITY)]).await
+            self.deps.store.commit(vec![notice.to_store_write(META_DUPLICATE_IDENTITY)]).await
         {
             error!(%error, "cannot record that this host was refused; it will not be remembered after a \
                  restart");
         }
         self.duplicate_identity.send_replace(Some(notice.clone()));
-        self.parts.membership.send_replace(None);
-        self.show_notices();
+        self.deps.membership.send_replace(None);
+        self.refresh_departure_notices();
         error!("{}; {}", notice.message, notice.hint);
         self.publish_event("duplicate", notice.message);
     }
@@ -131,14 +131,14 @@ pub(super) async fn handle_membership_ends(
 ) {
     while let Some(end) = ends.recv().await {
         match end {
-            MembershipEnd::Standing(standing) => {
-                if let Err(error) = node.on_membership_ended(&standing).await {
+            MembershipEnd::Standing(state) => {
+                if let Err(error) = node.on_membership_ended(&state).await {
                     error!(%error, "this node could not archive its cluster data");
                 }
             }
             MembershipEnd::Twin { by, cause } => node.isolate_duplicate(&by, &cause).await,
             MembershipEnd::Disk(cause) => {
-                let _ = node.parts.broken.send(cause).await;
+                let _ = node.deps.broken.send(cause).await;
                 return;
             }
         }

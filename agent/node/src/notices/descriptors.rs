@@ -14,9 +14,9 @@ use super::Notices;
 const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The notice begins when the number of free file descriptors falls to the limit divided by this,
-/// or to [`LEFT_MIN`]. It ends when more than twice as many are free.
-const LEFT_PART: u64 = 20;
-const LEFT_MIN: u64 = 4;
+/// or to [`FREE_MIN`]. It ends when more than twice as many are free.
+const FREE_DIVISOR: u64 = 20;
+const FREE_MIN: u64 = 4;
 
 /// Where the kernel lists the descriptors of this process.
 const FD_DIR: &str = "/proc/self/fd";
@@ -27,11 +27,12 @@ pub async fn watch_descriptors(notices: Notices, mut refused: watch::Receiver<bo
     let mut is_active = false;
     loop {
         let (used, limit) =
-            (open_descriptors(), getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
-        let few = (limit / LEFT_PART).max(LEFT_MIN) * if is_active { 2 } else { 1 };
+            (count_open_descriptors(), getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
+        let few = (limit / FREE_DIVISOR).max(FREE_MIN) * if is_active { 2 } else { 1 };
         let is_full = used.is_none_or(|used| limit.saturating_sub(used) <= few);
         is_active = *refused.borrow_and_update() || is_full;
-        notices.set(NoticeKind::Descriptors, is_active.then(|| notice_state(used, limit)));
+        notices
+            .set(NoticeKind::Descriptors, is_active.then(|| low_descriptors_notice(used, limit)));
         tokio::select! {
             changed = refused.changed() => if changed.is_err() { return },
             () = sleep(COUNT_INTERVAL) => {}
@@ -40,7 +41,7 @@ pub async fn watch_descriptors(notices: Notices, mut refused: watch::Receiver<bo
 }
 
 /// Returns the number of open descriptors, or `None` if no descriptor was free to count them with.
-fn open_descriptors() -> Option<u64> {
+fn count_open_descriptors() -> Option<u64> {
     // Since Linux 6.2 the size of this directory is the number of descriptors.
     match fs::metadata(FD_DIR).map_or(0, |folder| folder.len()) {
         0 => fs::read_dir(FD_DIR).ok().map(|entries| entries.count() as u64),
@@ -48,7 +49,7 @@ fn open_descriptors() -> Option<u64> {
     }
 }
 
-fn notice_state(used: Option<u64>, limit: u64) -> NoticeText {
+fn low_descriptors_notice(used: Option<u64>, limit: u64) -> NoticeText {
     let used = used.map_or_else(|| "all".to_owned(), |used| used.min(limit).to_string());
     NoticeText::new(
         format!(

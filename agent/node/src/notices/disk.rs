@@ -61,7 +61,7 @@ mod tests {
         fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
             if self.1.load(Ordering::Relaxed) {
                 let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
-                return Err(StoreError::io("write", Path::new("/data/journal"), &full));
+                return Err(StoreError::from_io("write", Path::new("/data/journal"), &full));
             }
             self.0.commit(writes)
         }

@@ -29,7 +29,7 @@ pub use disk::watch_disk;
 /// A handle for reading and setting the active notices. Cheap to clone.
 #[derive(Clone)]
 pub struct Notices {
-    board: watch::Sender<ActiveNotices>,
+    active: watch::Sender<ActiveNotices>,
     events: Feed<FeedEvent>,
     clock: Clock,
     name: Arc<dyn Fn() -> String + Send + Sync>,
@@ -42,32 +42,32 @@ impl Notices {
         clock: Clock,
         name: impl Fn() -> String + Send + Sync + 'static,
     ) -> Self {
-        Self { board: watch::Sender::default(), events, clock, name: Arc::new(name) }
+        Self { active: watch::Sender::default(), events, clock, name: Arc::new(name) }
     }
 
     /// Sets the notice of this kind, or clears it with `None`. Call it whenever the state may have
     /// changed; an unchanged state is not reported again.
     pub fn set(&self, kind: NoticeKind, state: Option<NoticeText>) {
         let now = self.clock.now();
-        self.update(kind, |board| board.set(kind, state, now));
+        self.update_and_report(kind, |board| board.set(kind, state, now));
     }
 
     /// Like [`Notices::set`], but logs nothing and emits no event. For conditions that have their
     /// own event kind.
     pub fn set_silently(&self, kind: NoticeKind, state: Option<NoticeText>) {
         let now = self.clock.now();
-        self.board.send_modify(|board| drop(board.set(kind, state, now)));
+        self.active.send_modify(|board| drop(board.set(kind, state, now)));
     }
 
     /// Records an occurrence of a failure and activates its notice. Occurrences are counted.
     pub fn record_occurrence(&self, kind: NoticeKind, state: NoticeText) {
         let now = self.clock.now();
-        self.update(kind, |board| board.record_occurrence(kind, state, now));
+        self.update_and_report(kind, |board| board.record_occurrence(kind, state, now));
     }
 
     /// Logs `text` and emits it as an event. Used when the problem behind an active notice starts
     /// to affect one more item.
-    pub fn report_spread(&self, kind: NoticeKind, text: String) {
+    pub fn report_newly_affected(&self, kind: NoticeKind, text: String) {
         warn!("{text}");
         self.emit_event(kind, text, "begins");
     }
@@ -76,7 +76,7 @@ impl Notices {
     /// that the problem was fixed.
     pub fn forget(&self, kinds: &[NoticeKind]) {
         let mut stood = Vec::new();
-        self.board.send_if_modified(|board| {
+        self.active.send_if_modified(|board| {
             stood = board.forget(kinds);
             !stood.is_empty()
         });
@@ -87,16 +87,16 @@ impl Notices {
 
     /// Returns a watch on the active notices.
     pub fn subscribe(&self) -> watch::Receiver<ActiveNotices> {
-        self.board.subscribe()
+        self.active.subscribe()
     }
 
-    fn update(
+    fn update_and_report(
         &self,
         kind: NoticeKind,
         change: impl FnOnce(&mut ActiveNotices) -> Option<NoticeReport>,
     ) {
         let mut transition = None;
-        self.board.send_if_modified(|board| {
+        self.active.send_if_modified(|board| {
             let before = board.clone();
             transition = change(board);
             *board != before
@@ -125,7 +125,7 @@ impl Notices {
     }
 
     fn emit_event(&self, kind: NoticeKind, message: String, notice: &str) {
-        let event = FeedEvent::local(kind.as_str(), &(self.name)(), message);
+        let event = FeedEvent::local_observation(kind.as_str(), &(self.name)(), message);
         let event = FeedEvent { data: json!({ "notice": notice }), ..event };
         self.events.publish(event, self.clock.now().wall_ms);
     }

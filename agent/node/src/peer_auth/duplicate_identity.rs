@@ -36,11 +36,11 @@ const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Another running agent process that uses the same node key.
 struct LiveBoot {
     hello: Hello,
-    start: BootId,
+    boot_id: BootId,
     /// The address at which that process responds.
-    at: SocketAddr,
+    address: SocketAddr,
     /// Where the process was found, as a phrase for messages.
-    place: String,
+    location: String,
     /// Whether this node has a connection to that process.
     connected: bool,
 }
@@ -57,54 +57,56 @@ impl DuplicateDetector {
     ///
     /// # Errors
     /// The refusal to send if an agent with the same key started earlier and is still running.
-    pub(super) async fn check(
+    pub(super) async fn check_unique_identity(
         &self,
         peer: NodeId,
         hello: &Hello,
         remote: SocketAddr,
     ) -> Result<(), Refusal> {
-        let Some(start) = hello.boot_id().filter(|_| !hello.only_looks) else { return Ok(()) };
-        let Some(known) = self.find_other_boot(peer, hello, start, remote).await else {
+        let Some(boot_id) = hello.boot_id().filter(|_| !hello.only_looks) else { return Ok(()) };
+        let Some(known) = self.find_other_agent_process(peer, hello, boot_id, remote).await else {
             return Ok(());
         };
         let name = self.members.roster().name_of(&peer);
         let from = self.describe_path(self.mesh.path_of(remote));
-        if start > known.start {
+        if boot_id > known.boot_id {
             let event_text = format!(
                 "a host {from} with the key of {name} was refused: {name} is alive {}, so a disk was \
                  copied",
-                known.place
+                known.location
             );
             warn!("{event_text}");
-            self.events.publish_about(&name, "duplicate", event_text);
-            let message = refusal_message(&name, &known.hello, &known.place, hello);
-            let answer = self.mesh.fetch_hello(peer, known.at, Some(start), PROBE_TIMEOUT).await;
-            let word = answer.and_then(|answer| answer.word);
-            let evidence = word.iter().map(|word| ByteBuf::from(word.encode())).collect();
+            self.events.publish_member_event(&name, "duplicate", event_text);
+            let message = refusal_message(&name, &known.hello, &known.location, hello);
+            let answer =
+                self.mesh.fetch_hello(peer, known.address, Some(boot_id), PROBE_TIMEOUT).await;
+            let statement = answer.and_then(|answer| answer.word);
+            let evidence =
+                statement.iter().map(|statement| ByteBuf::from(statement.encode())).collect();
             let refusal = Refusal::new(RefusalCode::DuplicateIdentity, message);
             return Err(Refusal { evidence, ..refusal });
         }
         // The hello could be a delayed one from an agent process that has since exited, so confirm
         // that its sender is alive.
         let fresh = self.mesh.fetch_hello(peer, remote, None, PROBE_TIMEOUT).await;
-        if known.connected && fresh.and_then(|fresh| fresh.boot_id()) == Some(start) {
+        if known.connected && fresh.and_then(|fresh| fresh.boot_id()) == Some(boot_id) {
             let event_text = format!(
                 "hung up on a host {} with the key of {name}: another {from} was started before it, so \
                  a disk was copied",
-                known.place
+                known.location
             );
             warn!("{event_text}");
-            self.events.publish_about(&name, "duplicate", event_text);
+            self.events.publish_member_event(&name, "duplicate", event_text);
             let message = refusal_message(&name, hello, &from, &known.hello);
             self.mesh.close(peer, CloseCode::Refused, &message);
-            wait_for_disconnect(&self.mesh, peer, known.start).await;
+            wait_for_disconnect(&self.mesh, peer, known.boot_id).await;
         }
         Ok(())
     }
 
     /// Finds a running agent with this member's key, and returns its location as a phrase for
     /// messages. Checks the existing connection, then the member's addresses.
-    pub(super) async fn locate(&self, peer: NodeId) -> Option<String> {
+    pub(super) async fn locate_running_agent(&self, peer: NodeId) -> Option<String> {
         if let Some(status) = self.mesh.peer(peer)
             && self.mesh.is_responsive(peer, PROBE_TIMEOUT).await
         {
@@ -112,11 +114,11 @@ impl DuplicateDetector {
         }
         let places = self.members.roster().member(&peer)?.all_addresses();
         let addresses = self.mesh.resolve(&places).await;
-        let look =
+        let probe =
             |at| async move { (at, self.mesh.fetch_hello(peer, at, None, PROBE_TIMEOUT).await) };
-        let mut looks: FuturesUnordered<_> =
-            addresses.into_iter().take(PROBED_ADDRESSES_MAX).map(look).collect();
-        while let Some((at, found)) = looks.next().await {
+        let mut probes: FuturesUnordered<_> =
+            addresses.into_iter().take(PROBED_ADDRESSES_MAX).map(probe).collect();
+        while let Some((at, found)) = probes.next().await {
             if found.is_some() {
                 return Some(self.describe_path(Path::Direct(at)));
             }
@@ -126,33 +128,33 @@ impl DuplicateDetector {
 
     /// Returns a running agent process that has the key of `peer` but a different `boot_id`, if
     /// there is one.
-    async fn find_other_boot(
+    async fn find_other_agent_process(
         &self,
         peer: NodeId,
         hello: &Hello,
-        start: BootId,
+        boot_id: BootId,
         remote: SocketAddr,
     ) -> Option<LiveBoot> {
         let Some(status) = self.mesh.peer(peer) else {
-            return self.find_unconnected_boot(peer, hello, start, remote).await;
+            return self.probe_for_other_agent_process(peer, hello, boot_id, remote).await;
         };
-        let known = status.hello.boot_id().filter(|known| *known != start)?;
+        let known = status.hello.boot_id().filter(|known| *known != boot_id)?;
         if !self.mesh.is_responsive(peer, PROBE_TIMEOUT).await {
             info!(peer = self.members.roster().name_of(&peer), "its agent restarted");
             return None;
         }
         let hello = Hello::clone(&status.hello);
-        let place = self.describe_path(status.path);
-        Some(LiveBoot { hello, start: known, at: status.remote, place, connected: true })
+        let location = self.describe_path(status.path);
+        Some(LiveBoot { hello, boot_id: known, address: status.remote, location, connected: true })
     }
 
     /// Probes the addresses of `peer` for a second agent process with its key. Used when there is
     /// no connection to the node but gossip says that it is alive.
-    async fn find_unconnected_boot(
+    async fn probe_for_other_agent_process(
         &self,
         peer: NodeId,
         hello: &Hello,
-        start: BootId,
+        boot_id: BootId,
         remote: SocketAddr,
     ) -> Option<LiveBoot> {
         let standing = self.members.status(&peer)?;
@@ -167,17 +169,23 @@ impl DuplicateDetector {
         let own = self.mesh.resolve_cached(&hello.addresses);
         let is_this_boot = standing.boot.is_none_or(|boot| boot == hello.boot);
         let others = addresses_to_probe(&addresses, is_this_boot, &own, remote);
-        let look = |at: SocketAddr| async move {
+        let probe = |at: SocketAddr| async move {
             (at, self.mesh.fetch_hello(peer, at, None, PROBE_TIMEOUT).await)
         };
         let others = others.into_iter().take(PROBED_ADDRESSES_MAX);
-        let mut looks: FuturesUnordered<_> = others.map(look).collect();
-        while let Some((at, found)) = looks.next().await {
+        let mut probes: FuturesUnordered<_> = others.map(probe).collect();
+        while let Some((at, found)) = probes.next().await {
             let Some(hello) = found else { continue };
             match hello.boot_id() {
-                Some(other) if other != start => {
-                    let place = self.describe_path(Path::Direct(at));
-                    return Some(LiveBoot { hello, start: other, at, place, connected: false });
+                Some(other) if other != boot_id => {
+                    let location = self.describe_path(Path::Direct(at));
+                    return Some(LiveBoot {
+                        hello,
+                        boot_id: other,
+                        address: at,
+                        location,
+                        connected: false,
+                    });
                 }
                 // The same agent process responded at another of its host's addresses.
                 _ => {}
@@ -202,29 +210,29 @@ impl DuplicateDetector {
 /// too. The rest must still be probed: once any member has accepted a clone, gossip lists the
 /// clone, and only the recorded addresses lead to the original.
 fn addresses_to_probe(
-    known: &[SocketAddr],
+    recorded: &[SocketAddr],
     is_this_boot: bool,
     own: &[SocketAddr],
     remote: SocketAddr,
 ) -> Vec<SocketAddr> {
     let is_its_own = |at: &SocketAddr| is_this_boot && own.contains(at);
-    known.iter().copied().filter(|at| *at != remote && !is_its_own(at)).collect()
+    recorded.iter().copied().filter(|at| *at != remote && !is_its_own(at)).collect()
 }
 
-fn refusal_message(name: &str, first: &Hello, place: &str, later: &Hello) -> String {
+fn refusal_message(name: &str, first: &Hello, location: &str, later: &Hello) -> String {
     let machine = match (&first.machine, &later.machine) {
         (Some(first), Some(later)) if first == later => "on this very machine",
         (Some(_), Some(_)) => "on another machine",
         _ => "on another host",
     };
-    format!("an agent with the same node.key runs {machine}, {place}, and is {name} already")
+    format!("an agent with the same node.key runs {machine}, {location}, and is {name} already")
 }
 
 /// Waits, with a timeout, until the connection to the agent process with this `boot_id` has left
 /// the pool.
-async fn wait_for_disconnect(mesh: &Mesh, peer: NodeId, start: BootId) {
+async fn wait_for_disconnect(mesh: &Mesh, peer: NodeId, boot_id: BootId) {
     let gone = async {
-        while mesh.peer(peer).is_some_and(|p| p.hello.boot_id() == Some(start)) {
+        while mesh.peer(peer).is_some_and(|p| p.hello.boot_id() == Some(boot_id)) {
             tokio::time::sleep(DISCONNECT_POLL_INTERVAL).await;
         }
     };
@@ -236,7 +244,7 @@ async fn wait_for_disconnect(mesh: &Mesh, peer: NodeId, start: BootId) {
 mod tests {
     use super::*;
 
-    fn at(n: u8) -> SocketAddr {
+    fn test_address(n: u8) -> SocketAddr {
         ([10, 0, 0, n], 4747).into()
     }
 
@@ -244,17 +252,44 @@ mod tests {
     /// must still probe for the original.
     #[test]
     fn live_clone_does_not_hide_the_original() {
-        assert_eq!(addresses_to_probe(&[at(3), at(4)], true, &[at(9)], at(9)), [at(3), at(4)]);
-        assert_eq!(addresses_to_probe(&[at(3)], false, &[at(9)], at(9)), [at(3)]);
+        assert_eq!(
+            addresses_to_probe(
+                &[test_address(3), test_address(4)],
+                true,
+                &[test_address(9)],
+                test_address(9)
+            ),
+            [test_address(3), test_address(4)]
+        );
+        assert_eq!(
+            addresses_to_probe(&[test_address(3)], false, &[test_address(9)], test_address(9)),
+            [test_address(3)]
+        );
     }
 
     /// The addresses of an agent already known to be alive are skipped, because one of them could
     /// be unreachable from here and probing it would delay the handshake.
     #[test]
-    fn own_addresses_of_the_known_boot_are_not_probed() {
-        assert_eq!(addresses_to_probe(&[at(3), at(4)], true, &[at(3), at(4)], at(3)), []);
+    fn addresses_of_known_live_agent_are_not_probed() {
+        assert_eq!(
+            addresses_to_probe(
+                &[test_address(3), test_address(4)],
+                true,
+                &[test_address(3), test_address(4)],
+                test_address(3)
+            ),
+            []
+        );
         // After a restart, gossip still lists the previous agent process, so the node's other
         // addresses are probed.
-        assert_eq!(addresses_to_probe(&[at(3), at(4)], false, &[at(3), at(4)], at(3)), [at(4)]);
+        assert_eq!(
+            addresses_to_probe(
+                &[test_address(3), test_address(4)],
+                false,
+                &[test_address(3), test_address(4)],
+                test_address(3)
+            ),
+            [test_address(4)]
+        );
     }
 }

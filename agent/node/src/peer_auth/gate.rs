@@ -19,7 +19,7 @@ use crate::admission::last_membership::LastMembership;
 use crate::membership::{Membership, MembershipEnd};
 use crate::peer_auth::duplicate_identity::DuplicateDetector;
 use crate::peer_auth::membership_proof::{
-    has_unknown_admission, merge_proof, refuse_ended, refuse_non_member,
+    has_unknown_admission, merge_proof, refusal_for_ex_member, refusal_for_non_member,
 };
 use crate::peer_auth::rejection::RejectionHandler;
 
@@ -53,10 +53,11 @@ impl NodeGate {
     /// Whether a refusal proves that another host with this node's key started earlier.
     fn proves_duplicate_identity(&self, refusal: &Refusal) -> bool {
         let own = self.hello().and_then(|hello| hello.boot_id());
-        let mut words =
+        let mut proofs =
             refusal.evidence.iter().filter_map(|bytes| DuplicateIdentityProof::decode(bytes));
         refusal.code == RefusalCode::DuplicateIdentity
-            && own.is_some_and(|own| words.any(|word| word.proves_earlier_duplicate(self.me, own)))
+            && own
+                .is_some_and(|own| proofs.any(|proof| proof.proves_earlier_duplicate(self.me, own)))
     }
 }
 
@@ -117,15 +118,17 @@ impl Gate for NodeGate {
                 if has_unknown_admission(&membership.replica, &hello.proof).await =>
             {
                 let proof = &hello.proof;
-                Verdict::Refuse(refuse_non_member(&membership.replica, &roster, proof).await)
+                Verdict::Refuse(refusal_for_non_member(&membership.replica, &roster, proof).await)
             }
             Some(standing) => {
-                membership.calling.call_back(peer);
-                Verdict::Refuse(refuse_ended(&membership.replica, &roster, peer, standing).await)
+                membership.calling.dial_back_removed_node(peer);
+                Verdict::Refuse(
+                    refusal_for_ex_member(&membership.replica, &roster, peer, standing).await,
+                )
             }
             None => {
                 let proof = &hello.proof;
-                Verdict::Refuse(refuse_non_member(&membership.replica, &roster, proof).await)
+                Verdict::Refuse(refusal_for_non_member(&membership.replica, &roster, proof).await)
             }
         }
     }
@@ -165,7 +168,7 @@ impl Gate for NodeGate {
                 replica: membership.replica.clone(),
                 rejections: membership.objections.clone(),
             };
-            refused.handle(peer, &refusal).await;
+            refused.handle_refusal(peer, &refusal).await;
             if is_duplicate && membership.roster().is_current(&peer) {
                 membership.end(MembershipEnd::Twin { by: name, cause: refusal.message });
             }
@@ -180,7 +183,7 @@ async fn accept_if_unique(
     hello: &Hello,
     remote: SocketAddr,
 ) -> Verdict {
-    match detector.check(peer, hello, remote).await {
+    match detector.check_unique_identity(peer, hello, remote).await {
         Ok(()) => Verdict::Welcome,
         Err(refusal) => Verdict::Refuse(refusal),
     }

@@ -26,11 +26,11 @@ pub(super) async fn merge_proof(replica: &ReplicaHandle, proof: &[ByteBuf]) {
     for bytes in proof.iter().take(PROOF_CHANGES_MAX) {
         let Ok(change) = SignedChange::verify(Arc::from(bytes.as_slice())) else { return };
         let (writer, roster) = (change.dot.writer.node, replica.views().borrow().roster.clone());
-        let counts = match is_refutation(&change) {
+        let is_valid = match is_refutation(&change) {
             true => roster.member(&writer).is_some_and(Member::can_refute),
             false => is_admission(&change) && roster.is_current(&writer),
         };
-        if !counts {
+        if !is_valid {
             continue;
         }
         if let Err(error) = replica.merge_proof(vec![change], true).await {
@@ -42,8 +42,8 @@ pub(super) async fn merge_proof(replica: &ReplicaHandle, proof: &[ByteBuf]) {
 /// Returns whether the peer's own admission, the last change of its proof, is unknown here. After
 /// [`merge_proof`], this means that its writer was not allowed to admit nodes.
 pub(super) async fn has_unknown_admission(replica: &ReplicaHandle, proof: &[ByteBuf]) -> bool {
-    let shown = proof.iter().take(PROOF_CHANGES_MAX).next_back();
-    let Some(own) = shown.and_then(|b| SignedChange::verify(Arc::from(b.as_slice())).ok()) else {
+    let last = proof.iter().take(PROOF_CHANGES_MAX).next_back();
+    let Some(own) = last.and_then(|b| SignedChange::verify(Arc::from(b.as_slice())).ok()) else {
         return false;
     };
     let is_known = replica.read(move |replica| replica.knows(&own.dot));
@@ -51,25 +51,25 @@ pub(super) async fn has_unknown_admission(replica: &ReplicaHandle, proof: &[Byte
 }
 
 /// Builds the refusal for an ex-member, with the change that ended its membership as evidence.
-pub(super) async fn refuse_ended(
+pub(super) async fn refusal_for_ex_member(
     replica: &ReplicaHandle,
     roster: &Roster,
     peer: NodeId,
-    standing: &MembershipState,
+    state: &MembershipState,
 ) -> Refusal {
-    let code = match standing {
+    let code = match state {
         MembershipState::Removed(_) => RefusalCode::Removed,
         MembershipState::Left(_) => RefusalCode::Left,
         MembershipState::Member => return Refusal::new(RefusalCode::Busy, "ask again"),
     };
-    let evidence = ending_evidence(replica, peer).await;
-    let how = describe_ending(roster, standing);
+    let evidence = departure_evidence(replica, peer).await;
+    let how = describe_departure(roster, state);
     Refusal { evidence, ..Refusal::new(code, how.trim_start_matches("was ")) }
 }
 
 /// Builds the refusal for a peer whose admission is not valid here. If the admitting node's
 /// membership had already ended, the change that ended it is included as evidence.
-pub(super) async fn refuse_non_member(
+pub(super) async fn refusal_for_non_member(
     replica: &ReplicaHandle,
     roster: &Roster,
     proof: &[ByteBuf],
@@ -84,26 +84,26 @@ pub(super) async fn refuse_non_member(
         if admitter.is_current() {
             break;
         }
-        let how = describe_ending(roster, &admitter.standing);
+        let how = describe_departure(roster, &admitter.standing);
         let message = format!("{message} before {} {how}", admitter.name);
-        let evidence = ending_evidence(replica, writer).await;
+        let evidence = departure_evidence(replica, writer).await;
         return Refusal { evidence, ..Refusal::new(RefusalCode::NotMember, message) };
     }
     Refusal::new(RefusalCode::NotMember, message)
 }
 
 /// Returns the changes that ended a membership, as evidence.
-async fn ending_evidence(replica: &ReplicaHandle, node: NodeId) -> Vec<ByteBuf> {
+async fn departure_evidence(replica: &ReplicaHandle, node: NodeId) -> Vec<ByteBuf> {
     let roster = replica.views().borrow().roster.clone();
     let changes = replica.read(move |replica| departure_proof(replica, &roster, &node)).await;
     encode_proof(&changes.unwrap_or_default())
 }
 
 /// Describes how a membership ended, as a phrase that follows the node's name.
-fn describe_ending(roster: &Roster, standing: &MembershipState) -> String {
+fn describe_departure(roster: &Roster, state: &MembershipState) -> String {
     let datacenter = &roster.datacenter_name;
     let on = |node| roster.name_of(node);
-    match standing {
+    match state {
         MembershipState::Removed(e) => {
             format!("was removed from {datacenter} by {} on {}", e.who, on(&e.by))
         }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
     use crate::replica::memory;
 
-    fn key(n: u8) -> Keypair {
+    fn test_keypair(n: u8) -> Keypair {
         Keypair::from_seed([n; 32])
     }
 
@@ -133,41 +133,41 @@ mod tests {
 
     impl ProofWriter {
         fn new(n: u8, founder: u8) -> Self {
-            let id = DataCenterId::founded(&key(founder).node_id(), 1);
-            Self(Replica::new(id, key(n), Limits::default()), Clock::start())
+            let id = DataCenterId::founded(&test_keypair(founder).node_id(), 1);
+            Self(Replica::new(id, test_keypair(n), Limits::default()), Clock::start())
         }
 
-        fn write(&mut self, member: u8, edit: Edit) -> ByteBuf {
+        fn write_member_record(&mut self, member: u8, edit: Edit) -> ByteBuf {
             let actor = Actor { who: "root".into(), via: "test".into() };
-            let path = member_path(&key(member).node_id());
+            let path = member_path(&test_keypair(member).node_id());
             let written = self.0.write(&path, edit, actor, rand::random(), self.1.now());
             let (written, outputs) = written.expect("the write is in bounds");
             self.0.committed(&outputs.commit);
             ByteBuf::from(written.change.expect("it says something new").bytes().to_vec())
         }
 
-        fn admit(&mut self, member: u8) -> ByteBuf {
+        fn admit_member(&mut self, member: u8) -> ByteBuf {
             let name = format!("n{member}").parse().expect("a name");
-            let id = key(member).node_id();
+            let id = test_keypair(member).node_id();
             let edit = Roster::of(&self.0).admission(&id, &name, &[], None, 1);
-            self.write(member, edit)
+            self.write_member_record(member, edit)
         }
 
-        fn serve(self) -> ReplicaHandle {
-            memory::spawn(self.0, self.1)
+        fn spawn_replica_task(self) -> ReplicaHandle {
+            memory::spawn_in_memory_replica(self.0, self.1)
         }
     }
 
     #[tokio::test]
     async fn admission_chain_from_a_member_is_accepted() {
         let mut founder = ProofWriter::new(1, 1);
-        let _ = founder.admit(1);
+        let _ = founder.admit_member(1);
         let mut second = ProofWriter::new(2, 1);
         let mut elsewhere = ProofWriter::new(1, 1);
-        let proof = [elsewhere.admit(2), second.admit(3)];
-        let replica = founder.serve();
+        let proof = [elsewhere.admit_member(2), second.admit_member(3)];
+        let replica = founder.spawn_replica_task();
         merge_proof(&replica, &proof).await;
-        assert!(replica.views().borrow().roster.is_current(&key(3).node_id()));
+        assert!(replica.views().borrow().roster.is_current(&test_keypair(3).node_id()));
     }
 
     /// A removed node still has its genuine admission on disk. Replaying it must not restore the
@@ -175,22 +175,23 @@ mod tests {
     #[tokio::test]
     async fn removed_node_cannot_admit_with_its_old_admission() {
         let mut founder = ProofWriter::new(1, 1);
-        let _ = founder.admit(1);
-        let old = founder.admit(2);
-        let removal = Roster::of(&founder.0).removal(key(1).node_id(), 1);
-        let _ = founder.write(2, removal);
-        let proof = [old, ProofWriter::new(2, 1).admit(3)];
-        let replica = founder.serve();
+        let _ = founder.admit_member(1);
+        let old = founder.admit_member(2);
+        let removal = Roster::of(&founder.0).removal(test_keypair(1).node_id(), 1);
+        let _ = founder.write_member_record(2, removal);
+        let proof = [old, ProofWriter::new(2, 1).admit_member(3)];
+        let replica = founder.spawn_replica_task();
         merge_proof(&replica, &proof).await;
-        assert_eq!(replica.views().borrow().roster.member(&key(3).node_id()), None);
+        assert_eq!(replica.views().borrow().roster.member(&test_keypair(3).node_id()), None);
     }
 
     #[tokio::test]
     async fn admission_to_another_cluster_is_ignored() {
         let mut founder = ProofWriter::new(1, 1);
-        let _ = founder.admit(1);
-        let proof = [ProofWriter::new(1, 9).admit(2), ProofWriter::new(2, 1).admit(3)];
-        let replica = founder.serve();
+        let _ = founder.admit_member(1);
+        let proof =
+            [ProofWriter::new(1, 9).admit_member(2), ProofWriter::new(2, 1).admit_member(3)];
+        let replica = founder.spawn_replica_task();
         merge_proof(&replica, &proof).await;
         assert_eq!(replica.views().borrow().roster.current().count(), 1);
     }

@@ -28,15 +28,16 @@ pub(super) struct RejectionHandler {
 
 impl RejectionHandler {
     /// Verifies and merges the evidence in a refusal.
-    pub(super) async fn handle(&self, peer: NodeId, refusal: &Refusal) {
+    pub(super) async fn handle_refusal(&self, peer: NodeId, refusal: &Refusal) {
         let changes = self.verify_evidence(&refusal.evidence);
         match refusal.code {
             RefusalCode::Removed | RefusalCode::Left => {
-                self.handle_own_end(peer, filter_departure_proof(changes, &self.members.me)).await;
+                self.handle_own_departure(peer, filter_departure_proof(changes, &self.members.me))
+                    .await;
             }
             RefusalCode::NotMember => self.handle_void_admission(peer, changes).await,
             RefusalCode::Standalone | RefusalCode::WrongDataCenter => {
-                self.handle_peer_end(peer, changes).await;
+                self.handle_peer_departure(peer, changes).await;
             }
             _ => {}
         }
@@ -45,7 +46,7 @@ impl RejectionHandler {
     /// Handles a peer's proof that this node has left or was removed. The changes are merged if the
     /// peer is a member. Their writer need not be known here, since it could have joined while this
     /// node was out of contact.
-    async fn handle_own_end(&self, peer: NodeId, changes: Vec<SignedChange>) {
+    async fn handle_own_departure(&self, peer: NodeId, changes: Vec<SignedChange>) {
         let roster = self.members.roster();
         if changes.is_empty() {
             return warn!(
@@ -53,7 +54,7 @@ impl RejectionHandler {
             );
         }
         if roster.is_current(&peer) {
-            self.merge(changes, false).await;
+            self.merge_evidence(changes, false).await;
         } else if matches!(
             roster.member(&peer).map(|m| &m.standing),
             Some(MembershipState::Removed(_))
@@ -61,7 +62,7 @@ impl RejectionHandler {
             let path = member_path(&self.members.me);
             let removal = changes.iter().find(|change| change.path == path);
             let by = removal.map_or(peer, |removal| removal.dot.writer.node);
-            self.rejections.record(peer, MembershipRejectionReason::PutOutBoth { by });
+            self.rejections.record_rejection(peer, MembershipRejectionReason::PutOutBoth { by });
         }
     }
 
@@ -77,14 +78,14 @@ impl RejectionHandler {
         });
         let Some((admitter, ends)) = found else { return };
         if self.members.roster().is_current(&peer) {
-            self.merge(ends, true).await;
-            self.rejections.record(peer, MembershipRejectionReason::AdmittedBy(admitter));
+            self.merge_evidence(ends, true).await;
+            self.rejections.record_rejection(peer, MembershipRejectionReason::AdmittedBy(admitter));
         }
     }
 
     /// Handles a peer's proof that it is no longer a member. The admissions that it wrote are
     /// merged too, since it was a member at the time as far as this node knows.
-    async fn handle_peer_end(&self, peer: NodeId, changes: Vec<SignedChange>) {
+    async fn handle_peer_departure(&self, peer: NodeId, changes: Vec<SignedChange>) {
         let ends = filter_departure_proof(changes.clone(), &peer);
         let roster = self.members.roster();
         if ends.is_empty() || !roster.is_current(&peer) {
@@ -94,10 +95,10 @@ impl RejectionHandler {
             changes.into_iter().filter(|c| c.dot.writer.node == peer && is_admission(c));
         let changes = admissions.chain(ends).collect();
         info!(peer = roster.name_of(&peer), "reports how its membership ended");
-        self.merge(changes, true).await;
+        self.merge_evidence(changes, true).await;
     }
 
-    async fn merge(&self, changes: Vec<SignedChange>, relay: bool) {
+    async fn merge_evidence(&self, changes: Vec<SignedChange>, relay: bool) {
         if let Err(error) = self.replica.merge_proof(changes, relay).await {
             warn!(%error, "the end of a membership could not be kept");
         }

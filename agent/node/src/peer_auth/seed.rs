@@ -132,10 +132,10 @@ impl AdmissionTransport for MeshAdmissionTransport {
     async fn ask_uses(
         &self,
         member: NodeId,
-        question: InviteUsageRequest,
+        request: InviteUsageRequest,
     ) -> Option<InviteUsageResponse> {
-        let question = question.encode();
-        let answer = self.mesh.dial_and_request(member, StreamKind::InviteUses, &question).await;
+        let request = request.encode();
+        let answer = self.mesh.dial_and_request(member, StreamKind::InviteUses, &request).await;
         InviteUsageResponse::decode(&answer.ok()?).ok()
     }
 
@@ -148,11 +148,11 @@ impl AdmissionTransport for MeshAdmissionTransport {
     }
 
     async fn lives(&self, member: NodeId) -> Option<String> {
-        self.duplicates.locate(member).await
+        self.duplicates.locate_running_agent(member).await
     }
 
     async fn presence(&self, member: NodeId) -> Presence {
-        if !self.rejections.persistent().is_empty() {
+        if !self.rejections.persistent_rejections().is_empty() {
             // Some nodes reject this node, so it sees only part of the cluster. The member could be
             // alive in the other part.
             return Presence::Lately("other nodes do not take in the one that was asked".into());
@@ -182,7 +182,9 @@ impl AdmissionTransport for MeshAdmissionTransport {
                 Presence::There("it answers".into())
             }
             // The host has the member's key, but is standalone or in another cluster.
-            Ok(Err(DialError::Refused(refusal))) if is_elsewhere(refusal.code) => Presence::Gone,
+            Ok(Err(DialError::Refused(refusal))) if is_outside_this_cluster(refusal.code) => {
+                Presence::Gone
+            }
             Ok(Err(DialError::Refused(refusal) | DialError::RefusedHere(refusal))) => {
                 Presence::There(format!("it answers: {refusal}"))
             }
@@ -194,6 +196,6 @@ impl AdmissionTransport for MeshAdmissionTransport {
     }
 }
 
-fn is_elsewhere(code: RefusalCode) -> bool {
+fn is_outside_this_cluster(code: RefusalCode) -> bool {
     matches!(code, RefusalCode::Standalone | RefusalCode::WrongDataCenter)
 }

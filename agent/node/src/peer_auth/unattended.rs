@@ -46,7 +46,7 @@ enum Obstacle {
 
 impl Obstacle {
     /// Returns the notice to show until the node has joined.
-    fn notice_state(self, message: String, source: &JoinSource) -> NoticeText {
+    fn to_notice(self, message: String, source: &JoinSource) -> NoticeText {
         let hint = match (self, source) {
             (Self::Transient, _) => {
                 "it is tried again; `peerage join` says at once what is in the way".to_owned()
@@ -70,7 +70,7 @@ impl Obstacle {
 /// or was removed, so the Join Information can stay in the configuration.
 pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, replace: bool) {
     let name = name.as_ref().map(NodeName::as_str);
-    let (mut retries, mut looks) = (0, 0);
+    let (mut retries, mut polls) = (0, 0);
     let mut refused = None;
     while node.membership().is_none() {
         if let Some(notice) = node.notice() {
@@ -80,7 +80,7 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
         let (obstacle, why) = match load_token(&source).await {
             Err(unread) => unread,
             Ok(token) if refused.as_ref() == Some(&token) => {
-                pause(FILE_POLL, &mut looks).await;
+                sleep_with_backoff(FILE_POLL, &mut polls).await;
                 continue;
             }
             Ok(token) => match node.join(&token, None, name, replace).await {
@@ -89,7 +89,7 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
                     (Obstacle::Transient, failure.to_string())
                 }
                 Err(failure) => {
-                    (refused, retries, looks) = (Some(token), 0, 0);
+                    (refused, retries, polls) = (Some(token), 0, 0);
                     (Obstacle::Refused, format!("{}{failure}", error_prefix(&source)))
                 }
             },
@@ -98,14 +98,14 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
             Obstacle::Refused => format!("joining was refused: {why}"),
             _ => format!("not joined yet: {why}"),
         };
-        let state = obstacle.notice_state(message, &source);
+        let state = obstacle.to_notice(message, &source);
         match obstacle {
             Obstacle::Transient => node.notices().record_occurrence(NoticeKind::Joins, state),
             _ => node.notices().set(NoticeKind::Joins, Some(state)),
         }
         match (obstacle, &source) {
-            (Obstacle::Transient, _) => pause(RETRY, &mut retries).await,
-            (_, JoinSource::File(_)) => pause(FILE_POLL, &mut looks).await,
+            (Obstacle::Transient, _) => sleep_with_backoff(RETRY, &mut retries).await,
+            (_, JoinSource::File(_)) => sleep_with_backoff(FILE_POLL, &mut polls).await,
             // A token in the configuration cannot be replaced while the agent runs.
             (_, JoinSource::Token(_)) => return,
         }
@@ -115,9 +115,9 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
 }
 
 /// Sleeps for the backoff delay of this `attempt`, and increments the counter.
-async fn pause(waits: Backoff, before: &mut u32) {
-    tokio::time::sleep(waits.jittered_wait(*before, rand::random())).await;
-    *before = before.saturating_add(1);
+async fn sleep_with_backoff(backoff: Backoff, attempt: &mut u32) {
+    tokio::time::sleep(backoff.jittered_wait(*attempt, rand::random())).await;
+    *attempt = attempt.saturating_add(1);
 }
 
 /// Returns the error prefix that names the join file, if any.
@@ -134,7 +134,7 @@ async fn load_token(source: &JoinSource) -> Result<String, (Obstacle, String)> {
         JoinSource::Token(token) => return Ok(token.clone()),
         JoinSource::File(path) => path,
     };
-    let (obstacle, why) = match read(path).await {
+    let (obstacle, why) = match read_join_file(path).await {
         Err(why) => (Obstacle::Unreadable, why),
         Ok(text) if text::join_wrapped_token(&text).is_empty() => {
             (Obstacle::Empty, "it is empty".to_owned())
@@ -147,7 +147,7 @@ async fn load_token(source: &JoinSource) -> Result<String, (Obstacle, String)> {
     Err((obstacle, format!("{}{why}", error_prefix(source))))
 }
 
-async fn read(path: &Path) -> Result<String, String> {
+async fn read_join_file(path: &Path) -> Result<String, String> {
     let file = tokio::fs::File::open(path).await.map_err(|error| error.to_string())?;
     let mut bytes = Vec::new();
     let read = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).await;

@@ -81,7 +81,7 @@ pub(super) struct PushInfo {
     /// The sender.
     pub(super) from: NodeId,
     /// The id of the sender's GC watermark.
-    pub(super) floor: u64,
+    pub(super) gc_watermark_id: u64,
     /// Whether the sender waits for a confirmation that the changes are stored.
     pub(super) receipt: bool,
 }
@@ -171,7 +171,7 @@ impl ReplicaHandle {
         actor: Actor,
         receipt: bool,
     ) -> Result<AcknowledgedWrite, WriteFailure> {
-        self.check_open()?;
+        self.check_writes_allowed()?;
         self.write_unchecked(path, edit, actor, receipt).await
     }
 
@@ -187,7 +187,7 @@ impl ReplicaHandle {
         receipt: bool,
         decide: impl FnOnce(&Replica, &Views) -> Result<(T, Edits), E> + Send + 'static,
     ) -> Result<(T, AcknowledgedWrite), TransactionError<E>> {
-        self.check_open()?;
+        self.check_writes_allowed()?;
         let (result_tx, result_rx) = oneshot::channel();
         let decision: Decision = Box::new(move |replica, views| {
             let (answer, edits) = match decide(replica, views) {
@@ -218,7 +218,7 @@ impl ReplicaHandle {
     }
 
     /// Fails if local writes are currently blocked.
-    fn check_open(&self) -> Result<(), WriteFailure> {
+    fn check_writes_allowed(&self) -> Result<(), WriteFailure> {
         if self.is_closed() {
             return Err(WriteFailure::Stopping);
         }
@@ -332,10 +332,10 @@ impl ReplicaHandle {
     /// [`WriteFailure`].
     pub async fn ack_gc_proposal(
         &self,
-        cut: GcProposal,
+        proposal: GcProposal,
     ) -> Result<Result<GcAck, GcRejection>, WriteFailure> {
         let (reply, outcome) = oneshot::channel();
-        self.send_request(Request::AckGcProposal { cut, reply }).await?;
+        self.send_request(Request::AckGcProposal { cut: proposal, reply }).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
@@ -346,10 +346,10 @@ impl ReplicaHandle {
     /// [`WriteFailure`].
     pub async fn add_gc_certificates(
         &self,
-        cuts: Vec<GcCertificate>,
+        certificates: Vec<GcCertificate>,
     ) -> Result<bool, WriteFailure> {
         let (reply, outcome) = oneshot::channel();
-        self.send_request(Request::AddGcCertificates { cuts, reply }).await?;
+        self.send_request(Request::AddGcCertificates { cuts: certificates, reply }).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
@@ -357,9 +357,9 @@ impl ReplicaHandle {
     ///
     /// # Errors
     /// [`WriteFailure`]; the replica is unchanged.
-    pub async fn apply_snapshot(&self, holdings: ReplicaSnapshot) -> Result<(), WriteFailure> {
+    pub async fn apply_snapshot(&self, snapshot: ReplicaSnapshot) -> Result<(), WriteFailure> {
         let (reply, outcome) = oneshot::channel();
-        self.send_request(Request::ApplySnapshot { holdings, reply }).await?;
+        self.send_request(Request::ApplySnapshot { holdings: snapshot, reply }).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
@@ -368,9 +368,9 @@ impl ReplicaHandle {
     ///
     /// # Errors
     /// [`WriteFailure`].
-    pub async fn merge_peer_vector(&self, seen: ProvenVector) -> Result<bool, WriteFailure> {
+    pub async fn merge_peer_vector(&self, peer_vector: ProvenVector) -> Result<bool, WriteFailure> {
         let (reply, outcome) = oneshot::channel();
-        self.send_request(Request::MergePeerVector { seen, reply }).await?;
+        self.send_request(Request::MergePeerVector { seen: peer_vector, reply }).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
@@ -430,7 +430,7 @@ impl ReplicaHandle {
     ///
     /// # Errors
     /// [`WriteFailure::Stopping`].
-    pub(super) async fn read_stored<T: Send + 'static>(
+    pub(super) async fn query_durable_state<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Replica) -> T + Send + 'static,
     ) -> Result<T, WriteFailure> {

@@ -32,7 +32,7 @@ impl Outlet for NullOutlet {
 }
 
 /// Spawns a replica task for a fully committed replica and returns its handle.
-pub(crate) fn spawn(replica: Replica, clock: Clock) -> ReplicaHandle {
+pub(crate) fn spawn_in_memory_replica(replica: Replica, clock: Clock) -> ReplicaHandle {
     let receipts = Arc::new(Receipts::default());
     let (task, handle) =
         ReplicaTask::new(replica, Arc::new(NoDisk), |_| NullOutlet, receipts, clock);

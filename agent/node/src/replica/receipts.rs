@@ -21,9 +21,9 @@ pub struct Receipts {
 /// present.
 #[derive(Debug, Default)]
 struct ReplicatedChanges {
-    seen: VersionVector,
+    vector: VersionVector,
     /// The digest that last matched another node's digest.
-    agreed: Vec<u8>,
+    last_matching_digest: Vec<u8>,
 }
 
 impl Receipts {
@@ -43,8 +43,8 @@ impl Receipts {
             waiting.entry(dot).and_modify(|(_, nodes)| _ = nodes.insert(node));
             // Advance the version vector only for the next change in sequence, because a vector
             // cannot represent a gap.
-            if elsewhere.seen.seen(&dot.writer) + 1 == dot.seq {
-                elsewhere.seen.raise(dot.writer, dot.seq);
+            if elsewhere.vector.seen(&dot.writer) + 1 == dot.seq {
+                elsewhere.vector.raise(dot.writer, dot.seq);
             }
         }
         drop((waiting, elsewhere));
@@ -67,23 +67,23 @@ impl Receipts {
         self.arrived.notify_waiters();
         let mut elsewhere = self.lock_replicated();
         for (writer, seq) in vector.iter() {
-            elsewhere.seen.raise(*writer, *seq);
+            elsewhere.vector.raise(*writer, *seq);
         }
     }
 
     /// Records that another node has the same digest as this one.
     pub fn record_matching_digest(&self, digest: &[u8]) {
-        digest.clone_into(&mut self.lock_replicated().agreed);
+        digest.clone_into(&mut self.lock_replicated().last_matching_digest);
     }
 
     /// Returns whether `digest` is the one that last matched another node's.
     pub fn is_last_matching_digest(&self, digest: &[u8]) -> bool {
-        self.lock_replicated().agreed == digest
+        self.lock_replicated().last_matching_digest == digest
     }
 
     /// Returns the version vector of all changes known to be stored on another node.
     pub fn seen_elsewhere(&self) -> VersionVector {
-        self.lock_replicated().seen.clone()
+        self.lock_replicated().vector.clone()
     }
 
     fn lock_replicated(&self) -> MutexGuard<'_, ReplicatedChanges> {
@@ -127,17 +127,17 @@ impl PendingReceipts {
 
     /// Waits until the set of nodes that have confirmed all changes satisfies `is_enough`, or until
     /// the deadline. Returns those nodes.
-    pub async fn wait_until(
+    pub async fn wait_for_confirmations(
         &self,
         deadline: Instant,
-        enough: impl Fn(&BTreeSet<NodeId>) -> bool,
+        is_enough: impl Fn(&BTreeSet<NodeId>) -> bool,
     ) -> BTreeSet<NodeId> {
         loop {
-            let mut came = std::pin::pin!(self.receipts.arrived.notified());
+            let mut notified = std::pin::pin!(self.receipts.arrived.notified());
             // Register before checking, so that no wakeup is lost in between.
-            came.as_mut().enable();
+            notified.as_mut().enable();
             let nodes = self.nodes();
-            if enough(&nodes) || timeout_at(deadline, came).await.is_err() {
+            if is_enough(&nodes) || timeout_at(deadline, notified).await.is_err() {
                 return nodes;
             }
         }
@@ -164,18 +164,18 @@ mod tests {
 
     use super::*;
 
-    fn dot(seq: u64) -> Dot {
+    fn test_dot(seq: u64) -> Dot {
         Dot { writer: Writer { node: NodeId([1; 32]), incarnation: 1 }, seq }
     }
 
     #[test]
     fn node_counts_once_it_has_every_change_of_a_write() {
         let receipts = Arc::new(Receipts::default());
-        let both = receipts.expect([dot(1), dot(2)].into());
-        let one = receipts.expect([dot(2)].into());
+        let both = receipts.expect([test_dot(1), test_dot(2)].into());
+        let one = receipts.expect([test_dot(2)].into());
         let [a, b] = [NodeId([2; 32]), NodeId([3; 32])];
-        receipts.record(a, [dot(2)]);
-        receipts.record(b, [dot(1), dot(2), dot(9)]);
+        receipts.record(a, [test_dot(2)]);
+        receipts.record(b, [test_dot(1), test_dot(2), test_dot(9)]);
         assert_eq!(both.nodes(), [b].into());
         assert_eq!(one.nodes(), [a, b].into());
         drop(both);

@@ -72,11 +72,11 @@ impl<B: Outbox> Pusher<B> {
         me: NodeId,
         outbox: Arc<B>,
         mut views: watch::Receiver<Views>,
-        kept: watch::Receiver<ActiveView>,
+        view_rx: watch::Receiver<ActiveView>,
         seed: u64,
     ) -> Self {
         let others = views.borrow_and_update().roster.others(me).collect();
-        Self { me, outbox, others, views, active_view: kept, rng: StdRng::seed_from_u64(seed) }
+        Self { me, outbox, others, views, active_view: view_rx, rng: StdRng::seed_from_u64(seed) }
     }
 
     /// Queues changes for this node's push targets. `floor` is the id of this node's GC watermark.
@@ -121,7 +121,7 @@ pub async fn handle_push<B: Outbox>(
     match PushFrame::decode(frame)? {
         PushFrame::Receipt(dots) => receipts.record(from, dots),
         PushFrame::Changes { changes, relay, receipt, floor } => {
-            let VerifiedChanges { dots, new } = replica.verify_new(from, changes).await?;
+            let VerifiedChanges { dots, new } = replica.verify_new_changes(from, changes).await?;
             let mut owed: BTreeMap<NodeId, Vec<Dot>> = BTreeMap::new();
             for dot in dots.iter().filter(|_| receipt) {
                 // Send the receipt to the pushing node as well as to the change's writer. If the
@@ -131,7 +131,7 @@ pub async fn handle_push<B: Outbox>(
                     owed.entry(node).or_default().push(*dot);
                 }
             }
-            let push = PushInfo { from, floor, receipt };
+            let push = PushInfo { from, gc_watermark_id: floor, receipt };
             if !replica.merge_pushed(new.clone(), relay, push).await? {
                 let rests =
                     move |replica: &Replica| replica.stored_gc_watermark().descends_from(floor);
@@ -198,7 +198,7 @@ pub async fn run_session<S, R>(
     mut recv: R,
     replica: &ReplicaHandle,
     receipts: &Receipts,
-    stands: impl FnOnce(u64) -> BoxFuture<'static, bool>,
+    confirm_watermark: impl FnOnce(u64) -> BoxFuture<'static, bool>,
 ) -> Result<SessionReport, SyncError>
 where
     S: AsyncWrite + Unpin,
@@ -210,7 +210,8 @@ where
     if ours.floor != theirs.floor {
         let cuts =
             replica.read(|replica| replica.stored_gc_watermark().recent_rounds().to_vec()).await?;
-        let SyncFrame::Cuts(cuts) = exchange(&mut send, &mut recv, SyncFrame::Cuts(cuts)).await?
+        let SyncFrame::Cuts(cuts) =
+            exchange_frames(&mut send, &mut recv, SyncFrame::Cuts(cuts)).await?
         else {
             return Err(SyncError::Peer("did not send its garbage-collection certificates"));
         };
@@ -230,14 +231,14 @@ where
     let resyncs = ours.floor < theirs.floor;
     // Have the other members confirm the peer's GC watermark first, because resyncing to a forged
     // one would lose data irrecoverably.
-    if resyncs && !has_lost && !stands(theirs.floor.id).await {
+    if resyncs && !has_lost && !confirm_watermark(theirs.floor.id).await {
         return Err(SyncError::Alone);
     }
     let (mut parts, salt) = (None, ours.salt_with(&theirs));
     if ours.floor == theirs.floor && ours.should_compare_buckets(&theirs) {
         let own = replica.read(move |replica| replica.bucket_fingerprints(salt)).await?;
         let SyncFrame::Parts(theirs) =
-            exchange(&mut send, &mut recv, SyncFrame::Parts(own)).await?
+            exchange_frames(&mut send, &mut recv, SyncFrame::Parts(own)).await?
         else {
             return Err(SyncError::Peer("did not say in which parts it differs"));
         };
@@ -245,7 +246,8 @@ where
     }
     let parts = parts.filter(|_| ours.should_repair_buckets(&theirs));
     let is_large = !resyncs && ours.is_far_behind(&theirs);
-    let _sync_permit = replica.sync_limiter.try_begin(peer, is_large).ok_or(SyncError::Brought)?;
+    let _sync_permit =
+        replica.sync_limiter.try_begin_sync(peer, is_large).ok_or(SyncError::Brought)?;
     // A resync transfers a member's whole state, so one at a time is enough.
     let _turn = match resyncs {
         true => Some(replica.try_resync_permit().ok_or(SyncError::Moved)?),
@@ -254,9 +256,9 @@ where
     let (kept_here, kept_sender) = tokio::sync::oneshot::channel::<VersionVector>();
     let sending = async {
         let (floor, is_whole) = (ours.floor, ours.floor > theirs.floor);
-        let given = replica.read(move |replica| {
-            let stands = replica.stored_gc_watermark().version() == floor;
-            stands.then(|| match is_whole {
+        let outgoing = replica.read(move |replica| {
+            let confirm_watermark = replica.stored_gc_watermark().version() == floor;
+            confirm_watermark.then(|| match is_whole {
                 true => (replica.snapshot(), true),
                 false => {
                     let seen = &theirs.vector;
@@ -272,20 +274,20 @@ where
                 }
             })
         });
-        let (given, is_whole) = given.await?.ok_or(SyncError::Moved)?;
+        let (outgoing, is_whole) = outgoing.await?.ok_or(SyncError::Moved)?;
         let ReplicaSnapshot { changes, vector, tallies, floor } = match resyncs {
             true => ReplicaSnapshot::default(),
-            false => given,
+            false => outgoing,
         };
         for changes in chunks(&changes) {
-            write(&mut send, SyncFrame::Changes(changes)).await?;
+            write_sync_frame(&mut send, SyncFrame::Changes(changes)).await?;
         }
         for part in watermark_fragments(&floor).into_iter().filter(|_| is_whole) {
-            write(&mut send, SyncFrame::Floor(part)).await?;
+            write_sync_frame(&mut send, SyncFrame::Floor(part)).await?;
         }
-        write(&mut send, SyncFrame::Done(ProvenVector { vector, tallies })).await?;
+        write_sync_frame(&mut send, SyncFrame::Done(ProvenVector { vector, tallies })).await?;
         let kept = kept_sender.await.map_err(|_| SyncError::Peer("did not end the session"))?;
-        write(&mut send, SyncFrame::Kept(kept)).await?;
+        write_sync_frame(&mut send, SyncFrame::Kept(kept)).await?;
         Ok::<_, SyncError>(changes.len())
     };
     let receiving = async {
@@ -298,7 +300,7 @@ where
         // Allow more time if the peer is doing a full resync, because it must first verify and
         // store the whole snapshot.
         let read_timeout = if ours.floor > theirs.floor { RESYNC_TIMEOUT } else { FRAME_TIMEOUT };
-        match read_with_timeout(&mut recv, read_timeout).await? {
+        match read_sync_frame_with_timeout(&mut recv, read_timeout).await? {
             SyncFrame::Kept(vector) => {
                 let floor = replica.read(|replica| replica.shared_gc_watermark()).await?;
                 receipts.record_vector(peer, &vector, &floor);
@@ -332,14 +334,14 @@ where
     S: AsyncWrite + Unpin,
     R: AsyncRead + Unpin,
 {
-    match exchange(send, recv, SyncFrame::Have(ours.clone())).await? {
+    match exchange_frames(send, recv, SyncFrame::Have(ours.clone())).await? {
         SyncFrame::Have(theirs) => Ok(theirs),
         _ => Err(SyncError::Peer("did not send its state summary")),
     }
 }
 
 /// Sends a frame while reading the peer's. Sending first could deadlock if both frames are large.
-async fn exchange<S, R>(
+async fn exchange_frames<S, R>(
     send: &mut S,
     recv: &mut R,
     frame: SyncFrame,
@@ -348,7 +350,7 @@ where
     S: AsyncWrite + Unpin,
     R: AsyncRead + Unpin,
 {
-    let ((), theirs) = tokio::try_join!(write(send, frame), read(recv))?;
+    let ((), theirs) = tokio::try_join!(write_sync_frame(send, frame), read_sync_frame(recv))?;
     Ok(theirs)
 }
 
@@ -360,10 +362,10 @@ async fn receive_snapshot<R: AsyncRead + Unpin>(
 ) -> Result<usize, SyncError> {
     let (mut changes, mut floor, mut bytes) = (Vec::new(), Vec::new(), 0);
     let ProvenVector { vector, tallies } = loop {
-        match read(recv).await? {
+        match read_sync_frame(recv).await? {
             SyncFrame::Changes(some) => {
                 bytes += some.iter().map(|change| change.len()).sum::<usize>();
-                changes.extend(replica.verify(peer, some).await?);
+                changes.extend(replica.verify_all_changes(peer, some).await?);
             }
             SyncFrame::Floor(part) => {
                 bytes += part.len();
@@ -404,10 +406,11 @@ async fn receive_changes<R: AsyncRead + Unpin>(
     let reading = async move {
         let mut received = 0;
         loop {
-            match read(recv).await? {
+            match read_sync_frame(recv).await? {
                 SyncFrame::Changes(changes) => {
                     received += changes.len();
-                    let VerifiedChanges { new, .. } = replica.verify_new(peer, changes).await?;
+                    let VerifiedChanges { new, .. } =
+                        replica.verify_new_changes(peer, changes).await?;
                     verified.send(new).await.map_err(|_| WriteFailure::Stopping)?;
                 }
                 SyncFrame::Done(seen) => return Ok((received, seen)),
@@ -416,8 +419,9 @@ async fn receive_changes<R: AsyncRead + Unpin>(
         }
     };
     // Use `join`, not `try_join`, so that verified changes are merged even if reading fails.
-    let (read, untaken) = tokio::join!(reading, merge_all(waiting, replica));
-    let (UnmergedChanges { late, flooding }, (received, seen)) = (untaken?, read?);
+    let (read, untaken) = tokio::join!(reading, merge_frames(waiting, replica));
+    let (UnmergedChanges { deferred: late, over_quota: flooding }, (received, seen)) =
+        (untaken?, read?);
     // Retry the deferred changes. All their dependencies have arrived by now, unless the peer
     // omitted them.
     if !late.is_empty() && !replica.merge(late, false).await? {
@@ -433,15 +437,15 @@ async fn receive_changes<R: AsyncRead + Unpin>(
 /// Changes from a session that the replica did not accept.
 struct UnmergedChanges {
     /// Changes whose dependencies are missing.
-    late: Vec<SignedChange>,
+    deferred: Vec<SignedChange>,
     /// Writers whose changes were rejected because they are far over their quota. The peer that
     /// relayed them is not at fault.
-    flooding: BTreeSet<Writer>,
+    over_quota: BTreeSet<Writer>,
 }
 
 /// Merges the changes from a session's frames. Frames that are queued at the same time are stored
 /// in one commit.
-async fn merge_all(
+async fn merge_frames(
     mut frames: mpsc::Receiver<Vec<SignedChange>>,
     replica: &ReplicaHandle,
 ) -> Result<UnmergedChanges, SyncError> {
@@ -455,7 +459,7 @@ async fn merge_all(
         let part = move |replica: &Replica| -> (Vec<_>, Vec<_>) {
             changes.into_iter().partition(|change| replica.is_flooded_by(&change.dot.writer.node))
         };
-        let (flood, wanted) = replica.read_stored(part).await?;
+        let (flood, wanted) = replica.query_durable_state(part).await?;
         flooding.extend(flood.iter().map(|change| change.dot.writer));
         late_bytes += wanted.iter().map(SignedChange::size_bytes).sum::<usize>();
         if late_bytes > DEFERRED_BYTES_MAX {
@@ -463,10 +467,13 @@ async fn merge_all(
         }
         late.extend(wanted);
     }
-    Ok(UnmergedChanges { late, flooding })
+    Ok(UnmergedChanges { deferred: late, over_quota: flooding })
 }
 
-async fn write<S: AsyncWrite + Unpin>(send: &mut S, frame: SyncFrame) -> Result<(), SyncError> {
+async fn write_sync_frame<S: AsyncWrite + Unpin>(
+    send: &mut S,
+    frame: SyncFrame,
+) -> Result<(), SyncError> {
     for frame in frame.split() {
         let bytes = frame.encode();
         let outcome = timeout(FRAME_TIMEOUT, write_frame(send, &bytes, FRAME_BYTES_MAX)).await;
@@ -475,11 +482,11 @@ async fn write<S: AsyncWrite + Unpin>(send: &mut S, frame: SyncFrame) -> Result<
     Ok(())
 }
 
-async fn read<R: AsyncRead + Unpin>(recv: &mut R) -> Result<SyncFrame, SyncError> {
-    read_with_timeout(recv, FRAME_TIMEOUT).await
+async fn read_sync_frame<R: AsyncRead + Unpin>(recv: &mut R) -> Result<SyncFrame, SyncError> {
+    read_sync_frame_with_timeout(recv, FRAME_TIMEOUT).await
 }
 
-async fn read_with_timeout<R: AsyncRead + Unpin>(
+async fn read_sync_frame_with_timeout<R: AsyncRead + Unpin>(
     recv: &mut R,
     read_timeout: Duration,
 ) -> Result<SyncFrame, SyncError> {
@@ -522,15 +529,15 @@ mod tests {
         }
     }
 
-    fn key(n: u8) -> Keypair {
+    fn test_keypair(n: u8) -> Keypair {
         Keypair::from_seed([n; 32])
     }
 
-    fn replica(n: u8) -> Replica {
-        Replica::new(DataCenterId([1; 16]), key(n), Limits::default())
+    fn new_replica(n: u8) -> Replica {
+        Replica::new(DataCenterId([1; 16]), test_keypair(n), Limits::default())
     }
 
-    fn write(replica: &mut Replica, path: &str, edit: Edit) -> SignedChange {
+    fn write_and_commit(replica: &mut Replica, path: &str, edit: Edit) -> SignedChange {
         let actor = Actor { who: "root".into(), via: "test".into() };
         let path = path.parse().expect("a path");
         let written = replica.write(&path, edit, actor, 1, Clock::start().now());
@@ -546,24 +553,26 @@ mod tests {
         struct Colours {
             colours: Vec<u8>,
         }
-        let (me, peer) = (key(1).node_id(), key(2).node_id());
-        let (here, receipts) = (memory::spawn(replica(1), Clock::start()), Receipts::default());
+        let (me, peer) = (test_keypair(1).node_id(), test_keypair(2).node_id());
+        let (here, receipts) =
+            (memory::spawn_in_memory_replica(new_replica(1), Clock::start()), Receipts::default());
         let frame = peerage_types::codec::encode(&Colours { colours: vec![1] });
         let mut stream = Vec::new();
         write_frame(&mut stream, &frame, FRAME_BYTES_MAX).await.expect("it is short");
 
         let pushed =
             handle_push(me, peer, &frame, &here, &receipts, &RecordingOutbox::default()).await;
-        let stands = |_| Box::pin(async { true }) as BoxFuture<'static, bool>;
+        let confirm_watermark = |_| Box::pin(async { true }) as BoxFuture<'static, bool>;
         let sink = tokio::io::sink();
-        let session = run_session(peer, sink, &stream[..], &here, &receipts, stands).await;
+        let session =
+            run_session(peer, sink, &stream[..], &here, &receipts, confirm_watermark).await;
 
         for error in [pushed.unwrap_err(), session.unwrap_err()] {
             assert!(error.is_of_a_newer_version() && !error.is_the_peers_fault(), "{error}");
-            let words = error.to_string();
+            let message = error.to_string();
             assert!(
-                words.contains("\"colours\"") && words.contains("upgrade this node"),
-                "{words}"
+                message.contains("\"colours\"") && message.contains("upgrade this node"),
+                "{message}"
             );
         }
     }
@@ -572,16 +581,19 @@ mod tests {
     /// for that node's change. It would time out if receipts went only to the original writer.
     #[tokio::test]
     async fn receipts_go_to_both_the_writer_and_the_pusher() {
-        let [me, writer, waiting] = [1, 2, 3].map(|n| key(n).node_id());
+        let [me, writer, waiting] = [1, 2, 3].map(|n| test_keypair(n).node_id());
         let set = [("f".parse().expect("a field"), 1.into())].into();
-        let change = write(&mut replica(2), "x/y", Edit { set, ..Edit::default() });
+        let change = write_and_commit(&mut new_replica(2), "x/y", Edit { set, ..Edit::default() });
         let frame = PushFrame::Changes {
             changes: vec![ByteBuf::from(change.bytes().to_vec())],
             relay: false,
             receipt: true,
             floor: 0,
         };
-        let (here, sent) = (memory::spawn(replica(1), Clock::start()), RecordingOutbox::default());
+        let (here, sent) = (
+            memory::spawn_in_memory_replica(new_replica(1), Clock::start()),
+            RecordingOutbox::default(),
+        );
         let receipts = Receipts::default();
         let took = handle_push(me, waiting, &frame.encode(), &here, &receipts, &sent).await;
         took.expect("the frame holds");
@@ -596,21 +608,21 @@ mod tests {
     /// produce no receipt, so `--wait majority` needs a direct push to everyone.
     #[tokio::test]
     async fn push_with_receipts_goes_directly_to_every_member() {
-        let mut founder = replica(1);
+        let mut founder = new_replica(1);
         for n in 1..=80 {
-            let (id, name) = (key(n).node_id(), format!("n{n}").parse().expect("a name"));
+            let (id, name) = (test_keypair(n).node_id(), format!("n{n}").parse().expect("a name"));
             let roster = Roster::of(&founder);
             let admission = roster.admission(&id, &name, &[], None, 1);
-            let _ = write(&mut founder, member_path(&id).as_str(), admission);
+            let _ = write_and_commit(&mut founder, member_path(&id).as_str(), admission);
         }
         let set = [("f".parse().expect("a field"), 1.into())].into();
-        let change = write(&mut founder, "x/y", Edit { set, ..Edit::default() });
+        let change = write_and_commit(&mut founder, "x/y", Edit { set, ..Edit::default() });
         let (_, views) = watch::channel(Views::of(&founder));
         let sent = Arc::new(RecordingOutbox::default());
-        let members = (2..18).map(|n| key(n).node_id()).collect();
+        let members = (2..18).map(|n| test_keypair(n).node_id()).collect();
         let (_, kept) =
             watch::channel(ActiveView { is_partial: true, members, ..ActiveView::default() });
-        let mut pusher = Pusher::new(key(1).node_id(), sent.clone(), views, kept, 1);
+        let mut pusher = Pusher::new(test_keypair(1).node_id(), sent.clone(), views, kept, 1);
         let pushed =
             |sent: &RecordingOutbox| std::mem::take(&mut *sent.0.lock().expect("no test panics"));
         pusher.push(std::slice::from_ref(&change), false, 0);

@@ -32,7 +32,7 @@ pub(super) struct SyncPermit(Arc<SyncLimiter>);
 impl SyncLimiter {
     /// Admits a sync from `peer`, with a permit if it is large. Returns `None` if it is large and
     /// must [wait](Self::wait_for_turn) for another one.
-    pub(super) fn try_begin(
+    pub(super) fn try_begin_sync(
         self: &Arc<Self>,
         peer: NodeId,
         is_large: bool,
@@ -80,11 +80,11 @@ mod tests {
         let here = Arc::new(SyncLimiter::default());
         let [one, two, three] = [1, 2, 3].map(|n| NodeId([n; 32]));
         let (begun, first) =
-            (Instant::now(), here.try_begin(one, true).expect("no other sync is running"));
-        assert!(here.try_begin(two, true).is_none());
-        assert!(here.try_begin(two, true).is_none(), "asking again does not help");
+            (Instant::now(), here.try_begin_sync(one, true).expect("no other sync is running"));
+        assert!(here.try_begin_sync(two, true).is_none());
+        assert!(here.try_begin_sync(two, true).is_none(), "asking again does not help");
         assert!(
-            matches!(here.try_begin(three, false), Some(None)),
+            matches!(here.try_begin_sync(three, false), Some(None)),
             "small syncs are always admitted"
         );
 
@@ -95,13 +95,13 @@ mod tests {
         assert!(tokio::join!(ends, here.wait_for_turn(two)).1);
         assert_eq!(begun.elapsed(), WAIT_MAX / 3);
 
-        let _faster = here.try_begin(three, true).expect("no other sync is running");
-        assert!(here.try_begin(two, true).is_none());
-        assert!(here.try_begin(one, true).is_none());
+        let _faster = here.try_begin_sync(three, true).expect("no other sync is running");
+        assert!(here.try_begin_sync(two, true).is_none());
+        assert!(here.try_begin_sync(one, true).is_none());
         let (_, may) = tokio::join!(here.wait_for_turn(one), async {
             assert!(here.wait_for_turn(two).await);
             assert_eq!(begun.elapsed(), WAIT_MAX);
-            [one, two].map(|peer| here.try_begin(peer, true).is_some())
+            [one, two].map(|peer| here.try_begin_sync(peer, true).is_some())
         });
         assert_eq!(may, [false, true], "one after the other");
         assert!(here.wait_for_turn(one).await && begun.elapsed() == 2 * WAIT_MAX);

@@ -64,11 +64,11 @@ pub struct ReplicaTask<D, O> {
     progress: watch::Sender<Progress>,
     /// Changes reported to watchers before their commit finished. The views are updated after the
     /// commit.
-    early: Vec<SignedChange>,
+    notified_early: Vec<SignedChange>,
     pacing: Pacing,
     /// Changes batched for the next push, and the id of the GC watermark at which they were
     /// committed.
-    bundle: (PushBatcher, u64),
+    batch: (PushBatcher, u64),
 }
 
 impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
@@ -83,7 +83,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     ) -> (Self, ReplicaHandle) {
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
         let (views, views_watch) = watch::channel(Views::of(&replica));
-        let (progress, progress_watch) = watch::channel(progress(&replica));
+        let (progress, progress_watch) = watch::channel(summarize_replica(&replica));
         let outlet = outlet(views_watch.clone());
         let handle = ReplicaHandle {
             requests: sender,
@@ -105,9 +105,9 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             requests,
             views,
             progress,
-            early,
+            notified_early: early,
             pacing,
-            bundle,
+            batch: bundle,
         };
         (task, handle)
     }
@@ -117,16 +117,16 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     /// # Errors
     /// If a commit fails and the replica cannot be reloaded from disk.
     pub async fn run(mut self) -> Result<(), Arc<str>> {
-        let mut gathered = Vec::with_capacity(GROUP_MAX);
-        while self.receive_requests(&mut gathered).await {
-            while let Some(next) = self.next_output(&mut gathered).await {
+        let mut request_buffer = Vec::with_capacity(GROUP_MAX);
+        while self.receive_requests(&mut request_buffer).await {
+            while let Some(next) = self.next_output(&mut request_buffer).await {
                 let post_commit = match next {
                     PipelineAction::Speak(post_commit) => post_commit,
                     PipelineAction::Commit(commit) => {
-                        match self.commit(&commit, &mut gathered).await {
+                        match self.store_commit(&commit, &mut request_buffer).await {
                             Ok(()) => {
                                 let took = self.pacing.end(self.clock.now().mono);
-                                self.bundle.0.note_commit(took);
+                                self.batch.0.note_commit(took);
                                 self.pipeline.committed()
                             }
                             Err(cause) => {
@@ -143,12 +143,12 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     }
 
     /// Waits for requests and handles them. Returns `false` once all handles are dropped.
-    async fn receive_requests(&mut self, gathered: &mut Vec<Request>) -> bool {
-        let due = self.pipeline.overdue_at().into_iter().chain(self.bundle.0.due()).min();
+    async fn receive_requests(&mut self, request_buffer: &mut Vec<Request>) -> bool {
+        let due = self.pipeline.overdue_at().into_iter().chain(self.batch.0.due()).min();
         let wait = due.map(|due| due.saturating_sub(self.clock.now().mono));
         tokio::select! {
-            some = self.requests.recv_many(gathered, GROUP_MAX) => {
-                self.handle_requests(gathered);
+            some = self.requests.recv_many(request_buffer, GROUP_MAX) => {
+                self.handle_requests(request_buffer);
                 some > 0
             }
             // On timeout, the caller runs `next_output`, which reports overdue changes and sends
@@ -161,9 +161,9 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     /// changes of its commit is first reported without them.
     async fn next_output(
         &mut self,
-        gathered: &mut Vec<Request>,
+        request_buffer: &mut Vec<Request>,
     ) -> Option<PipelineAction<Deferred>> {
-        self.linger(gathered).await;
+        self.wait_for_group_commit(request_buffer).await;
         self.pacing.begin(self.clock.now().mono);
         let overdue = self.pipeline.notify_overdue(self.clock.now());
         if let Some(change) = overdue.first() {
@@ -175,46 +175,46 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
 
     /// Runs the group-commit delay: sends due pushes, notifies watchers of changes that need not
     /// wait for the disk, and handles more requests.
-    async fn linger(&mut self, gathered: &mut Vec<Request>) {
+    async fn wait_for_group_commit(&mut self, request_buffer: &mut Vec<Request>) {
         let since = self.clock.now().mono;
         loop {
             self.push_if_due();
             let early = self.pipeline.take_early_notifications();
             if !early.is_empty() {
                 self.outlet.tell(&early);
-                self.early.extend(early);
+                self.notified_early.extend(early);
             }
             let until = self.pacing.start_time(since, self.pipeline.is_silent());
             let (now, capacity) = (self.clock.now().mono, self.pipeline.remaining_capacity());
             if until <= now || capacity == 0 {
                 return;
             }
-            let wait = self.bundle.0.due().map_or(until, |due| due.min(until)).saturating_sub(now);
-            match timeout(wait, self.requests.recv_many(gathered, capacity)).await {
+            let wait = self.batch.0.due().map_or(until, |due| due.min(until)).saturating_sub(now);
+            match timeout(wait, self.requests.recv_many(request_buffer, capacity)).await {
                 Ok(0) => return,
-                Ok(_) => self.handle_requests(gathered),
+                Ok(_) => self.handle_requests(request_buffer),
                 Err(_) => {}
             }
         }
     }
 
     /// Stores a commit, and handles incoming requests in the meantime.
-    async fn commit(
+    async fn store_commit(
         &mut self,
         commit: &Commit,
-        gathered: &mut Vec<Request>,
+        request_buffer: &mut Vec<Request>,
     ) -> Result<(), Arc<str>> {
         let disk = self.disk.clone();
         let mut committing = std::pin::pin!(disk.commit(commit));
         loop {
             let capacity = self.pipeline.remaining_capacity();
-            let due = self.bundle.0.due().map(|due| due.saturating_sub(self.clock.now().mono));
+            let due = self.batch.0.due().map(|due| due.saturating_sub(self.clock.now().mono));
             tokio::select! {
                 biased;
                 outcome = &mut committing => return outcome,
-                () = sleep_or_pend(due) => self.push_bundle(),
-                some = self.requests.recv_many(gathered, capacity), if capacity > 0 => {
-                    self.handle_requests(gathered);
+                () = sleep_or_pend(due) => self.push_batch(),
+                some = self.requests.recv_many(request_buffer, capacity), if capacity > 0 => {
+                    self.handle_requests(request_buffer);
                     if some == 0 {
                         return committing.await;
                     }
@@ -224,8 +224,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     }
 
     /// Handles requests in arrival order.
-    fn handle_requests(&mut self, gathered: &mut Vec<Request>) {
-        for request in gathered.drain(..) {
+    fn handle_requests(&mut self, request_buffer: &mut Vec<Request>) {
+        for request in request_buffer.drain(..) {
             self.handle_request(request);
         }
     }
@@ -252,13 +252,13 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             }
             Request::Merge { changes, relay, proof, push, reply } => {
                 if let Some(push) = push {
-                    self.bundle.0.note_peer_push(push.from);
+                    self.batch.0.note_peer_push(push.from);
                 }
                 let all = match proof {
                     true => pipeline.merge_proof(changes, relay, now),
                     false => {
                         push.is_none_or(|push| {
-                            pipeline.replica().gc_watermark().descends_from(push.floor)
+                            pipeline.replica().gc_watermark().descends_from(push.gc_watermark_id)
                         }) && pipeline.merge(changes, relay, now)
                     }
                 };
@@ -291,8 +291,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                 pipeline.reply_after_commit(deferred_reply(reply, is_proven));
             }
             Request::Flush { reply } => {
-                self.bundle.0.disable_batching();
-                self.push_bundle();
+                self.batch.0.disable_batching();
+                self.push_batch();
                 let _ = reply.send(());
             }
             Request::Compact { reply } => {
@@ -301,7 +301,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             }
             Request::Query(query) => {
                 let reply = query(pipeline.signed_replica());
-                if let Some(reply) = pipeline.gate_read_reply(reply) {
+                if let Some(reply) = pipeline.release_or_hold_read_reply(reply) {
                     reply(&Ok(()));
                 }
             }
@@ -334,7 +334,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     fn after_commit(&mut self, post_commit: PostCommit<Deferred>) {
         let PostCommit { news, ended, push, ask, replies, stored, anew: rebuild_views } =
             post_commit;
-        let (replica, early) = (self.pipeline.replica(), std::mem::take(&mut self.early));
+        let (replica, early) = (self.pipeline.replica(), std::mem::take(&mut self.notified_early));
         let changed = news.iter().chain(&ended).chain(&early).map(|change| &change.path);
         let views = match rebuild_views {
             true => Views::of(replica),
@@ -343,16 +343,16 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         let floor = replica.stored_gc_watermark().version().id;
         // Send the pending batch before publishing the new views. A member removed by this commit
         // gets only one more push after that, and that push must contain its removal.
-        if !ask.is_empty() || floor != self.bundle.1 {
-            self.push_bundle();
-            self.bundle.1 = floor;
+        if !ask.is_empty() || floor != self.batch.1 {
+            self.push_batch();
+            self.batch.1 = floor;
         }
-        self.publish(views);
-        self.bundle.0.add(self.pipeline.replica().node_id(), push, self.clock.now().mono);
+        self.publish_views(views);
+        self.batch.0.add(self.pipeline.replica().node_id(), push, self.clock.now().mono);
         if ask.is_empty() {
             self.push_if_due();
         } else {
-            self.push_bundle();
+            self.push_batch();
             self.outlet.push(&ask, true, floor);
         }
         replies.into_iter().for_each(|reply| reply(&Ok(())));
@@ -363,25 +363,25 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             self.outlet.tell_ended(&ended);
         }
         if stored {
-            self.progress.send_replace(progress(self.pipeline.replica()));
+            self.progress.send_replace(summarize_replica(self.pipeline.replica()));
         }
     }
 
     fn push_if_due(&mut self) {
-        if self.bundle.0.due().is_some_and(|due| due <= self.clock.now().mono) {
-            self.push_bundle();
+        if self.batch.0.due().is_some_and(|due| due <= self.clock.now().mono) {
+            self.push_batch();
         }
     }
 
-    fn push_bundle(&mut self) {
-        let (bundle, floor) = &mut self.bundle;
-        let changes = self.pipeline.drain_batch(bundle, self.clock.now().mono);
+    fn push_batch(&mut self) {
+        let (bundle, floor) = &mut self.batch;
+        let changes = self.pipeline.drain_push_batch(bundle, self.clock.now().mono);
         if !changes.is_empty() {
             self.outlet.push(&changes, false, *floor);
         }
     }
 
-    fn publish(&self, views: Views) {
+    fn publish_views(&self, views: Views) {
         self.views.send_if_modified(|current| {
             let news = !views.is_unchanged_from(current);
             *current = views;
@@ -398,11 +398,11 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         let reloaded = self.disk.reload().await;
         let reloaded = reloaded.inspect_err(|cause| error!(%cause, "the disk cannot be read"))?;
         let unreported = self.pipeline.reloaded(reloaded);
-        self.publish(Views::of(self.pipeline.replica()));
+        self.publish_views(Views::of(self.pipeline.replica()));
         if !unreported.is_empty() {
             self.outlet.tell(&unreported);
         }
-        self.progress.send_replace(progress(self.pipeline.replica()));
+        self.progress.send_replace(summarize_replica(self.pipeline.replica()));
         Ok(())
     }
 }
@@ -430,7 +430,7 @@ async fn sleep_or_pend(wait: Option<Duration>) {
     }
 }
 
-fn progress(replica: &Replica) -> Progress {
+fn summarize_replica(replica: &Replica) -> Progress {
     let (floor, largest_writer) = (replica.stored_gc_watermark(), replica.largest_writer());
     Progress {
         digest: replica.digest(),
@@ -455,14 +455,14 @@ mod tests {
     use crate::replica::handle::{Edits, TransactionError};
     use crate::replica::memory;
 
-    fn actor() -> Actor {
+    fn test_actor() -> Actor {
         Actor { who: "root".into(), via: "test".into() }
     }
 
     fn spawn_replica() -> ReplicaHandle {
         let key = Keypair::from_seed([1; 32]);
         let replica = Replica::new(DataCenterId([1; 16]), key, Limits::default());
-        memory::spawn(replica, Clock::start())
+        memory::spawn_in_memory_replica(replica, Clock::start())
     }
 
     /// Two concurrent admissions must not both see the old roster and take the same name, and
@@ -474,17 +474,17 @@ mod tests {
             let (id, name) = (NodeId([n; 32]), taken.clone());
             let decide = move |_: &Replica, views: &Views| {
                 let roster = &views.roster;
-                if let Some(holder) = roster.holder_of(name.as_str()) {
-                    return Err(holder.id);
+                if let Some(owner) = roster.holder_of(name.as_str()) {
+                    return Err(owner.id);
                 }
                 Ok((id, vec![(member_path(&id), roster.admission(&id, &name, &[], None, 1))]))
             };
-            replica.transact(actor(), false, decide)
+            replica.transact(test_actor(), false, decide)
         };
         let (first, second) = tokio::join!(admit(1), admit(2));
         let (first, acknowledged) = first.expect("nobody had the name");
         assert!(acknowledged.written[0].change.is_some());
-        assert!(matches!(second, Err(TransactionError::Decided(holder)) if holder == first));
+        assert!(matches!(second, Err(TransactionError::Decided(owner)) if owner == first));
         assert_eq!(replica.views().borrow().roster.count(), 1);
     }
 
@@ -501,11 +501,12 @@ mod tests {
             };
             Ok::<_, ()>(((), (1..=3).map(admit).collect()))
         };
-        let ((), acknowledged) = replica.transact(actor(), false, decide).await.unwrap();
+        let ((), acknowledged) = replica.transact(test_actor(), false, decide).await.unwrap();
         assert_eq!(acknowledged.written.len(), 3);
         assert!(views.has_changed().unwrap());
         assert_eq!(views.borrow_and_update().roster.count(), 3);
-        let nothing = replica.transact(actor(), false, |_, _| Ok::<_, ()>((7, Edits::new()))).await;
+        let nothing =
+            replica.transact(test_actor(), false, |_, _| Ok::<_, ()>((7, Edits::new()))).await;
         let (answer, acknowledged) = nothing.unwrap();
         assert!(answer == 7 && acknowledged.written.is_empty() && !views.has_changed().unwrap());
     }
@@ -541,9 +542,9 @@ mod tests {
         fn tell_ended(&mut self, _: &[SignedChange]) {}
     }
 
-    async fn write(replica: &ReplicaHandle, receipt: bool, edit: fn(&Roster) -> (Path, Edit)) {
+    async fn write_edit(replica: &ReplicaHandle, receipt: bool, edit: fn(&Roster) -> (Path, Edit)) {
         let decide = move |_: &Replica, views: &Views| Ok::<_, ()>(((), vec![edit(&views.roster)]));
-        replica.transact(actor(), receipt, decide).await.unwrap();
+        replica.transact(test_actor(), receipt, decide).await.unwrap();
     }
 
     const OTHER: NodeId = NodeId([2; 32]);
@@ -558,15 +559,15 @@ mod tests {
         let (task, replica) =
             ReplicaTask::new(replica, Arc::new(SlowDisk), outlet, Arc::default(), clock);
         tokio::spawn(task.run());
-        write(&replica, false, |roster| {
+        write_edit(&replica, false, |roster| {
             (member_path(&OTHER), roster.admission(&OTHER, &"pve-2".parse().unwrap(), &[], None, 1))
         })
         .await;
         assert_eq!(pushes.try_recv().unwrap().1, 1);
         let floor = replica.read(|it| it.gc_watermark().version().id).await.unwrap();
-        let push = PushInfo { from: OTHER, floor, receipt: false };
+        let push = PushInfo { from: OTHER, gc_watermark_id: floor, receipt: false };
         replica.merge_pushed(Vec::new(), false, push).await.unwrap();
-        write(&replica, false, |_| {
+        write_edit(&replica, false, |_| {
             let set = [("f".parse().unwrap(), 1.into())].into();
             ("x/waits".parse().unwrap(), Edit { set, ..Edit::default() })
         })
@@ -594,7 +595,7 @@ mod tests {
             let removal = |roster: &Roster| {
                 (member_path(&OTHER), roster.removal(Keypair::from_seed([1; 32]).node_id(), 2))
             };
-            write(&replica, receipt, removal).await;
+            write_edit(&replica, receipt, removal).await;
             let mut pushed = std::iter::from_fn(|| pushes.try_recv().ok());
             let (paths, _) = pushed.find(|(_, members)| *members == 0).expect("it is out");
             assert!(paths.contains(&member_path(&OTHER).to_string()), "{paths:?}");

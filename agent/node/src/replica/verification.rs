@@ -29,16 +29,17 @@ impl ReplicaHandle {
     ///
     /// # Errors
     /// [`SyncError`] if the peer is faulty or malicious. None of the changes is accepted.
-    pub(super) async fn verify_new(
+    pub(super) async fn verify_new_changes(
         &self,
         peer: NodeId,
         changes: Vec<ByteBuf>,
     ) -> Result<VerifiedChanges, SyncError> {
         let bucket = self.verifier.bucket_for(peer);
         let mut bucket = bucket.lock().await;
-        let is_light_sender = self.verifier.admit(&mut bucket, changes.len()).await;
+        let is_light_sender = self.verifier.acquire_tokens(&mut bucket, changes.len()).await;
         if is_light_sender && changes.len() <= INLINE_VERIFY_MAX {
-            let mut checked = self.verifier.checked.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut checked =
+                self.verifier.signature_cache.lock().unwrap_or_else(PoisonError::into_inner);
             let new = verify_changes_cached(&changes, &mut checked)?;
             return Ok(VerifiedChanges {
                 dots: new.iter().map(|change| change.dot).collect(),
@@ -63,8 +64,8 @@ impl ReplicaHandle {
             }
             (known, rest)
         };
-        let (mut dots, rest) = self.read_stored(look_up).await?;
-        let new = self.verifier.verify(rest).await?;
+        let (mut dots, rest) = self.query_durable_state(look_up).await?;
+        let new = self.verifier.verify_in_chunks(rest).await?;
         dots.extend(new.iter().map(|change| change.dot));
         Ok(VerifiedChanges { dots, new })
     }
@@ -72,15 +73,15 @@ impl ReplicaHandle {
     /// Verifies all changes from a peer.
     ///
     /// # Errors
-    /// As for [`verify_new`](Self::verify_new).
-    pub(super) async fn verify(
+    /// As for [`verify_new_changes`](Self::verify_new_changes).
+    pub(super) async fn verify_all_changes(
         &self,
         peer: NodeId,
         changes: Vec<ByteBuf>,
     ) -> Result<Vec<SignedChange>, SyncError> {
         let bucket = self.verifier.bucket_for(peer);
         let mut bucket = bucket.lock().await;
-        let _ = self.verifier.admit(&mut bucket, changes.len()).await;
-        self.verifier.verify(changes).await
+        let _ = self.verifier.acquire_tokens(&mut bucket, changes.len()).await;
+        self.verifier.verify_in_chunks(changes).await
     }
 }

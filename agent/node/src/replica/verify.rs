@@ -38,7 +38,7 @@ pub(super) struct ChangeVerifier {
     peers: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<TokenBucket>>>>,
     permit: Semaphore,
     /// Cache of the verified signatures of recent small frames, from any peer.
-    pub(super) checked: Mutex<SignatureCache>,
+    pub(super) signature_cache: Mutex<SignatureCache>,
 }
 
 impl ChangeVerifier {
@@ -47,7 +47,7 @@ impl ChangeVerifier {
             clock,
             peers: Mutex::default(),
             permit: Semaphore::new(1),
-            checked: Mutex::default(),
+            signature_cache: Mutex::default(),
         }
     }
 
@@ -63,7 +63,7 @@ impl ChangeVerifier {
 
     /// Waits until the peer's token bucket has a token, then takes `count` tokens, going into debt
     /// if necessary. Returns whether the bucket is still nearly full.
-    pub(super) async fn admit(&self, bucket: &mut TokenBucket, count: usize) -> bool {
+    pub(super) async fn acquire_tokens(&self, bucket: &mut TokenBucket, count: usize) -> bool {
         bucket.refill(RATE_LIMIT, self.now());
         while !bucket.has_one() {
             sleep(bucket.wait(RATE_LIMIT)).await;
@@ -74,7 +74,7 @@ impl ChangeVerifier {
     }
 
     /// Verifies changes on a blocking thread, one chunk at a time.
-    pub(super) async fn verify(
+    pub(super) async fn verify_in_chunks(
         &self,
         changes: Vec<ByteBuf>,
     ) -> Result<Vec<SignedChange>, SyncError> {
@@ -127,16 +127,16 @@ mod tests {
         (0..count).map(write).collect()
     }
 
-    fn encode(changes: &[SignedChange]) -> Vec<ByteBuf> {
+    fn encode_changes(changes: &[SignedChange]) -> Vec<ByteBuf> {
         changes.iter().map(|change| ByteBuf::from(change.bytes().to_vec())).collect()
     }
 
     fn spawn_replica(clock: Clock) -> ReplicaHandle {
         let (id, key) = (DataCenterId([1; 16]), Keypair::from_seed([1; 32]));
-        memory::spawn(Replica::new(id, key, Limits::default()), clock)
+        memory::spawn_in_memory_replica(Replica::new(id, key, Limits::default()), clock)
     }
 
-    fn peer(n: u8) -> NodeId {
+    fn peer_id(n: u8) -> NodeId {
         Keypair::from_seed([n; 32]).node_id()
     }
 
@@ -146,7 +146,8 @@ mod tests {
     async fn known_changes_skip_verification_but_conflicting_ones_do_not() {
         let here = spawn_replica(Clock::start());
         let changes = signed_changes(INLINE_VERIFY_MAX + 1, 1);
-        let first = here.verify_new(peer(3), encode(&changes)).await.expect("they hold");
+        let first =
+            here.verify_new_changes(peer_id(3), encode_changes(&changes)).await.expect("they hold");
         assert_eq!(first.new.len(), INLINE_VERIFY_MAX + 1);
         assert!(here.merge(first.new, false).await.expect("the disk takes them"));
 
@@ -156,31 +157,37 @@ mod tests {
             *bytes.last_mut().expect("a change has bytes") ^= 1;
             ByteBuf::from(bytes)
         };
-        let again = encode(&changes).into_iter().map(altered).collect();
-        let again = here.verify_new(peer(3), again).await.expect("nothing of it is verified");
+        let again = encode_changes(&changes).into_iter().map(altered).collect();
+        let again =
+            here.verify_new_changes(peer_id(3), again).await.expect("nothing of it is verified");
         assert!(again.new.is_empty());
         let dots: Vec<Dot> = changes.iter().map(|change| change.dot).collect();
         assert_eq!(again.dots, dots, "its writer may wait for receipts");
 
-        let others =
-            here.verify_new(peer(3), encode(&signed_changes(INLINE_VERIFY_MAX + 1, 2))).await;
+        let others = here
+            .verify_new_changes(
+                peer_id(3),
+                encode_changes(&signed_changes(INLINE_VERIFY_MAX + 1, 2)),
+            )
+            .await;
         assert_eq!(others.expect("they are signed").new.len(), INLINE_VERIFY_MAX + 1);
     }
 
     #[tokio::test]
     async fn verifying_many_changes_does_not_block_the_runtime() {
         let here = spawn_replica(Clock::start());
-        let brought = here.verify_new(peer(3), encode(&signed_changes(2_000, 1)));
-        tokio::pin!(brought);
+        let verified =
+            here.verify_new_changes(peer_id(3), encode_changes(&signed_changes(2_000, 1)));
+        tokio::pin!(verified);
         let mut turns = 0;
-        let brought = loop {
+        let verified = loop {
             tokio::select! {
                 biased;
-                brought = &mut brought => break brought,
+                verified = &mut verified => break verified,
                 () = yield_now() => turns += 1,
             }
         };
-        assert_eq!(brought.expect("they hold").new.len(), 2_000);
+        assert_eq!(verified.expect("they hold").new.len(), 2_000);
         assert!(turns >= 2_000 / CHUNK_MAX, "{turns}");
     }
 
@@ -188,17 +195,18 @@ mod tests {
     async fn verification_rate_limit_is_per_peer() {
         let here = spawn_replica(Clock::start_at(0));
         let intake = &here.verifier;
-        let flood = intake.bucket_for(peer(3));
+        let flood = intake.bucket_for(peer_id(3));
         let mut flood = flood.lock().await;
         let begun = Instant::now();
         let burst = RATE_LIMIT.burst as usize;
-        assert!(!intake.admit(&mut flood, burst + 10_000).await);
+        assert!(!intake.acquire_tokens(&mut flood, burst + 10_000).await);
         assert_eq!(begun.elapsed(), Duration::ZERO);
-        let _ = intake.admit(&mut flood, 1).await;
+        let _ = intake.acquire_tokens(&mut flood, 1).await;
         assert!(begun.elapsed() >= Duration::from_secs(2), "{:?}", begun.elapsed());
 
         let since = Instant::now();
-        let other = here.verify_new(peer(4), encode(&signed_changes(1, 1))).await;
+        let other =
+            here.verify_new_changes(peer_id(4), encode_changes(&signed_changes(1, 1))).await;
         assert_eq!(other.expect("it holds").new.len(), 1);
         assert_eq!(since.elapsed(), Duration::ZERO);
     }

@@ -33,7 +33,7 @@ impl View for Roster {
         path.is_reserved()
             && !Access::is_access_path(path)
             && !is_epoch(path)
-            && !approval::is_record(path)
+            && !approval::is_approval_record(path)
             && !Catalog::is_catalog_path(path)
             && !Labels::reads(path)
     }

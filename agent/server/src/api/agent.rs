@@ -66,19 +66,9 @@ impl Agent {
         certs: Certs,
         guests: Guests,
     ) -> Self {
-        let gathering = Arc::new(Semaphore::new(FAN_OUTS_MAX));
-        let backing_up = Arc::new(Semaphore::new(BACKUPS_MAX));
-        Self {
-            node,
-            links,
-            sign_in,
-            web,
-            programs,
-            certs,
-            guests,
-            fan_out_permits: gathering,
-            backup_permits: backing_up,
-        }
+        let fan_out_permits = Arc::new(Semaphore::new(FAN_OUTS_MAX));
+        let backup_permits = Arc::new(Semaphore::new(BACKUPS_MAX));
+        Self { node, links, sign_in, web, programs, certs, guests, fan_out_permits, backup_permits }
     }
 
     /// Returns the ID of this node.
@@ -112,7 +102,7 @@ impl Agent {
     }
 
     /// Returns the visibility filter for the caller's current privileges.
-    pub(super) fn visibility(&self, caller: &Caller) -> VisibilityFilter {
+    pub(super) fn visibility_filter(&self, caller: &Caller) -> VisibilityFilter {
         VisibilityFilter::new(self.sign_in.rights().policy_for(caller), Arc::new(caller.clone()))
     }
 

@@ -10,43 +10,44 @@ use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_node::replica::{Edits, Views, WriteFailure};
 
-use super::failure::{bad_name, require_membership, write_error};
+use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::write_options::WriteOptions;
 use super::{Agent, ApiResult, Serve, VisibilityFilter, commit, settings, validation};
 
 impl Serve<ApplyDocuments> for Agent {
     async fn serve(&self, caller: &Caller, request: ApplyDocuments) -> ApiResult<Applied> {
-        apply(&self.node, &self.visibility(caller), request).await
+        apply_documents(&self.node, &self.visibility_filter(caller), request).await
     }
 }
 
-async fn apply(
+async fn apply_documents(
     node: &Node,
-    sight: &VisibilityFilter,
+    visibility: &VisibilityFilter,
     request: ApplyDocuments,
 ) -> ApiResult<Applied> {
     let ApplyDocuments { documents, prune, dry_run, wait, timeout } = request;
     let wanted = documents.into_iter().map(document_edit).collect::<ApiResult<Edits>>()?;
     // Parsing rejects an empty path, which would otherwise prune all documents.
     let prune = prune.map(|path| Path::setting(path.trim_end_matches('/'))).transpose();
-    let prune = prune.map_err(|e| bad_name(&e))?;
-    let edits = move |replica: &Replica, sight: &VisibilityFilter| {
-        let edits = with_pruned(wanted, prune, replica, sight)?;
-        validation::prepare_edits(replica, edits, WriteOptions::new(sight))
+    let prune = prune.map_err(|e| bad_name_error(&e))?;
+    let edits = move |replica: &Replica, visibility: &VisibilityFilter| {
+        let edits = with_prune_removals(wanted, prune, replica, visibility)?;
+        validation::prepare_edits(replica, edits, WriteOptions::new(visibility))
     };
     if !dry_run {
-        let decide =
-            move |replica: &Replica, _: &Views, sight: &VisibilityFilter| edits(replica, sight);
-        let committed = commit::transact(node, sight, wait, timeout, decide).await?;
-        let done =
+        let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+            edits(replica, visibility)
+        };
+        let committed = commit::commit_and_wait(node, visibility, wait, timeout, decide).await?;
+        let outcomes =
             committed.written.into_iter().map(|EditOutcome { path, change, .. }| DocumentOutcome {
                 path,
                 changed: change.is_some(),
                 removed: change.is_some_and(|change| change.remove),
             });
-        return Ok(summarize(done.collect(), dry_run, committed.wait, sight));
+        return Ok(summarize_outcomes(outcomes.collect(), dry_run, committed.wait, visibility));
     }
-    let (membership, now, viewer) = (require_membership(node)?, node.now(), sight.clone());
+    let (membership, now, viewer) = (require_membership(node)?, node.now(), visibility.clone());
     let look = membership.replica.read(move |replica| {
         let mut edits = edits(replica, &viewer)?;
         edits.retain(|(path, _)| !path.is_reserved());
@@ -55,23 +56,26 @@ async fn apply(
             changed: false,
             removed: edit.remove,
         };
-        let mut done: Vec<DocumentOutcome> = edits.iter().map(would).collect();
+        let mut outcomes: Vec<DocumentOutcome> = edits.iter().map(would).collect();
         let would = replica.would_write(edits, &viewer.caller.actor(), now);
-        let would = would.map_err(|rule| viewer.write_error(WriteFailure::Rule(rule)))?;
-        done.iter_mut().zip(&would).for_each(|(done, would)| done.changed = would.is_some());
+        let would = would.map_err(|rule| viewer.redacted_write_error(WriteFailure::Rule(rule)))?;
+        outcomes
+            .iter_mut()
+            .zip(&would)
+            .for_each(|(outcomes, would)| outcomes.changed = would.is_some());
         let planned = |change: &SignedChange| planned_change(replica, change, &viewer);
         let changes: Vec<_> = would.iter().flatten().map(planned).collect();
-        Ok::<_, ApiError>((done, changes))
+        Ok::<_, ApiError>((outcomes, changes))
     });
-    let (done, changes) = look.await.map_err(write_error)??;
-    let wait = commit::local_outcome(&membership.roster(), wait);
-    Ok(Applied { changes, ..summarize(done, dry_run, wait, sight) })
+    let (outcomes, changes) = look.await.map_err(write_error_to_api)??;
+    let wait = commit::local_only_wait_outcome(&membership.roster(), wait);
+    Ok(Applied { changes, ..summarize_outcomes(outcomes, dry_run, wait, visibility) })
 }
 
 /// Returns the path to report for a changed document. The path of a pruned document is redacted if
 /// the caller is not allowed to see it, because it did not come from the request.
-fn reported_path(path: &Path, is_pruned: bool, sight: &VisibilityFilter) -> String {
-    if is_pruned { sight.redact_path(path.as_str()) } else { path.as_str() }.to_owned()
+fn reported_path(path: &Path, is_pruned: bool, visibility: &VisibilityFilter) -> String {
+    if is_pruned { visibility.redact_path(path.as_str()) } else { path.as_str() }.to_owned()
 }
 
 /// The outcome for one document.
@@ -82,19 +86,21 @@ struct DocumentOutcome {
     removed: bool,
 }
 
-fn summarize(
-    done: Vec<DocumentOutcome>,
+fn summarize_outcomes(
+    outcomes: Vec<DocumentOutcome>,
     dry_run: bool,
     wait: WaitOutcome,
-    sight: &VisibilityFilter,
+    visibility: &VisibilityFilter,
 ) -> Applied {
-    let changes = || done.iter().filter(|done| done.changed);
-    let removed = changes().filter(|done| done.removed).count();
+    let changes = || outcomes.iter().filter(|outcomes| outcomes.changed);
+    let removed = changes().filter(|outcomes| outcomes.removed).count();
     Applied {
         changed: changes().count() - removed,
-        unchanged: done.len() - changes().count(),
+        unchanged: outcomes.len() - changes().count(),
         removed,
-        paths: changes().map(|done| reported_path(&done.path, done.removed, sight)).collect(),
+        paths: changes()
+            .map(|outcomes| reported_path(&outcomes.path, outcomes.removed, visibility))
+            .collect(),
         changes: Vec::new(),
         dry_run,
         wait,
@@ -105,20 +111,26 @@ fn summarize(
 fn planned_change(
     replica: &Replica,
     change: &SignedChange,
-    sight: &VisibilityFilter,
+    visibility: &VisibilityFilter,
 ) -> PlannedChange {
-    let roster = &sight.policy.roster;
-    let WrittenChange { set, unset, removed } = settings::written_change(change, roster);
-    let now = replica.document(&change.path).filter(|_| sight.can_read(change.path.as_str()));
+    let roster = &visibility.policy.roster;
+    let WrittenChange { set, unset, removed } = settings::written_change_to_api(change, roster);
+    let now = replica.document(&change.path).filter(|_| visibility.can_read(change.path.as_str()));
     let now = now.map(settings::snapshot_document).unwrap_or_default();
-    let mut was = settings::fields_of(&now, roster);
+    let mut was = settings::snapshot_to_fields(&now, roster);
     was.retain(|field, _| removed || set.contains_key(field) || unset.contains(field));
-    PlannedChange { path: reported_path(&change.path, removed, sight), set, unset, removed, was }
+    PlannedChange {
+        path: reported_path(&change.path, removed, visibility),
+        set,
+        unset,
+        removed,
+        was,
+    }
 }
 
 /// Returns the edit that sets a document's fields to the given ones.
 fn document_edit(document: Document) -> ApiResult<(Path, Edit)> {
-    let path = Path::setting(&document.path).map_err(|e| bad_name(&e))?;
+    let path = Path::setting(&document.path).map_err(|e| bad_name_error(&e))?;
     let set = settings::parse_fields(document.fields)
         .map_err(|error| ApiError { message: format!("{path}: {}", error.message), ..error })?;
     Ok((path, Edit { set, ..Edit::default() }))
@@ -126,11 +138,11 @@ fn document_edit(document: Document) -> ApiResult<(Path, Edit)> {
 
 /// Adds a removal for each document at or below `prune` that `edits` does not mention. The caller
 /// needs the privilege to remove each of them.
-fn with_pruned(
+fn with_prune_removals(
     mut edits: Edits,
     prune: Option<Path>,
     replica: &Replica,
-    sight: &VisibilityFilter,
+    visibility: &VisibilityFilter,
 ) -> ApiResult<Edits> {
     let Some(prune) = prune else { return Ok(edits) };
     let named: BTreeSet<&Path> = edits.iter().map(|(path, _)| path).collect();
@@ -138,7 +150,7 @@ fn with_pruned(
     let gone = there.filter(|path| path.is_at_or_below(&prune) && !named.contains(*path));
     let removal = |path: &Path| (path.clone(), Edit { remove: true, ..Edit::default() });
     let removals: Edits = gone.map(removal).collect();
-    removals.iter().try_for_each(|(path, _)| sight.admit_indirect_write(path))?;
+    removals.iter().try_for_each(|(path, _)| visibility.authorize_indirect_write(path))?;
     edits.extend(removals);
     Ok(edits)
 }

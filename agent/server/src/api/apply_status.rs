@@ -9,9 +9,9 @@ use peerage_model::access::Caller;
 use peerage_model::approval;
 use peerage_model::settings::TYPE;
 
-use super::failure::{bad_name, require_membership, write_error};
+use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::redaction::HIDDEN;
-use super::settings::no_document;
+use super::settings::no_document_error;
 use super::{Agent, ApiResult, List, Serve, VisibilityFilter};
 
 impl Serve<ListApplyStatus> for Agent {
@@ -20,18 +20,18 @@ impl Serve<ListApplyStatus> for Agent {
         caller: &Caller,
         request: ListApplyStatus,
     ) -> ApiResult<List<NodeApplyStatus>> {
-        let path = Path::setting(&request.path).map_err(|error| bad_name(&error))?;
+        let path = Path::setting(&request.path).map_err(|error| bad_name_error(&error))?;
         let membership = require_membership(&self.node)?;
         let mut effects = vec![self.local_apply_status(&path).await?];
         if !matches!(caller, Caller::Forwarded(_)) {
-            let asked = format!("effects/{}", url_encoded(path.as_str(), true));
-            let reported = self.list_from_members(caller, &asked, |_| true).await.into_iter();
+            let api_path = format!("effects/{}", url_encoded(path.as_str(), true));
+            let reported = self.list_from_members(caller, &api_path, |_| true).await.into_iter();
             // Discard any status that a member reports on behalf of another node.
             let reported =
                 reported.filter(|(from, effect): &(_, NodeApplyStatus)| effect.id == *from);
             effects.extend(reported.map(|(_, effect)| effect));
             if effects.iter().all(|effect| effect.stamp.is_none() && effect.uses.is_empty()) {
-                return Err(no_document(&request.path));
+                return Err(no_document_error(&request.path));
             }
             let silent = membership.roster();
             let silent =
@@ -47,43 +47,45 @@ impl Serve<ListApplyStatus> for Agent {
             effects.extend(silent.collect::<Vec<_>>());
         }
         effects.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
-        let sight = self.visibility(caller);
+        let visibility = self.visibility_filter(caller);
         let redact = move |replica: &Replica| {
             let uses = effects.iter_mut().flat_map(|effect| &mut effect.uses);
-            uses.for_each(|one| redact(one, replica, &sight));
+            uses.for_each(|usage| redact_hidden_documents(usage, replica, &visibility));
             effects
         };
-        Ok(List::from_vec(membership.replica.read(redact).await.map_err(write_error)?))
+        Ok(List::from_vec(membership.replica.read(redact).await.map_err(write_error_to_api)?))
     }
 }
 
 /// Redacts the names of documents that the caller cannot read from one apply-status entry. Such a
 /// name can appear as the consumer of the setting, or at the start of the error message.
-fn redact(one: &mut Use, replica: &Replica, sight: &VisibilityFilter) {
+fn redact_hidden_documents(usage: &mut Use, replica: &Replica, visibility: &VisibilityFilter) {
     let is_hidden = |text: &str| {
         let is_document = Path::setting(text).is_ok_and(|path| replica.document(&path).is_some());
-        is_document && !sight.can_read(text)
+        is_document && !visibility.can_read(text)
     };
-    if is_hidden(&one.by) {
-        (one.by, one.at) = (HIDDEN.to_owned(), HIDDEN.to_owned());
-        one.why = one.why.take().map(|_| "a consumer that you may not read lacks it".to_owned());
-    } else if let Some((subject, rest)) = one.why.as_deref().and_then(|why| why.split_once(' '))
+    if is_hidden(&usage.by) {
+        (usage.by, usage.at) = (HIDDEN.to_owned(), HIDDEN.to_owned());
+        usage.why =
+            usage.why.take().map(|_| "a consumer that you may not read lacks it".to_owned());
+    } else if let Some((subject, rest)) = usage.why.as_deref().and_then(|why| why.split_once(' '))
         && is_hidden(subject.trim_end_matches(':'))
     {
-        one.why = Some(format!("{HIDDEN} {rest}"));
+        usage.why = Some(format!("{HIDDEN} {rest}"));
     }
 }
 
 impl Serve<TestTarget> for Agent {
     async fn serve(&self, caller: &Caller, TestTarget { path }: TestTarget) -> ApiResult<Tested> {
-        let target = Path::setting(&path).map_err(|error| bad_name(&error))?;
+        let target = Path::setting(&path).map_err(|error| bad_name_error(&error))?;
         let at = target.clone();
         let look = move |replica: &Replica| {
             let document = replica.document(&at).filter(|document| document.exists())?;
             Some(TestTarget::is_target(at.as_str(), document.value(TYPE)))
         };
-        let fits = require_membership(&self.node)?.replica.read(look).await.map_err(write_error)?;
-        if !fits.ok_or_else(|| no_document(&path))? {
+        let fits =
+            require_membership(&self.node)?.replica.read(look).await.map_err(write_error_to_api)?;
+        if !fits.ok_or_else(|| no_document_error(&path))? {
             return Err(ApiError::new(ErrorCode::BadRequest, format!("{path} is no target"))
                 .hint("name a document below metrics/, or one below notify/ that is no matcher"));
         }
@@ -108,12 +110,12 @@ impl Agent {
             (stamp, document.is_some_and(Document::exists), approval::check(replica, &at))
         };
         let (stamp, exists, approved) =
-            require_membership(&self.node)?.replica.read(look).await.map_err(write_error)?;
+            require_membership(&self.node)?.replica.read(look).await.map_err(write_error_to_api)?;
         let mut uses = self.programs.uses(path, stamp, exists);
         // Report here if the destination of the document's secrets is not approved. The programs
         // that use a secret would report that only when they next need it.
         let why = approved.err().map(|error| error.to_string());
-        let why = why.filter(|why| uses.iter().all(|one| one.why.as_ref() != Some(why)));
+        let why = why.filter(|why| uses.iter().all(|usage| usage.why.as_ref() != Some(why)));
         uses.extend(why.map(|why| Use {
             by: "secrets".to_owned(),
             at: "their destination".to_owned(),

@@ -10,9 +10,9 @@ use peerage_model::certs::{CERTS, Entry, Slot};
 use peerage_node::replica::{Views, WriteFailure};
 use tokio::sync::oneshot;
 
-use super::commit::transact;
-use super::failure::{bad_name, write_error};
-use super::settings::{fields_to_api, no_document};
+use super::commit::commit_and_wait;
+use super::failure::{bad_name_error, write_error_to_api};
+use super::settings::{fields_to_api, no_document_error};
 use super::{Agent, ApiResult, List, Serve, VisibilityFilter, authorize};
 
 impl Serve<ListPendingApprovals> for Agent {
@@ -41,39 +41,40 @@ impl Serve<ListPendingApprovals> for Agent {
             };
             Pending::all(replica, &request.prefix).into_iter().map(to_api).collect()
         };
-        Ok(List::from_vec(membership.replica.read(list).await.map_err(write_error)?))
+        Ok(List::from_vec(membership.replica.read(list).await.map_err(write_error_to_api)?))
     }
 }
 
 impl Serve<ApproveDestination> for Agent {
     async fn serve(&self, caller: &Caller, request: ApproveDestination) -> ApiResult<WriteOutcome> {
         let ApproveDestination { path: named, if_match, wait, timeout } = request;
-        let path = Path::setting(&named).map_err(|error| bad_name(&error))?;
+        let path = Path::setting(&named).map_err(|error| bad_name_error(&error))?;
         let (now_ms, name, (report, version)) =
             (self.now_ms(), path.to_string(), oneshot::channel());
-        let decide = move |replica: &Replica, _: &Views, sight: &VisibilityFilter| {
+        let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
             let document = replica.document(&path).filter(|document| document.exists());
-            let document = document.ok_or_else(|| no_document(&named))?;
+            let document = document.ok_or_else(|| no_document_error(&named))?;
             let found = document.tag();
             if let Some(expected) = if_match.filter(|expected| *expected != found) {
                 let changed = WriteError::Changed { path, expected, found };
-                return Err(write_error(WriteFailure::Rule(changed)));
+                return Err(write_error_to_api(WriteFailure::Rule(changed)));
             }
             let _ = report.send((document.stamp().map(|stamp| stamp.to_string()), found));
             let Some(pending) = Pending::of(replica, &path) else { return Ok(Vec::new()) };
             for secret in &pending.secrets {
                 let right = Verb::audit(Area::Secrets).on(Resource::Setting(secret.source(&path)));
-                authorize(&sight.policy, &sight.caller, right)?;
+                authorize(&visibility.policy, &visibility.caller, right)?;
             }
             // For a certificate, also request an immediate retry. A deployment that failed for lack
             // of approval would otherwise wait for its backoff.
             let retry = path.as_str().strip_prefix(CERTS).map(|name| {
                 Slot { name: name.to_owned(), node: None }.edit([Entry::Retry(now_ms)])
             });
-            Ok(pending.approve(now_ms).into_iter().chain(retry).collect())
+            Ok(pending.approval_edit(now_ms).into_iter().chain(retry).collect())
         };
         let committed =
-            transact(&self.node, &self.visibility(caller), wait, timeout, decide).await?;
+            commit_and_wait(&self.node, &self.visibility_filter(caller), wait, timeout, decide)
+                .await?;
         let (stamp, etag) = version.await.unwrap_or_default();
         let (changed, wait) = (committed.has_changes, committed.wait);
         Ok(WriteOutcome { path: name, stamp: stamp.unwrap_or_default(), etag, changed, wait })

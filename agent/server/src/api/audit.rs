@@ -14,10 +14,12 @@ use peerage_model::approval;
 use peerage_node::replica::{Edits, Views};
 use peerage_types::id::{InviteId, NodeId};
 
-use super::commit::{local_outcome, transact_all};
-use super::failure::{bad_name, require_membership, resolve_error, write_error};
+use super::commit::{commit_until_unchanged, local_only_wait_outcome};
+use super::failure::{
+    bad_name_error, require_membership, resolve_error_to_api, write_error_to_api,
+};
 use super::redaction::RevertReport;
-use super::settings::written_change;
+use super::settings::written_change_to_api;
 use super::write_options::WriteOptions;
 use super::{
     Agent, ApiResult, Lazy, List, Serve, VisibilityFilter, agent::run_to_completion, authorize,
@@ -29,14 +31,14 @@ const INVITES_MAX: usize = 1024;
 
 pub(super) fn parse_path_filter(path: Option<&String>) -> ApiResult<Option<Path>> {
     let path = path.map(|path| Path::setting(path.trim_end_matches('/'))).transpose();
-    path.map_err(|e| bad_name(&e))
+    path.map_err(|e| bad_name_error(&e))
 }
 
 impl Serve<ListAuditEntries> for Agent {
     async fn serve(&self, _: &Caller, request: ListAuditEntries) -> ApiResult<List<AuditEntry>> {
         let membership = require_membership(&self.node)?;
         let views = membership.replica.views().borrow().clone();
-        let id = views.roster.resolve(&request.node).map_err(|e| resolve_error(&e))?.id;
+        let id = views.roster.resolve(&request.node).map_err(|e| resolve_error_to_api(&e))?.id;
         let below = parse_path_filter(request.path.as_ref())?;
         let now_ms = self.now_ms();
         let since_ms = request.since.ms(now_ms);
@@ -53,16 +55,16 @@ impl Serve<ListAuditEntries> for Agent {
             let look = changes.map(|change| (change.clone(), is_in_force(change)));
             look.collect::<Vec<(SignedChange, bool)>>()
         });
-        let mut look = look.await.map_err(write_error)?;
+        let mut look = look.await.map_err(write_error_to_api)?;
         look.sort_by_key(|(change, _)| std::cmp::Reverse((change.at, change.dot)));
         let held_bytes = size_of_val(&*look);
-        let entry = move |(change, current): (SignedChange, bool)| {
+        let entry = move |(change, is_in_effect): (SignedChange, bool)| {
             let is_setting = !change.path.is_reserved();
             let summary =
                 if is_setting { None } else { Some(summarize_change(&change, &views, now_ms)?) };
             let roster = views.roster.clone();
             Some(Lazy::new(change.size_bytes(), move || {
-                audit_entry(id, &change, current, summary, &roster)
+                audit_entry(id, &change, is_in_effect, summary, &roster)
             }))
         };
         Ok(List::new(held_bytes, look.into_iter().filter_map(entry)))
@@ -79,7 +81,7 @@ struct ChangeSummary {
 fn audit_entry(
     node: NodeId,
     change: &SignedChange,
-    current: bool,
+    is_in_effect: bool,
     summary: Option<ChangeSummary>,
     roster: &Roster,
 ) -> AuditEntry {
@@ -90,7 +92,7 @@ fn audit_entry(
             signer => format!("made-up key {}", signer.short()),
         },
         stamp: change.stamp().to_string(),
-        current,
+        current: is_in_effect,
         ..AuditEntry::default()
     };
     match summary {
@@ -100,7 +102,7 @@ fn audit_entry(
         None => AuditEntry {
             kind: AuditEntryKind::Settings,
             path: change.path.to_string(),
-            change: written_change(change, roster),
+            change: written_change_to_api(change, roster),
             ..entry
         },
     }
@@ -114,7 +116,7 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
     let sets = |name: &str| change.set.contains_key(name);
     let of_members =
         |message, command| Some(ChangeSummary { kind: AuditEntryKind::Members, message, command });
-    if let Some(id) = record_id::<NodeId>(change, "@member/") {
+    if let Some(id) = parse_record_id::<NodeId>(change, "@member/") {
         let name = roster.name_of(&id);
         let is_there = id != by && roster.is_current(&id);
         return if sets("removed") {
@@ -131,7 +133,7 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
             None
         };
     }
-    if let Some(id) = record_id::<InviteId>(change, "@invite/") {
+    if let Some(id) = parse_record_id::<InviteId>(change, "@invite/") {
         let short = id.short();
         return if sets("revoked") {
             of_members(format!("revoked the invitation {short}"), None)
@@ -140,7 +142,7 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
             // admitted a member with it, so omit the entry.
             None
         } else {
-            let revoking = invites::is_open(roster, &id, now_ms);
+            let revoking = invites::is_invite_open(roster, &id, now_ms);
             let revoking = revoking.then(|| format!("peerage invite revoke {short}"));
             of_members(format!("made the invitation {short}"), revoking)
         };
@@ -159,7 +161,7 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
 }
 
 /// Parses the ID from a change's path, if the path starts with `kind`.
-fn record_id<I: std::str::FromStr>(change: &SignedChange, kind: &str) -> Option<I> {
+fn parse_record_id<I: std::str::FromStr>(change: &SignedChange, kind: &str) -> Option<I> {
     change.path.as_str().strip_prefix(kind)?.parse().ok()
 }
 
@@ -214,16 +216,17 @@ async fn revert_node_changes(
     let RevertNodeChanges { node, since, path, dry_run, wait, timeout } = request;
     let membership = require_membership(&agent.node)?;
     let roster = membership.roster();
-    let member = roster.resolve(&node).map_err(|e| resolve_error(&e))?;
+    let member = roster.resolve(&node).map_err(|e| resolve_error_to_api(&e))?;
     let (id, name) = (member.id, member.name.clone());
-    let sight = agent.visibility(caller);
+    let visibility = agent.visibility_filter(caller);
     let now_ms = agent.now_ms();
     let (since_ms, below) = (since.ms(now_ms), parse_path_filter(path.as_ref())?);
     let back = NodeRevert { id, since_ms, now_ms, below };
-    let (look, viewer) = (back.clone(), sight.clone());
+    let (look, viewer) = (back.clone(), visibility.clone());
     let look = membership.replica.read(move |replica| look.preview(replica, &viewer)).await;
-    let (RevertReport { documents, lost }, invites, members) = look.map_err(write_error)??;
-    let mut taken = NodeRevertOutcome {
+    let (RevertReport { documents, lost }, invites, members) =
+        look.map_err(write_error_to_api)??;
+    let mut outcome = NodeRevertOutcome {
         node: Named { name, id: id.to_string() },
         documents,
         lost,
@@ -231,21 +234,23 @@ async fn revert_node_changes(
         members: members.iter().map(|id| roster.name_of(id)).collect(),
         commits: 0,
         dry_run,
-        wait: local_outcome(&roster, wait),
+        wait: local_only_wait_outcome(&roster, wait),
     };
     if dry_run {
-        return Ok(taken);
+        return Ok(outcome);
     }
     let decide = || {
         let back = back.clone();
-        move |replica: &Replica, _: &Views, sight: &VisibilityFilter| back.edits(replica, sight)
+        move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+            back.next_commit_edits(replica, visibility)
+        }
     };
     if let Some((commits, reached)) =
-        transact_all(&agent.node, &sight, wait, timeout, decide).await?
+        commit_until_unchanged(&agent.node, &visibility, wait, timeout, decide).await?
     {
-        (taken.commits, taken.wait) = (commits, reached);
+        (outcome.commits, outcome.wait) = (commits, reached);
     }
-    Ok(taken)
+    Ok(outcome)
 }
 
 /// Selects the changes of one node to revert.
@@ -260,30 +265,34 @@ struct NodeRevert {
 type RevertPreview = (RevertReport, Vec<InviteId>, Vec<NodeId>);
 
 impl NodeRevert {
-    fn audit_log(&self, replica: &Replica) -> AuditScope {
+    fn audit_scope(&self, replica: &Replica) -> AuditScope {
         AuditScope::of(replica, self.id, self.since_ms, self.now_ms)
             .with_signers(unadmitted_signers(replica))
     }
 
     /// Previews the revert: what would change, what cannot be restored, and the node's open
     /// invitations and admitted members.
-    fn preview(&self, replica: &Replica, sight: &VisibilityFilter) -> ApiResult<RevertPreview> {
-        let log = self.audit_log(replica);
+    fn preview(
+        &self,
+        replica: &Replica,
+        visibility: &VisibilityFilter,
+    ) -> ApiResult<RevertPreview> {
+        let log = self.audit_scope(replica);
         let (mut report, mut edits) = (RevertReport::default(), Edits::new());
         for (path, UndoPlan { set, unset, lost }) in log.undo_plans(replica, self.below.as_ref()) {
-            sight.admit_indirect_write(path)?;
-            report.add(path, set.keys(), unset.iter(), lost.iter(), sight);
+            visibility.authorize_indirect_write(path)?;
+            report.add_document(path, set.keys(), unset.iter(), lost.iter(), visibility);
             edits.push((path.clone(), Edit { set, unset, ..Edit::default() }));
         }
-        secrets::check_revert(replica, edits, WriteOptions::revert(sight))?;
-        let roster = &sight.policy.roster;
+        secrets::check_revert_of_secrets(replica, edits, WriteOptions::for_revert(visibility))?;
+        let roster = &visibility.policy.roster;
         let admitted = log.changes(replica).filter(|change| is_admission(change));
-        let admitted = admitted.filter_map(|change| record_id::<NodeId>(change, "@member/"));
+        let admitted = admitted.filter_map(|change| parse_record_id::<NodeId>(change, "@member/"));
         let mut members: Vec<_> =
             admitted.filter(|id| *id != self.id && roster.is_current(id)).collect();
         members.sort_unstable();
         members.dedup();
-        Ok((report, self.open_invites(&log, replica, sight), members))
+        Ok((report, self.open_invites(&log, replica, visibility), members))
     }
 
     /// Returns the invitations that the node issued and that are still valid.
@@ -291,33 +300,42 @@ impl NodeRevert {
         &self,
         log: &AuditScope,
         replica: &Replica,
-        sight: &VisibilityFilter,
+        visibility: &VisibilityFilter,
     ) -> Vec<InviteId> {
-        let roster = &sight.policy.roster;
+        let roster = &visibility.policy.roster;
         if self.below.is_some()
-            || authorize(&sight.policy, &sight.caller, Verb::INVITE.on(Resource::Root)).is_err()
+            || authorize(&visibility.policy, &visibility.caller, Verb::INVITE.on(Resource::Root))
+                .is_err()
         {
             return Vec::new();
         }
-        let made = log.changes(replica).filter(|change| change.set.contains_key("terms"));
-        let made = made.filter_map(|change| record_id::<InviteId>(change, "@invite/"));
+        let issued = log.changes(replica).filter(|change| change.set.contains_key("terms"));
+        let issued = issued.filter_map(|change| parse_record_id::<InviteId>(change, "@invite/"));
         let is_its = |id: &InviteId| {
             let issuer = roster.invite(id).and_then(InviteRecord::issuer);
-            issuer == Some(self.id) && invites::is_open(roster, id, self.now_ms)
+            issuer == Some(self.id) && invites::is_invite_open(roster, id, self.now_ms)
         };
-        made.filter(is_its).take(INVITES_MAX).collect()
+        issued.filter(is_its).take(INVITES_MAX).collect()
     }
 
     /// Returns the next batch of edits of the revert, as many as fit in one commit.
-    fn edits(&self, replica: &Replica, sight: &VisibilityFilter) -> ApiResult<Edits> {
-        let log = self.audit_log(replica);
+    fn next_commit_edits(
+        &self,
+        replica: &Replica,
+        visibility: &VisibilityFilter,
+    ) -> ApiResult<Edits> {
+        let log = self.audit_scope(replica);
         let revoking = |id| (invite_path(&id), Roster::revoke_edit());
-        let invites = self.open_invites(&log, replica, sight);
+        let invites = self.open_invites(&log, replica, visibility);
         let mut edits: Edits = invites.into_iter().map(revoking).collect();
         let mut settings = log.undo_edits(replica, self.below.as_ref(), edits.len());
-        approval::fit_commit(&mut settings, edits.len());
-        settings.iter().try_for_each(|(path, _)| sight.admit_indirect_write(path))?;
-        edits.extend(secrets::protect(replica, settings, WriteOptions::revert(sight))?);
+        approval::truncate_to_fit_commit(&mut settings, edits.len());
+        settings.iter().try_for_each(|(path, _)| visibility.authorize_indirect_write(path))?;
+        edits.extend(secrets::encrypt_secrets(
+            replica,
+            settings,
+            WriteOptions::for_revert(visibility),
+        )?);
         Ok(edits)
     }
 }

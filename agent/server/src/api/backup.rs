@@ -38,7 +38,7 @@ impl Serve<MakeBackup> for Agent {
                 .hint("on the host: `sudo peerage backup FILE --with-identity`"));
         }
         require_membership(&self.node)?;
-        let turn = self.backup_permits.clone().try_acquire_owned().map_err(|_| {
+        let permit = self.backup_permits.clone().try_acquire_owned().map_err(|_| {
             ApiError::new(ErrorCode::Busy, "this node is sending as many backups as it may")
                 .hint("try again when they are done")
         })?;
@@ -50,13 +50,18 @@ impl Serve<MakeBackup> for Agent {
         // The file name goes into an HTTP header, so it must be ASCII.
         let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
         let name: String = self.node.name().chars().filter(is_plain).collect();
-        Ok(FileDownload { name: format!("{name}.peerage"), bytes: metadata.len(), file, turn })
+        Ok(FileDownload {
+            name: format!("{name}.peerage"),
+            bytes: metadata.len(),
+            file,
+            turn: permit,
+        })
     }
 }
 
 impl Serve<SendBackup> for Agent {
     async fn serve(&self, _: &Caller, request: SendBackup) -> ApiResult<BackupSent> {
-        let (node, part) = (self.node.clone(), decode_part(&request.part)?);
+        let (node, part) = (self.node.clone(), decode_backup_part(&request.part)?);
         let taking =
             async move { node.receive_backup_chunk(request.at, part).await.map_err(restore_error) };
         Ok(BackupSent { bytes: run_to_completion(taking).await? })
@@ -66,7 +71,7 @@ impl Serve<SendBackup> for Agent {
 impl Serve<Restore> for Agent {
     async fn serve(&self, caller: &Caller, request: Restore) -> ApiResult<Restored> {
         let Restore { part, at, name } = request;
-        let (node, actor, part) = (self.node.clone(), caller.actor(), decode_part(&part)?);
+        let (node, actor, part) = (self.node.clone(), caller.actor(), decode_backup_part(&part)?);
         run_to_completion(async move {
             let restored = node.restore(name.as_deref(), at, part, actor).await;
             let restored = restored.map_err(restore_error)?;
@@ -100,12 +105,13 @@ fn restore_error(error: NodeError) -> ApiError {
 }
 
 /// Decodes one Base64 part of an uploaded backup.
-fn decode_part(part: &str) -> ApiResult<Vec<u8>> {
-    let wrong = |message: String| ApiError::new(ErrorCode::BadRequest, message);
+fn decode_backup_part(part: &str) -> ApiResult<Vec<u8>> {
+    let bad_request = |message: String| ApiError::new(ErrorCode::BadRequest, message);
     let bytes = BASE64.decode(part.as_bytes());
-    let bytes = bytes.map_err(|error| wrong(format!("the part is not in Base64: {error}")))?;
+    let bytes =
+        bytes.map_err(|error| bad_request(format!("the part is not in Base64: {error}")))?;
     if bytes.len() > PART_BYTES_MAX {
-        return Err(wrong(format!("a part has at most {PART_BYTES_MAX} bytes"))
+        return Err(bad_request(format!("a part has at most {PART_BYTES_MAX} bytes"))
             .hint("send the beginning ahead by `restore/parts`"));
     }
     Ok(bytes)

@@ -28,7 +28,7 @@ use tokio::io::Join;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::failure::{require_membership, resolve_error};
+use super::failure::{require_membership, resolve_error_to_api};
 use super::{Agent, ApiResult, members};
 
 /// Timeout for a node to accept a call.
@@ -90,7 +90,7 @@ impl OutgoingCall {
         };
         let connection = HttpConnection::handshake(stream).await.map_err(|error| broken(&error))?;
         let response = tokio::select! {
-            response = connection.send_last(request) => response.map_err(|error| broken(&error))?,
+            response = connection.send_last_request(request) => response.map_err(|error| broken(&error))?,
             silent = node.wait_until_unresponsive() => return Err(silent),
         };
         Ok(response)
@@ -155,7 +155,7 @@ impl Agent {
             };
         };
         let roster = membership.roster();
-        let wanted = roster.resolve(node).map_err(|error| resolve_error(&error))?;
+        let wanted = roster.resolve(node).map_err(|error| resolve_error_to_api(&error))?;
         if wanted.id == membership.me {
             return Ok(Target::Here);
         }
@@ -180,7 +180,7 @@ impl Agent {
                 ApiError::new(ErrorCode::Refused, message).hint(format!("ask {name} directly"))
             })?;
         let head = CallHead { asker };
-        match timeout(ACCEPT_TIMEOUT, open(mesh, *id, &head)).await {
+        match timeout(ACCEPT_TIMEOUT, open_call_stream(mesh, *id, &head)).await {
             Ok(Ok(stream)) => Ok(OutgoingCall { stream, node }),
             Ok(Err(CallOpenError::Unsupported)) => {
                 let message = format!(
@@ -198,13 +198,17 @@ impl Agent {
     }
 
     /// Like [`call`](Self::call), but takes a node ID.
-    pub(super) async fn call_by_id(&self, caller: &Caller, id: NodeId) -> ApiResult<OutgoingCall> {
+    pub(super) async fn call_node_by_id(
+        &self,
+        caller: &Caller,
+        id: NodeId,
+    ) -> ApiResult<OutgoingCall> {
         let membership = require_membership(&self.node)?;
         let (name, mesh) = (membership.roster().name_of(&id), membership.mesh.clone());
         self.call(caller, OtherNode { name, id, mesh }).await
     }
 
-    /// Fetches the list at an API path from every online member that matches `wanted`, on behalf of
+    /// Fetches the list at an API path from every online member that matches `member_filter`, on behalf of
     /// `caller`. Each item is paired with the ID of the member that returned it.
     ///
     /// Members that do not respond in time are omitted. Returns nothing if the request was itself
@@ -213,7 +217,7 @@ impl Agent {
         &self,
         caller: &Caller,
         path: &str,
-        wanted: impl Fn(&Member) -> bool,
+        member_filter: impl Fn(&Member) -> bool,
     ) -> Vec<(String, T)> {
         if matches!(caller, Caller::Forwarded(_)) {
             return Vec::new();
@@ -222,15 +226,15 @@ impl Agent {
             return Vec::new();
         };
         let own = self.node.id().to_string();
-        let others = members::members(&self.node).into_iter();
+        let others = members::list_members(&self.node).into_iter();
         let others = others.filter(|member| member.state == MemberState::Alive && member.id != own);
-        let others = others.filter(wanted);
-        let asked = others.map(|member| async move {
+        let others = others.filter(member_filter);
+        let requests = others.map(|member| async move {
             let listed = self.list_from_member(caller, &member.id, path).await;
             listed
                 .map(|things| things.into_iter().map(|thing| (member.id.clone(), thing)).collect())
         });
-        let answers = stream::iter(asked).buffer_unordered(FAN_OUT_CONCURRENCY);
+        let answers = stream::iter(requests).buffer_unordered(FAN_OUT_CONCURRENCY);
         let answers = answers.take_until(sleep(ACCEPT_TIMEOUT));
         let lists: Vec<ApiResult<Vec<(String, T)>>> = answers.collect().await;
         lists.into_iter().flatten().flatten().collect()
@@ -256,15 +260,15 @@ impl Agent {
     /// Builds the error for an unresponsive node, with its state and when it was last seen.
     fn unreachable_error(&self, id: &NodeId, name: &str) -> ApiError {
         let id = id.to_string();
-        let known = members::members(&self.node).into_iter().find(|member| member.id == id);
+        let status = members::list_members(&self.node).into_iter().find(|member| member.id == id);
         let mut message = format!("{name} does not answer");
-        if let Some(known) = &known {
-            message += &format!("; this node sees it {}", known.state);
-            if let Some(seen_s) = known.seen_s {
+        if let Some(status) = &status {
+            message += &format!("; this node sees it {}", status.state);
+            if let Some(seen_s) = status.seen_s {
                 let ago = HumanDuration::ms((seen_s * 1000.0) as u64);
                 message += &format!(", and heard from it {ago} ago");
             }
-            if let Some(why) = &known.message {
+            if let Some(why) = &status.message {
                 message += &format!(": {why}");
             }
         }
@@ -287,7 +291,11 @@ enum CallOpenError {
     Failed,
 }
 
-async fn open(mesh: &Mesh, node: NodeId, head: &CallHead) -> Result<CallStream, CallOpenError> {
+async fn open_call_stream(
+    mesh: &Mesh,
+    node: NodeId,
+    head: &CallHead,
+) -> Result<CallStream, CallOpenError> {
     let opened = mesh.open(node, StreamKind::Call).await;
     let (mut send, mut recv) = opened.map_err(|_| CallOpenError::Failed)?;
     // Ignore a write error. If the peer declined the call, the read below returns the reason.

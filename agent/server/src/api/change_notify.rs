@@ -28,26 +28,28 @@ impl Agent {
 
     /// Returns a revision string that changes whenever settings, membership, member states,
     /// permissions or guests do. Continuous measurements such as load do not affect it.
-    pub fn revision(&self) -> String {
-        let held = self.node.membership().map(|m| m.replica.progress().borrow().digest.clone());
-        let held = held.as_deref().unwrap_or("-");
+    pub fn state_revision(&self) -> String {
+        let replica_progress =
+            self.node.membership().map(|m| m.replica.progress().borrow().digest.clone());
+        let replica_progress = replica_progress.as_deref().unwrap_or("-");
         let guests = *self.guests.changes().borrow();
-        format!("{}-{}-{guests}-{held}", self.node.boot(), self.node.events().count())
+        format!("{}-{}-{guests}-{replica_progress}", self.node.boot(), self.node.events().count())
     }
 }
 
 impl ChangeWatcher {
     fn new(node: Arc<Node>, guests: watch::Receiver<u64>) -> Self {
         let (events, mut memberships) = (node.events().watch_count(), node.watch_membership());
-        let held = memberships.borrow_and_update().as_ref().map(|m| m.replica.progress());
-        Self { node, events, guests, memberships, progress: held }
+        let replica_progress =
+            memberships.borrow_and_update().as_ref().map(|m| m.replica.progress());
+        Self { node, events, guests, memberships, progress: replica_progress }
     }
 
     /// Waits for the next change.
     pub async fn next(&mut self) {
-        let held = async {
+        let replica_progress = async {
             match &mut self.progress {
-                Some(held) => held.changed().await.is_ok(),
+                Some(replica_progress) => replica_progress.changed().await.is_ok(),
                 None => std::future::pending().await,
             }
         };
@@ -58,7 +60,7 @@ impl ChangeWatcher {
                 let _ = turned;
                 false
             }
-            goes_on = held => goes_on,
+            goes_on = replica_progress => goes_on,
         };
         if !goes_on {
             // The node has joined or left a cluster, so subscribe again.

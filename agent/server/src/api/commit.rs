@@ -14,7 +14,7 @@ use peerage_node::replica::{AcknowledgedWrite, Edits, TransactionError, Views};
 use tokio::time::Instant;
 
 use super::failure::require_membership;
-use super::members::lag;
+use super::members::replication_lag;
 use super::{ApiResult, VisibilityFilter};
 
 /// Default timeout of `--wait`.
@@ -37,54 +37,56 @@ pub(super) struct CommitOutcome {
 
 /// Writes the edits that `decide` returns as one commit, then waits for replication as `wait`
 /// specifies. `decide` receives the permissions as of the transaction.
-pub(super) async fn transact(
+pub(super) async fn commit_and_wait(
     node: &Node,
-    sight: &VisibilityFilter,
+    visibility: &VisibilityFilter,
     wait: Wait,
     timeout: Option<Span>,
     decide: impl FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send + 'static,
 ) -> ApiResult<CommitOutcome> {
     let membership = require_membership(node)?;
-    let of = u32::try_from(membership.roster().count()).unwrap_or(u32::MAX);
-    if wait.needed(of) > of.max(1) {
-        let message = format!("there are {of} nodes: a write cannot be on {wait} of them");
+    let member_count = u32::try_from(membership.roster().count()).unwrap_or(u32::MAX);
+    if wait.needed(member_count) > member_count.max(1) {
+        let message =
+            format!("there are {member_count} nodes: a write cannot be on {wait} of them");
         return Err(ApiError::new(ErrorCode::BadRequest, message));
     }
-    let actor = sight.caller.actor();
+    let actor = visibility.caller.actor();
     let deadline = timeout.map_or(WAIT_DEFAULT, Span::duration).min(WAIT_MAX);
     let deadline = Instant::now() + deadline;
-    let asked = wait != Wait::Local;
-    let VisibilityFilter { policy, caller } = sight.clone();
+    let needs_receipts = wait != Wait::Local;
+    let VisibilityFilter { policy, caller } = visibility.clone();
     let decide = move |replica: &Replica, views: &Views| {
         let policy =
             Policy { roster: views.roster.clone(), access: views.access.clone(), ..policy };
         Ok(((), decide(replica, views, &VisibilityFilter::new(policy, caller))?))
     };
-    let transacted = membership.replica.transact(actor, asked, decide).await;
+    let transacted = membership.replica.transact(actor, needs_receipts, decide).await;
     let ((), AcknowledgedWrite { mut written, receipts }) =
         transacted.map_err(|error| match error {
             TransactionError::Decided(error) => error,
-            TransactionError::Failed(failure) => sight.write_error(failure),
+            TransactionError::Failed(failure) => visibility.redacted_write_error(failure),
         })?;
     let has_changes = written.iter().any(|written| written.change.is_some());
     written.retain(|written| !written.path.is_reserved());
     let reached = match &receipts {
         // The write changed nothing, so there is nothing to replicate. Report it as present on all
         // nodes.
-        Some(receipts) if receipts.is_empty() => outcome_on_all_nodes(&membership.roster(), wait),
+        Some(receipts) if receipts.is_empty() => all_nodes_wait_outcome(&membership.roster(), wait),
         Some(receipts) => {
-            wait_for_replication(&membership.members, node, sight, wait, deadline, receipts).await
+            wait_for_replication(&membership.members, node, visibility, wait, deadline, receipts)
+                .await
         }
-        None => local_outcome(&membership.roster(), wait),
+        None => local_only_wait_outcome(&membership.roster(), wait),
     };
     Ok(CommitOutcome { written, has_changes, wait: reached })
 }
 
 /// Commits repeatedly until the closure from `next` changes nothing. Returns the number of commits
 /// and the replication status of the last one, or `None` if there was nothing to write.
-pub(super) async fn transact_all<D>(
+pub(super) async fn commit_until_unchanged<D>(
     node: &Node,
-    sight: &VisibilityFilter,
+    visibility: &VisibilityFilter,
     wait: Wait,
     timeout: Option<Span>,
     next: impl Fn() -> D,
@@ -94,7 +96,7 @@ where
 {
     let mut done = None;
     for commits in 1..=COMMITS_MAX {
-        let committed = transact(node, sight, wait, timeout, next()).await?;
+        let committed = commit_and_wait(node, visibility, wait, timeout, next()).await?;
         if !committed.has_changes {
             break;
         }
@@ -103,7 +105,7 @@ where
     Ok(done)
 }
 
-pub(super) fn outcome_of_one(
+pub(super) fn single_write_outcome(
     CommitOutcome { mut written, wait, .. }: CommitOutcome,
 ) -> ApiResult<WriteOutcome> {
     let written = written.pop();
@@ -118,12 +120,12 @@ pub(super) fn outcome_of_one(
     })
 }
 
-fn outcome_on_all_nodes(roster: &Roster, wait: Wait) -> WaitOutcome {
-    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
+fn all_nodes_wait_outcome(roster: &Roster, wait: Wait) -> WaitOutcome {
+    let member_count = u32::try_from(roster.count()).unwrap_or(u32::MAX);
     WaitOutcome {
         wanted: wait,
-        reached: of,
-        of,
+        reached: member_count,
+        of: member_count,
         met: true,
         missing: Vec::new(),
         reasons: Vec::new(),
@@ -132,33 +134,44 @@ fn outcome_on_all_nodes(roster: &Roster, wait: Wait) -> WaitOutcome {
 
 /// Returns the replication status of a write that did not wait for acknowledgements from other
 /// nodes.
-pub(super) fn local_outcome(roster: &Roster, wait: Wait) -> WaitOutcome {
-    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
-    let met = wait.needed(of) <= 1;
-    WaitOutcome { wanted: wait, reached: 1, of, met, missing: Vec::new(), reasons: Vec::new() }
+pub(super) fn local_only_wait_outcome(roster: &Roster, wait: Wait) -> WaitOutcome {
+    let member_count = u32::try_from(roster.count()).unwrap_or(u32::MAX);
+    let met = wait.needed(member_count) <= 1;
+    WaitOutcome {
+        wanted: wait,
+        reached: 1,
+        of: member_count,
+        met,
+        missing: Vec::new(),
+        reasons: Vec::new(),
+    }
 }
 
 /// Waits until a write has reached the requested number of nodes, or until the deadline.
 async fn wait_for_replication(
     members: &Members,
     node: &Node,
-    sight: &VisibilityFilter,
+    visibility: &VisibilityFilter,
     wait: Wait,
     deadline: Instant,
     receipts: &peerage_node::replica::receipts::PendingReceipts,
 ) -> WaitOutcome {
     let (me, roster) = (members.me, members.roster());
-    let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
+    let member_count = u32::try_from(roster.count()).unwrap_or(u32::MAX);
     let count = |nodes: &BTreeSet<_>| {
         let members = nodes.iter().filter(|id| roster.is_current(id) && **id != me);
         1 + u32::try_from(members.count()).unwrap_or(u32::MAX - 1)
     };
-    let needed = wait.needed(of);
-    let nodes = receipts.wait_until(deadline, |nodes| count(nodes) >= needed).await;
+    let needed = wait.needed(member_count);
+    let nodes = receipts.wait_for_confirmations(deadline, |nodes| count(nodes) >= needed).await;
     let reached = count(&nodes);
     let absent = roster.current().filter(|m| m.id != me && !nodes.contains(&m.id));
     let absent: Vec<_> = absent.collect();
-    let lag = if reached < needed { lag(node, sight.notice_filter()) } else { Vec::new() };
+    let lag = if reached < needed {
+        replication_lag(node, visibility.notice_filter())
+    } else {
+        Vec::new()
+    };
     let reason = |member: &&Member| {
         if let Some(why) = node.mesh().peer(member.id).as_ref().and_then(describe_black_hole) {
             return Some(format!("{} is {why}", member.name));
@@ -169,7 +182,7 @@ async fn wait_for_replication(
     WaitOutcome {
         wanted: wait,
         reached,
-        of,
+        of: member_count,
         met: reached >= needed,
         reasons: absent.iter().filter_map(reason).collect(),
         missing: absent.iter().map(|member| member.name.clone()).collect(),

@@ -10,25 +10,25 @@ use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
 
-use super::commit::{outcome_of_one, transact};
-use super::failure::bad_name;
+use super::commit::{commit_and_wait, single_write_outcome};
+use super::failure::bad_name_error;
 use super::write_options::WriteOptions;
 use super::{Agent, ApiResult, Serve, VisibilityFilter, secrets};
 
 impl Serve<ConfirmTrial> for Agent {
     async fn serve(&self, caller: &Caller, request: ConfirmTrial) -> ApiResult<WriteOutcome> {
-        confirm(&self.node, &self.visibility(caller), request).await
+        confirm_trial(&self.node, &self.visibility_filter(caller), request).await
     }
 }
 
-async fn confirm(
+async fn confirm_trial(
     node: &Node,
-    sight: &VisibilityFilter,
+    visibility: &VisibilityFilter,
     request: ConfirmTrial,
 ) -> ApiResult<WriteOutcome> {
     let ConfirmTrial { path: named, if_match, wait, timeout } = request;
-    let path = Path::setting(&named).map_err(|e| bad_name(&e))?;
-    let decide = move |replica: &Replica, _: &Views, sight: &VisibilityFilter| {
+    let path = Path::setting(&named).map_err(|e| bad_name_error(&e))?;
+    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
         let fields =
             replica.document(&path).map(replica::Document::confirmation_values).unwrap_or_default();
         if fields.is_empty() {
@@ -45,17 +45,21 @@ async fn confirm(
                 None => drop(edit.unset.insert(field)),
             }
         }
-        secrets::protect(replica, vec![(path, edit)], WriteOptions::new(sight))
+        secrets::encrypt_secrets(replica, vec![(path, edit)], WriteOptions::new(visibility))
     };
-    outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
+    single_write_outcome(commit_and_wait(node, visibility, wait, timeout, decide).await?)
 }
 
 /// Returns the current values of the fields that a trial change touched. They can differ from the
 /// trial's values if it has expired or been overwritten.
-pub(super) fn current_trial_fields(change: &SignedChange, now: Option<&Fields>) -> WrittenChange {
+pub(super) fn current_trial_fields(
+    change: &SignedChange,
+    current_fields: Option<&Fields>,
+) -> WrittenChange {
     let touched: BTreeSet<String> = change.touched_fields().map(Field::to_string).collect();
-    let now = now.into_iter().flatten().filter(|(field, _)| touched.contains(*field));
-    let set: Fields = now.map(|(field, value)| (field.clone(), value.clone())).collect();
+    let current_fields =
+        current_fields.into_iter().flatten().filter(|(field, _)| touched.contains(*field));
+    let set: Fields = current_fields.map(|(field, value)| (field.clone(), value.clone())).collect();
     let unset = touched.into_iter().filter(|field| !set.contains_key(field)).collect();
     WrittenChange { set, unset, removed: false }
 }

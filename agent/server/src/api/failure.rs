@@ -33,7 +33,7 @@ pub(super) fn standalone_error() -> ApiError {
 }
 
 /// Converts an invalid name, path or field to an API error.
-pub(super) fn bad_name(error: &NameError) -> ApiError {
+pub(super) fn bad_name_error(error: &NameError) -> ApiError {
     let code = match error {
         NameError::TooLong { .. } => ErrorCode::TooLarge,
         NameError::Reserved => ErrorCode::Refused,
@@ -42,7 +42,7 @@ pub(super) fn bad_name(error: &NameError) -> ApiError {
     ApiError::new(code, error.to_string())
 }
 
-pub(super) fn resolve_error(error: &ResolveError) -> ApiError {
+pub(super) fn resolve_error_to_api(error: &ResolveError) -> ApiError {
     let code = match error {
         ResolveError::Nobody(_) => ErrorCode::NotFound,
         ResolveError::Ambiguous { .. } => ErrorCode::BadRequest,
@@ -55,14 +55,14 @@ pub(super) fn feed_position_error(error: &InvalidCursorError) -> ApiError {
         .hint("reload the state, then follow without an id")
 }
 
-pub(super) fn transaction_error(why: TransactionError<ApiError>) -> ApiError {
+pub(super) fn transaction_error_to_api(why: TransactionError<ApiError>) -> ApiError {
     match why {
         TransactionError::Decided(error) => error,
-        TransactionError::Failed(failure) => write_error(failure),
+        TransactionError::Failed(failure) => write_error_to_api(failure),
     }
 }
 
-pub(super) fn write_error(failure: WriteFailure) -> ApiError {
+pub(super) fn write_error_to_api(failure: WriteFailure) -> ApiError {
     let message = failure.to_string();
     match failure {
         WriteFailure::Rule(rule) => {
@@ -79,8 +79,8 @@ pub(super) fn write_error(failure: WriteFailure) -> ApiError {
                 WriteError::Bound { .. } | WriteError::Unfit { .. } => {
                     (ErrorCode::TooLarge, "write less, or split it into several documents")
                 }
-                WriteError::Full(full) => {
-                    return ApiError::new(ErrorCode::Full, message).hint(quota_hint(&full));
+                WriteError::Full(exceeded) => {
+                    return ApiError::new(ErrorCode::Full, message).hint(quota_hint(&exceeded));
                 }
             };
             ApiError::new(code, message).hint(hint)
@@ -118,13 +118,13 @@ pub fn backup_error(error: &BackupError) -> ApiError {
 }
 
 /// Returns a hint on how to free quota.
-fn quota_hint(full: &QuotaExceeded) -> String {
-    if full.path.is_reserved() {
+fn quota_hint(exceeded: &QuotaExceeded) -> String {
+    if exceeded.path.is_reserved() {
         return "members can be removed, and whatever is there can be changed; nothing can be \
                 added"
             .to_owned();
     }
-    let largest = full.largest.first().map(|holder| holder.largest.to_string());
+    let largest = exceeded.largest.first().map(|holder| holder.largest.to_string());
     format!(
         "remove what is not needed with `peerage settings unset {}`, or remove fields of it; \
          writes that shrink a document always succeed. `peerage status` shows the usage, and \
@@ -191,8 +191,8 @@ pub fn node_error(error: NodeError) -> ApiError {
                  Join Information on a member that is (`peerage invite`)",
             )
         }
-        NodeError::Write(failure) => write_error(failure),
-        NodeError::Rule(rule) => write_error(rule.into()),
+        NodeError::Write(failure) => write_error_to_api(failure),
+        NodeError::Rule(rule) => write_error_to_api(rule.into()),
         NodeError::PutAside(_) => ApiError::new(ErrorCode::Failed, message).hint(
             "it is retried before this node creates or joins a cluster, and when the agent \
                  starts",

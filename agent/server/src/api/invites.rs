@@ -20,7 +20,7 @@ use peerage_types::id::InviteId;
 use peerage_types::links::{best_of, move_to_front};
 use peerage_types::time::HumanDuration;
 
-use super::failure::{require_membership, transaction_error, write_error};
+use super::failure::{require_membership, transaction_error_to_api, write_error_to_api};
 use super::{Agent, ApiResult, List, Serve, members};
 
 /// Default lifetime of an invitation, in seconds.
@@ -38,11 +38,11 @@ const PATTERN_BYTES_MAX: usize = 128;
 
 impl Serve<CreateInvite> for Agent {
     async fn serve(&self, caller: &Caller, request: CreateInvite) -> ApiResult<CreatedInvite> {
-        create(&self.node, &self.links.own(), caller, request).await
+        create_invite(&self.node, &self.links.own(), caller, request).await
     }
 }
 
-async fn create(
+async fn create_invite(
     node: &Node,
     links: &OwnLinks,
     caller: &Caller,
@@ -69,8 +69,8 @@ async fn create(
     }
     let now_ms = node.now().wall_ms;
     let secret = Secret::new(rand::random());
-    let seeds = seeds(node, links, &membership.members, &roster, strict);
-    let warnings = warnings(links, &seeds);
+    let seeds = select_seed_nodes(node, links, &membership.members, &roster, strict);
+    let warnings = seed_reachability_warnings(links, &seeds);
     let terms = Terms {
         datacenter: membership.datacenter,
         datacenter_name: roster.datacenter_name.clone(),
@@ -90,7 +90,7 @@ async fn create(
     let actor = caller.actor();
     let edit = Roster::invite_edit(&invitation);
     let written = membership.replica.write(invite_path(&invite), edit, actor, false).await;
-    written.map_err(write_error)?;
+    written.map_err(write_error_to_api)?;
     let password = no_secret.then(|| secret.password());
     let secret = (!no_secret).then_some(secret);
     let token = JoinInformation { invitation, secret }.to_string();
@@ -110,7 +110,7 @@ async fn create(
 
 /// Returns the seed nodes that a joining node contacts: this node, then other online members. If
 /// `strict` is set, returns only this node.
-fn seeds(
+fn select_seed_nodes(
     node: &Node,
     links: &OwnLinks,
     members: &Members,
@@ -159,7 +159,7 @@ fn own_addresses(node: &Node, links: &OwnLinks) -> Vec<Address> {
 
 /// Returns warnings about why a host might fail to join through these seeds. The first seed is this
 /// node.
-fn warnings(links: &OwnLinks, seeds: &[Seed]) -> Vec<String> {
+fn seed_reachability_warnings(links: &OwnLinks, seeds: &[Seed]) -> Vec<String> {
     let alone = |seed: &Seed| seed.addresses.iter().all(Address::is_loopback);
     if seeds.iter().all(alone) {
         let why = match links.origin {
@@ -190,11 +190,11 @@ fn warnings(links: &OwnLinks, seeds: &[Seed]) -> Vec<String> {
 
 impl Serve<ListInvites> for Agent {
     async fn serve(&self, _: &Caller, _: ListInvites) -> ApiResult<List<Invite>> {
-        Ok(List::from_vec(list(&self.node)))
+        Ok(List::from_vec(list_invites(&self.node)))
     }
 }
 
-fn list(node: &Node) -> Vec<Invite> {
+fn list_invites(node: &Node) -> Vec<Invite> {
     let Some(membership) = node.membership() else { return Vec::new() };
     let roster = membership.roster();
     let mut records: Vec<_> = roster.invites().collect();
@@ -217,7 +217,7 @@ fn state_and_use_count(record: &InviteRecord, roster: &Roster, now_ms: u64) -> (
 }
 
 /// Returns whether an invitation still admits nodes.
-pub(super) fn is_open(roster: &Roster, id: &InviteId, now_ms: u64) -> bool {
+pub(super) fn is_invite_open(roster: &Roster, id: &InviteId, now_ms: u64) -> bool {
     roster.invite(id).is_some_and(|record| state_and_use_count(record, roster, now_ms).0 == OPEN)
 }
 
@@ -248,7 +248,7 @@ impl Serve<RevokeInvite> for Agent {
             Ok::<_, ApiError>((InviteRecord { revoked: true, ..record.clone() }, edits))
         };
         let revoked = membership.replica.transact(actor, false, decide).await;
-        let (revoked, _) = revoked.map_err(transaction_error)?;
+        let (revoked, _) = revoked.map_err(transaction_error_to_api)?;
         Ok(invite_to_api(&revoked, &membership.roster(), now_ms))
     }
 }
@@ -260,28 +260,28 @@ fn find_invite<'a>(roster: &'a Roster, id: &str) -> ApiResult<&'a InviteRecord> 
     match found[..] {
         [record] => Ok(record),
         [] => {
-            let message = format!("there is no invitation {:?}", truncate(id));
+            let message = format!("there is no invitation {:?}", truncate_for_message(id));
             Err(ApiError::new(ErrorCode::NotFound, message)
                 .hint("`peerage invite list` shows them; four digits of the id are enough"))
         }
         _ => {
-            let message = format!("{:?} is the beginning of several ids", truncate(id));
+            let message = format!("{:?} is the beginning of several ids", truncate_for_message(id));
             Err(ApiError::new(ErrorCode::BadRequest, message).hint("give more digits"))
         }
     }
 }
 
-fn truncate(text: &str) -> String {
+fn truncate_for_message(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
 impl Serve<Inspect> for Agent {
     async fn serve(&self, _: &Caller, request: Inspect) -> ApiResult<Inspection> {
-        inspect(&self.node, &request)
+        inspect_invite(&self.node, &request)
     }
 }
 
-fn inspect(node: &Node, request: &Inspect) -> ApiResult<Inspection> {
+fn inspect_invite(node: &Node, request: &Inspect) -> ApiResult<Inspection> {
     let read = JoinInformation::parse(&request.token);
     let information = read.map_err(|error| {
         ApiError::new(ErrorCode::BadRequest, error.to_string())

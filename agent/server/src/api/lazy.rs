@@ -21,7 +21,7 @@ impl<T> Lazy<T> {
     }
 
     /// Wraps a small value that already exists.
-    pub fn ready(value: T) -> Self
+    pub fn from_value(value: T) -> Self
     where
         T: Send + 'static,
     {
@@ -59,7 +59,7 @@ impl<T> List<T> {
     where
         T: Send + 'static,
     {
-        Self::new(items.len() * SMALL_VALUE_BYTES, items.into_iter().map(Lazy::ready))
+        Self::new(items.len() * SMALL_VALUE_BYTES, items.into_iter().map(Lazy::from_value))
     }
 
     /// Returns the memory that this list retains, in bytes, excluding shared data.

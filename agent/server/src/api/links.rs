@@ -22,7 +22,7 @@ use peerage_types::id::NodeId;
 use peerage_types::links::{Link, LinkError, Priority, validate_and_sort};
 use tokio::time::timeout;
 
-use super::failure::{require_membership, resolve_error, standalone_error};
+use super::failure::{require_membership, resolve_error_to_api, standalone_error};
 use super::settings::parse_trial_duration;
 use super::{Agent, ApiResult, List, Serve, members};
 
@@ -64,7 +64,7 @@ fn local_links(node: &Node, handle: &LinksHandle) -> Links {
         Origin::Interfaces => ("interfaces", None),
         Origin::Listen => ("listen", None),
     };
-    let others = members::members(node).into_iter();
+    let others = members::list_members(node).into_iter();
     let others = others.filter(|m| !m.is_self && !m.state.is_gone());
     Links {
         source: source.into(),
@@ -80,14 +80,14 @@ impl Serve<GetNodeLinks> for Agent {
     async fn serve(&self, _: &Caller, request: GetNodeLinks) -> ApiResult<PeerLinks> {
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
-        let id = roster.resolve(&request.node).map_err(|e| resolve_error(&e))?.id;
+        let id = roster.resolve(&request.node).map_err(|e| resolve_error_to_api(&e))?.id;
         // In a large cluster most members are not connected. Connect, so that there is a path and a
         // latency to report. If that fails, the response has no measurement.
         if membership.members.active_view().is_partial && membership.members.alive().contains(&id) {
             let _ = timeout(MEASURE_TIMEOUT, membership.mesh.connect(id)).await;
         }
         let id = id.to_string();
-        let found = members::members(&self.node).into_iter().find(|member| member.id == id);
+        let found = members::list_members(&self.node).into_iter().find(|member| member.id == id);
         // Nodes are never deleted from the roster, so the lookup fails only if this node has just
         // left the cluster.
         found.map(|found| peer_links(&self.node, found)).ok_or_else(standalone_error)
@@ -167,7 +167,7 @@ impl Serve<ListReach> for Agent {
         let limit = limit.min(ListReach::MEMBERS_MAX);
         let after = request.after.unwrap_or_default();
         let listed = || -> Vec<Member> {
-            let members = members::members(&self.node).into_iter();
+            let members = members::list_members(&self.node).into_iter();
             members.filter(|it| !it.state.is_gone() && it.name > after).take(limit).collect()
         };
         let mut members = listed();

@@ -31,7 +31,10 @@ use super::{Agent, ApiResult, List, Serve, authorize_operation, partition_guard}
 
 impl Serve<ListMembers> for Agent {
     async fn serve(&self, caller: &Caller, _: ListMembers) -> ApiResult<List<Member>> {
-        Ok(List::from_vec(filtered_members(&self.node, self.visibility(caller).notice_filter())))
+        Ok(List::from_vec(filtered_members(
+            &self.node,
+            self.visibility_filter(caller).notice_filter(),
+        )))
     }
 }
 
@@ -43,20 +46,21 @@ impl Agent {
     pub fn members_for(&self, caller: &Arc<Caller>) -> ApiResult<Vec<Member>> {
         let policy = self.sign_in.rights().policy();
         authorize_operation(&policy, caller, &ListMembers {})?;
-        let sight = super::VisibilityFilter::new(policy, caller.clone());
-        let members = filtered_members(&self.node, sight.notice_filter());
-        Ok(members.into_iter().filter(|member| sight.is_visible(member)).collect())
+        let visibility = super::VisibilityFilter::new(policy, caller.clone());
+        let members = filtered_members(&self.node, visibility.notice_filter());
+        Ok(members.into_iter().filter(|member| visibility.is_visible(member)).collect())
     }
 }
 
 /// Returns all members, with document names redacted from their notices.
-pub(super) fn members(node: &Node) -> Vec<Member> {
+pub(super) fn list_members(node: &Node) -> Vec<Member> {
     filtered_members(node, NoticeFilter::default())
 }
 
 fn filtered_members(node: &Node, filter: NoticeFilter) -> Vec<Member> {
     let Some(view) = MembersSnapshot::capture(node, filter) else { return Vec::new() };
-    let mut members: Vec<Member> = view.roster.all().map(|member| view.member(member)).collect();
+    let mut members: Vec<Member> =
+        view.roster.all().map(|member| view.member_to_api(member)).collect();
     // Current members come first. Each group is sorted by name.
     members.sort_by(|a, b| {
         (a.state.is_gone(), &a.name, &a.id).cmp(&(b.state.is_gone(), &b.name, &b.id))
@@ -65,12 +69,12 @@ fn filtered_members(node: &Node, filter: NoticeFilter) -> Vec<Member> {
 }
 
 /// Counts the members in each state. Much cheaper than building the full list with [`members`].
-pub(super) fn counts(node: &Node) -> MemberCounts {
+pub(super) fn count_members_by_state(node: &Node) -> MemberCounts {
     let Some(membership) = node.membership() else { return MemberCounts::default() };
-    let (roster, standings) = (membership.roster(), membership.members.statuses());
+    let (roster, statuses) = (membership.roster(), membership.members.statuses());
     let mut counts = MemberCounts::default();
     for member in roster.all() {
-        match state_of(member, node.id(), &standings) {
+        match member_state(member, node.id(), &statuses) {
             MemberState::Alive => counts.alive += 1,
             MemberState::Suspect => counts.suspect += 1,
             MemberState::Down => counts.down += 1,
@@ -82,13 +86,13 @@ pub(super) fn counts(node: &Node) -> MemberCounts {
     counts
 }
 
-fn state_of(member: &roster::Member, me: NodeId, standings: &MemberStatuses) -> MemberState {
+fn member_state(member: &roster::Member, me: NodeId, statuses: &MemberStatuses) -> MemberState {
     match member.standing {
         MembershipState::Left(_) => MemberState::Left,
         MembershipState::Removed(_) => MemberState::Removed,
         MembershipState::Member if member.id == me => MemberState::Alive,
         MembershipState::Member => {
-            state_to_api(standings.get(&member.id).map_or(State::Unknown, |it| it.state))
+            state_to_api(statuses.get(&member.id).map_or(State::Unknown, |it| it.state))
         }
     }
 }
@@ -97,16 +101,16 @@ fn state_of(member: &roster::Member, me: NodeId, standings: &MemberStatuses) -> 
 struct MembersSnapshot<'a> {
     node: &'a Node,
     roster: Arc<Roster>,
-    standings: MemberStatuses,
+    statuses: MemberStatuses,
     /// The node metadata that the other members have published.
     vitals: AllNodeMeta,
     /// This node's own metadata.
-    own: NodeMeta,
+    own_metadata: NodeMeta,
     /// The digest of the settings on this node's disk.
     digest: String,
-    objections: MembershipRejections,
-    sight: Connectivity,
-    marks: Arc<Labels>,
+    rejections: MembershipRejections,
+    connectivity: Connectivity,
+    labels: Arc<Labels>,
     filter: NoticeFilter,
 }
 
@@ -117,22 +121,22 @@ impl<'a> MembersSnapshot<'a> {
         Some(Self {
             node,
             roster: membership.roster(),
-            standings: membership.members.statuses(),
+            statuses: membership.members.statuses(),
             vitals: membership.vitals.all().borrow().clone(),
-            own: membership.vitals.own(),
+            own_metadata: membership.vitals.own(),
             digest: membership.replica.progress().borrow().digest.clone(),
-            objections: membership.objections.clone(),
-            sight: membership.horizon.connectivity(),
-            marks: membership.marks(),
+            rejections: membership.objections.clone(),
+            connectivity: membership.horizon.connectivity(),
+            labels: membership.marks(),
             filter,
         })
     }
 
-    fn member(&self, member: &roster::Member) -> Member {
-        let blank = Member {
+    fn member_to_api(&self, member: &roster::Member) -> Member {
+        let base = Member {
             name: member.name.clone(),
             id: member.id.to_string(),
-            state: state_of(member, self.node.id(), &self.standings),
+            state: member_state(member, self.node.id(), &self.statuses),
             is_self: false,
             addresses: member.addresses.iter().map(ToString::to_string).collect(),
             seen_at: member.seen.iter().map(ToString::to_string).collect(),
@@ -158,19 +162,19 @@ impl<'a> MembersSnapshot<'a> {
             accepted: true,
             unaccepted: None,
             unconfirmed: member.pending_removal().map(|asked| asked.describe(&self.roster)),
-            tags: self.marks.tags_of_node(&member.id).to_vec(),
+            tags: self.labels.tags_of_node(&member.id).to_vec(),
             maintenance: self
-                .marks
+                .labels
                 .maintenance(&member.id)
                 .filter(|_| member.is_current())
                 .cloned(),
             guests: None,
         };
         let unaccepted = self.roster.why_unaccepted(member);
-        let blank = Member { accepted: unaccepted.is_none(), unaccepted, ..blank };
+        let base = Member { accepted: unaccepted.is_none(), unaccepted, ..base };
         match &member.standing {
             MembershipState::Left(ending) => {
-                Member { message: Some(format!("left at {}", rfc3339(ending.at_ms))), ..blank }
+                Member { message: Some(format!("left at {}", rfc3339(ending.at_ms))), ..base }
             }
             MembershipState::Removed(ending) => Member {
                 message: join_messages(
@@ -180,21 +184,21 @@ impl<'a> MembersSnapshot<'a> {
                             ending.describe(&self.roster),
                             rfc3339(ending.at_ms)
                         )),
-                        self.objections.of(&member.id).map(str::to_owned),
+                        self.rejections.rejection_reason(&member.id).map(str::to_owned),
                     ]
                     .into_iter()
                     .flatten(),
                 ),
-                ..blank
+                ..base
             },
             MembershipState::Member if member.id == self.node.id() => {
-                self.local_member(member, blank)
+                self.local_member_to_api(member, base)
             }
-            MembershipState::Member => self.remote_member(member, blank),
+            MembershipState::Member => self.remote_member_to_api(member, base),
         }
     }
 
-    fn local_member(&self, member: &roster::Member, blank: Member) -> Member {
+    fn local_member_to_api(&self, member: &roster::Member, base: Member) -> Member {
         let board = self.node.notices().subscribe();
         let board = board.borrow();
         Member {
@@ -206,47 +210,49 @@ impl<'a> MembersSnapshot<'a> {
                 board
                     .active()
                     .filter(|(kind, _)| !ROSTER_NOTICES.contains(kind))
-                    .map(|(kind, notice)| self.filter.message(kind.as_str(), &notice.message))
+                    .map(|(kind, notice)| {
+                        self.filter.redact_message(kind.as_str(), &notice.message)
+                    })
                     .chain(
                         pending_removal_notice(member, &self.roster)
                             .map(|(what, to_do)| format!("{what}; {to_do}")),
                     )
-                    .chain(self.name_clash(member))
+                    .chain(self.name_clash_message(member))
                     .chain(unaccepted_message(member, &self.roster)),
             ),
-            notices: self.filter.apply(&board.to_shared()),
-            clock_ahead_ms: self.own.clock_ahead_ms,
+            notices: self.filter.redact_notices(&board.to_shared()),
+            clock_ahead_ms: self.own_metadata.clock_ahead_ms,
             boot: Some(self.node.boot()),
             uptime_s: Some(self.node.now().mono.as_secs()),
-            load: self.own.load1,
-            cpus: self.own.cpus,
-            guests: self.own.guests,
-            memory_bytes: self.own.mem_total_bytes,
-            memory_used_bytes: self.own.mem_used_bytes,
+            load: self.own_metadata.load1,
+            cpus: self.own_metadata.cpus,
+            guests: self.own_metadata.guests,
+            memory_bytes: self.own_metadata.mem_total_bytes,
+            memory_used_bytes: self.own_metadata.mem_used_bytes,
             vitals_age_s: Some(0.0),
-            web: self.own.web_port.and_then(|port| web_ui_url(&member.addresses, port)),
+            web: self.own_metadata.web_port.and_then(|port| web_ui_url(&member.addresses, port)),
             digest: Some(self.digest.clone()),
-            ..blank
+            ..base
         }
     }
 
-    fn remote_member(&self, member: &roster::Member, blank: Member) -> Member {
+    fn remote_member_to_api(&self, member: &roster::Member, base: Member) -> Member {
         let now = self.node.now();
         let vital = self.vitals.get(&member.id);
         let vitals = vital.map(|vital| vital.vitals.as_ref());
         let peer = self.node.mesh().peer(member.id);
-        let standing = self.standings.get(&member.id);
-        let state = standing.map_or(State::Unknown, |standing| standing.state);
+        let status = self.statuses.get(&member.id);
+        let state = status.map_or(State::Unknown, |status| status.state);
         let alive = matches!(state, State::Alive | State::Suspect);
-        let heard = standing.and_then(|standing| standing.heard);
+        let heard = status.and_then(|status| status.heard);
         let heard = heard.map(|at| now.mono.saturating_sub(at));
-        let through = self.relay_for(standing, peer.as_ref());
+        let through = self.relay_for(status, peer.as_ref());
         let path = peer.as_ref().map(|peer| peer.path);
         let clock_ahead_ms = vitals.filter(|_| alive).and_then(|v| v.clock_ahead_ms);
         // Show a member's notices only while it is online, because those of an offline node are
         // outdated.
         let remote_notices =
-            self.filter.apply(vitals.filter(|_| alive).map_or(&[], |v| &v.notices));
+            self.filter.redact_notices(vitals.filter(|_| alive).map_or(&[], |v| &v.notices));
         let rtt = peer.as_ref().map(|peer| peer.rtt);
         Member {
             // Prefer the version from the gossiped node metadata. Until that arrives, use the
@@ -267,12 +273,13 @@ impl<'a> MembersSnapshot<'a> {
             seen_s: heard.map(|age| (age.as_secs_f64() * 10.0).round() / 10.0),
             message: join_messages(
                 [
-                    self.objections.of(&member.id).map(str::to_owned),
-                    standing.and_then(|s| state_message(s, through, &self.roster, &self.sight)),
+                    self.rejections.rejection_reason(&member.id).map(str::to_owned),
+                    status
+                        .and_then(|s| state_message(s, through, &self.roster, &self.connectivity)),
                     peer.as_ref().filter(|_| alive).and_then(describe_black_hole),
                     pending_removal_notice(member, &self.roster)
                         .map(|(what, to_do)| format!("{what}; {to_do}")),
-                    self.name_clash(member),
+                    self.name_clash_message(member),
                     unaccepted_message(member, &self.roster),
                     clock_ahead_ms.and_then(member_warning),
                 ]
@@ -292,7 +299,7 @@ impl<'a> MembersSnapshot<'a> {
                 .filter(|_| alive)
                 .and_then(|peer| peer.stalled)
                 .map(|lasted| (lasted.as_secs_f64() * 10.0).round() / 10.0),
-            boot: standing.and_then(|s| s.boot).or_else(|| vitals.and_then(|v| v.boot)),
+            boot: status.and_then(|s| s.boot).or_else(|| vitals.and_then(|v| v.boot)),
             uptime_s: vitals.filter(|_| alive).and_then(|v| v.uptime_s(now.wall_ms)),
             load: vitals.and_then(|v| v.load1),
             cpus: vitals.and_then(|v| v.cpus),
@@ -306,13 +313,13 @@ impl<'a> MembersSnapshot<'a> {
             digest: vitals
                 .and_then(|v| v.digest.as_ref())
                 .map(|digest| data_encoding::HEXLOWER.encode(digest)),
-            ..blank
+            ..base
         }
     }
 
     /// Returns a one-line message if a member's name was given a suffix because another member has
     /// the same name. The message says how to fix it.
-    fn name_clash(&self, member: &roster::Member) -> Option<String> {
+    fn name_clash_message(&self, member: &roster::Member) -> Option<String> {
         name_clash(member, &self.roster).map(|(what, to_do)| format!("{what}; {to_do}"))
     }
 
@@ -321,13 +328,13 @@ impl<'a> MembersSnapshot<'a> {
     /// the member through which the failure detector last heard of the peer.
     fn relay_for(
         &self,
-        standing: Option<&liveness::MemberStatus>,
+        status: Option<&liveness::MemberStatus>,
         peer: Option<&PeerStatus>,
     ) -> Option<NodeId> {
         match peer.map(|peer| (peer.path, peer.doubted)) {
             Some((Path::Through(other), _)) => Some(other),
             Some((Path::Direct(_), false)) => None,
-            _ => standing.and_then(|standing| standing.through),
+            _ => status.and_then(|status| status.through),
         }
     }
 }
@@ -359,18 +366,18 @@ pub(super) fn state_to_api(state: State) -> MemberState {
 }
 
 fn state_message(
-    standing: &liveness::MemberStatus,
+    status: &liveness::MemberStatus,
     through: Option<NodeId>,
     roster: &Roster,
-    sight: &Connectivity,
+    connectivity: &Connectivity,
 ) -> Option<String> {
-    let why = reason(&standing.why, roster);
-    match standing.state {
+    let why = reason(&status.why, roster);
+    match status.state {
         State::Alive => through.map(|_| "its direct path is broken".into()),
         State::Unknown => Some("not heard from yet since this agent started".into()),
-        State::Suspect => Some(partition_guard::suspect_message(why, sight)),
+        State::Suspect => Some(partition_guard::suspect_message(why, connectivity)),
         State::Left => Some("its agent was stopped; start it: systemctl start peerage".into()),
-        State::Down => Some(partition_guard::down_message(&why, standing, sight)),
+        State::Down => Some(partition_guard::down_message(&why, status, connectivity)),
     }
 }
 
@@ -412,11 +419,14 @@ fn join_messages(messages: impl IntoIterator<Item = String>) -> Option<String> {
 
 impl Serve<ListLag> for Agent {
     async fn serve(&self, caller: &Caller, _: ListLag) -> ApiResult<List<Lag>> {
-        Ok(List::from_vec(lag(&self.node, self.visibility(caller).notice_filter())))
+        Ok(List::from_vec(replication_lag(
+            &self.node,
+            self.visibility_filter(caller).notice_filter(),
+        )))
     }
 }
 
-pub(super) fn lag(node: &Node, filter: NoticeFilter) -> Vec<Lag> {
+pub(super) fn replication_lag(node: &Node, filter: NoticeFilter) -> Vec<Lag> {
     let (Some(view), Some(membership)) =
         (MembersSnapshot::capture(node, filter), node.membership())
     else {
@@ -427,7 +437,7 @@ pub(super) fn lag(node: &Node, filter: NoticeFilter) -> Vec<Lag> {
         .roster
         .current()
         .map(|member| {
-            let seen = view.member(member);
+            let seen = view.member_to_api(member);
             let vital = view.vitals.get(&member.id);
             let age = vital.map(|vital| vital.age().as_secs_f64());
             let in_sync = seen.digest.as_ref() == Some(&view.digest);

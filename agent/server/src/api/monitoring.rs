@@ -86,7 +86,7 @@ impl Agent {
     /// # Errors
     /// The settings cannot be read.
     pub async fn metrics(&self) -> ApiResult<MetricsSnapshot> {
-        let members = members::members(&self.node);
+        let members = members::list_members(&self.node);
         let certificate = match &self.web {
             WebStatus::Serving { certificate, .. } => certificate.current().await.ok(),
             WebStatus::Off | WebStatus::Failed(_) => None,
@@ -103,7 +103,7 @@ impl Agent {
             certificates,
             guests: self.guests.inventory(),
             power: self.guests.power.counts(),
-            status: status::status(self, NoticeFilter::default()).await?,
+            status: status::collect_node_status(self, NoticeFilter::default()).await?,
             members,
             mesh: self.node.mesh().totals(),
             peers: self.node.mesh().peers().len(),

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::failure::{backup_error, bad_name};
+use super::failure::{backup_error, bad_name_error};
 use super::{ApiResult, settings};
 
 /// Returns a summary of a backup's contents.
@@ -27,12 +27,12 @@ pub fn inspect_backup(path: &Path) -> ApiResult<BackupContents> {
 ///
 /// # Errors
 /// The backup cannot be read, or the operation fails.
-pub fn query_backup(path: &Path, asked: Outline, fields: Value) -> ApiResult<Value> {
+pub fn query_backup(path: &Path, operation: Outline, fields: Value) -> ApiResult<Value> {
     let Backup { replica, roster, .. } = read_backup(path)?;
-    if asked.path == ListDocuments::PATH {
+    if operation.path == ListDocuments::PATH {
         let ListDocuments { prefix, full, at } = parse_request(fields)?;
         if prefix.starts_with('@') {
-            return Err(bad_name(&replica::NameError::Reserved));
+            return Err(bad_name_error(&replica::NameError::Reserved));
         }
         if let Some(at) = at {
             // A relative time counts back from the backup's latest change.
@@ -48,18 +48,18 @@ pub fn query_backup(path: &Path, asked: Outline, fields: Value) -> ApiResult<Val
         let look = settings::snapshot_documents(&replica, &prefix);
         return to_json(&settings::snapshot_to_list(look, roster, full).all());
     }
-    if asked.path == GetHistory::PATH {
+    if operation.path == GetHistory::PATH {
         let GetHistory { path: named } = parse_request(fields)?;
-        let path = replica::Path::setting(&named).map_err(|e| bad_name(&e))?;
+        let path = replica::Path::setting(&named).map_err(|e| bad_name_error(&e))?;
         return to_json(&settings::document_history(&replica, roster, &path, &named)?.all());
     }
-    if asked.path == GetDocument::PATH && asked.method.is_read_only() {
+    if operation.path == GetDocument::PATH && operation.method.is_read_only() {
         let get: GetDocument = parse_request(fields)?;
         if get.reveal {
             let message = "a backup holds its secrets sealed, and no key that opens them";
             return Err(ApiError::new(ErrorCode::Refused, message));
         }
-        let path = replica::Path::setting(&get.path).map_err(|e| bad_name(&e))?;
+        let path = replica::Path::setting(&get.path).map_err(|e| bad_name_error(&e))?;
         return to_json(&settings::document_to_api(&replica, roster, path, get)?.make());
     }
     Err(ApiError::new(ErrorCode::BadRequest, "a backup does not answer this")

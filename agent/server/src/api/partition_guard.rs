@@ -12,18 +12,18 @@ use super::ApiResult;
 ///
 /// # Errors
 /// [`ErrorCode::NeedsForce`] if this node reaches too few members to know which side has failed.
-pub(super) async fn check_removal(
-    horizon: &IsolationDetector,
+pub(super) async fn check_connectivity_for_removal(
+    isolation_detector: &IsolationDetector,
     datacenter: &str,
     name: &str,
 ) -> ApiResult<()> {
-    let sight = horizon.probe_connectivity().await;
-    if !sight.needs_force_to_remove() {
+    let connectivity = isolation_detector.probe_connectivity().await;
+    if !connectivity.needs_force_to_remove() {
         return Ok(());
     }
-    let (what, look) = match &sight.isolation {
+    let (what, look) = match &connectivity.isolation {
         Some(isolation) => (isolation.to_string(), isolation.hint()),
-        None => (reach_summary(&sight), "look at this host's network first".to_owned()),
+        None => (reach_summary(&connectivity), "look at this host's network first".to_owned()),
     };
     let message = format!(
         "{what}, so it may be this host that is cut off from {datacenter}, and whoever is removed \
@@ -34,31 +34,35 @@ pub(super) async fn check_removal(
 }
 
 /// Returns the message for an offline member, taking this node's own connectivity into account.
-pub(super) fn down_message(why: &str, standing: &MemberStatus, sight: &Connectivity) -> String {
-    let never = standing.why == StateReason::NeverHeard || !standing.was_alive;
-    let mut words = match (&sight.isolation, sight.can_suggest_removal()) {
+pub(super) fn down_message(
+    why: &str,
+    status: &MemberStatus,
+    connectivity: &Connectivity,
+) -> String {
+    let never = status.why == StateReason::NeverHeard || !status.was_alive;
+    let mut message = match (&connectivity.isolation, connectivity.can_suggest_removal()) {
         (Some(isolation), _) => format!("{isolation}: look at this host first; {why}"),
-        (None, false) => format!("{why}; {}: look at both hosts", reach_summary(sight)),
+        (None, false) => format!("{why}; {}: look at both hosts", reach_summary(connectivity)),
         (None, true) => {
             format!("{why}; look at its host, or `peerage remove` it if it is gone for good")
         }
     };
     if never {
-        words += "; ";
-        words += RECONNECT_HINT;
+        message += "; ";
+        message += RECONNECT_HINT;
     }
-    words
+    message
 }
 
 /// Returns the message for a suspect member.
-pub(super) fn suspect_message(why: String, sight: &Connectivity) -> String {
-    match &sight.isolation {
+pub(super) fn suspect_message(why: String, connectivity: &Connectivity) -> String {
+    match &connectivity.isolation {
         Some(isolation) => format!("{isolation}: look at this host first; {why}"),
         None => why,
     }
 }
 
-fn reach_summary(sight: &Connectivity) -> String {
-    let (reached, members) = (sight.reach.reached, sight.reach.members);
+fn reach_summary(connectivity: &Connectivity) -> String {
+    let (reached, members) = (connectivity.reach.reached, connectivity.reach.members);
     format!("this node reaches {reached} of {members} members, itself counted")
 }

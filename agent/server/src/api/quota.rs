@@ -7,11 +7,11 @@ use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_node::replica::ReplicaHandle;
 
-use super::failure::{require_membership, write_error};
+use super::failure::{require_membership, write_error_to_api};
 use super::{Agent, ApiResult, Serve};
 
 /// Returns a replica's quota usage, including the size of its journal.
-pub(super) fn usage(replica: &Replica, journal_bytes: u64) -> SettingsUsage {
+pub(super) fn settings_usage(replica: &Replica, journal_bytes: u64) -> SettingsUsage {
     let room = replica.usage();
     SettingsUsage {
         live_bytes: room.settings.live as u64,
@@ -30,7 +30,7 @@ impl Serve<CompactSettings> for Agent {
     async fn serve(&self, _: &Caller, _: CompactSettings) -> ApiResult<Compacted> {
         let membership = require_membership(&self.node)?;
         let before = current_usage(&self.node, &membership.replica).await?;
-        let forgotten = membership.replica.compact().await.map_err(write_error)?;
+        let forgotten = membership.replica.compact().await.map_err(write_error_to_api)?;
         membership.forgetting.request_full_gc();
         self.node.compact_journal().await.map_err(|error| {
             let message =
@@ -48,5 +48,8 @@ impl Serve<CompactSettings> for Agent {
 
 async fn current_usage(node: &Node, replica: &ReplicaHandle) -> ApiResult<SettingsUsage> {
     let journal_bytes = node.journal_bytes();
-    replica.read(move |replica| usage(replica, journal_bytes)).await.map_err(write_error)
+    replica
+        .read(move |replica| settings_usage(replica, journal_bytes))
+        .await
+        .map_err(write_error_to_api)
 }

@@ -10,7 +10,7 @@ use peerage_model::access::{Area, Resource, Verb, decide, is_allowed_everywhere}
 use peerage_node::replica::WriteFailure;
 use peerage_types::notice::{NoticeKind, SharedNotice};
 
-use super::failure::write_error;
+use super::failure::write_error_to_api;
 use super::{ApiResult, VisibilityFilter, authorize};
 
 /// Placeholder for the path of a document that the caller may not read.
@@ -44,20 +44,21 @@ impl VisibilityFilter {
 
     /// Checks that the caller is allowed to write a document that a bulk operation affects but the
     /// request does not name. The error hides the path if the caller cannot read it.
-    pub(super) fn admit_indirect_write(&self, path: &Path) -> ApiResult<()> {
+    pub(super) fn authorize_indirect_write(&self, path: &Path) -> ApiResult<()> {
         let admitted =
             authorize(&self.policy, &self.caller, WRITE.on(Resource::Setting(path.as_str())));
-        admitted
-            .map_err(|error| if self.can_read(path.as_str()) { error } else { hidden_refusal() })
+        admitted.map_err(
+            |error| if self.can_read(path.as_str()) { error } else { hidden_document_error() },
+        )
     }
 
     /// Converts a failed write to an API error. A quota error lists the largest documents; those
     /// that the caller cannot read are removed from that list.
-    pub(super) fn write_error(&self, mut failure: WriteFailure) -> ApiError {
+    pub(super) fn redacted_write_error(&self, mut failure: WriteFailure) -> ApiError {
         if let WriteFailure::Rule(WriteError::Full(full)) = &mut failure {
             full.largest.retain(|holder| self.can_read(holder.largest.as_str()));
         }
-        write_error(failure)
+        write_error_to_api(failure)
     }
 
     /// Returns the filter for the notices that the caller is shown.
@@ -70,7 +71,7 @@ impl VisibilityFilter {
 
 /// Returns the error for a bulk write that would change a document that the caller cannot read. It
 /// does not name the document.
-pub(super) fn hidden_refusal() -> ApiError {
+pub(super) fn hidden_document_error() -> ApiError {
     let message = "this would also change a document that you may neither read nor change this way";
     ApiError::new(ErrorCode::Forbidden, message)
         .hint("limit it to a path on which you have settings.modify, or ask an administrator")
@@ -86,15 +87,15 @@ pub(super) struct RevertReport {
 impl RevertReport {
     /// Records which fields of a document are set, unset, or left unchanged because the history
     /// lacks their earlier value.
-    pub(super) fn add<'f>(
+    pub(super) fn add_document<'f>(
         &mut self,
         path: &Path,
         set: impl Iterator<Item = &'f Field>,
         unset: impl Iterator<Item = &'f Field>,
         lost: impl Iterator<Item = &'f Field>,
-        sight: &VisibilityFilter,
+        visibility: &VisibilityFilter,
     ) {
-        let can_read = sight.can_read(path.as_str());
+        let can_read = visibility.can_read(path.as_str());
         let shown = |name: &str| if can_read { name } else { HIDDEN }.to_owned();
         let (path, field) = (shown(path.as_str()), |field: &Field| shown(field.as_str()));
         self.lost.extend(lost.map(|it| LostField { path: path.clone(), field: field(it) }));
@@ -119,7 +120,7 @@ pub(super) struct NoticeFilter {
 impl NoticeFilter {
     /// Returns the generic message and hint to show instead of a notice of this kind, or `None` if
     /// the caller can see the original.
-    pub(super) fn replacement(self, kind: &str) -> Option<(&'static str, &'static str)> {
+    pub(super) fn replacement_text(self, kind: &str) -> Option<(&'static str, &'static str)> {
         const STATUS: &str =
             "`peerage settings status PATH` shows it for a document that you may read";
         match NoticeKind::ALL.into_iter().find(|known| known.as_str() == kind)? {
@@ -138,13 +139,13 @@ impl NoticeFilter {
     }
 
     /// Returns the message of a notice, or its replacement.
-    pub(super) fn message(self, kind: &str, message: &str) -> String {
-        self.replacement(kind).map_or(message, |(replacement, _)| replacement).to_owned()
+    pub(super) fn redact_message(self, kind: &str, message: &str) -> String {
+        self.replacement_text(kind).map_or(message, |(replacement, _)| replacement).to_owned()
     }
 
-    pub(super) fn apply(self, notices: &[SharedNotice]) -> Vec<SharedNotice> {
+    pub(super) fn redact_notices(self, notices: &[SharedNotice]) -> Vec<SharedNotice> {
         let filtered = |notice: &SharedNotice| SharedNotice {
-            message: self.message(&notice.kind, &notice.message),
+            message: self.redact_message(&notice.kind, &notice.message),
             ..notice.clone()
         };
         notices.iter().map(filtered).collect()

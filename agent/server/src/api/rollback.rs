@@ -19,8 +19,8 @@ use peerage_types::id::NodeId;
 
 use super::agent::run_to_completion;
 use super::audit::parse_path_filter;
-use super::commit::{local_outcome, transact_all};
-use super::failure::{require_membership, write_error};
+use super::commit::{commit_until_unchanged, local_only_wait_outcome};
+use super::failure::{require_membership, write_error_to_api};
 use super::redaction::RevertReport;
 use super::write_options::WriteOptions;
 use super::{Agent, ApiResult, Serve, VisibilityFilter, secrets, validation};
@@ -31,11 +31,11 @@ const INVALID_CHANGES_MAX: usize = 100;
 impl Serve<RevertSettings> for Agent {
     async fn serve(&self, caller: &Caller, request: RevertSettings) -> ApiResult<RollbackOutcome> {
         let (agent, caller) = (self.clone(), caller.clone());
-        run_to_completion(async move { roll_back(&agent, &caller, request).await }).await
+        run_to_completion(async move { roll_back_settings(&agent, &caller, request).await }).await
     }
 }
 
-async fn roll_back(
+async fn roll_back_settings(
     agent: &Agent,
     caller: &Caller,
     request: RevertSettings,
@@ -43,55 +43,55 @@ async fn roll_back(
     let RevertSettings { at, path, dry_run, wait, timeout } = request;
     let membership = require_membership(&agent.node)?;
     let now_ms = agent.now_ms();
-    let back =
+    let target =
         RollbackTarget { at_ms: at.ms(now_ms), now_ms, below: parse_path_filter(path.as_ref())? };
-    let (sight, look) = (agent.visibility(caller), back.clone());
-    let viewer = sight.clone();
+    let (visibility, look) = (agent.visibility_filter(caller), target.clone());
+    let viewer = visibility.clone();
     let look = membership.replica.read(move |replica| {
-        look.check(replica)?;
+        look.check_target_time(replica)?;
         let (mut report, mut edits) = (RevertReport::default(), Edits::new());
-        for (path, document) in look.documents(replica) {
-            let (edit, unknown) = look.edit(document);
+        for (path, document) in look.documents_in_scope(replica) {
+            let (edit, unknown) = look.restore_edit(document);
             if edit.is_none() && unknown.is_empty() {
                 continue;
             }
-            viewer.admit_indirect_write(path)?;
+            viewer.authorize_indirect_write(path)?;
             let removes = edit.as_ref().is_some_and(|edit| edit.remove);
             let gone = document.fields().map(|(field, ..)| field).filter(|_| removes);
             let set = edit.iter().flat_map(|edit| edit.set.keys());
             let unset = gone.chain(edit.iter().flat_map(|edit| &edit.unset));
-            report.add(path, set, unset, unknown.into_iter(), &viewer);
+            report.add_document(path, set, unset, unknown.into_iter(), &viewer);
             edits.extend(edit.map(|edit| (path.clone(), edit)));
         }
-        secrets::check_revert(replica, edits, WriteOptions::revert(&viewer))?;
+        secrets::check_revert_of_secrets(replica, edits, WriteOptions::for_revert(&viewer))?;
         Ok::<_, ApiError>(report)
     });
-    let RevertReport { documents, lost } = look.await.map_err(write_error)??;
-    let wait_here = local_outcome(&membership.roster(), wait);
-    let mut went = RollbackOutcome { documents, lost, commits: 0, dry_run, wait: wait_here };
+    let RevertReport { documents, lost } = look.await.map_err(write_error_to_api)??;
+    let wait_here = local_only_wait_outcome(&membership.roster(), wait);
+    let mut outcome = RollbackOutcome { documents, lost, commits: 0, dry_run, wait: wait_here };
     if dry_run {
-        return Ok(went);
+        return Ok(outcome);
     }
     let decide = || {
-        let back = back.clone();
-        move |replica: &Replica, _: &Views, sight: &VisibilityFilter| {
-            let edits = back.edits(replica);
-            edits.iter().try_for_each(|(path, _)| sight.admit_indirect_write(path))?;
-            let options = WriteOptions::revert(sight);
-            match back.below {
+        let target = target.clone();
+        move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+            let edits = target.next_commit_edits(replica);
+            edits.iter().try_for_each(|(path, _)| visibility.authorize_indirect_write(path))?;
+            let options = WriteOptions::for_revert(visibility);
+            match target.below {
                 // Only a subtree is rolled back. Documents outside it can refer to the reverted
                 // ones, so validate references.
                 Some(_) => validation::prepare_edits(replica, edits, options),
-                None => secrets::protect(replica, edits, options),
+                None => secrets::encrypt_secrets(replica, edits, options),
             }
         }
     };
     if let Some((commits, reached)) =
-        transact_all(&agent.node, &sight, wait, timeout, decide).await?
+        commit_until_unchanged(&agent.node, &visibility, wait, timeout, decide).await?
     {
-        (went.commits, went.wait) = (commits, reached);
+        (outcome.commits, outcome.wait) = (commits, reached);
     }
-    Ok(went)
+    Ok(outcome)
 }
 
 /// The target time and the scope of a rollback.
@@ -104,7 +104,7 @@ struct RollbackTarget {
 
 impl RollbackTarget {
     /// Rejects a time before the oldest change, since the rollback would remove every setting.
-    fn check(&self, replica: &Replica) -> Result<(), ApiError> {
+    fn check_target_time(&self, replica: &Replica) -> Result<(), ApiError> {
         let began = replica.changes().map(|change| change.at.wall_ms()).min().unwrap_or(0);
         if self.at_ms >= began {
             return Ok(());
@@ -113,7 +113,7 @@ impl RollbackTarget {
         Err(ApiError::new(ErrorCode::Refused, message).hint("name a time since then"))
     }
 
-    fn documents<'r>(
+    fn documents_in_scope<'r>(
         &'r self,
         replica: &'r Replica,
     ) -> impl Iterator<Item = (&'r Path, &'r Document)> {
@@ -125,7 +125,7 @@ impl RollbackTarget {
 
     /// Returns two things: the edit that restores a document to the target time (`None` if nothing
     /// changes), and the fields whose value at that time is no longer known.
-    fn edit<'d>(&self, document: &'d Document) -> (Option<Edit>, BTreeSet<&'d Field>) {
+    fn restore_edit<'d>(&self, document: &'d Document) -> (Option<Edit>, BTreeSet<&'d Field>) {
         let (then, unknown) = document.at_time(self.at_ms, self.now_ms, TrialMode::Over);
         if then.is_empty() && unknown.is_empty() {
             let removal = Edit { remove: true, ..Edit::default() };
@@ -150,12 +150,12 @@ impl RollbackTarget {
     }
 
     /// Returns as many edits as fit in the next commit.
-    fn edits(&self, replica: &Replica) -> Edits {
-        let edits = self.documents(replica);
-        let edits =
-            edits.filter_map(|(path, document)| Some((path.clone(), self.edit(document).0?)));
+    fn next_commit_edits(&self, replica: &Replica) -> Edits {
+        let edits = self.documents_in_scope(replica);
+        let edits = edits
+            .filter_map(|(path, document)| Some((path.clone(), self.restore_edit(document).0?)));
         let mut edits = take_one_commit(edits, 0);
-        approval::fit_commit(&mut edits, 0);
+        approval::truncate_to_fit_commit(&mut edits, 0);
         edits
     }
 }
@@ -166,16 +166,17 @@ impl Serve<VerifyHistory> for Agent {
         let roster = membership.roster();
         let look =
             |replica: &Replica| (replica.changes().cloned().collect(), unadmitted_signers(replica));
-        let (changes, unadmitted) = membership.replica.read(look).await.map_err(write_error)?;
+        let (changes, unadmitted) =
+            membership.replica.read(look).await.map_err(write_error_to_api)?;
         // Verifying this many signatures is slow, so keep it off the async runtime.
         let verified =
             tokio::task::spawn_blocking(move || verify_changes(changes, &roster, &unadmitted))
                 .await;
         let mut verified =
             verified.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
-        let sight = self.visibility(caller);
+        let visibility = self.visibility_filter(caller);
         for wrong in &mut verified.wrong {
-            wrong.path = sight.redact_path(&wrong.path).to_owned();
+            wrong.path = visibility.redact_path(&wrong.path).to_owned();
         }
         Ok(verified)
     }

@@ -19,7 +19,7 @@ use peerage_types::id::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use super::agent::run_to_completion;
-use super::failure::{require_membership, resolve_error, transaction_error};
+use super::failure::{require_membership, resolve_error_to_api, transaction_error_to_api};
 use super::{Agent, ApiResult, Serve, partition_guard};
 
 /// Maximum time to wait for a member's removal to replicate to the online members, including the
@@ -38,9 +38,10 @@ impl Serve<RenameMember> for Agent {
         let decide = move |_: &Replica, views: &Views| {
             let roster = &views.roster;
             let member = find_current_member(roster, &request.node)?;
-            let holder = roster.holder_of(name.as_str()).filter(|holder| holder.id != member.id);
-            if let Some(holder) = holder {
-                let message = format!("the name {name} is taken by {}", holder.id.short());
+            let name_owner =
+                roster.holder_of(name.as_str()).filter(|name_owner| name_owner.id != member.id);
+            if let Some(name_owner) = name_owner {
+                let message = format!("the name {name} is taken by {}", name_owner.id.short());
                 return Err(ApiError::new(ErrorCode::Refused, message).hint("choose another"));
             }
             // Write nothing if the name is unchanged. Name conflicts are won by the earlier write,
@@ -50,7 +51,7 @@ impl Serve<RenameMember> for Agent {
             Ok(((member.id, member.name.clone()), edits.into_iter().collect()))
         };
         let renamed = membership.replica.transact(actor, false, decide).await;
-        let ((id, was), _) = renamed.map_err(transaction_error)?;
+        let ((id, was), _) = renamed.map_err(transaction_error_to_api)?;
         Ok(Renamed { name: membership.roster().name_of(&id), id: id.to_string(), was })
     }
 }
@@ -77,7 +78,7 @@ impl Serve<AcceptMember> for Agent {
             Ok((Accepted { name: member.name.clone(), id: member.id.to_string(), was }, edits))
         };
         let accepted = membership.replica.transact(actor, false, decide).await;
-        Ok(accepted.map_err(transaction_error)?.0)
+        Ok(accepted.map_err(transaction_error_to_api)?.0)
     }
 }
 
@@ -97,7 +98,7 @@ impl Serve<RenameDataCenter> for Agent {
             Ok::<_, ApiError>((was, edits.into_iter().collect()))
         };
         let renamed = membership.replica.transact(caller.actor(), false, decide).await;
-        let (was, _) = renamed.map_err(transaction_error)?;
+        let (was, _) = renamed.map_err(transaction_error_to_api)?;
         let name = membership.roster().datacenter_name.clone();
         let datacenter = Named { name, id: membership.datacenter.to_string() };
         Ok(RenamedDataCenter { datacenter, was })
@@ -110,7 +111,7 @@ impl Serve<RemoveMember> for Agent {
         run_to_completion(async move {
             match request.confirm {
                 true => confirm_removal(&node, &caller, request).await,
-                false => remove(&node, &caller, request).await,
+                false => remove_member(&node, &caller, request).await,
             }
         })
         .await
@@ -124,26 +125,30 @@ async fn confirm_removal(
 ) -> ApiResult<Removed> {
     let membership = require_membership(node)?;
     let roster = membership.roster();
-    let asked = roster.resolve(&request.node).map_err(|e| resolve_error(&e))?;
-    let name = &asked.name;
-    if asked.removals.is_empty() {
+    let target = roster.resolve(&request.node).map_err(|e| resolve_error_to_api(&e))?;
+    let name = &target.name;
+    if target.removals.is_empty() {
         let message = format!("nobody has asked to remove {name}");
         return Err(ApiError::new(ErrorCode::Refused, message)
             .hint(format!("`peerage remove {name}` does so")));
     }
-    if asked.is_current() && asked.has_removal_vote_from(&membership.me) {
-        return Err(still_member_error(asked));
+    if target.is_current() && target.has_removal_vote_from(&membership.me) {
+        return Err(still_member_error(target));
     }
-    write_removal(node, caller, asked.id, RemovalVote::Second).await
+    write_removal(node, caller, target.id, RemovalVote::Second).await
 }
 
-async fn remove(node: &Node, caller: &Caller, request: RemoveMember) -> ApiResult<Removed> {
+async fn remove_member(node: &Node, caller: &Caller, request: RemoveMember) -> ApiResult<Removed> {
     let membership = require_membership(node)?;
     let roster = membership.roster();
-    let member = find_removable(&roster, membership.me, &request.node, RemovalVote::First)?;
+    let member = find_removable_member(&roster, membership.me, &request.node, RemovalVote::First)?;
     if !request.force {
-        partition_guard::check_removal(&membership.horizon, &roster.datacenter_name, &member.name)
-            .await?;
+        partition_guard::check_connectivity_for_removal(
+            &membership.horizon,
+            &roster.datacenter_name,
+            &member.name,
+        )
+        .await?;
     }
     write_removal(node, caller, member.id, RemovalVote::First).await
 }
@@ -169,15 +174,17 @@ async fn write_removal(
     let decide = move |_: &Replica, views: &Views| {
         // Another caller may have removed the member meanwhile.
         let roster = &views.roster;
-        let member = find_removable(roster, me, &id.to_string(), vote)?;
+        let member = find_removable_member(roster, me, &id.to_string(), vote)?;
         let edits = vec![(member_path(&id), roster.removal(me, at_ms))];
         Ok::<_, ApiError>((member.name.clone(), edits))
     };
     let removed = membership.replica.transact(caller.actor(), true, decide).await;
-    let (name, acknowledged) = removed.map_err(transaction_error)?;
+    let (name, acknowledged) = removed.map_err(transaction_error_to_api)?;
     let deadline = Instant::now() + PROPAGATION_TIMEOUT;
     let notified: BTreeSet<NodeId> = match &acknowledged.receipts {
-        Some(receipts) => receipts.wait_until(deadline, |nodes| nodes.is_superset(&expected)).await,
+        Some(receipts) => {
+            receipts.wait_for_confirmations(deadline, |nodes| nodes.is_superset(&expected)).await
+        }
         None => BTreeSet::new(),
     };
     // A member that is still online can refute its removal. Wait for that before reporting the
@@ -218,13 +225,13 @@ fn still_member_error(member: &Member) -> ApiError {
 }
 
 /// Resolves a member and checks that this node may remove it.
-fn find_removable<'a>(
+fn find_removable_member<'a>(
     roster: &'a Roster,
     me: NodeId,
     text: &str,
     vote: RemovalVote,
 ) -> ApiResult<&'a Member> {
-    let member = roster.resolve(text).map_err(|e| resolve_error(&e))?;
+    let member = roster.resolve(text).map_err(|e| resolve_error_to_api(&e))?;
     if member.id == me {
         let message = format!("{} is this very node", member.name);
         return Err(ApiError::new(ErrorCode::Refused, message)
@@ -240,7 +247,7 @@ fn find_removable<'a>(
 }
 
 fn find_current_member<'a>(roster: &'a Roster, text: &str) -> ApiResult<&'a Member> {
-    let member = roster.resolve(text).map_err(|e| resolve_error(&e))?;
+    let member = roster.resolve(text).map_err(|e| resolve_error_to_api(&e))?;
     if member.is_current() {
         return Ok(member);
     }

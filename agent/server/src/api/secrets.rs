@@ -9,14 +9,14 @@ use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::{self, DecryptError, Sealer, SecretExposure};
 use peerage_crdt::{Document, Field, Path, Replica};
 use peerage_model::access::{Area, Caller, Resource, Subject, Verb};
-use peerage_model::approval::{Author, DeniedError, Secret, record_edits};
+use peerage_model::approval::{Author, DeniedError, Secret, approval_record_edits};
 use peerage_model::settings::{self, Section};
 use peerage_node::feed::FeedEvent;
 use peerage_node::replica::Edits;
 use peerage_types::sealing::is_sealed;
 use serde_json::{Value, json};
 
-use super::failure::write_error;
+use super::failure::write_error_to_api;
 use super::write_options::{RevertScope, WriteOptions};
 use super::{Agent, ApiResult, List, Serve, VisibilityFilter, authorize};
 
@@ -42,7 +42,7 @@ impl Serve<ListExposed> for Agent {
             };
             secrets::exposed_secrets(replica, &roster).into_iter().map(to_api).collect()
         };
-        Ok(List::from_vec(membership.replica.read(look).await.map_err(write_error)?))
+        Ok(List::from_vec(membership.replica.read(look).await.map_err(write_error_to_api)?))
     }
 }
 
@@ -52,7 +52,7 @@ impl Agent {
         let policy = self.sign_in.rights().policy();
         authorize(&policy, caller, Verb::audit(Area::Secrets).on(Resource::Setting(path)))?;
         let message = format!("the secrets of {path} were shown to {}", caller.actor().who);
-        let event = FeedEvent::local("secrets", &self.node.name(), message);
+        let event = FeedEvent::local_observation("secrets", &self.node.name(), message);
         let event = FeedEvent { data: json!({ "path": path }), ..event };
         self.node.events().publish(event, self.node.now().wall_ms);
         Ok(())
@@ -60,7 +60,7 @@ impl Agent {
 }
 
 /// Decrypts the sealed fields in place. Returns the reason for each field that cannot be decrypted.
-pub(super) fn reveal(
+pub(super) fn decrypt_fields(
     replica: &Replica,
     roster: &Roster,
     path: &Path,
@@ -88,11 +88,17 @@ fn is_in_history(document: Option<&Document>, field: &Field, value: &Value) -> b
 
 /// Returns whether a field is a secret. If the document belongs to a settings section, the
 /// section's schema decides. Otherwise a field is a secret if it has ever been stored encrypted.
-fn is_secret(path: &Path, document: Option<&Document>, field: &Field, are_any: bool) -> bool {
+fn is_secret(
+    path: &Path,
+    document: Option<&Document>,
+    field: &Field,
+    has_any_secrets: bool,
+) -> bool {
     match Section::of(path.as_str()) {
         Some(_) => settings::is_secret(path.as_str(), field.as_str()),
         None => {
-            let mut history = document.filter(|_| are_any).into_iter().flat_map(Document::history);
+            let mut history =
+                document.filter(|_| has_any_secrets).into_iter().flat_map(Document::history);
             history.any(|(change, _)| change.set.get(field).is_some_and(is_sealed))
         }
     }
@@ -105,14 +111,15 @@ fn is_secret(path: &Path, document: Option<&Document>, field: &Field, are_any: b
 /// # Errors
 /// The write would send a secret that the caller cannot read to a new destination, or contains an
 /// encrypted value that cannot be decrypted.
-pub(super) fn protect(
+pub(super) fn encrypt_secrets(
     replica: &Replica,
     mut edits: Edits,
     options: WriteOptions,
 ) -> ApiResult<Edits> {
-    let WriteOptions { visibility: sight, all_secret: are_secret, revert: returns } = options;
-    let (roster, mut supplied) = (&*sight.policy.roster, BTreeSet::new());
-    let (mut sealer, are_any) = (Sealer::new(replica, roster), secrets::has_secrets(replica));
+    let WriteOptions { visibility, all_secret: are_secret, revert: returns } = options;
+    let (roster, mut supplied) = (&*visibility.policy.roster, BTreeSet::new());
+    let (mut sealer, has_any_secrets) =
+        (Sealer::new(replica, roster), secrets::has_secrets(replica));
     for (path, edit) in edits.iter_mut().filter(|(path, _)| !path.is_reserved()) {
         let document = replica.document(path);
         let is_free = Section::of(path.as_str()).is_none();
@@ -124,7 +131,7 @@ pub(super) fn protect(
                 }
                 continue;
             }
-            let is_secret = is_secret(path, document, field, are_any);
+            let is_secret = is_secret(path, document, field, has_any_secrets);
             if are_secret && !is_free && !is_secret {
                 let message = format!("{path}: {field} is no secret in its section");
                 let hint =
@@ -140,7 +147,7 @@ pub(super) fn protect(
             // read secrets. Otherwise the caller could confirm a guess by seeing that nothing
             // changed.
             let is_same = |stored: &&Value| {
-                sight.can_read_secrets(path.as_str())
+                visibility.can_read_secrets(path.as_str())
                     && replica.open(path, field, stored).as_ref() == Ok(value)
             };
             *value = match stored.filter(is_same) {
@@ -150,32 +157,32 @@ pub(super) fn protect(
         }
     }
     let author = Author {
-        name: &sight.caller.actor().who,
-        can_read_secrets: &|path| sight.can_read_secrets(path),
+        name: &visibility.caller.actor().who,
+        can_read_secrets: &|path| visibility.can_read_secrets(path),
         supplied: &supplied,
         is_revert: returns == RevertScope::Whole,
     };
-    let records =
-        record_edits(replica, &edits, author).map_err(|error| denied_error(&error, sight))?;
+    let records = approval_record_edits(replica, &edits, author)
+        .map_err(|error| denied_error(&error, visibility))?;
     edits.extend(records.into_iter().chain(sealer.into_new_epoch()));
     Ok(edits)
 }
 
-/// Runs the checks of [`protect`] on all edits of a bulk revert at once. A dry run thus reports a
+/// Runs the checks of [`encrypt_secrets`] on all edits of a bulk revert at once. A dry run thus reports a
 /// refusal, and a real run fails before its first commit.
-pub(super) fn check_revert(
+pub(super) fn check_revert_of_secrets(
     replica: &Replica,
     mut edits: Edits,
     options: WriteOptions,
 ) -> ApiResult<()> {
     let is_guarded = |path: &Path| Section::of(path.as_str()).and_then(Section::destination_fields);
     edits.retain(|(path, _)| is_guarded(path).is_some());
-    protect(replica, edits, options).map(drop)
+    encrypt_secrets(replica, edits, options).map(drop)
 }
 
-fn denied_error(error: &DeniedError, sight: &VisibilityFilter) -> ApiError {
+fn denied_error(error: &DeniedError, visibility: &VisibilityFilter) -> ApiError {
     let DeniedError { path, secret, .. } = error;
-    if !sight.can_read(path.as_str()) {
+    if !visibility.can_read(path.as_str()) {
         let message = "this write would bring a stored secret to another place";
         return ApiError::new(ErrorCode::Forbidden, message)
             .hint("give the secret again with it, or ask for the right secrets.audit");

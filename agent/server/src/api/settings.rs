@@ -25,8 +25,8 @@ use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
-use super::commit::{outcome_of_one, transact};
-use super::failure::{bad_name, require_membership, write_error};
+use super::commit::{commit_and_wait, single_write_outcome};
+use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::write_options::{RevertScope, WriteOptions};
 use super::{Agent, ApiResult, Lazy, List, Serve, VisibilityFilter, secrets, validation};
 
@@ -42,18 +42,21 @@ impl Serve<ListDocuments> for Agent {
 async fn list_documents(node: &Node, request: ListDocuments) -> ApiResult<List<Document>> {
     let Some(membership) = node.membership() else { return Ok(List::from_vec(Vec::new())) };
     if request.prefix.starts_with('@') {
-        return Err(bad_name(&replica::NameError::Reserved));
+        return Err(bad_name_error(&replica::NameError::Reserved));
     }
     if let Some(at) = request.at {
         let (now_ms, roster) = (node.now().wall_ms, membership.roster());
         let at_ms = at.ms(now_ms);
-        let look =
+        let snapshot =
             move |replica: &Replica| documents_at(replica, &roster, &request.prefix, at_ms, now_ms);
-        return Ok(List::from_vec(membership.replica.read(look).await.map_err(write_error)?));
+        return Ok(List::from_vec(
+            membership.replica.read(snapshot).await.map_err(write_error_to_api)?,
+        ));
     }
-    let look = membership.replica.read(move |replica| snapshot_documents(replica, &request.prefix));
-    let look = look.await.map_err(write_error)?;
-    Ok(snapshot_to_list(look, membership.roster(), request.full))
+    let snapshot =
+        membership.replica.read(move |replica| snapshot_documents(replica, &request.prefix));
+    let snapshot = snapshot.await.map_err(write_error_to_api)?;
+    Ok(snapshot_to_list(snapshot, membership.roster(), request.full))
 }
 
 /// Returns the documents as of `at_ms`. Omits documents whose history has been discarded.
@@ -77,30 +80,33 @@ pub(super) fn documents_at(
 
 /// Takes a snapshot of the documents below `prefix`.
 pub(super) fn snapshot_documents(replica: &Replica, prefix: &str) -> Vec<DocumentFragment> {
-    let mut look = Vec::new();
-    replica.documents(prefix).for_each(|(_, document)| look.extend(snapshot_document(document)));
-    look
+    let mut snapshot = Vec::new();
+    replica
+        .documents(prefix)
+        .for_each(|(_, document)| snapshot.extend(snapshot_document(document)));
+    snapshot
 }
 
 /// Converts a snapshot to a lazy list of documents. `full` adds the author of each field.
 pub(super) fn snapshot_to_list(
-    look: Vec<DocumentFragment>,
+    snapshot: Vec<DocumentFragment>,
     roster: Arc<Roster>,
     full: bool,
 ) -> List<Document> {
     let held_bytes =
-        size_of_val(&*look) + look.iter().map(DocumentFragment::names_bytes).sum::<usize>();
-    let mut look = look.into_iter().peekable();
+        size_of_val(&*snapshot) + snapshot.iter().map(DocumentFragment::names_bytes).sum::<usize>();
+    let mut snapshot = snapshot.into_iter().peekable();
     let documents = std::iter::from_fn(move || {
-        let mut document = vec![look.next()?];
-        while let Some(more) = look.next_if(|more| more.change.path == document[0].change.path) {
+        let mut document = vec![snapshot.next()?];
+        while let Some(more) = snapshot.next_if(|more| more.change.path == document[0].change.path)
+        {
             document.push(more);
         }
         let roster = roster.clone();
         let bytes = json_size_estimate(&document) + if full { meta_bytes(&document) } else { 0 };
         Some(Lazy::new(bytes, move || {
             let path = document[0].change.path.to_string();
-            let fields = fields_of(&document, &roster);
+            let fields = snapshot_to_fields(&document, &roster);
             let meta = full.then(|| field_metadata(&document, &roster));
             let (faults, lost) = (validation::violation_messages(&path, &fields), Vec::new());
             Document { faults, path, fields, meta, lost }
@@ -116,7 +122,7 @@ impl Serve<GetDocument> for Agent {
         request: GetDocument,
     ) -> ApiResult<Lazy<StampedDocument>> {
         if request.reveal {
-            let path = Path::setting(&request.path).map_err(|e| bad_name(&e))?;
+            let path = Path::setting(&request.path).map_err(|e| bad_name_error(&e))?;
             self.authorize_reveal(caller, path.as_str())?;
         }
         get_document(&self.node, request).await
@@ -124,12 +130,12 @@ impl Serve<GetDocument> for Agent {
 }
 
 async fn get_document(node: &Node, request: GetDocument) -> ApiResult<Lazy<StampedDocument>> {
-    let path = Path::setting(&request.path).map_err(|e| bad_name(&e))?;
+    let path = Path::setting(&request.path).map_err(|e| bad_name_error(&e))?;
     let membership = require_membership(node)?;
     let roster = membership.roster();
-    let look =
+    let snapshot =
         membership.replica.read(move |replica| document_to_api(replica, roster, path, request));
-    look.await.map_err(write_error)?
+    snapshot.await.map_err(write_error_to_api)?
 }
 
 /// Returns a document's current state, or its state right after an earlier change.
@@ -155,23 +161,23 @@ pub(super) fn document_to_api(
         let also = (unconfirmed_changes(document, &roster), wrong);
         Some((stamp, document.tag(), snapshot_document(document), in_force, also))
     });
-    let (stamp, etag, look, in_force, (tried, dangling)) =
-        found.ok_or_else(|| no_document(&request.path))?;
+    let (stamp, etag, snapshot, in_force, (tried, dangling)) =
+        found.ok_or_else(|| no_document_error(&request.path))?;
     let full = request.full;
-    let bytes = json_size_estimate(&look) + if full { meta_bytes(&look) } else { 0 };
+    let bytes = json_size_estimate(&snapshot) + if full { meta_bytes(&snapshot) } else { 0 };
     let (mut opened, mut unopened) = (Fields::new(), BTreeMap::new());
     if request.reveal {
-        opened = fields_of(&look, &roster);
+        opened = snapshot_to_fields(&snapshot, &roster);
         opened.retain(|_, value| is_sealed(value));
-        unopened = secrets::reveal(replica, &roster, &path, &mut opened);
+        unopened = secrets::decrypt_fields(replica, &roster, &path, &mut opened);
     }
     Ok(Lazy::new(bytes, move || {
-        let mut fields = fields_of(&look, &roster);
+        let mut fields = snapshot_to_fields(&snapshot, &roster);
         fields.extend(opened);
         StampedDocument {
             stamp,
             etag,
-            meta: full.then(|| field_metadata(&look, &roster)),
+            meta: full.then(|| field_metadata(&snapshot, &roster)),
             faults: [validation::violation_messages(path.as_str(), &fields), dangling].concat(),
             in_force: in_force.map(|fields| fields_to_api(&path, &fields, &roster)),
             tried,
@@ -197,25 +203,25 @@ fn document_as_of(
     let etag = document.map(replica::Document::tag).unwrap_or_default();
     let mut fields = fields_to_api(at, &then, roster);
     let unopened = match reveal {
-        true => secrets::reveal(replica, roster, at, &mut fields),
+        true => secrets::decrypt_fields(replica, roster, at, &mut fields),
         false => BTreeMap::new(),
     };
     let (path, faults) = (at.to_string(), validation::violation_messages(at.as_str(), &fields));
     let (meta, in_force, tried) = (None, None, Vec::new());
     let document =
         StampedDocument { path, stamp, etag, fields, meta, faults, in_force, tried, unopened };
-    Ok(Lazy::ready(document))
+    Ok(Lazy::from_value(document))
 }
 
 impl Serve<SetFields> for Agent {
     async fn serve(&self, caller: &Caller, request: SetFields) -> ApiResult<WriteOutcome> {
-        set_fields(&self.node, &self.visibility(caller), request).await
+        set_fields(&self.node, &self.visibility_filter(caller), request).await
     }
 }
 
 async fn set_fields(
     node: &Node,
-    sight: &VisibilityFilter,
+    visibility: &VisibilityFilter,
     request: SetFields,
 ) -> ApiResult<WriteOutcome> {
     let SetFields { path, set, unset, if_match, wait, timeout, try_for, secret } = request;
@@ -229,19 +235,19 @@ async fn set_fields(
     let mut edit = replica::Edit { if_tag: if_match, until_ms, ..replica::Edit::default() };
     edit.set = parse_fields(set)?;
     for name in unset {
-        let field = Field::named(&name).map_err(|e| bad_name(&e))?;
+        let field = Field::named(&name).map_err(|e| bad_name_error(&e))?;
         if edit.set.contains_key(&field) {
             let message = format!("{field} cannot be both set and unset");
             return Err(ApiError::new(ErrorCode::BadRequest, message));
         }
         edit.unset.insert(field);
     }
-    let path = Path::setting(&path).map_err(|e| bad_name(&e))?;
-    let decide = move |replica: &Replica, _: &Views, sight: &VisibilityFilter| {
-        let options = WriteOptions { all_secret: secret, ..WriteOptions::new(sight) };
+    let path = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
+    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+        let options = WriteOptions { all_secret: secret, ..WriteOptions::new(visibility) };
         validation::prepare_edits(replica, vec![(path, edit)], options)
     };
-    outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
+    single_write_outcome(commit_and_wait(node, visibility, wait, timeout, decide).await?)
 }
 
 /// Validates the requested duration of a trial.
@@ -275,7 +281,7 @@ fn unconfirmed_changes(document: &replica::Document, roster: &Roster) -> Vec<Unc
 pub(super) fn parse_fields(fields: Fields) -> ApiResult<BTreeMap<Field, Value>> {
     let mut named = BTreeMap::new();
     for (name, value) in fields {
-        let field = Field::named(&name).map_err(|e| bad_name(&e))?;
+        let field = Field::named(&name).map_err(|e| bad_name_error(&e))?;
         if named.insert(field, value).is_some() {
             // Two different strings can normalize to one name, such as a combining accent and the
             // precomposed letter.
@@ -288,65 +294,73 @@ pub(super) fn parse_fields(fields: Fields) -> ApiResult<BTreeMap<Field, Value>> 
 
 impl Serve<RemoveDocument> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveDocument) -> ApiResult<WriteOutcome> {
-        remove(&self.node, &self.visibility(caller), request).await
+        remove_document(&self.node, &self.visibility_filter(caller), request).await
     }
 }
 
-async fn remove(
+async fn remove_document(
     node: &Node,
-    sight: &VisibilityFilter,
+    visibility: &VisibilityFilter,
     request: RemoveDocument,
 ) -> ApiResult<WriteOutcome> {
     let RemoveDocument { path, force, if_match, wait, timeout } = request;
-    let path = Path::setting(&path).map_err(|e| bad_name(&e))?;
+    let path = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
     let named = path.clone();
-    let decide = move |replica: &Replica, _: &Views, sight: &VisibilityFilter| {
+    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
         let removal = replica::Edit { remove: true, ..replica::Edit::default() };
         let referring =
             if force { validation::transitive_referrers(replica, &path) } else { BTreeSet::new() };
-        referring.iter().try_for_each(|path| sight.admit_indirect_write(path))?;
+        referring.iter().try_for_each(|path| visibility.authorize_indirect_write(path))?;
         let also = referring.into_iter().map(|path| (path, removal.clone())).collect::<Vec<_>>();
         let first = (path, replica::Edit { if_tag: if_match, ..removal });
-        validation::prepare_edits(replica, [vec![first], also].concat(), WriteOptions::new(sight))
+        validation::prepare_edits(
+            replica,
+            [vec![first], also].concat(),
+            WriteOptions::new(visibility),
+        )
     };
-    let mut committed = transact(node, sight, wait, timeout, decide).await?;
+    let mut committed = commit_and_wait(node, visibility, wait, timeout, decide).await?;
     committed.written.retain(|written| written.path == named);
-    outcome_of_one(committed)
+    single_write_outcome(committed)
 }
 
 impl Serve<Revert> for Agent {
     async fn serve(&self, caller: &Caller, request: Revert) -> ApiResult<WriteOutcome> {
-        revert(&self.node, &self.visibility(caller), request).await
+        revert_document(&self.node, &self.visibility_filter(caller), request).await
     }
 }
 
-async fn revert(node: &Node, sight: &VisibilityFilter, request: Revert) -> ApiResult<WriteOutcome> {
+async fn revert_document(
+    node: &Node,
+    visibility: &VisibilityFilter,
+    request: Revert,
+) -> ApiResult<WriteOutcome> {
     let Revert { path, stamp, if_match, wait, timeout } = request;
-    let at = Path::setting(&path).map_err(|e| bad_name(&e))?;
-    let decide = move |replica: &Replica, _: &Views, sight: &VisibilityFilter| {
+    let at = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
+    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
         let edit = revert_edit(replica.document(&at), &path, &stamp)?;
         let edits = vec![(at, replica::Edit { if_tag: if_match, ..edit })];
-        validation::prepare_edits(replica, edits, WriteOptions::revert(sight))
+        validation::prepare_edits(replica, edits, WriteOptions::for_revert(visibility))
     };
-    outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
+    single_write_outcome(commit_and_wait(node, visibility, wait, timeout, decide).await?)
 }
 
 impl Serve<SettleConflict> for Agent {
     async fn serve(&self, caller: &Caller, request: SettleConflict) -> ApiResult<WriteOutcome> {
-        resolve_conflict(&self.node, &self.visibility(caller), request).await
+        resolve_conflict(&self.node, &self.visibility_filter(caller), request).await
     }
 }
 
 async fn resolve_conflict(
     node: &Node,
-    sight: &VisibilityFilter,
+    visibility: &VisibilityFilter,
     request: SettleConflict,
 ) -> ApiResult<WriteOutcome> {
     let SettleConflict { path, field, take, value, wait, timeout } = request;
-    let at = Path::setting(&path).map_err(|e| bad_name(&e))?;
-    let field = Field::named(&field).map_err(|e| bad_name(&e))?;
+    let at = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
+    let field = Field::named(&field).map_err(|e| bad_name_error(&e))?;
     let me = node.id();
-    let decide = move |replica: &Replica, _: &Views, sight: &VisibilityFilter| {
+    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
         let conflicts = replica.document(&at).map(replica::Document::conflicts).unwrap_or_default();
         let conflict = conflicts.into_iter().find(|conflict| conflict.field == field);
         let conflict = conflict.ok_or_else(|| {
@@ -354,7 +368,7 @@ async fn resolve_conflict(
                 .hint("`peerage settings conflicts` shows those that are open")
         })?;
         let value = match (take, value) {
-            (Some(take), None) => chosen_value(&conflict, &take, me)?,
+            (Some(take), None) => chosen_conflict_value(&conflict, &take, me)?,
             (None, Some(value)) => Some(value),
             _ => {
                 let message = "either `take` or `value` says what the field is to hold";
@@ -366,15 +380,20 @@ async fn resolve_conflict(
             Some(value) => drop(edit.set.insert(field, value)),
             None => drop(edit.unset.insert(field)),
         }
-        let options = WriteOptions { revert: RevertScope::OneField, ..WriteOptions::new(sight) };
+        let options =
+            WriteOptions { revert: RevertScope::OneField, ..WriteOptions::new(visibility) };
         validation::prepare_edits(replica, vec![(at, edit)], options)
     };
-    outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
+    single_write_outcome(commit_and_wait(node, visibility, wait, timeout, decide).await?)
 }
 
 /// Returns the value of the conflicting edit that `take` selects (`mine`, `theirs` or a change's
 /// stamp), or `None` if that edit unset the field.
-fn chosen_value(conflict: &replica::Conflict, take: &str, me: NodeId) -> ApiResult<Option<Value>> {
+fn chosen_conflict_value(
+    conflict: &replica::Conflict,
+    take: &str,
+    me: NodeId,
+) -> ApiResult<Option<Value>> {
     let sides = || std::iter::once(&conflict.winner).chain(&conflict.losers);
     let is_meant = |side: &&replica::ConflictSide| match take {
         "mine" => side.change.dot.writer.node == me,
@@ -419,7 +438,7 @@ fn fields_as_of(
     stamp: &str,
     trials: TrialMode,
 ) -> ApiResult<BTreeMap<Field, Value>> {
-    let document = document.ok_or_else(|| no_document(path))?;
+    let document = document.ok_or_else(|| no_document_error(path))?;
     let then = document.as_of(stamp, trials).ok_or_else(|| {
         let message = format!("{path} has no change {stamp:?} that is still kept");
         ApiError::new(ErrorCode::NotFound, message)
@@ -439,18 +458,18 @@ fn fields_as_of(
 
 impl Serve<GetHistory> for Agent {
     async fn serve(&self, _: &Caller, request: GetHistory) -> ApiResult<List<HistoryEntry>> {
-        history(&self.node, request).await
+        get_document_history(&self.node, request).await
     }
 }
 
-async fn history(node: &Node, request: GetHistory) -> ApiResult<List<HistoryEntry>> {
-    let path = Path::setting(&request.path).map_err(|e| bad_name(&e))?;
+async fn get_document_history(node: &Node, request: GetHistory) -> ApiResult<List<HistoryEntry>> {
+    let path = Path::setting(&request.path).map_err(|e| bad_name_error(&e))?;
     let membership = require_membership(node)?;
     let roster = membership.roster();
-    let look = membership
+    let snapshot = membership
         .replica
         .read(move |replica| document_history(replica, roster, &path, &request.path));
-    look.await.map_err(write_error)?
+    snapshot.await.map_err(write_error_to_api)?
 }
 
 /// Returns a document's history, newest first.
@@ -458,18 +477,18 @@ pub(super) fn document_history(
     replica: &Replica,
     roster: Arc<Roster>,
     path: &Path,
-    named: &str,
+    requested_path: &str,
 ) -> ApiResult<List<HistoryEntry>> {
-    let document = replica.document(path).ok_or_else(|| no_document(named))?;
+    let document = replica.document(path).ok_or_else(|| no_document_error(requested_path))?;
     let shows = |change: &SignedChange, current| current && !document.is_expired_trial(change);
     let history = document.history();
-    let mut look: Vec<_> =
+    let mut snapshot: Vec<_> =
         history.map(|(change, current)| (change.clone(), shows(change, current))).collect();
-    look.reverse();
+    snapshot.reverse();
     let entry = move |(change, current): (SignedChange, bool)| {
         let roster = roster.clone();
         Lazy::new(change.size_bytes(), move || {
-            let WrittenChange { set, unset, removed } = written_change(&change, &roster);
+            let WrittenChange { set, unset, removed } = written_change_to_api(&change, &roster);
             HistoryEntry {
                 stamp: change.stamp().to_string(),
                 at: rfc3339(change.at.wall_ms()),
@@ -485,7 +504,7 @@ pub(super) fn document_history(
             }
         })
     };
-    Ok(List::new(size_of_val(&*look), look.into_iter().map(entry)))
+    Ok(List::new(size_of_val(&*snapshot), snapshot.into_iter().map(entry)))
 }
 
 /// A snapshot of a conflict: the field and the competing changes, winner first.
@@ -493,24 +512,24 @@ type ConflictSnapshot = (Field, Vec<SignedChange>);
 
 impl Serve<ListConflicts> for Agent {
     async fn serve(&self, _: &Caller, _: ListConflicts) -> ApiResult<List<Conflict>> {
-        conflicts(&self.node).await
+        list_conflicts(&self.node).await
     }
 }
 
-async fn conflicts(node: &Node) -> ApiResult<List<Conflict>> {
+async fn list_conflicts(node: &Node) -> ApiResult<List<Conflict>> {
     let Some(membership) = node.membership() else { return Ok(List::from_vec(Vec::new())) };
     let roster = membership.roster();
-    let look = membership.replica.read(move |replica| {
+    let snapshot = membership.replica.read(move |replica| {
         let contested = |conflict: replica::Conflict| {
             let sides = std::iter::once(conflict.winner).chain(conflict.losers);
             (conflict.field, sides.map(|side| side.change).collect())
         };
-        let mut look: Vec<ConflictSnapshot> = Vec::new();
-        replica.conflicts().for_each(|(_, list)| look.extend(list.into_iter().map(contested)));
-        look
+        let mut snapshot: Vec<ConflictSnapshot> = Vec::new();
+        replica.conflicts().for_each(|(_, list)| snapshot.extend(list.into_iter().map(contested)));
+        snapshot
     });
-    let look = look.await.map_err(write_error)?;
-    let sides: usize = look.iter().map(|(_, sides)| size_of_val(&**sides)).sum();
+    let snapshot = snapshot.await.map_err(write_error_to_api)?;
+    let sides: usize = snapshot.iter().map(|(_, sides)| size_of_val(&**sides)).sum();
     let conflict = move |(field, sides): ConflictSnapshot| {
         let roster = roster.clone();
         let bytes = sides.iter().map(|change| 2 * change.size_bytes()).sum();
@@ -521,20 +540,23 @@ async fn conflicts(node: &Node) -> ApiResult<List<Conflict>> {
                 .iter()
                 .map(|change| LosingEdit {
                     edit: edit_to_api(change, &field, &roster),
-                    change: written_change(change, &roster),
+                    change: written_change_to_api(change, &roster),
                 })
                 .collect(),
             field: field.to_string(),
         })
     };
-    Ok(List::new(size_of_val(&*look) + sides, look.into_iter().map(conflict)))
+    Ok(List::new(size_of_val(&*snapshot) + sides, snapshot.into_iter().map(conflict)))
 }
 
 /// Describes how a change sets a field. The value is `None` if the change unsets it.
 fn edit_to_api(change: &SignedChange, field: &Field, roster: &Roster) -> Edit {
     Edit {
         stamp: change.stamp().to_string(),
-        value: change.set.get(field).map(|v| settings::for_readers(&change.path, field, v, roster)),
+        value: change
+            .set
+            .get(field)
+            .map(|v| settings::display_value(&change.path, field, v, roster)),
         writer: roster.name_of(&change.dot.writer.node),
         actor: change.actor.who.clone(),
         at: rfc3339(change.at.wall_ms()),
@@ -542,7 +564,7 @@ fn edit_to_api(change: &SignedChange, field: &Field, roster: &Roster) -> Edit {
 }
 
 /// Converts a change to its API representation.
-pub(super) fn written_change(change: &SignedChange, roster: &Roster) -> WrittenChange {
+pub(super) fn written_change_to_api(change: &SignedChange, roster: &Roster) -> WrittenChange {
     WrittenChange {
         set: fields_to_api(&change.path, &change.set, roster),
         unset: change.unset.iter().map(Field::to_string).collect(),
@@ -556,17 +578,18 @@ pub(super) struct DocumentFragment {
     change: SignedChange,
     /// Whether the change was a trial that expired unconfirmed. If so, the fields have the values
     /// from before the trial.
-    is_over: bool,
+    is_expired_trial: bool,
     /// The fields that the change contributes, sorted. `None` means all fields that it sets.
-    only: Option<Box<[Field]>>,
+    field_subset: Option<Box<[Field]>>,
 }
 
 impl DocumentFragment {
     /// Returns the document's fields that come from this change, with their values.
     fn fields(&self) -> impl Iterator<Item = (&Field, &Value)> {
-        let fragment =
-            |field: &Field| self.only.as_ref().is_none_or(|only| only.binary_search(field).is_ok());
-        let all = match self.change.trial.as_ref().filter(|_| self.is_over) {
+        let fragment = |field: &Field| {
+            self.field_subset.as_ref().is_none_or(|only| only.binary_search(field).is_ok())
+        };
+        let all = match self.change.trial.as_ref().filter(|_| self.is_expired_trial) {
             Some(trial) => &trial.before,
             None => &self.change.set,
         };
@@ -575,7 +598,7 @@ impl DocumentFragment {
 
     /// Returns the memory used by the field names, in bytes.
     fn names_bytes(&self) -> usize {
-        let only = self.only.as_deref().unwrap_or_default();
+        let only = self.field_subset.as_deref().unwrap_or_default();
         only.iter().map(|field| size_of::<Field>() + field.as_str().len()).sum()
     }
 }
@@ -591,29 +614,35 @@ pub(super) fn snapshot_document(document: &replica::Document) -> Vec<DocumentFra
     let fragment = |(change, fields): (SignedChange, Vec<Field>)| {
         let is_over = document.is_expired_trial(&change);
         let says_all = !is_over && fields.len() == change.set.len();
-        DocumentFragment { only: (!says_all).then(|| fields.into()), is_over, change }
+        DocumentFragment {
+            field_subset: (!says_all).then(|| fields.into()),
+            is_expired_trial: is_over,
+            change,
+        }
     };
     by_change.into_values().map(fragment).collect()
 }
 
 /// Estimates the JSON size of these fields, in bytes.
-pub(super) fn json_size_estimate(look: &[DocumentFragment]) -> usize {
+pub(super) fn json_size_estimate(snapshot: &[DocumentFragment]) -> usize {
     let bytes = |(fragment, field): (&DocumentFragment, &Field)| {
         field.as_str().len() + fragment.change.omittable_bytes(field).max(INLINE_BYTES_MAX)
     };
-    let all =
-        look.iter().flat_map(|fragment| fragment.fields().map(move |(field, _)| (fragment, field)));
+    let all = snapshot
+        .iter()
+        .flat_map(|fragment| fragment.fields().map(move |(field, _)| (fragment, field)));
     all.map(bytes).sum()
 }
 
 /// Estimates the size of the per-field metadata, in bytes.
-fn meta_bytes(look: &[DocumentFragment]) -> usize {
-    look.iter().map(|fragment| fragment.fields().count() * META_BYTES).sum()
+fn meta_bytes(snapshot: &[DocumentFragment]) -> usize {
+    snapshot.iter().map(|fragment| fragment.fields().count() * META_BYTES).sum()
 }
 
 /// Converts a document's snapshot to API fields.
-pub(super) fn fields_of(look: &[DocumentFragment], roster: &Roster) -> Fields {
-    look.iter()
+pub(super) fn snapshot_to_fields(snapshot: &[DocumentFragment], roster: &Roster) -> Fields {
+    snapshot
+        .iter()
         .flat_map(|fragment| fields_to_api(&fragment.change.path, fragment.fields(), roster))
         .collect()
 }
@@ -627,24 +656,24 @@ pub(super) fn fields_to_api<'f>(
     let fields = fields.into_iter();
     fields
         .map(|(field, value)| {
-            (field.to_string(), settings::for_readers(path, field, value, roster))
+            (field.to_string(), settings::display_value(path, field, value, roster))
         })
         .collect()
 }
 
-fn field_metadata(look: &[DocumentFragment], roster: &Roster) -> BTreeMap<String, FieldMeta> {
+fn field_metadata(snapshot: &[DocumentFragment], roster: &Roster) -> BTreeMap<String, FieldMeta> {
     let meta = |change: &SignedChange| FieldMeta {
         stamp: change.stamp().to_string(),
         writer: roster.name_of(&change.dot.writer.node),
         actor: change.actor.who.clone(),
     };
-    let all = look
+    let all = snapshot
         .iter()
         .flat_map(|fragment| fragment.fields().map(|(field, _)| (field, &fragment.change)));
     all.map(|(field, change)| (field.to_string(), meta(change))).collect()
 }
 
-pub(super) fn no_document(path: &str) -> ApiError {
+pub(super) fn no_document_error(path: &str) -> ApiError {
     ApiError::new(ErrorCode::NotFound, format!("there is no document {path}"))
         .hint("`peerage settings list` shows what there is")
 }

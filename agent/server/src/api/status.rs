@@ -10,7 +10,7 @@ use peerage_cluster::admission::check::Check;
 use peerage_cluster::invitation::JoinInformation;
 use peerage_crdt::Actor;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{AuditStamp, Caller, private_permissions};
+use peerage_model::access::{AuditStamp, Caller, private_cluster_permission_edits};
 use peerage_node::admission::join::JoinError;
 use peerage_node::admission::steps::Step;
 use peerage_node::node::{self, Node, NodeError, SeedReconnectResult};
@@ -21,19 +21,19 @@ use peerage_types::notice::{self, NoticeKind};
 use peerage_types::skew::{Estimate, Level};
 
 use super::agent::run_to_completion;
-use super::failure::{node_error, require_membership, write_error};
+use super::failure::{node_error, require_membership, write_error_to_api};
 use super::redaction::NoticeFilter;
 use super::{Agent, ApiResult, Serve, VisibilityFilter, WebStatus, members, quota};
 
 impl Serve<GetStatus> for Agent {
     async fn serve(&self, caller: &Caller, _: GetStatus) -> ApiResult<Status> {
-        status(self, self.visibility(caller).notice_filter()).await
+        collect_node_status(self, self.visibility_filter(caller).notice_filter()).await
     }
 }
 
 /// Collects the status of this node.
-pub(super) async fn status(agent: &Agent, filter: NoticeFilter) -> ApiResult<Status> {
-    let counts = members::counts(&agent.node);
+pub(super) async fn collect_node_status(agent: &Agent, filter: NoticeFilter) -> ApiResult<Status> {
+    let counts = members::count_members_by_state(&agent.node);
     let node = &agent.node;
     let membership = node.membership();
     let mut settings = SettingsSummary::default();
@@ -44,9 +44,9 @@ pub(super) async fn status(agent: &Agent, filter: NoticeFilter) -> ApiResult<Sta
             digest: replica.digest(),
             bytes: replica.bytes() as u64,
             conflicts: replica.conflicts().count() as u64,
-            room: quota::usage(replica, journal_bytes),
+            room: quota::settings_usage(replica, journal_bytes),
         });
-        settings = summary.await.map_err(write_error)?;
+        settings = summary.await.map_err(write_error_to_api)?;
     }
     let notice = node.notice();
     let state = match (&membership, &notice) {
@@ -82,7 +82,7 @@ pub(super) async fn status(agent: &Agent, filter: NoticeFilter) -> ApiResult<Sta
         web: Some(web_status_to_api(&agent.web).await),
         joining: node
             .steps()
-            .completed()
+            .completed_steps()
             .map(|steps| steps.into_iter().map(join_step_to_api).collect()),
         clock: clock.and_then(|clock| {
             clock.estimate.map(|Estimate { ahead_ms, peers }| ClockStatus {
@@ -99,8 +99,8 @@ fn join_step_to_api(step: Step) -> JoinStep {
     JoinStep { step: step.word.to_owned(), detail: step.detail, after_ms }
 }
 
-async fn web_status_to_api(standing: &WebStatus) -> Web {
-    match standing {
+async fn web_status_to_api(web_status: &WebStatus) -> Web {
+    match web_status {
         WebStatus::Off => {
             Web { message: Some("turned off (web = \"off\")".into()), ..Web::default() }
         }
@@ -122,7 +122,7 @@ async fn web_status_to_api(standing: &WebStatus) -> Web {
 
 fn notice_to_api(kind: NoticeKind, notice: &notice::Notice, filter: NoticeFilter) -> Notice {
     let (message, hint) =
-        filter.replacement(kind.as_str()).unwrap_or((&notice.message, &notice.hint));
+        filter.replacement_text(kind.as_str()).unwrap_or((&notice.message, &notice.hint));
     Notice {
         kind: Some(kind.as_str().to_owned()),
         message: message.to_owned(),
@@ -141,15 +141,23 @@ impl Serve<Create> for Agent {
 impl Serve<CreateDataCenter> for Agent {
     async fn serve(&self, caller: &Caller, request: CreateDataCenter) -> ApiResult<Created> {
         let (node, actor) = (self.node.clone(), caller.actor());
-        run_to_completion(async move { create(&node, actor, request).await }).await
+        run_to_completion(async move { create_cluster(&node, actor, request).await }).await
     }
 }
 
-async fn create(node: &Node, actor: Actor, request: CreateDataCenter) -> ApiResult<Created> {
+async fn create_cluster(
+    node: &Node,
+    actor: Actor,
+    request: CreateDataCenter,
+) -> ApiResult<Created> {
     let touch = AuditStamp { by: node.id(), actor: actor.clone(), at_ms: node.now().wall_ms };
-    let initial =
-        if request.private { private_permissions(&touch, rand::random) } else { Vec::new() };
-    let membership = node.create_with(&request.name, actor, initial).await.map_err(node_error)?;
+    let initial = if request.private {
+        private_cluster_permission_edits(&touch, rand::random)
+    } else {
+        Vec::new()
+    };
+    let membership =
+        node.create_with_edits(&request.name, actor, initial).await.map_err(node_error)?;
     Ok(Created {
         datacenter: Named {
             name: membership.roster().datacenter_name.clone(),
@@ -162,11 +170,11 @@ async fn create(node: &Node, actor: Actor, request: CreateDataCenter) -> ApiResu
 impl Serve<Join> for Agent {
     async fn serve(&self, _: &Caller, request: Join) -> ApiResult<Joined> {
         let node = self.node.clone();
-        run_to_completion(async move { join(&node, request).await }).await
+        run_to_completion(async move { join_cluster(&node, request).await }).await
     }
 }
 
-async fn join(node: &Node, request: Join) -> ApiResult<Joined> {
+async fn join_cluster(node: &Node, request: Join) -> ApiResult<Joined> {
     let Join { token, name, password, replace } = request;
     let joined = node.join(&token, password.as_deref(), name.as_deref(), replace).await;
     let (membership, seed, already) = match joined {
@@ -210,8 +218,8 @@ impl Serve<CheckJoin> for Agent {
             Ok(address.parse::<LinkAddress>().map_err(wrong)?.with_port(port))
         };
         let addresses = addresses.iter().map(at).collect::<ApiResult<_>>()?;
-        let asked = node::CheckJoin { token, password, name, replace, addresses };
-        let checked = self.node.check_join(&asked).await;
+        let join_check = node::CheckJoin { token, password, name, replace, addresses };
+        let checked = self.node.check_join(&join_check).await;
         let (failing, seed) = match checked {
             Ok(seed) => (None, Some(seed)),
             Err(error) => {
@@ -249,11 +257,11 @@ fn is_for_cluster(token: &str, datacenter: DataCenterId) -> bool {
 impl Serve<Meet> for Agent {
     async fn serve(&self, _: &Caller, request: Meet) -> ApiResult<ReconnectOutcome> {
         let node = self.node.clone();
-        run_to_completion(async move { reconnect(&node, request).await }).await
+        run_to_completion(async move { reconnect_to_cluster(&node, request).await }).await
     }
 }
 
-async fn reconnect(node: &Node, request: Meet) -> ApiResult<ReconnectOutcome> {
+async fn reconnect_to_cluster(node: &Node, request: Meet) -> ApiResult<ReconnectOutcome> {
     let SeedReconnectResult { met, missed } =
         node.reconnect(&request.token).await.map_err(node_error)?;
     let membership = require_membership(node)?;
@@ -296,18 +304,23 @@ async fn reset_identity(node: &Node, request: ResetIdentity) -> ApiResult<Identi
 
 impl Serve<Leave> for Agent {
     async fn serve(&self, caller: &Caller, request: Leave) -> ApiResult<Departure> {
-        let (node, sight) = (self.node.clone(), self.visibility(caller));
-        run_to_completion(async move { leave(&node, &sight, request).await }).await
+        let (node, visibility) = (self.node.clone(), self.visibility_filter(caller));
+        run_to_completion(async move { leave_cluster(&node, &visibility, request).await }).await
     }
 }
 
-async fn leave(node: &Node, sight: &VisibilityFilter, request: Leave) -> ApiResult<Departure> {
-    let farewell = node.leave(sight.caller.actor(), request.force).await.map_err(|mut error| {
-        if let NodeError::Loss(loss) = &mut error {
-            loss.unseen.retain(|path| sight.can_read(path.as_str()));
-        }
-        node_error(error)
-    })?;
+async fn leave_cluster(
+    node: &Node,
+    visibility: &VisibilityFilter,
+    request: Leave,
+) -> ApiResult<Departure> {
+    let farewell =
+        node.leave(visibility.caller.actor(), request.force).await.map_err(|mut error| {
+            if let NodeError::Loss(loss) = &mut error {
+                loss.unseen.retain(|path| visibility.can_read(path.as_str()));
+            }
+            node_error(error)
+        })?;
     Ok(Departure {
         datacenter: Named { name: farewell.datacenter_name, id: farewell.datacenter.to_string() },
         told: farewell.told,

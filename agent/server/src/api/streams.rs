@@ -20,7 +20,8 @@ use super::commit_confirm::current_trial_fields;
 use super::failure::feed_position_error;
 use super::redaction::NoticeFilter;
 use super::settings::{
-    DocumentFragment, fields_of, json_size_estimate, snapshot_document, written_change,
+    DocumentFragment, json_size_estimate, snapshot_document, snapshot_to_fields,
+    written_change_to_api,
 };
 use super::{
     Agent, ApiResult, ItemStream, Lazy, Serve, StreamLimits, StreamStep, VisibilityFilter,
@@ -38,12 +39,12 @@ const CURSOR_INTERVAL: Duration = Duration::from_secs(15);
 impl Serve<FollowEvents> for Agent {
     async fn serve(&self, caller: &Caller, request: FollowEvents) -> ApiResult<ItemStream<Event>> {
         let from = request.last_event_id.as_deref();
-        let followed = self.node.events().follow(from, request.follow);
-        let followed = followed.map_err(|e| feed_position_error(&e))?;
+        let subscription = self.node.events().follow(from, request.follow);
+        let subscription = subscription.map_err(|e| feed_position_error(&e))?;
         let (agent, caller) = (self.clone(), caller.clone());
-        let steps = spawn_stream(followed, move |numbered| {
-            ready(Some(Lazy::ready(event_to_api(numbered, || {
-                agent.visibility(&caller).notice_filter()
+        let steps = spawn_stream(subscription, move |entry| {
+            ready(Some(Lazy::from_value(event_to_api(entry, || {
+                agent.visibility_filter(&caller).notice_filter()
             }))))
         });
         Ok(ItemStream { steps, end: stream_limits(request.lasts, request.limit) })
@@ -51,26 +52,26 @@ impl Serve<FollowEvents> for Agent {
 }
 
 impl Agent {
-    /// Returns up to `most` events that match `wanted` and that the caller may see, newest first.
+    /// Returns up to `most` events that match `event_filter` and that the caller may see, newest first.
     ///
     /// # Errors
     /// The caller may not read events.
     pub fn latest_events(
         &self,
         caller: &Arc<Caller>,
-        most: usize,
-        wanted: impl Fn(&FeedEvent) -> bool,
+        max_count: usize,
+        event_filter: impl Fn(&FeedEvent) -> bool,
     ) -> ApiResult<Vec<Event>> {
         let policy = self.sign_in.rights().policy();
         authorize_operation(&policy, caller, &FollowEvents::default())?;
-        let sight = VisibilityFilter::new(policy, caller.clone());
-        let newest = self.node.events().newest().filter(|numbered| wanted(&numbered.thing));
+        let visibility = VisibilityFilter::new(policy, caller.clone());
+        let newest = self.node.events().newest().filter(|entry| event_filter(&entry.thing));
         let newest = newest.map(|FeedEntry { id, at_ms, thing }| {
             event_to_api(FeedEntry { id, at_ms, thing: FeedEvent::clone(&thing) }, || {
-                sight.notice_filter()
+                visibility.notice_filter()
             })
         });
-        Ok(newest.filter(|event| sight.is_visible(event)).take(most).collect())
+        Ok(newest.filter(|event| visibility.is_visible(event)).take(max_count).collect())
     }
 }
 
@@ -79,7 +80,7 @@ fn event_to_api(
     filter: impl FnOnce() -> NoticeFilter,
 ) -> Event {
     if thing.data["notice"] == "begins"
-        && let Some((message, hint)) = filter().replacement(thing.kind)
+        && let Some((message, hint)) = filter().replacement_text(thing.kind)
     {
         thing.message = format!("{message}; {hint}");
     }
@@ -100,28 +101,28 @@ impl Serve<WatchSettings> for Agent {
         request: WatchSettings,
     ) -> ApiResult<ItemStream<WatchedChange>> {
         let node = self.node.clone();
-        let WatchSettings { prefix, last_event_id, lasts, limit } = request;
+        let WatchSettings { prefix, last_event_id, lasts: duration, limit } = request;
         let from = last_event_id.unwrap_or_else(|| node.changes().latest());
-        let followed =
+        let subscription =
             node.changes().follow(Some(&from), true).map_err(|e| feed_position_error(&e))?;
-        let steps = spawn_stream(followed, move |numbered: FeedEntry<SignedChange>| {
-            let path = &numbered.thing.path;
+        let steps = spawn_stream(subscription, move |entry: FeedEntry<SignedChange>| {
+            let path = &entry.thing.path;
             let wanted = !path.is_reserved() && path.begins_with(&prefix);
             let node = node.clone();
-            async move { if wanted { Some(watched_change(&node, numbered).await) } else { None } }
+            async move { if wanted { Some(to_watched_change(&node, entry).await) } else { None } }
         });
-        Ok(ItemStream { steps, end: stream_limits(lasts, limit) })
+        Ok(ItemStream { steps, end: stream_limits(duration, limit) })
     }
 }
 
-fn stream_limits(lasts: Option<Span>, limit: Option<NonZeroU32>) -> StreamLimits {
-    StreamLimits { after: lasts.map(Span::duration), items: limit }
+fn stream_limits(duration: Option<Span>, limit: Option<NonZeroU32>) -> StreamLimits {
+    StreamLimits { after: duration.map(Span::duration), items: limit }
 }
 
 /// Spawns a task that maps each feed entry to a stream step. Entries that map to `None` only
 /// advance the cursor.
 fn spawn_stream<T, U, F>(
-    mut followed: FeedSubscription<T>,
+    mut subscription: FeedSubscription<T>,
     map_item: impl Fn(FeedEntry<T>) -> F + Send + 'static,
 ) -> mpsc::Receiver<StreamStep<U>>
 where
@@ -131,7 +132,7 @@ where
 {
     let (sender, items) = mpsc::channel(QUEUED_ITEMS_MAX);
     tokio::spawn(async move {
-        let mut step = StreamStep { id: followed.from, told: None };
+        let mut step = StreamStep { id: subscription.from, told: None };
         let mut cursor_timer = interval(CURSOR_INTERVAL);
         cursor_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Send the first cursor immediately, because the stream may break before any item arrives.
@@ -140,12 +141,12 @@ where
             tokio::select! {
                 () = sender.closed() => return,
                 _ = cursor_timer.tick(), if cursor_pending => {}
-                next = followed.next.recv() => match next {
+                next = subscription.next.recv() => match next {
                     None => return,
                     Some(FeedMessage::Gap(gap)) => step = StreamStep { id: gap.to.clone(), told: Some(StreamEntry::Gap(gap)) },
-                    Some(FeedMessage::Thing(numbered)) => {
-                        let id = numbered.id.clone();
-                        step = StreamStep { id, told: map_item(numbered).await.map(StreamEntry::Item) };
+                    Some(FeedMessage::Thing(entry)) => {
+                        let id = entry.id.clone();
+                        step = StreamStep { id, told: map_item(entry).await.map(StreamEntry::Item) };
                         if step.told.is_none() {
                             cursor_pending = true;
                             continue;
@@ -164,8 +165,8 @@ where
 }
 
 /// Converts a change to a stream item that includes the document's current state.
-async fn watched_change(node: &Node, numbered: FeedEntry<SignedChange>) -> Lazy<WatchedChange> {
-    let FeedEntry { id, thing: change, .. } = numbered;
+async fn to_watched_change(node: &Node, entry: FeedEntry<SignedChange>) -> Lazy<WatchedChange> {
+    let FeedEntry { id, thing: change, .. } = entry;
     let membership = node.membership();
     let roster = membership.as_ref().map(|membership| membership.roster()).unwrap_or_default();
     let path = change.path.clone();
@@ -180,10 +181,10 @@ async fn watched_change(node: &Node, numbered: FeedEntry<SignedChange>) -> Lazy<
     };
     let bytes = change.size_bytes() + after.as_deref().map_or(0, json_size_estimate);
     Lazy::new(bytes, move || {
-        let fields = after.as_deref().map(|look| fields_of(look, &roster));
+        let fields = after.as_deref().map(|look| snapshot_to_fields(look, &roster));
         let written = match change.trial.is_some() {
             true => current_trial_fields(&change, fields.as_ref()),
-            false => written_change(&change, &roster),
+            false => written_change_to_api(&change, &roster),
         };
         WatchedChange {
             id,
@@ -208,10 +209,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn filtered_stream_sends_cursor_periodically() {
         let feed = Feed::new(7, |_| 8);
-        let followed = feed.follow(None, true).unwrap();
+        let subscription = feed.follow(None, true).unwrap();
         let hundreds =
-            |numbered: FeedEntry<u64>| numbered.thing.is_multiple_of(100).then_some(numbered.thing);
-        let mut items = spawn_stream(followed, move |numbered| ready(hundreds(numbered)));
+            |entry: FeedEntry<u64>| entry.thing.is_multiple_of(100).then_some(entry.thing);
+        let mut items = spawn_stream(subscription, move |entry| ready(hundreds(entry)));
         let place = |id: &str| Some(StreamStep { id: id.to_owned(), told: None });
         assert_eq!(items.recv().await, place("7-0"), "where it begins");
         (1..=150).for_each(|n| feed.publish(n, 0));
@@ -224,9 +225,9 @@ mod tests {
     async fn gap_is_sent_as_separate_step() {
         let feed = Feed::new(7, |_| 8);
         feed.publish(1, 0);
-        let followed = feed.follow(Some("6-9"), false).unwrap();
+        let subscription = feed.follow(Some("6-9"), false).unwrap();
         let mut items =
-            spawn_stream(followed, |numbered: FeedEntry<u64>| ready(Some(numbered.thing)));
+            spawn_stream(subscription, |entry: FeedEntry<u64>| ready(Some(entry.thing)));
         let mut seen = Vec::new();
         while let Some(step) = items.recv().await {
             seen.extend(step.told.map(|seen| (step.id, matches!(seen, StreamEntry::Gap(_)))));

@@ -13,7 +13,7 @@ use peerage_node::replica::Edits;
 use peerage_types::id::NodeId;
 use serde_json::Value;
 
-use super::redaction::hidden_refusal;
+use super::redaction::hidden_document_error;
 use super::write_options::{RevertScope, WriteOptions};
 use super::{ApiResult, VisibilityFilter, secrets};
 
@@ -34,54 +34,59 @@ pub(super) fn prepare_edits(
     edits: Edits,
     options: WriteOptions,
 ) -> ApiResult<Edits> {
-    let sight = options.visibility;
+    let visibility = options.visibility;
     let edits: Edits = edits
         .into_iter()
-        .map(|(path, edit)| (path.clone(), normalize_edit(&path, edit, &sight.policy.roster)))
+        .map(|(path, edit)| (path.clone(), normalize_edit(&path, edit, &visibility.policy.roster)))
         .collect();
     let of_sections = || edits.iter().filter(|(path, _)| Section::of(path.as_str()).is_some());
     let after: FieldsAfterWrite = of_sections()
-        .map(|(path, edit)| (path.clone(), fields_after(replica.document(path), edit)))
+        .map(|(path, edit)| (path.clone(), fields_after_edit(replica.document(path), edit)))
         .collect();
-    let referring = LazyCell::new(|| referrers_by_path(replica, &after));
+    let referrers = LazyCell::new(|| referrers_by_path(replica, &after));
     for (path, _) in of_sections() {
-        let before = replica.document(path).map(fields_of).unwrap_or_default();
+        let before = replica.document(path).map(document_fields).unwrap_or_default();
         let now = borrow_fields(&after[path]);
-        let mut wrong = settings::new_violations(path.as_str(), &before, &now);
+        let mut violations = settings::new_violations(path.as_str(), &before, &now);
         match options.revert {
             RevertScope::None => {}
             RevertScope::OneField => {
-                wrong.retain(|fault| !matches!(fault.wrong, ViolationKind::Fixed { .. }))
+                violations.retain(|fault| !matches!(fault.wrong, ViolationKind::Fixed { .. }))
             }
-            RevertScope::Whole => wrong.clear(),
+            RevertScope::Whole => violations.clear(),
         }
-        wrong.extend(missing_references(path, &before, &now, replica, &after));
-        wrong.extend(unknown_nodes(path, &before, &now));
-        if !wrong.is_empty() {
+        violations.extend(missing_references(path, &before, &now, replica, &after));
+        violations.extend(unknown_nodes(path, &before, &now));
+        if !violations.is_empty() {
             // In a revert, the violations would reveal stored values. Hide the details if the
             // caller is not allowed to read the document.
-            let is_hidden = options.revert == RevertScope::Whole && !sight.can_read(path.as_str());
-            return Err(if is_hidden { hidden_refusal() } else { validation_error(path, &wrong) });
+            let is_hidden =
+                options.revert == RevertScope::Whole && !visibility.can_read(path.as_str());
+            return Err(if is_hidden {
+                hidden_document_error()
+            } else {
+                validation_error(path, &violations)
+            });
         }
         if now.is_empty()
             && !before.is_empty()
-            && let Some(left) = referring.get(path.as_str())
+            && let Some(left) = referrers.get(path.as_str())
         {
-            return Err(still_referenced_error(path, left, sight));
+            return Err(still_referenced_error(path, left, visibility));
         }
     }
     if options.revert != RevertScope::Whole {
         check_custom_schemas(replica, &edits, options.all_secret)?;
     }
-    secrets::protect(replica, edits, options)
+    secrets::encrypt_secrets(replica, edits, options)
 }
 
 /// Returns all documents that refer to `path`, directly or transitively.
 pub(super) fn transitive_referrers(replica: &Replica, path: &Path) -> BTreeSet<Path> {
-    let referring = referrers_by_path(replica, &FieldsAfterWrite::new());
+    let referrers = referrers_by_path(replica, &FieldsAfterWrite::new());
     let (mut all, mut new) = (BTreeSet::new(), vec![path]);
     while let Some(path) = new.pop() {
-        for one in referring.get(path.as_str()).into_iter().flatten() {
+        for one in referrers.get(path.as_str()).into_iter().flatten() {
             if all.insert(one.clone()) {
                 new.push(one);
             }
@@ -96,10 +101,10 @@ fn referrers_by_path(
     replica: &Replica,
     after: &FieldsAfterWrite,
 ) -> BTreeMap<String, BTreeSet<Path>> {
-    let mut referring: BTreeMap<String, BTreeSet<Path>> = BTreeMap::new();
+    let mut referrers: BTreeMap<String, BTreeSet<Path>> = BTreeMap::new();
     let mut note = |path: &Path, fields: &settings::Fields| {
         for one in settings::references(path.as_str(), fields) {
-            referring.entry(one.path).or_default().insert(path.clone());
+            referrers.entry(one.path).or_default().insert(path.clone());
         }
     };
     let names_any =
@@ -107,7 +112,7 @@ fn referrers_by_path(
     for section in settings::SECTIONS.iter().filter(names_any) {
         let documents = replica.documents(section.name);
         for (path, document) in documents.filter(|(path, _)| !after.contains_key(*path)) {
-            note(path, &fields_of(document));
+            note(path, &document_fields(document));
             // Also count the references that the document will have again if its unconfirmed trial
             // change is rolled back.
             if let Some(lasting) = document.after_trials() {
@@ -116,7 +121,7 @@ fn referrers_by_path(
         }
     }
     after.iter().for_each(|(path, fields)| note(path, &borrow_fields(fields)));
-    referring
+    referrers
 }
 
 /// Returns a violation for each reference that the write adds to a missing document.
@@ -138,7 +143,9 @@ fn missing_references(
         let Ok(path) = one.path.parse::<Path>() else { return false };
         match after.get(&path) {
             Some(fields) => is_type(&borrow_fields(fields)),
-            None => replica.document(&path).is_some_and(|document| is_type(&fields_of(document))),
+            None => {
+                replica.document(&path).is_some_and(|document| is_type(&document_fields(document)))
+            }
         }
     };
     let named = settings::references(path.as_str(), now).into_iter();
@@ -161,14 +168,14 @@ pub(super) fn dangling_references(
     path: &Path,
     document: &Document,
 ) -> Vec<String> {
-    let wrong = missing_references(
+    let violations = missing_references(
         path,
         &settings::Fields::new(),
-        &fields_of(document),
+        &document_fields(document),
         replica,
         &FieldsAfterWrite::new(),
     );
-    wrong.iter().map(Violation::to_string).collect()
+    violations.iter().map(Violation::to_string).collect()
 }
 
 /// Validates edits against user-defined schemas, including schemas that the same write sets.
@@ -189,29 +196,31 @@ fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> Ap
                     ApiError::new(ErrorCode::BadRequest, message).hint("leave `--secret` out")
                 );
             }
-            let wrong = settings::schema_violations(schema);
-            if !wrong.is_empty() {
-                return Err(validation_error(path, &wrong));
+            let violations = settings::schema_violations(schema);
+            if !violations.is_empty() {
+                return Err(validation_error(path, &violations));
             }
         }
         let stored = |above: &str| replica.document(&above.parse().ok()?);
         let schema =
             settings::schemas_above(path.as_str()).find_map(|above| match holders.get(above) {
-                Some(edit) => fields_after(stored(above), edit).remove(settings::SCHEMA),
+                Some(edit) => fields_after_edit(stored(above), edit).remove(settings::SCHEMA),
                 None => stored(above)?.value(settings::SCHEMA).cloned(),
             });
         let (Some(schema), document) = (schema, replica.document(path)) else { continue };
-        let now = fields_after(document, edit);
+        let now = fields_after_edit(document, edit);
         if now.is_empty() {
             continue;
         }
-        let mut wrong = settings::custom_violations(&schema, &borrow_fields(&now));
+        let mut violations = settings::custom_violations(&schema, &borrow_fields(&now));
         if let Some(document) = document.filter(|document| document.exists()) {
-            let known = settings::custom_violations(&schema, &fields_of(document));
-            wrong.retain(|fault| settings::is_exhaustive(&known) && !known.contains(fault));
+            let known = settings::custom_violations(&schema, &document_fields(document));
+            violations.retain(|fault| {
+                settings::is_violation_list_complete(&known) && !known.contains(fault)
+            });
         }
-        if !wrong.is_empty() {
-            return Err(validation_error(path, &wrong));
+        if !violations.is_empty() {
+            return Err(validation_error(path, &violations));
         }
     }
     Ok(())
@@ -264,10 +273,10 @@ pub(super) fn violation_messages(path: &str, fields: &Fields) -> Vec<String> {
         true => format!("{fault} (it is kept: a newer version may know it)"),
         false => fault.to_string(),
     };
-    settings::violations(path, &fields).iter().map(describe).collect()
+    settings::section_violations(path, &fields).iter().map(describe).collect()
 }
 
-pub(super) fn fields_of(document: &Document) -> settings::Fields<'_> {
+pub(super) fn document_fields(document: &Document) -> settings::Fields<'_> {
     document.fields().map(|(field, value, _)| (field.as_str(), value)).collect()
 }
 
@@ -275,7 +284,10 @@ pub(super) fn borrow_fields(fields: &BTreeMap<String, Value>) -> settings::Field
     fields.iter().map(|(name, value)| (name.as_str(), value)).collect()
 }
 
-pub(super) fn fields_after(document: Option<&Document>, edit: &Edit) -> BTreeMap<String, Value> {
+pub(super) fn fields_after_edit(
+    document: Option<&Document>,
+    edit: &Edit,
+) -> BTreeMap<String, Value> {
     if edit.remove {
         return BTreeMap::new();
     }
@@ -286,10 +298,10 @@ pub(super) fn fields_after(document: Option<&Document>, edit: &Edit) -> BTreeMap
     stays.chain(set).collect()
 }
 
-pub(super) fn validation_error(path: &Path, wrong: &[Violation]) -> ApiError {
+pub(super) fn validation_error(path: &Path, violations: &[Violation]) -> ApiError {
     let listed =
-        wrong.iter().take(LISTED_MAX).map(Violation::to_string).collect::<Vec<_>>().join("; ");
-    let more = match wrong.len().saturating_sub(LISTED_MAX) {
+        violations.iter().take(LISTED_MAX).map(Violation::to_string).collect::<Vec<_>>().join("; ");
+    let more = match violations.len().saturating_sub(LISTED_MAX) {
         0 => String::new(),
         more => format!("; and {more} more"),
     };
@@ -302,18 +314,19 @@ pub(super) fn validation_error(path: &Path, wrong: &[Violation]) -> ApiError {
 
 fn still_referenced_error(
     path: &Path,
-    referring: &BTreeSet<Path>,
-    sight: &VisibilityFilter,
+    referrers: &BTreeSet<Path>,
+    visibility: &VisibilityFilter,
 ) -> ApiError {
-    let seen = referring.iter().filter(|path| sight.can_read(path.as_str())).take(LISTED_MAX);
+    let seen = referrers.iter().filter(|path| visibility.can_read(path.as_str())).take(LISTED_MAX);
     let mut named: Vec<String> = seen.map(Path::to_string).collect();
-    match referring.len() - named.len() {
+    match referrers.len() - named.len() {
         0 => {}
         1 if named.is_empty() => named.push("another document".to_owned()),
         more => named.push(format!("{more} other documents")),
     }
-    let verb = if referring.len() == 1 { "refers" } else { "refer" };
-    let message = format!("{} {verb} to {}", named.join(", "), sight.redact_path(path.as_str()));
+    let verb = if referrers.len() == 1 { "refers" } else { "refer" };
+    let message =
+        format!("{} {verb} to {}", named.join(", "), visibility.redact_path(path.as_str()));
     ApiError::new(ErrorCode::NeedsForce, message).hint(
         "change them first, or remove them together with it: `peerage settings unset --force`",
     )

@@ -27,12 +27,12 @@ pub(super) struct WriteOptions<'a> {
 
 impl<'a> WriteOptions<'a> {
     /// Returns the options of an ordinary write.
-    pub(super) fn new(sight: &'a VisibilityFilter) -> Self {
-        Self { visibility: sight, revert: RevertScope::None, all_secret: false }
+    pub(super) fn new(visibility: &'a VisibilityFilter) -> Self {
+        Self { visibility, revert: RevertScope::None, all_secret: false }
     }
 
     /// Returns the options of a write that restores whole documents from history.
-    pub(super) fn revert(sight: &'a VisibilityFilter) -> Self {
-        Self { revert: RevertScope::Whole, ..Self::new(sight) }
+    pub(super) fn for_revert(visibility: &'a VisibilityFilter) -> Self {
+        Self { revert: RevertScope::Whole, ..Self::new(visibility) }
     }
 }

@@ -69,7 +69,7 @@ pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) 
         };
         let caller =
             stream.and_then(|stream| Ok((LimiterKey::User(stream.peer_cred()?.uid()), stream)));
-        let (holder, stream) = match caller {
+        let (client, stream) = match caller {
             Ok(caller) => caller,
             Err(error) => {
                 // Log at debug level only, because file descriptor exhaustion is already reported
@@ -79,22 +79,22 @@ pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) 
                 continue;
             }
         };
-        match limiter.try_acquire(holder, 1) {
+        match limiter.try_acquire(client, 1) {
             Ok(permit) => {
                 let (router, shutdown) = (router.clone(), shutdown.clone());
                 connections.spawn(async move {
-                    match Peer::of(&stream) {
+                    match Peer::from_unix_stream(&stream) {
                         Ok(peer) => serve_connection(stream, peer, router, shutdown).await,
                         Err(error) => debug!(%error, "failed to identify the caller"),
                     }
                     drop(permit);
                 });
             }
-            Err(taken) => {
-                refused.record(holder);
-                if let Ok(permit) = refusals.try_acquire(holder, 1) {
+            Err(limit_error) => {
+                refused.record_refusal(client);
+                if let Ok(permit) = refusals.try_acquire(client, 1) {
                     connections.spawn(async move {
-                        refuse_connection(stream, connection_limit_error(taken)).await;
+                        refuse_connection(stream, connection_limit_error(limit_error)).await;
                         drop(permit);
                     });
                 }
@@ -125,14 +125,14 @@ async fn serve_connection(
         router.call(request)
     });
     let stream = TokioIo::new(WriteTimeout::new(stream, WRITE_TIMEOUT));
-    let connection = http1().serve_connection(stream, with_caller);
+    let connection = http1_builder().serve_connection(stream, with_caller);
     if let Err(error) = serve_until_shutdown(shutdown.cancelled(), connection).await {
         debug!(%error, "a connection broke");
     }
 }
 
 /// Returns an HTTP/1.1 server builder with the limits that all listeners share.
-pub(super) fn http1() -> http1::Builder {
+pub(super) fn http1_builder() -> http1::Builder {
     let mut http1 = http1::Builder::new();
     http1.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(BUFFER_BYTES);
     http1
@@ -153,8 +153,8 @@ pub(super) async fn serve_until_shutdown<C: GracefulConnection>(
     timeout(WRITE_TIMEOUT, connection).await.unwrap_or(Ok(()))
 }
 
-fn connection_limit_error(taken: LimitReachedError) -> ApiError {
-    let message = match taken.held {
+fn connection_limit_error(limit_error: LimitReachedError) -> ApiError {
+    let message = match limit_error.held {
         0 => "the agent has reached its connection limit".to_owned(),
         held => format!("you have {held} connections to the agent, and may have no more now"),
     };
@@ -167,7 +167,7 @@ async fn refuse_connection(stream: UnixStream, why: ApiError) {
     let refuse = service_fn(move |request: hyper::Request<Incoming>| {
         let response = error_response(&why);
         async move {
-            drain(request.into_body()).await;
+            drain_request_body(request.into_body()).await;
             Ok::<Response, Infallible>(response)
         }
     });
@@ -181,7 +181,7 @@ async fn refuse_connection(stream: UnixStream, why: ApiError) {
 
 /// Reads and discards the request body. A client that is still sending would otherwise not read the
 /// response.
-pub(super) async fn drain(mut body: Incoming) {
+pub(super) async fn drain_request_body(mut body: Incoming) {
     let mut length = 0;
     while let Some(Ok(frame)) = body.frame().await {
         length += frame.data_ref().map_or(0, |data| data.len());
@@ -199,12 +199,12 @@ pub(super) struct RefusalLog {
 }
 
 impl RefusalLog {
-    pub(super) fn record(&mut self, holder: LimiterKey) {
+    pub(super) fn record_refusal(&mut self, client: LimiterKey) {
         self.count += 1;
         if self.logged_at.is_none_or(|logged| logged.elapsed() >= REFUSAL_LOG_INTERVAL) {
             warn!(
                 "{} connections were refused since this was said last, since their callers had as many \
-                 as they may; the latest came from {holder}",
+                 as they may; the latest came from {client}",
                 self.count
             );
             *self = Self { count: 0, logged_at: Some(Instant::now()) };

@@ -81,25 +81,25 @@ pub(super) struct FairLimiter(Arc<LimiterState>);
 struct LimiterState {
     size: LimiterCapacity,
     /// The UID of the agent.
-    agent: u32,
-    held: Mutex<LimiterUsage>,
+    agent_uid: u32,
+    usage: Mutex<LimiterUsage>,
     /// Wakes waiting tasks when units are released.
     freed: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
 struct LimiterUsage {
-    by_holder: HashMap<LimiterKey, usize>,
+    by_client: HashMap<LimiterKey, usize>,
     /// Units in use from the shared pool. Invariant: the sum of each client's units beyond its
     /// reserve.
-    of_rest: usize,
+    shared_in_use: usize,
 }
 
 impl FairLimiter {
     /// Creates a limiter. The UID `agent` gets a reserve.
     pub(super) fn new(size: LimiterCapacity, agent: u32) -> Self {
         let freed = watch::Sender::new(());
-        Self(Arc::new(LimiterState { size, agent, held: Mutex::default(), freed }))
+        Self(Arc::new(LimiterState { size, agent_uid: agent, usage: Mutex::default(), freed }))
     }
 
     /// Acquires `count` units for a client. They are released when the permit is dropped.
@@ -108,12 +108,12 @@ impl FairLimiter {
     /// [`LimitReachedError`] if that would exceed the client's current limit.
     pub(super) fn try_acquire(
         &self,
-        holder: LimiterKey,
+        client: LimiterKey,
         count: usize,
     ) -> Result<LimiterPermit, LimitReachedError> {
-        let mut place = LimiterPermit { places: self.clone(), holder, count: 0 };
-        place.grow(count)?;
-        Ok(place)
+        let mut permit = LimiterPermit { limiter: self.clone(), client, count: 0 };
+        permit.grow(count)?;
+        Ok(permit)
     }
 
     /// Like [`try_acquire`](Self::try_acquire), but waits for units to be released.
@@ -123,14 +123,14 @@ impl FairLimiter {
     pub(super) async fn acquire_timeout(
         &self,
         wait_max: Duration,
-        holder: LimiterKey,
+        client: LimiterKey,
         count: usize,
     ) -> Result<LimiterPermit, LimitReachedError> {
         let deadline = Instant::now() + wait_max;
         let mut freed = self.0.freed.subscribe();
         loop {
-            match self.try_acquire(holder, count) {
-                Ok(place) => return Ok(place),
+            match self.try_acquire(client, count) {
+                Ok(permit) => return Ok(permit),
                 Err(taken) => {
                     if timeout_at(deadline, freed.changed()).await.is_err() {
                         return Err(taken);
@@ -140,34 +140,34 @@ impl FairLimiter {
         }
     }
 
-    fn reserve_for(&self, holder: LimiterKey) -> usize {
-        let is = |of| usize::from(holder == of);
-        let users = is(LimiterKey::User(ROOT)) + is(LimiterKey::User(self.0.agent));
+    fn reserved_units_for(&self, client: LimiterKey) -> usize {
+        let is = |of| usize::from(client == of);
+        let users = is(LimiterKey::User(ROOT)) + is(LimiterKey::User(self.0.agent_uid));
         let times = users + is(LimiterKey::Proxy);
         times * self.0.size.reserved
     }
 
     fn lock_usage(&self) -> MutexGuard<'_, LimiterUsage> {
-        self.0.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets a client's number of units, and charges those beyond its reserve to the shared pool.
-    fn set_usage(&self, held: &mut LimiterUsage, holder: LimiterKey, count: usize) {
-        let own = self.reserve_for(holder);
+    fn set_usage(&self, usage: &mut LimiterUsage, client: LimiterKey, count: usize) {
+        let own = self.reserved_units_for(client);
         let before = match count {
-            0 => held.by_holder.remove(&holder),
-            _ => held.by_holder.insert(holder, count),
+            0 => usage.by_client.remove(&client),
+            _ => usage.by_client.insert(client, count),
         };
-        held.of_rest += count.saturating_sub(own);
-        held.of_rest -= before.unwrap_or(0).saturating_sub(own);
+        usage.shared_in_use += count.saturating_sub(own);
+        usage.shared_in_use -= before.unwrap_or(0).saturating_sub(own);
     }
 }
 
 /// Units that a client holds. Dropping the permit releases them.
 #[derive(Debug)]
 pub(super) struct LimiterPermit {
-    places: FairLimiter,
-    holder: LimiterKey,
+    limiter: FairLimiter,
+    client: LimiterKey,
     count: usize,
 }
 
@@ -177,18 +177,18 @@ impl LimiterPermit {
     /// # Errors
     /// [`LimitReachedError`]; the permit is unchanged.
     pub(super) fn grow(&mut self, more: usize) -> Result<(), LimitReachedError> {
-        let places = &self.places;
-        let mut held = places.lock_usage();
-        let has = held.by_holder.get(&self.holder).copied().unwrap_or(0);
+        let limiter = &self.limiter;
+        let mut held = limiter.lock_usage();
+        let has = held.by_client.get(&self.client).copied().unwrap_or(0);
         let (before, after) = (
-            has.saturating_sub(places.reserve_for(self.holder)),
-            (has + more).saturating_sub(places.reserve_for(self.holder)),
+            has.saturating_sub(limiter.reserved_units_for(self.client)),
+            (has + more).saturating_sub(limiter.reserved_units_for(self.client)),
         );
-        let left_by_others = places.0.size.shared.saturating_sub(held.of_rest - before);
+        let left_by_others = limiter.0.size.shared.saturating_sub(held.shared_in_use - before);
         if after > before && after.saturating_mul(SHARE) > left_by_others {
             return Err(LimitReachedError { held: has });
         }
-        places.set_usage(&mut held, self.holder, has + more);
+        limiter.set_usage(&mut held, self.client, has + more);
         self.count += more;
         Ok(())
     }
@@ -196,13 +196,13 @@ impl LimiterPermit {
     /// Sets the number of units that this permit holds, even if that exceeds the limit. Used to
     /// replace an estimate with the actual amount.
     pub(super) fn resize(&mut self, count: usize) {
-        let mut held = self.places.lock_usage();
-        let has = held.by_holder.get(&self.holder).copied().unwrap_or(0);
-        self.places.set_usage(&mut held, self.holder, (has + count).saturating_sub(self.count));
+        let mut held = self.limiter.lock_usage();
+        let has = held.by_client.get(&self.client).copied().unwrap_or(0);
+        self.limiter.set_usage(&mut held, self.client, (has + count).saturating_sub(self.count));
         drop(held);
         let is_less = count < std::mem::replace(&mut self.count, count);
         if is_less {
-            self.places.0.freed.send_replace(());
+            self.limiter.0.freed.send_replace(());
         }
     }
 }
@@ -212,11 +212,11 @@ impl Drop for LimiterPermit {
         if self.count == 0 {
             return;
         }
-        let mut held = self.places.lock_usage();
-        let has = held.by_holder.get(&self.holder).copied().unwrap_or(0);
-        self.places.set_usage(&mut held, self.holder, has.saturating_sub(self.count));
+        let mut held = self.limiter.lock_usage();
+        let has = held.by_client.get(&self.client).copied().unwrap_or(0);
+        self.limiter.set_usage(&mut held, self.client, has.saturating_sub(self.count));
         drop(held);
-        self.places.0.freed.send_replace(());
+        self.limiter.0.freed.send_replace(());
     }
 }
 
@@ -231,53 +231,56 @@ mod tests {
     const SIZE: LimiterCapacity = LimiterCapacity { reserved: 8, shared: 64 };
 
     /// Acquires single units until the limit is reached.
-    fn acquire_all(places: &FairLimiter, uid: u32) -> Vec<LimiterPermit> {
-        std::iter::from_fn(|| places.try_acquire(User(uid), 1).ok()).collect()
+    fn acquire_until_limit(limiter: &FairLimiter, uid: u32) -> Vec<LimiterPermit> {
+        std::iter::from_fn(|| limiter.try_acquire(User(uid), 1).ok()).collect()
     }
 
     #[test]
-    fn each_user_gets_a_quarter_of_what_is_left() {
-        let places = FairLimiter::new(SIZE, AGENT);
-        let held: Vec<_> = (1000..1005).map(|uid| acquire_all(&places, uid)).collect();
+    fn each_user_gets_a_quarter_of_remaining_capacity() {
+        let limiter = FairLimiter::new(SIZE, AGENT);
+        let held: Vec<_> = (1000..1005).map(|uid| acquire_until_limit(&limiter, uid)).collect();
         let counts: Vec<_> = held.iter().map(Vec::len).collect();
         assert_eq!(counts, [16, 12, 9, 6, 5]);
-        assert_eq!(places.try_acquire(User(1000), 1).unwrap_err(), LimitReachedError { held: 16 });
-        assert!(places.try_acquire(User(1005), 1).is_ok(), "and there is one for who comes next");
+        assert_eq!(limiter.try_acquire(User(1000), 1).unwrap_err(), LimitReachedError { held: 16 });
+        assert!(limiter.try_acquire(User(1005), 1).is_ok(), "and there is one for who comes next");
     }
 
     #[test]
     fn root_and_agent_keep_their_reserve_when_pool_is_full() {
-        let places = FairLimiter::new(SIZE, AGENT);
-        let _others: Vec<_> = (1000..1100).map(|uid| acquire_all(&places, uid)).collect();
+        let limiter = FairLimiter::new(SIZE, AGENT);
+        let _others: Vec<_> = (1000..1100).map(|uid| acquire_until_limit(&limiter, uid)).collect();
         for uid in [ROOT, AGENT] {
-            assert_eq!(acquire_all(&places, uid).len(), SIZE.reserved);
+            assert_eq!(acquire_until_limit(&limiter, uid).len(), SIZE.reserved);
         }
         let alone = FairLimiter::new(SIZE, AGENT);
-        assert_eq!(acquire_all(&alone, ROOT).len(), SIZE.reserved + SIZE.shared / SHARE);
+        assert_eq!(acquire_until_limit(&alone, ROOT).len(), SIZE.reserved + SIZE.shared / SHARE);
         let one_user = FairLimiter::new(SIZE, ROOT);
-        assert_eq!(acquire_all(&one_user, ROOT).len(), 2 * SIZE.reserved + SIZE.shared / SHARE);
+        assert_eq!(
+            acquire_until_limit(&one_user, ROOT).len(),
+            2 * SIZE.reserved + SIZE.shared / SHARE
+        );
     }
 
     #[test]
     fn failed_grow_leaves_permit_unchanged() {
-        let places = FairLimiter::new(SIZE, AGENT);
-        let mut place = places.try_acquire(User(1000), 1).unwrap();
-        assert_eq!(place.grow(16), Err(LimitReachedError { held: 1 }));
-        assert_eq!(place.grow(15), Ok(()));
-        assert_eq!(place.grow(1), Err(LimitReachedError { held: 16 }));
-        drop(place);
-        assert_eq!(acquire_all(&places, 1000).len(), 16);
+        let limiter = FairLimiter::new(SIZE, AGENT);
+        let mut permit = limiter.try_acquire(User(1000), 1).unwrap();
+        assert_eq!(permit.grow(16), Err(LimitReachedError { held: 1 }));
+        assert_eq!(permit.grow(15), Ok(()));
+        assert_eq!(permit.grow(1), Err(LimitReachedError { held: 16 }));
+        drop(permit);
+        assert_eq!(acquire_until_limit(&limiter, 1000).len(), 16);
     }
 
     #[tokio::test(start_paused = true)]
     async fn waiter_acquires_on_release_or_times_out() {
-        let places = FairLimiter::new(SIZE, AGENT);
-        let mut held = acquire_all(&places, 1000);
+        let limiter = FairLimiter::new(SIZE, AGENT);
+        let mut held = acquire_until_limit(&limiter, 1000);
         let wait_max = Duration::from_secs(5);
         let began = Instant::now();
-        assert!(places.acquire_timeout(wait_max, User(1000), 1).await.is_err());
+        assert!(limiter.acquire_timeout(wait_max, User(1000), 1).await.is_err());
         assert_eq!(began.elapsed(), wait_max);
-        let waiting = places.clone();
+        let waiting = limiter.clone();
         let waiting =
             tokio::spawn(async move { waiting.acquire_timeout(wait_max, User(1000), 2).await });
         tokio::task::yield_now().await;
@@ -291,32 +294,32 @@ mod tests {
         fn limits_hold_and_all_units_are_released(
             steps in prop::collection::vec((0..6_u32, 1..20_usize, any::<bool>()), 1..200),
         ) {
-            let places = FairLimiter::new(SIZE, AGENT);
+            let limiter = FairLimiter::new(SIZE, AGENT);
             let mut open: Vec<LimiterPermit> = Vec::new();
             for (user, count, takes) in steps {
-                let holder = User([ROOT, AGENT, 1, 2, 3, 4][user as usize]);
+                let client = User([ROOT, AGENT, 1, 2, 3, 4][user as usize]);
                 if takes {
-                    let mut place = LimiterPermit { places: places.clone(), holder, count: 0 };
-                    if place.grow(count).is_ok() {
-                        open.push(place);
+                    let mut permit = LimiterPermit { limiter: limiter.clone(), client, count: 0 };
+                    if permit.grow(count).is_ok() {
+                        open.push(permit);
                     }
                 } else if !open.is_empty() {
                     open.swap_remove(count % open.len());
                 }
-                if let Some(place) = open.first_mut() {
-                    place.resize(place.count.min(count));
+                if let Some(permit) = open.first_mut() {
+                    permit.resize(permit.count.min(count));
                 }
-                let held = places.lock_usage();
+                let held = limiter.lock_usage();
                 let of_rest: usize =
-                    held.by_holder.iter().map(|(holder, has)| has.saturating_sub(places.reserve_for(*holder))).sum();
-                prop_assert_eq!(held.of_rest, of_rest);
+                    held.by_client.iter().map(|(client, has)| has.saturating_sub(limiter.reserved_units_for(*client))).sum();
+                prop_assert_eq!(held.shared_in_use, of_rest);
                 prop_assert!(of_rest <= SIZE.shared);
-                for (holder, has) in &held.by_holder {
-                    prop_assert!(has.saturating_sub(places.reserve_for(*holder)) <= SIZE.shared / SHARE);
+                for (client, has) in &held.by_client {
+                    prop_assert!(has.saturating_sub(limiter.reserved_units_for(*client)) <= SIZE.shared / SHARE);
                 }
             }
             open.clear();
-            prop_assert!(places.lock_usage().by_holder.is_empty() && places.lock_usage().of_rest == 0);
+            prop_assert!(limiter.lock_usage().by_client.is_empty() && limiter.lock_usage().shared_in_use == 0);
         }
     }
 }

@@ -19,20 +19,22 @@ pub(super) const OCTET_STREAM: &str = "application/octet-stream";
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Returns a response that streams the file as an attachment.
-pub fn file(FileDownload { name, file, bytes, turn }: FileDownload) -> Response {
+pub fn file_download_response(
+    FileDownload { name, file, bytes, turn: permit }: FileDownload,
+) -> Response {
     let headers = [
         (CONTENT_TYPE, OCTET_STREAM.to_owned()),
         (CONTENT_LENGTH, bytes.to_string()),
         (CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
     ];
-    let chunks = stream::try_unfold((file, turn), read_chunk);
+    let chunks = stream::try_unfold((file, permit), read_chunk);
     (headers, Body::from_stream(chunks)).into_response()
 }
 
 type ReadState = (File, OwnedSemaphorePermit);
 
 /// Reads the next chunk on a blocking thread.
-async fn read_chunk((mut file, turn): ReadState) -> io::Result<Option<(Bytes, ReadState)>> {
+async fn read_chunk((mut file, permit): ReadState) -> io::Result<Option<(Bytes, ReadState)>> {
     let reading = spawn_blocking(move || {
         let mut chunk = vec![0; CHUNK_BYTES];
         let length = file.read(&mut chunk)?;
@@ -40,5 +42,5 @@ async fn read_chunk((mut file, turn): ReadState) -> io::Result<Option<(Bytes, Re
         Ok::<_, io::Error>((chunk, file))
     });
     let (chunk, file) = reading.await.map_err(io::Error::other)??;
-    Ok((!chunk.is_empty()).then(|| (chunk.into(), (file, turn))))
+    Ok((!chunk.is_empty()).then(|| (chunk.into(), (file, permit))))
 }

@@ -30,7 +30,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::connections::{WRITE_TIMEOUT, http1, serve_until_shutdown};
+use super::connections::{WRITE_TIMEOUT, http1_builder, serve_until_shutdown};
 use super::fair_limiter::{FairLimiter, LimiterCapacity, LimiterKey, LimiterPermit};
 use super::file::OCTET_STREAM;
 use super::json::error_response;
@@ -67,8 +67,10 @@ const ANSWERED_BY: HeaderName = HeaderName::from_static("x-peerage-node");
 
 /// Returns the routes below `nodes/NAME/`, which forward the routes of `router` to that node.
 pub(super) fn forwarding_routes(agent: Agent, router: &Router) -> Router {
-    let front = ForwardState { agent, router: router.clone(), limiters: Arc::default() };
-    Router::new().route(&format!("{ROOT}nodes/{{node}}/{{*rest}}"), any(forward)).with_state(front)
+    let forward_state = ForwardState { agent, router: router.clone(), limiters: Arc::default() };
+    Router::new()
+        .route(&format!("{ROOT}nodes/{{node}}/{{*rest}}"), any(forward_request))
+        .with_state(forward_state)
 }
 
 #[derive(Clone)]
@@ -85,11 +87,12 @@ impl ForwardState {
     fn acquire_permit(
         &self,
         node: &OtherNode,
-        holder: LimiterKey,
+        client: LimiterKey,
     ) -> Result<LimiterPermit, ApiError> {
         let mut all = self.limiters.lock().unwrap_or_else(PoisonError::into_inner);
-        let places = all.entry(node.id).or_insert_with(|| FairLimiter::new(FORWARDED, agent_uid()));
-        places.try_acquire(holder, 1).map_err(|_| {
+        let limiter =
+            all.entry(node.id).or_insert_with(|| FairLimiter::new(FORWARDED, agent_uid()));
+        limiter.try_acquire(client, 1).map_err(|_| {
             let message = format!("this node forwards as many calls to {} as it may", node.name);
             ApiError::new(ErrorCode::Busy, message)
                 .hint(format!("end some of them, try again, or ask {} directly", node.name))
@@ -97,28 +100,31 @@ impl ForwardState {
     }
 }
 
-async fn forward(
-    State(front): State<ForwardState>,
-    Extension(asking): Extension<RequestContext>,
+async fn forward_request(
+    State(forward_state): State<ForwardState>,
+    Extension(context): Extension<RequestContext>,
     Path((node, _)): Path<(String, String)>,
     request: Request,
 ) -> Response {
     let answered = async {
-        let caller = require_caller(&asking)?;
+        let caller = require_caller(&context)?;
         let path = remote_uri(request.uri())?;
-        let node = match front.agent.resolve_target(&node)? {
+        let node = match forward_state.agent.resolve_target(&node)? {
             Target::Here => {
-                return Ok(serve_locally(front.router, asking.clone(), request, path).await);
+                return Ok(
+                    serve_locally(forward_state.router, context.clone(), request, path).await
+                );
             }
             Target::There(node) => node,
         };
-        let holder = request.extensions().get::<LimiterKey>().copied();
-        let holder = holder.ok_or_else(|| {
+        let client = request.extensions().get::<LimiterKey>().copied();
+        let client = client.ok_or_else(|| {
             ApiError::new(ErrorCode::Internal, "a connection came without its caller")
         })?;
-        let (permit, name) = (front.acquire_permit(&node, holder)?, node.name.clone());
-        let is_valid = identity_check(asking.clone(), &caller, front.agent.sign_in().clone());
-        let there = front.agent.call(&caller, node).await?;
+        let (permit, name) = (forward_state.acquire_permit(&node, client)?, node.name.clone());
+        let is_valid =
+            identity_validator(context.clone(), &caller, forward_state.agent.sign_in().clone());
+        let there = forward_state.agent.call(&caller, node).await?;
         let answer = there.send(upstream_request(request, path)).await?;
         Ok(proxy_response(answer, &name, permit, is_valid))
     };
@@ -139,15 +145,15 @@ fn remote_uri(uri: &Uri) -> Result<Uri, ApiError> {
 /// parameters belong to the forwarding route.
 async fn serve_locally(
     router: Router,
-    asking: RequestContext,
+    context: RequestContext,
     mut request: Request,
     path: Uri,
 ) -> Response {
-    let holder = request.extensions_mut().remove::<LimiterKey>();
+    let client = request.extensions_mut().remove::<LimiterKey>();
     request.extensions_mut().clear();
-    request.extensions_mut().insert(asking);
-    if let Some(holder) = holder {
-        request.extensions_mut().insert(holder);
+    request.extensions_mut().insert(context);
+    if let Some(client) = client {
+        request.extensions_mut().insert(client);
     }
     *request.uri_mut() = path;
     let Ok(response) = TowerToHyperService::new(router).call(request).await;
@@ -206,15 +212,15 @@ fn media_type(headers: &HeaderMap) -> Option<&str> {
 /// Returns a closure that checks whether the caller's identity is still valid: the session or token
 /// has not ended, and a local user has not left the group. The node that the request is forwarded
 /// to cannot check this.
-fn identity_check(
-    asking: RequestContext,
+fn identity_validator(
+    context: RequestContext,
     caller: &Arc<Caller>,
     sign_in: SignIn,
 ) -> impl Fn() -> bool + Clone + use<> {
     let (caller, rights) = (caller.clone(), sign_in.rights().clone());
     let identity = move || rights.policy_for(&caller).identity_to_forward(&caller);
     let forwarded = identity();
-    move || asking.is_still_valid(&sign_in) && identity() == forwarded
+    move || context.is_still_valid(&sign_in) && identity() == forwarded
 }
 
 fn filter_headers(names: &[HeaderName], headers: &HeaderMap) -> HeaderMap {
@@ -238,14 +244,15 @@ pub async fn serve_calls(mut calls: Calls, router: Router, shutdown: Cancellatio
         let (router, shutdown) = (router.clone(), shutdown.clone());
         tokio::spawn(async move {
             let Some(taken) = arrived.accept().await else { return };
-            let peer = Peer::known(LimiterKey::Member(taken.by), taken.caller);
+            let peer = Peer::authenticated(LimiterKey::Member(taken.by), taken.caller);
             let router = TowerToHyperService::new(router);
             let with_caller = service_fn(move |mut request: hyper::Request<Incoming>| {
                 request.extensions_mut().insert(peer.clone());
                 router.call(request)
             });
             let stream = TokioIo::new(WriteTimeout::new(taken.stream, WRITE_TIMEOUT));
-            let connection = http1().keep_alive(false).serve_connection(stream, with_caller);
+            let connection =
+                http1_builder().keep_alive(false).serve_connection(stream, with_caller);
             if let Err(error) = serve_until_shutdown(shutdown.cancelled(), connection).await {
                 debug!(%error, "a call through another node broke off");
             }

@@ -24,7 +24,7 @@ const REFRESH: &str = "x-refresh";
 /// Middleware that authenticates the caller. Adds [`RequestContext`] and the client's
 /// [`LimiterKey`](super::fair_limiter::LimiterKey) to the request's extensions, and a renewed
 /// session cookie to the response.
-pub(super) async fn identify(
+pub(super) async fn identify_caller(
     State(sign_in): State<SignIn>,
     mut request: Request,
     next: Next,
@@ -34,15 +34,17 @@ pub(super) async fn identify(
         // rejected when it is parsed.
         return next.run(request).await;
     };
-    let (asking, holder, renewed) = match peer.identity {
-        PeerIdentity::Known(caller) => (RequestContext::authenticated(caller), peer.holder, None),
+    let (context, client, renewed) = match peer.identity {
+        PeerIdentity::Known(caller) => {
+            (RequestContext::authenticated(caller), peer.limiter_key, None)
+        }
         PeerIdentity::Web(address) => {
-            let (asking, renewed) = authenticate(&sign_in, address, request.headers());
-            (asking, peer.holder, renewed)
+            let (context, renewed) = authenticate(&sign_in, address, request.headers());
+            (context, peer.limiter_key, renewed)
         }
     };
-    request.extensions_mut().insert(asking);
-    request.extensions_mut().insert(holder);
+    request.extensions_mut().insert(context);
+    request.extensions_mut().insert(client);
     let mut response = next.run(request).await;
     // Do not add the ticket to a cacheable response: a shared cache could serve it to other users.
     let has = |name| response.headers().contains_key(name);
@@ -65,7 +67,7 @@ fn authenticate(
         let who = sign_in.by_token(token).map(Arc::new).or_else(refused);
         return (RequestContext { who, from: Some(from), ticket: None }, None);
     }
-    let Some(ticket) = ticket(headers) else {
+    let Some(ticket) = session_ticket(headers) else {
         return (
             RequestContext {
                 who: Err(UnauthenticatedReason::Silent),
@@ -98,16 +100,16 @@ fn bearer_token(authorization: &str) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-fn ticket(headers: &HeaderMap) -> Option<&str> {
+fn session_ticket(headers: &HeaderMap) -> Option<&str> {
     cookie_value(headers, COOKIE_NAME)
 }
 
-/// Returns the value of the cookie named `wanted`.
-pub fn cookie_value<'h>(headers: &'h HeaderMap, wanted: &str) -> Option<&'h str> {
+/// Returns the value of the cookie named `cookie_name`.
+pub fn cookie_value<'h>(headers: &'h HeaderMap, cookie_name: &str) -> Option<&'h str> {
     let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
     let mut pairs =
         cookies.flat_map(|line| line.split(';')).filter_map(|pair| pair.split_once('='));
-    pairs.find(|(name, _)| name.trim() == wanted).map(|(_, value)| value.trim())
+    pairs.find(|(name, _)| name.trim() == cookie_name).map(|(_, value)| value.trim())
 }
 
 /// Returns the `Set-Cookie` value that stores a session ticket.
@@ -131,7 +133,7 @@ mod tests {
     fn ticket_is_found_among_other_cookies() {
         let mut headers = HeaderMap::new();
         headers.append(COOKIE, HeaderValue::from_static("a=1; __Host-peerage=abc; b=2"));
-        assert_eq!(ticket(&headers), Some("abc"));
+        assert_eq!(session_ticket(&headers), Some("abc"));
         assert_eq!(bearer_token("bearer peerage_x"), Some("peerage_x"));
         assert_eq!(bearer_token("Basic x"), None);
     }

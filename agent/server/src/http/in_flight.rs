@@ -14,7 +14,7 @@ use axum::body::{Body, Bytes};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use tokio::time::{Instant, timeout};
 
-use super::connections::{HEAD_TIMEOUT, REFUSAL_TIMEOUT, WRITE_TIMEOUT, drain};
+use super::connections::{HEAD_TIMEOUT, REFUSAL_TIMEOUT, WRITE_TIMEOUT, drain_request_body};
 use super::fair_limiter::LimiterPermit;
 
 /// Size of a response chunk, in bytes. A client counts as stalled only if it fails to read one
@@ -43,8 +43,8 @@ impl ConnectionActivity {
     }
 
     /// Registers an in-flight request.
-    pub(super) fn begin(&self, permit: Option<LimiterPermit>) -> InFlightRequest {
-        let mut state = self.state();
+    pub(super) fn begin_request(&self, permit: Option<LimiterPermit>) -> InFlightRequest {
+        let mut state = self.lock_state();
         let number = state.next;
         state.next += 1;
         state.requests.insert(number, None);
@@ -53,17 +53,17 @@ impl ConnectionActivity {
 
     /// Returns whether there has been no request for `HEAD_TIMEOUT`.
     pub(super) fn is_idle(&self) -> bool {
-        let state = self.state();
+        let state = self.lock_state();
         state.requests.is_empty() && state.ended.elapsed() >= HEAD_TIMEOUT
     }
 
     /// Returns whether a response chunk has been unread for longer than the write timeout.
     pub(super) fn is_stalled(&self) -> bool {
-        let state = self.state();
+        let state = self.lock_state();
         state.requests.values().flatten().any(|since| since.elapsed() >= WRITE_TIMEOUT)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -89,19 +89,19 @@ impl InFlightRequest {
     /// Wraps the response body.
     pub(super) fn wrap_response(self, body: Body) -> Body {
         self.set_waiting_for_client(true);
-        Body::new(TrackedBody { body, left: Bytes::new(), request: self })
+        Body::new(TrackedBody { body, remaining: Bytes::new(), request: self })
     }
 
     /// Records whether the response is waiting for the client to read.
-    fn set_waiting_for_client(&self, waits: bool) {
-        let since = waits.then(Instant::now);
-        self.0.activity.state().requests.insert(self.0.number, since);
+    fn set_waiting_for_client(&self, is_waiting: bool) {
+        let since = is_waiting.then(Instant::now);
+        self.0.activity.lock_state().requests.insert(self.0.number, since);
     }
 }
 
 impl Drop for InFlightEntry {
     fn drop(&mut self) {
-        let mut state = self.activity.state();
+        let mut state = self.activity.lock_state();
         state.requests.remove(&self.number);
         state.ended = Instant::now();
     }
@@ -142,7 +142,7 @@ impl Drop for DrainingBody {
         let Some(body) = self.body.take().filter(|body| !body.is_end_stream()) else { return };
         let request = self.request.clone();
         tokio::spawn(async move {
-            let _ = timeout(REFUSAL_TIMEOUT, drain(body)).await;
+            let _ = timeout(REFUSAL_TIMEOUT, drain_request_body(body)).await;
             drop(request);
         });
     }
@@ -152,7 +152,7 @@ impl Drop for DrainingBody {
 struct TrackedBody {
     body: Body,
     /// The remainder of the last frame from `body`.
-    left: Bytes,
+    remaining: Bytes,
     request: InFlightRequest,
 }
 
@@ -166,10 +166,10 @@ impl hyper::body::Body for TrackedBody {
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         // The connection polls for the next chunk only after it has sent the previous one.
         self.request.set_waiting_for_client(false);
-        if self.left.is_empty() {
+        if self.remaining.is_empty() {
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => self.left = data,
+                    Ok(data) => self.remaining = data,
                     Err(other) => return Poll::Ready(Some(Ok(other))),
                 },
                 end => {
@@ -178,15 +178,15 @@ impl hyper::body::Body for TrackedBody {
                 }
             }
         }
-        let length = self.left.len().min(CHUNK_BYTES);
-        let bytes = self.left.split_to(length);
+        let length = self.remaining.len().min(CHUNK_BYTES);
+        let bytes = self.remaining.split_to(length);
         self.request.set_waiting_for_client(true);
         let piece = TrackedChunk { bytes, _request: self.request.clone() };
         Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(piece)))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.left.is_empty() && self.body.is_end_stream()
+        self.remaining.is_empty() && self.body.is_end_stream()
     }
 }
 
@@ -221,7 +221,7 @@ mod tests {
         advance(ONE_SECOND).await;
         assert!(activity.is_idle() && !activity.is_stalled());
 
-        let request = activity.begin(None);
+        let request = activity.begin_request(None);
         advance(10 * WRITE_TIMEOUT).await;
         assert!(!activity.is_idle() && !activity.is_stalled(), "the agent is working on it");
         let mut body = request.wrap_response(Body::from(vec![7; 3 * CHUNK_BYTES]));
@@ -237,12 +237,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn request_is_in_flight_until_last_byte_is_written() {
         let activity = ConnectionActivity::new();
-        let mut body = activity.begin(None).wrap_response(Body::from("x"));
+        let mut body = activity.begin_request(None).wrap_response(Body::from("x"));
         let last = body.frame().await.unwrap().unwrap().into_data().unwrap();
         drop(body);
-        assert_eq!(activity.state().requests.len(), 1);
+        assert_eq!(activity.lock_state().requests.len(), 1);
         drop(last);
-        assert!(activity.state().requests.is_empty());
+        assert!(activity.lock_state().requests.is_empty());
     }
 
     /// An idle stream does not count as a stalled client.
@@ -250,7 +250,7 @@ mod tests {
     async fn response_waiting_for_content_is_not_stalled() {
         let activity = ConnectionActivity::new();
         let silent = stream::pending::<Result<Bytes, axum::Error>>();
-        let mut body = activity.begin(None).wrap_response(Body::from_stream(silent));
+        let mut body = activity.begin_request(None).wrap_response(Body::from_stream(silent));
         assert!(futures_util::poll!(body.frame()).is_pending());
         advance(10 * WRITE_TIMEOUT).await;
         assert!(!activity.is_stalled());

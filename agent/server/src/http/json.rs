@@ -8,7 +8,7 @@ use peerage_api::ApiError;
 use serde::Serialize;
 
 /// Serializes a value to JSON.
-pub(super) fn json(value: &impl Serialize) -> Vec<u8> {
+pub(super) fn to_json_bytes(value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::new();
     write_json(&mut bytes, value);
     bytes
@@ -25,7 +25,7 @@ pub(super) fn json_response(status: StatusCode, body: Body) -> Response {
 
 /// Converts an API error to an HTTP response.
 pub fn error_response(error: &ApiError) -> Response {
-    let mut bytes = json(error);
+    let mut bytes = to_json_bytes(error);
     bytes.push(b'\n');
     let status = StatusCode::from_u16(error.code.http_status());
     json_response(status.expect("the api names only real statuses"), Body::from(bytes))

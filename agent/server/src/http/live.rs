@@ -30,26 +30,26 @@ const COALESCE_INTERVAL: Duration = Duration::from_millis(200);
 /// The stream state of one open page.
 struct LiveStream {
     agent: Agent,
-    asking: RequestContext,
+    context: RequestContext,
     changes: ChangeWatcher,
     /// Time of the last heartbeat.
     last_sent: Option<Instant>,
     _permit: LimiterPermit,
 }
 
-pub(super) async fn live(
+pub(super) async fn serve_live_updates(
     State((agent, streams)): State<(Agent, StreamLimiter)>,
-    Extension(asking): Extension<RequestContext>,
-    Extension(holder): Extension<LimiterKey>,
+    Extension(context): Extension<RequestContext>,
+    Extension(client): Extension<LimiterKey>,
 ) -> Response {
-    let permit = match require_caller(&asking).and_then(|_| streams.acquire_permit(holder)) {
+    let permit = match require_caller(&context).and_then(|_| streams.acquire_permit(client)) {
         Ok(permit) => permit,
         Err(error) => return error_response(&error),
     };
     let page = LiveStream {
         changes: agent.watch_changes(),
         agent,
-        asking,
+        context,
         last_sent: None,
         _permit: permit,
     };
@@ -71,7 +71,7 @@ impl LiveStream {
             sleep_until(sent_at + COALESCE_INTERVAL).await;
         }
         self.last_sent = Some(Instant::now());
-        let holds = self.asking.is_still_valid(self.agent.sign_in());
-        holds.then(|| self.agent.revision())
+        let holds = self.context.is_still_valid(self.agent.sign_in());
+        holds.then(|| self.agent.state_revision())
     }
 }

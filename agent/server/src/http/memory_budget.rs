@@ -48,8 +48,8 @@ pub(super) struct MemoryBudget {
 
 impl MemoryBudget {
     pub(super) fn new() -> Self {
-        let looks = Arc::new(Semaphore::new(SNAPSHOTS_MAX));
-        Self { bytes: FairLimiter::new(BYTES, agent_uid()), snapshots: looks }
+        let snapshots = Arc::new(Semaphore::new(SNAPSHOTS_MAX));
+        Self { bytes: FairLimiter::new(BYTES, agent_uid()), snapshots }
     }
 
     /// Reserves `bytes` without waiting.
@@ -58,17 +58,21 @@ impl MemoryBudget {
     /// [`ErrorCode::Busy`].
     pub(super) fn try_reserve(
         &self,
-        holder: LimiterKey,
+        client: LimiterKey,
         bytes: usize,
     ) -> Result<LimiterPermit, ApiError> {
-        self.bytes.try_acquire(holder, bytes).map_err(budget_exhausted_error)
+        self.bytes.try_acquire(client, bytes).map_err(budget_exhausted_error)
     }
 
     /// Adds `more` bytes to a reservation.
     ///
     /// # Errors
     /// [`ErrorCode::Busy`]; the reservation is unchanged.
-    pub(super) fn grow(&self, permit: &mut LimiterPermit, more: usize) -> Result<(), ApiError> {
+    pub(super) fn grow_reservation(
+        &self,
+        permit: &mut LimiterPermit,
+        more: usize,
+    ) -> Result<(), ApiError> {
         permit.grow(more).map_err(budget_exhausted_error)
     }
 
@@ -78,15 +82,15 @@ impl MemoryBudget {
     /// [`ErrorCode::Busy`] after five seconds.
     pub(super) async fn reserve(
         &self,
-        holder: LimiterKey,
+        client: LimiterKey,
         bytes: usize,
     ) -> Result<LimiterPermit, ApiError> {
-        self.bytes.acquire_timeout(WAIT_MAX, holder, bytes).await.map_err(budget_exhausted_error)
+        self.bytes.acquire_timeout(WAIT_MAX, client, bytes).await.map_err(budget_exhausted_error)
     }
 
     /// Waits for a permit to take a snapshot. The caller must charge the snapshot to the budget
     /// before releasing the permit.
-    pub(super) async fn snapshot_permit(&self) -> OwnedSemaphorePermit {
+    pub(super) async fn acquire_snapshot_permit(&self) -> OwnedSemaphorePermit {
         self.snapshots.clone().acquire_owned().await.expect("nobody closes it")
     }
 
@@ -96,13 +100,13 @@ impl MemoryBudget {
     /// [`ErrorCode::Busy`] if it does not fit in the budget.
     pub(super) fn buffered_body(
         &self,
-        holder: LimiterKey,
+        client: LimiterKey,
         bytes: Vec<u8>,
     ) -> Result<Body, ApiError> {
         if bytes.len() <= UNCOUNTED_BYTES {
             return Ok(Body::from(bytes));
         }
-        let permit = self.try_reserve(holder, bytes.len())?;
+        let permit = self.try_reserve(client, bytes.len())?;
         Ok(Body::from(attach_permit(bytes, permit)))
     }
 
@@ -112,10 +116,10 @@ impl MemoryBudget {
     /// [`ErrorCode::Busy`].
     pub(super) async fn lazy_body<T: Serialize>(
         &self,
-        holder: LimiterKey,
+        client: LimiterKey,
         lazy: Lazy<T>,
     ) -> Result<(Body, T), ApiError> {
-        let permit = self.reserve(holder, lazy.bytes()).await?;
+        let permit = self.reserve(client, lazy.bytes()).await?;
         let mut bytes = Vec::with_capacity(lazy.bytes());
         let thing = lazy.make();
         write_json(&mut bytes, &thing);
@@ -130,18 +134,18 @@ impl MemoryBudget {
     /// [`ErrorCode::Busy`] if there is no memory for the first chunk.
     pub(super) async fn list_body<T: Serialize + Send + 'static>(
         &self,
-        holder: LimiterKey,
+        client: LimiterKey,
         list: List<T>,
         shows: impl Fn(&T) -> bool + Send + 'static,
-        held: LimiterPermit,
+        snapshot_reservation: LimiterPermit,
     ) -> Result<Body, ApiError> {
         let mut list = ListWriter {
             budget: self.clone(),
-            holder,
+            client,
             items: list.into_iter().peekable(),
-            shows,
+            filter: shows,
             state: ListProgress::NotStarted,
-            _held: held,
+            _snapshot_reservation: snapshot_reservation,
         };
         let first = list.next_chunk().await?;
         let rest = stream::try_unfold(list, |mut list| async move {
@@ -152,14 +156,14 @@ impl MemoryBudget {
     }
 }
 
-fn budget_exhausted_error(taken: LimitReachedError) -> ApiError {
-    let message = match taken.held {
+fn budget_exhausted_error(limit_error: LimitReachedError) -> ApiError {
+    let message = match limit_error.held {
         0 => "the agent's memory for responses is used up by clients that do not read them"
             .to_owned(),
-        held => format!(
+        snapshot_reservation => format!(
             "your requests and responses use {:.1} MB of the agent's memory, and no more is \
              available now",
-            held as f64 / 1e6
+            snapshot_reservation as f64 / 1e6
         ),
     };
     let hint = "read the pending responses or close their connections, then try again";
@@ -180,13 +184,13 @@ enum ListProgress {
 /// Serializes a list in chunks.
 struct ListWriter<T, F> {
     budget: MemoryBudget,
-    holder: LimiterKey,
+    client: LimiterKey,
     items: Peekable<Box<dyn Iterator<Item = Lazy<T>> + Send>>,
     /// Selects the items to include.
-    shows: F,
+    filter: F,
     state: ListProgress,
     /// Holds the memory reserved for the items that have not been sent yet.
-    _held: LimiterPermit,
+    _snapshot_reservation: LimiterPermit,
 }
 
 impl<T: Serialize + Send, F: Fn(&T) -> bool> ListWriter<T, F> {
@@ -201,7 +205,7 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> ListWriter<T, F> {
             let more = lazy.bytes();
             let is_full = match &mut permit {
                 None => {
-                    permit = Some(self.budget.reserve(self.holder, more).await?);
+                    permit = Some(self.budget.reserve(self.client, more).await?);
                     false
                 }
                 Some(permit) => bytes.len() + more > CHUNK_BYTES || permit.grow(more).is_err(),
@@ -211,7 +215,7 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> ListWriter<T, F> {
             }
             let Some(lazy) = self.items.next() else { break };
             let item = lazy.make();
-            if !(self.shows)(&item) {
+            if !(self.filter)(&item) {
                 // Release the memory of a filtered item.
                 match &mut permit {
                     Some(permit) if !bytes.is_empty() => permit.resize(bytes.capacity()),
@@ -251,7 +255,7 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> ListWriter<T, F> {
 fn attach_permit(bytes: Vec<u8>, mut permit: LimiterPermit) -> Bytes {
     struct PermittedBytes {
         bytes: Vec<u8>,
-        _place: LimiterPermit,
+        _permit: LimiterPermit,
     }
     impl AsRef<[u8]> for PermittedBytes {
         fn as_ref(&self) -> &[u8] {
@@ -260,7 +264,7 @@ fn attach_permit(bytes: Vec<u8>, mut permit: LimiterPermit) -> Bytes {
     }
     // Replace the estimated reservation with the actual size.
     permit.resize(bytes.capacity());
-    Bytes::from_owner(PermittedBytes { bytes, _place: permit })
+    Bytes::from_owner(PermittedBytes { bytes, _permit: permit })
 }
 
 #[cfg(test)]
@@ -276,7 +280,7 @@ mod tests {
         List::new(0, (0..count).map(move |_| Lazy::new(bytes, move || "x".repeat(bytes))))
     }
 
-    async fn body_of(budget: &MemoryBudget, list: List<String>) -> Body {
+    async fn unfiltered_list_body(budget: &MemoryBudget, list: List<String>) -> Body {
         budget.list_body(USER, list, |_| true, budget.try_reserve(USER, 0).unwrap()).await.unwrap()
     }
 
@@ -284,7 +288,7 @@ mod tests {
     async fn chunked_list_parses_as_one_array() {
         for (count, bytes) in [(0, 0), (1, 0), (1000, 100), (3, 1 << 20)] {
             let budget = MemoryBudget::new();
-            let mut body = body_of(&budget, string_list(count, bytes)).await;
+            let mut body = unfiltered_list_body(&budget, string_list(count, bytes)).await;
             let mut text = Vec::new();
             let mut largest = 0;
             while let Some(chunk) = body.frame().await {
@@ -304,7 +308,7 @@ mod tests {
         let budget = MemoryBudget::new();
         // Together, the large items far exceed the budget.
         let large = (0..200).map(|_| Lazy::new(1 << 20, move || "x".repeat(1 << 20)));
-        let [first, last] = ["first", "last"].map(|text| Lazy::ready(text.to_owned()));
+        let [first, last] = ["first", "last"].map(|text| Lazy::from_value(text.to_owned()));
         let list = List::new(0, std::iter::once(first).chain(large).chain([last]));
         let shows = |text: &String| text.len() < 10;
         let body = budget
@@ -328,7 +332,7 @@ mod tests {
         // One user can take a quarter of the shared memory budget, which is enough for fifteen 1
         // MiB chunks with their overhead.
         for _ in 0..14 {
-            unread.push(body_of(&budget, string_list(9, 1 << 20)).await);
+            unread.push(unfiltered_list_body(&budget, string_list(9, 1 << 20)).await);
         }
         let began = Instant::now();
         let refused = budget

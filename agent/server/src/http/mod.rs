@@ -28,7 +28,7 @@ mod write_timeout;
 
 pub use connections::serve;
 #[doc(hidden)]
-pub use file::file;
+pub use file::file_download_response;
 pub use forward::serve_calls;
 #[doc(hidden)]
 pub use identify::{cookie_value, expired_session_cookie, session_cookie};

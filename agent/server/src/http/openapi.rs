@@ -9,16 +9,18 @@ use axum::response::Response;
 use peerage_api::openapi;
 use peerage_services::access::RequestContext;
 
-use super::json::{error_response, json, json_response};
+use super::json::{error_response, json_response, to_json_bytes};
 use super::request::require_caller;
 
 /// The serialized document, built on first use.
 static DOCUMENT: LazyLock<Bytes> =
-    LazyLock::new(|| json(&openapi::document(env!("CARGO_PKG_VERSION"))).into());
+    LazyLock::new(|| to_json_bytes(&openapi::document(env!("CARGO_PKG_VERSION"))).into());
 
 /// Returns the OpenAPI document to any authenticated caller.
-pub(super) async fn document(Extension(asking): Extension<RequestContext>) -> Response {
-    match require_caller(&asking) {
+pub(super) async fn serve_openapi_document(
+    Extension(context): Extension<RequestContext>,
+) -> Response {
+    match require_caller(&context) {
         Ok(_) => json_response(StatusCode::OK, Body::from(DOCUMENT.clone())),
         Err(error) => error_response(&error),
     }

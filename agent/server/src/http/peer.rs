@@ -20,7 +20,7 @@ use super::fair_limiter::LimiterKey;
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
     /// The key under which this client's connections and memory use are limited.
-    pub(super) holder: LimiterKey,
+    pub(super) limiter_key: LimiterKey,
     /// What the listener knows about the caller.
     pub(super) identity: PeerIdentity,
 }
@@ -36,19 +36,23 @@ pub(super) enum PeerIdentity {
 
 impl Peer {
     /// Creates a peer that the transport has authenticated.
-    pub(super) fn known(holder: LimiterKey, caller: Caller) -> Self {
-        Self { holder, identity: PeerIdentity::Known(Arc::new(caller)) }
+    pub(super) fn authenticated(limiter_key: LimiterKey, caller: Caller) -> Self {
+        Self { limiter_key, identity: PeerIdentity::Known(Arc::new(caller)) }
     }
 
     /// Identifies the client of an HTTPS request that came from `address`. If that is a trusted
     /// proxy, uses the address of the client behind it.
-    pub(super) fn of_request(address: IpAddr, proxies: &[IpAddr], headers: &HeaderMap) -> Self {
+    pub(super) fn from_https_request(
+        address: IpAddr,
+        proxies: &[IpAddr],
+        headers: &HeaderMap,
+    ) -> Self {
         let address = client_address(address, proxies, headers);
-        Self { holder: address.into(), identity: PeerIdentity::Web(address) }
+        Self { limiter_key: address.into(), identity: PeerIdentity::Web(address) }
     }
 
     /// Identifies the process at the other end of a Unix socket.
-    pub(super) fn of(stream: &UnixStream) -> io::Result<Self> {
+    pub(super) fn from_unix_stream(stream: &UnixStream) -> io::Result<Self> {
         let credentials = stream.peer_cred()?;
         let uid = credentials.uid();
         let user = HostUser::of(uid).map(|user| user.name);
@@ -62,7 +66,7 @@ impl Peer {
             None => Vec::new(),
         };
         let process = Process { uid, gid: credentials.gid(), user, groups, session: None };
-        Ok(Self::known(LimiterKey::User(uid), Caller::Process(process)))
+        Ok(Self::authenticated(LimiterKey::User(uid), Caller::Process(process)))
     }
 }
 
@@ -114,12 +118,12 @@ mod tests {
     #[tokio::test]
     async fn peer_credentials_identify_the_caller() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
-        let peer = Peer::of(&ours).unwrap();
+        let peer = Peer::from_unix_stream(&ours).unwrap();
         let PeerIdentity::Known(caller) = &peer.identity else { panic!("{peer:?}") };
         let Caller::Process(process) = &**caller else { panic!("{peer:?}") };
         assert_eq!(process.uid, rustix::process::geteuid().as_raw());
         assert_eq!(process.gid, rustix::process::getegid().as_raw());
-        assert_eq!(peer.holder, LimiterKey::User(process.uid));
+        assert_eq!(peer.limiter_key, LimiterKey::User(process.uid));
     }
 
     #[test]

@@ -38,7 +38,7 @@ const FORM_BYTES_MAX: usize = 16 * 1024;
 
 /// A request that has been read but not yet decoded.
 pub(super) struct RawRequest {
-    pub(super) by: RequestCaller,
+    pub(super) requester: RequestCaller,
     pub(super) fields: Value,
     /// The memory permit for the request body.
     pub(super) body: Option<LimiterPermit>,
@@ -48,40 +48,47 @@ pub(super) struct RawRequest {
 #[derive(Clone)]
 pub(super) struct RequestCaller {
     /// The key under which the request's resource use is limited.
-    pub(super) holder: LimiterKey,
+    pub(super) limiter_key: LimiterKey,
     pub(super) caller: Arc<Caller>,
-    pub(super) asking: RequestContext,
+    pub(super) context: RequestContext,
     pub(super) sign_in: SignIn,
 }
 
 impl RequestCaller {
     /// Returns the visibility filter for the caller's current privileges.
-    pub(super) fn visibility(&self) -> VisibilityFilter {
+    pub(super) fn visibility_filter(&self) -> VisibilityFilter {
         VisibilityFilter::new(self.sign_in.rights().policy(), self.caller.clone())
     }
 
     /// Returns whether the caller is still signed in.
     pub(super) fn is_still_signed_in(&self) -> bool {
-        self.asking.is_still_valid(&self.sign_in)
+        self.context.is_still_valid(&self.sign_in)
     }
 }
 
 /// Decodes a request's fields and authorizes the operation.
-pub(super) fn decode<O: Operation>(fields: Value, by: &RequestCaller) -> Result<O, ApiError> {
-    let operation: O =
-        serde_json::from_value(fields).map_err(|error| malformed(&error, Outline::of::<O>()))?;
-    api::authorize_operation(&by.sign_in.rights().policy_for(&by.caller), &by.caller, &operation)?;
+pub(super) fn decode_and_authorize<O: Operation>(
+    fields: Value,
+    requester: &RequestCaller,
+) -> Result<O, ApiError> {
+    let operation: O = serde_json::from_value(fields)
+        .map_err(|error| malformed_request_error(&error, Outline::of::<O>()))?;
+    api::authorize_operation(
+        &requester.sign_in.rights().policy_for(&requester.caller),
+        &requester.caller,
+        &operation,
+    )?;
     Ok(operation)
 }
 
-fn malformed(error: &serde_json::Error, outline: Outline) -> ApiError {
+fn malformed_request_error(error: &serde_json::Error, outline: Outline) -> ApiError {
     ApiError::new(ErrorCode::BadRequest, format!("the request is invalid: {error}"))
-        .hint(usage(outline))
+        .hint(usage_hint(outline))
 }
 
 /// Reads a request's fields from the URL, the headers and the body. Fails before reading anything
 /// unless the caller has the operation's privilege on at least one resource.
-pub(super) async fn receive(
+pub(super) async fn read_request(
     request: Request,
     outline: Outline,
     budget: &MemoryBudget,
@@ -90,35 +97,35 @@ pub(super) async fn receive(
     let (mut parts, body) = request.into_parts();
     let extensions =
         (parts.extensions.remove::<RequestContext>(), parts.extensions.remove::<LimiterKey>());
-    let (Some(asking), Some(holder)) = extensions else {
+    let (Some(context), Some(limiter_key)) = extensions else {
         return Err(ApiError::new(ErrorCode::Internal, "a connection came without its caller"));
     };
-    let caller = require_caller(&asking)?;
+    let caller = require_caller(&context)?;
     let anywhere = outline.verb.on(Resource::Anywhere);
     api::authorize(&sign_in.rights().policy_for(&caller), &caller, anywhere)?;
     let from_url = url_fields(&mut parts).await?;
     let (mut fields, mut permit) = (Map::new(), None);
     if outline.method.has_body() {
         let (bytes, taken) =
-            read_body_with_timeout(body, outline.body_bytes_max, budget, holder).await?;
+            read_body_with_timeout(body, outline.body_bytes_max, budget, limiter_key).await?;
         (fields, permit) = (parse_json_object(&bytes, outline)?, taken);
     }
     for (name, value) in from_url {
         if fields.insert(name.clone(), Value::String(value)).is_some() {
             let message = format!("{name:?} is given in the URL and again in the body");
-            return Err(ApiError::new(ErrorCode::BadRequest, message).hint(usage(outline)));
+            return Err(ApiError::new(ErrorCode::BadRequest, message).hint(usage_hint(outline)));
         }
     }
-    let by = RequestCaller { holder, caller, asking, sign_in: sign_in.clone() };
-    Ok(RawRequest { by, fields: Value::Object(fields), body: permit })
+    let requester = RequestCaller { limiter_key, caller, context, sign_in: sign_in.clone() };
+    Ok(RawRequest { requester, fields: Value::Object(fields), body: permit })
 }
 
 /// Returns the authenticated caller.
 ///
 /// # Errors
 /// [`ErrorCode::Unauthenticated`] if there is none.
-pub fn require_caller(asking: &RequestContext) -> Result<Arc<Caller>, ApiError> {
-    asking.who.clone().map_err(|reason| unauthenticated_error(&reason))
+pub fn require_caller(context: &RequestContext) -> Result<Arc<Caller>, ApiError> {
+    context.who.clone().map_err(|reason| unauthenticated_error(&reason))
 }
 
 /// Returns the error for an unauthenticated caller.
@@ -182,7 +189,7 @@ pub(super) async fn limit_page_memory(
     next: Next,
 ) -> Response {
     let (parts, body) = request.into_parts();
-    let Some(holder) = parts.extensions.get::<LimiterKey>().copied() else {
+    let Some(limiter_key) = parts.extensions.get::<LimiterKey>().copied() else {
         return error_response(&ApiError::new(
             ErrorCode::Internal,
             "a connection came without its caller",
@@ -190,9 +197,9 @@ pub(super) async fn limit_page_memory(
     };
     let response = if parts.method == axum::http::Method::POST {
         let is_known =
-            parts.extensions.get::<RequestContext>().is_some_and(|asking| asking.who.is_ok());
+            parts.extensions.get::<RequestContext>().is_some_and(|context| context.who.is_ok());
         let bytes_max = if is_known { BODY_BYTES_MAX } else { FORM_BYTES_MAX };
-        match read_body_with_timeout(body, bytes_max, &budget, holder).await {
+        match read_body_with_timeout(body, bytes_max, &budget, limiter_key).await {
             // Hold the form's permit until the handler returns.
             Ok((bytes, _place)) => next.run(Request::from_parts(parts, Body::from(bytes))).await,
             Err(error) => return error_response(&error),
@@ -206,7 +213,7 @@ pub(super) async fn limit_page_memory(
     }
     let (head, body) = response.into_parts();
     let counted = match body.collect().await {
-        Ok(page) => budget.buffered_body(holder, page.to_bytes().into()),
+        Ok(page) => budget.buffered_body(limiter_key, page.to_bytes().into()),
         Err(error) => Err(ApiError::new(ErrorCode::Internal, error.to_string())),
     };
     match counted {
@@ -220,21 +227,23 @@ async fn read_body_with_timeout(
     body: Body,
     bytes_max: usize,
     budget: &MemoryBudget,
-    holder: LimiterKey,
+    limiter_key: LimiterKey,
 ) -> Result<(Vec<u8>, Option<LimiterPermit>), ApiError> {
-    timeout(BODY_TIMEOUT, read_body(body, bytes_max, budget, holder)).await.unwrap_or_else(|_| {
-        let seconds = BODY_TIMEOUT.as_secs();
-        let message = format!("the body did not arrive within {seconds} s");
-        let hint = "send as many bytes as Content-Length says, or the last chunk";
-        Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint))
-    })
+    timeout(BODY_TIMEOUT, read_body(body, bytes_max, budget, limiter_key)).await.unwrap_or_else(
+        |_| {
+            let seconds = BODY_TIMEOUT.as_secs();
+            let message = format!("the body did not arrive within {seconds} s");
+            let hint = "send as many bytes as Content-Length says, or the last chunk";
+            Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint))
+        },
+    )
 }
 
 async fn read_body(
     mut body: Body,
     bytes_max: usize,
     budget: &MemoryBudget,
-    holder: LimiterKey,
+    limiter_key: LimiterKey,
 ) -> Result<(Vec<u8>, Option<LimiterPermit>), ApiError> {
     let mut bytes = Vec::new();
     let mut length = 0;
@@ -250,7 +259,8 @@ async fn read_body(
         length += data.len();
         if length > bytes_max || refused.is_some() {
             (bytes, permit) = (Vec::new(), None);
-        } else if let Err(error) = grow(&mut permit, budget, holder, data.len()) {
+        } else if let Err(error) = reserve_more_memory(&mut permit, budget, limiter_key, data.len())
+        {
             refused = Some(error);
         } else {
             bytes.extend_from_slice(&data);
@@ -269,36 +279,36 @@ async fn read_body(
     }
 }
 
-fn grow(
+fn reserve_more_memory(
     permit: &mut Option<LimiterPermit>,
     budget: &MemoryBudget,
-    holder: LimiterKey,
+    limiter_key: LimiterKey,
     more: usize,
 ) -> Result<(), ApiError> {
     match permit {
-        Some(permit) => budget.grow(permit, more),
-        None => budget.try_reserve(holder, more).map(|taken| *permit = Some(taken)),
+        Some(permit) => budget.grow_reservation(permit, more),
+        None => budget.try_reserve(limiter_key, more).map(|taken| *permit = Some(taken)),
     }
 }
 
 /// Parses the body as a JSON object, which is empty for an empty body. Rejects values that parsing
 /// would alter.
 fn parse_json_object(body: &[u8], outline: Outline) -> Result<Map<String, Value>, ApiError> {
-    let wrong =
-        |message: String| ApiError::new(ErrorCode::BadRequest, message).hint(usage(outline));
+    let bad_request =
+        |message: String| ApiError::new(ErrorCode::BadRequest, message).hint(usage_hint(outline));
     let text = std::str::from_utf8(body)
-        .map_err(|error| wrong(format!("the body is not JSON: it is not UTF-8: {error}")))?;
+        .map_err(|error| bad_request(format!("the body is not JSON: it is not UTF-8: {error}")))?;
     let text = text::strip_bom(text);
     if text.is_empty() {
         return Ok(Map::new());
     }
     match values::parse_json_strict(text) {
         Ok(Value::Object(fields)) => Ok(fields),
-        Ok(_) => Err(wrong("the body is not a JSON object".to_owned())),
+        Ok(_) => Err(bad_request("the body is not a JSON object".to_owned())),
         Err(JsonInputError::Malformed(error)) => {
-            Err(wrong(format!("the body is not JSON: {error}")))
+            Err(bad_request(format!("the body is not JSON: {error}")))
         }
-        Err(twice @ JsonInputError::Twice(_)) => Err(wrong(twice.to_string())),
+        Err(twice @ JsonInputError::Twice(_)) => Err(bad_request(twice.to_string())),
         Err(JsonInputError::Altered(altered)) => {
             let hint = altered.hint();
             Err(ApiError::new(ErrorCode::BadRequest, altered.to_string()).hint(hint))
@@ -306,7 +316,7 @@ fn parse_json_object(body: &[u8], outline: Outline) -> Result<Map<String, Value>
     }
 }
 
-fn usage(outline: Outline) -> String {
+fn usage_hint(outline: Outline) -> String {
     let what = match outline.method {
         Method::Post | Method::Patch => "takes one JSON object in its body",
         Method::Get | Method::Delete => "takes all it needs from the URL",

@@ -12,8 +12,8 @@ use peerage_api::{
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::fair_limiter::{LimiterKey, LimiterPermit};
-use super::file::file;
-use super::json::{json, json_response};
+use super::file::file_download_response;
+use super::json::{json_response, to_json_bytes};
 use super::memory_budget::MemoryBudget;
 use super::request::RequestCaller;
 use super::stream::StreamLimiter;
@@ -35,18 +35,18 @@ pub(super) trait HttpReply: ReplyShape {
     ///
     /// # Errors
     /// [`ErrorCode::Busy`](peerage_api::ErrorCode::Busy).
-    fn acquire<O: Operation<Answer = Self>>(
+    fn acquire_permit<O: Operation<Answer = Self>>(
         limits: &ResponseLimits,
-        holder: LimiterKey,
+        client: LimiterKey,
     ) -> impl Future<Output = Result<Self::Ready, ApiError>> + Send;
 
     /// Builds the response.
     ///
     /// # Errors
     /// [`ErrorCode::Busy`](peerage_api::ErrorCode::Busy) if the memory budget is exhausted.
-    fn respond<O: Operation<Answer = Self>>(
+    fn build_response<O: Operation<Answer = Self>>(
         limits: &ResponseLimits,
-        by: &RequestCaller,
+        requester: &RequestCaller,
         ready: Self::Ready,
         reply: Self::Reply,
     ) -> impl Future<Output = Result<Response, ApiError>> + Send;
@@ -55,25 +55,25 @@ pub(super) trait HttpReply: ReplyShape {
 impl<T: Part> HttpReply for JsonResponse<T> {
     type Ready = ();
 
-    async fn acquire<O: Operation<Answer = Self>>(
+    async fn acquire_permit<O: Operation<Answer = Self>>(
         _: &ResponseLimits,
         _: LimiterKey,
     ) -> Result<(), ApiError> {
         Ok(())
     }
 
-    async fn respond<O: Operation<Answer = Self>>(
+    async fn build_response<O: Operation<Answer = Self>>(
         limits: &ResponseLimits,
-        by: &RequestCaller,
+        requester: &RequestCaller,
         (): (),
         output: T,
     ) -> Result<Response, ApiError> {
-        let mut bytes = json(&output);
+        let mut bytes = to_json_bytes(&output);
         // The trailing newline is for terminals.
         bytes.push(b'\n');
         // The response to a write bypasses the budget, so that it is always sent.
         let body = match O::METHOD.is_read_only() {
-            true => limits.budget.buffered_body(by.holder, bytes)?,
+            true => limits.budget.buffered_body(requester.limiter_key, bytes)?,
             false => Body::from(bytes),
         };
         Ok(success_response::<O>(&output, body))
@@ -83,20 +83,20 @@ impl<T: Part> HttpReply for JsonResponse<T> {
 impl<T: Part> HttpReply for Large<T> {
     type Ready = ();
 
-    async fn acquire<O: Operation<Answer = Self>>(
+    async fn acquire_permit<O: Operation<Answer = Self>>(
         _: &ResponseLimits,
         _: LimiterKey,
     ) -> Result<(), ApiError> {
         Ok(())
     }
 
-    async fn respond<O: Operation<Answer = Self>>(
+    async fn build_response<O: Operation<Answer = Self>>(
         limits: &ResponseLimits,
-        by: &RequestCaller,
+        requester: &RequestCaller,
         (): (),
-        due: Lazy<T>,
+        lazy_value: Lazy<T>,
     ) -> Result<Response, ApiError> {
-        let (body, output) = limits.budget.lazy_body(by.holder, due).await?;
+        let (body, output) = limits.budget.lazy_body(requester.limiter_key, lazy_value).await?;
         Ok(success_response::<O>(&output, body))
     }
 }
@@ -107,24 +107,24 @@ impl<T: Item> HttpReply for Listed<T> {
     /// while waiting for the network.
     type Ready = Option<OwnedSemaphorePermit>;
 
-    async fn acquire<O: Operation<Answer = Self>>(
+    async fn acquire_permit<O: Operation<Answer = Self>>(
         limits: &ResponseLimits,
         _: LimiterKey,
     ) -> Result<Self::Ready, ApiError> {
-        Ok(if O::ASKS_OTHERS { None } else { Some(limits.budget.snapshot_permit().await) })
+        Ok(if O::ASKS_OTHERS { None } else { Some(limits.budget.acquire_snapshot_permit().await) })
     }
 
-    async fn respond<O: Operation<Answer = Self>>(
+    async fn build_response<O: Operation<Answer = Self>>(
         limits: &ResponseLimits,
-        by: &RequestCaller,
+        requester: &RequestCaller,
         snapshot_permit: Option<OwnedSemaphorePermit>,
         list: List<T>,
     ) -> Result<Response, ApiError> {
-        let held = limits.budget.try_reserve(by.holder, list.held_bytes())?;
+        let held = limits.budget.try_reserve(requester.limiter_key, list.held_bytes())?;
         drop(snapshot_permit);
-        let sight = by.visibility();
-        let shows = move |item: &T| sight.is_visible(item);
-        let body = limits.budget.list_body(by.holder, list, shows, held).await?;
+        let visibility = requester.visibility_filter();
+        let shows = move |item: &T| visibility.is_visible(item);
+        let body = limits.budget.list_body(requester.limiter_key, list, shows, held).await?;
         Ok(json_response(StatusCode::OK, body))
     }
 }
@@ -133,40 +133,40 @@ impl<T: Item> HttpReply for Streamed<T> {
     /// The stream's permit.
     type Ready = LimiterPermit;
 
-    async fn acquire<O: Operation<Answer = Self>>(
+    async fn acquire_permit<O: Operation<Answer = Self>>(
         limits: &ResponseLimits,
-        holder: LimiterKey,
+        client: LimiterKey,
     ) -> Result<LimiterPermit, ApiError> {
-        limits.streams.acquire_permit(holder)
+        limits.streams.acquire_permit(client)
     }
 
-    async fn respond<O: Operation<Answer = Self>>(
+    async fn build_response<O: Operation<Answer = Self>>(
         limits: &ResponseLimits,
-        by: &RequestCaller,
+        requester: &RequestCaller,
         permit: LimiterPermit,
         items: ItemStream<T>,
     ) -> Result<Response, ApiError> {
-        Ok(limits.streams.response(by.clone(), permit, items))
+        Ok(limits.streams.sse_response(requester.clone(), permit, items))
     }
 }
 
 impl HttpReply for Raw {
     type Ready = ();
 
-    async fn acquire<O: Operation<Answer = Self>>(
+    async fn acquire_permit<O: Operation<Answer = Self>>(
         _: &ResponseLimits,
         _: LimiterKey,
     ) -> Result<(), ApiError> {
         Ok(())
     }
 
-    async fn respond<O: Operation<Answer = Self>>(
+    async fn build_response<O: Operation<Answer = Self>>(
         _: &ResponseLimits,
         _: &RequestCaller,
         (): (),
-        sent: FileDownload,
+        download: FileDownload,
     ) -> Result<Response, ApiError> {
-        Ok(file(sent))
+        Ok(file_download_response(download))
     }
 }
 

@@ -17,10 +17,12 @@ use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
 
 use super::forward::forwarding_routes;
-use super::identify::identify;
+use super::identify::identify_caller;
 use super::json::error_response;
 use super::memory_budget::MemoryBudget;
-use super::request::{RawRequest, RequestCaller, decode, limit_page_memory, receive};
+use super::request::{
+    RawRequest, RequestCaller, decode_and_authorize, limit_page_memory, read_request,
+};
 use super::response::{HttpReply, ResponseLimits};
 use super::stream::StreamLimiter;
 use super::{live, openapi};
@@ -46,27 +48,29 @@ const ECHOED_PATH_CHARS_MAX: usize = 200;
 pub fn router(agent: Agent, pages: Router, shutdown: CancellationToken) -> Router {
     let budget = MemoryBudget::new();
     let pages = pages.layer(from_fn_with_state(budget.clone(), limit_page_memory));
-    let pages = pages.route(OPENAPI, get(openapi::document)).layer(
+    let pages = pages.route(OPENAPI, get(openapi::serve_openapi_document)).layer(
         // Use the fastest compression, because hundreds of open pages can reload at once after a
         // change. The best level would save a tenth of the size but take three times as long.
         CompressionLayer::new().quality(CompressionLevel::Fastest),
     );
     let streams = StreamLimiter::new(budget.clone(), shutdown);
-    let live = get(live::live).with_state((agent.clone(), streams.clone()));
+    let live = get(live::serve_live_updates).with_state((agent.clone(), streams.clone()));
     let pages = pages.route(live::PATH, live);
     let sign_in = agent.sign_in().clone();
-    let front =
+    let router_state =
         Arc::new(RouterState { agent: agent.clone(), limits: ResponseLimits { budget, streams } });
     let mut router = pages;
     macro_rules! routes {
-        ($($operation:ty),*) => { $(router = front.route::<$operation>(router);)* };
+        ($($operation:ty),*) => { $(router = router_state.add_operation_route::<$operation>(router);)* };
     }
     operations!(routes);
-    let router = router.fallback(no_such_path).method_not_allowed_fallback(no_such_method);
+    let router = router
+        .fallback(path_not_found_response)
+        .method_not_allowed_fallback(method_not_allowed_response);
     // Nest the router as a fallback service, so that all routes share one instance of the layers
     // below. Otherwise each route and method would get its own copy.
     let router = forwarding_routes(agent, &router).fallback_service(router);
-    router.layer(from_fn_with_state(sign_in, identify))
+    router.layer(from_fn_with_state(sign_in, identify_caller))
 }
 
 /// The state shared by the API routes.
@@ -77,29 +81,33 @@ struct RouterState {
 
 impl RouterState {
     /// Adds the route of the operation `O`.
-    fn route<O: Operation<Answer: HttpReply>>(self: &Arc<Self>, router: Router) -> Router
+    fn add_operation_route<O: Operation<Answer: HttpReply>>(
+        self: &Arc<Self>,
+        router: Router,
+    ) -> Router
     where
         Agent: Serve<O>,
     {
-        let handle_operation: ErasedHandler =
-            |front, by, fields| Box::pin(front.handle::<O>(by, fields));
+        let handle_operation: ErasedHandler = |router_state, requester, fields| {
+            Box::pin(router_state.handle_request::<O>(requester, fields))
+        };
         add_route(router, self.clone(), Outline::of::<O>(), handle_operation)
     }
 
     /// Decodes and serves a request. This function is monomorphized for each operation, so code
     /// that does not depend on the operation type belongs in [`add_route`].
-    async fn handle<O: Operation<Answer: HttpReply>>(
+    async fn handle_request<O: Operation<Answer: HttpReply>>(
         &self,
-        by: &RequestCaller,
+        requester: &RequestCaller,
         fields: Value,
     ) -> Result<Response, ApiError>
     where
         Agent: Serve<O>,
     {
-        let operation = decode::<O>(fields, by)?;
-        let ready = O::Answer::acquire::<O>(&self.limits, by.holder).await?;
-        let reply = self.agent.serve(&by.caller, operation).await?;
-        O::Answer::respond::<O>(&self.limits, by, ready, reply).await
+        let operation = decode_and_authorize::<O>(fields, requester)?;
+        let ready = O::Answer::acquire_permit::<O>(&self.limits, requester.limiter_key).await?;
+        let reply = self.agent.serve(&requester.caller, operation).await?;
+        O::Answer::build_response::<O>(&self.limits, requester, ready, reply).await
     }
 }
 
@@ -113,7 +121,7 @@ type ErasedHandler = for<'a> fn(
 /// Adds a route for a type-erased handler.
 fn add_route(
     router: Router,
-    front: Arc<RouterState>,
+    router_state: Arc<RouterState>,
     outline: Outline,
     handle_operation: ErasedHandler,
 ) -> Router {
@@ -126,9 +134,14 @@ fn add_route(
     let handler = move |request: Request| async move {
         let answered = async {
             // The body's memory stays reserved until the handler returns.
-            let RawRequest { by, fields, body: _body } =
-                receive(request, outline, &front.limits.budget, front.agent.sign_in()).await?;
-            handle_operation(&front, &by, fields).await
+            let RawRequest { requester, fields, body: _body } = read_request(
+                request,
+                outline,
+                &router_state.limits.budget,
+                router_state.agent.sign_in(),
+            )
+            .await?;
+            handle_operation(&router_state, &requester, fields).await
         };
         answered.await.unwrap_or_else(|error| error_response(&error))
     };
@@ -140,7 +153,7 @@ fn add_route(
     router.route(&format!("{ROOT}{}", outline.path), route)
 }
 
-async fn no_such_path(uri: Uri) -> Response {
+async fn path_not_found_response(uri: Uri) -> Response {
     let version = env!("CARGO_PKG_VERSION");
     let path: String = uri.path().chars().take(ECHOED_PATH_CHARS_MAX).collect();
     let message = format!("there is nothing at {path} in version {version} of the agent");
@@ -151,7 +164,7 @@ async fn no_such_path(uri: Uri) -> Response {
     error_response(&ApiError::new(ErrorCode::NotFound, message).hint(hint))
 }
 
-async fn no_such_method(request: Request) -> Response {
+async fn method_not_allowed_response(request: Request) -> Response {
     let path: String = request.uri().path().chars().take(ECHOED_PATH_CHARS_MAX).collect();
     let message = format!("{} cannot be used on {path}", request.method());
     let hint = "GET reads, POST acts, PATCH changes, DELETE removes";

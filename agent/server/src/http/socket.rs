@@ -60,7 +60,7 @@ pub struct Socket {
     /// Device and inode of the file at creation.
     file: (u64, u64),
     /// Whether the last `accept` failed for lack of file descriptors.
-    refused: watch::Sender<bool>,
+    fds_exhausted: watch::Sender<bool>,
 }
 
 impl Socket {
@@ -84,7 +84,7 @@ impl Socket {
         let listener = UnixListener::bind(path).map_err(io_error)?;
         fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE)).map_err(io_error)?;
         let file = file_identity(path).map_err(io_error)?;
-        Ok(Self { listener, path: path.to_owned(), file, refused: watch::Sender::new(false) })
+        Ok(Self { listener, path: path.to_owned(), file, fds_exhausted: watch::Sender::new(false) })
     }
 
     /// Returns the path of the socket.
@@ -94,7 +94,7 @@ impl Socket {
 
     /// Subscribes to whether the last `accept` failed for lack of file descriptors.
     pub fn watch_fd_exhaustion(&self) -> watch::Receiver<bool> {
-        self.refused.subscribe()
+        self.fds_exhausted.subscribe()
     }
 
     /// Accepts the next connection.
@@ -102,7 +102,7 @@ impl Socket {
         let accepted = self.listener.accept().await.map(|(stream, _)| stream);
         let errno = accepted.as_ref().err().and_then(Errno::from_io_error);
         let is_refused = matches!(errno, Some(Errno::MFILE | Errno::NFILE));
-        self.refused
+        self.fds_exhausted
             .send_if_modified(|refused| std::mem::replace(refused, is_refused) != is_refused);
         accepted
     }

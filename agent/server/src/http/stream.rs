@@ -38,8 +38,8 @@ impl StreamLimiter {
     /// Creates the limiters. Streams end at `shutdown`, and their items are charged to the memory
     /// budget.
     pub(super) fn new(budget: MemoryBudget, shutdown: CancellationToken) -> Self {
-        let places = |size| FairLimiter::new(size, agent_uid());
-        let (of_host, of_pages) = (places(LOCAL_STREAMS), places(REMOTE_STREAMS));
+        let limiter = |size| FairLimiter::new(size, agent_uid());
+        let (of_host, of_pages) = (limiter(LOCAL_STREAMS), limiter(REMOTE_STREAMS));
         Self { local: of_host, remote: of_pages, budget, shutdown }
     }
 
@@ -47,12 +47,12 @@ impl StreamLimiter {
     ///
     /// # Errors
     /// [`ErrorCode::Busy`] if the client has reached its limit.
-    pub(super) fn acquire_permit(&self, holder: LimiterKey) -> Result<LimiterPermit, ApiError> {
-        let places = match holder {
+    pub(super) fn acquire_permit(&self, client: LimiterKey) -> Result<LimiterPermit, ApiError> {
+        let limiter = match client {
             LimiterKey::User(_) => &self.local,
             LimiterKey::Network(_) | LimiterKey::Member(_) | LimiterKey::Proxy => &self.remote,
         };
-        places.try_acquire(holder, 1).map_err(|taken| {
+        limiter.try_acquire(client, 1).map_err(|taken| {
             let message = match taken.held {
                 0 => "the agent has reached its limit of open streams".to_owned(),
                 held => format!("you follow {held} streams of the agent, and may follow no more now"),
@@ -70,9 +70,9 @@ impl StreamLimiter {
 
     /// Returns the SSE response for these items. It ends at the requested limit, when the handler,
     /// the client or the agent closes it, or when there is no memory for the next item.
-    pub(super) fn response<T: Item>(
+    pub(super) fn sse_response<T: Item>(
         &self,
-        by: RequestCaller,
+        requester: RequestCaller,
         permit: LimiterPermit,
         items: ItemStream<T>,
     ) -> Response {
@@ -80,11 +80,19 @@ impl StreamLimiter {
         let ends = end.after.map(|after| Instant::now() + after);
         let left = end.items.map(NonZeroU32::get);
         let budget = self.budget.clone();
-        let session = forwarded_session(&by);
-        let state =
-            SseState { steps, ends, left, by, session, budget, current: None, _permit: permit };
+        let session = forwarded_session_generation(&requester);
+        let state = SseState {
+            steps,
+            deadline: ends,
+            remaining_items: left,
+            requester,
+            session,
+            budget,
+            item_reservation: None,
+            _permit: permit,
+        };
         let events = stream::unfold(state, |mut state| async move {
-            let event = state.next().await?;
+            let event = state.next_event().await?;
             Some((Ok::<_, Infallible>(event), state))
         });
         let events = events.take_until(self.shutdown_signal());
@@ -96,16 +104,16 @@ impl StreamLimiter {
 struct SseState<T> {
     steps: mpsc::Receiver<StreamStep<Lazy<T>>>,
     /// The deadline that the client requested.
-    ends: Option<Instant>,
+    deadline: Option<Instant>,
     /// Number of items still to send. `None` is unlimited.
-    left: Option<u32>,
-    by: RequestCaller,
-    /// The result of [`forwarded_session`] when the stream began. The stream ends if that result
+    remaining_items: Option<u32>,
+    requester: RequestCaller,
+    /// The result of [`forwarded_session_generation`] when the stream began. The stream ends if that result
     /// changes, which indicates a sign-out.
     session: Option<String>,
     budget: MemoryBudget,
     /// The memory reservation of the item being sent.
-    current: Option<LimiterPermit>,
+    item_reservation: Option<LimiterPermit>,
     _permit: LimiterPermit,
 }
 
@@ -115,12 +123,13 @@ struct SseState<T> {
 ///
 /// This node checks for a sign-out itself, because the forwarding node, which has the session
 /// ticket, can learn of it later.
-fn forwarded_session(by: &RequestCaller) -> Option<String> {
-    let Caller::Forwarded(Forwarded { asker: OriginalCaller::User(user), .. }) = &*by.caller else {
+fn forwarded_session_generation(requester: &RequestCaller) -> Option<String> {
+    let Caller::Forwarded(Forwarded { asker: OriginalCaller::User(user), .. }) = &*requester.caller
+    else {
         return None;
     };
     let AuthMethod::Session { id, .. } = &user.by else { return None };
-    let access = by.sign_in.rights().policy_for(&by.caller).access;
+    let access = requester.sign_in.rights().policy_for(&requester.caller).access;
     access
         .account(&user.id)
         .filter(|_| !access.is_session_revoked(id))
@@ -129,23 +138,24 @@ fn forwarded_session(by: &RequestCaller) -> Option<String> {
 
 impl<T: Item> SseState<T> {
     fn is_authorized(&self) -> bool {
-        self.by.is_still_signed_in() && forwarded_session(&self.by) == self.session
+        self.requester.is_still_signed_in()
+            && forwarded_session_generation(&self.requester) == self.session
     }
 
-    async fn next(&mut self) -> Option<Event> {
+    async fn next_event(&mut self) -> Option<Event> {
         // Release the memory reserved for the previous item. It has been written, or the connection
         // would not poll for the next one.
-        self.current = None;
-        if self.left == Some(0) {
+        self.item_reservation = None;
+        if self.remaining_items == Some(0) {
             return None;
         }
         let step = loop {
             // Wake up periodically, because the session may end while the stream is idle.
             let look_again = Instant::now() + HEARTBEAT;
-            let until = self.ends.map_or(look_again, |ends| ends.min(look_again));
+            let until = self.deadline.map_or(look_again, |ends| ends.min(look_again));
             match timeout_at(until, self.steps.recv()).await {
                 Ok(step) => break step?,
-                Err(_) if self.ends.is_some_and(|ends| ends <= Instant::now()) => return None,
+                Err(_) if self.deadline.is_some_and(|ends| ends <= Instant::now()) => return None,
                 Err(_) if self.is_authorized() => {}
                 Err(_) => return None,
             }
@@ -162,17 +172,18 @@ impl<T: Item> SseState<T> {
             None => return Some(event),
             Some(StreamEntry::Gap(gap)) => StreamEntry::<T>::Gap(gap),
             Some(StreamEntry::Item(due)) => {
-                self.current = Some(self.budget.reserve(self.by.holder, due.bytes()).await.ok()?);
+                self.item_reservation =
+                    Some(self.budget.reserve(self.requester.limiter_key, due.bytes()).await.ok()?);
                 let item = due.make();
                 // Check visibility for each item, because privileges can be revoked while the
                 // stream is open.
-                if !self.by.visibility().is_visible(&item) {
+                if !self.requester.visibility_filter().is_visible(&item) {
                     return Some(event);
                 }
                 StreamEntry::Item(item)
             }
         };
-        self.left = self.left.map(|left| left - 1);
+        self.remaining_items = self.remaining_items.map(|left| left - 1);
         Some(event.data(serde_json::to_string(&payload).expect("outputs are maps with text keys")))
     }
 }

@@ -33,8 +33,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::connections::{
-    ACCEPT_PAUSE, BUFFER_BYTES, HEAD_TIMEOUT, RefusalLog, WRITE_TIMEOUT, http1, join_connections,
-    serve_until_shutdown,
+    ACCEPT_PAUSE, BUFFER_BYTES, HEAD_TIMEOUT, RefusalLog, WRITE_TIMEOUT, http1_builder,
+    join_connections, serve_until_shutdown,
 };
 use super::fair_limiter::{FairLimiter, LimitReachedError, LimiterCapacity, LimiterKey};
 use super::in_flight::ConnectionActivity;
@@ -85,7 +85,7 @@ pub struct Web {
 /// Serves the router over HTTPS until `shutdown`, then gives in-flight requests up to five seconds
 /// to finish.
 pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
-    let places = FairLimiter::new(CONNECTIONS, agent_uid());
+    let connection_limiter = FairLimiter::new(CONNECTIONS, agent_uid());
     let requests = FairLimiter::new(REQUESTS, agent_uid());
     let mut refused = RefusalLog::default();
     let mut connections = JoinSet::new();
@@ -104,13 +104,13 @@ pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
             }
         };
         let address = remote.ip().to_canonical();
-        let holder = match web.proxies.contains(&address) {
+        let client = match web.proxies.contains(&address) {
             true => LimiterKey::Proxy,
             false => LimiterKey::from(address),
         };
-        let Ok(permit) = places.try_acquire(holder, 1) else {
+        let Ok(permit) = connection_limiter.try_acquire(client, 1) else {
             // No error can be sent before the TLS handshake, so just close the connection.
-            refused.record(holder);
+            refused.record_refusal(client);
             continue;
         };
         let (proxies, certificate) = (web.proxies.clone(), web.certificate.clone());
@@ -165,18 +165,18 @@ async fn serve_connection(
     let router = TowerToHyperService::new(router);
     let noted = activity.clone();
     let service = service_fn(move |request: hyper::Request<Incoming>| {
-        let peer = Peer::of_request(address, &proxies, request.headers());
-        let (permit, taken) = match requests.try_acquire(peer.holder, 1) {
+        let peer = Peer::from_https_request(address, &proxies, request.headers());
+        let (permit, limit_error) = match requests.try_acquire(peer.limiter_key, 1) {
             Ok(permit) => (Some(permit), None),
-            Err(taken) => (None, Some(taken)),
+            Err(limit_error) => (None, Some(limit_error)),
         };
-        let in_flight = noted.begin(permit);
+        let in_flight = noted.begin_request(permit);
         let mut request = request.map(|body| match is_http2 {
             true => in_flight.wrap_request(body),
             false => Body::new(body),
         });
-        let answering = match taken {
-            Some(taken) => Err(taken),
+        let answering = match limit_error {
+            Some(limit_error) => Err(limit_error),
             None => {
                 request.extensions_mut().insert(peer);
                 Ok(router.call(request))
@@ -185,7 +185,7 @@ async fn serve_connection(
         async move {
             let response = match answering {
                 Ok(answering) => answering.await?,
-                Err(taken) => too_many_requests(taken),
+                Err(limit_error) => too_many_requests_response(limit_error),
             };
             Ok::<Response, Infallible>(response.map(|body| in_flight.wrap_response(body)))
         }
@@ -216,15 +216,15 @@ async fn serve_connection(
     } else {
         serve_until_shutdown(
             shutdown.cancelled(),
-            http1().serve_connection(TokioIo::new(stream), service),
+            http1_builder().serve_connection(TokioIo::new(stream), service),
         )
         .await
     };
     ended.map_err(|error| error.to_string())
 }
 
-fn too_many_requests(taken: LimitReachedError) -> Response {
-    let message = match taken.held {
+fn too_many_requests_response(limit_error: LimitReachedError) -> Response {
+    let message = match limit_error.held {
         0 => "the agent has reached its limit of concurrent requests".to_owned(),
         held => {
             format!("{held} requests from your network are under way, and no more are taken now")
@@ -238,16 +238,17 @@ fn too_many_requests(taken: LimitReachedError) -> Response {
 /// Redirects a plain HTTP request to the same URL with HTTPS.
 async fn redirect_to_https(stream: TcpStream) -> Result<(), String> {
     let answer = service_fn(|request: hyper::Request<Incoming>| async move {
-        Ok::<Response, Infallible>(plain_http_response(&request))
+        Ok::<Response, Infallible>(response_to_plain_http(&request))
     });
-    let answering = http1().keep_alive(false).serve_connection(TokioIo::new(stream), answer);
+    let answering =
+        http1_builder().keep_alive(false).serve_connection(TokioIo::new(stream), answer);
     let ended = timeout(HANDSHAKE_TIMEOUT, answering)
         .await
         .map_err(|_| "the redirect to HTTPS timed out".to_owned())?;
     ended.map_err(|error| error.to_string())
 }
 
-fn plain_http_response(request: &hyper::Request<Incoming>) -> Response {
+fn response_to_plain_http(request: &hyper::Request<Incoming>) -> Response {
     let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
     let to = host.and_then(|host| HeaderValue::try_from(format!("https://{host}{path}")).ok());
@@ -271,12 +272,12 @@ fn plain_http_response(request: &hyper::Request<Incoming>) -> Response {
 struct PrefaceTimeout<S> {
     stream: S,
     /// The number of bytes still expected, and their deadline.
-    awaited: Option<(usize, Pin<Box<Sleep>>)>,
+    pending_preface: Option<(usize, Pin<Box<Sleep>>)>,
 }
 
 impl<S> PrefaceTimeout<S> {
     fn new(stream: S, bytes: usize) -> Self {
-        Self { stream, awaited: Some((bytes, Box::pin(sleep(HANDSHAKE_TIMEOUT)))) }
+        Self { stream, pending_preface: Some((bytes, Box::pin(sleep(HANDSHAKE_TIMEOUT)))) }
     }
 }
 
@@ -288,10 +289,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefaceTimeout<S> {
     ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, into);
-        let Some((awaited, deadline)) = &mut self.awaited else { return read };
+        let Some((awaited, deadline)) = &mut self.pending_preface else { return read };
         *awaited = awaited.saturating_sub(into.filled().len() - before);
         if *awaited == 0 {
-            self.awaited = None;
+            self.pending_preface = None;
         } else if read.is_pending() {
             ready!(deadline.as_mut().poll(context));
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));

@@ -69,7 +69,7 @@ const fn counter(
 /// All metrics, in output order.
 pub const METRICS: &[Metric] = &[
     gauge("peerage_build_info", Some("version"), "Always 1; the label is the version.", |f| {
-        vec![labelled(&f.status.version, 1)]
+        vec![labelled_sample(&f.status.version, 1)]
     }),
     gauge("peerage_uptime_seconds", None, "Time since the agent started.", |f| {
         single_sample(f.status.uptime_s)
@@ -81,7 +81,9 @@ pub const METRICS: &[Metric] = &[
         |f| {
             STATES
                 .iter()
-                .map(|state| labelled(state.as_str(), count_members(f, |m| m.state == *state)))
+                .map(|state| {
+                    labelled_sample(state.as_str(), count_members(f, |m| m.state == *state))
+                })
                 .collect()
         },
     ),
@@ -93,11 +95,11 @@ pub const METRICS: &[Metric] = &[
     }),
     gauge("peerage_guests", Some("state"), "The guests of this node by their state.", |f| {
         let count = |state| f.guests.guests.iter().filter(|guest| guest.state == state).count();
-        State::ALL.map(|state| labelled(state.as_str(), count(state))).into()
+        State::ALL.map(|state| labelled_sample(state.as_str(), count(state))).into()
     }),
     gauge("peerage_engines", Some("health"), "The engines of this node by their health.", |f| {
         let count = |health| f.guests.sources.iter().filter(|it| it.health == health).count();
-        Health::ALL.map(|health| labelled(health.as_str(), count(health))).into()
+        Health::ALL.map(|health| labelled_sample(health.as_str(), count(health))).into()
     }),
     counter(
         "peerage_guest_actions_total",
@@ -114,7 +116,7 @@ pub const METRICS: &[Metric] = &[
         Some("member"),
         "Round-trip time to each member that responds.",
         |f| {
-            let timed = |m: &Member| Some(labelled(&m.name, m.rtt_ms? / 1e3));
+            let timed = |m: &Member| Some(labelled_sample(&m.name, m.rtt_ms? / 1e3));
             f.members.iter().filter_map(timed).collect()
         },
     ),
@@ -148,7 +150,10 @@ pub const METRICS: &[Metric] = &[
             let counts = f.mirror.iter();
             counts
                 .flat_map(|counts| {
-                    [labelled("current", counts.current), labelled("failed", counts.failed)]
+                    [
+                        labelled_sample("current", counts.current),
+                        labelled_sample("failed", counts.failed),
+                    ]
                 })
                 .collect()
         },
@@ -161,9 +166,9 @@ pub const METRICS: &[Metric] = &[
         |f| {
             let counts = f.consumers;
             vec![
-                labelled("current", counts.current),
-                labelled("due", counts.due),
-                labelled("failed", counts.failed),
+                labelled_sample("current", counts.current),
+                labelled_sample("due", counts.due),
+                labelled_sample("failed", counts.failed),
             ]
         },
     ),
@@ -188,10 +193,10 @@ pub const METRICS: &[Metric] = &[
         |f| {
             let room = &f.status.settings.room;
             vec![
-                labelled("live", room.live_bytes),
-                labelled("history", room.history_bytes),
-                labelled("markers", room.marker_bytes),
-                labelled("records", room.record_bytes),
+                labelled_sample("live", room.live_bytes),
+                labelled_sample("history", room.history_bytes),
+                labelled_sample("markers", room.marker_bytes),
+                labelled_sample("records", room.record_bytes),
             ]
         },
     ),
@@ -259,7 +264,7 @@ pub const METRICS: &[Metric] = &[
             let stands =
                 |kind: &str| f.status.notices.iter().any(|n| n.kind.as_deref() == Some(kind));
             let kinds = NoticeKind::ALL.into_iter().map(NoticeKind::as_str);
-            kinds.map(|kind| labelled(kind, u8::from(stands(kind)))).collect()
+            kinds.map(|kind| labelled_sample(kind, u8::from(stands(kind)))).collect()
         },
     ),
     gauge(
@@ -270,7 +275,7 @@ pub const METRICS: &[Metric] = &[
         |f| {
             let named = f.certificates.iter().map(|(name, ms)| (name.as_str(), *ms));
             let all = f.certificate_expires_ms.map(|ms| ("", ms)).into_iter().chain(named);
-            all.map(|(name, ms)| labelled(name, ms as f64 / 1e3)).collect()
+            all.map(|(name, ms)| labelled_sample(name, ms as f64 / 1e3)).collect()
         },
     ),
 ];
@@ -288,24 +293,24 @@ fn single_sample(value: impl ToString) -> Vec<Sample> {
     vec![(String::new(), value.to_string())]
 }
 
-fn labelled(label: &str, value: impl ToString) -> Sample {
+fn labelled_sample(label: &str, value: impl ToString) -> Sample {
     (label.to_owned(), value.to_string())
 }
 
-fn count_members(figures: &MetricsSnapshot, counts: impl Fn(&&Member) -> bool) -> usize {
-    figures.members.iter().filter(counts).count()
+fn count_members(snapshot: &MetricsSnapshot, counts: impl Fn(&&Member) -> bool) -> usize {
+    snapshot.members.iter().filter(counts).count()
 }
 
-fn is_in_sync(member: &Member, figures: &MetricsSnapshot) -> bool {
-    member.is_self || member.digest.as_ref() == Some(&figures.status.settings.digest)
+fn is_in_sync(member: &Member, snapshot: &MetricsSnapshot) -> bool {
+    member.is_self || member.digest.as_ref() == Some(&snapshot.status.settings.digest)
 }
 
 /// Renders the metrics in the Prometheus text format.
-pub(super) fn render_text(figures: &MetricsSnapshot) -> String {
+pub(super) fn render_prometheus_text(snapshot: &MetricsSnapshot) -> String {
     let mut text = String::new();
     for metric in METRICS {
         let Metric { name, kind, label, help, read } = metric;
-        let samples = read(figures);
+        let samples = read(snapshot);
         if samples.is_empty() {
             continue;
         }
@@ -321,9 +326,9 @@ pub(super) fn render_text(figures: &MetricsSnapshot) -> String {
 }
 
 /// Returns the metrics as samples for other formats.
-pub(super) fn samples(figures: &MetricsSnapshot) -> Vec<metrics::Sample> {
+pub(super) fn collect_samples(snapshot: &MetricsSnapshot) -> Vec<metrics::Sample> {
     let of_metric = |metric: &'static Metric| {
-        (metric.read)(figures).into_iter().filter_map(|(of, value)| {
+        (metric.read)(snapshot).into_iter().filter_map(|(of, value)| {
             Some(metrics::Sample {
                 name: metric.name,
                 is_counter: metric.kind == MetricKind::Counter,

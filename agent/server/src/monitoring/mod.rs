@@ -38,11 +38,14 @@ const CACHE_TTL: Duration = Duration::from_secs(1);
 /// Returns the monitoring routes. With `is_open`, the metrics need no authentication.
 pub fn routes(agent: Agent, is_open: bool) -> Router {
     let state = MonitoringState { agent, is_open, cache: Arc::default() };
-    let figures = |State(state): State<MonitoringState>,
-                   Extension(asking): Extension<RequestContext>| async move {
-        state.metrics_response(&asking).await.unwrap_or_else(|error| error_response(&error))
+    let serve_metrics = |State(state): State<MonitoringState>,
+                         Extension(context): Extension<RequestContext>| async move {
+        state.metrics_response(&context).await.unwrap_or_else(|error| error_response(&error))
     };
-    Router::new().route("/healthz", get(health)).route("/metrics", get(figures)).with_state(state)
+    Router::new()
+        .route("/healthz", get(serve_health_check))
+        .route("/metrics", get(serve_metrics))
+        .with_state(state)
 }
 
 /// Returns a source of the metrics that `/metrics` serves, for pushing them to external metric
@@ -52,7 +55,8 @@ pub fn meter(agent: Agent) -> MetricsSource {
     Arc::new(move || {
         let agent = agent.clone();
         Box::pin(async move {
-            let samples = metrics::samples(&agent.metrics().await.map_err(|error| error.message)?);
+            let samples =
+                metrics::collect_samples(&agent.metrics().await.map_err(|error| error.message)?);
             let (node, datacenter) = agent.names();
             let datacenter = datacenter.unwrap_or_default();
             Ok(Report { datacenter, node, started_ms, at_ms: agent.now_ms(), samples })
@@ -70,7 +74,7 @@ struct MonitoringState {
     cache: Arc<Mutex<Option<(Instant, Bytes)>>>,
 }
 
-async fn health(State(state): State<MonitoringState>) -> Response {
+async fn serve_health_check(State(state): State<MonitoringState>) -> Response {
     let (status, body) = match state.agent.readiness().await {
         Ok(()) => (StatusCode::OK, json!({"ready": true})),
         Err(why) => {
@@ -81,17 +85,20 @@ async fn health(State(state): State<MonitoringState>) -> Response {
 }
 
 impl MonitoringState {
-    async fn metrics_response(&self, asking: &RequestContext) -> Result<Response, ApiError> {
+    async fn metrics_response(&self, context: &RequestContext) -> Result<Response, ApiError> {
         if !self.is_open {
             let policy = self.agent.sign_in().rights().policy();
             let right = Verb::audit(Area::DataCenter).on(Resource::Root);
-            authorize(&policy, &*require_caller(asking)?, right)?;
+            authorize(&policy, &*require_caller(context)?, right)?;
         }
         // Collect the metrics at most once a second, regardless of the number of clients.
         let mut cached = self.cache.lock().await;
-        let text = match cached.take().filter(|(made, _)| made.elapsed() < CACHE_TTL) {
-            Some((made, text)) => (made, text),
-            None => (Instant::now(), metrics::render_text(&self.agent.metrics().await?).into()),
+        let text = match cached.take().filter(|(created_at, _)| created_at.elapsed() < CACHE_TTL) {
+            Some((created_at, text)) => (created_at, text),
+            None => (
+                Instant::now(),
+                metrics::render_prometheus_text(&self.agent.metrics().await?).into(),
+            ),
         };
         *cached = Some(text.clone());
         Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text.1).into_response())

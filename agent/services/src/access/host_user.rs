@@ -17,10 +17,10 @@ pub struct HostUser {
 impl HostUser {
     /// Looks up the user with this uid. Returns `None` if there is none or the file cannot be read.
     pub fn of(uid: u32) -> Option<Self> {
-        Self::find(&fs::read_to_string(PASSWD).ok()?, uid)
+        Self::find_in_passwd(&fs::read_to_string(PASSWD).ok()?, uid)
     }
 
-    fn find(passwd: &str, uid: u32) -> Option<Self> {
+    fn find_in_passwd(passwd: &str, uid: u32) -> Option<Self> {
         passwd.lines().find_map(|line| {
             let mut fields = line.split(':');
             let name = fields.next()?;
@@ -40,7 +40,10 @@ mod tests {
     fn user_is_found_by_uid() {
         let passwd = "root:x:0:0:root:/root:/bin/sh\nbroken\nalice:x:1000:990::/:/bin/sh\n";
         let alice = HostUser { name: "alice".into(), group: 990 };
-        assert_eq!(HostUser::find(passwd, 1000), Some(alice));
-        assert_eq!((HostUser::find(passwd, 990), HostUser::find(passwd, 1)), (None, None));
+        assert_eq!(HostUser::find_in_passwd(passwd, 1000), Some(alice));
+        assert_eq!(
+            (HostUser::find_in_passwd(passwd, 990), HostUser::find_in_passwd(passwd, 1)),
+            (None, None)
+        );
     }
 }

@@ -19,41 +19,45 @@ const LINKS_MAX: usize = 64;
 /// The unused links, keyed by the hash of their secret. The secrets themselves are not stored.
 #[derive(Debug, Default)]
 pub(super) struct LoginLinks {
-    open: BTreeMap<[u8; 32], PendingLink>,
+    pending: BTreeMap<[u8; 32], PendingLink>,
 }
 
 #[derive(Debug)]
 struct PendingLink {
     process: Process,
-    until: Duration,
+    expires_at: Duration,
 }
 
 impl LoginLinks {
     /// Creates a link for a process and returns its secret. `now` is monotonic time.
-    pub(super) fn create(&mut self, process: Process, now: Duration) -> String {
-        self.open.retain(|_, open| open.until > now);
-        if self.open.len() >= LINKS_MAX {
+    pub(super) fn create_link(&mut self, process: Process, now: Duration) -> String {
+        self.pending.retain(|_, open| open.expires_at > now);
+        if self.pending.len() >= LINKS_MAX {
             let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
-            self.open.values().for_each(|open| *counts.entry(open.process.uid).or_default() += 1);
-            let order = |open: &PendingLink| (Reverse(counts.get(&open.process.uid)), open.until);
-            let oldest = self.open.iter().min_by_key(|(_, open)| order(open));
+            self.pending
+                .values()
+                .for_each(|open| *counts.entry(open.process.uid).or_default() += 1);
+            let order =
+                |open: &PendingLink| (Reverse(counts.get(&open.process.uid)), open.expires_at);
+            let oldest = self.pending.iter().min_by_key(|(_, open)| order(open));
             if let Some(oldest) = oldest.map(|(hash, _)| *hash) {
-                self.open.remove(&oldest);
+                self.pending.remove(&oldest);
             }
         }
         let secret = BASE64URL_NOPAD.encode(&rand::random::<[u8; 24]>());
-        self.open.insert(hash(&secret), PendingLink { process, until: now + LINK_LIFETIME });
+        self.pending
+            .insert(hash_secret(&secret), PendingLink { process, expires_at: now + LINK_LIFETIME });
         secret
     }
 
     /// Consumes a link. Returns `None` if it is unknown, used or expired.
-    pub(super) fn redeem(&mut self, secret: &str, now: Duration) -> Option<Process> {
-        let open = self.open.remove(&hash(secret.trim()))?;
-        (open.until > now).then_some(open.process)
+    pub(super) fn redeem_link(&mut self, secret: &str, now: Duration) -> Option<Process> {
+        let open = self.pending.remove(&hash_secret(secret.trim()))?;
+        (open.expires_at > now).then_some(open.process)
     }
 }
 
-fn hash(secret: &str) -> [u8; 32] {
+fn hash_secret(secret: &str) -> [u8; 32] {
     Sha256::digest(secret).into()
 }
 
@@ -61,38 +65,38 @@ fn hash(secret: &str) -> [u8; 32] {
 mod tests {
     use super::*;
 
-    fn root() -> Process {
+    fn root_process() -> Process {
         Process { uid: 0, gid: 0, user: None, groups: Vec::new(), session: None }
     }
 
     #[test]
     fn link_is_single_use_and_expires() {
         let (mut links, now) = (LoginLinks::default(), Duration::from_secs(7));
-        let secret = links.create(root(), now);
-        assert_eq!(links.redeem("other", now), None);
-        assert_eq!(links.redeem(&secret, now), Some(root()));
-        assert_eq!(links.redeem(&secret, now), None);
-        let late = links.create(root(), now);
-        assert_eq!(links.redeem(&late, now + LINK_LIFETIME), None);
+        let secret = links.create_link(root_process(), now);
+        assert_eq!(links.redeem_link("other", now), None);
+        assert_eq!(links.redeem_link(&secret, now), Some(root_process()));
+        assert_eq!(links.redeem_link(&secret, now), None);
+        let late = links.create_link(root_process(), now);
+        assert_eq!(links.redeem_link(&late, now + LINK_LIFETIME), None);
     }
 
     #[test]
     fn many_links_of_one_user_do_not_evict_other_users() {
         let mut links = LoginLinks::default();
-        let first = links.create(root(), Duration::ZERO);
+        let first = links.create_link(root_process(), Duration::ZERO);
         for n in 0..1000 {
-            links.create(Process { uid: 1000, ..root() }, Duration::from_millis(n));
+            links.create_link(Process { uid: 1000, ..root_process() }, Duration::from_millis(n));
         }
-        assert!(links.redeem(&first, Duration::from_secs(1)).is_some());
+        assert!(links.redeem_link(&first, Duration::from_secs(1)).is_some());
     }
 
     #[test]
     fn oldest_link_is_evicted_at_the_limit() {
         let mut links = LoginLinks::default();
         let secrets: Vec<_> = (0..=LINKS_MAX as u64)
-            .map(|n| links.create(root(), Duration::from_millis(n)))
+            .map(|n| links.create_link(root_process(), Duration::from_millis(n)))
             .collect();
-        assert_eq!(links.redeem(&secrets[0], Duration::from_secs(1)), None);
-        assert!(links.redeem(&secrets[1], Duration::from_secs(1)).is_some());
+        assert_eq!(links.redeem_link(&secrets[0], Duration::from_secs(1)), None);
+        assert!(links.redeem_link(&secrets[1], Duration::from_secs(1)).is_some());
     }
 }

@@ -46,10 +46,11 @@ impl PasswordHashPool {
     ///
     /// # Errors
     /// [`Overloaded`].
-    pub(super) async fn hash(&self, password: String) -> Result<String, Overloaded> {
+    pub(super) async fn hash_password(&self, password: String) -> Result<String, Overloaded> {
         let salt: [u8; 16] = rand::random();
-        self.compute(move || {
-            let hashed = argon2().hash_password_with_salt(to_nfc(&password).as_bytes(), &salt);
+        self.run_with_concurrency_limit(move || {
+            let hashed =
+                argon2_hasher().hash_password_with_salt(to_nfc(&password).as_bytes(), &salt);
             hashed.expect("the salt and the parameters fit").to_string()
         })
         .await
@@ -60,30 +61,32 @@ impl PasswordHashPool {
     ///
     /// # Errors
     /// [`Overloaded`].
-    pub(super) async fn verify(
+    pub(super) async fn verify_password(
         &self,
         password: String,
         hash: Option<String>,
     ) -> Result<bool, Overloaded> {
-        self.compute(move || match hash.as_deref().map(PasswordHash::new) {
-            Some(Ok(hash)) => argon2().verify_password(to_nfc(&password).as_bytes(), &hash).is_ok(),
+        self.run_with_concurrency_limit(move || match hash.as_deref().map(PasswordHash::new) {
+            Some(Ok(hash)) => {
+                argon2_hasher().verify_password(to_nfc(&password).as_bytes(), &hash).is_ok()
+            }
             _ => {
-                let _ = argon2().hash_password_with_salt(password.as_bytes(), &[0; 16]);
+                let _ = argon2_hasher().hash_password_with_salt(password.as_bytes(), &[0; 16]);
                 false
             }
         })
         .await
     }
 
-    async fn compute<T: Send + 'static>(
+    async fn run_with_concurrency_limit<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Overloaded> {
-        let place = self.queue_slots.clone().try_acquire_owned().map_err(|_| Overloaded)?;
-        let turn = self.running.clone().acquire_owned().await.map_err(|_| Overloaded)?;
+        let queue_permit = self.queue_slots.clone().try_acquire_owned().map_err(|_| Overloaded)?;
+        let run_permit = self.running.clone().acquire_owned().await.map_err(|_| Overloaded)?;
         // Hold the permits until the work ends, even if the caller is cancelled.
         let done = tokio::task::spawn_blocking(move || {
-            let _held = (place, turn);
+            let _held = (queue_permit, run_permit);
             lower_thread_priority();
             work()
         });
@@ -91,7 +94,7 @@ impl PasswordHashPool {
     }
 }
 
-fn argon2() -> Argon2<'static> {
+fn argon2_hasher() -> Argon2<'static> {
     let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("the parameters are in range");
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
 }
@@ -111,22 +114,22 @@ mod tests {
     #[tokio::test]
     async fn hash_verifies_only_its_own_password() {
         let passwords = PasswordHashPool::new();
-        let hash = passwords.hash("violet tram under cheese".into()).await.unwrap();
+        let hash = passwords.hash_password("violet tram under cheese".into()).await.unwrap();
         assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
         let verify = |password: &str, hash: Option<&String>| {
-            passwords.verify(password.to_owned(), hash.cloned())
+            passwords.verify_password(password.to_owned(), hash.cloned())
         };
         assert_eq!(verify("violet tram under cheese", Some(&hash)).await, Ok(true));
         assert_eq!(verify("violet tram under cheesy", Some(&hash)).await, Ok(false));
         assert_eq!(verify("violet tram under cheese", None).await, Ok(false));
-        let hash = passwords.hash("caf\u{e9} under the tram".into()).await.unwrap();
+        let hash = passwords.hash_password("caf\u{e9} under the tram".into()).await.unwrap();
         assert_eq!(verify("cafe\u{301} under the tram", Some(&hash)).await, Ok(true));
     }
 
     #[tokio::test]
     async fn requests_beyond_the_queue_limit_are_rejected() {
         let passwords = PasswordHashPool::new();
-        let all = (0..WAITING_MAX + 8).map(|_| passwords.verify("x".into(), None));
+        let all = (0..WAITING_MAX + 8).map(|_| passwords.verify_password("x".into(), None));
         let all = futures_util::future::join_all(all).await;
         assert_eq!(all.iter().filter(|one| one.is_err()).count(), 8);
     }

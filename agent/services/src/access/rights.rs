@@ -61,7 +61,7 @@ impl Rights {
 
     /// Returns the current policy.
     pub fn policy(&self) -> Policy {
-        self.policy_with(self.users.current())
+        self.policy_with_host(self.users.current_membership())
     }
 
     /// Returns the current policy for deciding about one caller. Checks the group file only if it
@@ -69,11 +69,11 @@ impl Rights {
     pub fn policy_for(&self, caller: &Caller) -> Policy {
         match caller {
             Caller::Process(process) if process.uid != 0 => self.policy(),
-            _ => self.policy_with(self.users.cached()),
+            _ => self.policy_with_host(self.users.cached_membership()),
         }
     }
 
-    fn policy_with(&self, host: Arc<Host>) -> Policy {
+    fn policy_with_host(&self, host: Arc<Host>) -> Policy {
         let membership = self.node.membership();
         let views = membership.map(|membership| membership.replica.views().borrow().clone());
         let (roster, access) = views.map(|views| (views.roster, views.access)).unwrap_or_default();
@@ -89,33 +89,33 @@ impl HostUsers {
     }
 
     /// Returns the current group membership, and rereads the file if it has changed.
-    fn current(&self) -> Arc<Host> {
-        let mut known = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        let file = FileVersion::of(&self.groups).ok();
-        match &*known {
-            Some(known) if known.file.is_some() && known.file == file => known.host.clone(),
+    fn current_membership(&self) -> Arc<Host> {
+        let mut entry = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = FileVersion::from_path(&self.groups).ok();
+        match &*entry {
+            Some(entry) if entry.file.is_some() && entry.file == file => entry.host.clone(),
             _ => {
-                let host = Arc::new(self.read());
+                let host = Arc::new(self.read_group_file());
                 // Do not cache a file that changed just now, because another change within the same
                 // clock tick would not alter its ctime.
-                let file = file.filter(FileVersion::is_settled);
-                *known = Some(CachedGroupFile { host: host.clone(), file });
+                let file = file.filter(FileVersion::is_cacheable);
+                *entry = Some(CachedGroupFile { host: host.clone(), file });
                 host
             }
         }
     }
 
     /// Returns the group membership as of the last read.
-    fn cached(&self) -> Arc<Host> {
-        let known = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        let host = known.as_ref().map(|known| known.host.clone());
-        drop(known);
-        host.unwrap_or_else(|| self.current())
+    fn cached_membership(&self) -> Arc<Host> {
+        let entry = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let host = entry.as_ref().map(|entry| entry.host.clone());
+        drop(entry);
+        host.unwrap_or_else(|| self.current_membership())
     }
 
-    fn read(&self) -> Host {
+    fn read_group_file(&self) -> Host {
         let text = fs::read_to_string(&self.groups).unwrap_or_default();
-        let listed = GroupEntry::find(&text, &self.group);
+        let listed = GroupEntry::find_by_name(&text, &self.group);
         Host {
             agent_uid: self.agent_uid,
             group: self.group.clone(),
@@ -126,14 +126,14 @@ impl HostUsers {
 }
 
 impl FileVersion {
-    fn of(path: &Path) -> io::Result<Self> {
+    fn from_path(path: &Path) -> io::Result<Self> {
         let found = fs::metadata(path)?;
         let changed = (found.ctime(), found.ctime_nsec());
         Ok(Self { inode: found.ino(), bytes: found.len(), changed })
     }
 
     /// Returns whether another change to the file would alter its ctime.
-    fn is_settled(&self) -> bool {
+    fn is_cacheable(&self) -> bool {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let changed = Duration::from_secs(u64::try_from(self.changed.0).unwrap_or(0));
         now > changed + 2 * CTIME_GRANULARITY
@@ -148,7 +148,7 @@ struct GroupEntry {
 }
 
 impl GroupEntry {
-    fn find(text: &str, name: &str) -> Option<Self> {
+    fn find_by_name(text: &str, name: &str) -> Option<Self> {
         text.lines().find_map(|line| {
             let mut fields = line.split(':');
             if fields.next()? != name {
@@ -169,10 +169,13 @@ mod tests {
     fn group_is_parsed_from_the_group_file() {
         let group = "root:x:0:\npeerage:x:990:alice,bob\nempty:x:7:\nodd:x:many:\n";
         let peerage = GroupEntry { id: 990, members: vec!["alice".into(), "bob".into()] };
-        assert_eq!(GroupEntry::find(group, "peerage"), Some(peerage));
-        assert_eq!(GroupEntry::find(group, "empty"), Some(GroupEntry { id: 7, members: vec![] }));
-        assert_eq!(GroupEntry::find(group, "odd"), None);
-        assert_eq!(GroupEntry::find(group, "peer"), None);
+        assert_eq!(GroupEntry::find_by_name(group, "peerage"), Some(peerage));
+        assert_eq!(
+            GroupEntry::find_by_name(group, "empty"),
+            Some(GroupEntry { id: 7, members: vec![] })
+        );
+        assert_eq!(GroupEntry::find_by_name(group, "odd"), None);
+        assert_eq!(GroupEntry::find_by_name(group, "peer"), None);
     }
 
     #[test]
@@ -180,15 +183,15 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("group");
         let users = HostUsers::new("peerage".into(), file.clone());
-        assert_eq!(users.current().group_id, None, "there is no file");
+        assert_eq!(users.current_membership().group_id, None, "there is no file");
         // Each version has the same length, and all are written within one tick of the file
         // timestamp clock, so their file metadata is identical.
         for id in [990, 991, 992] {
             fs::write(&file, format!("peerage:x:{id}:alice\n")).unwrap();
-            assert_eq!(users.current().group_id, Some(id));
+            assert_eq!(users.current_membership().group_id, Some(id));
         }
         fs::remove_file(&file).unwrap();
-        assert_eq!(users.current().group_id, None);
+        assert_eq!(users.current_membership().group_id, None);
     }
 
     #[test]
@@ -198,8 +201,8 @@ mod tests {
             let changed = i64::try_from(now.as_secs() - seconds).unwrap();
             FileVersion { inode: 1, bytes: 1, changed: (changed, 0) }
         };
-        assert!(!version(0).is_settled() && version(60).is_settled());
+        assert!(!version(0).is_cacheable() && version(60).is_cacheable());
         let ahead = FileVersion { changed: (i64::MAX, 0), ..version(0) };
-        assert!(!ahead.is_settled());
+        assert!(!ahead.is_cacheable());
     }
 }

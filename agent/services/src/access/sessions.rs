@@ -39,7 +39,7 @@ pub struct SessionRecord {
 
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    seen: BTreeMap<SessionId, SessionRecord>,
+    records: BTreeMap<SessionId, SessionRecord>,
     /// The sessions most recently ended on this node.
     ended: VecDeque<SessionId>,
 }
@@ -50,29 +50,29 @@ impl Sessions {
         &mut self,
         ticket: &Ticket,
         name: &str,
-        from: &ClientInfo,
+        client: &ClientInfo,
         now_ms: u64,
     ) {
-        if let Some(seen) = self.seen.get_mut(&ticket.session) {
-            seen.used_ms = now_ms;
-            if seen.from != *from {
-                seen.from = truncated(from);
+        if let Some(record) = self.records.get_mut(&ticket.session) {
+            record.used_ms = now_ms;
+            if record.from != *client {
+                record.from = truncate_user_agent(client);
             }
-            if seen.ticket.times != ticket.times {
-                seen.ticket = ticket.clone();
+            if record.ticket.times != ticket.times {
+                record.ticket = ticket.clone();
             }
             return;
         }
-        if self.seen.len() >= SESSIONS_MAX {
-            self.seen.retain(|_, seen| now_ms < seen.ticket.times.idle_ms());
+        if self.records.len() >= SESSIONS_MAX {
+            self.records.retain(|_, record| now_ms < record.ticket.times.idle_ms());
         }
-        if self.seen.len() >= SESSIONS_MAX {
+        if self.records.len() >= SESSIONS_MAX {
             self.evict_one();
         }
         let (ticket, name) = (ticket.clone(), name.to_owned());
-        self.seen.insert(
+        self.records.insert(
             ticket.session,
-            SessionRecord { ticket, name, from: truncated(from), used_ms: now_ms },
+            SessionRecord { ticket, name, from: truncate_user_agent(client), used_ms: now_ms },
         );
     }
 
@@ -80,29 +80,31 @@ impl Sessions {
     /// sign-ins cannot end other users' sessions.
     fn evict_one(&mut self) {
         let mut counts: HashMap<SessionPrincipal<'_>, usize> = HashMap::new();
-        self.seen.values().for_each(|seen| *counts.entry(owner(&seen.ticket)).or_default() += 1);
-        let order = |seen: &SessionRecord| {
-            (Reverse(counts.get(&owner(&seen.ticket)).copied()), seen.used_ms)
+        self.records
+            .values()
+            .for_each(|record| *counts.entry(session_owner(&record.ticket)).or_default() += 1);
+        let order = |record: &SessionRecord| {
+            (Reverse(counts.get(&session_owner(&record.ticket)).copied()), record.used_ms)
         };
-        let last = self.seen.iter().min_by_key(|(_, seen)| order(seen)).map(|(id, _)| *id);
-        last.map(|id| self.seen.remove(&id));
+        let last = self.records.iter().min_by_key(|(_, record)| order(record)).map(|(id, _)| *id);
+        last.map(|id| self.records.remove(&id));
     }
 
     /// Returns whether the session is tracked.
     pub(super) fn contains(&self, session: &SessionId) -> bool {
-        self.seen.contains_key(session)
+        self.records.contains_key(session)
     }
 
     /// Returns the sessions that have not expired, most recently used first.
-    pub(super) fn active(&self, now_ms: u64) -> Vec<SessionRecord> {
-        let is_open = |seen: &&SessionRecord| now_ms < seen.ticket.times.idle_ms();
-        let mut open: Vec<SessionRecord> = self.seen.values().filter(is_open).cloned().collect();
-        open.sort_by_key(|seen| Reverse(seen.used_ms));
+    pub(super) fn active_sessions(&self, now_ms: u64) -> Vec<SessionRecord> {
+        let is_open = |record: &&SessionRecord| now_ms < record.ticket.times.idle_ms();
+        let mut open: Vec<SessionRecord> = self.records.values().filter(is_open).cloned().collect();
+        open.sort_by_key(|record| Reverse(record.used_ms));
         open
     }
 
-    pub(super) fn end(&mut self, session: SessionId) {
-        self.seen.remove(&session);
+    pub(super) fn end_session(&mut self, session: SessionId) {
+        self.records.remove(&session);
         self.ended.push_back(session);
         if self.ended.len() > SESSIONS_MAX {
             self.ended.pop_front();
@@ -121,15 +123,15 @@ enum SessionPrincipal<'t> {
     Local(u32),
 }
 
-fn owner(ticket: &Ticket) -> SessionPrincipal<'_> {
+fn session_owner(ticket: &Ticket) -> SessionPrincipal<'_> {
     match &ticket.bearer {
         Bearer::User { id, .. } => SessionPrincipal::User(id),
         Bearer::Local { uid, .. } => SessionPrincipal::Local(*uid),
     }
 }
 
-fn truncated(from: &ClientInfo) -> ClientInfo {
-    let browser = from.browser.as_ref();
+fn truncate_user_agent(client: &ClientInfo) -> ClientInfo {
+    let browser = client.browser.as_ref();
     let browser = browser.map(|name| name.chars().take(BROWSER_CHARS_MAX).collect());
-    ClientInfo { address: from.address, browser }
+    ClientInfo { address: client.address, browser }
 }

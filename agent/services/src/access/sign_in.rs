@@ -119,22 +119,26 @@ impl SignIn {
         name: &str,
         password: String,
         code: Option<&str>,
-        from: &ClientInfo,
+        client: &ClientInfo,
     ) -> Result<IssuedTicket, SignInError> {
         let state = &self.0;
-        let (now, source) = (state.node.now(), Source::from(from.address));
-        let attempt = lock(&state.attempts).begin(name, source, now.mono)?;
+        let (now, source) = (state.node.now(), Source::from(client.address));
+        let attempt = lock_ignoring_poison(&state.attempts).begin(name, source, now.mono)?;
         let policy = state.rights.policy();
         let account = policy.access.account_of(name);
         let hash = account.as_ref().and_then(|account| account.password.clone());
-        let is_right = state.passwords.verify(password, hash).await;
+        let is_right = state.passwords.verify_password(password, hash).await;
         // A successful attempt is not counted against the rate limit. If a TOTP code is also
         // required, a correct password alone still counts, because the difference would reveal it
         // to someone guessing passwords.
         let needs_code = account.as_ref().is_some_and(|account| account.codes.is_some());
         let mut attempt = Some(attempt);
-        let mut give_back =
-            || attempt.take().into_iter().for_each(|attempt| lock(&state.attempts).refund(attempt));
+        let mut give_back = || {
+            attempt
+                .take()
+                .into_iter()
+                .for_each(|attempt| lock_ignoring_poison(&state.attempts).refund(attempt))
+        };
         if is_right.is_err() || is_right == Ok(true) && !needs_code {
             give_back();
         }
@@ -146,7 +150,7 @@ impl SignIn {
                          one is set again"
                         .to_owned()
                 }
-                false => format!("somebody at {} tried a wrong password", from.address),
+                false => format!("somebody at {} tried a wrong password", client.address),
             };
             self.report_failure(account, Some(source), &why);
             return Err(SignInError::Wrong);
@@ -162,7 +166,7 @@ impl SignIn {
             give_back();
         }
         let bearer = Bearer::User { id: account.id, generation: account.generation.clone() };
-        Ok(self.begin_session(bearer, &account.name.shown, &by, from))
+        Ok(self.begin_session(bearer, &account.name.shown, &by, client))
     }
 
     /// Verifies a TOTP or recovery code and marks it as used. Returns a description of the kind of
@@ -179,11 +183,16 @@ impl SignIn {
         let state = &self.0;
         let attempt = match is_recovery_code(code) {
             true => None,
-            false => Some(lock(&state.attempts).begin_code(account.id, state.node.now().mono)?),
+            false => Some(
+                lock_ignoring_poison(&state.attempts)
+                    .begin_code(account.id, state.node.now().mono)?,
+            ),
         };
-        let taken = totp::consume(&state.node, account, code).await;
+        let taken = totp::verify_and_consume_code(&state.node, account, code).await;
         if !matches!(taken, Err(TotpError::Rejected(_))) {
-            attempt.into_iter().for_each(|attempt| lock(&state.attempts).refund(attempt));
+            attempt
+                .into_iter()
+                .for_each(|attempt| lock_ignoring_poison(&state.attempts).refund(attempt));
         }
         taken.map_err(|why| match why {
             TotpError::Rejected(why) => {
@@ -203,7 +212,8 @@ impl SignIn {
         let Caller::Process(process @ Process { session: None, .. }) = caller else {
             return None;
         };
-        let secret = lock(&self.0.links).create(process.clone(), self.0.node.now().mono);
+        let secret = lock_ignoring_poison(&self.0.links)
+            .create_link(process.clone(), self.0.node.now().mono);
         Some((secret, policy.now_ms + super::LINK_LIFETIME.as_millis() as u64))
     }
 
@@ -211,13 +221,15 @@ impl SignIn {
     ///
     /// # Errors
     /// [`SignInError`].
-    pub fn by_link(&self, secret: &str, from: &ClientInfo) -> Result<IssuedTicket, SignInError> {
+    pub fn by_link(&self, secret: &str, client: &ClientInfo) -> Result<IssuedTicket, SignInError> {
         // A 192-bit secret cannot be guessed, so attempts are not rate limited.
         let now = self.0.node.now().mono;
-        let process = lock(&self.0.links).redeem(secret, now).ok_or(SignInError::NoLink)?;
+        let process = lock_ignoring_poison(&self.0.links)
+            .redeem_link(secret, now)
+            .ok_or(SignInError::NoLink)?;
         let name = process.to_string();
         let bearer = Bearer::Local { uid: process.uid, name: process.user };
-        Ok(self.begin_session(bearer, &name, "a sign-in link", from))
+        Ok(self.begin_session(bearer, &name, "a sign-in link", client))
     }
 
     /// Starts a session for an authenticated user, emits a sign-in event and returns the first
@@ -226,14 +238,17 @@ impl SignIn {
         &self,
         bearer: Bearer,
         name: &str,
-        by: &str,
-        from: &ClientInfo,
+        method: &str,
+        client: &ClientInfo,
     ) -> IssuedTicket {
         let now_ms = self.0.node.now().wall_ms;
         let session = SessionId(rand::random());
         let ticket = Ticket::new(self.0.node.id(), self.datacenter(), session, bearer, now_ms);
-        lock(&self.0.sessions).record_use(&ticket, name, from, now_ms);
-        self.emit_event("signed-in", format!("{name} signed in by {by} from {}", from.address));
+        lock_ignoring_poison(&self.0.sessions).record_use(&ticket, name, client, now_ms);
+        self.emit_event(
+            "signed-in",
+            format!("{name} signed in by {method} from {}", client.address),
+        );
         self.issue_ticket(&ticket)
     }
 
@@ -245,7 +260,7 @@ impl SignIn {
     pub fn by_ticket(
         &self,
         text: &str,
-        from: &ClientInfo,
+        client: &ClientInfo,
         is_active: bool,
     ) -> Result<TicketCaller, TicketError> {
         let ticket = Ticket::read(text)?;
@@ -255,7 +270,7 @@ impl SignIn {
             process.gid = HostUser::of(process.uid).map_or(process.gid, |user| user.group);
         }
         {
-            let sessions = lock(&self.0.sessions);
+            let sessions = lock_ignoring_poison(&self.0.sessions);
             if sessions.has_ended(&ticket.session) {
                 return Err(TicketError::Ended);
             }
@@ -269,8 +284,13 @@ impl SignIn {
         let renewed = ticket.renewed(policy.me, self.datacenter(), policy.now_ms);
         let renewed = renewed.filter(|_| is_active);
         if is_active {
-            let shown = renewed.as_ref().unwrap_or(&ticket);
-            lock(&self.0.sessions).record_use(shown, &caller.to_string(), from, policy.now_ms);
+            let presented = renewed.as_ref().unwrap_or(&ticket);
+            lock_ignoring_poison(&self.0.sessions).record_use(
+                presented,
+                &caller.to_string(),
+                client,
+                policy.now_ms,
+            );
         }
         Ok(TicketCaller { caller, renewed: renewed.map(|ticket| self.issue_ticket(&ticket)) })
     }
@@ -284,7 +304,7 @@ impl SignIn {
         let is_of_host =
             matches!(ticket.bearer, Bearer::Local { .. }) && ticket.signer == state.node.id();
         let is_open = {
-            let sessions = lock(&state.sessions);
+            let sessions = lock_ignoring_poison(&state.sessions);
             sessions.contains(&ticket.session) && !sessions.has_ended(&ticket.session)
         };
         if !is_of_host || !is_open || self.datacenter().is_some() {
@@ -299,27 +319,27 @@ impl SignIn {
     /// # Errors
     /// [`SignInError`].
     pub fn by_token(&self, text: &str) -> Result<Caller, SignInError> {
-        let shown = ApiToken::read(text)?;
+        let presented = ApiToken::read(text)?;
         let policy = self.0.rights.policy();
-        let token = policy.access.token(&shown.id).filter(|token| {
-            let (one, other) = (token.hash.as_bytes(), shown.hash());
+        let token = policy.access.token(&presented.id).filter(|token| {
+            let (one, other) = (token.hash.as_bytes(), presented.hash());
             // Both values are hashes, so comparison timing reveals nothing about the secret.
             one == other.as_bytes() && token.is_valid_at(policy.now_ms)
         });
         let token = token.ok_or(SignInError::TokenGone)?;
         if token.should_record_use(policy.now_ms) {
-            self.record_use(token.id, policy.now_ms);
+            self.record_token_use(token.id, policy.now_ms);
         }
         let name = policy.access.name_of(&token.user);
         Ok(Caller::User(User { id: token.user, name, by: AuthMethod::Token(token.id) }))
     }
 
     /// Records that a token was used, at most once per hour.
-    fn record_use(&self, token: TokenId, now_ms: u64) {
+    fn record_token_use(&self, token: TokenId, now_ms: u64) {
         let edit = Token::record_use_edit(now_ms);
         let hour = now_ms / peerage_model::access::LAST_USED_INTERVAL_MS;
         {
-            let mut uses = lock(&self.0.uses);
+            let mut uses = lock_ignoring_poison(&self.0.uses);
             if uses.insert(token, hour) == Some(hour) {
                 return;
             }
@@ -343,7 +363,7 @@ impl SignIn {
     /// # Errors
     /// [`Overloaded`] if the hashing queue is full.
     pub async fn hash(&self, password: String) -> Result<String, Overloaded> {
-        self.0.passwords.hash(password).await
+        self.0.passwords.hash_password(password).await
     }
 
     /// Verifies the password of a signed-in user again, so that access to an open session is not
@@ -357,10 +377,11 @@ impl SignIn {
         password: String,
     ) -> Result<(), SignInError> {
         let state = &self.0;
-        let attempt = lock(&state.attempts).begin_reauth(account.id, state.node.now().mono)?;
-        let is_right = state.passwords.verify(password, account.password.clone()).await;
+        let attempt = lock_ignoring_poison(&state.attempts)
+            .begin_reauth(account.id, state.node.now().mono)?;
+        let is_right = state.passwords.verify_password(password, account.password.clone()).await;
         if is_right != Ok(false) {
-            lock(&state.attempts).refund(attempt);
+            lock_ignoring_poison(&state.attempts).refund(attempt);
             return is_right.map(|_| ()).map_err(SignInError::from);
         }
         let why = "somebody tried a wrong password in an open session of this user";
@@ -371,14 +392,14 @@ impl SignIn {
     /// Returns the active sessions that this node has seen, most recently used first.
     pub fn sessions(&self) -> Vec<SessionRecord> {
         let policy = self.0.rights.policy();
-        let mut sessions = lock(&self.0.sessions).active(policy.now_ms);
+        let mut sessions = lock_ignoring_poison(&self.0.sessions).active_sessions(policy.now_ms);
         sessions.retain(|seen| seen.ticket.caller(&policy, self.datacenter()).is_ok());
         sessions
     }
 
     /// Ends a session on this node. On other nodes it is ended by a replicated record.
     pub fn end_session(&self, session: SessionId) {
-        lock(&self.0.sessions).end(session);
+        lock_ignoring_poison(&self.0.sessions).end_session(session);
     }
 
     fn datacenter(&self) -> Option<DataCenterId> {
@@ -400,11 +421,11 @@ impl SignIn {
 
     fn emit_event(&self, kind: &'static str, message: String) {
         let node = &self.0.node;
-        let event = FeedEvent::local(kind, &node.name(), message);
+        let event = FeedEvent::local_observation(kind, &node.name(), message);
         node.events().publish(event, node.now().wall_ms);
     }
 }
 
-fn lock<T>(what: &Mutex<T>) -> MutexGuard<'_, T> {
-    what.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -24,7 +24,7 @@ pub(super) enum TotpError {
 
 /// Verifies a user's TOTP or recovery code and marks it as used, so that no other reachable node
 /// accepts it. Returns a description of the kind of code, for the sign-in event.
-pub(super) async fn consume(
+pub(super) async fn verify_and_consume_code(
     node: &Node,
     account: &Account,
     code: &str,
@@ -78,15 +78,15 @@ pub(super) async fn consume(
     if let Some(receipts) = written.1.receipts {
         let alive = membership.members.alive();
         let deadline = Instant::now() + REPLICATION_TIMEOUT;
-        receipts.wait_until(deadline, |nodes| alive.is_subset(nodes)).await;
+        receipts.wait_for_confirmations(deadline, |nodes| alive.is_subset(nodes)).await;
     }
     let access = replica.views().borrow().access.clone();
     let codes = access.account(&user).and_then(|account| account.codes.as_ref());
     let codes = codes.filter(|codes| codes.is_sole_claim(&matched, &by)).ok_or(WRONG)?;
-    Ok(describe(&matched, codes))
+    Ok(describe_code(&matched, codes))
 }
 
-fn describe(matched: &VerifiedCode, codes: &TotpState) -> String {
+fn describe_code(matched: &VerifiedCode, codes: &TotpState) -> String {
     match matched.is_recovery() {
         false => "a code".to_owned(),
         true => format!("a recovery code ({} are left)", codes.recovery_left()),

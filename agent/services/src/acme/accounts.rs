@@ -4,7 +4,7 @@ use data_encoding::BASE64URL_NOPAD;
 use ring::hmac;
 use serde_json::{Value, json};
 
-use super::key::jws;
+use super::key::build_jws;
 use super::{AccountKey, AcmeError, Client};
 
 /// External account binding (EAB) credentials, which tie a new ACME account to an existing account
@@ -36,19 +36,19 @@ impl Client {
         binding: Option<ExternalAccountBinding>,
     ) -> Result<String, AcmeError> {
         let url = self.directory.new_account.clone();
-        let mut payload = json!({"termsOfServiceAgreed": true, "contact": mailto(contact)});
+        let mut payload = json!({"termsOfServiceAgreed": true, "contact": to_mailto_urls(contact)});
         if let Some(ExternalAccountBinding { id, key }) = binding {
             let header = json!({"alg": "HS256", "kid": id, "url": url});
             payload["externalAccountBinding"] =
-                jws(&header, &self.key.jwk(), |text| hmac::sign(&key, text));
+                build_jws(&header, &self.key.public_jwk(), |text| hmac::sign(&key, text));
         }
-        self.post(&url, &payload).await?.location()
+        self.post_signed(&url, &payload).await?.location()
     }
 
     /// Looks up the URL of the account that currently has this key.
     pub async fn find_account(&mut self) -> Result<Option<String>, AcmeError> {
         let url = self.directory.new_account.clone();
-        match self.post(&url, &json!({"onlyReturnExisting": true})).await {
+        match self.post_signed(&url, &json!({"onlyReturnExisting": true})).await {
             Err(error) if error.is_problem("accountDoesNotExist") => Ok(None),
             reply => reply?.location().map(Some),
         }
@@ -56,12 +56,12 @@ impl Client {
 
     /// Replaces the account's contact email addresses.
     pub async fn set_contact(&mut self, contact: &[String]) -> Result<(), AcmeError> {
-        self.update(&json!({"contact": mailto(contact)})).await
+        self.update_account(&json!({"contact": to_mailto_urls(contact)})).await
     }
 
     /// Deactivates the account permanently.
     pub async fn deactivate(&mut self) -> Result<(), AcmeError> {
-        match self.update(&json!({"status": "deactivated"})).await {
+        match self.update_account(&json!({"status": "deactivated"})).await {
             // The account is already deactivated: an earlier request succeeded, but its reply was
             // lost.
             Err(error)
@@ -77,15 +77,15 @@ impl Client {
     /// Rolls the account over to a new key.
     pub async fn change_key(&mut self, new: &AccountKey) -> Result<(), AcmeError> {
         let url = self.directory.key_change.clone().unwrap_or_default();
-        let payload = json!({"account": self.account, "oldKey": self.key.jwk()});
-        self.post(&url, &new.sign(json!({"url": url}), None, &payload)).await.map(drop)
+        let payload = json!({"account": self.account, "oldKey": self.key.public_jwk()});
+        self.post_signed(&url, &new.sign_jws(json!({"url": url}), None, &payload)).await.map(drop)
     }
 
-    async fn update(&mut self, payload: &Value) -> Result<(), AcmeError> {
-        self.post(&self.account.clone().unwrap_or_default(), payload).await.map(drop)
+    async fn update_account(&mut self, payload: &Value) -> Result<(), AcmeError> {
+        self.post_signed(&self.account.clone().unwrap_or_default(), payload).await.map(drop)
     }
 }
 
-fn mailto(contact: &[String]) -> Vec<String> {
+fn to_mailto_urls(contact: &[String]) -> Vec<String> {
     contact.iter().map(|address| format!("mailto:{address}")).collect()
 }

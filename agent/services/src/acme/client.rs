@@ -71,13 +71,13 @@ impl Client {
     pub async fn open(session: Session, url: &str, key: AccountKey) -> Result<Self, AcmeError> {
         let directory = Directory::default();
         let mut client = Self { directory, key, account: None, session, nonce: None };
-        client.directory = client.send("GET", url, None).await?.json()?;
+        client.directory = client.send_request("GET", url, None).await?.parse_json()?;
         Ok(client)
     }
 
     /// Sends a signed request. Retries if the nonce is rejected, and once if there is no response,
     /// because the CA may have just closed the connection.
-    pub(super) async fn post(
+    pub(super) async fn post_signed(
         &mut self,
         url: &str,
         payload: &Value,
@@ -95,14 +95,14 @@ impl Client {
 
     async fn post_once(&mut self, url: &str, payload: &Value) -> Result<AcmeResponse, AcmeError> {
         if self.nonce.is_none() {
-            self.send("HEAD", &self.directory.new_nonce.clone(), None).await?;
+            self.send_request("HEAD", &self.directory.new_nonce.clone(), None).await?;
         }
         let header = json!({"url": url, "nonce": self.nonce.take()});
         let account = self.account.as_deref().filter(|_| url != self.directory.new_account);
-        self.send("POST", url, Some(self.key.sign(header, account, payload))).await
+        self.send_request("POST", url, Some(self.key.sign_jws(header, account, payload))).await
     }
 
-    pub(super) async fn send(
+    pub(super) async fn send_request(
         &mut self,
         method: &str,
         url: &str,
@@ -125,7 +125,9 @@ impl Client {
         let (status, retry_after) = (reply.0.status(), reply.retry_after());
         match status.is_success() {
             true => Ok(reply),
-            false => Err(AcmeError::Refused { status, problem: reply.json().ok(), retry_after }),
+            false => {
+                Err(AcmeError::Refused { status, problem: reply.parse_json().ok(), retry_after })
+            }
         }
     }
 }
@@ -133,7 +135,7 @@ impl Client {
 impl AcmeResponse {
     /// Parses the body as JSON. The error does not quote the body, because the configured URL could
     /// point to any server, not only a CA.
-    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, AcmeError> {
+    pub(super) fn parse_json<T: DeserializeOwned>(&self) -> Result<T, AcmeError> {
         serde_json::from_slice(self.0.body()).map_err(|_| not_acme_error())
     }
 

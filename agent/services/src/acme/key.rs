@@ -28,11 +28,11 @@ impl AccountKey {
 
     /// Returns the JWK thumbprint of the public key (RFC 7638).
     pub fn thumbprint(&self) -> String {
-        BASE64URL_NOPAD.encode(&Sha256::digest(self.jwk().to_string()))
+        BASE64URL_NOPAD.encode(&Sha256::digest(self.public_jwk().to_string()))
     }
 
     /// Returns the public key as a JWK, with its members in the order that the thumbprint requires.
-    pub(super) fn jwk(&self) -> Value {
+    pub(super) fn public_jwk(&self) -> Value {
         let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
         let (x, y) = (BASE64URL_NOPAD.encode(x), BASE64URL_NOPAD.encode(y));
         json!({"crv": "P-256", "kty": "EC", "x": x, "y": y})
@@ -40,20 +40,25 @@ impl AccountKey {
 
     /// Signs a payload. The header carries the account URL if there is one, otherwise the public
     /// key.
-    pub(super) fn sign(&self, mut header: Value, account: Option<&str>, payload: &Value) -> Value {
+    pub(super) fn sign_jws(
+        &self,
+        mut header: Value,
+        account: Option<&str>,
+        payload: &Value,
+    ) -> Value {
         header["alg"] = "ES256".into();
         match account {
             Some(account) => header["kid"] = account.into(),
-            None => header["jwk"] = self.jwk(),
+            None => header["jwk"] = self.public_jwk(),
         }
-        jws(&header, payload, |text| {
+        build_jws(&header, payload, |text| {
             self.0.sign(&SystemRandom::new(), text).expect("the kernel has random numbers")
         })
     }
 }
 
 /// Builds a JWS. A `null` payload stands for the empty payload of a POST-as-GET.
-pub(super) fn jws<S: AsRef<[u8]>>(
+pub(super) fn build_jws<S: AsRef<[u8]>>(
     header: &Value,
     payload: &Value,
     sign: impl Fn(&[u8]) -> S,

@@ -116,19 +116,19 @@ impl Client {
         if let Some(replaces) = replaces.filter(|_| self.directory.renewal_info.is_some()) {
             payload["replaces"] = replaces.into();
         }
-        let reply = match self.post(&url, &payload).await {
+        let reply = match self.post_signed(&url, &payload).await {
             Err(error) if payload != plain && !error.is_transient() => {
-                self.post(&url, &plain).await?
+                self.post_signed(&url, &plain).await?
             }
             reply => reply?,
         };
-        Ok(Order { url: reply.location()?, ..reply.json()? })
+        Ok(Order { url: reply.location()?, ..reply.parse_json()? })
     }
 
     /// Fetches an order.
     pub async fn order(&mut self, url: &str) -> Result<Order, AcmeError> {
-        let reply = self.post(url, &Value::Null).await?;
-        Ok(Order { url: url.to_owned(), retry_after: reply.retry_after(), ..reply.json()? })
+        let reply = self.post_signed(url, &Value::Null).await?;
+        Ok(Order { url: url.to_owned(), retry_after: reply.retry_after(), ..reply.parse_json()? })
     }
 
     /// Polls an order while it has this status.
@@ -156,7 +156,7 @@ impl Client {
     pub async fn authorizations(&mut self, order: &Order) -> Result<Vec<Authorization>, AcmeError> {
         let mut all = Vec::new();
         for url in order.authorizations.iter().take(AUTHORIZATIONS_MAX) {
-            all.push(self.post(url, &Value::Null).await?.json()?);
+            all.push(self.post_signed(url, &Value::Null).await?.parse_json()?);
         }
         Ok(all)
     }
@@ -166,7 +166,7 @@ impl Client {
         if offer.status != Status::Pending {
             return Ok(());
         }
-        match self.post(&offer.url, &json!({})).await {
+        match self.post_signed(&offer.url, &json!({})).await {
             // Ignore `malformed`, which some CAs return if the challenge was already accepted. The
             // order's status gives the real outcome.
             Err(error) if error.is_problem("malformed") => Ok(()),
@@ -177,10 +177,13 @@ impl Client {
     /// Submits the CSR, in DER. If another node has already finalized the same order, returns its
     /// current state.
     pub async fn finalize(&mut self, order: Order, csr: &[u8]) -> Result<Order, AcmeError> {
-        match self.post(&order.finalize, &json!({"csr": BASE64URL_NOPAD.encode(csr)})).await {
-            Ok(reply) => {
-                Ok(Order { url: order.url, retry_after: reply.retry_after(), ..reply.json()? })
-            }
+        match self.post_signed(&order.finalize, &json!({"csr": BASE64URL_NOPAD.encode(csr)})).await
+        {
+            Ok(reply) => Ok(Order {
+                url: order.url,
+                retry_after: reply.retry_after(),
+                ..reply.parse_json()?
+            }),
             Err(error) if error.is_problem("orderNotReady") => self.order(&order.url).await,
             Err(error) => Err(error),
         }
@@ -188,15 +191,16 @@ impl Client {
 
     /// Downloads the PEM certificate chain of a valid order.
     pub async fn chain(&mut self, order: &Order) -> Result<String, AcmeError> {
-        let reply =
-            self.post(order.certificate.as_ref().ok_or_else(not_acme_error)?, &Value::Null).await?;
+        let reply = self
+            .post_signed(order.certificate.as_ref().ok_or_else(not_acme_error)?, &Value::Null)
+            .await?;
         Ok(String::from_utf8_lossy(reply.0.body()).into_owned())
     }
 
     /// Revokes a certificate, given in DER.
     pub async fn revoke(&mut self, leaf: &[u8], reason: u8) -> Result<(), AcmeError> {
         let payload = json!({"certificate": BASE64URL_NOPAD.encode(leaf), "reason": reason});
-        match self.post(&self.directory.revoke_cert.clone(), &payload).await {
+        match self.post_signed(&self.directory.revoke_cert.clone(), &payload).await {
             Err(error) if error.is_problem("alreadyRevoked") => Ok(()),
             reply => reply.map(drop),
         }
@@ -204,13 +208,14 @@ impl Client {
 
     /// Fetches the CA's suggested renewal window, in Unix milliseconds, and the delay until the
     /// next check. Returns `None` if the CA provides none.
-    pub async fn renewal_window(
+    pub async fn fetch_renewal_window(
         &mut self,
         id: &str,
     ) -> Result<Option<(Range<u64>, Option<Duration>)>, AcmeError> {
         let Some(base) = &self.directory.renewal_info else { return Ok(None) };
-        let reply = self.send("GET", &format!("{}/{id}", base.trim_end_matches('/')), None).await?;
-        let info: Value = reply.json()?;
+        let reply =
+            self.send_request("GET", &format!("{}/{id}", base.trim_end_matches('/')), None).await?;
+        let info: Value = reply.parse_json()?;
         let moment = |name: &str| {
             let time = OffsetDateTime::parse(info["suggestedWindow"][name].as_str()?, &Rfc3339);
             u64::try_from(time.ok()?.unix_timestamp_nanos() / 1_000_000).ok()

@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 /// Returns the hex SHA-256 of these length-prefixed strings.
-pub(super) fn digest<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
+pub(super) fn hash_strings<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
     let mut hash = Sha256::new();
     for text in texts {
         hash.update((text.len() as u64).to_le_bytes());
@@ -46,7 +46,7 @@ impl CheckpointStore {
         &self,
         consumer: &Path,
     ) -> Option<T> {
-        let file = self.file(consumer);
+        let file = self.checkpoint_path(consumer);
         if let Some(text) = self.lock_unsaved().get(&file) {
             return serde_json::from_slice(text).ok();
         }
@@ -54,9 +54,9 @@ impl CheckpointStore {
     }
 
     /// Saves a consumer's checkpoint.
-    pub(super) async fn save(&self, consumer: &Path, taken: &impl Serialize) {
-        let (file, records) = (self.file(consumer), self.clone());
-        let text = Arc::<[u8]>::from(serde_json::to_vec(taken).unwrap_or_default());
+    pub(super) async fn save(&self, consumer: &Path, checkpoint: &impl Serialize) {
+        let (file, records) = (self.checkpoint_path(consumer), self.clone());
+        let text = Arc::<[u8]>::from(serde_json::to_vec(checkpoint).unwrap_or_default());
         self.lock_unsaved().insert(file.clone(), text.clone());
         self.run_blocking(move || {
             let new = file.with_extension("new");
@@ -71,16 +71,16 @@ impl CheckpointStore {
 
     /// Removes a consumer's checkpoint.
     pub(super) async fn remove(&self, consumer: &Path) {
-        let file = self.file(consumer);
+        let file = self.checkpoint_path(consumer);
         self.lock_unsaved().remove(&file);
-        self.run_blocking(move || remove(&file)).await;
+        self.run_blocking(move || remove_if_exists(&file)).await;
     }
 
     /// Removes the checkpoints of all consumers except these.
     pub(super) async fn retain(&self, consumers: impl IntoIterator<Item = &Path>) {
-        let known: BTreeSet<_> =
-            consumers.into_iter().map(|consumer| self.file(consumer)).collect();
-        self.lock_unsaved().retain(|file, _| known.contains(file));
+        let retained: BTreeSet<_> =
+            consumers.into_iter().map(|consumer| self.checkpoint_path(consumer)).collect();
+        self.lock_unsaved().retain(|file, _| retained.contains(file));
         let folder = self.folder.clone();
         self.run_blocking(move || {
             let entries = match fs::read_dir(&*folder) {
@@ -90,9 +90,10 @@ impl CheckpointStore {
             for entry in entries {
                 let file = entry?.path();
                 // Only remove `.json` files. A file with another extension is still being written.
-                if file.extension().is_some_and(|ending| ending == "json") && !known.contains(&file)
+                if file.extension().is_some_and(|ending| ending == "json")
+                    && !retained.contains(&file)
                 {
-                    remove(&file)?;
+                    remove_if_exists(&file)?;
                 }
             }
             Ok(())
@@ -115,12 +116,12 @@ impl CheckpointStore {
 
     /// Returns a consumer's checkpoint path. `=` can replace `/` because hook and template ids
     /// never contain it.
-    fn file(&self, consumer: &Path) -> PathBuf {
+    fn checkpoint_path(&self, consumer: &Path) -> PathBuf {
         self.folder.join(consumer.as_str().replace('/', "=") + ".json")
     }
 }
 
-fn remove(file: &std::path::Path) -> io::Result<()> {
+fn remove_if_exists(file: &std::path::Path) -> io::Result<()> {
     match fs::remove_file(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

@@ -48,7 +48,7 @@ enum ConsumerKind {
 
 impl ConsumerKind {
     /// Determines the kind of consumer from its path and fields.
-    fn of(path: &Path, fields: &Fields) -> Result<Self, Arc<str>> {
+    fn from_document(path: &Path, fields: &Fields) -> Result<Self, Arc<str>> {
         let value = || Value::Object(fields.clone().into_iter().collect());
         if let Some(followed) =
             HostConfigKind::ALL.into_iter().find(|one| section::consumer_path(*one) == *path)
@@ -64,17 +64,17 @@ impl ConsumerKind {
             Deserialize::deserialize(value())
                 .map(Hook::new)
                 .map(Self::Hook)
-                .map_err(invalid_document)
+                .map_err(invalid_document_error)
         } else {
             Deserialize::deserialize(value())
                 .map(Template::new)
                 .map(Self::Template)
-                .map_err(invalid_document)
+                .map_err(invalid_document_error)
         }
     }
 
     /// Returns the interval at which the consumer runs even without a change.
-    fn period(&self) -> Option<Duration> {
+    fn repeat_interval(&self) -> Option<Duration> {
         match self {
             Self::Storage(_) => Some(PROBE_INTERVAL),
             Self::Metrics(schedule) => Some(Duration::from_secs(schedule.interval)),
@@ -82,16 +82,28 @@ impl ConsumerKind {
         }
     }
 
-    async fn apply(&self, me: &Path, context: &ApplyContext) -> Result<ConsumerStatus, String> {
+    async fn apply_once(
+        &self,
+        consumer_path: &Path,
+        context: &ApplyContext,
+    ) -> Result<ConsumerStatus, String> {
         match self {
-            Self::Hook(hook) => hook.apply(me, context).await.map(ConsumerStatus::Done),
-            Self::Template(template) => template.apply(me, context).await.map(ConsumerStatus::Done),
-            Self::Section(followed) => section::apply(*followed, me, context).await,
-            Self::Storage(denied) => storage::mount(me, denied, context).await,
-            Self::Sweep => storage::sweep(context).await,
-            Self::Metrics(_) => {
-                context.sender.send_metrics(me).await.map(|()| ConsumerStatus::Done(None))
+            Self::Hook(hook) => {
+                hook.run_for_changed_paths(consumer_path, context).await.map(ConsumerStatus::Done)
             }
+            Self::Template(template) => {
+                template.render_and_install(consumer_path, context).await.map(ConsumerStatus::Done)
+            }
+            Self::Section(followed) => {
+                section::apply_section(*followed, consumer_path, context).await
+            }
+            Self::Storage(denied) => storage::mount_storage(consumer_path, denied, context).await,
+            Self::Sweep => storage::unmount_removed_storages(context).await,
+            Self::Metrics(_) => context
+                .sender
+                .send_metrics(consumer_path)
+                .await
+                .map(|()| ConsumerStatus::Done(None)),
         }
     }
 }
@@ -100,9 +112,9 @@ impl ConsumerKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct DebounceConfig {
     /// Time without changes that must pass before a run.
-    quiet: Duration,
+    quiet_period: Duration,
     /// Maximum delay of a run while changes continue.
-    longest: Duration,
+    max_delay: Duration,
     /// Maximum random extra delay, which spreads the runs of different nodes.
     splay: Duration,
 }
@@ -126,12 +138,12 @@ impl Consumer {
     pub(super) fn new(
         path: Path,
         description: ConsumerDescription,
-        before: Option<ConsumerStatus>,
+        previous_status: Option<ConsumerStatus>,
     ) -> Self {
         let fields = &description.fields;
-        let kind = match &description.refused {
+        let kind = match &description.rejection {
             Some(why) => Err(why.as_str().into()),
-            None => ConsumerKind::of(&path, fields),
+            None => ConsumerKind::from_document(&path, fields),
         };
         // Debounce the kinds that run commands, so that a burst of changes causes one run.
         let debounces = matches!(
@@ -142,11 +154,11 @@ impl Consumer {
             |name: &str| fields.get(name).and_then(Value::as_u64).map(Duration::from_secs);
         let quiet = seconds("wait").unwrap_or(Duration::from_secs(debounces.into()));
         let pace = DebounceConfig {
-            quiet,
-            longest: seconds("wait-max").unwrap_or(Duration::from_secs(10)).max(quiet),
+            quiet_period: quiet,
+            max_delay: seconds("wait-max").unwrap_or(Duration::from_secs(10)).max(quiet),
             splay: seconds("splay").unwrap_or_default(),
         };
-        let status = match (&kind, before) {
+        let status = match (&kind, previous_status) {
             (Err(why), _) => ConsumerStatus::Failed(Arc::clone(why)),
             (Ok(_), Some(ConsumerStatus::Failed(why))) => ConsumerStatus::Failed(why),
             (Ok(_), _) => ConsumerStatus::Pending,
@@ -186,7 +198,7 @@ impl Consumer {
         match &self.kind {
             Ok(ConsumerKind::Hook(hook)) => hook.watches(path),
             Ok(ConsumerKind::Template(template)) => template.watches(path),
-            Ok(ConsumerKind::Section(followed)) => section::watches(*followed, path),
+            Ok(ConsumerKind::Section(followed)) => section::section_contains(*followed, path),
             Ok(ConsumerKind::Sweep) => path.begins_with(STORAGES),
             Ok(ConsumerKind::Storage(_) | ConsumerKind::Metrics(_)) | Err(_) => false,
         }
@@ -220,20 +232,20 @@ impl Consumer {
     }
 
     /// Applies changes in a loop until the task is aborted.
-    pub(super) async fn run(&self, context: &ApplyContext) {
+    pub(super) async fn run_apply_loop(&self, context: &ApplyContext) {
         let Ok(kind) = &self.kind else { return };
         let mut failures = 0;
         loop {
             let period = kind
-                .period()
+                .repeat_interval()
                 .filter(|_| !matches!(self.status(), ConsumerStatus::Off(_)))
                 .unwrap_or(Duration::MAX);
             if timeout(period, self.wait_until_due()).await.is_ok() {
-                self.debounce(failures == 0).await;
+                self.wait_for_quiet_period(failures == 0).await;
                 self.due.store(false, Relaxed);
                 self.set_status(ConsumerStatus::Running, context);
             }
-            match kind.apply(&self.path, context).await {
+            match kind.apply_once(&self.path, context).await {
                 Ok(status) => {
                     failures = 0;
                     let is_due =
@@ -264,10 +276,10 @@ impl Consumer {
 
     /// Waits until no change has arrived for the quiet period. Then adds a random delay, unless
     /// this is a retry.
-    async fn debounce(&self, is_new: bool) {
-        let latest = Instant::now() + self.debounce.longest;
+    async fn wait_for_quiet_period(&self, is_new: bool) {
+        let latest = Instant::now() + self.debounce.max_delay;
         while Instant::now() < latest {
-            let quiet = latest.min(Instant::now() + self.debounce.quiet);
+            let quiet = latest.min(Instant::now() + self.debounce.quiet_period);
             if timeout_at(quiet, self.wakeup.notified()).await.is_err() {
                 break;
             }
@@ -296,6 +308,6 @@ impl Consumer {
     }
 }
 
-fn invalid_document(error: serde_json::Error) -> Arc<str> {
+fn invalid_document_error(error: serde_json::Error) -> Arc<str> {
     format!("its document is invalid: {error}").into()
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use peerage_cluster::roster::Member;
 use peerage_crdt::{Path, Replica};
 use peerage_model::helper::HostConfigKind;
-use peerage_model::settings::for_node;
+use peerage_model::settings::effective_fields_for_node;
 use peerage_model::{metrics, notify};
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
@@ -27,7 +27,7 @@ use super::context::ApplyContext;
 use super::credentials::CredentialUnits;
 use super::delivery::TargetSender;
 use super::mirror::Mirror;
-use super::queue::{DirtyPaths, read};
+use super::queue::{DirtyPaths, query_replica};
 use super::section;
 use super::status::{ConsumerDescription, ConsumerStatus};
 use super::storage::{self, STORAGES, STORAGES_MAX};
@@ -63,7 +63,7 @@ pub struct ConsumerCounts {
 /// The set of running consumers. Cheap to clone; clones share state.
 #[derive(Debug, Clone)]
 pub(super) struct Consumers {
-    records: CheckpointStore,
+    checkpoints: CheckpointStore,
     mirror: Option<Mirror>,
     /// The systemd units that get credentials from this node.
     pub(super) units: CredentialUnits,
@@ -78,10 +78,10 @@ struct RunningConsumer {
 }
 
 impl RunningConsumer {
-    fn start(consumer: Consumer, context: Arc<ApplyContext>) -> Self {
+    fn spawn_consumer(consumer: Consumer, context: Arc<ApplyContext>) -> Self {
         let consumer = Arc::new(consumer);
         let own = consumer.clone();
-        let task = tokio::spawn(async move { own.run(&context).await });
+        let task = tokio::spawn(async move { own.run_apply_loop(&context).await });
         Self { consumer, _task: Arc::new(AbortOnDropHandle::new(task)) }
     }
 }
@@ -90,7 +90,12 @@ impl Consumers {
     /// Creates an empty set that stores its checkpoints in `folder`.
     pub(super) fn new(folder: &File, mirror: Option<Mirror>) -> Self {
         let records = CheckpointStore::new(folder.to_owned());
-        Self { records, mirror, units: CredentialUnits::default(), running: Arc::default() }
+        Self {
+            checkpoints: records,
+            mirror,
+            units: CredentialUnits::default(),
+            running: Arc::default(),
+        }
     }
 
     /// Returns the consumers that watch the document at `path` or are defined by it.
@@ -103,8 +108,10 @@ impl Consumers {
 
     /// Counts the consumers by status.
     pub(super) fn counts(&self) -> ConsumerCounts {
-        let mut counts =
-            ConsumerCounts { failed: self.units.awaited().len(), ..ConsumerCounts::default() };
+        let mut counts = ConsumerCounts {
+            failed: self.units.awaited_secret_paths().len(),
+            ..ConsumerCounts::default()
+        };
         for running in self.lock_running().values() {
             *match running.consumer.status() {
                 ConsumerStatus::Off(_) => continue,
@@ -123,17 +130,17 @@ impl Consumers {
 
     /// Keeps the consumers in step with one cluster's settings until the membership ends. Signals
     /// `routes` whenever the notification routes might have changed.
-    pub(super) async fn follow(&self, node: &Node, sender: TargetSender, routes: &Notify) {
+    pub(super) async fn follow_settings(&self, node: &Node, sender: TargetSender, routes: &Notify) {
         let membership = sender.membership.clone();
         let (feed, mut views) = (node.changes(), membership.replica.views());
         // Poll the feed's counter and read changes in batches. This runs on every node, so it
         // avoids the cost of a task that forwards them one by one.
-        let (mut grown, mut taken) = (feed.watch_count(), feed.count());
+        let (mut grown, mut position) = (feed.watch_count(), feed.count());
         let context = Arc::new(ApplyContext {
             membership: membership.clone(),
             helper: sender.helper.clone(),
             sender,
-            records: self.records.clone(),
+            checkpoints: self.checkpoints.clone(),
             mirror: self.mirror.clone(),
             rendering: sync::Mutex::new(()),
             changed: Notify::new(),
@@ -142,14 +149,17 @@ impl Consumers {
         reconcile_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         reconcile_timer.reset();
         let mut seen = views.borrow_and_update().clone();
-        let (mut failing, mut units) = (BTreeSet::new(), self.units.changes());
+        let (mut failing, mut units) = (BTreeSet::new(), self.units.subscribe());
         let mut due = DirtyPaths { all: true, ..DirtyPaths::default() };
         loop {
-            if due.touches(notify::SECTION) {
+            if due.touches_section(notify::SECTION) {
                 routes.notify_one();
             }
-            if CONSUMER_SECTIONS.iter().chain([&STORAGES]).any(|section| due.touches(section))
-                && self.reconcile(&context).await.is_none()
+            if CONSUMER_SECTIONS
+                .iter()
+                .chain([&STORAGES])
+                .any(|section| due.touches_section(section))
+                && self.reconcile_consumers(&context).await.is_none()
             {
                 return;
             }
@@ -172,50 +182,50 @@ impl Consumers {
                 _ = units.changed() => {}
                 _ = reconcile_timer.tick() => due.all = true,
             }
-            if due.all || taken < feed.count() {
+            if due.all || position < feed.count() {
                 sleep(BATCH_DELAY).await;
-                due.catch_up(feed, &mut taken);
+                due.add_changes_since(feed, &mut position);
             }
         }
     }
 
     /// Starts the consumers that the settings newly define, and stops or replaces those whose
     /// definition is gone or has changed. Returns `None` if the replica has stopped.
-    async fn reconcile(&self, context: &Arc<ApplyContext>) -> Option<()> {
+    async fn reconcile_consumers(&self, context: &Arc<ApplyContext>) -> Option<()> {
         let (roster, me) = (context.membership.roster(), context.membership.me);
-        let described = move |replica: &Replica| {
+        let definitions = move |replica: &Replica| {
             let documents =
                 CONSUMER_SECTIONS.into_iter().flat_map(|below| replica.documents(below));
             let own = documents.filter_map(|(path, document)| {
                 // Skip a document that does not match its section's schema, because it could be an
                 // older custom document.
-                let fields =
-                    for_node(path, document, &roster, &me).filter(|own| !own.is_empty())?;
+                let fields = effective_fields_for_node(path, document, &roster, &me)
+                    .filter(|own| !own.is_empty())?;
                 let description =
-                    ConsumerDescription { stamp: document.stamp(), fields, refused: None };
+                    ConsumerDescription { stamp: document.stamp(), fields, rejection: None };
                 Some((path.clone(), description))
             });
             let mut own = own.collect();
             refuse_conflicts(&mut own);
-            let storages = storage::for_this_node(replica, &roster, &me).take(STORAGES_MAX);
+            let storages = storage::storages_for_node(replica, &roster, &me).take(STORAGES_MAX);
             own.extend(storages.filter(|(_, one)| !one.fields.is_empty()));
             own
         };
-        let mut described = read(&context.membership, described).await?;
+        let mut definitions = query_replica(&context.membership, definitions).await?;
         let built_in = HostConfigKind::ALL
             .map(section::consumer_path)
             .into_iter()
-            .chain([storage::sweep_path()]);
-        described.extend(built_in.map(|path| (path, ConsumerDescription::default())));
-        context.records.retain(described.keys()).await;
+            .chain([storage::unmount_task_path()]);
+        definitions.extend(built_in.map(|path| (path, ConsumerDescription::default())));
+        context.checkpoints.retain(definitions.keys()).await;
         let mut running = self.lock_running();
         let before = std::mem::take(&mut *running);
-        for (path, description) in described {
+        for (path, description) in definitions {
             let one = match before.get(&path) {
                 Some(one) if one.consumer.description == description => one.clone(),
                 other => {
                     let stood = other.map(|one| one.consumer.status());
-                    RunningConsumer::start(
+                    RunningConsumer::spawn_consumer(
                         Consumer::new(path.clone(), description, stood),
                         context.clone(),
                     )
@@ -234,14 +244,14 @@ impl Consumers {
             .iter()
             .filter(|(_, one)| matches!(one.consumer.status(), ConsumerStatus::Failed(_)));
         let failing = BTreeSet::from_iter(
-            failing.map(|(path, _)| path.to_string()).chain(self.units.awaited()),
+            failing.map(|(path, _)| path.to_string()).chain(self.units.awaited_secret_paths()),
         );
         let state = failure_notice(&failing).map(|(what, hint)| NoticeText::new(what, hint));
         node.notices().set(NoticeKind::Consumers, state);
         if let Some((what, hint)) =
             failure_notice(&(&failing - before)).filter(|_| !before.is_empty())
         {
-            node.notices().report_spread(NoticeKind::Consumers, format!("{what}; {hint}"));
+            node.notices().report_newly_affected(NoticeKind::Consumers, format!("{what}; {hint}"));
         }
         failing
     }
@@ -264,9 +274,9 @@ fn failure_notice(failing: &BTreeSet<String>) -> Option<(String, String)> {
 }
 
 /// Marks as refused the consumers that conflict with another or exceed the limit.
-fn refuse_conflicts(described: &mut BTreeMap<Path, ConsumerDescription>) {
+fn refuse_conflicts(definitions: &mut BTreeMap<Path, ConsumerDescription>) {
     let mut files = BTreeMap::new();
-    for (nth, (path, description)) in described.iter_mut().enumerate() {
+    for (nth, (path, description)) in definitions.iter_mut().enumerate() {
         let file = description.fields.get("file").and_then(Value::as_str).map(str::to_owned);
         let file = file.filter(|_| path.begins_with(TEMPLATES));
         let other = file.and_then(|file| match files.entry(file) {
@@ -277,9 +287,9 @@ fn refuse_conflicts(described: &mut BTreeMap<Path, ConsumerDescription>) {
             }
         });
         if let Some(other) = other {
-            description.refused = Some(format!("{other} makes the same file"));
+            description.rejection = Some(format!("{other} makes the same file"));
         } else if nth >= CONSUMERS_MAX {
-            description.refused = Some(format!(
+            description.rejection = Some(format!(
                 "a node has at most {CONSUMERS_MAX} hooks, templates and targets of metrics"
             ));
         }
@@ -294,13 +304,14 @@ fn invalidates_consumers(now: &Views, before: &Views) -> bool {
     let are_all_new =
         !Arc::ptr_eq(&now.roster, &before.roster) && !Arc::ptr_eq(&now.access, &before.access);
     let (mut now, mut before) = (now.roster.current(), before.roster.current());
-    let are_same = now.all(|now| before.next().is_some_and(|before| is_same_in_files(now, before)));
+    let are_same =
+        now.all(|now| before.next().is_some_and(|before| has_same_rendered_fields(now, before)));
     are_all_new || !are_same || before.next().is_some()
 }
 
 /// Returns whether two versions of a member agree in the fields that generated files can contain:
 /// id, name, addresses and host key.
-fn is_same_in_files(now: &Member, before: &Member) -> bool {
+fn has_same_rendered_fields(now: &Member, before: &Member) -> bool {
     let rendered_fields =
         |member: &Member| (member.id, member.name.clone(), member.all_addresses(), member.host_key);
     // Compare pointers first, because successive rosters share their unchanged members.

@@ -14,7 +14,7 @@ pub(super) struct ApplyContext {
     pub(super) membership: Arc<Membership>,
     pub(super) helper: HelperClient,
     pub(super) sender: TargetSender,
-    pub(super) records: CheckpointStore,
+    pub(super) checkpoints: CheckpointStore,
     pub(super) mirror: Option<Mirror>,
     /// Serializes template rendering, because each render can use a lot of memory.
     pub(super) rendering: Mutex<()>,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use peerage_api::apply_status::Use;
 use peerage_crdt::{Path, Replica, Stamp};
-use peerage_model::settings::for_node;
+use peerage_model::settings::effective_fields_for_node;
 use peerage_node::node::Node;
 use rustix::net::{SocketAddrUnix, getpeername};
 use serde_json::Value;
@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::queue::read;
+use super::queue::query_replica;
 use super::snapshot::DocumentSnapshot;
 
 /// Path prefix of credential documents.
@@ -49,13 +49,13 @@ pub(super) struct CredentialUnits(
 impl CredentialUnits {
     /// Returns the status of the units that requested the document at `path`, whose current stamp
     /// is `stamp`.
-    pub(super) fn uses(&self, path: &Path, stamp: Option<Stamp>) -> Vec<Use> {
-        let used = |(request, got): (&CredentialRequest, &Result<Stamp, String>)| Use {
+    pub(super) fn unit_statuses(&self, path: &Path, stamp: Option<Stamp>) -> Vec<Use> {
+        let used = |(request, outcome): (&CredentialRequest, &Result<Stamp, String>)| Use {
             by: "systemd".to_owned(),
             at: request.unit.clone(),
-            stamp: got.as_ref().ok().map(Stamp::to_string),
-            why: match got {
-                Ok(got) if Some(*got) == stamp => None,
+            stamp: outcome.as_ref().ok().map(Stamp::to_string),
+            why: match outcome {
+                Ok(outcome) if Some(*outcome) == stamp => None,
                 Ok(_) => Some("the unit keeps what it got until it is started again".to_owned()),
                 Err(why) => Some(format!("the unit waits: {why}")),
             },
@@ -63,32 +63,32 @@ impl CredentialUnits {
         self.0
             .borrow()
             .iter()
-            .filter(|(request, _)| request.path() == path.as_str())
+            .filter(|(request, _)| request.document_path() == path.as_str())
             .map(used)
             .collect()
     }
 
     /// Returns the paths of the secrets that units are waiting for.
-    pub(super) fn awaited(&self) -> Vec<String> {
+    pub(super) fn awaited_secret_paths(&self) -> Vec<String> {
         self.0
             .borrow()
             .iter()
-            .filter(|(_, got)| got.is_err())
-            .map(|(request, _)| request.path())
+            .filter(|(_, outcome)| outcome.is_err())
+            .map(|(request, _)| request.document_path())
             .collect()
     }
 
     /// Returns a watch that fires when any unit's status changes.
-    pub(super) fn changes(&self) -> watch::Receiver<impl Send + Sync + use<>> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<impl Send + Sync + use<>> {
         self.0.subscribe()
     }
 
-    fn record(&self, request: &CredentialRequest, got: Result<Stamp, String>) {
+    fn record_outcome(&self, request: &CredentialRequest, outcome: Result<Stamp, String>) {
         self.0.send_modify(|units| {
             if units.len() >= UNITS_MAX {
-                units.retain(|_, got| got.is_err());
+                units.retain(|_, outcome| outcome.is_err());
             }
-            units.insert(request.clone(), got);
+            units.insert(request.clone(), outcome);
         });
     }
 }
@@ -101,9 +101,9 @@ struct CredentialRequest {
 }
 
 /// Serves credential requests on `socket` for as long as the agent runs.
-pub(super) async fn serve(socket: PathBuf, node: Arc<Node>, units: CredentialUnits) {
+pub(super) async fn serve_credentials(socket: PathBuf, node: Arc<Node>, units: CredentialUnits) {
     let listener = loop {
-        match bind(&socket) {
+        match bind_private_socket(&socket) {
             Ok(listener) => break listener,
             Err(error) => {
                 warn!("units get no secrets: cannot listen on {}: {error}", socket.display())
@@ -121,7 +121,7 @@ pub(super) async fn serve(socket: PathBuf, node: Arc<Node>, units: CredentialUni
     }
 }
 
-fn bind(socket: &File) -> io::Result<UnixListener> {
+fn bind_private_socket(socket: &File) -> io::Result<UnixListener> {
     match fs::remove_file(socket) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -143,9 +143,9 @@ async fn handle_connection(mut stream: UnixStream, node: Arc<Node>, units: Crede
     let CredentialRequest { unit, name } = &request;
     let mut last_logged = None;
     loop {
-        match request.look_up(&node).await {
+        match request.look_up_secret(&node).await {
             Ok((secret, stamp)) => {
-                units.record(&request, Ok(stamp));
+                units.record_outcome(&request, Ok(stamp));
                 info!("{unit} gets {CREDENTIALS}{name}");
                 let _ = stream.write_all(secret.as_bytes()).await;
                 return;
@@ -153,7 +153,7 @@ async fn handle_connection(mut stream: UnixStream, node: Arc<Node>, units: Crede
             Err(why) if last_logged.as_ref() == Some(&why) => {}
             Err(why) => {
                 warn!("{unit} waits for {CREDENTIALS}{name}: {why}");
-                units.record(&request, Err(why.clone()));
+                units.record_outcome(&request, Err(why.clone()));
                 last_logged = Some(why);
             }
         }
@@ -181,32 +181,32 @@ impl CredentialRequest {
         is_whole.then(|| Self { unit: unit.to_owned(), name: name.to_owned() })
     }
 
-    fn path(&self) -> String {
+    fn document_path(&self) -> String {
         format!("{CREDENTIALS}{}", self.name)
     }
 
     /// Returns the secret and the stamp of its document, or the reason why the unit cannot have it
     /// now.
-    async fn look_up(&self, node: &Node) -> Result<(String, Stamp), String> {
+    async fn look_up_secret(&self, node: &Node) -> Result<(String, Stamp), String> {
         let membership = node.membership().ok_or("this node is not in a cluster")?;
-        let path = Path::setting(&self.path()).map_err(|error| error.to_string())?;
+        let path = Path::setting(&self.document_path()).map_err(|error| error.to_string())?;
         let (roster, me, unit) = (membership.roster(), membership.me, self.unit.clone());
         let look = move |replica: &Replica| {
             let document = replica.document(&path).filter(|document| document.exists());
             let document = document.ok_or("there is no such document")?;
-            let fields =
-                for_node(&path, document, &roster, &me).ok_or("it is not for this node")?;
+            let fields = effective_fields_for_node(&path, document, &roster, &me)
+                .ok_or("it is not for this node")?;
             let units = fields.get("units").and_then(Value::as_array);
             if units.is_some_and(|units| !units.iter().any(|named| named.as_str() == Some(&unit))) {
                 return Err("it is for other units".to_owned());
             }
-            let sheet =
-                DocumentSnapshot::read(replica, &path, &roster, true)?.ok_or("it has no value")?;
-            let fields = sheet.whole.unwrap_or(sheet.open);
+            let snapshot = DocumentSnapshot::from_replica(replica, &path, &roster, true)?
+                .ok_or("it has no value")?;
+            let fields = snapshot.decrypted_fields.unwrap_or(snapshot.public_fields);
             let value = fields.get("value").and_then(Value::as_str);
-            Ok((value.ok_or("it has no value")?.to_owned(), sheet.stamp))
+            Ok((value.ok_or("it has no value")?.to_owned(), snapshot.stamp))
         };
-        read(&membership, look).await.ok_or("the agent stops")?
+        query_replica(&membership, look).await.ok_or("the agent stops")?
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) struct TargetSender {
     pub(super) membership: Arc<Membership>,
     pub(super) helper: HelperClient,
     pub(super) egress: Egress,
-    pub(super) meter: MetricsSource,
+    pub(super) metrics_source: MetricsSource,
 }
 
 /// The result of delivering a batch of messages.
@@ -44,7 +44,7 @@ impl TargetSender {
     /// Sends this node's current metrics.
     pub(super) async fn send_metrics(&self, to: &Path) -> Result<(), String> {
         let target: metrics::Target = read_decrypted(&self.membership, to).await?;
-        let (payload, host) = (target.payload(&(self.meter)().await?), &target.server);
+        let (payload, host) = (target.payload(&(self.metrics_source)().await?), &target.server);
         with_timeout(target.timeout(), async {
             match &payload {
                 Payload::Datagrams(packets) => {
@@ -58,18 +58,20 @@ impl TargetSender {
     }
 
     /// Delivers messages, either as one email or as one HTTP request each.
-    pub(super) async fn deliver(
+    pub(super) async fn deliver_notifications(
         &self,
         to: &Path,
         messages: &[NotificationMessage],
     ) -> DeliveryResult {
         let mut sent = Vec::new();
         let failure =
-            with_timeout(TestTarget::TIMEOUT, self.send(to, messages, &mut sent)).await.err();
+            with_timeout(TestTarget::TIMEOUT, self.send_to_target(to, messages, &mut sent))
+                .await
+                .err();
         DeliveryResult { sent, failure }
     }
 
-    async fn send(
+    async fn send_to_target(
         &self,
         to: &Path,
         messages: &[NotificationMessage],
@@ -77,10 +79,10 @@ impl TargetSender {
     ) -> Result<(), String> {
         match read_decrypted(&self.membership, to).await? {
             Target::Gotify(to) => {
-                return self.send_each(messages, |one| Ok(to.request(one)), sent).await;
+                return self.send_as_http_requests(messages, |one| Ok(to.request(one)), sent).await;
             }
             Target::Webhook(to) => {
-                return self.send_each(messages, |one| to.request(one), sent).await;
+                return self.send_as_http_requests(messages, |one| to.request(one), sent).await;
             }
             Target::Smtp(to) => self.egress.send_mail(&to, &compose(&to.mail, messages)?).await?,
             Target::Sendmail(mail) => {
@@ -97,7 +99,7 @@ impl TargetSender {
     }
 
     /// Sends one request per message. A rejected message does not block the later ones.
-    async fn send_each(
+    async fn send_as_http_requests(
         &self,
         messages: &[NotificationMessage],
         request: impl Fn(&NotificationMessage) -> Result<WebRequest, String>,
@@ -115,9 +117,9 @@ impl TargetSender {
 }
 
 pub(super) async fn with_timeout(
-    bound: Duration,
+    limit: Duration,
     sending: impl Future<Output = Result<(), String>>,
 ) -> Result<(), String> {
-    let late = |_| Err(format!("the server did not answer within {} s", bound.as_secs()));
-    timeout(bound, sending).await.unwrap_or_else(late)
+    let late = |_| Err(format!("the server did not answer within {} s", limit.as_secs()));
+    timeout(limit, sending).await.unwrap_or_else(late)
 }

@@ -111,7 +111,11 @@ impl MirrorDir {
     ///
     /// # Errors
     /// If a mode cannot be changed; that file is left as it was.
-    pub(super) fn restrict(&mut self, path: &replica::Path, readers: Readers) -> io::Result<()> {
+    pub(super) fn restrict_access(
+        &mut self,
+        path: &replica::Path,
+        readers: Readers,
+    ) -> io::Result<()> {
         self.set_restricted(path, readers != Readers::All)?;
         for (ending, _) in FORMATS {
             let file = self.root.join(format!("{path}.{ending}"));
@@ -128,20 +132,21 @@ impl MirrorDir {
     }
 
     /// Writes a document's files, or removes them if `snapshot` is `None`. Call
-    /// [`restrict`](Self::restrict) first to hide its name from users who are not allowed to see
+    /// [`restrict_access`](Self::restrict_access) first to hide its name from users who are not allowed to see
     /// it.
     ///
     /// # Errors
     /// If a file cannot be written; that file is left as it was.
-    pub(super) fn put(
+    pub(super) fn write_document(
         &mut self,
         path: &replica::Path,
         snapshot: Option<&DocumentSnapshot>,
         readers: Readers,
     ) -> io::Result<()> {
         let secrets = self.root.join(SECRETS);
-        let whole =
-            snapshot.and_then(|snapshot| snapshot.whole.as_ref()).filter(|_| self.with_secrets);
+        let whole = snapshot
+            .and_then(|snapshot| snapshot.decrypted_fields.as_ref())
+            .filter(|_| self.with_secrets);
         if whole.is_some() {
             ensure_dir(&secrets, MODE_PRIVATE)?;
         }
@@ -149,15 +154,17 @@ impl MirrorDir {
             self.set_restricted(path, false)?;
         }
         let versions = [
-            (&self.root, snapshot.map(|snapshot| &snapshot.open), readers),
+            (&self.root, snapshot.map(|snapshot| &snapshot.public_fields), readers),
             (&secrets, whole, Readers::Root),
         ];
-        for (below, fields, readers) in versions {
+        for (base_dir, fields, readers) in versions {
             for (ending, form) in FORMATS {
-                let file = below.join(format!("{path}.{ending}"));
+                let file = base_dir.join(format!("{path}.{ending}"));
                 match fields {
-                    Some(fields) => self.write(below, &file, &form(fields), readers)?,
-                    None => remove(below, &file)?,
+                    Some(fields) => {
+                        self.write_if_changed(base_dir, &file, &form(fields), readers)?
+                    }
+                    None => remove_file_and_empty_parents(base_dir, &file)?,
                 }
             }
         }
@@ -168,14 +175,17 @@ impl MirrorDir {
     ///
     /// # Errors
     /// If a directory cannot be read, or a file cannot be removed.
-    pub(super) fn sweep(&mut self, known: &BTreeSet<replica::Path>) -> io::Result<()> {
-        let is_gone = |path: &&replica::Path| !known.contains(*path);
+    pub(super) fn remove_stale_files(
+        &mut self,
+        existing: &BTreeSet<replica::Path>,
+    ) -> io::Result<()> {
+        let is_gone = |path: &&replica::Path| !existing.contains(*path);
         let gone: Vec<_> = self.restricted.iter().filter(is_gone).cloned().collect();
         for path in gone {
             self.set_restricted(&path, false)?;
         }
-        for below in [self.root.clone(), self.root.join(SECRETS)] {
-            let mut folders = vec![below.clone()];
+        for base_dir in [self.root.clone(), self.root.join(SECRETS)] {
+            let mut folders = vec![base_dir.clone()];
             while let Some(folder) = folders.pop() {
                 let entries = match fs::read_dir(&folder) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -183,8 +193,8 @@ impl MirrorDir {
                 };
                 // Reset the directory's mode, which could be left over from an earlier run of the
                 // agent.
-                if below == self.root {
-                    self.set_mode(&folder)?;
+                if base_dir == self.root {
+                    self.apply_dir_mode(&folder)?;
                 }
                 for entry in entries {
                     let entry = entry?;
@@ -203,10 +213,11 @@ impl MirrorDir {
                     {
                         continue;
                     }
-                    let path = file.strip_prefix(&below).ok().map(|file| file.with_extension(""));
+                    let path =
+                        file.strip_prefix(&base_dir).ok().map(|file| file.with_extension(""));
                     let path = path.and_then(|path| path.to_str()?.parse::<replica::Path>().ok());
-                    if path.is_none_or(|path| !known.contains(&path)) {
-                        remove(&below, &file)?;
+                    if path.is_none_or(|path| !existing.contains(&path)) {
+                        remove_file_and_empty_parents(&base_dir, &file)?;
                     }
                 }
             }
@@ -216,8 +227,8 @@ impl MirrorDir {
 
     /// Records whether a document is restricted. The directories above a restricted document can be
     /// traversed by everyone, but listed only by the agent's user and root.
-    fn set_restricted(&mut self, path: &replica::Path, is_closed: bool) -> io::Result<()> {
-        let is_new = if is_closed {
+    fn set_restricted(&mut self, path: &replica::Path, is_restricted: bool) -> io::Result<()> {
+        let is_new = if is_restricted {
             self.restricted.insert(path.clone())
         } else {
             self.restricted.remove(path)
@@ -226,13 +237,13 @@ impl MirrorDir {
         let above = file.ancestors().skip(1).take_while(|folder| folder.starts_with(&self.root));
         for folder in above.filter(|_| is_new) {
             let count = self.restricted_below.entry(folder.to_owned()).or_default();
-            *count = if is_closed { *count + 1 } else { count.saturating_sub(1) };
-            self.set_mode(folder)?;
+            *count = if is_restricted { *count + 1 } else { count.saturating_sub(1) };
+            self.apply_dir_mode(folder)?;
         }
         Ok(())
     }
 
-    fn mode_of(&self, folder: &Path) -> u32 {
+    fn dir_mode(&self, folder: &Path) -> u32 {
         if self.restricted_below.get(folder).is_some_and(|count| *count > 0) {
             MODE_TRAVERSABLE
         } else {
@@ -240,15 +251,21 @@ impl MirrorDir {
         }
     }
 
-    fn set_mode(&self, folder: &Path) -> io::Result<()> {
-        match fs::set_permissions(folder, Permissions::from_mode(self.mode_of(folder))) {
+    fn apply_dir_mode(&self, folder: &Path) -> io::Result<()> {
+        match fs::set_permissions(folder, Permissions::from_mode(self.dir_mode(folder))) {
             // A missing directory is fine: it gets the correct mode when it is created.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             done => done,
         }
     }
 
-    fn write(&self, below: &Path, file: &Path, text: &[u8], readers: Readers) -> io::Result<()> {
+    fn write_if_changed(
+        &self,
+        base_dir: &Path,
+        file: &Path,
+        text: &[u8],
+        readers: Readers,
+    ) -> io::Result<()> {
         let is_up_to_date = || {
             let found = fs::symlink_metadata(file).ok()?;
             let is_theirs = match readers {
@@ -271,12 +288,12 @@ impl MirrorDir {
                 "its file system is nearly full, and the rest is for others",
             ));
         }
-        let parents = file.ancestors().skip(1).take_while(|folder| *folder != below);
+        let parents = file.ancestors().skip(1).take_while(|folder| *folder != base_dir);
         for folder in parents.collect::<Vec<_>>().into_iter().rev() {
-            ensure_dir(folder, self.mode_of(folder))?;
+            ensure_dir(folder, self.dir_mode(folder))?;
         }
         let new = self.root.join(TEMP_NAME);
-        remove_file(&new)?;
+        remove_file_if_exists(&new)?;
         // Create the file with mode 0600, because it can hold secrets. Its final mode is set
         // afterwards.
         let mut written = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
@@ -312,9 +329,9 @@ fn ensure_dir(folder: &Path, mode: u32) -> io::Result<()> {
 }
 
 /// Removes a file and any parent directories that become empty.
-fn remove(below: &Path, file: &Path) -> io::Result<()> {
-    remove_file(file)?;
-    for folder in file.ancestors().skip(1).take_while(|folder| *folder != below) {
+fn remove_file_and_empty_parents(base_dir: &Path, file: &Path) -> io::Result<()> {
+    remove_file_if_exists(file)?;
+    for folder in file.ancestors().skip(1).take_while(|folder| *folder != base_dir) {
         // Stop at the first directory that is not empty or does not exist.
         if fs::remove_dir(folder).is_err() {
             break;
@@ -323,7 +340,7 @@ fn remove(below: &Path, file: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn remove_file(file: &Path) -> io::Result<()> {
+fn remove_file_if_exists(file: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidFilename, IsADirectory, NotADirectory, NotFound};
     match fs::remove_file(file) {
         // Treat these errors as "no such file": the path can also be a directory of other
@@ -355,10 +372,15 @@ mod tests {
         let mut folder = MirrorDir::claim(&root, true).unwrap();
         let dot = Dot { writer: Writer { node: NodeId([1; 32]), incarnation: 1 }, seq: 1 };
         let stamp = Stamp { at: Hlc::ZERO, dot };
-        let snapshot = DocumentSnapshot { stamp, open: Fields::new(), whole: Some(Fields::new()) };
+        let snapshot = DocumentSnapshot {
+            stamp,
+            public_fields: Fields::new(),
+            decrypted_fields: Some(Fields::new()),
+        };
 
         fs::remove_dir_all(&root).unwrap();
-        let written = folder.put(&"app/a".parse().unwrap(), Some(&snapshot), Readers::All);
+        let written =
+            folder.write_document(&"app/a".parse().unwrap(), Some(&snapshot), Readers::All);
 
         assert!(written.is_err());
         assert!(MirrorDir::claim(&root, true).is_ok());

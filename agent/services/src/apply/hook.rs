@@ -7,7 +7,7 @@ use peerage_model::helper::Request;
 use serde::{Deserialize, Serialize};
 
 use super::context::ApplyContext;
-use super::queue::read;
+use super::queue::query_replica;
 
 /// Maximum number of document paths passed to one run of a hook. It is capped so that they fit into
 /// one request to the privileged helper.
@@ -62,13 +62,14 @@ impl Hook {
 
     /// Runs the command with the paths that changed since its last run. Returns the stamp of the
     /// latest change that the run covers.
-    pub(super) async fn apply(
+    pub(super) async fn run_for_changed_paths(
         &self,
-        me: &Path,
+        hook_path: &Path,
         context: &ApplyContext,
     ) -> Result<Option<Stamp>, String> {
-        let (current, latest) = self.read_tags(context).await?;
-        let mut checkpoint: HookCheckpoint = context.records.load(me).await.unwrap_or_default();
+        let (current, latest) = self.read_document_tags(context).await?;
+        let mut checkpoint: HookCheckpoint =
+            context.checkpoints.load(hook_path).await.unwrap_or_default();
         if checkpoint.command != self.run {
             checkpoint = HookCheckpoint { command: self.run.clone(), ..HookCheckpoint::default() };
         }
@@ -85,13 +86,13 @@ impl Hook {
                     let stamp = current.get(path).and_then(|(_, stamp)| *stamp);
                     Some((Path::setting(path).ok()?, stamp))
                 };
-                mirror.wait_for(&part.iter().filter_map(stamp).collect()).await;
+                mirror.wait_for_files(&part.iter().filter_map(stamp).collect()).await;
             }
             // Record new documents in the checkpoint before the run. Even a failed run could
             // process one, and the hook must then be notified when it is removed.
             if part.iter().any(|path| !checkpoint.tags.contains_key(path)) {
                 checkpoint.tags.extend(part.iter().map(|path| (path.clone(), String::new())));
-                context.records.save(me, &checkpoint).await;
+                context.checkpoints.save(hook_path, &checkpoint).await;
             }
             let input: String = part.iter().map(|path| format!("{path}\n")).collect();
             let (command, has_secrets) = (self.run.clone(), false);
@@ -105,14 +106,14 @@ impl Hook {
                     None => drop(checkpoint.tags.remove(path)),
                 }
             }
-            context.records.save(me, &checkpoint).await;
+            context.checkpoints.save(hook_path, &checkpoint).await;
         }
         Ok(latest)
     }
 
     /// Returns the watched documents with their tags and stamps, and the latest stamp including
     /// removed documents. Reads in batches, because the agent does nothing else during a query.
-    async fn read_tags(
+    async fn read_document_tags(
         &self,
         context: &ApplyContext,
     ) -> Result<(DocumentTags, Option<Stamp>), String> {
@@ -121,7 +122,8 @@ impl Hook {
             let watched = replica.stored_documents("").filter(|(path, _)| hook.watches(path));
             watched.map(|(path, _)| path.clone()).collect::<Vec<_>>()
         };
-        let named = read(&context.membership, named).await.ok_or("the agent is stopping")?;
+        let named =
+            query_replica(&context.membership, named).await.ok_or("the agent is stopping")?;
         let (mut current, mut latest) = (DocumentTags::new(), None);
         for batch in named.chunks(READ_BATCH) {
             let batch = batch.to_vec();
@@ -135,7 +137,7 @@ impl Hook {
                 tagged.collect::<Vec<_>>()
             };
             for (path, tag, stamp) in
-                read(&context.membership, look).await.ok_or("the agent is stopping")?
+                query_replica(&context.membership, look).await.ok_or("the agent is stopping")?
             {
                 latest = latest.max(stamp);
                 current.extend(tag.map(|tag| (path, (tag, stamp))));

@@ -22,7 +22,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
 
 use super::folder::MirrorDir;
 use super::permissions::Readers;
-use super::queue::{BATCH_MAX, DirtyPaths, RETRY_INTERVAL, read};
+use super::queue::{BATCH_MAX, DirtyPaths, RETRY_INTERVAL, query_replica};
 use super::snapshot::DocumentSnapshot;
 use crate::access::Rights;
 
@@ -74,11 +74,11 @@ struct MirrorStatus {
     /// The error for each document whose files are out of date.
     failed: BTreeMap<Path, Arc<str>>,
     /// The error that prevented the removal of deleted documents' files.
-    unswept: Option<Arc<str>>,
+    cleanup_error: Option<Arc<str>>,
 }
 
 impl MirrorStatus {
-    fn record(&mut self, path: Path, outcome: MirrorResult) {
+    fn record_outcome(&mut self, path: Path, outcome: MirrorResult) {
         match outcome {
             Ok(stamp) => {
                 self.failed.remove(&path);
@@ -97,9 +97,14 @@ type MirrorResult = Result<Option<Stamp>, Arc<str>>;
 
 impl Mirror {
     /// Creates a mirror. It writes nothing until it is [run](Self::run).
-    pub(super) fn new(place: MirrorConfig) -> Self {
+    pub(super) fn new(mirror_config: MirrorConfig) -> Self {
         let (rounds, _) = watch::channel(());
-        Self { config: Arc::new(place), folder: Arc::default(), status: Arc::default(), rounds }
+        Self {
+            config: Arc::new(mirror_config),
+            folder: Arc::default(),
+            status: Arc::default(),
+            rounds,
+        }
     }
 
     /// Returns the status of one document.
@@ -115,14 +120,14 @@ impl Mirror {
 
     /// Waits until each document's files are at least as new as its stamp in `min_stamps`, or are
     /// removed if that is `None`. The wait has a timeout, and skips files that cannot be written.
-    pub(super) async fn wait_for(&self, wanted: &BTreeMap<Path, Option<Stamp>>) {
+    pub(super) async fn wait_for_files(&self, min_stamps: &BTreeMap<Path, Option<Stamp>>) {
         let mut rounds = self.rounds.subscribe();
         let is_reached = || {
             let status = self.lock_status();
-            wanted.iter().all(|(path, stamp)| {
-                let shown = status.stamps.get(path);
+            min_stamps.iter().all(|(path, stamp)| {
+                let mirrored = status.stamps.get(path);
                 status.failed.contains_key(path)
-                    || stamp.as_ref().map_or(shown.is_none(), |stamp| shown >= Some(stamp))
+                    || stamp.as_ref().map_or(mirrored.is_none(), |stamp| mirrored >= Some(stamp))
             })
         };
         let reaching = async { while !is_reached() && rounds.changed().await.is_ok() {} };
@@ -145,7 +150,7 @@ impl Mirror {
             let membership = memberships.borrow_and_update().clone();
             let following = async {
                 if let Some(membership) = &membership {
-                    self.follow(&node, &rights, membership).await;
+                    self.follow_settings(&node, &rights, membership).await;
                 }
                 pending::<()>().await;
             };
@@ -157,15 +162,16 @@ impl Mirror {
     }
 
     /// Follows the settings of one cluster until the membership ends.
-    async fn follow(&self, node: &Node, rights: &Rights, membership: &Membership) {
+    async fn follow_settings(&self, node: &Node, rights: &Rights, membership: &Membership) {
         let (feed, mut views) = (node.changes(), membership.replica.views());
         let Ok(mut changes) = feed.follow(Some(&feed.latest()), true) else { return };
         let mut retry_timer = interval(RETRY_INTERVAL);
         retry_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut seen = policy(rights, membership);
+        let mut seen = current_policy(rights, membership);
         let mut due = DirtyPaths { all: true, ..DirtyPaths::default() };
         loop {
-            let catching_up = self.catch_up(std::mem::take(&mut due), rights, membership);
+            let catching_up =
+                self.write_changed_documents(std::mem::take(&mut due), rights, membership);
             tokio::pin!(catching_up);
             let done = match timeout(SLOW_DISK_THRESHOLD, &mut catching_up).await {
                 Ok(done) => done,
@@ -185,22 +191,22 @@ impl Mirror {
             if !is_lost {
                 tokio::select! {
                     next = changes.next.recv() => match next {
-                        Some(next) => due.add(next),
+                        Some(next) => due.add_feed_message(next),
                         None => return,
                     },
                     changed = views.changed() => if changed.is_err() { return },
                     _ = retry_timer.tick() => {
                         let status = self.lock_status();
-                        due.all |= status.unswept.is_some();
+                        due.all |= status.cleanup_error.is_some();
                         due.paths.extend(status.failed.keys().cloned());
                     }
                 }
             }
             let until = Instant::now() + BATCH_DELAY;
             while let Ok(Some(next)) = timeout_at(until, changes.next.recv()).await {
-                due.add(next);
+                due.add_feed_message(next);
             }
-            let now = policy(rights, membership);
+            let now = current_policy(rights, membership);
             due.all |= invalidates_files(&now, &seen);
             seen = now;
         }
@@ -208,36 +214,41 @@ impl Mirror {
 
     /// Writes the files of the changed documents. Returns whether everything must be rewritten
     /// because the directory was removed, or `None` if the replica has stopped.
-    async fn catch_up(
+    async fn write_changed_documents(
         &self,
         due: DirtyPaths,
         rights: &Rights,
         membership: &Membership,
     ) -> Option<bool> {
         let DirtyPaths { all, mut paths } = due;
-        let mut known = None;
+        let mut existing = None;
         if all {
             let stored = |replica: &Replica| {
                 replica.documents("").map(|(path, _)| path.clone()).collect::<BTreeSet<_>>()
             };
-            paths = read(membership, stored).await?;
-            known = Some(paths.clone());
+            paths = query_replica(membership, stored).await?;
+            existing = Some(paths.clone());
         }
         let (paths, secrets, mut is_new) = (Vec::from_iter(paths), self.config.secrets, false);
         for (nth, batch) in paths.chunks(BATCH_MAX).enumerate() {
             let (batch, roster) = (batch.to_vec(), membership.roster());
             let look = move |replica: &Replica| {
                 let look = |path: &Path| {
-                    (path.clone(), DocumentSnapshot::read(replica, path, &roster, secrets))
+                    (path.clone(), DocumentSnapshot::from_replica(replica, path, &roster, secrets))
                 };
                 batch.iter().map(look).collect::<Vec<_>>()
             };
-            let (look, policy) = (read(membership, look).await?, policy(rights, membership));
+            let (look, policy) =
+                (query_replica(membership, look).await?, current_policy(rights, membership));
             let paths: Vec<Path> = look.iter().map(|(path, _)| path.clone()).collect();
             let put = move |folder: &mut MirrorDir| {
                 let put = |(path, snapshot): (Path, Result<Option<DocumentSnapshot>, String>)| {
-                    let outcome =
-                        update_document(folder, &path, snapshot, Readers::of(&policy, &path));
+                    let outcome = update_document(
+                        folder,
+                        &path,
+                        snapshot,
+                        Readers::for_document(&policy, &path),
+                    );
                     (path, outcome.map_err(Arc::from))
                 };
                 Ok(look.into_iter().map(put).collect::<Vec<(Path, MirrorResult)>>())
@@ -252,24 +263,24 @@ impl Mirror {
                 Err(why) => paths.into_iter().map(|path| (path, Err(why.clone()))).collect(),
             };
             let mut status = self.lock_status();
-            outcomes.into_iter().for_each(|(path, outcome)| status.record(path, outcome));
+            outcomes.into_iter().for_each(|(path, outcome)| status.record_outcome(path, outcome));
         }
         if paths.is_empty() && !all {
             // No file was written in this pass, so check separately that the directory still
             // exists.
             is_new |= self.with_folder(|_| Ok(())).await.map_or(true, |((), was_made)| was_made);
         }
-        if let Some(known) = known {
+        if let Some(existing) = existing {
             {
                 let mut status = self.lock_status();
-                status.stamps.retain(|path, _| known.contains(path));
-                status.failed.retain(|path, _| known.contains(path));
+                status.stamps.retain(|path, _| existing.contains(path));
+                status.failed.retain(|path, _| existing.contains(path));
             }
             // Remove stale files only after writing, so that a directory that must stay restricted
             // is never briefly listable.
-            let swept = self.with_folder(move |folder| folder.sweep(&known)).await;
+            let swept = self.with_folder(move |folder| folder.remove_stale_files(&existing)).await;
             is_new |= matches!(swept, Ok((_, true)));
-            self.lock_status().unswept = swept.err();
+            self.lock_status().cleanup_error = swept.err();
         }
         Some(is_new)
     }
@@ -280,13 +291,13 @@ impl Mirror {
         &self,
         work: impl FnOnce(&mut MirrorDir) -> io::Result<T> + Send + 'static,
     ) -> Result<(T, bool), Arc<str>> {
-        let (place, folder) = (self.config.clone(), self.folder.clone());
+        let (mirror_config, folder) = (self.config.clone(), self.folder.clone());
         let done = spawn_blocking(move || {
             let mut folder = folder.lock().unwrap_or_else(PoisonError::into_inner);
             let is_new = !folder.as_ref().is_some_and(MirrorDir::exists);
             let claimed = match folder.take().filter(MirrorDir::exists) {
                 Some(claimed) => claimed,
-                None => MirrorDir::claim(&place.folder, place.secrets)?,
+                None => MirrorDir::claim(&mirror_config.folder, mirror_config.secrets)?,
             };
             Ok((work(folder.insert(claimed))?, is_new))
         });
@@ -300,7 +311,7 @@ impl Mirror {
     /// readers might not be allowed to see all of them.
     fn failure_notice(&self) -> Option<NoticeText> {
         let status = self.lock_status();
-        let why = status.failed.values().next().or(status.unswept.as_ref())?;
+        let why = status.failed.values().next().or(status.cleanup_error.as_ref())?;
         let message = match status.failed.len() {
             0 => format!("the settings mirror directory is out of date: {why}"),
             1 => format!("the files of 1 document are out of date: {why}"),
@@ -325,15 +336,15 @@ fn update_document(
     readers: Readers,
 ) -> Result<Option<Stamp>, String> {
     if !matches!(snapshot, Ok(None)) {
-        folder.restrict(path, readers).map_err(|error| error.to_string())?;
+        folder.restrict_access(path, readers).map_err(|error| error.to_string())?;
     }
     let snapshot = snapshot?;
-    folder.put(path, snapshot.as_ref(), readers).map_err(|error| error.to_string())?;
+    folder.write_document(path, snapshot.as_ref(), readers).map_err(|error| error.to_string())?;
     Ok(snapshot.map(|snapshot| snapshot.stamp))
 }
 
 /// Returns this cluster's access policy, even while the node is leaving.
-fn policy(rights: &Rights, membership: &Membership) -> Policy {
+fn current_policy(rights: &Rights, membership: &Membership) -> Policy {
     let Views { roster, access, .. } = membership.replica.views().borrow().clone();
     Policy { roster, access, ..rights.policy() }
 }

@@ -98,24 +98,32 @@ impl Programs {
         &self,
         node: &Arc<Node>,
         rights: &Rights,
-        meter: MetricsSource,
+        metrics_source: MetricsSource,
         dispatches: mpsc::Receiver<Message>,
     ) {
         if let Some(mirror) = self.mirror.clone() {
             tokio::spawn(mirror.run(node.clone(), rights.clone()));
         }
         if let Some(socket) = self.credentials.clone() {
-            tokio::spawn(credentials::serve(socket, node.clone(), self.consumers.units.clone()));
+            tokio::spawn(credentials::serve_credentials(
+                socket,
+                node.clone(),
+                self.consumers.units.clone(),
+            ));
         }
-        tokio::spawn(self.clone().run(node.clone(), meter, dispatches));
+        tokio::spawn(self.clone().run_consumers_and_notifier(
+            node.clone(),
+            metrics_source,
+            dispatches,
+        ));
     }
 
     /// Runs the hooks, templates and other consumers, and the notifier. Restarts them whenever the
     /// node joins or leaves a cluster.
-    async fn run(
+    async fn run_consumers_and_notifier(
         self,
         node: Arc<Node>,
-        meter: MetricsSource,
+        metrics_source: MetricsSource,
         mut dispatches: mpsc::Receiver<Message>,
     ) {
         let (mut memberships, egress, mut from) =
@@ -125,7 +133,7 @@ impl Programs {
                 membership,
                 helper: self.helper.clone(),
                 egress: egress.clone(),
-                meter: meter.clone(),
+                metrics_source: metrics_source.clone(),
             });
             self.sender.send_replace(sender.clone());
             let following = async {
@@ -134,7 +142,7 @@ impl Programs {
                     let notifier = Notifier::new(node.clone(), sender.clone(), outboxes, shown);
                     let routes = Notify::new();
                     tokio::join!(
-                        self.consumers.follow(&node, sender, &routes),
+                        self.consumers.follow_settings(&node, sender, &routes),
                         notifier.run(from, &routes, &mut dispatches),
                     );
                 }
@@ -180,7 +188,7 @@ impl Programs {
             witness,
             notification,
         };
-        sender.deliver(target, &[letter]).await.failure.map_or(Ok(()), Err)
+        sender.deliver_notifications(target, &[letter]).await.failure.map_or(Ok(()), Err)
     }
 
     /// Returns the apply status of a document for each service that uses it. `stamp` identifies the
@@ -214,7 +222,7 @@ impl Programs {
             .into_iter()
             .chain(given.filter(|one| exists || one.why.is_some()))
             .chain(notified)
-            .chain(self.consumers.units.uses(path, stamp))
+            .chain(self.consumers.units.unit_statuses(path, stamp))
             .collect()
     }
 

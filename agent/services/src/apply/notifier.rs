@@ -15,7 +15,7 @@ use peerage_model::notify::{
     Deduplicator, Dispatch, EventId, Notification, NotificationMessage, Outbox, Step,
     is_expected_in_maintenance, rank_senders,
 };
-use peerage_model::settings::applies_to;
+use peerage_model::settings::applies_to_node;
 use peerage_node::feed::{FeedEntry, FeedEvent, FeedMessage};
 use peerage_node::node::Node;
 use peerage_types::id::{DataCenterId, NodeId};
@@ -28,7 +28,7 @@ use tracing::warn;
 
 use super::checkpoint::CheckpointStore;
 use super::delivery::{DeliveryResult, TargetSender};
-use super::queue::read;
+use super::queue::query_replica;
 use super::routes::{Route, Routes, routes_to, target_name};
 
 /// Per-member rate limit for incoming coordination messages, in units of [`BYTES_PER_TOKEN`].
@@ -66,7 +66,7 @@ struct TargetQueue {
     /// The error of this node's last delivery attempt, unless any node has succeeded since.
     failure: Option<String>,
     /// When this node's last delivery attempt ended.
-    tried: Duration,
+    last_attempt: Duration,
     /// The queued events that are saved on disk.
     saved: Vec<EventId>,
 }
@@ -76,7 +76,7 @@ impl TargetQueue {
     /// empty.
     fn failure_expiry(&self) -> Option<Duration> {
         (self.failure.is_some() && self.outbox.waiting().is_empty())
-            .then(|| self.tried + FAILURE_TTL)
+            .then(|| self.last_attempt + FAILURE_TTL)
     }
 }
 
@@ -84,17 +84,17 @@ impl TargetQueue {
 pub(super) struct Notifier {
     node: Arc<Node>,
     delivery: TargetSender,
-    records: CheckpointStore,
+    checkpoints: CheckpointStore,
     status: watch::Sender<NotifierStatus>,
     routes: Arc<Routes>,
     queues: BTreeMap<Path, TargetQueue>,
     /// This node's event stream. Subscribed only while the settings contain a notification matcher.
     events: Option<mpsc::Receiver<FeedMessage<FeedEvent>>>,
-    witness: Deduplicator,
+    deduplicator: Deduplicator,
     deliveries: JoinSet<(Path, DeliveryResult)>,
     buckets: BTreeMap<NodeId, TokenBucket>,
     next_save: Duration,
-    losses: KeyedLogThrottle<()>,
+    drop_log: KeyedLogThrottle<()>,
 }
 
 impl Notifier {
@@ -102,21 +102,21 @@ impl Notifier {
         node: Arc<Node>,
         target_sender: TargetSender,
         records: CheckpointStore,
-        shown: watch::Sender<NotifierStatus>,
+        status_out: watch::Sender<NotifierStatus>,
     ) -> Self {
         Self {
             node,
             delivery: target_sender,
-            records,
-            status: shown,
+            checkpoints: records,
+            status: status_out,
             routes: Arc::default(),
             queues: BTreeMap::new(),
             events: None,
-            witness: Deduplicator::default(),
+            deduplicator: Deduplicator::default(),
             deliveries: JoinSet::new(),
             buckets: BTreeMap::new(),
             next_save: Duration::ZERO,
-            losses: KeyedLogThrottle::default(),
+            drop_log: KeyedLogThrottle::default(),
         }
     }
 
@@ -130,8 +130,8 @@ impl Notifier {
     ) -> Option<()> {
         self.reload_routes(from).await?;
         loop {
-            self.step();
-            let saves = self.save().await;
+            self.send_due_notifications();
+            let saves = self.save_queues().await;
             self.publish_status();
             let offers = self
                 .queues
@@ -155,17 +155,20 @@ impl Notifier {
     async fn reload_routes(&mut self, from: Option<String>) -> Option<()> {
         let membership = &self.delivery.membership;
         let roster = membership.roster();
-        let routes =
-            read(membership, move |replica: &Replica| Routes::read(replica, &roster)).await?;
-        self.queues.retain(|path, _| routes.target(path).is_some());
-        for path in routes.0.keys().filter(|path| routes.target(path).is_some()) {
+        let routes = query_replica(membership, move |replica: &Replica| {
+            Routes::from_replica(replica, &roster)
+        })
+        .await?;
+        self.queues.retain(|path, _| routes.target_fields(path).is_some());
+        for path in routes.0.keys().filter(|path| routes.target_fields(path).is_some()) {
             if self.queues.contains_key(path) {
                 continue;
             }
-            let kept: Option<(DataCenterId, Vec<Notification>)> = self.records.load(path).await;
-            let kept = kept.filter(|(datacenter, _)| *datacenter == membership.datacenter);
+            let stored: Option<(DataCenterId, Vec<Notification>)> =
+                self.checkpoints.load(path).await;
+            let stored = stored.filter(|(datacenter, _)| *datacenter == membership.datacenter);
             let mut outbox = Outbox::new(membership.me);
-            for notification in kept.into_iter().flat_map(|(_, waiting)| waiting) {
+            for notification in stored.into_iter().flat_map(|(_, waiting)| waiting) {
                 outbox.enqueue(notification, self.node.now());
             }
             self.queues.insert(
@@ -174,11 +177,11 @@ impl Notifier {
                     saved: queued_ids(&outbox),
                     outbox,
                     failure: None,
-                    tried: Duration::ZERO,
+                    last_attempt: Duration::ZERO,
                 },
             );
         }
-        self.records.retain(self.queues.keys()).await;
+        self.checkpoints.retain(self.queues.keys()).await;
         if routes.matchers().next().is_none() {
             self.events = None;
         } else if self.events.is_none() {
@@ -197,7 +200,8 @@ impl Notifier {
         {
             return;
         }
-        let Some(seen) = self.witness.observe(kind, node.as_deref(), message, data, at_ms) else {
+        let Some(seen) = self.deduplicator.observe(kind, node.as_deref(), message, data, at_ms)
+        else {
             return;
         };
         if let ("alive", Some(Ok(back))) = (*kind, data["id"].as_str().map(str::parse)) {
@@ -245,8 +249,8 @@ impl Notifier {
             queue.outbox.on_delivered(&sent, now);
             queue.failure = None;
         }
-        let sends = |fields| applies_to(fields, &roster, &self.node.id());
-        if !offered.is_empty() && self.routes.target(target).is_some_and(sends) {
+        let sends = |fields| applies_to_node(fields, &roster, &self.node.id());
+        if !offered.is_empty() && self.routes.target_fields(target).is_some_and(sends) {
             let (known, target) = (queue.outbox.accept_offer(*from, offered, now), target.clone());
             self.announce_sent([*from], &target, known);
         }
@@ -254,17 +258,17 @@ impl Notifier {
 
     /// Does the work that is due for each target: delivers notifications, or asks another member to
     /// deliver them.
-    fn step(&mut self) {
+    fn send_due_notifications(&mut self) {
         let (now, membership) = (self.node.now(), &self.delivery.membership);
         let (roster, mut given_up) = (membership.roster(), 0);
         let is_alone = || membership.members.alive().is_empty() && roster.count() > 2;
         for (target, queue) in &mut self.queues {
-            let Some(fields) = self.routes.target(target) else { continue };
+            let Some(fields) = self.routes.target_fields(target) else { continue };
             let senders = || {
                 let living = membership.members.alive().into_iter().chain([membership.me]);
                 rank_senders(
                     target_name(target),
-                    living.filter(|node| applies_to(fields, &roster, node)),
+                    living.filter(|node| applies_to_node(fields, &roster, node)),
                 )
             };
             if queue.outbox.deadline().is_some_and(|at| at <= now.mono) && is_alone() {
@@ -293,7 +297,7 @@ impl Notifier {
                         let messages: Vec<_> = batch.into_iter().map(letter).collect();
                         let (target_sender, to) = (self.delivery.clone(), target.clone());
                         self.deliveries.spawn(async move {
-                            (to.clone(), target_sender.deliver(&to, &messages).await)
+                            (to.clone(), target_sender.deliver_notifications(&to, &messages).await)
                         });
                     }
                 }
@@ -312,9 +316,9 @@ impl Notifier {
         if let Some(why) = failure.as_ref().filter(|_| queue.failure != failure) {
             warn!("{target}: {why}");
         }
-        (queue.failure, queue.tried) = (failure, self.node.now().mono);
-        self.status.send_modify(|shown| shown.counts.sent += sent.len() as u64);
-        self.announce_sent(self.delivery.membership.members.reachable(), target, sent);
+        (queue.failure, queue.last_attempt) = (failure, self.node.now().mono);
+        self.status.send_modify(|status_out| status_out.counts.sent += sent.len() as u64);
+        self.announce_sent(self.delivery.membership.members.reachable_members(), target, sent);
     }
 
     fn announce_sent(
@@ -335,8 +339,8 @@ impl Notifier {
 
     fn record_dropped(&self, count: u64) {
         if count > 0 {
-            self.status.send_modify(|shown| shown.counts.given_up += count);
-            if let Some(repeated) = self.losses.record(()) {
+            self.status.send_modify(|status_out| status_out.counts.given_up += count);
+            if let Some(repeated) = self.drop_log.record(()) {
                 warn!(
                     "notifications were dropped because there were too many or they were too \
                      old{repeated}"
@@ -347,7 +351,7 @@ impl Notifier {
 
     /// Saves the queued notifications to disk. If it is too early for that, returns when to call
     /// again.
-    async fn save(&mut self) -> Option<Duration> {
+    async fn save_queues(&mut self) -> Option<Duration> {
         let (now, due) = (self.node.now().mono, self.next_save);
         for (target, queue) in &mut self.queues {
             let waiting = queued_ids(&queue.outbox);
@@ -357,7 +361,7 @@ impl Notifier {
             if now < due {
                 return Some(due);
             }
-            self.records
+            self.checkpoints
                 .save(target, &(self.delivery.membership.datacenter, queue.outbox.waiting()))
                 .await;
             (queue.saved, self.next_save) = (waiting, now + SAVE_INTERVAL);
@@ -391,7 +395,8 @@ impl Notifier {
             );
             all += waiting;
         }
-        self.status.send_modify(|shown| (shown.uses, shown.counts.waiting) = (uses, all));
+        self.status
+            .send_modify(|status_out| (status_out.uses, status_out.counts.waiting) = (uses, all));
         let state = failing.map(|path| {
             let hint = format!("`peerage settings status {path}` shows why");
             NoticeText::new(format!("notifications do not get through: {path} failed"), hint)
@@ -402,7 +407,9 @@ impl Notifier {
 
 impl Drop for Notifier {
     fn drop(&mut self) {
-        self.status.send_modify(|shown| (shown.uses, shown.counts.waiting) = Default::default());
+        self.status.send_modify(|status_out| {
+            (status_out.uses, status_out.counts.waiting) = Default::default()
+        });
     }
 }
 

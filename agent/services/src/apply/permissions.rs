@@ -20,7 +20,7 @@ pub(super) enum Readers {
 
 impl Readers {
     /// Determines which users are allowed to read the document at `path`.
-    pub(super) fn of(policy: &Policy, path: &Path) -> Self {
+    pub(super) fn for_document(policy: &Policy, path: &Path) -> Self {
         let right = Verb::audit(Area::Settings).on(Resource::Setting(path.as_str()));
         let may = |gid| {
             let process =

@@ -31,20 +31,22 @@ pub(super) struct DirtyPaths {
 }
 
 impl DirtyPaths {
-    pub(super) fn add(&mut self, next: FeedMessage<SignedChange>) {
+    pub(super) fn add_feed_message(&mut self, next: FeedMessage<SignedChange>) {
         match next {
-            FeedMessage::Thing(numbered) => drop(self.paths.insert(document_of(&numbered.thing))),
+            FeedMessage::Thing(numbered) => {
+                self.paths.insert(affected_document(&numbered.thing));
+            }
             FeedMessage::Gap(_) => self.all = true,
         }
     }
 
     /// Adds all changes after position `at`, like [`Feed::catch_up`].
-    pub(super) fn catch_up(&mut self, feed: &Feed<SignedChange>, at: &mut u64) {
-        self.all |= !feed.catch_up(at, |change| self.paths.extend([document_of(change)]));
+    pub(super) fn add_changes_since(&mut self, feed: &Feed<SignedChange>, at: &mut u64) {
+        self.all |= !feed.catch_up(at, |change| self.paths.extend([affected_document(change)]));
     }
 
     /// Returns whether any document in `section` is marked as changed.
-    pub(super) fn touches(&self, section: &str) -> bool {
+    pub(super) fn touches_section(&self, section: &str) -> bool {
         let mut from = self.paths.range::<str, _>((Bound::Included(section), Bound::Unbounded));
         self.all || from.next().is_some_and(|path| path.begins_with(section))
     }
@@ -55,13 +57,13 @@ impl DirtyPaths {
 }
 
 /// Returns the document that a change writes or approves.
-fn document_of(change: &SignedChange) -> Path {
-    approval::approved_by(change).unwrap_or_else(|| change.path.clone())
+fn affected_document(change: &SignedChange) -> Path {
+    approval::approved_document_path(change).unwrap_or_else(|| change.path.clone())
 }
 
 /// Runs a query on the replica, retrying after disk errors. Returns `None` if the replica has
 /// stopped.
-pub(super) async fn read<T: Send + 'static>(
+pub(super) async fn query_replica<T: Send + 'static>(
     membership: &Membership,
     query: impl Fn(&Replica) -> T + Clone + Send + 'static,
 ) -> Option<T> {
@@ -80,8 +82,10 @@ pub(super) async fn read_decrypted<T: DeserializeOwned>(
     path: &Path,
 ) -> Result<T, String> {
     let (roster, at) = (membership.roster(), path.clone());
-    let sheet =
-        read(membership, move |replica| DocumentSnapshot::read(replica, &at, &roster, true)).await;
-    let sheet = sheet.ok_or("the agent is stopping")??.ok_or("there is no such document")?;
-    deserialize_document(path.as_str(), sheet.whole.unwrap_or(sheet.open))
+    let snapshot = query_replica(membership, move |replica| {
+        DocumentSnapshot::from_replica(replica, &at, &roster, true)
+    })
+    .await;
+    let snapshot = snapshot.ok_or("the agent is stopping")??.ok_or("there is no such document")?;
+    deserialize_document(path.as_str(), snapshot.decrypted_fields.unwrap_or(snapshot.public_fields))
 }

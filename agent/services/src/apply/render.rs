@@ -35,7 +35,7 @@ const STEPS_MAX: u64 = 10_000_000;
 
 /// Memory limit of the render subprocess, in bytes.
 const MEMORY_MAX: u64 = 128 * 1024 * 1024;
-const SECONDS_MAX: u64 = 3;
+const CPU_SECONDS_MAX: u64 = 3;
 
 /// Wall-clock timeout for the render subprocess. It is much longer than the CPU limit because a
 /// busy host gives the process only a share of the CPU.
@@ -97,7 +97,7 @@ pub(super) enum RenderOutcome {
 }
 
 /// Renders a template in a subprocess.
-pub(super) async fn render(job: &RenderJob) -> io::Result<RenderOutcome> {
+pub(super) async fn render_in_subprocess(job: &RenderJob) -> io::Result<RenderOutcome> {
     let mut child = Command::new("/proc/self/exe")
         .arg(RENDER)
         .env_clear()
@@ -115,15 +115,15 @@ pub(super) async fn render(job: &RenderJob) -> io::Result<RenderOutcome> {
         drop(stdin);
         child.wait_with_output().await
     };
-    let wrong = |why: &str| Ok(RenderOutcome::Wrong(why.to_owned()));
+    let render_error = |why: &str| Ok(RenderOutcome::Wrong(why.to_owned()));
     match timeout(RENDER_TIMEOUT, exchange).await {
         Ok(Ok(ended)) if ended.status.success() => Ok(serde_json::from_slice(&ended.stdout)?),
-        Ok(Ok(_)) => wrong("it takes too much memory or time, or it is nested too deeply"),
+        Ok(Ok(_)) => render_error("it takes too much memory or time, or it is nested too deeply"),
         Ok(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
-            wrong("what it reads is too much for one file")
+            render_error("what it reads is too much for one file")
         }
         Ok(Err(error)) => Err(error),
-        Err(_) => wrong("it takes too much time"),
+        Err(_) => render_error("it takes too much time"),
     }
 }
 
@@ -133,7 +133,7 @@ pub(super) async fn render(job: &RenderJob) -> io::Result<RenderOutcome> {
 /// If the job cannot be read, or the resource limits cannot be set.
 pub fn render_main() -> io::Result<()> {
     for (resource, max) in
-        [(Resource::Data, MEMORY_MAX), (Resource::Cpu, SECONDS_MAX), (Resource::Core, 0)]
+        [(Resource::Data, MEMORY_MAX), (Resource::Cpu, CPU_SECONDS_MAX), (Resource::Core, 0)]
     {
         setrlimit(resource, Rlimit { current: Some(max), maximum: Some(max) })?;
     }
@@ -155,11 +155,11 @@ fn render_in_process(job: RenderJob) -> RenderOutcome {
     let settings = Arc::new(settings);
     let mut written = BoundedOutput(Vec::new());
     let context = context! { members => Serde(members), node => Serde(node) };
-    let done = environment(&settings).and_then(|environment| {
+    let done = template_environment(&settings).and_then(|environment| {
         let template = environment.template_from_named_str(&name, &text)?;
         template.render_captured_to(context, &mut written).map(drop)
     });
-    if let Some(need) = lock(&settings.missing).take() {
+    if let Some(need) = lock_ignoring_poison(&settings.missing).take() {
         return RenderOutcome::Needs(need);
     }
     match done {
@@ -172,13 +172,13 @@ fn render_in_process(job: RenderJob) -> RenderOutcome {
         }
         Err(error) => RenderOutcome::Wrong(error_chain(&error)),
         Ok(()) => {
-            let needs = std::mem::take(&mut *lock(&settings.used));
+            let needs = std::mem::take(&mut *lock_ignoring_poison(&settings.used));
             RenderOutcome::Text { text: String::from_utf8_lossy(&written.0).into_owned(), needs }
         }
     }
 }
 
-fn environment(settings: &Arc<TemplateSettings>) -> Result<Environment<'static>, Error> {
+fn template_environment(settings: &Arc<TemplateSettings>) -> Result<Environment<'static>, Error> {
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::SemiStrict);
     environment.set_auto_escape_callback(|_| AutoEscape::None);
@@ -189,7 +189,7 @@ fn environment(settings: &Arc<TemplateSettings>) -> Result<Environment<'static>,
     let of_one = settings.clone();
     environment.add_function("setting", move |path: &str| of_one.document(path));
     let of_many = settings.clone();
-    environment.add_function("settings", move |path: &str| of_many.below(path));
+    environment.add_function("settings", move |path: &str| of_many.documents_below(path));
     Ok(environment)
 }
 
@@ -217,15 +217,15 @@ struct TemplateSettings {
 
 impl TemplateSettings {
     fn document(&self, path: &str) -> Result<Value, Error> {
-        let path = self.require(path, false)?;
+        let path = self.require_dependency(path, false)?;
         self.documents
             .get(&path)
             .cloned()
             .ok_or_else(|| template_error(format!("there is no document {path}")))
     }
 
-    fn below(&self, path: &str) -> Result<Value, Error> {
-        let path = self.require(path.trim_end_matches('/'), true)?;
+    fn documents_below(&self, path: &str) -> Result<Value, Error> {
+        let path = self.require_dependency(path.trim_end_matches('/'), true)?;
         let below = self.documents.iter().filter_map(|(other, fields)| {
             let rest = other.strip_prefix(&path)?.strip_prefix('/')?;
             Some((rest.to_owned(), fields.clone()))
@@ -233,20 +233,20 @@ impl TemplateSettings {
         Ok(Value::from(below.collect::<BTreeMap<String, Value>>()))
     }
 
-    fn require(&self, path: &str, is_below: bool) -> Result<String, Error> {
+    fn require_dependency(&self, path: &str, is_below: bool) -> Result<String, Error> {
         let path =
             Path::setting(path).map_err(|error| template_error(error.to_string()))?.to_string();
         let need = TemplateDependency { path: path.clone(), is_below };
         if self.needs.contains(&need) {
-            lock(&self.used).insert(need);
+            lock_ignoring_poison(&self.used).insert(need);
             return Ok(path);
         }
-        lock(&self.missing).get_or_insert(need);
+        lock_ignoring_poison(&self.missing).get_or_insert(need);
         Err(template_error(format!("{path} is not read yet")))
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -281,7 +281,7 @@ mod tests {
 
     /// Renders with these documents, repeating until all dependencies are supplied, as the template
     /// consumer does.
-    fn render_with(
+    fn render_with_documents(
         text: &str,
         documents: &serde_json::Value,
         has_secrets: bool,
@@ -318,28 +318,31 @@ mod tests {
         });
         let text = "{% for name, app in settings('app')|items %}\n{{ name }}={{ app.port }}\n{% endfor %}\n\
                     {{ setting('app/a').tags|join(',') }} {{ setting('app/b').tags|default('none') }}\n";
-        assert_eq!(render_with(text, &documents, false).unwrap(), "a=1\nb=2\n<x>,y none\n");
+        assert_eq!(
+            render_with_documents(text, &documents, false).unwrap(),
+            "a=1\nb=2\n<x>,y none\n"
+        );
         let text = "{% if settings('none') %}a{% else %}b{% endif %}";
-        assert_eq!(render_with(text, &documents, false).unwrap(), "b");
+        assert_eq!(render_with_documents(text, &documents, false).unwrap(), "b");
     }
 
     #[test]
     fn errors_name_the_line_hide_secrets_and_enforce_limits() {
         let documents = json!({"app/a": {"port": 1, "password": "hunter2"}});
-        let wrong = |text: &str| render_with(text, &documents, false).unwrap_err();
-        let error = wrong("\n\n{{ setting('app/none').port }}");
+        let render_error = |text: &str| render_with_documents(text, &documents, false).unwrap_err();
+        let error = render_error("\n\n{{ setting('app/none').port }}");
         assert!(error.contains("there is no document app/none") && error.contains(":3"), "{error}");
-        assert!(wrong("{{ setting('app/a').host }}").contains("undefined"));
-        assert!(wrong("{{ setting('@member/x') }}").contains("invalid operation"));
+        assert!(render_error("{{ setting('app/a').host }}").contains("undefined"));
+        assert!(render_error("{{ setting('@member/x') }}").contains("invalid operation"));
         let endless =
             "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}";
-        assert!(wrong(endless).contains("fuel"), "{}", wrong(endless));
+        assert!(render_error(endless).contains("fuel"), "{}", render_error(endless));
         let long = "{% for a in range(2000) %}{{ 'x' * 1000 }}{% endfor %}";
-        assert!(wrong(long).contains("longer than"), "{}", wrong(long));
+        assert!(render_error(long).contains("longer than"), "{}", render_error(long));
 
         let leaking = "{{ setting(setting('app/a').password) }}";
-        assert!(wrong(leaking).contains("hunter2"));
-        let error = render_with(leaking, &documents, true).unwrap_err();
+        assert!(render_error(leaking).contains("hunter2"));
+        let error = render_with_documents(leaking, &documents, true).unwrap_err();
         assert!(!error.contains("hunter2") && error.contains("line 1"), "{error}");
     }
 }

@@ -6,7 +6,7 @@ use peerage_cluster::roster::Roster;
 use peerage_crdt::{Path, Replica, Stamp};
 use peerage_model::approval::{self, UnapprovedError};
 use peerage_model::notify::{Matcher, Notification, SECTION};
-use peerage_model::settings::{TYPE, deserialize_document, for_programs};
+use peerage_model::settings::{TYPE, deserialize_document, effective_fields};
 
 use super::snapshot::Fields;
 
@@ -30,12 +30,12 @@ pub(super) enum Route {
 }
 
 impl Routes {
-    pub(super) fn read(replica: &Replica, roster: &Roster) -> Self {
+    pub(super) fn from_replica(replica: &Replica, roster: &Roster) -> Self {
         let on = replica
             .documents(SECTION)
             .filter(|(_, one)| one.value("disable") != Some(&true.into()));
         let routes = on.take(DOCUMENTS_MAX + 1).enumerate().map(|(nth, (path, document))| {
-            let fields = for_programs(path, document, roster);
+            let fields = effective_fields(path, document, roster);
             let route = match fields.get(TYPE) {
                 _ if nth == DOCUMENTS_MAX => Route::Refused(format!(
                     "only the first {DOCUMENTS_MAX} targets and matchers are used"
@@ -54,7 +54,7 @@ impl Routes {
     }
 
     /// Returns the fields of a target.
-    pub(super) fn target(&self, path: &Path) -> Option<&Fields> {
+    pub(super) fn target_fields(&self, path: &Path) -> Option<&Fields> {
         match self.0.get(path)? {
             (_, Route::Target(fields) | Route::Withheld(fields, _)) => Some(fields),
             _ => None,

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use peerage_cluster::roster::{HostKey, member_path};
 use peerage_crdt::{Actor, Path, Replica};
 use peerage_model::helper::{HostConfigKind, Request};
-use peerage_model::settings::for_node;
+use peerage_model::settings::effective_fields_for_node;
 use peerage_node::membership::Membership;
 
-use super::checkpoint::digest;
+use super::checkpoint::hash_strings;
 use super::context::ApplyContext;
-use super::queue::read;
+use super::queue::query_replica;
 use super::status::ConsumerStatus;
 
 /// Path of OpenSSH's public host key.
@@ -19,58 +19,60 @@ const HOST_KEY: &str = "/etc/ssh/ssh_host_ed25519_key.pub";
 
 /// Returns the path that identifies the task which applies this section: the section's own path, or
 /// an unused path below it.
-pub(super) fn consumer_path(followed: HostConfigKind) -> Path {
-    let (section, name) = (followed.section(), followed.name());
+pub(super) fn consumer_path(kind: HostConfigKind) -> Path {
+    let (section, name) = (kind.section(), kind.name());
     let path = if section == name { name.to_owned() } else { format!("{section}/{name}") };
     path.parse().expect("these words are a path")
 }
 
 /// Returns whether the document at `path` belongs to the section.
-pub(super) fn watches(followed: HostConfigKind, path: &Path) -> bool {
-    let rest = path.as_str().strip_prefix(followed.section());
+pub(super) fn section_contains(kind: HostConfigKind, path: &Path) -> bool {
+    let rest = path.as_str().strip_prefix(kind.section());
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Applies the section's current settings to the host.
-pub(super) async fn apply(
-    followed: HostConfigKind,
-    me: &Path,
+pub(super) async fn apply_section(
+    kind: HostConfigKind,
+    checkpoint_key: &Path,
     context: &ApplyContext,
 ) -> Result<ConsumerStatus, String> {
     let (roster, node) = (context.membership.roster(), context.membership.me);
     let members = roster.clone();
     let look = move |replica: &Replica| {
         let (mut latest, mut fields) = (None, BTreeMap::new());
-        let own = replica.stored_documents(followed.section());
-        for (path, document) in own.filter(|(path, _)| watches(followed, path)) {
+        let own = replica.stored_documents(kind.section());
+        for (path, document) in own.filter(|(path, _)| section_contains(kind, path)) {
             latest = latest.max(document.stamp());
-            let own = for_node(path, document, &roster, &node).filter(|_| document.exists());
+            let own = effective_fields_for_node(path, document, &roster, &node)
+                .filter(|_| document.exists());
             fields.extend(own.map(|own| (path.to_string(), own)));
         }
         (latest, fields)
     };
     let (latest, documents) =
-        read(&context.membership, look).await.ok_or("the agent is stopping")?;
-    let last: Option<String> = context.records.load(me).await;
-    if documents.get(followed.section()).is_some_and(BTreeMap::is_empty) {
+        query_replica(&context.membership, look).await.ok_or("the agent is stopping")?;
+    let last: Option<String> = context.checkpoints.load(checkpoint_key).await;
+    if documents.get(kind.section()).is_some_and(BTreeMap::is_empty) {
         let unfit = "its document does not fit its section, so the host stays as it is";
         return if last.is_some() { Err(unfit.to_owned()) } else { Ok(ConsumerStatus::Off(None)) };
     }
-    let texts = followed.render(&documents, &members);
+    let texts = kind.render_files(&documents, &members);
     let Some(texts) = texts.filter(|texts| last.is_some() || !texts.is_empty()) else {
         return Ok(ConsumerStatus::Off(None));
     };
-    if followed == HostConfigKind::KnownHosts && !texts.is_empty() {
+    if kind == HostConfigKind::KnownHosts && !texts.is_empty() {
         publish_host_key(&context.membership).await?;
     }
-    let digest = digest(texts.iter().flat_map(|text| [text.name.as_str(), text.text.as_str()]));
+    let digest =
+        hash_strings(texts.iter().flat_map(|text| [text.name.as_str(), text.text.as_str()]));
     let is_known = last.as_ref() == Some(&digest);
     if !is_known && last.is_some() {
         // Invalidate the checkpoint by emptying it instead of deleting it. Its presence records
         // that the host could still have files to remove.
-        context.records.save(me, &String::new()).await;
+        context.checkpoints.save(checkpoint_key, &String::new()).await;
     }
-    let (section, table) = (followed.name().to_owned(), format!("follow.{}", followed.name()));
+    let (section, table) = (kind.name().to_owned(), format!("follow.{}", kind.name()));
     match context
         .helper
         .request_if_enabled(&Request::Follow { section, texts, is_known }, &table)
@@ -79,7 +81,7 @@ pub(super) async fn apply(
         Ok(off @ Some(_)) => Ok(ConsumerStatus::Off(off)),
         Ok(None) => {
             if !is_known {
-                context.records.save(me, &digest).await;
+                context.checkpoints.save(checkpoint_key, &digest).await;
             }
             match documents.iter().find(|(_, fields)| fields.is_empty()) {
                 Some((unfit, _)) => {
@@ -91,7 +93,7 @@ pub(super) async fn apply(
         Err(why) => {
             // Invalidate the checkpoint, so that a failed command runs again even if the files are
             // already up to date.
-            context.records.save(me, &String::new()).await;
+            context.checkpoints.save(checkpoint_key, &String::new()).await;
             Err(why)
         }
     }
@@ -101,7 +103,10 @@ pub(super) async fn apply(
 /// the host has none.
 async fn publish_host_key(membership: &Membership) -> Result<(), String> {
     let key = tokio::fs::read_to_string(HOST_KEY).await.ok().and_then(|line| HostKey::read(&line));
-    let published = membership.roster().member(&membership.me).and_then(|me| me.host_key);
+    let published = membership
+        .roster()
+        .member(&membership.me)
+        .and_then(|checkpoint_key| checkpoint_key.host_key);
     let Some(key) = key.filter(|key| published != Some(*key)) else { return Ok(()) };
     let (record, edit) = (member_path(&membership.me), key.publish_edit(rand::random()));
     let written = membership.replica.write(record, edit, Actor::agent(), false).await;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Field, Path, Replica, Stamp};
 use peerage_model::approval;
-use peerage_model::settings::{for_programs, validate_by_custom_schema};
+use peerage_model::settings::{effective_fields, validate_by_custom_schema};
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
@@ -18,10 +18,10 @@ pub(super) struct DocumentSnapshot {
     /// Identifies the document's latest change.
     pub(super) stamp: Stamp,
     /// The fields without secrets.
-    pub(super) open: Fields,
+    pub(super) public_fields: Fields,
     /// All fields, with secrets decrypted. `None` if the document has no secrets or they were not
     /// requested.
-    pub(super) whole: Option<Fields>,
+    pub(super) decrypted_fields: Option<Fields>,
 }
 
 impl DocumentSnapshot {
@@ -30,7 +30,7 @@ impl DocumentSnapshot {
     ///
     /// # Errors
     /// A message that says why the document cannot be given to programs now.
-    pub(super) fn read(
+    pub(super) fn from_replica(
         replica: &Replica,
         path: &Path,
         roster: &Roster,
@@ -40,7 +40,7 @@ impl DocumentSnapshot {
             return Ok(None);
         };
         let Some(stamp) = document.stamp() else { return Ok(None) };
-        let mut whole = for_programs(path, document, roster);
+        let mut whole = effective_fields(path, document, roster);
         if whole.is_empty() {
             return Err(
                 "it does not fit its section, and no earlier state that does is known".into()
@@ -54,7 +54,7 @@ impl DocumentSnapshot {
         let mut open = whole.clone();
         open.retain(|_, value| !is_sealed(value));
         if !with_secrets || open.len() == whole.len() {
-            return Ok(Some(Self { stamp, open, whole: None }));
+            return Ok(Some(Self { stamp, public_fields: open, decrypted_fields: None }));
         }
         approval::check(replica, path).map_err(|error| error.to_string())?;
         for (name, value) in whole.iter_mut().filter(|(_, value)| is_sealed(value)) {
@@ -65,7 +65,7 @@ impl DocumentSnapshot {
                     .to_owned()
             })?;
         }
-        Ok(Some(Self { stamp, open, whole: Some(whole) }))
+        Ok(Some(Self { stamp, public_fields: open, decrypted_fields: Some(whole) }))
     }
 }
 

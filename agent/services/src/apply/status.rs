@@ -29,5 +29,5 @@ pub(super) struct ConsumerDescription {
     pub(super) stamp: Option<Stamp>,
     pub(super) fields: Fields,
     /// The reason why the consumer cannot be used, regardless of its fields.
-    pub(super) refused: Option<String>,
+    pub(super) rejection: Option<String>,
 }

@@ -10,16 +10,18 @@ use peerage_cluster::roster::{self, Roster};
 use peerage_crdt::{Path, Replica, Stamp};
 use peerage_model::approval;
 use peerage_model::helper::{NewFile, Request};
-use peerage_model::settings::for_programs;
+use peerage_model::settings::effective_fields;
 use peerage_types::address::Address;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::checkpoint::digest;
+use super::checkpoint::hash_strings;
 use super::context::ApplyContext;
-use super::queue::{BATCH_MAX, read};
-use super::render::{RenderJob, RenderOutcome, TemplateDependency, TemplateMember, render};
+use super::queue::{BATCH_MAX, query_replica};
+use super::render::{
+    RenderJob, RenderOutcome, TemplateDependency, TemplateMember, render_in_subprocess,
+};
 use super::snapshot::{DocumentSnapshot, Fields, to_json};
 
 /// Maximum number of individual dependencies of a template. A template that needs more can read all
@@ -55,8 +57,9 @@ pub(super) struct TemplateSpec {
 impl TemplateSpec {
     /// Returns whether this is still the stored version of the document. An approval covers only
     /// the stored version.
-    fn is_stored(&self, replica: &Replica, path: &Path, roster: &Roster) -> bool {
-        let fields = replica.document(path).map(|document| for_programs(path, document, roster));
+    fn matches_stored_document(&self, replica: &Replica, path: &Path, roster: &Roster) -> bool {
+        let fields =
+            replica.document(path).map(|document| effective_fields(path, document, roster));
         let stored = fields.and_then(|fields| Self::deserialize(Value::from_iter(fields)).ok());
         stored.as_ref() == Some(self)
     }
@@ -67,7 +70,7 @@ impl TemplateSpec {
 pub(super) struct Template {
     spec: TemplateSpec,
     /// The dependencies of the last render.
-    needs: Mutex<BTreeSet<TemplateDependency>>,
+    dependencies: Mutex<BTreeSet<TemplateDependency>>,
     has_failed: AtomicBool,
 }
 
@@ -76,7 +79,7 @@ type TemplateInputs = BTreeMap<String, Fields>;
 
 impl Template {
     pub(super) fn new(spec: TemplateSpec) -> Self {
-        Self { spec, needs: Mutex::default(), has_failed: false.into() }
+        Self { spec, dependencies: Mutex::default(), has_failed: false.into() }
     }
 
     /// Returns whether the template depends on the document at `path`.
@@ -90,9 +93,9 @@ impl Template {
     }
 
     /// Renders and installs the file. Returns the latest stamp among its inputs.
-    pub(super) async fn apply(
+    pub(super) async fn render_and_install(
         &self,
-        me: &Path,
+        template_path: &Path,
         context: &ApplyContext,
     ) -> Result<Option<Stamp>, String> {
         // After a failure, start without the old dependencies, since they could be too large and no
@@ -102,7 +105,7 @@ impl Template {
         } else {
             self.lock_needs().clone()
         };
-        let (text, latest) = self.render_text(me, needs, context).await?;
+        let (text, latest) = self.render_text(template_path, needs, context).await?;
         self.has_failed.store(false, Relaxed);
         let (spec, has_secrets) = (&self.spec, !self.spec.secrets.is_empty());
         let mode =
@@ -118,8 +121,8 @@ impl Template {
             check: spec.check.clone(),
         };
         let whole = serde_json::to_string(&file).map_err(|error| error.to_string())?;
-        let digest = digest([whole.as_str(), spec.reload.as_deref().unwrap_or_default()]);
-        let last: Option<String> = context.records.load(me).await;
+        let digest = hash_strings([whole.as_str(), spec.reload.as_deref().unwrap_or_default()]);
+        let last: Option<String> = context.checkpoints.load(template_path).await;
         let is_known = last.as_ref() == Some(&digest);
         if is_known && !context.helper.request(&Request::Compare(file.clone())).await? {
             return Ok(latest);
@@ -127,13 +130,13 @@ impl Template {
         // Remove the checkpoint before writing, so that the next run repeats everything if the
         // agent stops before the reload finishes.
         if last.is_some() {
-            context.records.remove(me).await;
+            context.checkpoints.remove(template_path).await;
         }
         let written = context.helper.request_outcome(&Request::Write(file)).await?;
         if let (Err(_), Some(last)) = (&written, &last) {
             // The write was refused and the file is unchanged. Restore the checkpoint, so that
             // reverting the setting causes no reload.
-            context.records.save(me, last).await;
+            context.checkpoints.save(template_path, last).await;
         }
         let is_changed = written?;
         // Also reload if there is no checkpoint, because an earlier run could have been interrupted
@@ -142,14 +145,14 @@ impl Template {
             let (command, input, loads) = (reload.clone(), String::new(), Some(spec.file.clone()));
             context.helper.request(&Request::Run { command, input, has_secrets, loads }).await?;
         }
-        context.records.save(me, &digest).await;
+        context.checkpoints.save(template_path, &digest).await;
         Ok(latest)
     }
 
     /// Renders the file. Returns its contents and the latest stamp among its inputs.
     async fn render_text(
         &self,
-        me: &Path,
+        template_path: &Path,
         mut needs: BTreeSet<TemplateDependency>,
         context: &ApplyContext,
     ) -> Result<(String, Option<Stamp>), String> {
@@ -165,10 +168,10 @@ impl Template {
             // Register the dependencies first, so that any later change triggers another run.
             self.lock_needs().extend(needs.iter().cloned());
             // Render one template at a time, because each can read a lot of data.
-            let turn = context.rendering.lock().await;
-            let (documents, latest) = self.read_inputs(me, &needs, context).await?;
+            let render_guard = context.rendering.lock().await;
+            let (documents, latest) = self.read_inputs(template_path, &needs, context).await?;
             let job = RenderJob {
-                name: me.to_string(),
+                name: template_path.to_string(),
                 text: self.spec.text.clone(),
                 needs: needs.clone(),
                 documents,
@@ -176,8 +179,8 @@ impl Template {
                 node: roster.member(&context.membership.me).map(member),
                 has_secrets: !self.spec.secrets.is_empty(),
             };
-            let rendered = render(&job).await;
-            drop(turn);
+            let rendered = render_in_subprocess(&job).await;
+            drop(render_guard);
             match rendered.map_err(|error| format!("it cannot be rendered: {error}"))? {
                 RenderOutcome::Text { text, needs } => {
                     *self.lock_needs() = needs;
@@ -199,7 +202,7 @@ impl Template {
     /// the agent's only thread. A change between two batches triggers another run.
     async fn read_inputs(
         &self,
-        me: &Path,
+        template_path: &Path,
         needs: &BTreeSet<TemplateDependency>,
         context: &ApplyContext,
     ) -> Result<(TemplateInputs, Option<Stamp>), String> {
@@ -212,21 +215,22 @@ impl Template {
             }
             named
         };
-        let named = read(&context.membership, named).await.ok_or("the agent is stopping")?;
+        let named =
+            query_replica(&context.membership, named).await.ok_or("the agent is stopping")?;
         let (mut documents, mut latest, mut bytes) = (TemplateInputs::new(), None, 0);
         for batch in Vec::from_iter(named).chunks(BATCH_MAX) {
             let (batch, roster) = (batch.to_vec(), context.membership.roster());
-            let (spec, me) = (self.spec.clone(), me.clone());
+            let (spec, template_path) = (self.spec.clone(), template_path.clone());
             let look = move |replica: &Replica| {
                 let secrets = &spec.secrets;
                 if !secrets.is_empty() {
-                    if !spec.is_stored(replica, &me, &roster) {
+                    if !spec.matches_stored_document(replica, &template_path, &roster) {
                         return Ok(None);
                     }
-                    approval::check(replica, &me).map_err(|error| error.to_string())?;
+                    approval::check(replica, &template_path).map_err(|error| error.to_string())?;
                 }
                 let look = |path: &Path| {
-                    let snapshot = DocumentSnapshot::read(
+                    let snapshot = DocumentSnapshot::from_replica(
                         replica,
                         path,
                         &roster,
@@ -238,7 +242,7 @@ impl Template {
                 Ok::<_, String>(Some(batch.iter().map(look).collect::<Vec<_>>()))
             };
             let snapshots =
-                read(&context.membership, look).await.ok_or("the agent is stopping")??;
+                query_replica(&context.membership, look).await.ok_or("the agent is stopping")??;
             let Some(snapshots) = snapshots else {
                 // The template was edited meanwhile. Wait for this task to be replaced by one for
                 // the new version, so that no failure is reported.
@@ -248,13 +252,14 @@ impl Template {
             for (path, stamp, snapshot) in snapshots {
                 latest = latest.max(stamp);
                 if let Some(snapshot) = snapshot.map_err(|why| format!("{path}: {why}"))? {
-                    bytes += to_json(&snapshot.open).len();
+                    bytes += to_json(&snapshot.public_fields).len();
                     if bytes > INPUT_BYTES_MAX {
                         return Err(format!(
                             "it reads more than {INPUT_BYTES_MAX} bytes of settings"
                         ));
                     }
-                    documents.insert(path, snapshot.whole.unwrap_or(snapshot.open));
+                    documents
+                        .insert(path, snapshot.decrypted_fields.unwrap_or(snapshot.public_fields));
                 }
             }
         }
@@ -262,6 +267,6 @@ impl Template {
     }
 
     fn lock_needs(&self) -> MutexGuard<'_, BTreeSet<TemplateDependency>> {
-        self.needs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dependencies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use peerage_cluster::secrets::Sealer;
 use peerage_crdt::{Actor, Edit, Field, Path, Replica};
-use peerage_model::approval::{Author, record_edits};
+use peerage_model::approval::{Author, approval_record_edits};
 use peerage_model::certs::{ACCOUNTS, Account, CaRequestKind, Catalog, KeyType};
 use peerage_model::settings::is_secret;
 use peerage_node::replica::{AcknowledgedWrite, Edits};
@@ -48,25 +48,33 @@ impl From<OrderError> for String {
 impl CertContext {
     /// Decrypts the key of an account.
     pub async fn account_key(&self, name: &str, account: &Account) -> Result<AccountKey, String> {
-        AccountKey::read(&self.decrypt_secret(&path(name), "key", account.key.as_ref()).await?)
+        AccountKey::read(
+            &self.decrypt_secret(&account_path(name), "key", account.key.as_ref()).await?,
+        )
     }
 
     /// Opens a session with an account's CA.
     pub async fn client(&self, name: &str) -> Result<Client, OrderError> {
-        let account = self.account(name)?;
-        self.client_with(name, &account, self.account_key(name, &account).await?).await
+        let account = self.find_account_settings(name)?;
+        self.client_with_key(name, &account, self.account_key(name, &account).await?).await
     }
 
-    async fn client_with(
+    async fn client_with_key(
         &self,
         name: &str,
         account: &Account,
         key: AccountKey,
     ) -> Result<Client, OrderError> {
-        let (own, seen) = (name.to_owned(), account.clone());
+        let (own, expected) = (name.to_owned(), account.clone());
         let is_current =
-            move |now: &Catalog| now.account(&own).is_ok_and(|now| has_same_ca(now, &seen));
-        crate::approval::check(&self.membership, path(name), Vec::new(), is_current).await?;
+            move |now: &Catalog| now.account(&own).is_ok_and(|now| has_same_ca(now, &expected));
+        crate::approval::check_secret_destination(
+            &self.membership,
+            account_path(name),
+            Vec::new(),
+            is_current,
+        )
+        .await?;
         let session = self.outside.session(account.ca.as_deref());
         let mut client = Client::open(session, &account.directory, key).await?;
         client.account.clone_from(&account.url);
@@ -77,12 +85,12 @@ impl CertContext {
     /// pause.
     pub async fn reconcile_account(&self, name: &str) -> Result<(), OrderError> {
         let _turn = self.account_lock.lock().await;
-        if self.account(name)?.has_pending_setup()
+        if self.find_account_settings(name)?.has_pending_setup()
             && let Some((_, message)) = self.fleet().pause_of(name, CaRequestKind::Account)
         {
             return Err(format!("requests to the CA are paused: {message}").into());
         }
-        let settled = self.complete_account(name).await;
+        let settled = self.complete_account_setup(name).await;
         if let Err(error) = &settled {
             self.record_pause(name, CaRequestKind::Account, error).await?;
         }
@@ -97,15 +105,17 @@ impl CertContext {
         error: &OrderError,
     ) -> Result<(), String> {
         let OrderError::Ca(error) = error else { return Ok(()) };
-        let Some(wait) = error.pause() else { return Ok(()) };
+        let Some(wait) = error.retry_delay() else { return Ok(()) };
         let (name, message) = (name.to_owned(), error.to_string());
-        self.commit(move |_, fleet| Some(vec![fleet.pause_edit(&name, kind, wait, &message)?]))
-            .await
-            .map(drop)
+        self.commit_edits(move |_, fleet| {
+            Some(vec![fleet.pause_edit(&name, kind, wait, &message)?])
+        })
+        .await
+        .map(drop)
     }
 
-    async fn complete_account(&self, name: &str) -> Result<(), OrderError> {
-        let account = self.account(name)?;
+    async fn complete_account_setup(&self, name: &str) -> Result<(), OrderError> {
+        let account = self.find_account_settings(name)?;
         if account.key.is_none() {
             self.update_account(name, &account, [("key", Some(x509::generate(KeyType::P256)?))])
                 .await?;
@@ -113,10 +123,10 @@ impl CertContext {
         // Finish a key rollover before registering. Otherwise the old key could be registered again
         // after the CA has accepted the new one.
         if account.next_key.is_some() {
-            self.roll_over(name, &self.account(name)?).await?;
+            self.roll_over_key(name, &self.find_account_settings(name)?).await?;
         }
-        match self.account(name)? {
-            account if account.url.is_none() => self.register(name, &account).await,
+        match self.find_account_settings(name)? {
+            account if account.url.is_none() => self.register_account(name, &account).await,
             _ => Ok(()),
         }
     }
@@ -141,7 +151,7 @@ impl CertContext {
         Ok(())
     }
 
-    async fn register(&self, name: &str, account: &Account) -> Result<(), OrderError> {
+    async fn register_account(&self, name: &str, account: &Account) -> Result<(), OrderError> {
         let mut client = self.client(name).await?;
         if let (None, Some(terms)) = (&account.terms, &client.directory.meta.terms_of_service) {
             let how = format!("`peerage acme account add {name} --agree-tos` agrees");
@@ -150,7 +160,7 @@ impl CertContext {
         let mut binding = None;
         if let Some(id) = &account.eab_kid {
             let key = self
-                .decrypt_secret(&path(name), "eab-hmac-key", account.eab_hmac_key.as_ref())
+                .decrypt_secret(&account_path(name), "eab-hmac-key", account.eab_hmac_key.as_ref())
                 .await?;
             binding = Some(ExternalAccountBinding::new(id, &key)?);
         }
@@ -158,17 +168,20 @@ impl CertContext {
         Ok(self.update_account(name, account, [("url", Some(url))]).await?)
     }
 
-    async fn roll_over(&self, name: &str, account: &Account) -> Result<(), OrderError> {
-        let key = self.decrypt_secret(&path(name), "next-key", account.next_key.as_ref()).await?;
-        let mut new = self.client_with(name, account, AccountKey::read(&key)?).await?;
+    async fn roll_over_key(&self, name: &str, account: &Account) -> Result<(), OrderError> {
+        let key =
+            self.decrypt_secret(&account_path(name), "next-key", account.next_key.as_ref()).await?;
+        let mut new = self.client_with_key(name, account, AccountKey::read(&key)?).await?;
         let changed = async {
             if new.find_account().await?.is_some() {
                 return Ok(());
             }
             self.replicate_next_key(name).await?;
-            let quiet =
-                timeout(OPEN_ORDERS_TIMEOUT, self.wait_until(|fleet| !fleet.has_open_orders(name)))
-                    .await;
+            let quiet = timeout(
+                OPEN_ORDERS_TIMEOUT,
+                self.wait_for_state(|fleet| !fleet.has_open_orders(name)),
+            )
+            .await;
             quiet.map_err(|_| "orders of the account are still open".to_owned())?;
             match self.client(name).await?.change_key(&new.key).await {
                 // Fail only if the CA does not know the new key. The change can succeed despite an
@@ -194,13 +207,13 @@ impl CertContext {
 
     /// Waits until all online members have stored the new key.
     async fn replicate_next_key(&self, name: &str) -> Result<(), String> {
-        let (path, members) = (Path::setting(&path(name)).ok(), &self.membership.members);
+        let (path, members) = (Path::setting(&account_path(name)).ok(), &self.membership.members);
         let asked = self.membership.replica.transact(Actor::agent(), true, move |replica, _| {
             let again = || {
                 let value = replica.document(path.as_ref()?)?.value("next-key")?.clone();
                 let set = [(Field::named("next-key").ok()?, value)].into();
                 let edit = (path.clone()?, Edit { set, ..Edit::default() });
-                Some(((), with_approvals(replica, edit, &BTreeSet::new())?))
+                Some(((), with_approval_records(replica, edit, &BTreeSet::new())?))
             };
             again().ok_or(())
         });
@@ -208,7 +221,7 @@ impl CertContext {
             return Err("the new key cannot be sent to the members".to_owned());
         };
         let deadline = Instant::now() + RECEIPTS_TIMEOUT;
-        receipts.wait_until(deadline, |have| members.alive().is_subset(have)).await;
+        receipts.wait_for_confirmations(deadline, |have| members.alive().is_subset(have)).await;
         match members.alive().difference(&receipts.nodes()).next() {
             Some(node) => Err(format!("{} lacks the new key", members.roster().name_of(node))),
             None => Ok(()),
@@ -220,18 +233,19 @@ impl CertContext {
     async fn update_account<const N: usize>(
         &self,
         name: &str,
-        seen: &Account,
+        expected: &Account,
         fields: [(&'static str, Option<String>); N],
     ) -> Result<(), String> {
-        let (name, seen) = (name.to_owned(), seen.clone());
-        let written = self.commit(move |replica, fleet| {
+        let (name, expected) = (name.to_owned(), expected.clone());
+        let written = self.commit_edits(move |replica, fleet| {
             let now = fleet.catalog.account(&name).ok()?;
-            if (&now.key, &now.next_key, &now.url) != (&seen.key, &seen.next_key, &seen.url)
-                || !has_same_ca(now, &seen)
+            if (&now.key, &now.next_key, &now.url)
+                != (&expected.key, &expected.next_key, &expected.url)
+                || !has_same_ca(now, &expected)
             {
                 return None;
             }
-            let (path, mut edit) = (Path::setting(&path(&name)).ok()?, Edit::default());
+            let (path, mut edit) = (Path::setting(&account_path(&name)).ok()?, Edit::default());
             let (mut sealer, mut supplied) = (Sealer::new(replica, &fleet.roster), BTreeSet::new());
             for (field, text) in fields {
                 let field = Field::named(field).ok()?;
@@ -245,13 +259,13 @@ impl CertContext {
                 }
                 edit.set.insert(field, value);
             }
-            let edits = with_approvals(replica, (path, edit), &supplied)?;
+            let edits = with_approval_records(replica, (path, edit), &supplied)?;
             Some(edits.into_iter().chain(sealer.into_new_epoch()).collect())
         });
         written.await.map(drop)
     }
 
-    fn account(&self, name: &str) -> Result<Account, String> {
+    fn find_account_settings(&self, name: &str) -> Result<Account, String> {
         self.fleet().catalog.account(name).cloned()
     }
 }
@@ -262,7 +276,7 @@ fn has_same_ca(a: &Account, b: &Account) -> bool {
 
 /// Returns `edit` together with the records that approve the destination of its secrets. The agent
 /// approves only the secrets listed in `supplied`.
-fn with_approvals(
+fn with_approval_records(
     replica: &Replica,
     edit: (Path, Edit),
     supplied: &BTreeSet<(Path, Field)>,
@@ -270,10 +284,10 @@ fn with_approvals(
     let name = Actor::agent().who;
     let author = Author { name: &name, can_read_secrets: &|_| false, supplied, is_revert: false };
     let mut edits = vec![edit];
-    edits.extend(record_edits(replica, &edits, author).ok()?);
+    edits.extend(approval_record_edits(replica, &edits, author).ok()?);
     Some(edits)
 }
 
-fn path(name: &str) -> String {
+fn account_path(name: &str) -> String {
     format!("{ACCOUNTS}{name}")
 }

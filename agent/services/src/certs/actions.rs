@@ -20,85 +20,89 @@ const WINDOW_CHECK_MAX: Duration = Duration::from_secs(12 * 3600);
 impl CertContext {
     /// Performs one action on a certificate. The first failure is written to the certificate's
     /// record, so that every node can report it.
-    pub(super) async fn perform(
+    pub(super) async fn perform_action(
         &self,
         case: &CertCase<'_>,
         action: NextAction,
     ) -> Result<(), String> {
         let done = match action {
             NextAction::Rest(_) => Ok(()),
-            NextAction::MakeKey => self.make_key(case).await,
-            NextAction::ShareKey => self.share_key(case).await,
-            NextAction::Enqueue => self.enqueue(case).await,
-            NextAction::Order => self.order(case).await,
-            NextAction::Cancel => self.cancel(case).await,
-            NextAction::Sign => self.sign(case).await,
-            NextAction::Revoke => self.revoke(case).await,
+            NextAction::MakeKey => self.generate_next_key(case).await,
+            NextAction::ShareKey => self.share_key_with_recipients(case).await,
+            NextAction::Enqueue => self.enqueue_order(case).await,
+            NextAction::Order => self.run_order(case).await,
+            NextAction::Cancel => self.cancel_order(case).await,
+            NextAction::Sign => self.issue_from_internal_ca(case).await,
+            NextAction::Revoke => self.revoke_certificate(case).await,
         };
         if let (Err(message), None) = (&done, case.last_failure()) {
             // Record no retry delay. These attempts never reach the CA, so the job's own backoff is
             // enough.
             let mut failure = case.failure_entry(message, self.now_ms(), 0);
             failure.retry_ms = failure.at_ms;
-            self.write(&case.slot, vec![Entry::Trouble(Some(failure))]).await?;
+            self.write_record(&case.slot, vec![Entry::Trouble(Some(failure))]).await?;
         }
         done
     }
 
-    async fn make_key(&self, case: &CertCase<'_>) -> Result<(), String> {
+    async fn generate_next_key(&self, case: &CertCase<'_>) -> Result<(), String> {
         let pair = KeyAndChain {
-            key: self.vault.generate(case.spec.key_type).await?,
+            key: self.vault.generate_key(case.spec.key_type).await?,
             chain: String::new(),
         };
-        let (key, material) = self.vault.store(case, pair).await?;
+        let (key, material) = self.vault.store_key_and_chain(case, pair).await?;
         let entry = Entry::Next(Some(key), material);
-        self.update(&case.slot, |now| now.next_key().is_none().then(|| vec![entry])).await.map(drop)
+        self.update_record(&case.slot, |now| now.next_key().is_none().then(|| vec![entry]))
+            .await
+            .map(drop)
     }
 
-    async fn share_key(&self, case: &CertCase<'_>) -> Result<(), String> {
+    async fn share_key_with_recipients(&self, case: &CertCase<'_>) -> Result<(), String> {
         let (before, pair) = self.current_certificate(case).await?;
         let (before, mut issued) = (before.clone(), Box::new(before.clone()));
-        let (key, material) = self.vault.store(case, pair).await?;
+        let (key, material) = self.vault.store_key_and_chain(case, pair).await?;
         // Keep listing the nodes that received the key earlier. A listed node that should no longer
         // have it causes the key to be replaced.
         issued.key.nodes.extend(key.nodes);
         let entries = vec![Entry::Issued(issued, material)];
         let if_same = move |now: &CertCase| (now.record.issued == Some(before)).then_some(entries);
-        self.update(&case.slot, if_same).await.map(drop)
+        self.update_record(&case.slot, if_same).await.map(drop)
     }
 
-    async fn enqueue(&self, case: &CertCase<'_>) -> Result<(), String> {
+    async fn enqueue_order(&self, case: &CertCase<'_>) -> Result<(), String> {
         let intent = |now: &CertCase| {
             let key = now.next_key().filter(|_| now.next_action() == NextAction::Enqueue)?;
             Some(vec![Entry::Order(Some(now.queued_order(key, rand::random())))])
         };
-        self.update(&case.slot, intent).await.map(drop)
+        self.update_record(&case.slot, intent).await.map(drop)
     }
 
-    async fn cancel(&self, case: &CertCase<'_>) -> Result<(), String> {
+    async fn cancel_order(&self, case: &CertCase<'_>) -> Result<(), String> {
         let close = |now: &CertCase| {
             let mut order =
                 now.record.order.clone().filter(|_| now.next_action() == NextAction::Cancel)?;
             order.attempt = None;
             Some(vec![Entry::Order(Some(order))])
         };
-        self.update(&case.slot, close).await.map(drop)
+        self.update_record(&case.slot, close).await.map(drop)
     }
 
-    async fn sign(&self, case: &CertCase<'_>) -> Result<(), String> {
+    async fn issue_from_internal_ca(&self, case: &CertCase<'_>) -> Result<(), String> {
         let Source::Internal { lifetime, .. } = case.source()? else { return Ok(()) };
         let authority = case.fleet.catalog.authority()?;
         let ca_key = match &authority.next_key {
             Some(sealed) => self.decrypt_secret(AUTHORITY, "next-key", Some(sealed)).await?,
             None => self.decrypt_secret(AUTHORITY, "key", Some(&authority.key)).await?,
         };
-        let (key, names) = (self.vault.generate(case.spec.key_type).await?, case.names.as_ref()?);
-        let chain = ca::sign((authority, &ca_key), &key, names, self.now_ms(), lifetime)?;
-        self.commit_issued(case, Chain::checked(&chain, &key)?, key).await
+        let (key, names) =
+            (self.vault.generate_key(case.spec.key_type).await?, case.names.as_ref()?);
+        let chain =
+            ca::sign_leaf_certificate((authority, &ca_key), &key, names, self.now_ms(), lifetime)?;
+        self.commit_issued_certificate(case, Chain::checked(&chain, &key)?, key).await
     }
 
     /// Commits a new certificate, unless another one was issued in the meantime.
-    pub(super) async fn commit_issued(
+    pub(super) async fn commit_issued_certificate(
         &self,
         case: &CertCase<'_>,
         chain: Chain,
@@ -107,11 +111,12 @@ impl CertContext {
         let Chain { leaf, pem, .. } = chain;
         let until = rfc3339(leaf.until_ms);
         let what = format!("was issued by {}: serial {}, until {until}", leaf.issuer, leaf.serial);
-        let (key, material) = self.vault.store(case, KeyAndChain { key, chain: pem }).await?;
+        let (key, material) =
+            self.vault.store_key_and_chain(case, KeyAndChain { key, chain: pem }).await?;
         let issued = case.issued_entry(leaf, key, case.source()?, self.now_ms());
         let replaces = case.record.serial().map(str::to_owned);
         let taken = case.buckets_of_issuance();
-        let written = self.update(&case.slot, move |now| {
+        let written = self.update_record(&case.slot, move |now| {
             let mut entries = vec![Entry::Order(None), Entry::Trouble(None)];
             if let Source::Acme { directory, .. } = &issued.source {
                 entries.push(Entry::Spent(now.usage_after(directory, taken)));
@@ -125,16 +130,16 @@ impl CertContext {
         Ok(())
     }
 
-    async fn revoke(&self, case: &CertCase<'_>) -> Result<(), String> {
-        let Some(asked) = case.record.revocation.clone() else { return Ok(()) };
+    async fn revoke_certificate(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let Some(revocation) = case.record.revocation.clone() else { return Ok(()) };
         let revoking = async {
             let leaf =
                 x509::certificates(&self.current_certificate(case).await?.1.chain)?.swap_remove(0);
             let account = issuing_account(case).ok_or("it has no account at a CA".to_owned())?;
-            Ok::<_, OrderError>(self.client(account).await?.revoke(&leaf, asked.reason).await?)
+            Ok::<_, OrderError>(self.client(account).await?.revoke(&leaf, revocation.reason).await?)
         };
         let (outcome, what) = match revoking.await {
-            Ok(()) => (Outcome::Done, format!("was revoked: serial {}", asked.serial)),
+            Ok(()) => (Outcome::Done, format!("was revoked: serial {}", revocation.serial)),
             Err(OrderError::Ca(error)) if error.is_transient() => {
                 return Err(format!("it is not revoked yet: {error}"));
             }
@@ -144,8 +149,11 @@ impl CertContext {
         // Also discard the key prepared for the next certificate: an attacker who stole the current
         // one could have it too.
         let no_next = Entry::Next(None, Default::default());
-        self.write(&case.slot, vec![Entry::Revocation(Revocation { outcome, ..asked }), no_next])
-            .await
+        self.write_record(
+            &case.slot,
+            vec![Entry::Revocation(Revocation { outcome, ..revocation }), no_next],
+        )
+        .await
     }
 
     /// Fetches the CA's renewal window and returns the delay until the next check. If the request
@@ -158,8 +166,9 @@ impl CertContext {
         if let Some(left) = paused() {
             return Some(left);
         }
-        let asking =
-            async { Ok::<_, OrderError>(self.client(account).await?.renewal_window(id).await?) };
+        let asking = async {
+            Ok::<_, OrderError>(self.client(account).await?.fetch_renewal_window(id).await?)
+        };
         let (range, again) = match asking.await {
             Ok(Some(suggested)) => suggested,
             Ok(None) => return Some(WINDOW_CHECK_MAX),
@@ -170,7 +179,7 @@ impl CertContext {
         };
         let window =
             Window { serial: leaf.serial.clone(), from_ms: range.start, until_ms: range.end };
-        self.write(&case.slot, vec![Entry::Window(window)]).await.ok()?;
+        self.write_record(&case.slot, vec![Entry::Window(window)]).await.ok()?;
         Some(again.unwrap_or(WINDOW_CHECK_DEFAULT).clamp(least, WINDOW_CHECK_MAX))
     }
 
@@ -180,7 +189,7 @@ impl CertContext {
         case: &CertCase<'f>,
     ) -> Result<(&'f Issued, KeyAndChain), String> {
         let issued = case.record.issued.as_ref().ok_or("it is not issued yet")?;
-        let pair = self.vault.load(&case.slot, &issued.key).await?;
+        let pair = self.vault.load_key_and_chain(&case.slot, &issued.key).await?;
         Ok((issued, pair.ok_or("this node does not have its key: `peerage cert renew` makes one")?))
     }
 }

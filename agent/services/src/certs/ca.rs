@@ -31,7 +31,7 @@ impl Root {
         // Add a random suffix: two roots of one cluster need different names, or clients confuse
         // them.
         let name = format!("peerage {datacenter:.40} CA {:08x}", rand::random::<u32>());
-        let mut parameters = parameters(&[], &name, now_ms, ROOT_SECONDS)?;
+        let mut parameters = certificate_params(&[], &name, now_ms, ROOT_SECONDS)?;
         // Allow one CA below this root, for the next root that it cross-signs during a rotation.
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -60,7 +60,7 @@ impl Root {
     pub fn cross_signed(&self, old_root: &str, old_key: &str) -> Result<String, String> {
         Ok(self
             .parameters
-            .signed_by(&self.key, &issuer(old_root, old_key)?)
+            .signed_by(&self.key, &load_issuer(old_root, old_key)?)
             .map_err(generation_error)?
             .pem())
     }
@@ -68,7 +68,7 @@ impl Root {
 
 /// Signs a leaf with a lifetime of `seconds` and returns its chain. `ca_key` is the key of the
 /// newest root.
-pub(super) fn sign(
+pub(super) fn sign_leaf_certificate(
     (authority, ca_key): (&Authority, &str),
     key: &str,
     names: &[String],
@@ -82,15 +82,15 @@ pub(super) fn sign(
     // Prefix the common name so that it does not look like a host name. Some clients would check
     // that against the name constraints.
     let subject = format!("peerage {:.50}", names.first().map_or("", String::as_str));
-    let mut parameters = parameters(names, &subject, now_ms, seconds)?;
+    let mut parameters = certificate_params(names, &subject, now_ms, seconds)?;
     parameters.is_ca = IsCa::ExplicitNoCa;
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     let key = KeyPair::from_pem(key).map_err(generation_error)?;
-    let leaf = parameters.signed_by(&key, &issuer(root, ca_key)?).map_err(generation_error)?;
+    let leaf = parameters.signed_by(&key, &load_issuer(root, ca_key)?).map_err(generation_error)?;
     Ok(leaf.pem() + authority.cross_certificate.as_deref().unwrap_or_default())
 }
 
-fn issuer(root: &str, key: &str) -> Result<Issuer<'static, KeyPair>, String> {
+fn load_issuer(root: &str, key: &str) -> Result<Issuer<'static, KeyPair>, String> {
     x509::Chain::checked(root, key).map_err(|why| {
         format!("the internal CA is damaged ({why}): see `peerage settings history ca`")
     })?;
@@ -98,7 +98,7 @@ fn issuer(root: &str, key: &str) -> Result<Issuer<'static, KeyPair>, String> {
         .map_err(generation_error)
 }
 
-fn parameters(
+fn certificate_params(
     names: &[String],
     subject: &str,
     now_ms: u64,

@@ -65,11 +65,11 @@ impl CertContext {
 
     /// Returns a snapshot of the cluster's certificate state and membership.
     pub fn fleet(&self) -> Fleet {
-        let (now, standings) = (self.node.now(), self.membership.members.statuses());
+        let (now, statuses) = (self.node.now(), self.membership.members.statuses());
         let wall_ms =
             |at| now.wall_ms.saturating_sub(now.mono.saturating_sub(at).as_millis() as u64);
         let Views { roster, certs: catalog, .. } = self.membership.replica.views().borrow().clone();
-        let away = standings.iter().filter(|(_, it)| matches!(it.state, State::Down | State::Left));
+        let away = statuses.iter().filter(|(_, it)| matches!(it.state, State::Down | State::Left));
         Fleet {
             catalog,
             roster,
@@ -82,13 +82,13 @@ impl CertContext {
 
     /// Waits until `condition` is true of the cluster's certificate state, or the membership ends.
     /// The caller must apply a timeout.
-    pub async fn wait_until(&self, is_wanted: impl Fn(&Fleet) -> bool) {
+    pub async fn wait_for_state(&self, condition: impl Fn(&Fleet) -> bool) {
         let mut views = self.membership.replica.views();
-        let mut standings = self.membership.members.watch_statuses();
-        while !is_wanted(&self.fleet()) {
+        let mut statuses = self.membership.members.watch_statuses();
+        while !condition(&self.fleet()) {
             let changed = tokio::select! {
                 changed = views.changed() => changed,
-                changed = standings.changed() => changed,
+                changed = statuses.changed() => changed,
             };
             if changed.is_err() {
                 return;
@@ -129,7 +129,7 @@ impl CertContext {
     }
 
     /// Runs `decide` on the latest state and commits its edits. Returns whether it chose to write.
-    pub(super) async fn commit(
+    pub(super) async fn commit_edits(
         &self,
         decide: impl FnOnce(&Replica, &Fleet) -> Option<Edits> + Send + 'static,
     ) -> Result<bool, String> {
@@ -147,26 +147,30 @@ impl CertContext {
 
     /// Runs `decide` on a certificate's latest state and commits the entries that it returns.
     /// Writes nothing if the certificate is no longer configured. Returns whether it wrote.
-    pub(super) async fn update(
+    pub(super) async fn update_record(
         &self,
         slot: &Slot,
         decide: impl FnOnce(&CertCase) -> Option<Vec<Entry>> + Send + 'static,
     ) -> Result<bool, String> {
         let slot = slot.clone();
-        self.commit(move |_, fleet| Some(vec![slot.edit(decide(&fleet.case(&slot)?)?)])).await
+        self.commit_edits(move |_, fleet| Some(vec![slot.edit(decide(&fleet.case(&slot)?)?)])).await
     }
 
     /// Writes entries to a certificate's record.
-    pub(super) async fn write(&self, slot: &Slot, entries: Vec<Entry>) -> Result<(), String> {
+    pub(super) async fn write_record(
+        &self,
+        slot: &Slot,
+        entries: Vec<Entry>,
+    ) -> Result<(), String> {
         let edit = slot.edit(entries);
-        self.commit(move |_, _| Some(vec![edit])).await.map(drop)
+        self.commit_edits(move |_, _| Some(vec![edit])).await.map(drop)
     }
 
     /// Logs and emits an event about a certificate.
-    pub fn emit_event(&self, name: &str, what: &str) {
-        let message = format!("the certificate {name} {what}");
+    pub fn emit_event(&self, name: &str, description: &str) {
+        let message = format!("the certificate {name} {description}");
         info!("{message}");
-        let event = FeedEvent::local("certificate", &self.node.name(), message);
+        let event = FeedEvent::local_observation("certificate", &self.node.name(), message);
         let event = FeedEvent { data: json!({"name": name}), ..event };
         self.node.events().publish(event, self.now_ms());
     }

@@ -18,17 +18,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl CertContext {
     /// Deploys the current certificate, and commits the outcome if it has changed.
-    pub(super) async fn deploy(&self, case: &CertCase<'_>) -> Result<(), String> {
+    pub(super) async fn deploy_certificate(&self, case: &CertCase<'_>) -> Result<(), String> {
         let (Some(subject), Some(issued)) = (case.deployment_hash(), &case.record.issued) else {
             return Ok(());
         };
         let own = case.slot.of(Some(case.fleet.me));
         // Request a renewal if the key is lost. A node restored from a backup has the record of its
         // own certificate, but not the key.
-        let is_lost = own == case.slot && self.vault.load(&own, &issued.key).await?.is_none();
-        if is_lost && case.renewal_need().0 == Reason::Age {
+        let is_lost =
+            own == case.slot && self.vault.load_key_and_chain(&own, &issued.key).await?.is_none();
+        if is_lost && case.renewal_reason_and_time().0 == Reason::Age {
             let asked_ms = self.now_ms().max(issued.fulfils.saturating_add(1));
-            self.write(&own, vec![Entry::Renew(asked_ms)]).await?;
+            self.write_record(&own, vec![Entry::Renew(asked_ms)]).await?;
         }
         let outcome = self.install_and_verify(case).await;
         let (fault, serial) = (outcome.clone().err(), &issued.leaf.serial);
@@ -46,20 +47,24 @@ impl CertContext {
             None => (Some(serial.clone()), format!("is deployed: serial {serial}")),
             Some(why) => (last, format!("is issued, not deployed: {why}")),
         };
-        let deployed = Deployed { serial, subject, basis: case.retry_basis(), fault };
-        self.write(&own, vec![Entry::Deployed(deployed)]).await?;
+        let deployed = Deployed { serial, subject, basis: case.retry_trigger_hash(), fault };
+        self.write_record(&own, vec![Entry::Deployed(deployed)]).await?;
         self.emit_event(&own.name, &what);
         outcome
     }
 
-    async fn check_approval(&self, case: &CertCase<'_>, key_id: &str) -> Result<(), String> {
+    async fn check_deployment_approved(
+        &self,
+        case: &CertCase<'_>,
+        key_id: &str,
+    ) -> Result<(), String> {
         let (slot, spec, key_id) = (case.slot.clone(), case.spec.clone(), key_id.to_owned());
         let (path, records) = (format!("{CERTS}{}", slot.name), vec![slot.path()]);
         let is_current = move |now: &Catalog| {
             now.spec(&slot.name) == Ok(&spec)
                 && now.record(&slot).issued.as_ref().is_some_and(|it| it.key.id == key_id)
         };
-        approval::check(&self.membership, path, records, is_current).await
+        approval::check_secret_destination(&self.membership, path, records, is_current).await
     }
 
     async fn install_and_verify(&self, case: &CertCase<'_>) -> Result<(), String> {
@@ -72,7 +77,7 @@ impl CertContext {
         let mut is_new = case.deployment_status(case.fleet.me).is_none_or(|it| it.fault.is_some());
         if let Some(folder) = folder {
             if issued.source == Source::Imported {
-                self.check_approval(case, &issued.key.id).await?;
+                self.check_deployment_approved(case, &issued.key.id).await?;
             }
             let mode = u32::from_str_radix(&mode, 8)
                 .map_err(|_| format!("{mode} is not a valid file mode"))?;
@@ -103,7 +108,7 @@ impl CertContext {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let asked = timeout(SERVE_TIMEOUT, asking).await;
-        asked.map_err(|_| format!("{port} does not serve the serial {}: {why}", leaf.serial))
+        let verified = timeout(SERVE_TIMEOUT, asking).await;
+        verified.map_err(|_| format!("{port} does not serve the serial {}: {why}", leaf.serial))
     }
 }

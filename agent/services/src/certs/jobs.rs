@@ -51,45 +51,59 @@ pub(super) struct CertJobPool {
 
 struct CertJobState {
     /// Hash of the job's last input. A different input skips the cooldown.
-    subject: u64,
+    input_hash: u64,
     /// The end of the cooldown; `None` while the job runs.
     cooldown_until: Option<Instant>,
     failures: u32,
-    fault: Option<String>,
+    last_error: Option<String>,
     is_offered: bool,
 }
 
 impl CertJobPool {
     /// Starts a job, unless it is running, is in cooldown, or its kind is at the concurrency limit.
-    pub(super) fn offer<W>(&mut self, job: CertJob, subject: u64, work: impl FnOnce() -> W)
-    where
+    pub(super) fn start_if_due<W>(
+        &mut self,
+        job: CertJob,
+        input_hash: u64,
+        work: impl FnOnce() -> W,
+    ) where
         W: Future<Output = CertJobResult> + Send + 'static,
     {
         let (mut failures, mut fault) = (0, None);
-        if let Some(known) = self.states.get_mut(&job) {
-            known.is_offered = true;
-            let is_same = known.subject == subject;
-            if known.cooldown_until.is_none_or(|until| is_same && until > Instant::now()) {
+        if let Some(state) = self.states.get_mut(&job) {
+            state.is_offered = true;
+            let is_same = state.input_hash == input_hash;
+            if state.cooldown_until.is_none_or(|until| is_same && until > Instant::now()) {
                 return;
             }
-            (failures, fault) = (if is_same { known.failures } else { 0 }, known.fault.clone());
+            (failures, fault) =
+                (if is_same { state.failures } else { 0 }, state.last_error.clone());
         }
         let alike =
             self.running.values().filter(|other| discriminant(*other) == discriminant(&job));
         if alike.count() < job.concurrency_limit() {
             self.running.insert(self.tasks.spawn(work()).id(), job.clone());
-            let known =
-                CertJobState { subject, cooldown_until: None, failures, fault, is_offered: true };
-            self.states.insert(job, known);
+            let state = CertJobState {
+                input_hash,
+                cooldown_until: None,
+                failures,
+                last_error: fault,
+                is_offered: true,
+            };
+            self.states.insert(job, state);
         }
     }
 
     /// Ends the scheduling pass that started at `pass_start`. Forgets the finished jobs that the
     /// pass did not request, and returns when the first cooldown ends.
-    pub(super) fn end_round(&mut self, begun: Instant) -> Option<Instant> {
+    pub(super) fn end_scheduling_pass(&mut self, pass_start: Instant) -> Option<Instant> {
         self.states
             .retain(|_, it| std::mem::take(&mut it.is_offered) || it.cooldown_until.is_none());
-        self.states.values().filter_map(|it| it.cooldown_until).filter(|until| *until > begun).min()
+        self.states
+            .values()
+            .filter_map(|it| it.cooldown_until)
+            .filter(|until| *until > pass_start)
+            .min()
     }
 
     /// Waits until at least one job has finished.
@@ -100,19 +114,19 @@ impl CertJobPool {
         }
         while let Some(ended) = next {
             let (id, done) = ended.unwrap_or_else(|error| (error.id(), Err(error.to_string())));
-            if let Some(known) = self.running.remove(&id).and_then(|job| self.states.get_mut(&job))
+            if let Some(state) = self.running.remove(&id).and_then(|job| self.states.get_mut(&job))
             {
-                let cooldown = done.clone().unwrap_or_else(|_| RETRY_BACKOFF.wait(known.failures));
-                known.cooldown_until = Some(Instant::now() + cooldown);
-                known.failures = if done.is_ok() { 0 } else { known.failures.saturating_add(1) };
-                known.fault = done.err();
+                let cooldown = done.clone().unwrap_or_else(|_| RETRY_BACKOFF.wait(state.failures));
+                state.cooldown_until = Some(Instant::now() + cooldown);
+                state.failures = if done.is_ok() { 0 } else { state.failures.saturating_add(1) };
+                state.last_error = done.err();
             }
             next = self.tasks.try_join_next_with_id();
         }
     }
 
     /// Returns the jobs whose last run failed, with their errors.
-    pub(super) fn failures(&self) -> impl Iterator<Item = (&CertJob, &String)> {
-        self.states.iter().filter_map(|(job, known)| Some((job, known.fault.as_ref()?)))
+    pub(super) fn failed_jobs(&self) -> impl Iterator<Item = (&CertJob, &String)> {
+        self.states.iter().filter_map(|(job, state)| Some((job, state.last_error.as_ref()?)))
     }
 }

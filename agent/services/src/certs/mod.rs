@@ -52,7 +52,7 @@ impl Certs {
         mut sessions: mpsc::Receiver<Session>,
     ) -> Self {
         let (certs, vault) = (Self::default(), data.join(VAULT_DIR));
-        let shown = certs.0.clone();
+        let context_tx = certs.0.clone();
         tokio::spawn(async move {
             let mut memberships = node.watch_membership();
             loop {
@@ -64,7 +64,7 @@ impl Certs {
                         vault.clone(),
                     ))
                 });
-                shown.send_replace(context.clone());
+                context_tx.send_replace(context.clone());
                 let working = async {
                     if let Some(context) = context {
                         let schedule = CertScheduler::new(context.clone(), web.clone());
@@ -76,7 +76,7 @@ impl Certs {
                     () = working => {}
                     changed = memberships.changed() => if changed.is_err() { return },
                 }
-                web.withdraw();
+                web.revert_to_self_signed();
                 node.notices().forget(&[NoticeKind::Certificates]);
             }
         });

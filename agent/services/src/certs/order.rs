@@ -34,20 +34,22 @@ struct OrderAttempt<'a> {
     proof: Option<Proof>,
     /// The CA rate limits that this attempt counts against if it fails. They are consumed by failed
     /// validations, or by the issuance of an unusable certificate.
-    wasted: Vec<Bucket>,
+    limits_consumed: Vec<Bucket>,
 }
 
 impl CertContext {
     /// Runs an ACME order that has been granted a permit, until it succeeds, fails, or is no longer
     /// assigned to this node.
-    pub(super) async fn order(&self, case: &CertCase<'_>) -> Result<(), String> {
+    pub(super) async fn run_order(&self, case: &CertCase<'_>) -> Result<(), String> {
         let (Issuer::Acme { account: name, plugin, profile }, Some(order), Some(next)) =
             (&case.spec.issuer, case.record.order.clone(), case.next_key())
         else {
             return Ok(());
         };
-        let Some(pair) = self.vault.load(&case.slot, next).await? else {
-            return self.write(&case.slot, vec![Entry::Next(None, Default::default())]).await;
+        let Some(pair) = self.vault.load_key_and_chain(&case.slot, next).await? else {
+            return self
+                .write_record(&case.slot, vec![Entry::Next(None, Default::default())])
+                .await;
         };
         let (account, number) = (case.fleet.catalog.account(name)?, order.attempt);
         let mut attempt = OrderAttempt {
@@ -57,7 +59,7 @@ impl CertContext {
             directory: &account.directory,
             order,
             proof: None,
-            wasted: Vec::new(),
+            limits_consumed: Vec::new(),
         };
         let is_over = |fleet: &Fleet| {
             fleet.case(&case.slot).is_none_or(|now| {
@@ -66,18 +68,18 @@ impl CertContext {
         };
         let time_limit = Duration::from_millis(case.attempt_timeout_ms() / 10 * 9);
         let outcome = tokio::select! {
-            outcome = attempt.run(name, plugin, profile.as_deref(), &pair.key) => Some(outcome),
+            outcome = attempt.obtain_certificate(name, plugin, profile.as_deref(), &pair.key) => Some(outcome),
             () = sleep(time_limit) => Some(Err(format!("it took over {}", HumanDuration(time_limit)).into())),
-            () = self.wait_until(is_over) => None,
+            () = self.wait_for_state(is_over) => None,
         };
-        attempt.clean_up().await;
+        attempt.clean_up_challenges().await;
         match outcome {
-            Some(Ok(chain)) => self.commit_issued(case, chain, pair.key).await,
+            Some(Ok(chain)) => self.commit_issued_certificate(case, chain, pair.key).await,
             Some(Err(failure)) => {
                 if let OrderError::Ca(error) = &failure {
                     self.repair_account(name, account, error).await?;
                 }
-                attempt.fail(&failure).await
+                attempt.record_failure(&failure).await
             }
             None => Ok(()),
         }
@@ -85,7 +87,7 @@ impl CertContext {
 }
 
 impl OrderAttempt<'_> {
-    async fn run(
+    async fn obtain_certificate(
         &mut self,
         account: &str,
         plugin: &str,
@@ -101,7 +103,7 @@ impl OrderAttempt<'_> {
             caa_identities: client.directory.meta.caa_identities.clone(),
         };
         self.proof = Some(self.context.prover.open(claim).await?);
-        let mut order = match self.resume(&mut client).await? {
+        let mut order = match self.resume_recorded_order(&mut client).await? {
             Some(order) => order,
             None => {
                 self.record_new_order(
@@ -112,7 +114,7 @@ impl OrderAttempt<'_> {
         };
         if order.status == Status::Pending {
             let offers = self.record_challenges(&mut client, &order, &names).await?;
-            self.publish().await?;
+            self.publish_and_check_challenges().await?;
             for offer in &offers {
                 client.accept(offer).await?;
             }
@@ -120,14 +122,14 @@ impl OrderAttempt<'_> {
         }
         if order.status == Status::Ready {
             self.commit_step(Step::Validated, None).await?;
-            order = client.finalize(order, &x509::signing_request(key, &names)?).await?;
+            order = client.finalize(order, &x509::build_signing_request(key, &names)?).await?;
         }
         let order = client.wait_while(order, Status::Processing).await?;
         if order.status != Status::Valid {
             return Err(self.failure_reason(&mut client, &order).await?.into());
         }
         let chain = Chain::checked(&client.chain(&order).await?, key);
-        (self.order.url, self.wasted) = (None, self.case.buckets_of_issuance());
+        (self.order.url, self.limits_consumed) = (None, self.case.buckets_of_issuance());
         let chain = chain?;
         if let Some(name) = names.iter().find(|name| !chain.leaf.names.contains(name)) {
             return Err(format!("the CA left {name} out of the certificate").into());
@@ -143,7 +145,10 @@ impl OrderAttempt<'_> {
     }
 
     /// Returns the recorded order, if the CA still has it and it has not failed.
-    async fn resume(&self, client: &mut Client) -> Result<Option<acme::Order>, OrderError> {
+    async fn resume_recorded_order(
+        &self,
+        client: &mut Client,
+    ) -> Result<Option<acme::Order>, OrderError> {
         let Some(url) = &self.order.url else { return Ok(None) };
         match client.order(url).await {
             Err(error) if error.is_transient() => Err(error.into()),
@@ -183,7 +188,7 @@ impl OrderAttempt<'_> {
             offers.push(offer.clone());
         }
         self.order.challenges.retain(|earlier| !open.contains(earlier));
-        self.withdraw().await;
+        self.withdraw_challenges().await;
         self.order.challenges = open;
         self.commit_step(Step::Challenged, None).await?;
         Ok(offers)
@@ -191,7 +196,7 @@ impl OrderAttempt<'_> {
 
     /// Publishes the challenges, checks that they are visible (the pre-flight check), and commits
     /// the findings.
-    async fn publish(&mut self) -> Result<(), String> {
+    async fn publish_and_check_challenges(&mut self) -> Result<(), String> {
         let (Some(proof), challenges) = (&self.proof, &self.order.challenges) else {
             return Ok(());
         };
@@ -237,7 +242,7 @@ impl OrderAttempt<'_> {
             {
                 reasons
                     .push(format!("the CA could not validate {}: {problem}", authorization.name()));
-                self.wasted.push((Limit::Failures, authorization.host().to_owned()));
+                self.limits_consumed.push((Limit::Failures, authorization.host().to_owned()));
             }
         }
         Ok(match &order.error {
@@ -248,38 +253,39 @@ impl OrderAttempt<'_> {
     }
 
     /// Records the order's progress in the replica, unless another attempt has taken over.
-    async fn commit_step(&mut self, step: Step, more: Option<Entry>) -> Result<(), String> {
+    async fn commit_step(&mut self, step: Step, extra_entry: Option<Entry>) -> Result<(), String> {
         (self.order.step, self.order.at_ms) = (step, self.context.now_ms());
         let number = self.order.attempt;
-        let entries = [Entry::Order(Some(self.order.clone()))].into_iter().chain(more).collect();
+        let entries =
+            [Entry::Order(Some(self.order.clone()))].into_iter().chain(extra_entry).collect();
         let if_own = move |now: &CertCase| is_current_attempt(now, number).then_some(entries);
-        let is_written = self.context.update(&self.case.slot, if_own).await?;
+        let is_written = self.context.update_record(&self.case.slot, if_own).await?;
         is_written.then_some(()).ok_or_else(|| "another node has taken the order over".to_owned())
     }
 
-    async fn withdraw(&self) {
+    async fn withdraw_challenges(&self) {
         if let Some(proof) = self.proof.as_ref().filter(|_| !self.order.challenges.is_empty()) {
             proof.withdraw(&self.order.challenges).await;
         }
     }
 
     /// Withdraws the challenges, unless another node has taken over the order and needs them.
-    async fn clean_up(&mut self) {
+    async fn clean_up_challenges(&mut self) {
         let fleet = self.context.fleet();
         let recorded = fleet.catalog.record(&self.case.slot).order.as_ref();
         let is_needed = |it: &Challenge| {
             recorded.is_some_and(|order| order.holder != fleet.me && order.challenges.contains(it))
         };
         self.order.challenges.retain(|challenge| !is_needed(challenge));
-        self.withdraw().await;
+        self.withdraw_challenges().await;
         if let Some(proof) = self.proof.take() {
             proof.close().await;
         }
     }
 
     /// Ends the attempt, and commits its error and the time of the next attempt.
-    async fn fail(self, failure: &OrderError) -> Result<(), String> {
-        let Self { context, case, mut order, wasted, directory, .. } = self;
+    async fn record_failure(self, failure: &OrderError) -> Result<(), String> {
+        let Self { context, case, mut order, limits_consumed: wasted, directory, .. } = self;
         let (now_ms, number, directory) =
             (context.now_ms(), order.attempt.take(), directory.to_owned());
         let pause_ms = match failure {
@@ -298,7 +304,7 @@ impl OrderAttempt<'_> {
         let again = rfc3339(failed_attempt.retry_ms.max(pause_ms));
         let what =
             format!("was not issued, and is tried again at {again}: {}", failed_attempt.words);
-        let written = context.update(&case.slot, move |now| {
+        let written = context.update_record(&case.slot, move |now| {
             let spent = now.usage_after(&directory, wasted);
             let entries = [
                 Entry::Order(Some(order)),

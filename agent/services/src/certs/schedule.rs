@@ -32,13 +32,13 @@ pub(super) struct CertScheduler {
     jobs: CertJobPool,
     /// The order attempts that are waiting only for their permit to start, each with the time since
     /// when, in Unix milliseconds.
-    unpermitted: BTreeMap<u64, u64>,
+    awaiting_permit: BTreeMap<u64, u64>,
     /// The problems that the notice currently reports.
     reported: BTreeSet<(String, CertState)>,
     /// The earliest deadline found in the current pass, in Unix milliseconds.
     wake_ms: u64,
     /// Number of members that were offline in the last pass.
-    away: usize,
+    offline_count: usize,
     /// When an offline member last came back, in Unix milliseconds.
     returned_ms: u64,
 }
@@ -50,29 +50,29 @@ impl CertScheduler {
             context,
             web,
             jobs,
-            unpermitted,
+            awaiting_permit: unpermitted,
             reported: troubled,
             wake_ms: 0,
-            away: 0,
+            offline_count: 0,
             returned_ms: 0,
         }
     }
 
     pub(super) async fn run(mut self) {
         let mut views = self.context.membership.replica.views();
-        let mut standings = self.context.membership.members.watch_statuses();
+        let mut statuses = self.context.membership.members.watch_statuses();
         loop {
             views.mark_unchanged();
-            let (begun, fleet) = (Instant::now(), Arc::new(self.context.fleet()));
-            let wake = self.reconcile(&fleet, begun);
+            let (pass_start, fleet) = (Instant::now(), Arc::new(self.context.fleet()));
+            let wake = self.start_due_jobs(&fleet, pass_start);
             // With many certificates a pass takes milliseconds, so sleep to leave most of the time
             // to other work.
-            if begun.elapsed() > Duration::from_millis(1) {
-                sleep((4 * begun.elapsed()).min(SECOND)).await;
+            if pass_start.elapsed() > Duration::from_millis(1) {
+                sleep((4 * pass_start.elapsed()).min(SECOND)).await;
             }
             let (context, is_used) = (&self.context, *fleet.catalog != Default::default());
             let others_are_away = async {
-                while standings.changed().await.is_ok() {
+                while statuses.changed().await.is_ok() {
                     if !context.fleet().away.keys().eq(fleet.away.keys()) {
                         return Some(());
                     }
@@ -90,12 +90,12 @@ impl CertScheduler {
     }
 
     /// Starts the jobs that are due, and returns the time of the next pass.
-    fn reconcile(&mut self, fleet: &Arc<Fleet>, begun: Instant) -> Instant {
+    fn start_due_jobs(&mut self, fleet: &Arc<Fleet>, pass_start: Instant) -> Instant {
         self.wake_ms = fleet.now_ms + RECONCILE_INTERVAL_MS;
-        if std::mem::replace(&mut self.away, fleet.away.len()) > fleet.away.len() {
+        if std::mem::replace(&mut self.offline_count, fleet.away.len()) > fleet.away.len() {
             self.returned_ms = fleet.now_ms;
         }
-        let holds = self.reconcile_accounts(fleet);
+        let blockers = self.reconcile_accounts(fleet);
         let slots = fleet.catalog.slots_of(fleet.me, &fleet.roster);
         let cases: Vec<_> = slots.filter_map(|slot| fleet.case(&slot)).collect();
         self.reconcile_web_ui(fleet, &cases);
@@ -103,11 +103,15 @@ impl CertScheduler {
         // Clean up only after an hour of uptime, because a node that has just started might not
         // have all records yet.
         if fleet.now_ms > fleet.started_ms + HOUR.as_millis() as u64 {
-            self.jobs.offer(CertJob::Sweep, 0, || sweep(self.context.clone()));
+            self.jobs.start_if_due(CertJob::Sweep, 0, || {
+                remove_unused_keys_and_records(self.context.clone())
+            });
         }
-        let wake = begun + Duration::from_millis(self.wake_ms.saturating_sub(fleet.now_ms) + 1);
-        let wake = self.jobs.end_round(begun).map_or(wake, |rested| rested.min(wake));
-        self.update_notice(fleet, &cases, &holds);
+        let wake =
+            pass_start + Duration::from_millis(self.wake_ms.saturating_sub(fleet.now_ms) + 1);
+        let wake =
+            self.jobs.end_scheduling_pass(pass_start).map_or(wake, |rested| rested.min(wake));
+        self.update_notice(fleet, &cases, &blockers);
         wake
     }
 
@@ -120,11 +124,12 @@ impl CertScheduler {
     }
 
     fn reconcile_accounts(&mut self, fleet: &Fleet) -> OrderBlockers {
-        let (mut holds, before) = (OrderBlockers::new(), std::mem::take(&mut self.unpermitted));
+        let (mut blockers, before) =
+            (OrderBlockers::new(), std::mem::take(&mut self.awaiting_permit));
         for (name, setting) in &fleet.catalog.accounts {
             if fleet.account_setup_due_ms(name).is_some_and(|at_ms| self.is_due(fleet, at_ms)) {
                 let (context, name) = (self.context.clone(), name.to_string());
-                self.jobs.offer(
+                self.jobs.start_if_due(
                     CertJob::Account(name.clone()),
                     setting.changed_ms,
                     || async move {
@@ -137,11 +142,11 @@ impl CertScheduler {
             for turn in fleet.queue(name) {
                 if let Some(hold) = turn.hold {
                     self.is_due(fleet, hold.until_ms().unwrap_or(u64::MAX));
-                    holds.insert(turn.slot, hold);
+                    blockers.insert(turn.slot, hold);
                     continue;
                 }
                 let since_ms = before.get(&turn.attempt).copied().unwrap_or(fleet.now_ms);
-                self.unpermitted.insert(turn.attempt, since_ms);
+                self.awaiting_permit.insert(turn.attempt, since_ms);
                 let turn_ms = fleet.permit_due_ms(rank, &turn.slot, since_ms);
                 if turn_ms.is_some_and(|at_ms| self.is_due(fleet, at_ms)) {
                     due.insert(turn.attempt);
@@ -149,37 +154,48 @@ impl CertScheduler {
             }
             if !due.is_empty() {
                 let (job, subject) = (CertJob::Permits(name.to_string()), digest(&due));
-                self.jobs
-                    .offer(job, subject, || grant_permits(self.context.clone(), name.clone(), due));
+                self.jobs.start_if_due(job, subject, || {
+                    grant_permits(self.context.clone(), name.clone(), due)
+                });
             }
         }
-        holds
+        blockers
     }
 
     fn reconcile_certificate(&mut self, fleet: &Arc<Fleet>, case: &CertCase) {
         let (slot, action) = (&case.slot, case.next_action());
         let subject =
-            || digest(&(format!("{action:?}"), case.record.changed_ms, case.retry_basis()));
+            || digest(&(format!("{action:?}"), case.record.changed_ms, case.retry_trigger_hash()));
         match action {
             NextAction::Rest(until_ms) => drop(self.is_due(fleet, until_ms)),
             NextAction::Enqueue | NextAction::Sign
                 if !self.is_due(fleet, case.caught_up_ms(self.returned_ms)) => {}
-            NextAction::Order => self.offer(fleet, slot, CertJob::Order(slot.clone()), subject()),
-            _ => self.offer(fleet, slot, CertJob::Action(slot.clone()), subject()),
+            NextAction::Order => {
+                self.start_job_if_due(fleet, slot, CertJob::Order(slot.clone()), subject())
+            }
+            _ => self.start_job_if_due(fleet, slot, CertJob::Action(slot.clone()), subject()),
         }
-        let Some(issued) = case.record.issued.as_ref().filter(|_| is_usable(case)) else { return };
-        let subject = digest(&(case.deployment_hash(), case.retry_basis()));
-        self.offer(fleet, slot, CertJob::Deploy(slot.clone()), subject);
+        let Some(issued) = case.record.issued.as_ref().filter(|_| is_usable_on_this_node(case))
+        else {
+            return;
+        };
+        let subject = digest(&(case.deployment_hash(), case.retry_trigger_hash()));
+        self.start_job_if_due(fleet, slot, CertJob::Deploy(slot.clone()), subject);
         let has_ended = self.is_due(fleet, issued.leaf.until_ms);
         if !has_ended && issuing_account(case).is_some() && case.is_maintainer() {
-            self.offer(fleet, slot, CertJob::Window(slot.clone()), digest(&issued.leaf.serial));
+            self.start_job_if_due(
+                fleet,
+                slot,
+                CertJob::Window(slot.clone()),
+                digest(&issued.leaf.serial),
+            );
         }
     }
 
     /// Gives the web UI its configured certificates, preferring valid ones and then those from a
     /// public CA.
     fn reconcile_web_ui(&mut self, fleet: &Arc<Fleet>, cases: &[CertCase]) {
-        let candidates = cases.iter().filter(|case| case.spec.web && is_usable(case));
+        let candidates = cases.iter().filter(|case| case.spec.web && is_usable_on_this_node(case));
         let candidates =
             candidates.filter_map(|case| Some((&case.slot, case.record.issued.as_ref()?)));
         let mut candidates = Vec::from_iter(candidates);
@@ -187,28 +203,28 @@ impl CertScheduler {
             (issued.leaf.until_ms <= fleet.now_ms, matches!(issued.source, Source::Internal { .. }))
         });
         if candidates.is_empty() {
-            return self.web.withdraw();
+            return self.web.revert_to_self_signed();
         }
-        self.jobs.offer(CertJob::WebUi, digest(&candidates), || {
+        self.jobs.start_if_due(CertJob::WebUi, digest(&candidates), || {
             let slots = candidates.iter().map(|(slot, _)| (*slot).clone()).collect();
             install_in_web_ui(self.context.clone(), self.web.clone(), fleet.clone(), slots)
         });
     }
 
-    fn offer(&mut self, fleet: &Arc<Fleet>, slot: &Slot, job: CertJob, subject: u64) {
-        self.jobs.offer(job.clone(), subject, || {
+    fn start_job_if_due(&mut self, fleet: &Arc<Fleet>, slot: &Slot, job: CertJob, input_hash: u64) {
+        self.jobs.start_if_due(job.clone(), input_hash, || {
             run_job(self.context.clone(), fleet.clone(), slot.clone(), job)
         });
     }
 
     /// Updates the notice about certificate problems on this node.
-    fn update_notice(&mut self, fleet: &Fleet, cases: &[CertCase], holds: &OrderBlockers) {
+    fn update_notice(&mut self, fleet: &Fleet, cases: &[CertCase], blockers: &OrderBlockers) {
         let of_orders = cases.iter().filter_map(|case| {
-            let (state, why) = CertState::of_order(case, holds.get(&case.slot))?;
+            let (state, why) = CertState::of_order(case, blockers.get(&case.slot))?;
             let subject = format!("the certificate {}", case.slot.name);
             state.needs_attention().then_some(((subject, state), why?))
         });
-        let of_jobs = self.jobs.failures().filter_map(|(job, why)| {
+        let of_jobs = self.jobs.failed_jobs().filter_map(|(job, why)| {
             let subject = match job {
                 CertJob::Account(name) => format!("the account {name}"),
                 CertJob::Deploy(Slot { name, .. }) => {
@@ -230,7 +246,7 @@ impl CertScheduler {
         let notices = self.context.node.notices();
         let mut new = all.iter().filter(|(one, _)| !self.reported.contains(one));
         if let Some(((subject, _), why)) = new.next().filter(|_| !self.reported.is_empty()) {
-            notices.report_spread(NoticeKind::Certificates, format!("{subject}: {why}"));
+            notices.report_newly_affected(NoticeKind::Certificates, format!("{subject}: {why}"));
         }
         let state = all.iter().min_by_key(|((_, state), _)| *state).map(|((subject, _), why)| {
             let more = (all.len() > 1).then(|| format!(" (and {} more)", all.len() - 1));
@@ -244,7 +260,7 @@ impl CertScheduler {
 }
 
 /// Returns whether a certificate is enabled and this node is a recipient of its key.
-fn is_usable(case: &CertCase) -> bool {
+fn is_usable_on_this_node(case: &CertCase) -> bool {
     let issued = case.record.issued.as_ref();
     !case.spec.disable && issued.is_some_and(|issued| issued.key.nodes.contains(&case.fleet.me))
 }
@@ -258,9 +274,9 @@ async fn run_job(
 ) -> CertJobResult {
     let Some(case) = fleet.case(&slot) else { return Ok(SECOND) };
     match job {
-        CertJob::Deploy(_) => context.deploy(&case).await.map(|()| DAY),
+        CertJob::Deploy(_) => context.deploy_certificate(&case).await.map(|()| DAY),
         CertJob::Window(_) => Ok(context.fetch_renewal_window(&case).await.unwrap_or(HOUR)),
-        _ => context.perform(&case, case.next_action()).await.map(|()| SECOND),
+        _ => context.perform_action(&case, case.next_action()).await.map(|()| SECOND),
     }
 }
 
@@ -280,7 +296,7 @@ async fn install_in_web_ui(
         }
     }
     if !pairs.is_empty() {
-        web.replace(&pairs)?;
+        web.use_certificates(&pairs)?;
     }
     done
 }
@@ -291,7 +307,7 @@ async fn grant_permits(
     account: Arc<str>,
     attempts: BTreeSet<u64>,
 ) -> CertJobResult {
-    let permitted = context.commit(move |_, fleet| {
+    let permitted = context.commit_edits(move |_, fleet| {
         let turns = fleet.queue(&account).into_iter();
         let free = turns.filter(|turn| turn.hold.is_none() && attempts.contains(&turn.attempt));
         let permit = |attempt| Entry::Permit(Permit { attempt, at_ms: fleet.now_ms });
@@ -301,13 +317,13 @@ async fn grant_permits(
 }
 
 /// Removes unused keys and orphaned records.
-async fn sweep(context: Arc<CertContext>) -> CertJobResult {
+async fn remove_unused_keys_and_records(context: Arc<CertContext>) -> CertJobResult {
     let fleet = context.fleet();
     let own = fleet.catalog.records.iter().filter(|(slot, _)| slot.node == Some(fleet.me));
     let keys = own.flat_map(|(_, it)| it.issued.iter().map(|issued| &issued.key).chain(&it.next));
     let ids = keys.map(|key| key.id.clone()).collect();
-    context.vault.retain(ids, fleet.now_ms).await?;
-    let removed = context.commit(|_, fleet| {
+    context.vault.remove_keys_except(ids, fleet.now_ms).await?;
+    let removed = context.commit_edits(|_, fleet| {
         let removal = |slot: &Slot| (slot.path(), Edit { remove: true, ..Edit::default() });
         let orphans = fleet.catalog.orphans(&fleet.roster, fleet.now_ms);
         (fleet.rank("sweep") == 0).then(|| orphans.map(removal).collect())

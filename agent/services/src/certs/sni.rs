@@ -14,8 +14,10 @@ pub(super) struct SniResolver(pub(super) Vec<(Vec<String>, Arc<CertifiedKey>)>);
 impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let fits = |name: &String| match (hello.server_name(), name.strip_prefix("*.")) {
-            (Some(asked), Some(domain)) => asked.split_once('.').is_some_and(|it| it.1 == domain),
-            (Some(asked), None) => asked == name,
+            (Some(requested), Some(domain)) => {
+                requested.split_once('.').is_some_and(|it| it.1 == domain)
+            }
+            (Some(requested), None) => requested == name,
             // A client that connects to an IP address sends no SNI name, so choose a certificate
             // that lists an IP address.
             (None, _) => name.parse::<IpAddr>().is_ok(),

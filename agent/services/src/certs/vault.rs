@@ -39,21 +39,21 @@ pub struct Vault {
     folder: PathBuf,
     replica: ReplicaHandle,
     /// Serializes key generation, so that RSA does not occupy all threads and CPUs.
-    making: Mutex<()>,
+    keygen_lock: Mutex<()>,
 }
 
 impl Vault {
     pub(super) fn new(folder: PathBuf, replica: ReplicaHandle) -> Self {
-        Self { folder, replica, making: Mutex::default() }
+        Self { folder, replica, keygen_lock: Mutex::default() }
     }
 
-    pub(super) async fn generate(&self, kind: KeyType) -> Result<String, String> {
-        let _turn = self.making.lock().await;
+    pub(super) async fn generate_key(&self, kind: KeyType) -> Result<String, String> {
+        let _turn = self.keygen_lock.lock().await;
         spawn_blocking(move || x509::generate(kind)).await.map_err(x509::generation_error)?
     }
 
     /// Stores a key and chain, and returns the data to write to the record.
-    pub async fn store(
+    pub async fn store_key_and_chain(
         &self,
         case: &CertCase<'_>,
         pair: KeyAndChain,
@@ -62,7 +62,7 @@ impl Vault {
         let key = Key { id, kind, nodes: case.recipients() };
         if case.slot.node.is_some() {
             let id = key.id.clone();
-            self.run_blocking(move |folder| write(folder, &id, &pair)).await?;
+            self.run_blocking(move |folder| write_key_file(folder, &id, &pair)).await?;
             return Ok((key, Material::default()));
         }
         let own = self.replica.read(|it| (it.datacenter(), it.keyring().own().public())).await;
@@ -81,10 +81,14 @@ impl Vault {
     }
 
     /// Loads a key and its chain. Returns `None` if this node does not have the key.
-    pub(super) async fn load(&self, slot: &Slot, key: &Key) -> Result<Option<KeyAndChain>, String> {
+    pub(super) async fn load_key_and_chain(
+        &self,
+        slot: &Slot,
+        key: &Key,
+    ) -> Result<Option<KeyAndChain>, String> {
         let (id, path) = (key.id.clone(), slot.path());
         if slot.node.is_some() {
-            return self.run_blocking(move |folder| read(folder, &id)).await;
+            return self.run_blocking(move |folder| read_key_file(folder, &id)).await;
         }
         let open = move |replica: &Replica| {
             let Material { key, chain } = Material::of(replica.document(&path)?, &id)?;
@@ -97,7 +101,11 @@ impl Vault {
 
     /// Removes the files of all keys except `ids`. A file with an unexpired certificate is kept
     /// anyway, in case its record is damaged.
-    pub(super) async fn retain(&self, ids: BTreeSet<String>, now_ms: u64) -> Result<(), String> {
+    pub(super) async fn remove_keys_except(
+        &self,
+        ids: BTreeSet<String>,
+        now_ms: u64,
+    ) -> Result<(), String> {
         let sweep = move |folder: &Path| {
             for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
                 let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
@@ -108,7 +116,7 @@ impl Vault {
                 };
                 if age > ORPHAN_MIN_AGE
                     && !ids.contains(&id)
-                    && !read(folder, &id)?.is_some_and(is_valid)
+                    && !read_key_file(folder, &id)?.is_some_and(is_valid)
                 {
                     fs::remove_file(entry.path())?;
                 }
@@ -135,7 +143,7 @@ fn seal_context(
     SecretLocation { datacenter, path: record.as_str(), field: "key" }
 }
 
-fn write(folder: &Path, id: &str, pair: &KeyAndChain) -> io::Result<()> {
+fn write_key_file(folder: &Path, id: &str, pair: &KeyAndChain) -> io::Result<()> {
     if !folder.exists() {
         DirBuilder::new().mode(0o700).recursive(true).create(folder)?;
         File::open(folder.join(".."))?.sync_all()?;
@@ -147,7 +155,7 @@ fn write(folder: &Path, id: &str, pair: &KeyAndChain) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-fn read(folder: &Path, id: &str) -> io::Result<Option<KeyAndChain>> {
+fn read_key_file(folder: &Path, id: &str) -> io::Result<Option<KeyAndChain>> {
     // Validate the id, because any member can write it to a record.
     if id.len() != 32 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(None);

@@ -117,7 +117,7 @@ struct WebCertificateInner {
 struct WebCertificateState {
     current: Option<Arc<ActiveCertificate>>,
     /// The names, or the file versions, from which `current` was built.
-    made_of: Vec<String>,
+    inputs: Vec<String>,
     last_check: Option<Instant>,
     /// The stored self-signed certificate.
     stored: Option<SelfSignedCertificate>,
@@ -139,10 +139,9 @@ struct SelfSignedCertificate {
 
 impl WebCertificate {
     /// Creates a provider for `source`. `stored` is the stored value of [`META_WEB`].
-    pub fn new(source: Source, kept: Option<&Vec<u8>>, store: Store, clock: Clock) -> Self {
-        let kept = kept.and_then(|kept| codec::decode(kept, STORED_BYTES_MAX).ok());
-        let state =
-            Mutex::new(WebCertificateState { stored: kept, ..WebCertificateState::default() });
+    pub fn new(source: Source, stored: Option<&Vec<u8>>, store: Store, clock: Clock) -> Self {
+        let stored = stored.and_then(|stored| codec::decode(stored, STORED_BYTES_MAX).ok());
+        let state = Mutex::new(WebCertificateState { stored, ..WebCertificateState::default() });
         Self(Arc::new(WebCertificateInner {
             source,
             store,
@@ -154,20 +153,20 @@ impl WebCertificate {
 
     /// Uses these certificates instead of the self-signed one for new connections. Open connections
     /// are not affected.
-    pub(super) fn replace(&self, pairs: &[vault::KeyAndChain]) -> Result<(), String> {
+    pub(super) fn use_certificates(&self, pairs: &[vault::KeyAndChain]) -> Result<(), String> {
         let mut all = Vec::new();
         for pair in pairs {
             let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes())
                 .map_err(x509::generation_error)?;
             all.push((x509::certificates(&pair.chain)?, key));
         }
-        let given = build_tls_config(all).map_err(|error| error.to_string())?;
-        self.0.assigned.send_replace(Some(given.into()));
+        let assigned = build_tls_config(all).map_err(|error| error.to_string())?;
+        self.0.assigned.send_replace(Some(assigned.into()));
         Ok(())
     }
 
     /// Reverts to the self-signed certificate.
-    pub(super) fn withdraw(&self) {
+    pub(super) fn revert_to_self_signed(&self) {
         self.0.assigned.send_replace(None);
     }
 
@@ -176,8 +175,8 @@ impl WebCertificate {
     /// # Errors
     /// [`CertificateError`] if there is no previous certificate.
     pub async fn current(&self) -> Result<Arc<ActiveCertificate>, CertificateError> {
-        if let (Source::Own(_), Some(given)) = (&self.0.source, &*self.0.assigned.borrow()) {
-            return Ok(given.clone());
+        if let (Source::Own(_), Some(assigned)) = (&self.0.source, &*self.0.assigned.borrow()) {
+            return Ok(assigned.clone());
         }
         let mut state = self.0.state.lock().await;
         let is_new = state.last_check.is_some_and(|looked| looked.elapsed() < CHECK_INTERVAL);
@@ -185,7 +184,7 @@ impl WebCertificate {
             return Ok(current);
         }
         state.last_check = Some(Instant::now());
-        match (self.refresh(&mut state).await, state.current.clone()) {
+        match (self.refresh_certificate(&mut state).await, state.current.clone()) {
             (Ok(current), _) => Ok(current),
             (Err(error), Some(last)) => {
                 warn!(%error, "the last certificate stays in use");
@@ -195,12 +194,12 @@ impl WebCertificate {
         }
     }
 
-    async fn refresh(
+    async fn refresh_certificate(
         &self,
         state: &mut WebCertificateState,
     ) -> Result<Arc<ActiveCertificate>, CertificateError> {
         let now_ms = self.0.clock.now().wall_ms;
-        let made_of = match &self.0.source {
+        let inputs = match &self.0.source {
             Source::Own(names) => names(),
             Source::Files { certificate, key } => {
                 vec![file_version(certificate)?, file_version(key)?]
@@ -208,10 +207,10 @@ impl WebCertificate {
         };
         // Keep the certificate as long as it covers all current names. Removing an address, which
         // could come back, does not justify a new fingerprint.
-        let is_for = |had: &[String]| made_of.iter().all(|name| had.contains(name));
+        let is_for = |had: &[String]| inputs.iter().all(|name| had.contains(name));
         let holds = |current: &ActiveCertificate| match &self.0.source {
-            Source::Own(_) => is_for(&state.made_of) && is_fresh(current.expires_ms, now_ms),
-            Source::Files { .. } => state.made_of == made_of,
+            Source::Own(_) => is_for(&state.inputs) && is_fresh(current.expires_ms, now_ms),
+            Source::Files { .. } => state.inputs == inputs,
         };
         if let Some(current) = state.current.clone().filter(|current| holds(current)) {
             if let Some((_, own)) =
@@ -221,25 +220,25 @@ impl WebCertificate {
             }
             return Ok(current);
         }
-        let (made_of, chain, key) = match &self.0.source {
+        let (inputs, chain, key) = match &self.0.source {
             Source::Files { certificate, key: of_key } => {
                 let (chain, key) = read_pem_files(certificate, of_key)?;
-                (made_of, chain, key)
+                (inputs, chain, key)
             }
             Source::Own(_) => {
                 let ends_ms =
-                    |kept: &SelfSignedCertificate| expires_ms(&kept.certificate).unwrap_or(0);
-                let usable = |kept: &&SelfSignedCertificate| {
-                    is_for(&kept.names) && is_fresh(ends_ms(kept), now_ms)
+                    |stored: &SelfSignedCertificate| expires_ms(&stored.certificate).unwrap_or(0);
+                let usable = |stored: &&SelfSignedCertificate| {
+                    is_for(&stored.names) && is_fresh(ends_ms(stored), now_ms)
                 };
                 let own = match state.stored.as_ref().filter(usable) {
-                    Some(kept) => kept.clone(),
+                    Some(stored) => stored.clone(),
                     None => {
-                        let own = generate_self_signed(&made_of, now_ms)?;
+                        let own = generate_self_signed(&inputs, now_ms)?;
                         if state
                             .stored
                             .as_ref()
-                            .is_some_and(|kept| is_from_the_future(ends_ms(kept), now_ms))
+                            .is_some_and(|stored| is_from_the_future(ends_ms(stored), now_ms))
                         {
                             state.provisional = Some((Instant::now(), own.clone()));
                         } else {
@@ -258,7 +257,7 @@ impl WebCertificate {
             until = rfc3339(current.expires_ms),
             "the certificate of this node's web UI"
         );
-        (state.current, state.made_of) = (Some(current.clone()), made_of);
+        (state.current, state.inputs) = (Some(current.clone()), inputs);
         Ok(current)
     }
 
@@ -340,14 +339,15 @@ type DerChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 fn read_pem_files(certificate: &Path, key: &Path) -> Result<DerChainAndKey, CertificateError> {
     let bytes = |file: &Path| fs::read(file).map_err(|error| file_error(file, &error));
-    let wrong = |file: &Path, what: &str| {
+    let missing_error = |file: &Path, what: &str| {
         let cause = format!("it holds no {what} in PEM");
         CertificateError::File { file: file.to_owned(), cause }
     };
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes(certificate)?).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
-    let chain = chain.ok_or_else(|| wrong(certificate, "certificate"))?;
-    let key = PrivateKeyDer::from_pem_slice(&bytes(key)?).map_err(|_| wrong(key, "private key"))?;
+    let chain = chain.ok_or_else(|| missing_error(certificate, "certificate"))?;
+    let key = PrivateKeyDer::from_pem_slice(&bytes(key)?)
+        .map_err(|_| missing_error(key, "private key"))?;
     Ok((chain, key))
 }
 
@@ -380,7 +380,7 @@ mod tests {
 
     use super::*;
 
-    fn store() -> Store {
+    fn in_memory_store() -> Store {
         let (store, owner) = Store::with_disk(MemoryDisk::default(), "/nowhere".into());
         tokio::spawn(owner.serve(|| Duration::ZERO));
         store
@@ -392,7 +392,7 @@ mod tests {
         let shown = names.clone();
         let source = Source::Own(Box::new(move || shown.lock().unwrap().clone()));
         let clock = Clock::start_at(1_800_000_000_000);
-        let certificate = WebCertificate::new(source, None, store(), clock);
+        let certificate = WebCertificate::new(source, None, in_memory_store(), clock);
         let first = certificate.current().await.unwrap();
         assert_eq!(first.fingerprint.len(), 32 * 3 - 1);
         tokio::time::advance(CHECK_INTERVAL * 2).await;
@@ -410,7 +410,7 @@ mod tests {
         let names = Arc::new(Shared::new(vec!["pve-1".to_owned(), "10.0.0.1".to_owned()]));
         let shown = names.clone();
         let source = Source::Own(Box::new(move || shown.lock().unwrap().clone()));
-        let certificate = WebCertificate::new(source, None, store(), Clock::start());
+        let certificate = WebCertificate::new(source, None, in_memory_store(), Clock::start());
         let first = certificate.current().await.unwrap();
         names.lock().unwrap().pop();
         tokio::time::advance(CHECK_INTERVAL * 2).await;
@@ -422,10 +422,10 @@ mod tests {
         const DAY_MS: u64 = 24 * 3600 * 1000;
         let now_ms = 1_800_000_000_000;
         let known = generate_self_signed(&["pve-1".to_owned()], now_ms).unwrap();
-        let kept = codec::encode(&known);
+        let stored = codec::encode(&known);
         let from = |now_ms| {
             let source = Source::Own(Box::new(|| vec!["pve-1".to_owned()]));
-            WebCertificate::new(source, Some(&kept), store(), Clock::start_at(now_ms))
+            WebCertificate::new(source, Some(&stored), in_memory_store(), Clock::start_at(now_ms))
         };
         let first = from(now_ms).current().await.unwrap();
         let behind = from(now_ms - 100 * DAY_MS);
@@ -433,7 +433,7 @@ mod tests {
         assert_ne!(other.fingerprint, first.fingerprint);
         let is_kept = async || {
             let state = behind.0.state.lock().await;
-            state.stored.as_ref().is_some_and(|kept| kept.certificate == known.certificate)
+            state.stored.as_ref().is_some_and(|stored| stored.certificate == known.certificate)
         };
         assert!(is_kept().await);
         tokio::time::advance(CLOCK_GRACE_PERIOD).await;
@@ -446,12 +446,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (certificate, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
         let write = |name: &str| {
-            let kept = generate_self_signed(&[name.to_owned()], 1_800_000_000_000).unwrap();
-            fs::write(&certificate, pem("CERTIFICATE", &kept.certificate)).unwrap();
-            fs::write(&key, pem("PRIVATE KEY", &kept.key)).unwrap();
+            let stored = generate_self_signed(&[name.to_owned()], 1_800_000_000_000).unwrap();
+            fs::write(&certificate, encode_pem("CERTIFICATE", &stored.certificate)).unwrap();
+            fs::write(&key, encode_pem("PRIVATE KEY", &stored.key)).unwrap();
         };
         let files = Source::Files { certificate: certificate.clone(), key: key.clone() };
-        let web = WebCertificate::new(files, None, store(), Clock::start());
+        let web = WebCertificate::new(files, None, in_memory_store(), Clock::start());
         let error = web.current().await.map(drop).unwrap_err().to_string();
         assert!(error.contains("cert.pem"), "{error}");
         write("a.example.org");
@@ -465,7 +465,7 @@ mod tests {
         assert_eq!(web.current().await.unwrap().fingerprint, second.fingerprint);
     }
 
-    fn pem(label: &str, der: &[u8]) -> String {
+    fn encode_pem(label: &str, der: &[u8]) -> String {
         let text = data_encoding::BASE64.encode(der);
         let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
         format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))

@@ -29,7 +29,7 @@ pub fn generate(kind: KeyType) -> Result<String, String> {
         KeyType::Rsa4096 => 4096,
     };
     let key = rsa::PrivateKey::new(&mut rand::rng(), bits).map_err(generation_error)?;
-    Ok(pem("PRIVATE KEY", key.to_pkcs8_der().map_err(generation_error)?.as_bytes()))
+    Ok(encode_pem("PRIVATE KEY", key.to_pkcs8_der().map_err(generation_error)?.as_bytes()))
 }
 
 /// Returns the id of a private key: the first half of the SHA-256 of its public key.
@@ -37,18 +37,18 @@ pub fn key_id(key: &str) -> Result<String, String> {
     let der = PrivateKeyDer::from_pem_slice(key.as_bytes());
     let der = der.map_err(|_| "the key is no private key in PEM, or it has a password")?;
     let key = rustls::crypto::ring::sign::any_supported_type(&der).ok();
-    let id = key.and_then(|key| Some(id_of(&key.public_key()?)));
+    let id = key.and_then(|key| Some(public_key_id(&key.public_key()?)));
     id.ok_or_else(|| {
         "the key is not RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519".to_owned()
     })
 }
 
-fn id_of(public_key: &[u8]) -> String {
+fn public_key_id(public_key: &[u8]) -> String {
     HEXLOWER.encode(&Sha256::digest(public_key)[..16])
 }
 
 /// Builds a certificate signing request (RFC 2986), in DER.
-pub(super) fn signing_request(key: &str, names: &[String]) -> Result<Vec<u8>, String> {
+pub(super) fn build_signing_request(key: &str, names: &[String]) -> Result<Vec<u8>, String> {
     let mut parameters = CertificateParams::new(names).map_err(generation_error)?;
     parameters.distinguished_name = DistinguishedName::new();
     let request = parameters.serialize_request(&KeyPair::from_pem(key).map_err(generation_error)?);
@@ -69,8 +69,9 @@ impl Chain {
     /// Parses a chain, and verifies its signatures and that the leaf matches `key`.
     pub fn checked(chain: &str, key: &str) -> Result<Self, String> {
         let all = certificates(chain)?;
-        let parsed = all.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
-        if id_of(parsed[0].public_key().raw) != key_id(key)? {
+        let parsed =
+            all.iter().map(|der| parse_der_certificate(der)).collect::<Result<Vec<_>, _>>()?;
+        if public_key_id(parsed[0].public_key().raw) != key_id(key)? {
             return Err("the first certificate is not that of the key".to_owned());
         }
         for pair in parsed.windows(2) {
@@ -88,7 +89,7 @@ impl Chain {
             Ok(PublicKey::EC(key)) if key.key_size() > 256 => KeyType::P384,
             _ => KeyType::P256,
         };
-        let pem = all.iter().map(|der| pem("CERTIFICATE", der)).collect();
+        let pem = all.iter().map(|der| encode_pem("CERTIFICATE", der)).collect();
         Ok(Self { leaf: leaf(&all[0])?, key_type, pem })
     }
 }
@@ -102,7 +103,7 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
 
 /// Parses the relevant fields of a DER certificate.
 pub fn leaf(der: &[u8]) -> Result<Leaf, String> {
-    let certificate = parse(der)?;
+    let certificate = parse_der_certificate(der)?;
     let (mut names, mut renewal_id) = (BTreeSet::new(), None);
     for extension in certificate.extensions() {
         match extension.parsed_extension() {
@@ -147,12 +148,12 @@ fn subject_alt_name(name: &GeneralName) -> Option<String> {
     }
 }
 
-fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
+fn parse_der_certificate(der: &[u8]) -> Result<X509Certificate<'_>, String> {
     let parsed = x509_parser::parse_x509_certificate(der);
     Ok(parsed.map_err(|error| format!("a certificate cannot be read: {error}"))?.1)
 }
 
-fn pem(label: &str, der: &[u8]) -> String {
+fn encode_pem(label: &str, der: &[u8]) -> String {
     let lines: String = der.chunks(48).map(|line| BASE64.encode(line) + "\n").collect();
     format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }

@@ -14,7 +14,7 @@ use peerage_model::certs::Plugin;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::transport::exchange;
+use super::transport::exchange_dns_message;
 
 const PORT: u16 = 53;
 
@@ -53,7 +53,7 @@ pub(super) struct ChallengeResolver {
 }
 
 impl ChallengeResolver {
-    pub(super) async fn of(plugin: &Plugin) -> Self {
+    pub(super) async fn for_plugin(plugin: &Plugin) -> Self {
         let mut resolvers = plugin.resolvers.clone();
         if resolvers.is_empty() {
             let file = tokio::fs::read_to_string("/etc/resolv.conf").await;
@@ -68,41 +68,41 @@ impl ChallengeResolver {
     }
 
     /// Follows CNAMEs, and returns the final name with its records of this type.
-    pub(super) async fn resolve(
+    pub(super) async fn resolve_records(
         &self,
         name: &Name,
         kind: RecordType,
     ) -> Result<(Name, Vec<RData>), DnsError> {
         let mut name = name.clone();
         for _ in 0..=CNAMES_MAX {
-            let servers = self.servers_of(&name).await;
-            let reply = match query_any(&servers, &name, kind).await {
+            let servers = self.authoritative_servers(&name).await;
+            let reply = match query_any_server(&servers, &name, kind).await {
                 // Fall back to the recursive resolvers: a CNAME can point outside the plugin's
                 // servers, and a firewall might allow only the resolvers.
                 Err(error @ (DnsError::NotServed(_) | DnsError::NoResponse(..)))
                     if servers != self.resolvers =>
                 {
-                    query_any(&self.resolvers, &name, kind).await.map_err(|_| error)?
+                    query_any_server(&self.resolvers, &name, kind).await.map_err(|_| error)?
                 }
                 reply => reply?,
             };
-            match records(&reply, &name, RecordType::CNAME).pop() {
+            match matching_records(&reply, &name, RecordType::CNAME).pop() {
                 Some(RData::CNAME(target)) => name = target.0,
-                _ => return Ok((name.clone(), records(&reply, &name, kind))),
+                _ => return Ok((name.clone(), matching_records(&reply, &name, kind))),
             }
         }
         Err(DnsError::Loop)
     }
 
     /// Resolves a host to at least one address, IPv6 first as a CA prefers.
-    pub(super) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+    pub(super) async fn resolve_addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         if let Ok(ip) = host.parse() {
             return Ok(vec![ip]);
         }
         let name = parse_name(host)?;
         let both = tokio::try_join!(
-            self.resolve(&name, RecordType::AAAA),
-            self.resolve(&name, RecordType::A)
+            self.resolve_records(&name, RecordType::AAAA),
+            self.resolve_records(&name, RecordType::A)
         );
         let ((_, six), (_, four)) = both.map_err(|error| error.to_string())?;
         let addresses: Vec<_> = six.iter().chain(&four).filter_map(RData::ip_addr).collect();
@@ -113,15 +113,15 @@ impl ChallengeResolver {
     }
 
     /// Returns the authoritative servers for a name, or the resolvers if none is found.
-    pub(super) async fn servers_of(&self, name: &Name) -> Vec<SocketAddr> {
+    pub(super) async fn authoritative_servers(&self, name: &Name) -> Vec<SocketAddr> {
         if !self.nameservers.is_empty() {
             return self.nameservers.clone();
         }
-        for zone in ancestry(name) {
+        for zone in name_and_ancestors(name) {
             let known = self.zones.lock().await.get(&zone).cloned();
             let servers = match known {
                 Some(servers) => servers,
-                None => self.delegation(&zone).await,
+                None => self.zone_servers(&zone).await,
             };
             self.zones.lock().await.insert(zone, servers.clone());
             if !servers.is_empty() {
@@ -132,14 +132,14 @@ impl ChallengeResolver {
     }
 
     /// Returns the servers to query for a zone. Empty if the name is not a zone apex.
-    async fn delegation(&self, zone: &Name) -> Vec<SocketAddr> {
-        let hosts = match query_any(&self.resolvers, zone, RecordType::NS).await {
+    async fn zone_servers(&self, zone: &Name) -> Vec<SocketAddr> {
+        let hosts = match query_any_server(&self.resolvers, zone, RecordType::NS).await {
             // The configured resolver is an authoritative server without recursion. Query it
             // directly, since it cannot resolve the names of the zone's other servers.
             Ok(reply) if reply.authoritative && !reply.recursion_available => {
                 return self.resolvers.clone();
             }
-            Ok(reply) => records(&reply, zone, RecordType::NS),
+            Ok(reply) => matching_records(&reply, zone, RecordType::NS),
             Err(DnsError::NoResponse(..)) => return self.resolvers.clone(),
             Err(_) => Vec::new(),
         };
@@ -147,7 +147,7 @@ impl ChallengeResolver {
         for host in hosts.iter().take(SERVERS_MAX) {
             let RData::NS(host) = host else { continue };
             let kinds = [RecordType::A, RecordType::AAAA];
-            queries.extend(kinds.map(|kind| query_any(&self.resolvers, &host.0, kind)));
+            queries.extend(kinds.map(|kind| query_any_server(&self.resolvers, &host.0, kind)));
         }
         let answers = join_all(queries).await.into_iter().flatten().flat_map(|reply| reply.answers);
         let addresses = answers.filter_map(|record| record.data.ip_addr());
@@ -160,7 +160,7 @@ impl ChallengeResolver {
 }
 
 /// Queries one server. NXDOMAIN is returned as a reply without records.
-pub(super) async fn query(
+pub(super) async fn query_server(
     server: SocketAddr,
     name: &Name,
     kind: RecordType,
@@ -169,8 +169,12 @@ pub(super) async fn query(
     message.metadata.recursion_desired = true;
     message.add_query(Query::query(name.clone(), kind));
     let asking = async {
-        let reply =
-            exchange(server, &message.to_vec().map_err(io::Error::other)?, QUERY_TIMEOUT).await?;
+        let reply = exchange_dns_message(
+            server,
+            &message.to_vec().map_err(io::Error::other)?,
+            QUERY_TIMEOUT,
+        )
+        .await?;
         Message::from_vec(&reply).map_err(io::Error::other)
     };
     let reply = asking.await.map_err(|error| DnsError::NoResponse(server, error))?;
@@ -188,31 +192,31 @@ pub(super) async fn query(
 }
 
 /// Returns the first successful reply from `servers`, which must not be empty.
-async fn query_any(
+async fn query_any_server(
     servers: &[SocketAddr],
     name: &Name,
     kind: RecordType,
 ) -> Result<Message, DnsError> {
-    let (mut unasked, mut asked) = (servers.iter(), FuturesUnordered::new());
+    let (mut remaining, mut in_flight) = (servers.iter(), FuturesUnordered::new());
     loop {
-        asked.extend(unasked.next().map(|server| query(*server, name, kind)));
-        let Ok(reply) = timeout(NEXT_SERVER_AFTER, asked.next()).await else { continue };
+        in_flight.extend(remaining.next().map(|server| query_server(*server, name, kind)));
+        let Ok(reply) = timeout(NEXT_SERVER_AFTER, in_flight.next()).await else { continue };
         let reply = reply.expect("the loop ends with the last reply");
-        if reply.is_ok() || asked.len() + unasked.len() == 0 {
+        if reply.is_ok() || in_flight.len() + remaining.len() == 0 {
             return reply;
         }
     }
 }
 
 /// Returns the answer records that have this name and type.
-pub(super) fn records(reply: &Message, name: &Name, kind: RecordType) -> Vec<RData> {
+pub(super) fn matching_records(reply: &Message, name: &Name, kind: RecordType) -> Vec<RData> {
     let matching =
         reply.answers.iter().filter(|one| one.name == *name && one.record_type() == kind);
     matching.map(|record| record.data.clone()).collect()
 }
 
 /// Returns a name and its ancestors, excluding the root.
-pub(super) fn ancestry(name: &Name) -> Vec<Name> {
+pub(super) fn name_and_ancestors(name: &Name) -> Vec<Name> {
     (1..=name.iter().count()).rev().map(|labels| name.trim_to(labels)).collect()
 }
 

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use super::dns::ChallengeResolver;
-use super::transport::lacks_route;
+use super::transport::is_ipv6_unroutable;
 use crate::egress::{Egress, Http};
 
 const REDIRECTS_MAX: usize = 10;
@@ -50,7 +50,7 @@ enum ChallengeHttpResponse {
 }
 
 /// Checks that an address serves the key authorization. The caller must apply a timeout.
-pub(super) async fn fetch(
+pub(super) async fn verify_http_challenge(
     dns: &ChallengeResolver,
     address: SocketAddr,
     challenge: &Challenge,
@@ -62,17 +62,17 @@ pub(super) async fn fetch(
     let url = format!("http://{}{port}{WELL_KNOWN}{token}", bracketed(name));
     let mut url: Uri = url.parse().map_err(|_| format!("{name} is not a valid host name"))?;
     let stream = match TcpStream::connect(address).await {
-        Err(error) if lacks_route(address, &error) => return Err(PreflightError::NoRoute),
+        Err(error) if is_ipv6_unroutable(address, &error) => return Err(PreflightError::NoRoute),
         stream => stream.map_err(|error| {
             format!("no connection: {error}; check the DNS record and the firewall")
         })?,
     };
-    let mut served = get(stream, &url).await?;
+    let mut served = http_get(stream, &url).await?;
     for _ in 0..REDIRECTS_MAX {
         let ChallengeHttpResponse::Redirect(location) = &served else { break };
         url = resolve_redirect(&url, location)
             .ok_or("it redirects to something that is no HTTP address")?;
-        let (host, port) = endpoint(&url);
+        let (host, port) = host_and_port(&url);
         if is_public && ![HTTP_PORT, HTTPS_PORT].contains(&port) {
             return Err(
                 format!("it redirects to port {port}: a CA follows only to 80 and 443").into()
@@ -103,22 +103,22 @@ async fn follow_redirect(
     url: &Uri,
     same_server: Option<IpAddr>,
 ) -> Result<ChallengeHttpResponse, String> {
-    let (host, port) = endpoint(url);
+    let (host, port) = host_and_port(url);
     let addresses = match same_server {
         Some(ip) => vec![ip],
-        None => dns.addresses(host).await?,
+        None => dns.resolve_addresses(host).await?,
     };
     let connect = |ip| Box::pin(TcpStream::connect(SocketAddr::new(ip, port)));
     let connecting = select_ok(addresses.into_iter().take(ADDRESSES_MAX).map(connect));
     let (stream, _) = connecting.await.map_err(|error| format!("no connection: {error}"))?;
     if url.scheme_str() != Some("https") {
-        return get(stream, url).await;
+        return http_get(stream, url).await;
     }
     let stream = Egress::default().handshake_unverified(stream, host).await;
-    get(stream.map_err(|error| format!("TLS failed: {error}"))?, url).await
+    http_get(stream.map_err(|error| format!("TLS failed: {error}"))?, url).await
 }
 
-async fn get(
+async fn http_get(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     url: &Uri,
 ) -> Result<ChallengeHttpResponse, String> {
@@ -145,7 +145,7 @@ async fn get(
     }
 }
 
-fn endpoint(url: &Uri) -> (&str, u16) {
+fn host_and_port(url: &Uri) -> (&str, u16) {
     let usual = if url.scheme_str() == Some("https") { HTTPS_PORT } else { HTTP_PORT };
     (url.host().unwrap_or_default().trim_matches(['[', ']']), url.port_u16().unwrap_or(usual))
 }

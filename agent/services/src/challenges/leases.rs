@@ -61,11 +61,11 @@ struct LeaseTable {
 
 struct Lease {
     id: LeaseId,
-    place: ChallengeEndpoint,
-    answers: Arc<LeasedHosts>,
+    endpoint: ChallengeEndpoint,
+    hosts: Arc<LeasedHosts>,
     /// The tokens for which a webroot file might exist.
     files: BTreeSet<String>,
-    until: Instant,
+    expires_at: Instant,
 }
 
 /// The way in which a node serves challenges.
@@ -82,14 +82,14 @@ impl Leases {
     }
 
     /// Creates or renews a lease, and writes the token files if the plugin uses a webroot.
-    pub(super) async fn grant(
+    pub(super) async fn grant_lease(
         &self,
         id: LeaseId,
         plugin: &Plugin,
-        answers: LeasedHosts,
+        leased_hosts: LeasedHosts,
         tokens: Vec<String>,
     ) -> Result<(), String> {
-        let place = match &plugin.method {
+        let endpoint = match &plugin.method {
             Method::Standalone => ChallengeEndpoint::Standalone,
             Method::Proxy { listen } => ChallengeEndpoint::Proxy(*listen),
             Method::Webroot { path } => ChallengeEndpoint::Webroot(path.clone()),
@@ -100,61 +100,68 @@ impl Leases {
         let mut table = self.table.lock().await;
         let until =
             Instant::now() + Duration::from_secs(plugin.self_check_timeout) + VALIDATION_MAX;
-        let known = table.leases.iter().position(|lease| lease.id == id && lease.place == place);
+        let known =
+            table.leases.iter().position(|lease| lease.id == id && lease.endpoint == endpoint);
         let index = known.unwrap_or(table.leases.len());
         if known.is_none() {
-            table.admit(id)?;
-            if !table.listeners.contains_key(&place)
-                && let Some(listener) = self.listen(&place).await?
+            table.check_can_add_lease(id)?;
+            if !table.listeners.contains_key(&endpoint)
+                && let Some(listener) = self.start_listener(&endpoint).await?
             {
-                table.listeners.insert(place.clone(), listener);
+                table.listeners.insert(endpoint.clone(), listener);
             }
-            let (answers, files) = (Arc::new(answers), BTreeSet::new());
-            table.leases.push(Lease { id, place, answers, files, until });
+            let (leased_hosts, files) = (Arc::new(leased_hosts), BTreeSet::new());
+            table.leases.push(Lease {
+                id,
+                endpoint,
+                hosts: leased_hosts,
+                files,
+                expires_at: until,
+            });
             table.update_listeners();
         }
         let lease = &mut table.leases[index];
-        lease.until = until;
+        lease.expires_at = until;
         self.changed.notify_one();
-        let ChallengeEndpoint::Webroot(root) = &lease.place else { return Ok(()) };
+        let ChallengeEndpoint::Webroot(root) = &lease.endpoint else { return Ok(()) };
         for token in tokens {
             if lease.files.len() >= FILES_MAX {
                 return Err(format!("an order may write only {FILES_MAX} files"));
             }
-            let text = key_authorization(&token, &lease.answers.thumbprint);
+            let text = key_authorization(&token, &lease.hosts.thumbprint);
             lease.files.insert(token.clone());
-            self.set_file(root, token, Some(text)).await?;
+            self.write_or_remove_token_file(root, token, Some(text)).await?;
         }
         Ok(())
     }
 
     /// Removes token files from the plugin's webroot, including those written by an earlier run of
     /// the agent.
-    pub(super) async fn withdraw(&self, plugin: &Plugin, tokens: Vec<String>) {
+    pub(super) async fn withdraw_tokens(&self, plugin: &Plugin, tokens: Vec<String>) {
         let Method::Webroot { path } = &plugin.method else { return };
-        let (mut table, place) =
+        let (mut table, endpoint) =
             (self.table.lock().await, ChallengeEndpoint::Webroot(path.clone()));
         if self.remove_files(path, &tokens).await {
-            for lease in table.leases.iter_mut().filter(|lease| lease.place == place) {
+            for lease in table.leases.iter_mut().filter(|lease| lease.endpoint == endpoint) {
                 lease.files.retain(|token| !tokens.contains(token));
             }
         }
     }
 
-    pub(super) async fn close(&self, id: LeaseId) {
+    pub(super) async fn close_lease(&self, id: LeaseId) {
         let mut table = self.table.lock().await;
         table.closed.push_front(id);
         table.closed.truncate(CLOSED_MAX);
         self.changed.notify_one();
-        self.end_matching(&mut table, |lease| lease.id == id).await;
+        self.end_matching_leases(&mut table, |lease| lease.id == id).await;
     }
 
     /// Ends each lease when it expires. Never returns.
     pub(super) async fn run_expiry(&self) {
         loop {
             let mut table = self.table.lock().await;
-            self.end_matching(&mut table, |lease| lease.until <= Instant::now()).await;
-            let next = table.leases.iter().map(|lease| lease.until).min();
+            self.end_matching_leases(&mut table, |lease| lease.expires_at <= Instant::now()).await;
+            let next = table.leases.iter().map(|lease| lease.expires_at).min();
             drop(table);
             match next {
                 Some(next) => timeout_at(next, self.changed.notified()).await.unwrap_or_default(),
@@ -163,26 +170,29 @@ impl Leases {
         }
     }
 
-    async fn end_matching(&self, table: &mut LeaseTable, is_over: impl Fn(&Lease) -> bool) {
+    async fn end_matching_leases(&self, table: &mut LeaseTable, is_over: impl Fn(&Lease) -> bool) {
         while let Some(index) = table.leases.iter().position(&is_over) {
-            let Lease { place, mut files, .. } = table.leases.remove(index);
+            let Lease { endpoint, mut files, .. } = table.leases.remove(index);
             table.update_listeners();
-            if let ChallengeEndpoint::Webroot(root) = &place {
+            if let ChallengeEndpoint::Webroot(root) = &endpoint {
                 // Keep files that a node which took over the order still needs.
                 files.retain(|token| {
-                    table.leases_at(&place).all(|lease| !lease.files.contains(token))
+                    table.leases_at(&endpoint).all(|lease| !lease.files.contains(token))
                 });
                 self.remove_files(root, &Vec::from_iter(files)).await;
-            } else if table.leases_at(&place).count() == 0
-                && let Some(listener) = table.listeners.remove(&place)
+            } else if table.leases_at(&endpoint).count() == 0
+                && let Some(listener) = table.listeners.remove(&endpoint)
             {
                 listener.stop().await;
             }
         }
     }
 
-    async fn listen(&self, place: &ChallengeEndpoint) -> Result<Option<Http01Listener>, String> {
-        let socket = match place {
+    async fn start_listener(
+        &self,
+        endpoint: &ChallengeEndpoint,
+    ) -> Result<Option<Http01Listener>, String> {
+        let socket = match endpoint {
             ChallengeEndpoint::Webroot(_) => return Ok(None),
             ChallengeEndpoint::Standalone => {
                 TcpListener::from_std(with_helper_timeout(self.helper.listen()).await?)
@@ -194,13 +204,16 @@ impl Leases {
                 })?
             }
         };
-        Ok(Some(Http01Listener::start(socket, matches!(place, ChallengeEndpoint::Proxy(_)))))
+        Ok(Some(Http01Listener::spawn_on_socket(
+            socket,
+            matches!(endpoint, ChallengeEndpoint::Proxy(_)),
+        )))
     }
 
     /// Removes the files of these tokens. Returns whether all were removed.
     async fn remove_files(&self, root: &Path, tokens: &[String]) -> bool {
         for token in tokens {
-            if let Err(why) = self.set_file(root, token.clone(), None).await {
+            if let Err(why) = self.write_or_remove_token_file(root, token.clone(), None).await {
                 // Log at debug level only, because this is expected on a node whose allowlist lacks
                 // the webroot.
                 tracing::debug!("a challenge is not removed from {}: {why}", root.display());
@@ -210,7 +223,7 @@ impl Leases {
         true
     }
 
-    async fn set_file(
+    async fn write_or_remove_token_file(
         &self,
         root: &Path,
         token: String,
@@ -226,7 +239,7 @@ impl Leases {
 }
 
 impl LeaseTable {
-    fn admit(&self, id: LeaseId) -> Result<(), &'static str> {
+    fn check_can_add_lease(&self, id: LeaseId) -> Result<(), &'static str> {
         let of_asker = self.leases.iter().filter(|lease| lease.id.0 == id.0).count();
         if self.closed.contains(&id) {
             Err("the order has ended")
@@ -237,20 +250,21 @@ impl LeaseTable {
         }
     }
 
-    fn leases_at(&self, place: &ChallengeEndpoint) -> impl Iterator<Item = &Lease> {
-        self.leases.iter().filter(move |lease| lease.place == *place)
+    fn leases_at(&self, endpoint: &ChallengeEndpoint) -> impl Iterator<Item = &Lease> {
+        self.leases.iter().filter(move |lease| lease.endpoint == *endpoint)
     }
 
     fn update_listeners(&self) {
-        for (place, listener) in &self.listeners {
-            listener.set_leases(self.leases_at(place).map(|lease| lease.answers.clone()).collect());
+        for (endpoint, listener) in &self.listeners {
+            listener
+                .set_leases(self.leases_at(endpoint).map(|lease| lease.hosts.clone()).collect());
         }
     }
 }
 
 async fn with_helper_timeout<T>(
-    asking: impl Future<Output = Result<T, String>>,
+    request: impl Future<Output = Result<T, String>>,
 ) -> Result<T, String> {
     let silent = "its privileged helper does not answer: see `systemctl status peerage-hands`";
-    timeout(HELPER_TIMEOUT, asking).await.map_err(|_| silent)?
+    timeout(HELPER_TIMEOUT, request).await.map_err(|_| silent)?
 }

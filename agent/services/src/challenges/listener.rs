@@ -49,16 +49,18 @@ pub(super) struct Http01Listener {
 }
 
 impl Http01Listener {
-    pub(super) fn start(socket: TcpListener, is_proxied: bool) -> Self {
-        let (leased, seen) = watch::channel(Vec::new());
+    pub(super) fn spawn_on_socket(socket: TcpListener, is_proxied: bool) -> Self {
+        let (leases, seen) = watch::channel(Vec::new());
         Self {
-            leased,
-            task: AbortOnDropHandle::new(tokio::spawn(accept(socket, seen, is_proxied))),
+            leased: leases,
+            task: AbortOnDropHandle::new(tokio::spawn(accept_connections(
+                socket, seen, is_proxied,
+            ))),
         }
     }
 
-    pub(super) fn set_leases(&self, leased: PortLeases) {
-        self.leased.send_replace(leased);
+    pub(super) fn set_leases(&self, leases: PortLeases) {
+        self.leased.send_replace(leases);
     }
 
     /// Stops the listener and waits until the port is released.
@@ -68,23 +70,31 @@ impl Http01Listener {
     }
 }
 
-async fn accept(socket: TcpListener, leased: watch::Receiver<PortLeases>, is_proxied: bool) {
+async fn accept_connections(
+    socket: TcpListener,
+    leases: watch::Receiver<PortLeases>,
+    is_proxied: bool,
+) {
     let mut open: VecDeque<AbortOnDropHandle<()>> = VecDeque::new();
     loop {
         let Ok((stream, _)) = socket.accept().await else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let serving = tokio::spawn(serve(stream, leased.clone(), is_proxied));
+        let serving = tokio::spawn(serve_connection(stream, leases.clone(), is_proxied));
         open.retain(|connection| !connection.is_finished());
         open.push_front(AbortOnDropHandle::new(serving));
         open.truncate(CONNECTIONS_MAX);
     }
 }
 
-async fn serve(stream: TcpStream, leased: watch::Receiver<PortLeases>, is_proxied: bool) {
+async fn serve_connection(
+    stream: TcpStream,
+    leases: watch::Receiver<PortLeases>,
+    is_proxied: bool,
+) {
     let service = service_fn(move |request| {
-        let text = challenge_response(&request, &leased.borrow(), is_proxied);
+        let text = challenge_response(&request, &leases.borrow(), is_proxied);
         let status = if text.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
         let mut response = Response::new(text.unwrap_or_default());
         *response.status_mut() = status;
@@ -101,7 +111,7 @@ async fn serve(stream: TcpStream, leased: watch::Receiver<PortLeases>, is_proxie
 
 fn challenge_response(
     request: &Request<Incoming>,
-    leased: &PortLeases,
+    leases: &PortLeases,
     is_proxied: bool,
 ) -> Option<String> {
     let token = request.uri().path().strip_prefix(WELL_KNOWN)?;
@@ -111,12 +121,12 @@ fn challenge_response(
     let authority = Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok()?;
     let host = authority.host().trim_matches(['[', ']', '.']);
     let named =
-        leased.iter().rfind(|lease| lease.hosts.iter().any(|ours| is_same_host(ours, host)));
+        leases.iter().rfind(|lease| lease.hosts.iter().any(|ours| is_same_host(ours, host)));
     // If no lease matches, a reverse proxy could have rewritten `Host`. The response is still
     // unambiguous if all leases belong to one account.
     let is_sole =
-        |one: &&Arc<LeasedHosts>| leased.iter().all(|other| other.thumbprint == one.thumbprint);
-    let lease = named.or_else(|| leased.last().filter(|one| is_proxied && is_sole(one)))?;
+        |one: &&Arc<LeasedHosts>| leases.iter().all(|other| other.thumbprint == one.thumbprint);
+    let lease = named.or_else(|| leases.last().filter(|one| is_proxied && is_sole(one)))?;
     Some(key_authorization(token, &lease.thumbprint))
 }
 

@@ -42,7 +42,7 @@ const KIND: StreamKind = StreamKind::Challenge;
 
 /// Maximum number of concurrent challenge requests from peers.
 const SESSIONS_MAX: usize = 128;
-const CHECKS_MAX: usize = 8;
+const PREFLIGHT_CHECKS_MAX: usize = 8;
 
 /// Timeout for transferring a request or a reply.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,7 +67,7 @@ impl Prover {
     /// Creates a prover without leases. Leases expire only while [`serve`](Self::serve) runs.
     pub fn new(membership: Arc<Membership>, helper: HelperClient) -> Self {
         let leases = Arc::new(Leases::new(helper.clone()));
-        Self { membership, helper, leases, checks: Arc::new(Semaphore::new(CHECKS_MAX)) }
+        Self { membership, helper, leases, checks: Arc::new(Semaphore::new(PREFLIGHT_CHECKS_MAX)) }
     }
 
     /// Serves sessions of kind [`StreamKind::Challenge`] and ends expired leases, until the future
@@ -78,7 +78,7 @@ impl Prover {
             while let Some(session) = sessions.recv().await {
                 while tasks.try_join_next().is_some() {}
                 if tasks.len() < SESSIONS_MAX {
-                    tasks.spawn(self.clone().serve_one(session));
+                    tasks.spawn(self.clone().serve_session(session));
                 } else {
                     session.refuse_as_busy();
                 }
@@ -93,10 +93,10 @@ impl Prover {
     /// # Errors
     /// If the plugin cannot prove these names from this node, or no node can serve the challenges.
     pub async fn open(&self, claim: Claim) -> Result<Proof, String> {
-        Proof::open(self.clone(), self.plugin(&claim.plugin)?, claim).await
+        Proof::begin_proof(self.clone(), self.find_plugin(&claim.plugin)?, claim).await
     }
 
-    async fn serve_one(self, Session { from, mut send, mut recv }: Session) {
+    async fn serve_session(self, Session { from, mut send, mut recv }: Session) {
         let reading = timeout(FRAME_TIMEOUT, read_frame(&mut recv, KIND.frame_bytes_max()));
         let Ok(Ok(Some(frame))) = reading.await else { return };
         let roster = self.membership.roster();
@@ -115,22 +115,28 @@ impl Prover {
     }
 
     async fn handle_request(&self, from: NodeId, request: ChallengeRequest) -> Reply {
-        self.execute(from, request).await.unwrap_or_else(Reply::Refused).bounded()
+        self.execute_request(from, request).await.unwrap_or_else(Reply::Refused).bounded()
     }
 
-    async fn execute(&self, from: NodeId, request: ChallengeRequest) -> Result<Reply, String> {
+    async fn execute_request(
+        &self,
+        from: NodeId,
+        request: ChallengeRequest,
+    ) -> Result<Reply, String> {
         let is_ours = |plugin: &Plugin| !plugin.is_dns() && plugin.is_for(&self.membership.me);
         match request {
             ChallengeRequest::Lease { id, plugin, hosts, thumbprint, tokens } => {
                 let plugin = self.wait_for_plugin(&plugin, is_ours).await?;
                 self.leases
-                    .grant((from, id), &plugin, LeasedHosts { hosts, thumbprint }, tokens)
+                    .grant_lease((from, id), &plugin, LeasedHosts { hosts, thumbprint }, tokens)
                     .await?;
             }
             ChallengeRequest::Withdraw { plugin, tokens } => {
-                self.leases.withdraw(&self.wait_for_plugin(&plugin, is_ours).await?, tokens).await;
+                self.leases
+                    .withdraw_tokens(&self.wait_for_plugin(&plugin, is_ours).await?, tokens)
+                    .await;
             }
-            ChallengeRequest::Close(id) => self.leases.close((from, id)).await,
+            ChallengeRequest::Close(id) => self.leases.close_lease((from, id)).await,
             ChallengeRequest::Check { claim, challenges } => {
                 let plugin = self.wait_for_plugin(&claim.plugin, |_| true).await?;
                 if challenges.is_empty() {
@@ -138,7 +144,9 @@ impl Prover {
                 }
                 let turn = timeout(preflight::CHECK_TIMEOUT, self.checks.acquire()).await;
                 let _turn = turn.map_err(|_| "it runs too many pre-flights")?;
-                return Ok(Reply::Seen(preflight::check_all(&plugin, &claim, &challenges).await));
+                return Ok(Reply::Seen(
+                    preflight::check_all_challenges(&plugin, &claim, &challenges).await,
+                ));
             }
         }
         Ok(Reply::Done)
@@ -173,27 +181,29 @@ impl Prover {
         reply.unwrap_or_else(|why| Reply::Refused(why.into()))
     }
 
-    fn plugin(&self, name: &str) -> Result<Plugin, String> {
+    fn find_plugin(&self, name: &str) -> Result<Plugin, String> {
         self.membership.replica.views().borrow().certs.plugin(name).cloned()
     }
 
     async fn wait_for_plugin(
         &self,
         name: &str,
-        fits: impl Fn(&Plugin) -> bool,
+        is_suitable: impl Fn(&Plugin) -> bool,
     ) -> Result<Plugin, String> {
         let mut views = self.membership.replica.views();
-        let arrival = views.wait_for(|views| views.certs.plugin(name).is_ok_and(&fits));
+        let arrival = views.wait_for(|views| views.certs.plugin(name).is_ok_and(&is_suitable));
         drop(timeout(PLUGIN_TIMEOUT, arrival).await);
-        Some(self.plugin(name)?).filter(fits).ok_or_else(|| not_for_this_node(name))
+        Some(self.find_plugin(name)?)
+            .filter(is_suitable)
+            .ok_or_else(|| plugin_not_for_node_message(name))
     }
 }
 
-fn not_for_this_node(plugin: &str) -> String {
+fn plugin_not_for_node_message(plugin: &str) -> String {
     format!("the plugin {plugin} is not for this node: see its fields `nodes` and `disable`")
 }
 
 /// Strips the `*.` of a wildcard name.
-fn domain_of(name: &str) -> &str {
+fn strip_wildcard(name: &str) -> &str {
     name.strip_prefix("*.").unwrap_or(name)
 }

@@ -12,11 +12,12 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::dns::{
-    ChallengeResolver, DnsError, ancestry, challenge_name, display_name, parse_name, query, records,
+    ChallengeResolver, DnsError, challenge_name, display_name, matching_records,
+    name_and_ancestors, parse_name, query_server,
 };
-use super::fetch::{ADDRESSES_MAX, PreflightError, fetch};
-use super::transport::lacks_route;
-use super::{Claim, domain_of};
+use super::fetch::{ADDRESSES_MAX, PreflightError, verify_http_challenge};
+use super::transport::is_ipv6_unroutable;
+use super::{Claim, strip_wildcard};
 
 /// Timeout for checking all challenges of an order.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -29,7 +30,7 @@ const CONCURRENT_NAMES_MAX: usize = 8;
 type TargetCheck = (String, Result<(), PreflightError>);
 
 /// Checks once, for each challenge, that a CA would find it.
-pub(super) async fn check_all(
+pub(super) async fn check_all_challenges(
     plugin: &Plugin,
     claim: &Claim,
     challenges: &[Challenge],
@@ -37,7 +38,7 @@ pub(super) async fn check_all(
     let checker = PreflightChecker {
         plugin,
         claim,
-        dns: ChallengeResolver::of(plugin).await,
+        dns: ChallengeResolver::for_plugin(plugin).await,
         permits: Semaphore::new(CONCURRENT_NAMES_MAX),
     };
     join_all(challenges.iter().map(|challenge| checker.check_with_timeout(challenge)))
@@ -58,22 +59,22 @@ impl PreflightChecker<'_> {
             let _turn = self.permits.acquire().await;
             // Box the future because it is large. It is then only allocated once this check has a
             // permit.
-            Box::pin(self.check(challenge)).await
+            Box::pin(self.check_challenge(challenge)).await
         };
         let checked = timeout(CHECK_TIMEOUT, checking).await.unwrap_or_else(|_| {
             let why = format!("the servers did not answer within {} s", CHECK_TIMEOUT.as_secs());
             vec![(self.plugin.challenge_type().to_owned(), Err(why.into()))]
         });
-        let sighting = |(target, outcome): TargetCheck| ChallengeObservation {
+        let to_observation = |(target, outcome): TargetCheck| ChallengeObservation {
             name: challenge.name.clone(),
             target,
             is_blind: outcome == Err(PreflightError::NoRoute),
             fault: outcome.err().map(|fault| fault.to_string()),
         };
-        checked.into_iter().map(sighting).collect()
+        checked.into_iter().map(to_observation).collect()
     }
 
-    async fn check(&self, challenge: &Challenge) -> Vec<TargetCheck> {
+    async fn check_challenge(&self, challenge: &Challenge) -> Vec<TargetCheck> {
         let (lookup, checked) = match self.plugin.is_dns() {
             true => ("TXT", self.check_dns(challenge).await),
             false => ("A and AAAA", self.check_http(challenge).await),
@@ -91,23 +92,24 @@ impl PreflightChecker<'_> {
     async fn check_http(&self, challenge: &Challenge) -> Result<Vec<TargetCheck>, String> {
         let ask = |ip| async move {
             let address = SocketAddr::new(ip, self.plugin.port);
-            let fetching = fetch(&self.dns, address, challenge, &self.claim.thumbprint);
+            let fetching =
+                verify_http_challenge(&self.dns, address, challenge, &self.claim.thumbprint);
             let silent = |_| Err("no answer in time: check the DNS record and the firewall".into());
             (
                 format!("http://{address}"),
                 timeout(FETCH_TIMEOUT, fetching).await.unwrap_or_else(silent),
             )
         };
-        let addresses = self.dns.addresses(&challenge.name).await?;
+        let addresses = self.dns.resolve_addresses(&challenge.name).await?;
         Ok(join_all(addresses.into_iter().take(ADDRESSES_MAX).map(ask)).await)
     }
 
     async fn check_dns(&self, challenge: &Challenge) -> Result<Vec<TargetCheck>, String> {
-        let name = challenge_name(domain_of(&challenge.name))?;
-        let followed = self.dns.resolve(&name, RecordType::CNAME).await;
-        let (place, _) = followed.map_err(|error| error.to_string())?;
+        let name = challenge_name(strip_wildcard(&challenge.name))?;
+        let followed = self.dns.resolve_records(&name, RecordType::CNAME).await;
+        let (record_name, _) = followed.map_err(|error| error.to_string())?;
         if let Some(alias) = &self.plugin.alias
-            && challenge_name(alias)? != place
+            && challenge_name(alias)? != record_name
         {
             let (name, alias) = (display_name(&name), display_name(&challenge_name(alias)?));
             return Err(format!(
@@ -115,9 +117,10 @@ impl PreflightChecker<'_> {
             ));
         }
         let value = txt_value(&challenge.token, &self.claim.thumbprint);
-        let servers = self.dns.servers_of(&place).await;
+        let servers = self.dns.authoritative_servers(&record_name).await;
         let mut checked =
-            join_all(servers.into_iter().map(|server| check_txt(server, &place, &value))).await;
+            join_all(servers.into_iter().map(|server| check_txt(server, &record_name, &value)))
+                .await;
         // Ignore unroutable IPv6 addresses if another check passed. Most name servers also have an
         // IPv4 address, and checking one is enough.
         if checked.iter().any(|(_, outcome)| outcome.is_ok()) {
@@ -132,9 +135,9 @@ impl PreflightChecker<'_> {
 
     /// Evaluates the closest CAA records at or above a name (RFC 8659, section 3).
     async fn check_caa(&self, name: &str) -> Result<(), String> {
-        for domain in ancestry(&parse_name(domain_of(name))?) {
-            let found: Vec<_> = match self.dns.resolve(&domain, RecordType::CAA).await {
-                Ok((_, found)) => found.into_iter().filter_map(caa_of).collect(),
+        for domain in name_and_ancestors(&parse_name(strip_wildcard(name))?) {
+            let found: Vec<_> = match self.dns.resolve_records(&domain, RecordType::CAA).await {
+                Ok((_, found)) => found.into_iter().filter_map(to_caa_record).collect(),
                 // Stop if the parent domain is not served, as with the servers of a private zone.
                 Err(DnsError::NotServed(_)) => break,
                 Err(error) => return Err(format!("{}: {error}", display_name(&domain))),
@@ -149,16 +152,18 @@ impl PreflightChecker<'_> {
     }
 }
 
-async fn check_txt(server: SocketAddr, place: &Name, value: &str) -> TargetCheck {
+async fn check_txt(server: SocketAddr, record_name: &Name, value: &str) -> TargetCheck {
     let is_ours =
         |data: &RData| matches!(data, RData::TXT(txt) if txt.txt_data.concat() == value.as_bytes());
-    let outcome = match query(server, place, RecordType::TXT).await {
-        Ok(reply) if records(&reply, place, RecordType::TXT).iter().any(is_ours) => Ok(()),
+    let outcome = match query_server(server, record_name, RecordType::TXT).await {
+        Ok(reply) if matching_records(&reply, record_name, RecordType::TXT).iter().any(is_ours) => {
+            Ok(())
+        }
         Ok(_) => Err(PreflightError::Wrong(format!(
             "the value is missing at {}: raise `self-check-timeout` if this server is only late",
-            display_name(place)
+            display_name(record_name)
         ))),
-        Err(DnsError::NoResponse(_, error)) if lacks_route(server, &error) => {
+        Err(DnsError::NoResponse(_, error)) if is_ipv6_unroutable(server, &error) => {
             Err(PreflightError::NoRoute)
         }
         Err(error) => Err(error.to_string().into()),
@@ -166,7 +171,7 @@ async fn check_txt(server: SocketAddr, place: &Name, value: &str) -> TargetCheck
     (format!("TXT at {server}"), outcome)
 }
 
-fn caa_of(data: RData) -> Option<Caa> {
+fn to_caa_record(data: RData) -> Option<Caa> {
     let RData::CAA(caa) = data else { return None };
     let value = String::from_utf8_lossy(&caa.value).into_owned();
     Some(Caa { is_critical: caa.issuer_critical, tag: caa.tag, value })

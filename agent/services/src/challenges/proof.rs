@@ -17,9 +17,9 @@ use rand::seq::SliceRandom;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use super::preflight::{CHECK_TIMEOUT, check_all};
+use super::preflight::{CHECK_TIMEOUT, check_all_challenges};
 use super::records::TxtRecords;
-use super::{Claim, Prover, not_for_this_node};
+use super::{Claim, Prover, plugin_not_for_node_message};
 
 /// Timeout for a peer to confirm that it serves http-01 challenges. The peer continues its setup
 /// even after the timeout.
@@ -56,9 +56,13 @@ pub struct Proof {
 }
 
 impl Proof {
-    pub(super) async fn open(prover: Prover, plugin: Plugin, claim: Claim) -> Result<Self, String> {
+    pub(super) async fn begin_proof(
+        prover: Prover,
+        plugin: Plugin,
+        claim: Claim,
+    ) -> Result<Self, String> {
         if !plugin.can_order(&prover.membership.me) {
-            return Err(not_for_this_node(&claim.plugin));
+            return Err(plugin_not_for_node_message(&claim.plugin));
         }
         for name in &claim.names {
             if plugin.is_dns() && name.parse::<IpAddr>().is_ok() {
@@ -72,7 +76,8 @@ impl Proof {
                 ));
             }
         }
-        let records = TxtRecords::of(&prover.membership, &prover.helper, &plugin, &claim).await?;
+        let records =
+            TxtRecords::for_plugin(&prover.membership, &prover.helper, &plugin, &claim).await?;
         let (id, opened, replies) = (rand::random(), Instant::now(), Mutex::default());
         let proof = Self { prover, plugin, claim, id, opened, replies, records };
         if proof.records.is_none()
@@ -94,9 +99,9 @@ impl Proof {
             return Err(format!("the CA's token for {name} is not base64url"));
         }
         if let Some(records) = &self.records {
-            return records.add(challenges).await;
+            return records.add_records(challenges).await;
         }
-        let is_same_fleet = self.replies.lock().await.keys().eq(&self.responders());
+        let is_same_fleet = self.replies.lock().await.keys().eq(&self.responder_nodes());
         if is_same_fleet
             && self.webroot_tokens(challenges).is_empty()
             && self.opened.elapsed() < RENEW_AFTER
@@ -111,12 +116,12 @@ impl Proof {
     /// later.
     pub async fn check(&self, challenges: &[Challenge], time_limit: Duration) -> Vec<Finding> {
         let (deadline, mut round) = (Instant::now() + time_limit, 0);
-        let mut peers = self.vantage_peers().await;
+        let mut peers = self.select_check_peers().await;
         loop {
-            let seen = self.check_round(&mut peers, challenges).await;
-            let is_final = seen.iter().all(|(_, one)| one.fault.is_none() || one.is_blind);
+            let observations = self.run_check_round(&mut peers, challenges).await;
+            let is_final = observations.iter().all(|(_, one)| one.fault.is_none() || one.is_blind);
             if is_final || Instant::now() >= deadline {
-                return self.annotate_with_refusals(findings(&seen)).await;
+                return self.annotate_with_refusals(findings(&observations)).await;
             }
             sleep_until(deadline.min(Instant::now() + ROUND_BACKOFF.wait(round))).await;
             round += 1;
@@ -132,35 +137,36 @@ impl Proof {
     pub async fn withdraw(&self, challenges: &[Challenge]) {
         let tokens = self.webroot_tokens(challenges);
         if let Some(records) = &self.records {
-            records.remove(challenges).await;
+            records.remove_records(challenges).await;
         } else if !tokens.is_empty() {
             let request = ChallengeRequest::Withdraw { plugin: self.claim.plugin.clone(), tokens };
-            self.request_all(&self.responders(), &request, SHORT_TIMEOUT).await;
+            self.send_to_nodes(&self.responder_nodes(), &request, SHORT_TIMEOUT).await;
         }
     }
 
     /// Ends the leases. DNS records remain unless they were withdrawn.
     pub async fn close(self) {
-        let asked: Vec<_> = self.replies.lock().await.keys().copied().collect();
-        self.request_all(&asked, &ChallengeRequest::Close(self.id), SHORT_TIMEOUT).await;
+        let lessees: Vec<_> = self.replies.lock().await.keys().copied().collect();
+        self.send_to_nodes(&lessees, &ChallengeRequest::Close(self.id), SHORT_TIMEOUT).await;
     }
 
     async fn request_leases(&self, challenges: &[Challenge]) -> Result<(), String> {
         let Claim { plugin, names: hosts, thumbprint, .. } = self.claim.clone();
         let tokens = self.webroot_tokens(challenges);
         let request = ChallengeRequest::Lease { id: self.id, plugin, hosts, thumbprint, tokens };
-        let replies = self.request_all(&self.responders(), &request, LEASE_TIMEOUT).await;
+        let replies = self.send_to_nodes(&self.responder_nodes(), &request, LEASE_TIMEOUT).await;
         let is_granted = replies.iter().any(|(_, reply)| *reply == Reply::Done);
         self.replies.lock().await.extend(replies);
         if is_granted {
             return Ok(());
         }
-        let why = self.refusals().await.unwrap_or_else(|| "none of its `nodes` is online".into());
+        let why =
+            self.refusal_summary().await.unwrap_or_else(|| "none of its `nodes` is online".into());
         Err(format!("no node can answer http-01 with the plugin {}: {why}", self.claim.plugin))
     }
 
     /// Returns the nodes that should serve http-01, sorted by id.
-    fn responders(&self) -> Vec<NodeId> {
+    fn responder_nodes(&self) -> Vec<NodeId> {
         let mut nodes = self.prover.membership.members.alive();
         nodes.insert(self.prover.membership.me);
         nodes.into_iter().filter(|node| self.plugin.is_for(node)).collect()
@@ -177,13 +183,13 @@ impl Proof {
     /// Picks the peers that will run the pre-flight check: the first ones to reply to an empty
     /// check request. A real check can be slow, so it would not detect an unresponsive peer
     /// quickly.
-    async fn vantage_peers(&self) -> Vec<NodeId> {
+    async fn select_check_peers(&self) -> Vec<NodeId> {
         let membership = &self.prover.membership;
         let mut candidates = Vec::from_iter(membership.members.alive());
         candidates.shuffle(&mut rand::rng());
         candidates.sort_by_cached_key(|node| !membership.mesh.is_connected(*node));
-        let request = self.check_request(&[]);
-        let ask = |node| self.request(node, &request, SHORT_TIMEOUT);
+        let request = self.build_check_request(&[]);
+        let ask = |node| self.send_to_node(node, &request, SHORT_TIMEOUT);
         let mut replies: FuturesUnordered<_> =
             candidates.into_iter().take(CANDIDATES_MAX).map(ask).collect();
         let mut peers = Vec::new();
@@ -196,31 +202,31 @@ impl Proof {
     }
 
     /// Runs one round of the pre-flight check. A peer that reports nothing is removed from `peers`.
-    async fn check_round(
+    async fn run_check_round(
         &self,
         peers: &mut Vec<NodeId>,
         challenges: &[Challenge],
     ) -> Vec<(String, ChallengeObservation)> {
-        let (membership, request) = (&self.prover.membership, self.check_request(challenges));
+        let (membership, request) = (&self.prover.membership, self.build_check_request(challenges));
         let (own, replies) = tokio::join!(
-            check_all(&self.plugin, &self.claim, challenges),
-            self.request_all(peers, &request, CHECK_TIMEOUT + SHORT_TIMEOUT),
+            check_all_challenges(&self.plugin, &self.claim, challenges),
+            self.send_to_nodes(peers, &request, CHECK_TIMEOUT + SHORT_TIMEOUT),
         );
-        let (roster, mut seen) = (membership.roster(), Vec::new());
+        let (roster, mut observations) = (membership.roster(), Vec::new());
         for (node, reply) in
             [(membership.me, Reply::Seen(own).bounded())].into_iter().chain(replies)
         {
             match reply {
                 Reply::Seen(all) => {
-                    seen.extend(all.into_iter().map(|one| (roster.name_of(&node), one)))
+                    observations.extend(all.into_iter().map(|one| (roster.name_of(&node), one)))
                 }
                 Reply::Done | Reply::Refused(_) => peers.retain(|peer| *peer != node),
             }
         }
-        seen
+        observations
     }
 
-    fn check_request(&self, challenges: &[Challenge]) -> ChallengeRequest {
+    fn build_check_request(&self, challenges: &[Challenge]) -> ChallengeRequest {
         // Omit the names from the claim, since the challenges already carry them.
         let claim = Claim { names: Vec::new(), ..self.claim.clone() };
         ChallengeRequest::Check { claim, challenges: challenges.to_vec() }
@@ -229,7 +235,7 @@ impl Proof {
     /// Appends to each HTTP failure the reasons why nodes refused to serve challenges, since those
     /// are a likely cause.
     async fn annotate_with_refusals(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
-        if let Some(refusals) = self.refusals().await {
+        if let Some(refusals) = self.refusal_summary().await {
             let of_http = findings.iter_mut().filter(|one| one.target.starts_with("http"));
             for fault in of_http.filter_map(|one| one.fault.as_mut()) {
                 *fault = format!("{fault} (nodes that do not answer: {refusals})");
@@ -238,7 +244,7 @@ impl Proof {
         findings
     }
 
-    async fn refusals(&self) -> Option<String> {
+    async fn refusal_summary(&self) -> Option<String> {
         let (replies, roster) = (self.replies.lock().await, self.prover.membership.roster());
         let mut refusals = Vec::from_iter(replies.iter().filter_map(|(node, reply)| match reply {
             Reply::Refused(why) => Some(format!("{}: {why}", roster.name_of(node))),
@@ -252,16 +258,16 @@ impl Proof {
         (!refusals.is_empty()).then(|| refusals.join("; "))
     }
 
-    async fn request_all(
+    async fn send_to_nodes(
         &self,
         nodes: &[NodeId],
         request: &ChallengeRequest,
         time_limit: Duration,
     ) -> Vec<(NodeId, Reply)> {
-        join_all(nodes.iter().map(|node| self.request(*node, request, time_limit))).await
+        join_all(nodes.iter().map(|node| self.send_to_node(*node, request, time_limit))).await
     }
 
-    async fn request(
+    async fn send_to_node(
         &self,
         node: NodeId,
         request: &ChallengeRequest,

@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 
 use super::dns::{ChallengeResolver, DnsError, challenge_name, display_name};
 use super::update::Primary;
-use super::{Claim, domain_of};
+use super::{Claim, strip_wildcard};
 use crate::approval;
 
 /// The TXT records of one proof.
@@ -39,7 +39,7 @@ enum TxtWriter {
 
 impl TxtRecords {
     /// Creates the record writer for a plugin. Returns `None` for an http-01 plugin.
-    pub(super) async fn of(
+    pub(super) async fn for_plugin(
         membership: &Membership,
         helper: &HelperClient,
         plugin: &Plugin,
@@ -50,7 +50,7 @@ impl TxtRecords {
             let path = format!("{PLUGINS}{name}");
             let is_current =
                 move |now: &Catalog| now.plugin(&name).is_ok_and(|it| it.method == method);
-            approval::check(membership, path, Vec::new(), is_current).await?;
+            approval::check_secret_destination(membership, path, Vec::new(), is_current).await?;
         }
         let (writer, dns) = match &plugin.method {
             Method::Rfc2136 { server, server_port, key_name, key_algorithm, key } => {
@@ -59,8 +59,9 @@ impl TxtRecords {
                 let primary = Primary::new(addresses, key_name, key_algorithm, &key)?;
                 // Query the primary directly: a resolver asked before the record exists would cache
                 // its absence.
-                let dns =
-                    ChallengeResolver::of(plugin).await.with_nameservers(primary.addresses.clone());
+                let dns = ChallengeResolver::for_plugin(plugin)
+                    .await
+                    .with_nameservers(primary.addresses.clone());
                 (TxtWriter::Update(primary), dns)
             }
             Method::Exec { run, data } => {
@@ -70,7 +71,7 @@ impl TxtRecords {
                 };
                 let writer =
                     TxtWriter::Hook { helper: helper.clone(), hook: run.clone(), environment };
-                (writer, ChallengeResolver::of(plugin).await)
+                (writer, ChallengeResolver::for_plugin(plugin).await)
             }
             Method::Standalone | Method::Webroot { .. } | Method::Proxy { .. } => return Ok(None),
         };
@@ -79,26 +80,28 @@ impl TxtRecords {
     }
 
     /// Adds the values one by one, because many hooks read and rewrite all values of a name.
-    pub(super) async fn add(&self, challenges: &[Challenge]) -> Result<(), String> {
+    pub(super) async fn add_records(&self, challenges: &[Challenge]) -> Result<(), String> {
         let mut written = self.written.lock().await;
         for challenge in challenges {
-            if let Entry::Vacant(entry) = written.entry(key_of(challenge)) {
-                let place = self.record_name(challenge).await?;
-                self.write(challenge, &place, true).await?;
-                entry.insert(place);
+            if let Entry::Vacant(entry) = written.entry(domain_and_token(challenge)) {
+                let fqdn_name = self.record_name(challenge).await?;
+                self.change_record(challenge, &fqdn_name, true).await?;
+                entry.insert(fqdn_name);
             }
         }
         Ok(())
     }
 
-    pub(super) async fn remove(&self, challenges: &[Challenge]) {
+    pub(super) async fn remove_records(&self, challenges: &[Challenge]) {
         let mut written = self.written.lock().await;
         for challenge in challenges {
-            let place = match written.remove(&key_of(challenge)) {
-                Some(place) => Ok(place),
+            let fqdn_name = match written.remove(&domain_and_token(challenge)) {
+                Some(fqdn_name) => Ok(fqdn_name),
                 None => self.record_name(challenge).await,
             };
-            if let Err(why) = async { self.write(challenge, &place?, false).await }.await {
+            if let Err(why) =
+                async { self.change_record(challenge, &fqdn_name?, false).await }.await
+            {
                 tracing::warn!("a TXT record for {} may be left in DNS: {why}", challenge.name);
             }
         }
@@ -108,8 +111,8 @@ impl TxtRecords {
         if let Some(alias) = &self.alias {
             return challenge_name(alias);
         }
-        let name = challenge_name(domain_of(&challenge.name))?;
-        match self.dns.resolve(&name, RecordType::CNAME).await {
+        let name = challenge_name(strip_wildcard(&challenge.name))?;
+        match self.dns.resolve_records(&name, RecordType::CNAME).await {
             Ok((target, _)) => Ok(target),
             Err(error @ DnsError::Loop) => Err(format!("{}: {error}", display_name(&name))),
             // If the lookup fails, assume no CNAME. Most names have none, and a node that cannot
@@ -118,18 +121,21 @@ impl TxtRecords {
         }
     }
 
-    async fn write(
+    async fn change_record(
         &self,
         challenge: &Challenge,
-        place: &Name,
+        fqdn_name: &Name,
         is_added: bool,
     ) -> Result<(), String> {
         let value = txt_value(&challenge.token, &self.thumbprint);
         match &self.writer {
-            TxtWriter::Update(primary) => primary.update(place, value, is_added).await,
+            TxtWriter::Update(primary) => {
+                primary.update_txt_record(fqdn_name, value, is_added).await
+            }
             TxtWriter::Hook { helper, hook, environment } => {
                 let (hook, environment) = (hook.clone(), environment.clone());
-                let ((domain, token), fqdn) = (key_of(challenge), display_name(place));
+                let ((domain, token), fqdn) =
+                    (domain_and_token(challenge), display_name(fqdn_name));
                 let change = DnsChange { hook, is_added, domain, fqdn, token, value, environment };
                 helper.request(&Request::Dns(change)).await.map(drop)
             }
@@ -137,8 +143,8 @@ impl TxtRecords {
     }
 }
 
-fn key_of(challenge: &Challenge) -> (String, String) {
-    (domain_of(&challenge.name).to_owned(), challenge.token.clone())
+fn domain_and_token(challenge: &Challenge) -> (String, String) {
+    (strip_wildcard(&challenge.name).to_owned(), challenge.token.clone())
 }
 
 async fn resolve_server(

@@ -19,43 +19,46 @@ use super::listener::{CONNECTIONS_MAX, Http01Listener, LeasedHosts};
 #[tokio::test]
 async fn listener_serves_any_token_only_for_leased_hosts() {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, listener) = (socket.local_addr().unwrap(), Http01Listener::start(socket, false));
+    let (address, listener) =
+        (socket.local_addr().unwrap(), Http01Listener::spawn_on_socket(socket, false));
     listener
         .set_leases(vec![leased_hosts("a.test", "one").into(), leased_hosts("::1", "one").into()]);
     for host in ["a.test", "A.test.:80", "[0::1]:80"] {
-        assert_eq!(get(address, host, "x-_9").await, "x-_9.one");
+        assert_eq!(fetch_token(address, host, "x-_9").await, "x-_9.one");
     }
     for (host, token) in [("b.test", "x"), ("a.test", ""), ("a.test", "../x"), ("a.test", "%3c")] {
-        assert_eq!(get(address, host, token).await, "");
+        assert_eq!(fetch_token(address, host, token).await, "");
     }
 }
 
 #[tokio::test]
-async fn newest_lease_wins_and_rewritten_host_needs_one_account() {
+async fn newest_lease_wins_and_unknown_host_needs_single_account() {
     let proxy = ProxyFixture::new();
-    proxy.grant(1, 1, "old").await.unwrap();
-    proxy.grant(2, 1, "new").await.unwrap();
-    assert_eq!(get(proxy.address, "a.test", "x").await, "x.new");
-    assert_eq!(get(proxy.address, "upstream", "x").await, "");
-    proxy.leases.close((node(2), 1)).await;
-    assert_eq!(get(proxy.address, "upstream", "x").await, "x.old");
+    proxy.grant_lease(1, 1, "old").await.unwrap();
+    proxy.grant_lease(2, 1, "new").await.unwrap();
+    assert_eq!(fetch_token(proxy.address, "a.test", "x").await, "x.new");
+    assert_eq!(fetch_token(proxy.address, "upstream", "x").await, "");
+    proxy.leases.close_lease((test_node_id(2), 1)).await;
+    assert_eq!(fetch_token(proxy.address, "upstream", "x").await, "x.old");
 }
 
 #[tokio::test]
 async fn back_to_back_leases_always_get_the_port() {
     let proxy = ProxyFixture::new();
     for id in 1..20 {
-        let ((), granted) =
-            tokio::join!(proxy.leases.close((node(1), id - 1)), proxy.grant(1, id, "one"));
+        let ((), granted) = tokio::join!(
+            proxy.leases.close_lease((test_node_id(1), id - 1)),
+            proxy.grant_lease(1, id, "one")
+        );
         granted.unwrap();
-        assert_eq!(get(proxy.address, "a.test", "x").await, "x.one");
+        assert_eq!(fetch_token(proxy.address, "a.test", "x").await, "x.one");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn unclosed_lease_frees_the_port_on_expiry() {
     let proxy = ProxyFixture::new();
-    proxy.grant(1, 1, "one").await.unwrap();
+    proxy.grant_lease(1, 1, "one").await.unwrap();
     let _ = timeout(VALIDATION_MAX, proxy.leases.run_expiry()).await;
     assert!(std::net::TcpStream::connect(proxy.address).is_ok());
     let _ = timeout(Duration::from_secs(61), proxy.leases.run_expiry()).await;
@@ -63,23 +66,23 @@ async fn unclosed_lease_frees_the_port_on_expiry() {
 }
 
 #[tokio::test]
-async fn lease_overtaken_by_its_close_is_refused() {
+async fn lease_is_refused_if_its_close_arrived_first() {
     let proxy = ProxyFixture::new();
-    proxy.leases.close((node(1), 1)).await;
-    assert!(proxy.grant(1, 1, "one").await.is_err());
+    proxy.leases.close_lease((test_node_id(1), 1)).await;
+    assert!(proxy.grant_lease(1, 1, "one").await.is_err());
 }
 
 #[tokio::test]
 async fn one_member_or_idle_clients_cannot_lock_others_out() {
     let (proxy, mut idle) = (ProxyFixture::new(), Vec::new());
     for id in 0..=LEASES_EACH_MAX {
-        assert_eq!(proxy.grant(1, id as u64, "one").await.is_ok(), id < LEASES_EACH_MAX);
+        assert_eq!(proxy.grant_lease(1, id as u64, "one").await.is_ok(), id < LEASES_EACH_MAX);
     }
     for _ in 0..CONNECTIONS_MAX {
         idle.push(TcpStream::connect(proxy.address).await.unwrap());
     }
-    proxy.grant(2, 1, "two").await.unwrap();
-    assert_eq!(get(proxy.address, "a.test", "x").await, "x.two");
+    proxy.grant_lease(2, 1, "two").await.unwrap();
+    assert_eq!(fetch_token(proxy.address, "a.test", "x").await, "x.two");
 }
 
 #[test]
@@ -124,13 +127,13 @@ impl ProxyFixture {
         }
     }
 
-    async fn grant(&self, asker: u8, id: u64, thumbprint: &str) -> Result<(), String> {
+    async fn grant_lease(&self, member: u8, id: u64, thumbprint: &str) -> Result<(), String> {
         let answers = leased_hosts("a.test", thumbprint);
-        self.leases.grant((node(asker), id), &self.plugin, answers, Vec::new()).await
+        self.leases.grant_lease((test_node_id(member), id), &self.plugin, answers, Vec::new()).await
     }
 }
 
-fn node(n: u8) -> NodeId {
+fn test_node_id(n: u8) -> NodeId {
     Keypair::from_seed([n; 32]).node_id()
 }
 
@@ -139,7 +142,7 @@ fn leased_hosts(host: &str, thumbprint: &str) -> LeasedHosts {
 }
 
 /// Returns the body that the listener serves for a token.
-async fn get(address: SocketAddr, host: &str, token: &str) -> String {
+async fn fetch_token(address: SocketAddr, host: &str, token: &str) -> String {
     let (mut stream, mut reply) = (TcpStream::connect(address).await.unwrap(), String::new());
     let request = format!("GET {WELL_KNOWN}{token} HTTP/1.1\r\nHost: {host}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();

@@ -21,7 +21,7 @@ const IS_TRUNCATED: u8 = 0x02;
 
 /// Sends a DNS message and returns the reply. The server can receive the message twice, over UDP
 /// and over TCP.
-pub(super) async fn exchange(
+pub(super) async fn exchange_dns_message(
     server: SocketAddr,
     message: &[u8],
     time_limit: Duration,
@@ -43,7 +43,7 @@ pub(super) async fn exchange(
 }
 
 /// Returns whether the error means that this host has no IPv6 route to the address.
-pub(super) fn lacks_route(to: SocketAddr, error: &io::Error) -> bool {
+pub(super) fn is_ipv6_unroutable(to: SocketAddr, error: &io::Error) -> bool {
     use rustix::io::Errno;
     let errno = Errno::from_io_error(error);
     to.is_ipv6()
@@ -58,7 +58,7 @@ async fn exchange_udp(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>>
     socket.connect(server).await?;
     socket.send(message).await?;
     let mut reply = Vec::with_capacity(DATAGRAM_BYTES_MAX);
-    while !is_reply(&reply, message) {
+    while !is_reply_to(&reply, message) {
         reply.resize(DATAGRAM_BYTES_MAX, 0);
         let length = socket.recv(&mut reply).await?;
         reply.truncate(length);
@@ -72,9 +72,9 @@ async fn exchange_tcp(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>>
     stream.write_all(&[&length.to_be_bytes(), message].concat()).await?;
     let mut reply = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut reply).await?;
-    if is_reply(&reply, message) { Ok(reply) } else { Err(io::ErrorKind::InvalidData.into()) }
+    if is_reply_to(&reply, message) { Ok(reply) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
 
-fn is_reply(reply: &[u8], message: &[u8]) -> bool {
+fn is_reply_to(reply: &[u8], message: &[u8]) -> bool {
     reply.get(..2) == message.get(..2) && reply.get(2).is_some_and(|flags| flags & IS_REPLY != 0)
 }

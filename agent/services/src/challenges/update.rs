@@ -10,8 +10,8 @@ use hickory_proto::rr::rdata::TXT;
 use hickory_proto::rr::rdata::tsig::{TsigAlgorithm, TsigError};
 use hickory_proto::rr::{Name, RData, Record, RecordType, TSigner};
 
-use super::dns::{DnsError, ancestry, display_name, mnemonic, parse_name, query};
-use super::transport::exchange;
+use super::dns::{DnsError, display_name, mnemonic, name_and_ancestors, parse_name, query_server};
+use super::transport::exchange_dns_message;
 
 const TTL_SECONDS: u32 = 60;
 
@@ -49,7 +49,7 @@ impl Primary {
     }
 
     /// Adds a TXT value to a name, or deletes it. Both operations are idempotent.
-    pub(super) async fn update(
+    pub(super) async fn update_txt_record(
         &self,
         name: &Name,
         value: String,
@@ -68,7 +68,7 @@ impl Primary {
 
         let failed =
             |why: &str| format!("the update of {} at {server} failed: {why}", display_name(name));
-        let bytes = exchange(server, &message, UPDATE_TIMEOUT).await;
+        let bytes = exchange_dns_message(server, &message, UPDATE_TIMEOUT).await;
         let bytes = bytes.map_err(|error| failed(&error.to_string()))?;
         let reply = Message::from_vec(&bytes).map_err(|_| failed("the reply is malformed"))?;
         if let Some(why) = refusal_message(&reply) {
@@ -83,7 +83,7 @@ impl Primary {
     async fn find_zone(&self, name: &Name) -> Result<(SocketAddr, Name), String> {
         let mut why = "the server has no SOA record for it".to_owned();
         for server in &self.addresses {
-            match zone_at(*server, name).await {
+            match find_zone_on_server(*server, name).await {
                 Ok(Some(zone)) => return Ok((*server, zone)),
                 Ok(None) => {}
                 Err(DnsError::NoResponse(_, error)) => {
@@ -99,9 +99,9 @@ impl Primary {
     }
 }
 
-async fn zone_at(server: SocketAddr, name: &Name) -> Result<Option<Name>, DnsError> {
-    for asked in ancestry(name) {
-        let reply = query(server, &asked, RecordType::SOA).await?;
+async fn find_zone_on_server(server: SocketAddr, name: &Name) -> Result<Option<Name>, DnsError> {
+    for candidate in name_and_ancestors(name) {
+        let reply = query_server(server, &candidate, RecordType::SOA).await?;
         let is_ours =
             |one: &&Record| one.record_type() == RecordType::SOA && one.name.zone_of(name);
         if let Some(soa) = reply.all_sections().find(is_ours) {

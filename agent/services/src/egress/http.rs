@@ -22,16 +22,21 @@ impl Egress {
     pub async fn send_request(&self, request: &WebRequest) -> Result<(), String> {
         let url: Uri =
             request.url.parse().map_err(|error| format!("the address is wrong: {error}"))?;
-        let (made, is_secure) = (build_request(request, &url)?, url.scheme_str() == Some("https"));
+        let (http_request, is_secure) =
+            (build_request(request, &url)?, url.scheme_str() == Some("https"));
         let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-        let stream =
-            self.connect(host, url.port_u16().unwrap_or(if is_secure { 443 } else { 80 })).await?;
+        let stream = self
+            .connect_tcp(host, url.port_u16().unwrap_or(if is_secure { 443 } else { 80 }))
+            .await?;
         let status = if is_secure {
             let stream = self.roots.handshake(stream, host, request.is_verified).await;
-            exchange(stream.map_err(|error| format!("TLS with the server failed: {error}"))?, made)
-                .await
+            send_and_get_status(
+                stream.map_err(|error| format!("TLS with the server failed: {error}"))?,
+                http_request,
+            )
+            .await
         } else {
-            exchange(stream, made).await
+            send_and_get_status(stream, http_request).await
         };
         match status {
             Ok(status) if status.is_success() => Ok(()),
@@ -63,17 +68,20 @@ pub(super) fn build_request(
     } else {
         body.extend(request.body.as_bytes());
     }
-    let mut made =
+    let mut http_request =
         head.body(body.into()).map_err(|error| format!("the request is wrong: {error}"))?;
     for (name, value) in &request.headers {
         let header = HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
         let (name, value) = header.ok_or("a header has a character that HTTP does not allow")?;
-        made.headers_mut().try_insert(name, value).map_err(|_| "there are too many headers")?;
+        http_request
+            .headers_mut()
+            .try_insert(name, value)
+            .map_err(|_| "there are too many headers")?;
     }
-    Ok(made)
+    Ok(http_request)
 }
 
-async fn exchange(
+async fn send_and_get_status(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Request<Full<Bytes>>,
 ) -> hyper::Result<StatusCode> {

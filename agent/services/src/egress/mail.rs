@@ -33,14 +33,14 @@ const READ_BYTES_MAX: u64 = 256 * 1024;
 ///
 /// # Errors
 /// A sender or recipient address is invalid.
-pub fn compose(mail: &Mail, letters: &[NotificationMessage]) -> Result<Message, String> {
+pub fn compose(mail: &Mail, notifications: &[NotificationMessage]) -> Result<Message, String> {
     let address = |text: &str| {
         text.parse().map_err(|error| format!("{text} is not a valid mail address: {error}"))
     };
     let from = mail.from_address.clone().unwrap_or_else(|| format!("peerage@{}", host_name()));
     let from = Mailbox::new(Some(mail.author.clone()), address(&from)?);
     let id = format!("<{:032x}@{}>", rand::random::<u128>(), from.email.domain());
-    let (subject, text) = NotificationMessage::mail(letters);
+    let (subject, text) = NotificationMessage::mail(notifications);
     let mut head = Message::builder().from(from).subject(subject).message_id(Some(id));
     for to in &mail.mailto {
         head = head.to(Mailbox::new(None, address(to)?));
@@ -58,7 +58,7 @@ impl Egress {
     /// the server's reply.
     pub async fn send_mail(&self, to: &Smtp, mail: &Message) -> Result<(), String> {
         let (stream, hello) =
-            (self.connect(&to.server, to.port()).await?, ClientId::Domain(host_name()));
+            (self.connect_tcp(&to.server, to.port()).await?, ClientId::Domain(host_name()));
         let sending = async {
             let peer = stream.peer_addr()?;
             let stream = match to.mode {
@@ -84,8 +84,8 @@ impl Egress {
             Ok(())
         };
         sending.await.map_err(|error: Box<dyn std::error::Error + Send + Sync>| {
-            let words = error.to_string().replace(char::is_control, " ");
-            format!("the mail server did not take the mail: {words:.300}")
+            let message = error.to_string().replace(char::is_control, " ");
+            format!("the mail server did not take the mail: {message:.300}")
         })
     }
 }

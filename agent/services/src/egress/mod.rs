@@ -53,7 +53,7 @@ impl Egress {
     /// # Errors
     /// The server is unreachable or closes the connection.
     pub async fn send_text(&self, host: &str, port: u16, text: &str) -> Result<(), String> {
-        let mut stream = self.connect(host, port).await?;
+        let mut stream = self.connect_tcp(host, port).await?;
         stream
             .write_all(text.as_bytes())
             .await
@@ -70,7 +70,7 @@ impl Egress {
         port: u16,
         packets: &[String],
     ) -> Result<(), String> {
-        let to = self.resolve(host, port).await?[0];
+        let to = self.resolve_host(host, port).await?[0];
         let sending = async {
             let socket = match to {
                 SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
@@ -107,25 +107,25 @@ impl Egress {
         port: u16,
         name: &str,
     ) -> Result<Vec<u8>, String> {
-        let stream = self.handshake_unverified(self.connect(host, port).await?, name).await;
+        let stream = self.handshake_unverified(self.connect_tcp(host, port).await?, name).await;
         let stream = stream.map_err(|error| format!("TLS with the server failed: {error}"))?;
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         Ok(leaf.ok_or("the server shows no certificate")?.to_vec())
     }
 
-    async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, String> {
+    async fn connect_tcp(&self, host: &str, port: u16) -> Result<TcpStream, String> {
         let attempt = |(nth, address): (u32, SocketAddr)| {
             Box::pin(async move {
                 sleep(ATTEMPT_DELAY * nth).await;
                 TcpStream::connect(address).await
             })
         };
-        let attempts = select_ok((0..).zip(self.resolve(host, port).await?).map(attempt));
+        let attempts = select_ok((0..).zip(self.resolve_host(host, port).await?).map(attempt));
         attempts.await.map(|(stream, _)| stream).map_err(unreachable_error)
     }
 
     /// Resolves `host` to at least one address.
-    async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+    async fn resolve_host(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
         if let Ok(ip) = host.parse() {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }

@@ -55,8 +55,8 @@ impl Session {
         let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
         let server = (host.to_owned(), url.port_u16().unwrap_or(443));
         let mut connection = match self.idle.take() {
-            Some(kept) if kept.server == server && !kept.http.is_closed() => kept,
-            _ => self.connect(server).await?,
+            Some(idle) if idle.server == server && !idle.http.is_closed() => idle,
+            _ => self.connect_tls(server).await?,
         };
         let answer = connection.http.send(build_request(request, &url)?).await;
         let (head, body) = answer.map_err(no_response_error)?.into_parts();
@@ -66,8 +66,8 @@ impl Session {
         Ok(Response::from_parts(head, body.to_bytes()))
     }
 
-    async fn connect(&self, server: (String, u16)) -> Result<Connection, String> {
-        let stream = self.egress.connect(&server.0, server.1).await?;
+    async fn connect_tls(&self, server: (String, u16)) -> Result<Connection, String> {
+        let stream = self.egress.connect_tcp(&server.0, server.1).await?;
         stream.set_nodelay(true).map_err(no_response_error)?;
         let stream = match self.roots.clone() {
             None => self.egress.roots.handshake(stream, &server.0, true).await,

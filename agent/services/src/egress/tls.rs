@@ -31,9 +31,9 @@ impl Roots {
         &self,
         stream: TcpStream,
         host: &str,
-        is_verified: bool,
+        verify_certificate: bool,
     ) -> io::Result<TlsStream<TcpStream>> {
-        let roots = if is_verified { Some(self.current().await?) } else { None };
+        let roots = if verify_certificate { Some(self.cached_or_load().await?) } else { None };
         let secured = handshake(stream, host, roots).await;
         if secured.is_err() {
             // Clear the cached roots after a failure, in case the missing CA is installed before
@@ -43,16 +43,16 @@ impl Roots {
         secured
     }
 
-    async fn current(&self) -> io::Result<Arc<RootCertStore>> {
-        let mut known = self.0.lock().await;
-        if let Some((_, roots)) = known.as_ref().filter(|(read, _)| read.elapsed() < ROOTS_TTL) {
+    async fn cached_or_load(&self) -> io::Result<Arc<RootCertStore>> {
+        let mut cached = self.0.lock().await;
+        if let Some((_, roots)) = cached.as_ref().filter(|(read, _)| read.elapsed() < ROOTS_TTL) {
             return Ok(roots.clone());
         }
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(
             spawn_blocking(rustls_native_certs::load_native_certs).await?.certs,
         );
-        Ok(known.insert((Instant::now(), roots.into())).1.clone())
+        Ok(cached.insert((Instant::now(), roots.into())).1.clone())
     }
 }
 

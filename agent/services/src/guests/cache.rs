@@ -26,14 +26,17 @@ impl FileCache {
     }
 
     /// Reads the items in a file. Returns none if it is missing or damaged.
-    pub(super) async fn read<T: DeserializeOwned + Send + 'static>(&self, name: &str) -> Vec<T> {
+    pub(super) async fn read_items<T: DeserializeOwned + Send + 'static>(
+        &self,
+        name: &str,
+    ) -> Vec<T> {
         let file = self.0.lock().await.join(name).with_extension(EXTENSION);
         let read = spawn_blocking(move || codec::decode(&fs::read(file).ok()?, usize::MAX).ok());
         read.await.ok().flatten().unwrap_or_default()
     }
 
     /// Replaces a file with these items, or removes it if there are none.
-    pub(super) async fn write<T: Serialize + Send + 'static>(
+    pub(super) async fn write_items<T: Serialize + Send + 'static>(
         &self,
         name: &'static str,
         items: Vec<T>,

@@ -44,31 +44,35 @@ const REPORTS_MAX: usize = 16;
 
 /// Spawns the collector task. Returns a watch on this node's guests, and a sender for reporting
 /// containers whose systemd unit no longer exists.
-pub(super) fn spawn(
-    places: EnginePaths,
+pub(super) fn spawn_collector(
+    engine_paths: EnginePaths,
     helper: HelperClient,
     cache: FileCache,
     history: GuestHistory,
     change_count: watch::Sender<u64>,
 ) -> (watch::Receiver<LocalGuests>, mpsc::Sender<GuestKey>) {
-    let (own, published) = watch::channel(LocalGuests {
+    let (local_guests, published) = watch::channel(LocalGuests {
         sample: rand::random::<u32>().into(),
         ..LocalGuests::default()
     });
     let ((reports, report_rx), (losses, lost)) =
         (mpsc::channel(REPORTS_MAX), mpsc::channel(REPORTS_MAX));
     tokio::spawn(async move {
-        let units = cache.read(UNITS).await;
-        tokio::spawn(save_changes(own.subscribe(), cache.clone(), history.clone()));
+        let units = cache.read_items(UNITS).await;
+        tokio::spawn(save_guests_on_change(
+            local_guests.subscribe(),
+            cache.clone(),
+            history.clone(),
+        ));
         let task = CollectorTask {
-            collector: GuestCollector::new(units.clone(), cache.read(LAST_KNOWN).await),
+            collector: GuestCollector::new(units.clone(), cache.read_items(LAST_KNOWN).await),
             saved_units: units,
-            places: Arc::new(places),
+            engine_paths: Arc::new(engine_paths),
             helper,
             cache,
             history,
             change_count,
-            own,
+            local_guests,
             reports,
             sources: BTreeMap::new(),
             host: None,
@@ -82,25 +86,30 @@ pub(super) fn spawn(
 
 /// Saves the guests to disk, so that they can be shown if an engine is failing after the agent
 /// restarts.
-pub(super) async fn save(own: &watch::Receiver<LocalGuests>, cache: &FileCache, now_ms: u64) {
-    let LocalGuests { inventory, stage, .. } = own.borrow().clone();
+pub(super) async fn save_last_known_guests(
+    local_guests: &watch::Receiver<LocalGuests>,
+    cache: &FileCache,
+    now_ms: u64,
+) {
+    let LocalGuests { inventory, stage, .. } = local_guests.borrow().clone();
     if stage == InventoryStage::Complete {
-        cache.write(LAST_KNOWN, inventory.last_known(now_ms)).await;
+        cache.write_items(LAST_KNOWN, inventory.last_known(now_ms)).await;
     }
 }
 
-async fn save_changes(
-    mut own: watch::Receiver<LocalGuests>,
+async fn save_guests_on_change(
+    mut local_guests: watch::Receiver<LocalGuests>,
     cache: FileCache,
     history: GuestHistory,
 ) -> Option<()> {
     let mut saved = None;
     loop {
-        let is_unsaved = |own: &LocalGuests| {
-            own.stage == InventoryStage::Complete && Some(own.summary.digest) != saved
+        let is_unsaved = |local_guests: &LocalGuests| {
+            local_guests.stage == InventoryStage::Complete
+                && Some(local_guests.summary.digest) != saved
         };
-        saved = Some(own.wait_for(is_unsaved).await.ok()?.summary.digest);
-        save(&own, &cache, history.node.now().wall_ms).await;
+        saved = Some(local_guests.wait_for(is_unsaved).await.ok()?.summary.digest);
+        save_last_known_guests(&local_guests, &cache, history.node.now().wall_ms).await;
         sleep(SAVE_INTERVAL).await;
     }
 }
@@ -108,12 +117,12 @@ async fn save_changes(
 struct CollectorTask {
     collector: GuestCollector,
     saved_units: Vec<Guest>,
-    places: Arc<EnginePaths>,
+    engine_paths: Arc<EnginePaths>,
     helper: HelperClient,
     cache: FileCache,
     history: GuestHistory,
     change_count: watch::Sender<u64>,
-    own: watch::Sender<LocalGuests>,
+    local_guests: watch::Sender<LocalGuests>,
     reports: mpsc::Sender<(Source, Report)>,
     sources: BTreeMap<Source, (EngineSite, AbortOnDropHandle<()>)>,
     /// The result of the latest host scan.
@@ -153,9 +162,9 @@ impl CollectorTask {
         let (mut find_at, mut sample_at) = (Some(start), None);
         let (mut finds, mut is_sampling, mut sampled_all) = (0, false, start);
         loop {
-            let is_starting = self.own.borrow().stage == InventoryStage::Starting;
+            let is_starting = self.local_guests.borrow().stage == InventoryStage::Starting;
             let changed = tokio::select! {
-                () = self.own.closed() => return,
+                () = self.local_guests.closed() => return,
                 () = sleep_until(start + STARTUP_WAIT), if is_starting => true,
                 Some((source, report)) = report_rx.recv() => {
                     let now_ms = self.history.node.now().wall_ms;
@@ -180,11 +189,11 @@ impl CollectorTask {
                         find_at = Some(Instant::now() + DISCOVERY_INTERVAL);
                         self.apply_scan(host)
                     }
-                    CollectorJobResult::Sampled(samples, of_all) => {
+                    CollectorJobResult::Sampled(samples, covers_all) => {
                         (self.samples, is_sampling) = (samples, false);
-                        sampled_all = if of_all { Instant::now() } else { sampled_all };
-                        self.publish(start);
-                        self.publish_loads(of_all);
+                        sampled_all = if covers_all { Instant::now() } else { sampled_all };
+                        self.publish_inventory(start);
+                        self.publish_loads(covers_all);
                         true
                     }
                 },
@@ -192,8 +201,8 @@ impl CollectorTask {
             if !changed {
                 continue;
             }
-            self.publish(start);
-            let inventory = self.own.borrow().inventory.clone();
+            self.publish_inventory(start);
+            let inventory = self.local_guests.borrow().inventory.clone();
             if !is_sampling && inventory.guests.iter().any(|guest| !guest.state.is_off()) {
                 let due = if self.samples.is_incomplete(&inventory) {
                     Instant::now() + FIRST_SAMPLE_DELAY
@@ -206,8 +215,9 @@ impl CollectorTask {
     }
 
     fn start_scan(&mut self, reads_identity: bool) {
-        let (places, before) = (self.places.clone(), self.host.clone().unwrap_or_default());
-        let inventory = self.own.borrow().inventory.clone();
+        let (engine_paths, before) =
+            (self.engine_paths.clone(), self.host.clone().unwrap_or_default());
+        let inventory = self.local_guests.borrow().inventory.clone();
         // Check only rootful containers: a rootless container's unit file is in a home directory,
         // which the agent cannot read.
         let stopped = self
@@ -226,7 +236,7 @@ impl CollectorTask {
                 (before.macs, before.machine)
             };
             CollectorJobResult::Found(HostScan {
-                sites: engines::discover(&places),
+                sites: engines::discover_engines(&engine_paths),
                 running: unasked
                     .filter_map(|it| {
                         Some((it.source, engines::count_running_by_cgroups(it.source)?))
@@ -272,28 +282,31 @@ impl CollectorTask {
                 .or_insert_with(|| (site.clone(), AbortOnDropHandle::new(task())));
         }
 
-        self.own.send_modify(|own| own.sites = host.sites.clone().into());
+        self.local_guests
+            .send_modify(|local_guests| local_guests.sites = host.sites.clone().into());
         self.host = Some(host);
         true
     }
 
-    fn start_sampling(&mut self, of_all: bool) {
-        let (samples, inventory) = (self.samples.clone(), self.own.borrow().inventory.clone());
+    fn start_sampling(&mut self, covers_all: bool) {
+        let (samples, inventory) =
+            (self.samples.clone(), self.local_guests.borrow().inventory.clone());
         self.jobs.spawn(async move {
-            let next = spawn_blocking(move || samples.resample(&inventory, of_all));
-            CollectorJobResult::Sampled(next.await.unwrap_or_default(), of_all)
+            let next = spawn_blocking(move || samples.resample(&inventory, covers_all));
+            CollectorJobResult::Sampled(next.await.unwrap_or_default(), covers_all)
         });
     }
 
-    fn publish(&mut self, start: Instant) {
+    fn publish_inventory(&mut self, start: Instant) {
         let host = self.host.clone().unwrap_or_default();
-        self.collector.count_unqueryable(|source| host.running.get(&source).copied());
+        self.collector
+            .record_unqueryable_running_counts(|source| host.running.get(&source).copied());
         let inventory = Inventory {
             macs: host.macs,
             machine: host.machine,
             ..self.collector.inventory(&self.samples.networks())
         };
-        let before = self.own.borrow().clone();
+        let before = self.local_guests.borrow().clone();
         let stage = match self.host.is_some()
             && self.sources.keys().all(|source| inventory.status(*source).is_some())
         {
@@ -302,7 +315,7 @@ impl CollectorTask {
             false => InventoryStage::Starting,
         };
         if stage > before.stage {
-            self.own.send_modify(|own| own.stage = stage);
+            self.local_guests.send_modify(|local_guests| local_guests.stage = stage);
         }
         self.save_units();
         if inventory == *before.inventory {
@@ -311,24 +324,32 @@ impl CollectorTask {
         self.history.record_changes(&before.inventory, &inventory);
         self.history.node.notices().set(NoticeKind::Engines, engines_notice(&inventory));
         let is_news = !inventory.sources.is_empty() || !before.inventory.sources.is_empty();
-        self.own.send_modify(|own| {
-            own.before = Some((own.summary.digest, own.inventory.clone()));
-            own.loads = inventory.guests.iter().map(|guest| self.samples.load(guest)).collect();
-            (own.summary, own.inventory) = (inventory.summary(), Arc::new(inventory));
+        self.local_guests.send_modify(|local_guests| {
+            local_guests.before =
+                Some((local_guests.summary.digest, local_guests.inventory.clone()));
+            local_guests.loads =
+                inventory.guests.iter().map(|guest| self.samples.load_of_guest(guest)).collect();
+            (local_guests.summary, local_guests.inventory) =
+                (inventory.summary(), Arc::new(inventory));
         });
         if is_news {
             self.change_count.send_modify(|count| *count += 1);
         }
     }
 
-    fn publish_loads(&self, of_all: bool) {
-        self.own.send_modify(|own| {
-            own.loads = own.inventory.guests.iter().map(|guest| self.samples.load(guest)).collect();
-            own.sample += 1;
+    fn publish_loads(&self, covers_all: bool) {
+        self.local_guests.send_modify(|local_guests| {
+            local_guests.loads = local_guests
+                .inventory
+                .guests
+                .iter()
+                .map(|guest| self.samples.load_of_guest(guest))
+                .collect();
+            local_guests.sample += 1;
         });
-        if of_all {
-            let own = self.own.borrow().clone();
-            self.history.add_loads(&own.inventory, &own.loads);
+        if covers_all {
+            let local_guests = self.local_guests.borrow().clone();
+            self.history.add_loads(&local_guests.inventory, &local_guests.loads);
         }
     }
 
@@ -336,7 +357,7 @@ impl CollectorTask {
         if self.collector.units().ne(&self.saved_units) {
             self.saved_units = self.collector.units().cloned().collect();
             let (cache, units) = (self.cache.clone(), self.saved_units.clone());
-            tokio::spawn(async move { cache.write(UNITS, units).await });
+            tokio::spawn(async move { cache.write_items(UNITS, units).await });
         }
     }
 }

@@ -41,11 +41,11 @@ pub struct Drain {
 /// Runs this node's drains and resumes, one at a time.
 pub struct Drains {
     node: Arc<Node>,
-    own: watch::Receiver<LocalGuests>,
+    local_guests: watch::Receiver<LocalGuests>,
     power: Arc<Power>,
     lock: Arc<Mutex<()>>,
     /// Number of resume requests waiting for the lock. A running drain aborts if there is one.
-    waiting: AtomicU32,
+    waiting_resumes: AtomicU32,
 }
 
 impl Drains {
@@ -54,19 +54,26 @@ impl Drains {
         own: watch::Receiver<LocalGuests>,
         power: Arc<Power>,
     ) -> Self {
-        Self { node, own, power, lock: Arc::default(), waiting: AtomicU32::new(0) }
+        Self {
+            node,
+            local_guests: own,
+            power,
+            lock: Arc::default(),
+            waiting_resumes: AtomicU32::new(0),
+        }
     }
 
     /// Returns what a drain would do now.
     pub async fn plan_drain(&self, membership: &Membership) -> DrainReport {
-        let LocalGuests { inventory, stage, .. } = LocalGuests::wait_complete(&self.own).await;
+        let LocalGuests { inventory, stage, .. } =
+            LocalGuests::wait_complete(&self.local_guests).await;
         let mut plan = plan(&inventory);
         plan.unseen.extend(
             (stage != InventoryStage::Complete)
                 .then(|| "an engine has not answered since the agent started".to_owned()),
         );
         let of = |guest: &Guest, outcome, message| {
-            step(&guest.full_key(), &guest.name, outcome, message)
+            drain_step(&guest.full_key(), &guest.name, outcome, message)
         };
         let stops = plan
             .stops
@@ -74,16 +81,17 @@ impl Drains {
             .map(|guest| of(guest, StepOutcome::Planned, Action::Stop.effect(guest)));
         let leaves =
             plan.leaves.iter().map(|(guest, why)| of(guest, StepOutcome::Left, (*why).to_owned()));
-        self.report(membership, stops.chain(leaves).collect(), plan.unseen)
+        self.build_report(membership, stops.chain(leaves).collect(), plan.unseen)
     }
 
     /// Returns what a resume would do now.
     pub fn plan_resume(&self, membership: &Membership) -> DrainReport {
         let marks = membership.marks();
         let stopped = marks.stopped(&membership.me).iter().rev();
-        let steps = stopped
-            .map(|it| step(&it.guest, &it.name, StepOutcome::Planned, "it is started".to_owned()));
-        self.report(membership, steps.collect(), Vec::new())
+        let steps = stopped.map(|it| {
+            drain_step(&it.guest, &it.name, StepOutcome::Planned, "it is started".to_owned())
+        });
+        self.build_report(membership, steps.collect(), Vec::new())
     }
 
     /// Puts the node into maintenance, and returns the lock guard for [`drain`](Self::drain).
@@ -91,7 +99,7 @@ impl Drains {
     /// # Errors
     /// If a drain or resume is in progress, or the maintenance state cannot be written.
     pub async fn begin(&self, drain: &Drain) -> Result<OwnedMutexGuard<()>, ApiError> {
-        let turn = self.lock.clone().try_lock_owned().map_err(|_| {
+        let guard = self.lock.clone().try_lock_owned().map_err(|_| {
             ApiError::new(
                 ErrorCode::Refused,
                 format!("{} is being drained or resumed", self.node.name()),
@@ -99,7 +107,7 @@ impl Drains {
             .hint("wait for the end, or interrupt a drain with `peerage node resume`")
         })?;
         self.enter_phase(drain, Phase::Draining).await?;
-        Ok(turn)
+        Ok(guard)
     }
 
     /// Stops the guests of a plan in order. Continues after a guest that fails to stop.
@@ -110,15 +118,20 @@ impl Drains {
         &self,
         drain: &Drain,
         plan: DrainReport,
-        _turn: OwnedMutexGuard<()>,
+        _guard: OwnedMutexGuard<()>,
     ) -> Result<DrainReport, ApiError> {
         let (membership, DrainReport { mut steps, .. }) = (&drain.membership, plan);
         for step in steps.iter_mut().filter(|step| step.outcome == StepOutcome::Planned) {
             let (marks, guest) =
                 (membership.marks(), GuestKey { engine: step.engine, key: step.key.clone() });
-            let now =
-                self.own.borrow().inventory.guest(&guest).filter(|it| !it.state.is_off()).cloned();
-            (step.outcome, step.message) = if self.waiting.load(Ordering::Relaxed) > 0
+            let now = self
+                .local_guests
+                .borrow()
+                .inventory
+                .guest(&guest)
+                .filter(|it| !it.state.is_off())
+                .cloned();
+            (step.outcome, step.message) = if self.waiting_resumes.load(Ordering::Relaxed) > 0
                 || marks.maintenance(&membership.me).is_none()
             {
                 (StepOutcome::Failed, "the drain was interrupted by a resume".to_owned())
@@ -135,8 +148,8 @@ impl Drains {
                     name: step.name.clone(),
                     user: now.and_then(|now| now.user),
                 };
-                write(drain, stopped.edit(&membership.me)).await?;
-                step_outcome(self.power_action(drain, guest, Action::Stop).await)
+                write_maintenance_edit(drain, stopped.edit(&membership.me)).await?;
+                step_outcome(self.perform_power_action(drain, guest, Action::Stop).await)
             };
         }
         let DrainReport { steps: left, mut unseen, .. } = self.plan_drain(membership).await;
@@ -148,7 +161,7 @@ impl Drains {
         unseen.extend(
             (started > 0).then(|| format!("guests have started during the drain: {started}")),
         );
-        let report = self.report(membership, steps, unseen);
+        let report = self.build_report(membership, steps, unseen);
         if report.maintenance.is_some() {
             self.enter_phase(
                 drain,
@@ -156,7 +169,7 @@ impl Drains {
             )
             .await?;
         }
-        Ok(self.report(membership, report.steps, report.unseen))
+        Ok(self.build_report(membership, report.steps, report.unseen))
     }
 
     /// Starts the stopped guests in reverse order. Maintenance ends once all of them run.
@@ -164,17 +177,18 @@ impl Drains {
     /// # Errors
     /// If the replica cannot be written.
     pub async fn resume(&self, drain: &Drain) -> Result<DrainReport, ApiError> {
-        self.waiting.fetch_add(1, Ordering::Relaxed);
-        let _turn = self.lock.lock().await;
-        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        self.waiting_resumes.fetch_add(1, Ordering::Relaxed);
+        let _guard = self.lock.lock().await;
+        self.waiting_resumes.fetch_sub(1, Ordering::Relaxed);
         let (membership, mut steps) = (&drain.membership, Vec::new());
         if membership.marks().maintenance(&membership.me).is_none() {
-            return Ok(self.report(membership, steps, Vec::new()));
+            return Ok(self.build_report(membership, steps, Vec::new()));
         }
         self.enter_phase(drain, Phase::Resuming).await?;
         for stopped in membership.marks().stopped(&membership.me).iter().rev() {
-            let started = self.power_action(drain, stopped.guest.clone(), Action::Start).await;
-            let inventory = self.own.borrow().inventory.clone();
+            let started =
+                self.perform_power_action(drain, stopped.guest.clone(), Action::Start).await;
+            let inventory = self.local_guests.borrow().inventory.clone();
             let is_listed = inventory
                 .status(Source { engine: stopped.guest.engine, user: stopped.user })
                 .is_some_and(|it| it.health == Health::Ok);
@@ -185,23 +199,23 @@ impl Drains {
                 started => step_outcome(started),
             };
             if outcome != StepOutcome::Failed {
-                write(drain, stopped.end(&membership.me)).await?;
+                write_maintenance_edit(drain, stopped.end(&membership.me)).await?;
             }
-            steps.push(step(&stopped.guest, &stopped.name, outcome, message));
+            steps.push(drain_step(&stopped.guest, &stopped.name, outcome, message));
         }
         if steps.iter().any(|step| step.outcome == StepOutcome::Failed) {
             self.enter_phase(drain, Phase::Incomplete).await?;
         } else {
-            write(drain, Maintenance::end(&membership.me)).await?;
+            write_maintenance_edit(drain, Maintenance::end(&membership.me)).await?;
             self.emit_event(format!("is out of maintenance, by {}", drain.by));
         }
-        Ok(self.report(membership, steps, Vec::new()))
+        Ok(self.build_report(membership, steps, Vec::new()))
     }
 
     /// Marks the maintenance as incomplete if the agent stopped during a drain or resume. Only an
     /// operator can decide whether to continue.
     pub(super) async fn mark_if_interrupted(&self, membership: &Arc<Membership>) {
-        let Ok(_turn) = self.lock.try_lock() else { return };
+        let Ok(_guard) = self.lock.try_lock() else { return };
         let phase =
             membership.marks().maintenance(&membership.me).map(|maintenance| maintenance.phase);
         if matches!(phase, Some(Phase::Draining | Phase::Resuming)) {
@@ -222,12 +236,12 @@ impl Drains {
         let before = membership.marks().maintenance(&membership.me).cloned();
         let maintenance =
             Maintenance::in_phase(before, phase, (by, reason), self.node.now().wall_ms);
-        write(drain, maintenance.edit(&membership.me)).await?;
+        write_maintenance_edit(drain, maintenance.edit(&membership.me)).await?;
         self.emit_event(format!("is in maintenance ({}), by {}", phase.as_str(), maintenance.by));
         Ok(())
     }
 
-    async fn power_action(
+    async fn perform_power_action(
         &self,
         drain: &Drain,
         guest: GuestKey,
@@ -248,12 +262,12 @@ impl Drains {
     fn emit_event(&self, message: String) {
         let name = self.node.name();
         self.node.events().publish(
-            FeedEvent::local("maintenance", &name, format!("{name} {message}")),
+            FeedEvent::local_observation("maintenance", &name, format!("{name} {message}")),
             self.node.now().wall_ms,
         );
     }
 
-    fn report(
+    fn build_report(
         &self,
         membership: &Membership,
         steps: Vec<DrainStep>,
@@ -264,7 +278,7 @@ impl Drains {
     }
 }
 
-async fn write(drain: &Drain, edit: (Path, Edit)) -> Result<(), ApiError> {
+async fn write_maintenance_edit(drain: &Drain, edit: (Path, Edit)) -> Result<(), ApiError> {
     let written = drain
         .membership
         .replica
@@ -275,7 +289,7 @@ async fn write(drain: &Drain, edit: (Path, Edit)) -> Result<(), ApiError> {
     })
 }
 
-fn step(guest: &GuestKey, name: &str, outcome: StepOutcome, message: String) -> DrainStep {
+fn drain_step(guest: &GuestKey, name: &str, outcome: StepOutcome, message: String) -> DrainStep {
     DrainStep {
         engine: guest.engine,
         key: guest.key.clone(),

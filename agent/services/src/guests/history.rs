@@ -34,15 +34,16 @@ struct GuestHistoryState {
 impl GuestHistory {
     pub(super) fn new(node: Arc<Node>) -> Self {
         let events = TokenBucket::full(EVENT_RATE_LIMIT, node.now().mono);
-        let past = GuestHistoryState { entries: VecDeque::new(), samples: BTreeMap::new(), events };
-        Self { node, state: Arc::new(Mutex::new(past)) }
+        let state_guard =
+            GuestHistoryState { entries: VecDeque::new(), samples: BTreeMap::new(), events };
+        Self { node, state: Arc::new(Mutex::new(state_guard)) }
     }
 
-    pub(super) fn detail(&self, guest: &GuestKey) -> Detail {
-        let past = self.lock_state();
-        let its = past.entries.iter().rev().filter(|(key, _)| key == guest);
+    pub(super) fn guest_detail(&self, guest: &GuestKey) -> Detail {
+        let state_guard = self.lock_state();
+        let its = state_guard.entries.iter().rev().filter(|(key, _)| key == guest);
         Detail {
-            samples: past
+            samples: state_guard
                 .samples
                 .get(guest)
                 .map(|all| all.iter().copied().collect())
@@ -53,8 +54,8 @@ impl GuestHistory {
 
     /// Adds a load sample for each running guest, and drops the samples of the others.
     pub(super) fn add_loads(&self, inventory: &Inventory, loads: &[Load]) {
-        let mut past = self.lock_state();
-        let mut before = std::mem::take(&mut past.samples);
+        let mut state_guard = self.lock_state();
+        let mut before = std::mem::take(&mut state_guard.samples);
         for (guest, load) in
             inventory.guests.iter().zip(loads).filter(|(_, load)| **load != Load::default())
         {
@@ -63,7 +64,7 @@ impl GuestHistory {
                 samples.pop_front();
             }
             samples.push_back(*load);
-            past.samples.insert(guest.full_key(), samples);
+            state_guard.samples.insert(guest.full_key(), samples);
         }
     }
 
@@ -92,43 +93,47 @@ impl GuestHistory {
     }
 
     /// Records a step of a power operation: `asked`, `accepted`, `done` or `failed`.
-    pub(super) fn record_step(&self, guest: &Guest, operation: &str, step: &str, text: &str) {
+    pub(super) fn record_power_step(&self, guest: &Guest, operation: &str, step: &str, text: &str) {
         let mut event = self.add_entry("guest-power", guest, text);
         (event.data["operation"], event.data["step"]) = (json!(operation), json!(step));
         self.node.events().publish(event, self.node.now().wall_ms);
     }
 
     /// Returns the guest's name as `NODE/ENGINE:NAME`.
-    pub(super) fn name_of(&self, guest: &Guest) -> String {
+    pub(super) fn qualified_name(&self, guest: &Guest) -> String {
         format!("{}/{}:{}", self.node.name(), guest.engine, guest.name)
     }
 
     fn record_change(&self, guest: &Guest, state: &str, text: &str) {
         let (mut event, now) =
             (self.add_entry("guest", guest, &format!("it {text}")), self.node.now());
-        event.message = format!("{} {text}", self.name_of(guest));
+        event.message = format!("{} {text}", self.qualified_name(guest));
         event.data["state"] = json!(state);
-        let mut past = self.lock_state();
-        past.events.refill(EVENT_RATE_LIMIT, now.mono);
-        if past.events.take() {
+        let mut state_guard = self.lock_state();
+        state_guard.events.refill(EVENT_RATE_LIMIT, now.mono);
+        if state_guard.events.take() {
             self.node.events().publish(event, now.wall_ms);
         }
     }
 
     /// Adds a history entry and returns its event.
     fn add_entry(&self, kind: &'static str, guest: &Guest, text: &str) -> FeedEvent {
-        let mut past = self.lock_state();
-        if past.entries.len() == ENTRIES_MAX {
-            past.entries.pop_front();
+        let mut state_guard = self.lock_state();
+        if state_guard.entries.len() == ENTRIES_MAX {
+            state_guard.entries.pop_front();
         }
-        past.entries.push_back((
+        state_guard.entries.push_back((
             guest.full_key(),
             Moment { at_ms: self.node.now().wall_ms, message: text.to_owned() },
         ));
         let data = json!({"id": self.node.id(), "engine": guest.engine, "key": guest.key()});
         FeedEvent {
             data,
-            ..FeedEvent::local(kind, &self.node.name(), format!("{}: {text}", self.name_of(guest)))
+            ..FeedEvent::local_observation(
+                kind,
+                &self.node.name(),
+                format!("{}: {text}", self.qualified_name(guest)),
+            )
         }
     }
 

@@ -47,38 +47,45 @@ pub(super) enum InventoryStage {
 
 impl LocalGuests {
     /// Waits until the snapshot can be shown, which is at most a second after the agent starts.
-    pub(super) async fn wait_ready(own: &watch::Receiver<Self>) -> Self {
-        Self::wait_for_stage(own, InventoryStage::Partial).await
+    pub(super) async fn wait_ready(local_guests: &watch::Receiver<Self>) -> Self {
+        Self::wait_for_stage(local_guests, InventoryStage::Partial).await
     }
 
     /// Waits until every engine has reported, or until a timeout.
-    pub(super) async fn wait_complete(own: &watch::Receiver<Self>) -> Self {
+    pub(super) async fn wait_complete(local_guests: &watch::Receiver<Self>) -> Self {
         let _ =
-            timeout(COMPLETE_TIMEOUT, Self::wait_for_stage(own, InventoryStage::Complete)).await;
-        own.borrow().clone()
+            timeout(COMPLETE_TIMEOUT, Self::wait_for_stage(local_guests, InventoryStage::Complete))
+                .await;
+        local_guests.borrow().clone()
     }
 
-    async fn wait_for_stage(own: &watch::Receiver<Self>, stage: InventoryStage) -> Self {
-        own.clone()
-            .wait_for(|own| own.stage >= stage)
+    async fn wait_for_stage(local_guests: &watch::Receiver<Self>, stage: InventoryStage) -> Self {
+        local_guests
+            .clone()
+            .wait_for(|local_guests| local_guests.stage >= stage)
             .await
-            .map(|own| own.clone())
+            .map(|local_guests| local_guests.clone())
             .unwrap_or_default()
     }
 }
 
 /// Keeps the summary in the node metadata up to date. A node without engines publishes none.
 pub(super) async fn publish_summary(
-    mut own: watch::Receiver<LocalGuests>,
+    mut local_guests: watch::Receiver<LocalGuests>,
     membership: &Membership,
 ) {
     let mut published = None;
     loop {
-        let of = |own: &LocalGuests| {
-            (own.stage == InventoryStage::Complete && !own.inventory.sources.is_empty())
-                .then_some(own.summary)
+        let of = |local_guests: &LocalGuests| {
+            (local_guests.stage == InventoryStage::Complete
+                && !local_guests.inventory.sources.is_empty())
+            .then_some(local_guests.summary)
         };
-        let Ok(summary) = own.wait_for(|own| of(own) != published).await.map(|own| of(&own)) else {
+        let Ok(summary) = local_guests
+            .wait_for(|local_guests| of(local_guests) != published)
+            .await
+            .map(|local_guests| of(&local_guests))
+        else {
             return;
         };
         membership.vitals.update(|vitals| vitals.guests = summary);

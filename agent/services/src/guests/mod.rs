@@ -52,13 +52,13 @@ const SHUTDOWN_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub struct Guests {
     node: Arc<Node>,
-    own: watch::Receiver<LocalGuests>,
+    local_guests: watch::Receiver<LocalGuests>,
     history: GuestHistory,
     cache: FileCache,
     /// Counts changes to the known guests, on this node or others.
     change_count: watch::Sender<u64>,
     /// The components that run while the node is in a cluster.
-    shared: watch::Sender<Option<(Arc<RemoteInventories>, Arc<InventoryReplicator>)>>,
+    cluster_tasks: watch::Sender<Option<(Arc<RemoteInventories>, Arc<InventoryReplicator>)>>,
     /// Starts and stops the guests of this node.
     pub power: Arc<Power>,
     /// Drains and resumes this node.
@@ -70,7 +70,7 @@ impl Guests {
     /// members' requests.
     pub fn spawn(
         node: Arc<Node>,
-        places: EnginePaths,
+        engine_paths: EnginePaths,
         helper: HelperClient,
         data: &Path,
         sessions: mpsc::Receiver<Session>,
@@ -80,8 +80,8 @@ impl Guests {
             GuestHistory::new(node.clone()),
             watch::Sender::new(0),
         );
-        let (own, lost_units) = collector::spawn(
-            places,
+        let (own, lost_units) = collector::spawn_collector(
+            engine_paths,
             helper.clone(),
             cache.clone(),
             history.clone(),
@@ -120,11 +120,11 @@ impl Guests {
         let drains = Arc::new(Drains::new(node.clone(), own.clone(), power.clone()));
         Self {
             node,
-            own,
+            local_guests: own,
             history,
             cache,
             change_count,
-            shared: watch::Sender::new(None),
+            cluster_tasks: watch::Sender::new(None),
             power,
             drains,
         }
@@ -132,28 +132,28 @@ impl Guests {
 
     /// Returns the guests of these nodes, and keeps watching the nodes for a minute. Waits up to a
     /// second for nodes that were not being watched; a node with no data by then is omitted.
-    pub async fn fetch(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeGuests> {
+    pub async fn fetch_guests(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeGuests> {
         let others = async {
             if let Some(remote_inventories) = self.remote_inventories() {
                 remote_inventories.wait_for_first_responses(nodes).await;
             }
         };
-        tokio::join!(LocalGuests::wait_ready(&self.own), others);
-        self.cached(nodes)
+        tokio::join!(LocalGuests::wait_ready(&self.local_guests), others);
+        self.cached_guests(nodes)
     }
 
-    /// Like [`fetch`](Self::fetch), but returns the cached data without waiting.
-    pub fn cached(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeGuests> {
+    /// Like [`fetch_guests`](Self::fetch_guests), but returns the cached data without waiting.
+    pub fn cached_guests(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeGuests> {
         let mut seen = self
             .remote_inventories()
-            .map(|remote_inventories| remote_inventories.cached(nodes))
+            .map(|remote_inventories| remote_inventories.cached_inventories(nodes))
             .unwrap_or_default();
-        let LocalGuests { inventory, loads, .. } = self.own.borrow().clone();
+        let LocalGuests { inventory, loads, .. } = self.local_guests.borrow().clone();
         seen.insert(self.node.id(), NodeGuests { inventory, loads, age: None });
         seen
     }
 
-    /// Queries another node's guests again. The next [`fetch`](Self::fetch) waits up to a second
+    /// Queries another node's guests again. The next [`fetch_guests`](Self::fetch_guests) waits up to a second
     /// for the response.
     pub fn refresh(&self, node: NodeId) {
         if let Some(remote_inventories) = self.remote_inventories() {
@@ -173,16 +173,16 @@ impl Guests {
 
     /// Returns this node's inventory.
     pub fn inventory(&self) -> Arc<Inventory> {
-        self.own.borrow().inventory.clone()
+        self.local_guests.borrow().inventory.clone()
     }
 
     /// Returns the history of a guest. It is empty if the guest's node does not respond.
     pub async fn detail(&self, node: NodeId, guest: GuestKey) -> Detail {
         match self.remote_inventories().filter(|_| node != self.node.id()) {
             Some(remote_inventories) => {
-                remote_inventories.detail(node, guest).await.unwrap_or_default()
+                remote_inventories.fetch_guest_detail(node, guest).await.unwrap_or_default()
             }
-            None => self.history.detail(&guest),
+            None => self.history.guest_detail(&guest),
         }
     }
 
@@ -195,18 +195,26 @@ impl Guests {
     /// Sends the latest guest list to the members that store copies of it, and saves the local
     /// state to disk.
     pub async fn stop(&self) {
-        let replicator = self.shared.borrow().as_ref().map(|(_, replicator)| replicator.clone());
+        let replicator =
+            self.cluster_tasks.borrow().as_ref().map(|(_, replicator)| replicator.clone());
         let keeping = async {
             if let Some(replicator) = replicator {
-                tokio::join!(replicator.push_own(), replicator.save());
+                tokio::join!(replicator.push_own_inventory(), replicator.save());
             }
         };
-        let saving = collector::save(&self.own, &self.cache, self.node.now().wall_ms);
+        let saving = collector::save_last_known_guests(
+            &self.local_guests,
+            &self.cache,
+            self.node.now().wall_ms,
+        );
         let _ = timeout(SHUTDOWN_SYNC_TIMEOUT, async { tokio::join!(keeping, saving) }).await;
     }
 
     fn remote_inventories(&self) -> Option<Arc<RemoteInventories>> {
-        self.shared.borrow().as_ref().map(|(remote_inventories, _)| remote_inventories.clone())
+        self.cluster_tasks
+            .borrow()
+            .as_ref()
+            .map(|(remote_inventories, _)| remote_inventories.clone())
     }
 
     /// Runs the tasks that share guest data with other members. Restarts them whenever the node
@@ -216,11 +224,13 @@ impl Guests {
         loop {
             let membership = memberships.borrow_and_update().clone();
             let working = async {
-                let Some(membership) = membership else { return self.shared.send_replace(None) };
+                let Some(membership) = membership else {
+                    return self.cluster_tasks.send_replace(None);
+                };
                 let replicator = Arc::new(InventoryReplicator::new(
                     self.node.clone(),
                     membership.clone(),
-                    self.own.clone(),
+                    self.local_guests.clone(),
                     self.cache.clone(),
                 ));
                 let remote_inventories = Arc::new(RemoteInventories::new(
@@ -229,10 +239,16 @@ impl Guests {
                     replicator.clone(),
                     self.change_count.clone(),
                 ));
-                self.shared.send_replace(Some((remote_inventories.clone(), replicator.clone())));
+                self.cluster_tasks
+                    .send_replace(Some((remote_inventories.clone(), replicator.clone())));
                 tokio::join!(
-                    rpc::serve(&mut sessions, &self.own, &self.history, &replicator),
-                    local::publish_summary(self.own.clone(), &membership),
+                    rpc::serve_guest_requests(
+                        &mut sessions,
+                        &self.local_guests,
+                        &self.history,
+                        &replicator
+                    ),
+                    local::publish_summary(self.local_guests.clone(), &membership),
                     replicator.run(),
                     remote_inventories.run(),
                     self.drains.mark_if_interrupted(&membership),

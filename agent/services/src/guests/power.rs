@@ -75,7 +75,7 @@ pub struct PowerCounts {
 
 /// Performs power actions on this node's guests.
 pub struct Power {
-    own: watch::Receiver<LocalGuests>,
+    local_guests: watch::Receiver<LocalGuests>,
     helper: HelperClient,
     cache: FileCache,
     history: GuestHistory,
@@ -96,23 +96,23 @@ struct PowerOperation {
 
 impl Power {
     pub(super) fn new(
-        own: watch::Receiver<LocalGuests>,
+        local_guests: watch::Receiver<LocalGuests>,
         helper: HelperClient,
         cache: FileCache,
         history: GuestHistory,
         lost_units: mpsc::Sender<GuestKey>,
     ) -> Self {
-        let (operations, noting, done, failed) = Default::default();
-        let turns = Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX));
+        let (operations, file_lock, done, failed) = Default::default();
+        let permits = Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX));
         Self {
-            own,
+            local_guests,
             helper,
             cache,
             history,
             lost_units,
             operations,
-            permits: turns,
-            file_lock: noting,
+            permits,
+            file_lock,
             done,
             failed,
         }
@@ -125,7 +125,7 @@ impl Power {
     /// If the guest does not exist, the action is not valid in its state, the helper's allowlist
     /// forbids it, the engine refuses it, or the guest does not comply in time.
     pub async fn perform(self: &Arc<Self>, request: PowerRequest) -> PowerResult {
-        let mut outcome = self.begin(request)?;
+        let mut outcome = self.start_operation(request)?;
         let ended =
             outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
         ended.unwrap_or_else(|| {
@@ -141,7 +141,7 @@ impl Power {
         }
     }
 
-    fn begin(
+    fn start_operation(
         self: &Arc<Self>,
         request: PowerRequest,
     ) -> Result<watch::Receiver<Option<PowerResult>>, ApiError> {
@@ -162,7 +162,7 @@ impl Power {
             }
             None => {}
         }
-        let turn = self.permits.clone().try_acquire_owned().map_err(|_| {
+        let permit = self.permits.clone().try_acquire_owned().map_err(|_| {
             ApiError::new(
                 ErrorCode::Busy,
                 format!(
@@ -186,35 +186,41 @@ impl Power {
         let power = self.clone();
         tokio::spawn(async move {
             ended.send_replace(Some(power.run_operation(&request).await));
-            drop(turn);
+            drop(permit);
         });
         Ok(outcome)
     }
 
     async fn run_operation(&self, request: &PowerRequest) -> PowerResult {
         let PowerRequest { action, operation, by, .. } = request;
-        let mut own = LocalGuests::wait_ready(&self.own).await;
-        if own.inventory.guest(&request.guest).is_none() {
-            own = LocalGuests::wait_complete(&self.own).await;
+        let mut local_guests = LocalGuests::wait_ready(&self.local_guests).await;
+        if local_guests.inventory.guest(&request.guest).is_none() {
+            local_guests = LocalGuests::wait_complete(&self.local_guests).await;
         }
-        let guest = own.inventory.guest(&request.guest).ok_or_else(|| {
+        let guest = local_guests.inventory.guest(&request.guest).ok_or_else(|| {
             ApiError::new(
                 ErrorCode::NotFound,
                 format!("{} has no guest {}", self.history.node.name(), request.guest),
             )
             .hint("`peerage guests` lists them")
         })?;
-        self.history.record_step(guest, operation, "asked", &format!("{by} asks to {action} it"));
-        let (name, done) = (self.history.name_of(guest), self.execute(guest, request).await);
+        self.history.record_power_step(
+            guest,
+            operation,
+            "asked",
+            &format!("{by} asks to {action} it"),
+        );
+        let (name, done) =
+            (self.history.qualified_name(guest), self.execute_action(guest, request).await);
         let (count, step, text) = match &done {
             Ok((_, text)) => (&self.done, "done", text),
             Err(error) => (&self.failed, "failed", &error.message),
         };
         count.fetch_add(1, Ordering::Relaxed);
-        self.history.record_step(guest, operation, step, text);
+        self.history.record_power_step(guest, operation, step, text);
         let (changed, message) =
             done.map_err(|error| ApiError { message: format!("{name}: {error}"), ..error })?;
-        let now = self.own.borrow();
+        let now = self.local_guests.borrow();
         let state = match now.inventory.guest(&request.guest) {
             Some(_) if !is_current(&now, guest) => State::Unknown,
             now => now.map_or(State::Stopped, |guest| guest.state),
@@ -231,24 +237,29 @@ impl Power {
 
     /// Performs the action. Returns whether the engine was called, and a message about the guest's
     /// resulting state.
-    async fn execute(
+    async fn execute_action(
         &self,
         guest: &Guest,
         request: &PowerRequest,
     ) -> Result<(bool, String), ApiError> {
         self.persist_operation(request).await?;
         let (action, engine) = (request.action, guest.engine);
-        let need = |own: &LocalGuests| {
-            let now = own.inventory.guest(&request.guest).filter(|_| is_current(own, guest));
+        let need = |local_guests: &LocalGuests| {
+            let now = local_guests
+                .inventory
+                .guest(&request.guest)
+                .filter(|_| is_current(local_guests, guest));
             action.need(engine, now.map_or(State::Unknown, |now| now.state))
         };
         // Wait briefly before deciding that no action is needed: the engine's guest list lags
         // behind recent state changes.
-        let own = self
-            .wait_until(Instant::now() + LISTING_LAG, |own| need(own) == PowerRequirement::Engine)
+        let local_guests = self
+            .wait_until(Instant::now() + LISTING_LAG, |local_guests| {
+                need(local_guests) == PowerRequirement::Engine
+            })
             .await;
-        let before = own.inventory.guest(&request.guest).unwrap_or(guest);
-        match need(&own) {
+        let before = local_guests.inventory.guest(&request.guest).unwrap_or(guest);
+        match need(&local_guests) {
             PowerRequirement::Nothing => {
                 return Ok((false, format!("it is {} already", before.state)));
             }
@@ -261,15 +272,16 @@ impl Power {
         let order = PowerOrder::new(before, action, request.timeout);
         let (deadline, given) =
             (Instant::now() + order.deadline(), HumanDuration(order.deadline()));
-        let taken = timeout(order.deadline() + DEADLINE_GRACE, self.send_order(&own, order))
-            .await
-            .map_err(|_| {
-                ApiError::new(
-                    ErrorCode::Failed,
-                    format!("{engine} has not answered within {given}"),
-                )
-                .hint("it may still do it: `peerage guest show` shows the state")
-            })??;
+        let taken =
+            timeout(order.deadline() + DEADLINE_GRACE, self.send_order(&local_guests, order))
+                .await
+                .map_err(|_| {
+                    ApiError::new(
+                        ErrorCode::Failed,
+                        format!("{engine} has not answered within {given}"),
+                    )
+                    .hint("it may still do it: `peerage guest show` shows the state")
+                })??;
         if taken == PowerOutcome::NoUnit {
             let _ = self.lost_units.try_send(request.guest.clone());
             return Err(ApiError::new(
@@ -277,7 +289,7 @@ impl Power {
                 "neither the container nor its unit exists any more",
             ));
         }
-        self.history.record_step(
+        self.history.record_power_step(
             before,
             &request.operation,
             "accepted",
@@ -289,10 +301,10 @@ impl Power {
                 format!("it was asked to reboot; {engine} does not report whether it does"),
             ));
         }
-        let is_seen = |own: &LocalGuests| {
-            action.has_taken_effect(before, own.inventory.guest(&request.guest))
+        let is_seen = |local_guests: &LocalGuests| {
+            action.has_taken_effect(before, local_guests.inventory.guest(&request.guest))
         };
-        let own = self
+        let local_guests = self
             .wait_until(
                 if taken == PowerOutcome::Begun {
                     deadline
@@ -302,25 +314,25 @@ impl Power {
                 is_seen,
             )
             .await;
-        let now = own.inventory.guest(&request.guest);
-        if taken == PowerOutcome::Begun && !is_seen(&own) {
+        let now = local_guests.inventory.guest(&request.guest);
+        if taken == PowerOutcome::Begun && !is_seen(&local_guests) {
             let state = now.map_or(State::Unknown, |now| now.state);
             let message = format!(
                 "it is still {state}, {given} after {engine} asked it to {action}; nothing has killed it"
             );
             let hint = format!(
                 "give it more time (--timeout), or end it: `peerage guest kill {}`",
-                self.history.name_of(guest)
+                self.history.qualified_name(guest)
             );
             return Err(ApiError::new(ErrorCode::Failed, message).hint(hint));
         }
-        if !is_seen(&own) && !is_current(&own, guest) {
+        if !is_seen(&local_guests) && !is_current(&local_guests, guest) {
             return Ok((
                 true,
                 format!("{engine} says that the {action} is done; its list is late"),
             ));
         }
-        let runs_on = now.is_some_and(|now| now.state == State::Running) && !is_seen(&own);
+        let runs_on = now.is_some_and(|now| now.state == State::Running) && !is_seen(&local_guests);
         if runs_on && matches!(action, Action::Stop | Action::Kill) {
             let message =
                 format!("{engine} says that the {action} is done, but still lists it as running");
@@ -334,12 +346,12 @@ impl Power {
     /// the privileged helper.
     async fn send_order(
         &self,
-        own: &LocalGuests,
+        local_guests: &LocalGuests,
         order: PowerOrder,
     ) -> Result<PowerOutcome, ApiError> {
         let source = order.source;
         let failed = |why: &str| ApiError::new(ErrorCode::Failed, format!("{source} says: {why}"));
-        let site = own
+        let site = local_guests
             .sites
             .iter()
             .find(|site| site.source == source)
@@ -362,7 +374,7 @@ impl Power {
     /// crash.
     async fn persist_operation(&self, request: &PowerRequest) -> Result<(), ApiError> {
         let (_turn, now_ms) = (self.file_lock.lock().await, self.history.node.now().wall_ms);
-        let mut all: Vec<(GuestKey, String, u64)> = self.cache.read(OPERATIONS_FILE).await;
+        let mut all: Vec<(GuestKey, String, u64)> = self.cache.read_items(OPERATIONS_FILE).await;
         all.retain(|(.., at_ms)| now_ms.saturating_sub(*at_ms) < REMEMBERED_MS);
         if all
             .iter()
@@ -375,7 +387,7 @@ impl Power {
         }
         all.push((request.guest.clone(), request.operation.clone(), now_ms));
         self.cache
-            .write(OPERATIONS_FILE, all.split_off(all.len().saturating_sub(REMEMBERED_MAX)))
+            .write_items(OPERATIONS_FILE, all.split_off(all.len().saturating_sub(REMEMBERED_MAX)))
             .await;
         Ok(())
     }
@@ -386,13 +398,13 @@ impl Power {
         deadline: Instant,
         is_wanted: impl FnMut(&LocalGuests) -> bool,
     ) -> LocalGuests {
-        let mut own = self.own.clone();
-        let _ = timeout_at(deadline, own.wait_for(is_wanted)).await;
-        own.borrow().clone()
+        let mut local_guests = self.local_guests.clone();
+        let _ = timeout_at(deadline, local_guests.wait_for(is_wanted)).await;
+        local_guests.borrow().clone()
     }
 }
 
 /// Returns whether the listing of a guest's engine is up to date.
-fn is_current(own: &LocalGuests, guest: &Guest) -> bool {
-    own.inventory.status(guest.source()).is_some_and(|it| it.health == Health::Ok)
+fn is_current(local_guests: &LocalGuests, guest: &Guest) -> bool {
+    local_guests.inventory.status(guest.source()).is_some_and(|it| it.health == Health::Ok)
 }

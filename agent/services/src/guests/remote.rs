@@ -78,9 +78,9 @@ pub(super) struct RemoteInventories {
     change_count: watch::Sender<u64>,
     entries: Mutex<BTreeMap<NodeId, RemoteNodeEntry>>,
     /// Signalled whenever the first attempt to fetch a node's inventory finishes.
-    settling: watch::Sender<()>,
-    begun: Notify,
-    cold: Semaphore,
+    first_attempt_done: watch::Sender<()>,
+    watch_started: Notify,
+    first_poll_permits: Semaphore,
 }
 
 struct RemoteNodeEntry {
@@ -90,7 +90,7 @@ struct RemoteNodeEntry {
     last_query: Instant,
     /// The deadline until which callers wait for the first fetch of this node's inventory. `None`
     /// once that fetch has finished.
-    awaited: Option<Instant>,
+    first_attempt_deadline: Option<Instant>,
     /// The polling task, and whether the node was offline when the task was started.
     task: Option<(AbortOnDropHandle<()>, bool)>,
 }
@@ -102,7 +102,7 @@ struct CachedInventory {
     loads: Arc<[Load]>,
     sample: u64,
     /// When the inventory was last known to be current, in Unix milliseconds.
-    true_ms: u64,
+    current_at_ms: u64,
 }
 
 impl RemoteInventories {
@@ -119,21 +119,21 @@ impl RemoteInventories {
             replicator,
             change_count,
             entries,
-            settling,
-            begun,
-            cold: Semaphore::new(CONCURRENT_FIRST_POLLS_MAX),
+            first_attempt_done: settling,
+            watch_started: begun,
+            first_poll_permits: Semaphore::new(CONCURRENT_FIRST_POLLS_MAX),
         }
     }
 
     /// Watches these nodes, and waits until each has responded once or timed out.
     pub(super) async fn wait_for_first_responses(self: &Arc<Self>, nodes: &[NodeId]) {
         let (mut settling, latest) =
-            (self.settling.subscribe(), Instant::now() + FIRST_RESPONSE_WAIT);
+            (self.first_attempt_done.subscribe(), Instant::now() + FIRST_RESPONSE_WAIT);
         self.watch_nodes(nodes);
         loop {
             let until = {
                 let entries = self.lock_entries();
-                nodes.iter().filter_map(|node| entries.get(node)?.awaited).max()
+                nodes.iter().filter_map(|node| entries.get(node)?.first_attempt_deadline).max()
             };
             let Some(until) = until else { return };
             if timeout_at(until.min(latest), settling.changed()).await.is_err() {
@@ -143,7 +143,10 @@ impl RemoteInventories {
     }
 
     /// Watches these nodes and returns their cached inventories.
-    pub(super) fn cached(self: &Arc<Self>, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeGuests> {
+    pub(super) fn cached_inventories(
+        self: &Arc<Self>,
+        nodes: &[NodeId],
+    ) -> BTreeMap<NodeId, NodeGuests> {
         self.watch_nodes(nodes);
         let (vitals, statuses) =
             (self.membership.vitals.all().borrow().clone(), self.membership.members.statuses());
@@ -157,9 +160,9 @@ impl RemoteInventories {
                 .get(node)
                 .filter(|it| it.vitals.guests.is_some_and(|it| it.digest == copy.digest));
             let true_ms = if entry.is_live {
-                self.last_seen_ms(statuses.get(node)).max(copy.true_ms)
+                self.last_seen_ms(statuses.get(node)).max(copy.current_at_ms)
             } else {
-                copy.true_ms
+                copy.current_at_ms
             };
             let age = Duration::from_millis(now.wall_ms.saturating_sub(true_ms));
             let age = vital.map_or(age, |vital| vital.age().min(age));
@@ -184,11 +187,11 @@ impl RemoteInventories {
             .collect()
     }
 
-    pub(super) async fn detail(&self, node: NodeId, guest: GuestKey) -> Option<Detail> {
+    pub(super) async fn fetch_guest_detail(&self, node: NodeId, guest: GuestKey) -> Option<Detail> {
         if is_offline(self.membership.members.status(&node).as_ref()) {
             return None;
         }
-        match self.request(node, &GuestRpcRequest::Detail(guest), FIRST_RESPONSE_WAIT).await? {
+        match self.send_request(node, &GuestRpcRequest::Detail(guest), FIRST_RESPONSE_WAIT).await? {
             (GuestRpcResponse::Detail(detail), _) => Some(detail.bounded()),
             _ => None,
         }
@@ -198,7 +201,7 @@ impl RemoteInventories {
     pub(super) fn refresh(self: &Arc<Self>, node: NodeId) {
         self.update_entry(node, |entry| {
             if matches!(entry.task, Some((_, false))) {
-                self.spawn(node, entry, false);
+                self.spawn_poll_task(node, entry, false);
             }
         });
     }
@@ -209,7 +212,7 @@ impl RemoteInventories {
         let mut statuses = self.membership.members.watch_statuses();
         loop {
             if self.lock_entries().is_empty() {
-                self.begun.notified().await;
+                self.watch_started.notified().await;
             }
             let _ = timeout(EXPIRY_INTERVAL, statuses.changed()).await;
             sleep(PAUSE).await;
@@ -225,7 +228,7 @@ impl RemoteInventories {
                     .as_ref()
                     .is_some_and(|(_, was_away)| *was_away != is_offline(status))
                 {
-                    self.start(*node, entry, status);
+                    self.restart_polling(*node, entry, status);
                 }
                 idle < LEASE + CACHE_TTL && roster.is_current(node)
             });
@@ -245,50 +248,55 @@ impl RemoteInventories {
                 copy: None,
                 is_live: false,
                 last_query: now,
-                awaited: None,
+                first_attempt_deadline: None,
                 task: None,
             };
             let entry = entries.entry(*node).or_insert(blank);
             entry.last_query = now;
             if entry.task.is_none() {
-                self.start(*node, entry, statuses.get(node));
+                self.restart_polling(*node, entry, statuses.get(node));
             }
         }
-        self.begun.notify_one();
+        self.watch_started.notify_one();
     }
 
-    fn start(
+    fn restart_polling(
         self: &Arc<Self>,
         node: NodeId,
         entry: &mut RemoteNodeEntry,
         status: Option<&MemberStatus>,
     ) {
         self.mark_stale(entry, status);
-        self.spawn(node, entry, is_offline(status));
+        self.spawn_poll_task(node, entry, is_offline(status));
     }
 
     /// Replaces a node's polling task, and makes callers wait for the result of the new task's
     /// first poll.
-    fn spawn(self: &Arc<Self>, node: NodeId, entry: &mut RemoteNodeEntry, is_away: bool) {
-        let task = tokio::spawn(self.clone().poll_loop(node, is_away));
-        entry.task = Some((AbortOnDropHandle::new(task), is_away));
-        entry.awaited = Some(Instant::now() + FIRST_RESPONSE_WAIT);
+    fn spawn_poll_task(
+        self: &Arc<Self>,
+        node: NodeId,
+        entry: &mut RemoteNodeEntry,
+        was_offline: bool,
+    ) {
+        let task = tokio::spawn(self.clone().poll_loop(node, was_offline));
+        entry.task = Some((AbortOnDropHandle::new(task), was_offline));
+        entry.first_attempt_deadline = Some(Instant::now() + FIRST_RESPONSE_WAIT);
     }
 
     /// Marks a node's inventory as no longer live. It was current until the node was last seen.
     fn mark_stale(&self, entry: &mut RemoteNodeEntry, status: Option<&MemberStatus>) {
         if let (true, Some(copy)) = (std::mem::take(&mut entry.is_live), &mut entry.copy) {
-            copy.true_ms = copy.true_ms.max(self.last_seen_ms(status));
+            copy.current_at_ms = copy.current_at_ms.max(self.last_seen_ms(status));
             self.notify_change(&copy.inventory);
         }
     }
 
-    async fn poll_loop(self: Arc<Self>, node: NodeId, is_away: bool) {
+    async fn poll_loop(self: Arc<Self>, node: NodeId, was_offline: bool) {
         let mut failures = 0;
         loop {
-            let mut waits = false;
-            while !is_away && let Some(bytes) = self.poll_once(node, waits).await {
-                (waits, failures) = (true, 0);
+            let mut is_long_poll = false;
+            while !was_offline && let Some(bytes) = self.poll_once(node, is_long_poll).await {
+                (is_long_poll, failures) = (true, 0);
                 self.finish_first_attempt(node);
                 sleep(PAUSE + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
             }
@@ -296,26 +304,26 @@ impl RemoteInventories {
             self.update_entry(node, |entry| self.mark_stale(entry, status.as_ref()));
             let is_known = self.fetch_from_replicas(node).await.is_some();
             self.finish_first_attempt(node);
-            sleep(RETRY.wait(if is_away && is_known { u32::MAX } else { failures })).await;
+            sleep(RETRY.wait(if was_offline && is_known { u32::MAX } else { failures })).await;
             failures = failures.saturating_add(1);
         }
     }
 
     /// Polls a node once. Returns the size of the response in bytes.
-    async fn poll_once(&self, node: NodeId, waits: bool) -> Option<usize> {
+    async fn poll_once(&self, node: NodeId, is_long_poll: bool) -> Option<usize> {
         let before = self.lock_entries().get(&node)?.copy.clone();
         let (digest, sample) =
             (before.as_ref().map(|it| it.digest), before.as_ref().map_or(0, |it| it.sample));
-        let question = GuestRpcRequest::Look { digest, sample, waits };
-        let mut asking = std::pin::pin!(self.request(
+        let rpc_request = GuestRpcRequest::Look { digest, sample, waits: is_long_poll };
+        let mut pending_response = std::pin::pin!(self.send_request(
             node,
-            &question,
-            if waits { LONG_POLL_TIMEOUT + RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT }
+            &rpc_request,
+            if is_long_poll { LONG_POLL_TIMEOUT + RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT }
         ));
-        let turn = if waits { None } else { self.cold.acquire().await.ok() };
-        let early = timeout(PERMIT_HOLD_MAX, &mut asking).await;
-        drop(turn);
-        let answer = if let Ok(answer) = early { answer } else { asking.await };
+        let permit = if is_long_poll { None } else { self.first_poll_permits.acquire().await.ok() };
+        let early = timeout(PERMIT_HOLD_MAX, &mut pending_response).await;
+        drop(permit);
+        let answer = if let Ok(answer) = early { answer } else { pending_response.await };
         let (GuestRpcResponse::Seen { digest, update, sample, loads }, bytes) = answer? else {
             return None;
         };
@@ -335,8 +343,13 @@ impl RemoteInventories {
                 inventory.guests.iter().map(|guest| earlier(guest).unwrap_or_default()).collect()
             }
         };
-        let copy =
-            CachedInventory { inventory, digest, loads, sample, true_ms: self.node.now().wall_ms };
+        let copy = CachedInventory {
+            inventory,
+            digest,
+            loads,
+            sample,
+            current_at_ms: self.node.now().wall_ms,
+        };
         self.update_entry(node, |entry| {
             if !entry.is_live || before.is_none_or(|before| before.digest != digest) {
                 self.notify_change(&copy.inventory);
@@ -349,24 +362,26 @@ impl RemoteInventories {
     /// Fetches a node's inventory from the other nodes that store copies of it, and caches the
     /// newest copy with a valid signature.
     async fn fetch_from_replicas(&self, node: NodeId) -> Option<()> {
-        let (question, me) = (GuestRpcRequest::Recall(node), self.membership.me);
+        let (rpc_request, me) = (GuestRpcRequest::Recall(node), self.membership.me);
         let others = replica_holders(
             node,
             self.membership.members.alive().into_iter().chain([me]),
             QUERY_FANOUT,
         );
-        let asked: FuturesUnordered<_> = others
+        let requests: FuturesUnordered<_> = others
             .into_iter()
             .filter(|it| *it != me)
-            .map(|it| self.request(it, &question, REPLICA_TIMEOUT))
+            .map(|it| self.send_request(it, &rpc_request, REPLICA_TIMEOUT))
             .collect();
         let answers =
-            asked.collect::<Vec<_>>().await.into_iter().filter_map(|answer| match answer? {
+            requests.collect::<Vec<_>>().await.into_iter().filter_map(|answer| match answer? {
                 (GuestRpcResponse::Recalled(kept), _) => kept,
                 _ => None,
             });
-        let mut all: Vec<_> =
-            answers.chain(self.replicator.get(node)).filter(|(it, _)| it.node == node).collect();
+        let mut all: Vec<_> = answers
+            .chain(self.replicator.stored_inventory(node))
+            .filter(|(it, _)| it.node == node)
+            .collect();
         all.sort_by_key(|(signed, age_ms)| (std::cmp::Reverse(signed.edition), *age_ms));
         let opened = all.iter().find_map(|(signed, age)| {
             Some((signed.open(self.membership.datacenter)?, signed, age))
@@ -374,8 +389,10 @@ impl RemoteInventories {
         let (inventory, signed, age_ms) = opened?;
         let true_ms = self.node.now().wall_ms.saturating_sub(*age_ms);
         self.update_entry(node, |entry| match &mut entry.copy {
-            Some(copy) if copy.digest == signed.digest => copy.true_ms = copy.true_ms.max(true_ms),
-            Some(copy) if copy.true_ms >= signed.at_ms => {}
+            Some(copy) if copy.digest == signed.digest => {
+                copy.current_at_ms = copy.current_at_ms.max(true_ms)
+            }
+            Some(copy) if copy.current_at_ms >= signed.at_ms => {}
             copy => {
                 self.notify_change(&inventory);
                 let (inventory, digest) = (Arc::new(inventory), signed.digest);
@@ -384,23 +401,23 @@ impl RemoteInventories {
                     digest,
                     loads: Arc::default(),
                     sample: 0,
-                    true_ms,
+                    current_at_ms: true_ms,
                 });
             }
         });
         Some(())
     }
 
-    async fn request(
+    async fn send_request(
         &self,
         node: NodeId,
-        question: &GuestRpcRequest,
+        rpc_request: &GuestRpcRequest,
         time_limit: Duration,
     ) -> Option<(GuestRpcResponse, usize)> {
-        let question = question.encode();
+        let rpc_request = rpc_request.encode();
         let answer = timeout(
             time_limit,
-            self.membership.mesh.dial_and_request(node, StreamKind::Guests, &question),
+            self.membership.mesh.dial_and_request(node, StreamKind::Guests, &rpc_request),
         );
         let answer = answer.await.ok()?.ok()?;
         Some((GuestRpcResponse::decode(&answer).ok()?, answer.len()))
@@ -408,8 +425,8 @@ impl RemoteInventories {
 
     fn finish_first_attempt(&self, node: NodeId) {
         self.update_entry(node, |entry| {
-            if entry.awaited.take().is_some() {
-                self.settling.send_replace(());
+            if entry.first_attempt_deadline.take().is_some() {
+                self.first_attempt_done.send_replace(());
             }
         });
     }

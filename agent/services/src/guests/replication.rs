@@ -44,7 +44,7 @@ const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(60);
 pub(super) struct InventoryReplicator {
     node: Arc<Node>,
     membership: Arc<Membership>,
-    own: watch::Receiver<LocalGuests>,
+    local_guests: watch::Receiver<LocalGuests>,
     cache: FileCache,
     stored: Mutex<BTreeMap<NodeId, StoredInventory>>,
     /// Whether the stored inventories have changed since the last save.
@@ -70,24 +70,29 @@ impl InventoryReplicator {
         own: watch::Receiver<LocalGuests>,
         cache: FileCache,
     ) -> Self {
-        let (kept, is_unsaved, unsaved) = Default::default();
-        Self { node, membership, own, cache, stored: kept, is_unsaved, unsaved }
+        let (stored, is_unsaved, unsaved) = Default::default();
+        Self { node, membership, local_guests: own, cache, stored, is_unsaved, unsaved }
     }
 
     /// Stores an inventory that a member offers. Returns whether it, or a newer one, is now stored.
-    pub(super) fn store(&self, from: NodeId, inventory: SignedInventory, age_ms: u64) -> bool {
+    pub(super) fn store_inventory(
+        &self,
+        from: NodeId,
+        inventory: SignedInventory,
+        age_ms: u64,
+    ) -> bool {
         let node = inventory.node;
         if node == self.membership.me || !self.membership.roster().is_current(&node) {
             return false;
         }
         let Some(opened) = inventory.open(self.membership.datacenter) else { return false };
-        let mut kept = self.lock_stored();
+        let mut stored = self.lock_stored();
         if from != node
-            && kept.get(&node).is_some_and(|old| old.inventory.edition >= inventory.edition)
+            && stored.get(&node).is_some_and(|old| old.inventory.edition >= inventory.edition)
         {
             return true;
         }
-        let others = kept.values().filter(|old| old.inventory.node != node);
+        let others = stored.values().filter(|old| old.inventory.node != node);
         if others.map(|old| old.inventory.size_bytes()).sum::<usize>() + inventory.size_bytes()
             > STORED_BYTES_MAX
         {
@@ -96,7 +101,7 @@ impl InventoryReplicator {
         let (true_ms, has_guests) =
             (self.node.now().wall_ms.saturating_sub(age_ms), !opened.guests.is_empty());
         let digest = inventory.digest;
-        let old = kept.insert(node, StoredInventory { inventory, true_ms, has_guests });
+        let old = stored.insert(node, StoredInventory { inventory, true_ms, has_guests });
         if old.map_or(has_guests, |old| {
             old.inventory.digest != digest && (has_guests || old.has_guests)
         }) {
@@ -107,19 +112,20 @@ impl InventoryReplicator {
 
     /// Returns whether the inventory of `node` with this digest is stored. If so, and the request
     /// comes from `node` itself, resets the inventory's age.
-    pub(super) fn renew(&self, from: NodeId, node: NodeId, digest: u64) -> bool {
-        let mut kept = self.lock_stored();
-        let Some(kept) = kept.get_mut(&node).filter(|kept| kept.inventory.digest == digest) else {
+    pub(super) fn renew_inventory(&self, from: NodeId, node: NodeId, digest: u64) -> bool {
+        let mut stored = self.lock_stored();
+        let Some(stored) = stored.get_mut(&node).filter(|stored| stored.inventory.digest == digest)
+        else {
             return false;
         };
         if from == node {
-            kept.true_ms = self.node.now().wall_ms;
+            stored.true_ms = self.node.now().wall_ms;
         }
         true
     }
 
     /// Returns the stored inventory of a node, with its age in milliseconds.
-    pub(super) fn get(&self, node: NodeId) -> Option<(Box<SignedInventory>, u64)> {
+    pub(super) fn stored_inventory(&self, node: NodeId) -> Option<(Box<SignedInventory>, u64)> {
         let StoredInventory { inventory, true_ms, .. } = self.lock_stored().get(&node)?.clone();
         Some((Box::new(inventory), self.node.now().wall_ms.saturating_sub(true_ms)))
     }
@@ -127,9 +133,9 @@ impl InventoryReplicator {
     /// Replicates guest inventories to other nodes, prunes the stored ones and saves them to disk.
     /// Runs for as long as the node is a member.
     pub(super) async fn run(self: &Arc<Self>) {
-        for kept in self.cache.read::<StoredInventory>(FILE).await {
-            if kept.inventory.open(self.membership.datacenter).is_some() {
-                self.lock_stored().entry(kept.inventory.node).or_insert(kept);
+        for stored in self.cache.read_items::<StoredInventory>(FILE).await {
+            if stored.inventory.open(self.membership.datacenter).is_some() {
+                self.lock_stored().entry(stored.inventory.node).or_insert(stored);
             }
         }
         let saving = async {
@@ -140,25 +146,25 @@ impl InventoryReplicator {
                 sleep(SAVE_INTERVAL).await;
             }
         };
-        tokio::join!(self.run_offers(), saving);
+        tokio::join!(self.run_replication_rounds(), saving);
     }
 
     /// Saves the stored inventories if they have changed.
     pub(super) async fn save(&self) {
         if self.is_unsaved.swap(false, Ordering::Relaxed) {
-            let kept =
-                self.lock_stored().values().filter(|kept| kept.has_guests).cloned().collect();
-            self.cache.write::<StoredInventory>(FILE, kept).await;
+            let stored =
+                self.lock_stored().values().filter(|stored| stored.has_guests).cloned().collect();
+            self.cache.write_items::<StoredInventory>(FILE, stored).await;
         }
     }
 
     /// Sends this node's inventory to its replicas immediately.
-    pub(super) async fn push_own(&self) {
-        let own = self.own.borrow().clone();
+    pub(super) async fn push_own_inventory(&self) {
+        let own = self.local_guests.borrow().clone();
         let holding = HeldInventory { node: self.membership.me, digest: own.summary.digest };
         let handing = async |to| {
-            if self.offer(Offer { to, holding, is_whole: false }).await == Some(false) {
-                self.offer(Offer { to, holding, is_whole: true }).await;
+            if self.send_offer(Offer { to, holding, is_whole: false }).await == Some(false) {
+                self.send_offer(Offer { to, holding, is_whole: true }).await;
             }
         };
         if own.stage == InventoryStage::Complete && !own.inventory.sources.is_empty() {
@@ -171,8 +177,8 @@ impl InventoryReplicator {
         }
     }
 
-    async fn run_offers(self: &Arc<Self>) {
-        let (me, mut own) = (self.membership.me, self.own.clone());
+    async fn run_replication_rounds(self: &Arc<Self>) {
+        let (me, mut own) = (self.membership.me, self.local_guests.clone());
         let wait = first_wait(self.membership.roster().others(me).count(), &mut rand::rng());
         sleep(wait).await;
         // Watch the event counter to learn when a member goes online or offline: each such change
@@ -181,21 +187,21 @@ impl InventoryReplicator {
         let (mut keeping, mut in_flight) = (InventoryPlacement::new(me), JoinSet::new());
         loop {
             let (now, alive) = (self.node.now().mono, self.online_members());
-            self.prune(&alive);
+            self.prune_inventories(&alive);
             let of_own = |own: &LocalGuests| {
                 (own.stage == InventoryStage::Complete)
                     .then_some(HeldInventory { node: me, digest: own.summary.digest })
             };
             let held = of_own(&own.borrow());
-            let holding = |kept: &StoredInventory| HeldInventory {
-                node: kept.inventory.node,
-                digest: kept.inventory.digest,
+            let holding = |stored: &StoredInventory| HeldInventory {
+                node: stored.inventory.node,
+                digest: stored.inventory.digest,
             };
             let holdings: Vec<HeldInventory> =
                 self.lock_stored().values().map(holding).chain(held).collect();
             for offer in keeping.offers(now, &holdings, &alive) {
                 let keeper = self.clone();
-                in_flight.spawn(async move { (offer, keeper.offer(offer).await) });
+                in_flight.spawn(async move { (offer, keeper.send_offer(offer).await) });
             }
             let wait = keeping
                 .deadline()
@@ -216,7 +222,7 @@ impl InventoryReplicator {
 
     /// Offers an inventory, or only its digest, to a replica node. Returns whether that node now
     /// has the inventory, or `None` if it does not respond.
-    async fn offer(
+    async fn send_offer(
         &self,
         Offer { to, holding: HeldInventory { node, digest }, is_whole }: Offer,
     ) -> Option<bool> {
@@ -225,7 +231,7 @@ impl InventoryReplicator {
                 let (inventory, age_ms) = if node == self.membership.me {
                     (self.sign_own_inventory(), 0)
                 } else {
-                    self.get(node)?
+                    self.stored_inventory(node)?
                 };
                 GuestRpcRequest::Keep { inventory, age_ms }
             }
@@ -243,7 +249,7 @@ impl InventoryReplicator {
     }
 
     fn sign_own_inventory(&self) -> Box<SignedInventory> {
-        let (now, inventory) = (self.node.now(), self.own.borrow().inventory.clone());
+        let (now, inventory) = (self.node.now(), self.local_guests.borrow().inventory.clone());
         let edition = (self.node.boot(), now.mono.as_micros() as u64);
         Box::new(SignedInventory::new(
             self.node.key(),
@@ -256,15 +262,15 @@ impl InventoryReplicator {
 
     /// Drops the stored inventories of former members, and of online nodes for which this node is
     /// no longer a replica.
-    fn prune(&self, alive: &BTreeMap<NodeId, u64>) {
+    fn prune_inventories(&self, alive: &BTreeMap<NodeId, u64>) {
         let (roster, me) = (self.membership.roster(), self.membership.me);
-        self.lock_stored().retain(|node, kept| {
+        self.lock_stored().retain(|node, stored| {
             let is_keeper = || {
                 replica_holders(*node, alive.keys().copied().chain([me]), QUERY_FANOUT)
                     .contains(&me)
             };
             let stays = roster.is_current(node) && (!alive.contains_key(node) || is_keeper());
-            if !stays && kept.has_guests {
+            if !stays && stored.has_guests {
                 self.mark_unsaved();
             }
             stays

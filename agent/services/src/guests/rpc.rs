@@ -44,9 +44,9 @@ impl GuestRpcLimits {
 }
 
 /// Serves requests until the session channel closes.
-pub(super) async fn serve(
+pub(super) async fn serve_guest_requests(
     sessions: &mut mpsc::Receiver<Session>,
-    own: &watch::Receiver<LocalGuests>,
+    local_guests: &watch::Receiver<LocalGuests>,
     history: &GuestHistory,
     replicator: &Arc<InventoryReplicator>,
 ) {
@@ -65,15 +65,15 @@ pub(super) async fn serve(
             left.refill(RATE_LIMIT, now);
             left.take()
         });
-        let (true, Ok(turn)) = (has_one, limits.permits.clone().try_acquire_owned()) else {
+        let (true, Ok(permit)) = (has_one, limits.permits.clone().try_acquire_owned()) else {
             session.refuse_as_busy();
             continue;
         };
-        let (limits, own, history, replicator) =
-            (limits.clone(), own.clone(), history.clone(), replicator.clone());
+        let (limits, local_guests, history, replicator) =
+            (limits.clone(), local_guests.clone(), history.clone(), replicator.clone());
         in_flight.spawn(async move {
-            handle_session(session, &limits, own, &history, &replicator).await;
-            drop(turn);
+            handle_session(session, &limits, local_guests, &history, &replicator).await;
+            drop(permit);
         });
     }
 }
@@ -81,7 +81,7 @@ pub(super) async fn serve(
 async fn handle_session(
     Session { from, mut send, mut recv }: Session,
     limits: &GuestRpcLimits,
-    own: watch::Receiver<LocalGuests>,
+    local_guests: watch::Receiver<LocalGuests>,
     history: &GuestHistory,
     replicator: &InventoryReplicator,
 ) -> Option<()> {
@@ -89,18 +89,22 @@ async fn handle_session(
     let bytes = timeout(TRANSFER_TIMEOUT, bytes).await.ok()?.ok()??;
     limits.with_bucket(|left| left.take_with_debt(bytes.len() / BYTES_PER_TOKEN));
     let answer = match GuestRpcRequest::decode(&bytes) {
-        Ok(GuestRpcRequest::Look { digest, sample, waits }) => tokio::select! {
-            answer = poll_inventory(own, digest, sample, waits) => answer,
+        Ok(GuestRpcRequest::Look { digest, sample, waits: is_long_poll }) => tokio::select! {
+            answer = poll_inventory(local_guests, digest, sample, is_long_poll) => answer,
             _ = send.stopped() => return None,
         },
-        Ok(GuestRpcRequest::Detail(guest)) => GuestRpcResponse::Detail(history.detail(&guest)),
+        Ok(GuestRpcRequest::Detail(guest)) => {
+            GuestRpcResponse::Detail(history.guest_detail(&guest))
+        }
         Ok(GuestRpcRequest::Keep { inventory, age_ms }) => {
-            GuestRpcResponse::Keeps(replicator.store(from, *inventory, age_ms))
+            GuestRpcResponse::Keeps(replicator.store_inventory(from, *inventory, age_ms))
         }
         Ok(GuestRpcRequest::Renew { node, digest }) => {
-            GuestRpcResponse::Keeps(replicator.renew(from, node, digest))
+            GuestRpcResponse::Keeps(replicator.renew_inventory(from, node, digest))
         }
-        Ok(GuestRpcRequest::Recall(node)) => GuestRpcResponse::Recalled(replicator.get(node)),
+        Ok(GuestRpcRequest::Recall(node)) => {
+            GuestRpcResponse::Recalled(replicator.stored_inventory(node))
+        }
         Err(DecodeError::Unknown(_)) => {
             return send.reset(StreamCode::Unknown.number().into()).ok();
         }
@@ -115,18 +119,19 @@ async fn handle_session(
 }
 
 async fn poll_inventory(
-    mut own: watch::Receiver<LocalGuests>,
+    mut local_guests: watch::Receiver<LocalGuests>,
     digest: Option<u64>,
     sample: u64,
-    waits: bool,
+    is_long_poll: bool,
 ) -> GuestRpcResponse {
-    let initial = LocalGuests::wait_ready(&own).await;
-    if waits {
-        let is_news =
-            |own: &LocalGuests| Some(own.summary.digest) != digest || own.sample != sample;
-        let _ = timeout(LONG_POLL_TIMEOUT, own.wait_for(is_news)).await;
+    let initial = LocalGuests::wait_ready(&local_guests).await;
+    if is_long_poll {
+        let is_news = |local_guests: &LocalGuests| {
+            Some(local_guests.summary.digest) != digest || local_guests.sample != sample
+        };
+        let _ = timeout(LONG_POLL_TIMEOUT, local_guests.wait_for(is_news)).await;
     }
-    let now = own.borrow().clone();
+    let now = local_guests.borrow().clone();
     let earlier =
         [Some((initial.summary.digest, initial.inventory)), initial.before].into_iter().flatten();
     let update = match earlier.into_iter().find(|(known, _)| Some(*known) == digest) {

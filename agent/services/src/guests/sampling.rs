@@ -48,12 +48,13 @@ impl Samples {
 
     /// Returns whether any running guest has no load measurement yet.
     pub(super) fn is_incomplete(&self, inventory: &Inventory) -> bool {
-        let lacks = |guest: &Guest| self.get(guest).is_none_or(|sample| sample.is_first);
+        let lacks =
+            |guest: &Guest| self.sample_of_guest(guest).is_none_or(|sample| sample.is_first);
         inventory.guests.iter().any(|guest| !guest.state.is_off() && lacks(guest))
     }
 
-    pub(super) fn load(&self, guest: &Guest) -> Load {
-        self.get(guest).map(|sample| sample.load).unwrap_or_default()
+    pub(super) fn load_of_guest(&self, guest: &Guest) -> Load {
+        self.sample_of_guest(guest).map(|sample| sample.load).unwrap_or_default()
     }
 
     pub(super) fn networks(&self) -> BTreeMap<GuestKey, Network> {
@@ -61,7 +62,7 @@ impl Samples {
         known.map(|(key, sample)| (key.clone(), sample.network.clone())).collect()
     }
 
-    fn get(&self, guest: &Guest) -> Option<&Sample> {
+    fn sample_of_guest(&self, guest: &Guest) -> Option<&Sample> {
         self.0
             .get(&guest.full_key())
             .filter(|sample| sample.pid == guest.pid && !guest.state.is_off())

@@ -7,49 +7,49 @@ use peerage_api::members::{Lag, ListLag};
 use peerage_api::rollback::{Verified, VerifyHistory};
 use peerage_server::api::ApiResult;
 
-use super::page;
+use super::render_all_settings_page;
 use crate::view::View;
 
 /// URL path of the page.
 pub(crate) const PATH: &str = "/checks";
 
-pub(crate) async fn show(view: View) -> Response {
-    checks_page(&view, None).await
+pub(crate) async fn show_checks(view: View) -> Response {
+    render_checks_page(&view, None).await
 }
 
 /// Verifies the signatures of all changes in the history. This is slow, so it runs only on POST and
 /// not on every live refresh.
-pub(crate) async fn verify(view: View) -> Response {
-    checks_page(&view, Some(view.call(VerifyHistory {}).await)).await
+pub(crate) async fn verify_signatures(view: View) -> Response {
+    render_checks_page(&view, Some(view.call(VerifyHistory {}).await)).await
 }
 
-async fn checks_page(view: &View, verified: Option<ApiResult<Verified>>) -> Response {
-    let words = &view.messages().all_settings;
+async fn render_checks_page(view: &View, verified: Option<ApiResult<Verified>>) -> Response {
+    let labels = &view.messages().all_settings;
     let members = view.visible_items(ListLag {}).await;
     let panels = html! {
-        section.panel { header { h2 { (words.copies) } } (lag_table(view, &members)) }
+        section.panel { header { h2 { (labels.copies) } } (render_lag_table(view, &members)) }
         form.panel method="post" action=(PATH) {
-            header { h2 { (words.signatures) } }
+            header { h2 { (labels.signatures) } }
             div.body {
-                p.soft { (words.signatures_means) }
+                p.soft { (labels.signatures_means) }
                 @if let Some(Ok(Verified { changes, wrong, .. })) = &verified {
-                    @if wrong.is_empty() { p role="status" { span.s.wrap.pass { ((words.verified)(*changes)) } } }
+                    @if wrong.is_empty() { p role="status" { span.s.wrap.pass { ((labels.verified)(*changes)) } } }
                     @for change in wrong {
                         p lang="en" { span.s.wrap.warn { (change.path) ", " (change.writer) ": " (change.why) } }
                     }
                 }
             }
-            div.foot { (view.denied_notice(VerifyHistory {}.right()).unwrap_or_else(|| html! { button.btn { (words.verify) } })) }
+            div.foot { (view.render_denied_notice(VerifyHistory {}.right()).unwrap_or_else(|| html! { button.btn { (labels.verify) } })) }
         }
     };
-    page(view, words.check, verified.and_then(Result::err).as_ref(), &panels)
+    render_all_settings_page(view, labels.check, verified.and_then(Result::err).as_ref(), &panels)
 }
 
-fn lag_table(view: &View, members: &[Lag]) -> Markup {
-    let (words, settings) = (&view.messages().all_settings, &view.messages().settings);
+fn render_lag_table(view: &View, members: &[Lag]) -> Markup {
+    let (labels, settings) = (&view.messages().all_settings, &view.messages().settings);
     html! {
         table.cards {
-            thead { tr { @for heading in [settings.node, settings.held_there, words.behind, words.since, words.why] { th { (heading) } } } }
+            thead { tr { @for heading in [settings.node, settings.held_there, labels.behind, labels.since, labels.why] { th { (heading) } } } }
             tbody {
                 @for member in members {
                     tr data-key=(member.id) {
@@ -58,9 +58,9 @@ fn lag_table(view: &View, members: &[Lag]) -> Markup {
                             @if member.in_sync { span.s.pass { (settings.latest_state) } }
                             @else { span.s.behind { (settings.older_state) } }
                         }
-                        td data-th=(words.behind) { @if let Some(behind) = member.behind { (behind) } }
-                        td data-th=(words.since) { @if let Some(since) = &member.since { (view.time(since)) } }
-                        td data-th=(words.why) lang="en" { (member.message.as_deref().unwrap_or_default()) }
+                        td data-th=(labels.behind) { @if let Some(behind) = member.behind { (behind) } }
+                        td data-th=(labels.since) { @if let Some(since) = &member.since { (view.render_relative_time(since)) } }
+                        td data-th=(labels.why) lang="en" { (member.message.as_deref().unwrap_or_default()) }
                     }
                 }
             }

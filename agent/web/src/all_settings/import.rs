@@ -11,8 +11,11 @@ use peerage_server::api::ApiResult;
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
 
-use super::{Difference, PREVIEW_DOCUMENTS_MAX, page, preview, result_page};
-use crate::page::field;
+use super::{
+    Difference, PREVIEW_DOCUMENTS_MAX, render_all_settings_page, render_result_page,
+    render_write_preview,
+};
+use crate::page::render_field;
 use crate::view::View;
 
 /// URL path of the page.
@@ -27,16 +30,16 @@ pub(crate) struct ImportForm {
     seen: bool,
 }
 
-pub(crate) async fn show(view: View) -> Response {
-    form(&view, "", None)
+pub(crate) async fn show_import_form(view: View) -> Response {
+    render_import_page(&view, "", None)
 }
 
-pub(crate) async fn apply(
+pub(crate) async fn preview_or_import(
     view: View,
     Form(ImportForm { text, seen }): Form<ImportForm>,
 ) -> Response {
     if let Some(why) = view.denial_reason(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
-        return view.error_page(&ApiError::new(ErrorCode::Forbidden, why));
+        return view.render_error_page(&ApiError::new(ErrorCode::Forbidden, why));
     }
     let applying = async {
         let text = text.replace("\r\n", "\n");
@@ -47,15 +50,20 @@ pub(crate) async fn apply(
     };
     match applying.await {
         Ok(applied) if seen => {
-            result_page(&view, view.messages().all_settings.import, applied.changed)
+            render_result_page(&view, view.messages().all_settings.import, applied.changed)
         }
-        outcome => form(&view, &text, Some(outcome)),
+        outcome => render_import_page(&view, &text, Some(outcome)),
     }
 }
 
-fn form(view: &View, text: &str, would: Option<ApiResult<Applied>>) -> Response {
-    let (words, settings) = (&view.messages().all_settings, &view.messages().settings);
-    let error = would.as_ref().and_then(|would| would.as_ref().err()).cloned();
+fn render_import_page(
+    view: &View,
+    text: &str,
+    dry_run_result: Option<ApiResult<Applied>>,
+) -> Response {
+    let (labels, settings) = (&view.messages().all_settings, &view.messages().settings);
+    let error =
+        dry_run_result.as_ref().and_then(|dry_run_result| dry_run_result.as_ref().err()).cloned();
     let difference =
         |PlannedChange { path, set, was, .. }| Difference { path, before: was, after: set };
     let example = "[\"shares/nas1\"]\nserver = \"10.0.0.9\"";
@@ -63,21 +71,21 @@ fn form(view: &View, text: &str, would: Option<ApiResult<Applied>>) -> Response 
     let area = html! { textarea #text name="text" rows="12" required spellcheck="false" placeholder=(example) { "\n" (text) } };
     let save = html! { button.btn.primary name="seen" value="true" { ((settings.save)(view.current_members().count())) } };
     let panels = html! {
-        @if let Some(Ok(Applied { changes, changed, .. })) = would {
+        @if let Some(Ok(Applied { changes, changed, .. })) = dry_run_result {
             form.panel method="post" action=(PATH) {
                 input type="hidden" name="text" value=(text);
-                (preview(view, &Vec::from_iter(changes.into_iter().take(PREVIEW_DOCUMENTS_MAX).map(difference)), changed, &save))
+                (render_write_preview(view, &Vec::from_iter(changes.into_iter().take(PREVIEW_DOCUMENTS_MAX).map(difference)), changed, &save))
             }
         }
         form.panel method="post" action=(PATH) {
-            @match view.denied_notice(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
+            @match view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
                 Some(why) => { div.body { (why) } }
                 None => {
-                    div.body { (field("text", words.documents, words.documents_help, &area)) }
+                    div.body { (render_field("text", labels.documents, labels.documents_help, &area)) }
                     div.foot { button.btn { (settings.preview) } }
                 }
             }
         }
     };
-    page(view, words.import, error.as_ref(), &panels)
+    render_all_settings_page(view, labels.import, error.as_ref(), &panels)
 }

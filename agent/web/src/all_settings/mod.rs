@@ -10,7 +10,7 @@ use peerage_api::ApiError;
 use peerage_api::settings::Fields;
 
 use super::datacenter::Tab;
-use super::page::{error_notice, with_error_status};
+use super::page::{render_error_notice, with_error_status};
 use super::value::format_inline;
 use super::view::View;
 
@@ -19,30 +19,35 @@ const PREVIEW_DOCUMENTS_MAX: usize = 500;
 const FIELDS_CHARS_MAX: usize = 400;
 
 /// Renders the panel with links to import, export, roll back and verify the settings.
-pub(super) fn panel(view: &View) -> Markup {
-    let words = &view.messages().all_settings;
+pub(super) fn render_links_panel(view: &View) -> Markup {
+    let labels = &view.messages().all_settings;
     html! {
         section.panel {
-            header { h2 { (words.title) } }
+            header { h2 { (labels.title) } }
             div.foot {
-                a.btn href=(import::PATH) { (words.import) }
-                a.btn href="/api/v1/settings" download="settings.json" { (words.export) }
-                a.btn href=(rollback::PATH) { (words.earlier) }
-                a.btn href=(checks::PATH) { (words.check) }
+                a.btn href=(import::PATH) { (labels.import) }
+                a.btn href="/api/v1/settings" download="settings.json" { (labels.export) }
+                a.btn href=(rollback::PATH) { (labels.earlier) }
+                a.btn href=(checks::PATH) { (labels.check) }
             }
         }
     }
 }
 
 /// Renders the common layout of the import, rollback and verification pages.
-fn page(view: &View, title: &str, error: Option<&ApiError>, panels: &Markup) -> Response {
+fn render_all_settings_page(
+    view: &View,
+    title: &str,
+    error: Option<&ApiError>,
+    panels: &Markup,
+) -> Response {
     let content = html! {
         p.crumb {
-            a href="/" { (view.datacenter()) }
+            a href="/" { (view.cluster_name()) }
             a href=(Tab::Settings.path()) { (view.messages().shell.settings) }
         }
         header.head { h1 { (title) } }
-        div.stack { @if let Some(error) = error { (error_notice(error)) } (panels) }
+        div.stack { @if let Some(error) = error { (render_error_notice(error)) } (panels) }
     };
     with_error_status(error, view.page_with_sidebar(title, "settings", None, &content))
 }
@@ -56,12 +61,17 @@ struct Difference {
 
 /// Renders the preview of a write to `count` documents: the differences in `first`, followed by the
 /// submit button.
-fn preview(view: &View, first: &[Difference], count: usize, button: &Markup) -> Markup {
-    let words = view.messages();
+fn render_write_preview(
+    view: &View,
+    first: &[Difference],
+    count: usize,
+    button: &Markup,
+) -> Markup {
+    let labels = view.messages();
     html! {
-        header { h2 { (words.settings.would_change) } }
+        header { h2 { (labels.settings.would_change) } }
         div.body {
-            @if count == 0 { p.soft { (words.settings.unchanged) } }
+            @if count == 0 { p.soft { (labels.settings.unchanged) } }
             dl.diff {
                 @for Difference { path, before, after } in first {
                     dt { (path) }
@@ -71,14 +81,19 @@ fn preview(view: &View, first: &[Difference], count: usize, button: &Markup) -> 
                     }
                 }
             }
-            @if count > first.len() { p { ((words.audit.more)(count - first.len())) } }
+            @if count > first.len() { p { ((labels.audit.more)(count - first.len())) } }
         }
         @if count > 0 { div.foot { (button) } }
     }
 }
 
 /// Renders the result page of a write to `count` documents.
-fn result_page(view: &View, title: &str, count: usize) -> Response {
+fn render_result_page(view: &View, title: &str, count: usize) -> Response {
     let heading = (view.messages().all_settings.written)(count);
-    page(view, title, None, &super::page::panel(&heading, &view.replication_status()))
+    render_all_settings_page(
+        view,
+        title,
+        None,
+        &super::page::render_panel(&heading, &view.render_replication_status()),
+    )
 }

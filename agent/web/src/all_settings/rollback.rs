@@ -13,8 +13,11 @@ use peerage_api::{ApiError, ErrorCode, Since, Wait};
 use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
-use super::{Difference, PREVIEW_DOCUMENTS_MAX, page, preview, result_page};
-use crate::page::field;
+use super::{
+    Difference, PREVIEW_DOCUMENTS_MAX, render_all_settings_page, render_result_page,
+    render_write_preview,
+};
+use crate::page::render_field;
 use crate::view::View;
 
 /// URL path of the page.
@@ -29,53 +32,76 @@ pub(crate) struct RollbackForm {
     seen: bool,
 }
 
-pub(crate) async fn show(view: View, Query(filled): Query<RollbackForm>) -> Response {
-    form(&view, &filled.at, &Markup::default(), None)
+pub(crate) async fn show_rollback_form(
+    view: View,
+    Query(submitted): Query<RollbackForm>,
+) -> Response {
+    render_rollback_page(&view, &submitted.at, &Markup::default(), None)
 }
 
-pub(crate) async fn roll_back(view: View, Form(filled): Form<RollbackForm>) -> Response {
+pub(crate) async fn preview_or_roll_back(
+    view: View,
+    Form(submitted): Form<RollbackForm>,
+) -> Response {
     let going = async {
         let wrong = |error: SinceError| ApiError::new(ErrorCode::BadRequest, error.to_string());
-        let at = filled.at.trim().parse::<Since>().map_err(wrong)?;
+        let at = submitted.at.trim().parse::<Since>().map_err(wrong)?;
         // Convert a relative time to an absolute one, which the preview form submits. The rollback
         // then matches what the preview showed.
         let at = Since::At(at.ms(view.agent.now_ms()));
         let request = RevertSettings {
             at,
             path: None,
-            dry_run: !filled.seen,
+            dry_run: !submitted.seen,
             wait: Wait::Local,
             timeout: None,
         };
         ApiResult::Ok((at, view.call(request).await?))
     };
     match going.await {
-        Ok((_, went)) if filled.seen => {
-            result_page(&view, view.messages().all_settings.earlier, went.documents.len())
+        Ok((_, went)) if submitted.seen => {
+            render_result_page(&view, view.messages().all_settings.earlier, went.documents.len())
         }
-        Ok((at, would)) => form(&view, &filled.at, &differences(&view, at, &would).await, None),
-        Err(error) => form(&view, &filled.at, &Markup::default(), Some(&error)),
+        Ok((at, dry_run_outcome)) => render_rollback_page(
+            &view,
+            &submitted.at,
+            &render_rollback_preview(&view, at, &dry_run_outcome).await,
+            None,
+        ),
+        Err(error) => render_rollback_page(&view, &submitted.at, &Markup::default(), Some(&error)),
     }
 }
 
-fn form(view: &View, at: &str, differences: &Markup, error: Option<&ApiError>) -> Response {
-    let words = &view.messages().all_settings;
+fn render_rollback_page(
+    view: &View,
+    at: &str,
+    differences: &Markup,
+    error: Option<&ApiError>,
+) -> Response {
+    let labels = &view.messages().all_settings;
     let time =
         html! { input.mono #at name="at" value=(at) required placeholder="2h" autocomplete="off"; };
     let panels = html! {
         form.panel method="post" action=(PATH) {
-            div.body { (field("at", words.time, words.time_help, &time)) }
+            div.body { (render_field("at", labels.time, labels.time_help, &time)) }
             div.foot { button.btn { (view.messages().settings.preview) } }
         }
         (differences)
     };
-    page(view, words.earlier, error, &panels)
+    render_all_settings_page(view, labels.earlier, error, &panels)
 }
 
-async fn differences(view: &View, at: Since, would: &RollbackOutcome) -> Markup {
-    let first = &would.documents[..would.documents.len().min(PREVIEW_DOCUMENTS_MAX)];
-    let (mut now, mut then) =
-        (fetch_values(view, None, first).await, fetch_values(view, Some(at), first).await);
+async fn render_rollback_preview(
+    view: &View,
+    at: Since,
+    dry_run_outcome: &RollbackOutcome,
+) -> Markup {
+    let first =
+        &dry_run_outcome.documents[..dry_run_outcome.documents.len().min(PREVIEW_DOCUMENTS_MAX)];
+    let (mut now, mut then) = (
+        fetch_reverted_field_values(view, None, first).await,
+        fetch_reverted_field_values(view, Some(at), first).await,
+    );
     let difference = |RevertedDocument { path, .. }: &RevertedDocument| Difference {
         path: path.clone(),
         before: now.remove(path).unwrap_or_default(),
@@ -84,25 +110,26 @@ async fn differences(view: &View, at: Since, would: &RollbackOutcome) -> Markup 
     let first = Vec::from_iter(first.iter().map(difference));
     let button = html! { button.btn.danger.primary name="seen" value="true" { (view.messages().all_settings.go_back) } };
     html! {
-        @for lost in would.lost.iter().take(PREVIEW_DOCUMENTS_MAX) {
+        @for lost in dry_run_outcome.lost.iter().take(PREVIEW_DOCUMENTS_MAX) {
             p { span.s.wrap.stale { span { ((view.messages().audit.lost)(&lost.path, &lost.field)) } } }
         }
         form.panel method="post" action=(PATH) {
             input type="hidden" name="at" value=(at);
-            (preview(view, &first, would.documents.len(), &button))
+            (render_write_preview(view, &first, dry_run_outcome.documents.len(), &button))
         }
     }
 }
 
 /// Fetches the values of the reverted fields at `at`, or their current values if it is `None`.
-async fn fetch_values(
+async fn fetch_reverted_field_values(
     view: &View,
     at: Option<Since>,
-    back: &[RevertedDocument],
+    reverted: &[RevertedDocument],
 ) -> BTreeMap<String, Fields> {
-    let back: BTreeMap<_, _> = back.iter().map(|back| (&back.path, back)).collect();
+    let reverted: BTreeMap<_, _> =
+        reverted.iter().map(|reverted| (&reverted.path, reverted)).collect();
     let changed = |Document { path, mut fields, .. }| {
-        let RevertedDocument { set, unset, .. } = back.get(&path)?;
+        let RevertedDocument { set, unset, .. } = reverted.get(&path)?;
         fields.retain(|field, _| set.contains(field) || unset.contains(field));
         Some((path, fields))
     };

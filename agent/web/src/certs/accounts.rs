@@ -12,12 +12,12 @@ use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Deserialize;
 
-use super::status::{reason_paragraph, relative_time};
+use super::status::{render_error_paragraph, render_relative_time};
 use super::{
-    ACCOUNTS, CERTS, CertConfirmation, form_page, item_path, modify_privilege, split_values,
-    tab_page,
+    ACCOUNTS, CERTS, CertConfirmation, item_path, modify_privilege, render_certs_tab,
+    render_form_page, split_values,
 };
-use crate::page::field;
+use crate::page::render_field;
 use crate::view::View;
 
 #[derive(Clone, Copy, Deserialize)]
@@ -43,40 +43,48 @@ pub(super) struct AcmeAccountForm {
     agreed: Option<String>,
 }
 
-pub(super) async fn show(view: View) -> Response {
-    page(&view, None).await
+pub(super) async fn show_accounts(view: View) -> Response {
+    render_accounts_page(&view, None).await
 }
 
-pub(super) async fn add(view: View, Form(typed): Form<AcmeAccountForm>) -> Response {
+pub(super) async fn add_account(view: View, Form(submitted): Form<AcmeAccountForm>) -> Response {
     let given = |text: &str| Some(text.trim().replace('\r', "")).filter(|text| !text.is_empty());
-    let agree = typed.agreed.as_ref() == Some(&typed.directory);
+    let agree = submitted.agreed.as_ref() == Some(&submitted.directory);
     let request = AddAccount {
-        name: typed.name.trim().to_owned(),
-        directory: given(&typed.directory),
-        contact: split_values(&typed.contact),
+        name: submitted.name.trim().to_owned(),
+        directory: given(&submitted.directory),
+        contact: split_values(&submitted.contact),
         agree,
-        eab_kid: given(&typed.eab_kid),
-        eab_hmac_key: given(&typed.eab_hmac_key),
-        ca: given(&typed.ca),
+        eab_kid: given(&submitted.eab_kid),
+        eab_hmac_key: given(&submitted.eab_hmac_key),
+        ca: given(&submitted.ca),
     };
     let title = view.messages().certs.add_account;
     match view.call(request).await {
         Ok(_) => Redirect::to(ACCOUNTS).into_response(),
-        Err(error) if error.code == ErrorCode::NeedsForce => {
-            form_page(&view, title, None, &form(&view, &typed, Some(&error.message)))
-        }
-        Err(error) => form_page(&view, title, Some(&error), &form(&view, &typed, None)),
+        Err(error) if error.code == ErrorCode::NeedsForce => render_form_page(
+            &view,
+            title,
+            None,
+            &render_new_account_form(&view, &submitted, Some(&error.message)),
+        ),
+        Err(error) => render_form_page(
+            &view,
+            title,
+            Some(&error),
+            &render_new_account_form(&view, &submitted, None),
+        ),
     }
 }
 
-pub(super) async fn change(
+pub(super) async fn run_account_action(
     view: View,
     Path((name, account_action)): Path<(String, AcmeAccountAction)>,
-    Form(typed): Form<AcmeAccountForm>,
+    Form(submitted): Form<AcmeAccountForm>,
 ) -> Response {
     let error = match account_action {
         AcmeAccountAction::Update => {
-            view.call(UpdateAccount { name, contact: split_values(&typed.contact) }).await.err()
+            view.call(UpdateAccount { name, contact: split_values(&submitted.contact) }).await.err()
         }
         AcmeAccountAction::Rollover => view.call(RolloverAccount { name }).await.err(),
         AcmeAccountAction::Deactivate => view.call(DeactivateAccount { name }).await.err(),
@@ -84,79 +92,84 @@ pub(super) async fn change(
     };
     match error {
         None => Redirect::to(ACCOUNTS).into_response(),
-        Some(error) => page(&view, Some(&error)).await,
+        Some(error) => render_accounts_page(&view, Some(&error)).await,
     }
 }
 
-pub(super) async fn confirm_page(
+pub(super) async fn show_action_confirmation(
     view: View,
     Path((name, account_action)): Path<(String, AcmeAccountAction)>,
 ) -> Response {
-    let words = &view.messages().certs;
+    let labels = &view.messages().certs;
     let (title, means) = match account_action {
         AcmeAccountAction::Update | AcmeAccountAction::Rollover => {
             return Redirect::to(ACCOUNTS).into_response();
         }
-        AcmeAccountAction::Deactivate => (words.deactivate_named, words.deactivate_means),
-        AcmeAccountAction::Remove => (words.remove_named, words.remove_account_means),
+        AcmeAccountAction::Deactivate => (labels.deactivate_named, labels.deactivate_means),
+        AcmeAccountAction::Remove => (labels.remove_named, labels.remove_account_means),
     };
     let means = html! { p { (means) } };
-    CertConfirmation { title: title(&name), explanation: means, action: &view.here, back: ACCOUNTS }
-        .page(&view)
+    CertConfirmation {
+        title: title(&name),
+        explanation: means,
+        action: &view.current_url,
+        back: ACCOUNTS,
+    }
+    .render_page(&view)
 }
 
-async fn page(view: &View, error: Option<&ApiError>) -> Response {
+async fn render_accounts_page(view: &View, error: Option<&ApiError>) -> Response {
     let accounts = view.visible_items(ListAccounts {}).await;
     let content = html! {
-        @for account in &accounts { (panel(view, account)) }
-        @match view.denied_notice(modify_privilege("")) {
+        @for account in &accounts { (render_account_panel(view, account)) }
+        @match view.render_denied_notice(modify_privilege("")) {
             Some(why) => { @if accounts.is_empty() { p { (view.messages().certs.no_accounts) } } (why) }
-            None => (form(view, &AcmeAccountForm::default(), None)),
+            None => (render_new_account_form(view, &AcmeAccountForm::default(), None)),
         }
     };
-    tab_page(view, ACCOUNTS, error, &content).await
+    render_certs_tab(view, ACCOUNTS, error, &content).await
 }
 
-fn panel(view: &View, account: &AcmeAccount) -> Markup {
-    let (words, path) = (&view.messages().certs, item_path(ACCOUNTS, &account.name));
+fn render_account_panel(view: &View, account: &AcmeAccount) -> Markup {
+    let (labels, path) = (&view.messages().certs, item_path(ACCOUNTS, &account.name));
     let (class, word) = match account.state {
-        AccountState::Registering => ("turning", words.registering),
-        AccountState::Valid => ("pass", words.valid),
-        AccountState::RollingOver => ("turning", words.rolling_over),
-        AccountState::Deactivated => ("removed", words.deactivated),
+        AccountState::Registering => ("turning", labels.registering),
+        AccountState::Valid => ("pass", labels.valid),
+        AccountState::RollingOver => ("turning", labels.rolling_over),
+        AccountState::Deactivated => ("removed", labels.deactivated),
     };
     let contact = account.contact.join(", ");
     let facts = [
-        (words.directory, Some(&account.directory)),
-        (words.url, account.url.as_ref()),
-        (words.thumbprint, account.thumbprint.as_ref()),
-        (words.contact, Some(&contact).filter(|contact| !contact.is_empty())),
-        (words.eab_kid, account.eab_kid.as_ref()),
-        (words.terms, account.terms.as_ref()),
+        (labels.directory, Some(&account.directory)),
+        (labels.url, account.url.as_ref()),
+        (labels.thumbprint, account.thumbprint.as_ref()),
+        (labels.contact, Some(&contact).filter(|contact| !contact.is_empty())),
+        (labels.eab_kid, account.eab_kid.as_ref()),
+        (labels.terms, account.terms.as_ref()),
     ];
     html! {
         section.panel data-key=(account.name) {
             header {
                 h2 { (account.name) } span.s.(class) { (word) }
-                a href={ (CERTS) "?q=account:" (url_encoded(&account.name, false)) } { ((words.count)(account.certs.len())) }
+                a href={ (CERTS) "?q=account:" (url_encoded(&account.name, false)) } { ((labels.count)(account.certs.len())) }
             }
             div.body {
                 dl.kv {
                     @for (label, fact) in facts { @if let Some(fact) = fact { dt { (label) } dd { code { (fact) } } } }
                     @if let Some(who) = &account.agreed_by {
-                        dt { (words.agreed_by) } dd { (who) (view.messages().shell.comma) (relative_time(view, account.agreed_ms)) }
+                        dt { (labels.agreed_by) } dd { (who) (view.messages().shell.comma) (render_relative_time(view, account.agreed_ms)) }
                     }
                 }
             }
             @if view.denial_reason(modify_privilege("")).is_none() {
                 form.foot method="post" action={ (path) "/update" } {
                     @if account.state == AccountState::Valid {
-                        div.query { input name="contact" value=(contact) placeholder=(words.contact) aria-label=(words.contact); }
-                        button.btn { (words.update) }
-                        button.btn.push formaction={ (path) "/rollover" } { (words.rollover) }
-                        a.btn.danger href={ (path) "/deactivate" } { (words.deactivate) }
+                        div.query { input name="contact" value=(contact) placeholder=(labels.contact) aria-label=(labels.contact); }
+                        button.btn { (labels.update) }
+                        button.btn.push formaction={ (path) "/rollover" } { (labels.rollover) }
+                        a.btn.danger href={ (path) "/deactivate" } { (labels.deactivate) }
                     }
-                    a.btn.danger href={ (path) "/remove" } { (words.remove) }
+                    a.btn.danger href={ (path) "/remove" } { (labels.remove) }
                 }
             }
         }
@@ -165,29 +178,33 @@ fn panel(view: &View, account: &AcmeAccount) -> Markup {
 
 /// Renders the form for a new ACME account. If the CA requires agreement to its terms of service,
 /// `terms` is the API error message that contains their URL.
-fn form(view: &View, typed: &AcmeAccountForm, terms: Option<&str>) -> Markup {
-    let words = &view.messages().certs;
+fn render_new_account_form(
+    view: &View,
+    submitted: &AcmeAccountForm,
+    terms: Option<&str>,
+) -> Markup {
+    let labels = &view.messages().certs;
     html! {
         form.panel #register method="post" action=(ACCOUNTS) {
-            header { h2 { (words.new_account) } }
+            header { h2 { (labels.new_account) } }
             div.body.fields.two {
-                (field("name", words.name, words.name_help, &html! { input #name name="name" value=(typed.name) required; }))
-                (field("directory", words.directory, words.directory_help, &html! {
-                    input #directory name="directory" value=(typed.directory) list="directories" placeholder=(DIRECTORIES[0].0);
+                (render_field("name", labels.name, labels.name_help, &html! { input #name name="name" value=(submitted.name) required; }))
+                (render_field("directory", labels.directory, labels.directory_help, &html! {
+                    input #directory name="directory" value=(submitted.directory) list="directories" placeholder=(DIRECTORIES[0].0);
                     datalist #directories { @for (name, _) in DIRECTORIES { option value=(name) {} } }
                 }))
-                (field("contact", words.contact, "", &html! {
-                    input #contact type="email" multiple name="contact" value=(typed.contact);
+                (render_field("contact", labels.contact, "", &html! {
+                    input #contact type="email" multiple name="contact" value=(submitted.contact);
                 }))
             }
             details {
-                summary.foot { (words.binding) }
+                summary.foot { (labels.binding) }
                 div.body.fields.two {
-                    (field("kid", words.eab_kid, "", &html! { input #kid name="eab_kid" value=(typed.eab_kid); }))
-                    (field("key", words.eab_key, "", &html! {
-                        input #key type="password" name="eab_hmac_key" value=(typed.eab_hmac_key) autocomplete="new-password";
+                    (render_field("kid", labels.eab_kid, "", &html! { input #kid name="eab_kid" value=(submitted.eab_kid); }))
+                    (render_field("key", labels.eab_key, "", &html! {
+                        input #key type="password" name="eab_hmac_key" value=(submitted.eab_hmac_key) autocomplete="new-password";
                     }))
-                    (field("ca", words.roots, "", &html! { textarea #ca name="ca" rows="4" spellcheck="false" { (typed.ca) } }))
+                    (render_field("ca", labels.roots, "", &html! { textarea #ca name="ca" rows="4" spellcheck="false" { (submitted.ca) } }))
                 }
             }
             @if let Some(terms) = terms {
@@ -197,12 +214,12 @@ fn form(view: &View, typed: &AcmeAccountForm, terms: Option<&str>) -> Markup {
                             @let url = url.trim_end_matches([',', '.', ':', ';', ')']);
                             p { a.break href=(url) target="_blank" rel="noreferrer" { (url) } }
                         }
-                        None => (reason_paragraph(Some(terms))),
+                        None => (render_error_paragraph(Some(terms))),
                     }
-                    label.check { input type="checkbox" name="agreed" value=(typed.directory) required; span { (words.agree) } }
+                    label.check { input type="checkbox" name="agreed" value=(submitted.directory) required; span { (labels.agree) } }
                 }
             }
-            div.foot { button.btn.primary { (words.add_account) } p.why { (words.shares) } }
+            div.foot { button.btn.primary { (labels.add_account) } p.why { (labels.shares) } }
         }
     }
 }

@@ -8,9 +8,9 @@ use peerage_api::certs::{Ca, GetCa, InitCa, RotateCa};
 use peerage_api::{ApiError, ErrorCode};
 use serde::Deserialize;
 
-use super::status::relative_time;
-use super::{CA, CertConfirmation, modify_privilege, split_values, tab_page};
-use crate::page::{checkbox, field};
+use super::status::render_relative_time;
+use super::{CA, CertConfirmation, modify_privilege, render_certs_tab, split_values};
+use crate::page::{render_checkbox, render_field};
 use crate::view::View;
 
 pub(super) const FINISH: &str = "/ca/finish";
@@ -35,135 +35,139 @@ enum CaAction {
     Finish,
 }
 
-pub(super) async fn show(view: View) -> Response {
-    page(&view, &CaForm::default(), None).await
+pub(super) async fn show_ca(view: View) -> Response {
+    render_ca_page(&view, &CaForm::default(), None).await
 }
 
-pub(super) async fn change(view: View, Form(typed): Form<CaForm>) -> Response {
-    let CaForm { deed: action, unconstrained, force, .. } = typed;
-    let permit = split_values(&typed.permit);
+pub(super) async fn run_ca_action(view: View, Form(submitted): Form<CaForm>) -> Response {
+    let CaForm { deed: action, unconstrained, force, .. } = submitted;
+    let permit = split_values(&submitted.permit);
     let changed = match action {
         CaAction::Init => view.call(InitCa { permit, unconstrained }).await,
         action => view.call(RotateCa { permit, finish: action == CaAction::Finish, force }).await,
     };
     match changed {
         Ok(_) => Redirect::to(CA).into_response(),
-        Err(error) => page(&view, &typed, Some(&error)).await,
+        Err(error) => render_ca_page(&view, &submitted, Some(&error)).await,
     }
 }
 
-pub(super) async fn confirm_finish_page(view: View) -> Response {
-    let words = &view.messages().certs;
+pub(super) async fn show_finish_rotation_confirmation(view: View) -> Response {
+    let labels = &view.messages().certs;
     let behind = view.call(GetCa {}).await.map(|ca| ca.behind).unwrap_or_default();
     let means = html! {
-        p { (words.finish_means) }
-        @if !behind.is_empty() { (checkbox("force", words.force, &behind.join(", "), false)) }
+        p { (labels.finish_means) }
+        @if !behind.is_empty() { (render_checkbox("force", labels.force, &behind.join(", "), false)) }
         input type="hidden" name="deed" value="finish";
     };
-    CertConfirmation { title: words.finish.to_owned(), explanation: means, action: CA, back: CA }
-        .page(&view)
+    CertConfirmation { title: labels.finish.to_owned(), explanation: means, action: CA, back: CA }
+        .render_page(&view)
 }
 
-pub(super) async fn download(view: View) -> Response {
+pub(super) async fn download_root_certificates(view: View) -> Response {
     let headers = [
         (CONTENT_TYPE, "application/x-pem-file"),
         (CONTENT_DISPOSITION, "attachment; filename=\"peerage-root.crt\""),
     ];
     match view.call(GetCa {}).await {
         Ok(ca) => (headers, ca.pem).into_response(),
-        Err(error) => view.error_page(&error),
+        Err(error) => view.render_error_page(&error),
     }
 }
 
 /// Renders a prompt to start or finish a rotation of the CA's root, if one is needed. Shown in the
 /// health list and on the CA page.
-pub(super) fn pending_task(view: &View, ca: &Ca) -> Option<Markup> {
-    let (words, is_rotating) = (&view.messages().certs, ca.awaits_finish());
+pub(super) fn render_rotation_prompt(view: &View, ca: &Ca) -> Option<Markup> {
+    let (labels, is_rotating) = (&view.messages().certs, ca.awaits_finish());
     let state = match ca.known_to.as_slice() {
-        [] if is_rotating => words.rotating.to_owned(),
+        [] if is_rotating => labels.rotating.to_owned(),
         [] => return None,
-        gone => (words.known_to)(&gone.join(", ")),
+        gone => (labels.known_to)(&gone.join(", ")),
     };
     Some(html! {
         i.g.warn aria-hidden="true" {}
-        div { p.say { b { (state) } } p { (if is_rotating { words.finish_how } else { words.rotate_how }) } }
+        div { p.say { b { (state) } } p { (if is_rotating { labels.finish_how } else { labels.rotate_how }) } }
     })
 }
 
-async fn page(view: &View, typed: &CaForm, error: Option<&ApiError>) -> Response {
+async fn render_ca_page(view: &View, submitted: &CaForm, error: Option<&ApiError>) -> Response {
     let content = match view.call(GetCa {}).await {
         Ok(ca) => html! {
-            @if let Some(task) = pending_task(view, &ca) { div.notice.warned { (task) } }
-            div.grid { (roots_panel(view, &ca)) (rotation_form(view, &ca, typed)) }
+            @if let Some(task) = render_rotation_prompt(view, &ca) { div.notice.warned { (task) } }
+            div.grid { (render_roots_panel(view, &ca)) (render_rotation_form(view, &ca, submitted)) }
         },
-        Err(missing) if missing.code == ErrorCode::NotFound => init_form(view, typed),
-        Err(refused) => return view.error_page(&refused),
+        Err(missing) if missing.code == ErrorCode::NotFound => {
+            render_create_ca_form(view, submitted)
+        }
+        Err(refused) => return view.render_error_page(&refused),
     };
-    tab_page(view, CA, error, &content).await
+    render_certs_tab(view, CA, error, &content).await
 }
 
-fn init_form(view: &View, typed: &CaForm) -> Markup {
-    let (words, may_not) = (&view.messages().certs, view.denied_notice(modify_privilege("")));
+fn render_create_ca_form(view: &View, submitted: &CaForm) -> Markup {
+    let (labels, may_not) =
+        (&view.messages().certs, view.render_denied_notice(modify_privilege("")));
     html! {
         form.panel.page-narrow method="post" action=(CA) {
-            header { h2 { (words.no_ca) } }
+            header { h2 { (labels.no_ca) } }
             div.body {
-                p { (words.no_ca_how) }
+                p { (labels.no_ca_how) }
                 @if may_not.is_none() {
-                    (permit_field(view, typed))
-                    (checkbox("unconstrained", words.unconstrained, words.unconstrained_means, typed.unconstrained))
+                    (render_permitted_names_field(view, submitted))
+                    (render_checkbox("unconstrained", labels.unconstrained, labels.unconstrained_means, submitted.unconstrained))
                 }
             }
-            div.foot { @if let Some(why) = may_not { (why) } @else { button.btn.primary { (words.init) } } }
+            div.foot { @if let Some(why) = may_not { (why) } @else { button.btn.primary { (labels.init) } } }
         }
     }
 }
 
-fn roots_panel(view: &View, ca: &Ca) -> Markup {
-    let words = &view.messages().certs;
+fn render_roots_panel(view: &View, ca: &Ca) -> Markup {
+    let labels = &view.messages().certs;
     html! {
         section.panel.w7 {
-            header { h2 { (words.ca) } }
+            header { h2 { (labels.ca) } }
             div.body {
                 dl.kv {
-                    @for (root, label) in ca.roots.iter().zip([words.root, words.new_root]) {
+                    @for (root, label) in ca.roots.iter().zip([labels.root, labels.new_root]) {
                         dt { (label) } dd { b { (root.name) } }
                         dt { "SHA-256" } dd { code { (root.fingerprint) } }
-                        dt { (words.ends) } dd { (relative_time(view, Some(root.until_ms))) }
+                        dt { (labels.ends) } dd { (render_relative_time(view, Some(root.until_ms))) }
                     }
-                    dt { (words.signs_for) }
-                    dd { @if ca.permitted.is_empty() { (words.any_name) } @else { code { (ca.permitted.join(", ")) } } }
-                    @if !ca.behind.is_empty() { dt { (words.behind) } dd { (ca.behind.join(", ")) } }
+                    dt { (labels.signs_for) }
+                    dd { @if ca.permitted.is_empty() { (labels.any_name) } @else { code { (ca.permitted.join(", ")) } } }
+                    @if !ca.behind.is_empty() { dt { (labels.behind) } dd { (ca.behind.join(", ")) } }
                 }
             }
-            div.foot { a.btn.primary href=(ROOTS) download { (words.download) } p.why { (words.download_means) } }
+            div.foot { a.btn.primary href=(ROOTS) download { (labels.download) } p.why { (labels.download_means) } }
         }
     }
 }
 
-fn rotation_form(view: &View, ca: &Ca, typed: &CaForm) -> Markup {
-    let (words, may_not) = (&view.messages().certs, view.denied_notice(modify_privilege("")));
+fn render_rotation_form(view: &View, ca: &Ca, submitted: &CaForm) -> Markup {
+    let (labels, may_not) =
+        (&view.messages().certs, view.render_denied_notice(modify_privilege("")));
     let is_rotating = ca.awaits_finish();
     html! {
         form.panel.w5 method="post" action=(CA) {
-            header { h2 { (words.rotation) } }
+            header { h2 { (labels.rotation) } }
             div.body {
-                p { (words.rotate_means) }
-                @if may_not.is_none() && !is_rotating && !ca.permitted.is_empty() { (permit_field(view, typed)) }
+                p { (labels.rotate_means) }
+                @if may_not.is_none() && !is_rotating && !ca.permitted.is_empty() { (render_permitted_names_field(view, submitted)) }
             }
             div.foot {
                 @if let Some(why) = may_not { (why) }
-                @else if is_rotating { a.btn.danger href=(FINISH) { (words.finish) "…" } }
-                @else { button.btn name="deed" value="rotate" { (words.rotate) } }
+                @else if is_rotating { a.btn.danger href=(FINISH) { (labels.finish) "…" } }
+                @else { button.btn name="deed" value="rotate" { (labels.rotate) } }
             }
         }
     }
 }
 
-fn permit_field(view: &View, typed: &CaForm) -> Markup {
-    let words = &view.messages().certs;
+fn render_permitted_names_field(view: &View, submitted: &CaForm) -> Markup {
+    let labels = &view.messages().certs;
     let input = html! {
-        input.mono #permit name="permit" value=(typed.permit) placeholder="lab.example.org, 192.0.2.0/24" spellcheck="false";
+        input.mono #permit name="permit" value=(submitted.permit) placeholder="lab.example.org, 192.0.2.0/24" spellcheck="false";
     };
-    field("permit", words.permit, words.permit_help, &input)
+    render_field("permit", labels.permit, labels.permit_help, &input)
 }

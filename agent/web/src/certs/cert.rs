@@ -13,11 +13,13 @@ use peerage_api::text::url_encoded;
 use serde::Deserialize;
 
 use super::status::{
-    findings_panel, issuer, names, reason_paragraph, relative_time, state_badge, steps_list,
-    string_field,
+    format_cert_names, issuer_label, render_error_paragraph, render_order_steps,
+    render_preflight_results, render_relative_time, render_state_badge, string_field,
 };
-use super::{CERTS, CertConfirmation, TOPIC, breadcrumbs, edit, item_path, modify_privilege};
-use crate::page::{error_notice, field, with_error_status};
+use super::{
+    CERTS, CertConfirmation, TOPIC, edit, item_path, modify_privilege, render_breadcrumbs,
+};
+use crate::page::{render_error_notice, render_field, with_error_status};
 use crate::view::View;
 
 /// Maximum number of nodes listed on a certificate's page. Nodes that lack the certificate are
@@ -42,15 +44,15 @@ pub(super) struct CertParams {
     reason: RevocationReason,
 }
 
-pub(super) async fn show(
+pub(super) async fn show_cert(
     view: View,
     Path(name): Path<String>,
     Query(chosen): Query<CertParams>,
 ) -> Response {
-    page(&view, name, &chosen.on, None).await
+    render_cert_page(&view, name, &chosen.on, None).await
 }
 
-pub(super) async fn change(
+pub(super) async fn run_cert_action(
     view: View,
     Path((cert, cert_action)): Path<(String, CertAction)>,
     Form(chosen): Form<CertParams>,
@@ -64,79 +66,91 @@ pub(super) async fn change(
         CertAction::Remove => view.call(RemoveCert { name }).await.err(),
     };
     match error {
-        Some(error) => page(&view, cert, &chosen.on, Some(&error)).await,
+        Some(error) => render_cert_page(&view, cert, &chosen.on, Some(&error)).await,
         None if cert_action == CertAction::Remove => Redirect::to(CERTS).into_response(),
         None => Redirect::to(&item_path(CERTS, &cert)).into_response(),
     }
 }
 
-pub(super) async fn confirm_page(
+pub(super) async fn show_action_confirmation(
     view: View,
     Path((name, cert_action)): Path<(String, CertAction)>,
 ) -> Response {
     let cert = match view.call(GetCert { name }).await {
         Ok(cert) => cert,
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
-    let (words, back) = (&view.messages().certs, &item_path(CERTS, &cert.name));
+    let (labels, back) = (&view.messages().certs, &item_path(CERTS, &cert.name));
     let (title, means) = match cert_action {
         CertAction::Order | CertAction::Renew => return Redirect::to(back).into_response(),
-        CertAction::Revoke => (words.revoke_named, revoke_fields(&view, &cert)),
-        CertAction::Remove => (words.remove_named, html! { p { (words.remove_means) } }),
+        CertAction::Revoke => (labels.revoke_named, render_revocation_fields(&view, &cert)),
+        CertAction::Remove => (labels.remove_named, html! { p { (labels.remove_means) } }),
     };
-    CertConfirmation { title: title(&cert.name), explanation: means, action: &view.here, back }
-        .page(&view)
+    CertConfirmation {
+        title: title(&cert.name),
+        explanation: means,
+        action: &view.current_url,
+        back,
+    }
+    .render_page(&view)
 }
 
-fn revoke_fields(view: &View, cert: &Cert) -> Markup {
-    let words = &view.messages().certs;
+fn render_revocation_fields(view: &View, cert: &Cert) -> Markup {
+    let labels = &view.messages().certs;
     let mut nodes: Vec<_> = cert.instances.iter().filter_map(|one| one.node.as_ref()).collect();
     nodes.sort();
     html! {
-        p { (words.revoke_means) }
-        (field("on", words.node, "", &html! {
-            select #on name="on" { option value="" { (words.all_nodes) } @for node in &nodes { option { (node) } } }
+        p { (labels.revoke_means) }
+        (render_field("on", labels.node, "", &html! {
+            select #on name="on" { option value="" { (labels.all_nodes) } @for node in &nodes { option { (node) } } }
         }))
-        (field("reason", words.reason, "", &html! {
+        (render_field("reason", labels.reason, "", &html! {
             select #reason name="reason" {
-                option value="unspecified" { (words.unspecified) }
-                option value="key-compromise" { (words.key_compromise) }
-                option value="superseded" { (words.superseded) }
-                option value="cessation-of-operation" { (words.cessation) }
+                option value="unspecified" { (labels.unspecified) }
+                option value="key-compromise" { (labels.key_compromise) }
+                option value="superseded" { (labels.superseded) }
+                option value="cessation-of-operation" { (labels.cessation) }
             }
         }))
     }
 }
 
-async fn page(view: &View, name: String, on: &str, error: Option<&ApiError>) -> Response {
+async fn render_cert_page(
+    view: &View,
+    name: String,
+    on: &str,
+    error: Option<&ApiError>,
+) -> Response {
     let cert = match view.call(GetCert { name }).await {
         Ok(cert) => cert,
-        Err(missing) => return view.error_page(error.unwrap_or(&missing)),
+        Err(missing) => return view.render_error_page(error.unwrap_or(&missing)),
     };
     let chosen = cert.instances.iter().find(|instance| instance.node.as_deref() == Some(on));
-    let (shown, may_not) =
-        (chosen.or(cert.instances.first()), view.denied_notice(modify_privilege(&cert.name)));
+    let (shown, may_not) = (
+        chosen.or(cert.instances.first()),
+        view.render_denied_notice(modify_privilege(&cert.name)),
+    );
     let is_shown_at_step =
         shown.is_some_and(|one| one.why == cert.why && one.step < Some(Step::Deployed));
     let content = html! {
-        (breadcrumbs(view))
+        (render_breadcrumbs(view))
         header.head {
             div {
                 h1.break { (cert.name) }
-                ul.facts { li { (state_badge(view, cert.state)) } li { (issuer(view, &cert)) } li.break { (names(&cert)) } }
+                ul.facts { li { (render_state_badge(view, cert.state)) } li { (issuer_label(view, &cert)) } li.break { (format_cert_names(&cert)) } }
             }
-            @if may_not.is_none() { (action_buttons(view, &cert)) }
+            @if may_not.is_none() { (render_action_buttons(view, &cert)) }
         }
         div.stack {
             @if let Some(error) = error {
-                (error_notice(error))
+                (render_error_notice(error))
             } @else if cert.why.is_some() && !is_shown_at_step {
-                div.notice.warned { i.g.warn aria-hidden="true" {} div { (reason_paragraph(cert.why.as_deref())) } }
+                div.notice.warned { i.g.warn aria-hidden="true" {} div { (render_error_paragraph(cert.why.as_deref())) } }
             }
             @if let Some(instance) = shown {
-                div.grid.even { (order_panel(view, &cert, instance)) (leaf_panel(view, &cert, instance)) }
-                @if !instance.findings.is_empty() { (findings_panel(view, &instance.findings)) }
-                (nodes_panel(view, &cert))
+                div.grid.even { (render_order_panel(view, &cert, instance)) (render_leaf_cert_panel(view, &cert, instance)) }
+                @if !instance.findings.is_empty() { (render_preflight_results(view, &instance.findings)) }
+                (render_nodes_panel(view, &cert))
             }
             @if let Some(why) = may_not { (why) }
         }
@@ -144,76 +158,76 @@ async fn page(view: &View, name: String, on: &str, error: Option<&ApiError>) -> 
     with_error_status(error, view.page_with_sidebar(&cert.name, TOPIC, None, &content))
 }
 
-fn action_buttons(view: &View, cert: &Cert) -> Markup {
-    let (words, path) = (&view.messages().certs, item_path(CERTS, &cert.name));
+fn render_action_buttons(view: &View, cert: &Cert) -> Markup {
+    let (labels, path) = (&view.messages().certs, item_path(CERTS, &cert.name));
     html! {
         div.acts {
             @if cert.state <= CertState::Waiting {
-                form #order method="post" action={ (path) "/order" } { button.btn.primary { (words.order) } }
+                form #order method="post" action={ (path) "/order" } { button.btn.primary { (labels.order) } }
             } @else if cert.state == CertState::Valid && string_field(cert, "type") != Some("manual") {
-                form #renew method="post" action={ (path) "/renew" } { button.btn { (words.renew) } }
+                form #renew method="post" action={ (path) "/renew" } { button.btn { (labels.renew) } }
             }
-            a.btn href={ (edit::PATH) "?name=" (url_encoded(&cert.name, false)) } { (words.edit) }
+            a.btn href={ (edit::PATH) "?name=" (url_encoded(&cert.name, false)) } { (labels.edit) }
             @if cert.until_ms.is_some() && string_field(cert, "type") == Some("acme") {
-                a.btn.danger href={ (path) "/revoke" } { (words.revoke) }
+                a.btn.danger href={ (path) "/revoke" } { (labels.revoke) }
             }
-            a.btn.danger href={ (path) "/remove" } { (words.remove) }
+            a.btn.danger href={ (path) "/remove" } { (labels.remove) }
         }
     }
 }
 
-fn order_panel(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
-    let words = &view.messages().certs;
+fn render_order_panel(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
+    let labels = &view.messages().certs;
     html! {
         section.panel.w7 {
             header {
-                h2 { (words.steps) @if let Some(node) = &instance.node { " · " (node) } }
-                @if let Some(holder) = &instance.holder { span.age { ((words.orders)(holder)) } }
+                h2 { (labels.steps) @if let Some(node) = &instance.node { " · " (node) } }
+                @if let Some(holder) = &instance.holder { span.age { ((labels.orders)(holder)) } }
             }
-            (steps_list(view, cert, instance))
-            div.foot { p.why { (if instance.node.is_some() { words.own_key } else { words.taken_over }) } }
+            (render_order_steps(view, cert, instance))
+            div.foot { p.why { (if instance.node.is_some() { labels.own_key } else { labels.taken_over }) } }
         }
     }
 }
 
-fn leaf_panel(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
-    let words = &view.messages().certs;
+fn render_leaf_cert_panel(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
+    let labels = &view.messages().certs;
     html! {
         section.panel.w5 {
-            header { h2 { (words.cert) } }
+            header { h2 { (labels.cert) } }
             div.body {
                 dl.kv {
                     @if let Some(leaf) = &instance.leaf {
-                        dt { (words.names) } dd { (leaf.names.join(", ")) }
-                        dt { (words.issuer) } dd { (leaf.issuer) }
-                        dt { (words.serial) } dd { code #serial data-mark { (leaf.serial) } }
-                        dt { (words.ends) } dd { (relative_time(view, Some(leaf.until_ms))) }
+                        dt { (labels.names) } dd { (leaf.names.join(", ")) }
+                        dt { (labels.issuer) } dd { (leaf.issuer) }
+                        dt { (labels.serial) } dd { code #serial data-mark { (leaf.serial) } }
+                        dt { (labels.ends) } dd { (render_relative_time(view, Some(leaf.until_ms))) }
                     } @else {
-                        dt { (words.state) } dd { (words.not_issued) }
+                        dt { (labels.state) } dd { (labels.not_issued) }
                     }
                     @if instance.next_ms.is_some() {
-                        dt { (words.next_order) }
-                        dd { (relative_time(view, instance.next_ms)) @if instance.has_window { " " span.tag { (words.window) } } }
+                        dt { (labels.next_order) }
+                        dd { (render_relative_time(view, instance.next_ms)) @if instance.has_window { " " span.tag { (labels.window) } } }
                     }
-                    @if instance.failures > 0 { dt { (words.failures) } dd { (instance.failures) } }
-                    @if let Some(folder) = string_field(cert, "folder") { dt { (words.files) } dd { code { (folder) "/current" } } }
+                    @if instance.failures > 0 { dt { (labels.failures) } dd { (instance.failures) } }
+                    @if let Some(folder) = string_field(cert, "folder") { dt { (labels.files) } dd { code { (folder) "/current" } } }
                 }
             }
         }
     }
 }
 
-fn nodes_panel(view: &View, cert: &Cert) -> Markup {
-    let words = &view.messages().certs;
+fn render_nodes_panel(view: &View, cert: &Cert) -> Markup {
+    let labels = &view.messages().certs;
     let rows =
         cert.instances.iter().flat_map(|one| one.deployments.iter().map(move |on| (one, on)));
     let mut rows: Vec<_> = rows.collect();
     rows.sort_by_key(|&(instance, on)| (on.done, instance.state, &on.node));
     html! {
         section.panel #served {
-            header { h2 { (words.served_by) } span.age { ((words.of_nodes)(cert.deployed, cert.nodes)) } }
+            header { h2 { (labels.served_by) } span.age { ((labels.of_nodes)(cert.deployed, cert.nodes)) } }
             table.cards {
-                thead { tr { th { (words.node) } th { (words.state) } th { (words.serial) } } }
+                thead { tr { th { (labels.node) } th { (labels.state) } th { (labels.serial) } } }
                 tbody data-calm {
                     @for (instance, on) in rows.iter().take(NODES_MAX) {
                         @let is_own = instance.node.is_some();
@@ -223,18 +237,18 @@ fn nodes_panel(view: &View, cert: &Cert) -> Markup {
                                 @else { b { (on.node) } }
                             }
                             td {
-                                @if on.done && !is_own { span.s.pass { (words.deployed) } }
-                                @else { (state_badge(view, instance.state)) }
+                                @if on.done && !is_own { span.s.pass { (labels.deployed) } }
+                                @else { (render_state_badge(view, instance.state)) }
                             }
-                            td data-th=(words.serial) { code.break { (on.serial.as_deref().unwrap_or_default()) } }
+                            td data-th=(labels.serial) { code.break { (on.serial.as_deref().unwrap_or_default()) } }
                         }
                         @if on.fault.is_some() {
-                            tr.note data-key={ (on.node) "/note" } { td colspan="3" { (reason_paragraph(on.fault.as_deref())) } }
+                            tr.note data-key={ (on.node) "/note" } { td colspan="3" { (render_error_paragraph(on.fault.as_deref())) } }
                         }
                     }
                 }
             }
-            @if rows.len() > NODES_MAX { p.foot.soft { ((words.more)(rows.len() - NODES_MAX)) } }
+            @if rows.len() > NODES_MAX { p.foot.soft { ((labels.more)(rows.len() - NODES_MAX)) } }
         }
     }
 }

@@ -8,8 +8,8 @@ use peerage_model::settings::{Section, TYPE, is_secret};
 use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
-use crate::document::{Row, changed_fields, field_input, parse_rows, rows_with_schema};
-use crate::page::field;
+use crate::document::{Row, changed_fields, parse_rows, render_field_input, rows_with_schema};
+use crate::page::render_field;
 use crate::section::{FormSchema, format_field, localized_help};
 use crate::view::View;
 
@@ -43,10 +43,11 @@ impl Draft {
         Self { root, name: String::new(), kind: kind.to_owned(), is_new: true, rows: Vec::new() }
     }
 
-    pub(super) fn stored(root: &'static str, name: &str, fields: &Fields) -> Self {
+    pub(super) fn from_stored_fields(root: &'static str, name: &str, fields: &Fields) -> Self {
         let path = format!("{root}{name}");
-        let rows =
-            fields.iter().map(|(field, value)| Row::of(field, &format_field(&path, field, value)));
+        let rows = fields.iter().map(|(field, value)| {
+            Row::from_stored_value(field, &format_field(&path, field, value))
+        });
         let kind = fields.get(TYPE).and_then(|kind| kind.as_str()).unwrap_or_default().to_owned();
         Self { root, name: name.to_owned(), kind, is_new: false, rows: rows.collect() }
     }
@@ -61,18 +62,18 @@ impl Draft {
 
     /// Returns a placeholder document path in the draft's settings section. Used to look up the
     /// schema, since a new document has no name yet.
-    fn path(&self) -> String {
+    fn placeholder_path(&self) -> String {
         format!("{}draft", self.root)
     }
 
     /// Returns the fields to set and to unset. Fails if a new document's name is taken.
-    pub(super) fn changes(&self, exists: bool) -> ApiResult<(Fields, Vec<String>)> {
+    pub(super) fn field_changes(&self, exists: bool) -> ApiResult<(Fields, Vec<String>)> {
         if self.is_new && exists {
             let error =
                 ApiError::new(ErrorCode::Refused, format!("the name {} is taken", self.name));
             return Err(error.hint("choose another name"));
         }
-        let (mut set, unset) = changed_fields(&self.path(), &self.rows)?;
+        let (mut set, unset) = changed_fields(&self.placeholder_path(), &self.rows)?;
         if self.is_new {
             set.insert(TYPE.to_owned(), self.kind.as_str().into());
         }
@@ -80,22 +81,22 @@ impl Draft {
     }
 
     /// Renders the form. `choices` lists the allowed values of fields such as `account`.
-    pub(super) fn form(
+    pub(super) fn render_form(
         &self,
         view: &View,
         action: &str,
         choices: &[(&str, Vec<String>)],
         foot: &Markup,
     ) -> Markup {
-        let (words, path) = (&view.messages().certs, self.path());
+        let (labels, path) = (&view.messages().certs, self.placeholder_path());
         let (Some(section), Some(offer)) =
-            (Section::of(&path), FormSchema::of(&path, Some(&self.kind)))
+            (Section::of(&path), FormSchema::for_document(&path, Some(&self.kind)))
         else {
             return Markup::default();
         };
         let rows = rows_with_schema(&self.rows, &offer).into_iter().filter(|row| row.field != TYPE);
         let (usual, rare): (Vec<_>, Vec<_>) = rows.partition(|row| {
-            offer.requires(&row.field)
+            offer.is_field_required(&row.field)
                 || COMMON_FIELDS.contains(&row.field.as_str())
                 || !row.value.is_empty()
         });
@@ -105,11 +106,11 @@ impl Draft {
             let names =
                 choices.iter().find(|(field, names)| *field == row.field && !names.is_empty());
             match names {
-                Some((_, names)) => select_field(row, names),
-                None => field_input(
+                Some((_, names)) => render_select_field(row, names),
+                None => render_field_input(
                     view,
                     row,
-                    row.before(),
+                    row.original_value(),
                     false,
                     Some(&offer),
                     is_secret(&path, &row.field).then_some(secret),
@@ -118,7 +119,7 @@ impl Draft {
         };
         html! {
             @if self.is_new {
-                nav.sub aria-label=(words.kind) {
+                nav.sub aria-label=(labels.kind) {
                     // Do not offer the `manual` type: such certificates can only be imported.
                     @for one in section.types.iter().filter(|one| one.name != "manual") {
                         a href={ (action) "?type=" (one.name) } title=(localized_help(one.help, view.language))
@@ -129,39 +130,39 @@ impl Draft {
             form.panel #draft method="post" action=(action) {
                 @if let Some(one) = section.of_type(&self.kind) { header { h2 { (localized_help(one.help, view.language)) } } }
                 div.body.fields.two {
-                    (field("name", words.name, words.name_help, &html! {
+                    (render_field("name", labels.name, labels.name_help, &html! {
                         input #name name="name" value=(self.name) required readonly[!self.is_new] autocomplete="off";
                     }))
                     @for row in &usual { (control(row)) }
                 }
                 details {
-                    summary.foot { (words.more_fields) }
+                    summary.foot { (labels.more_fields) }
                     div.body.fields.two { @for row in &rare { (control(row)) } }
                 }
-                div.foot { (self.hidden_inputs()) (foot) }
+                div.foot { (self.render_hidden_inputs()) (foot) }
             }
         }
     }
 
     /// Renders the changes, with the whole draft in hidden fields for the next request.
-    pub(super) fn diff(&self) -> Markup {
+    pub(super) fn render_diff(&self) -> Markup {
         html! {
             dl.diff {
-                @for row in self.rows.iter().filter(|row| row.before() != row.value) {
+                @for row in self.rows.iter().filter(|row| row.original_value() != row.value) {
                     dt { (row.field) }
                     dd {
-                        @if !row.before().is_empty() { del { (row.before()) } }
+                        @if !row.original_value().is_empty() { del { (row.original_value()) } }
                         @if !row.value.is_empty() { ins { (row.value) } }
                     }
                 }
             }
-            (self.hidden_inputs())
+            (self.render_hidden_inputs())
             input type="hidden" name="name" value=(self.name);
-            @for row in &self.rows { (hidden_row_inputs(row)) input type="hidden" name="value" value=(row.value); }
+            @for row in &self.rows { (render_hidden_row_inputs(row)) input type="hidden" name="value" value=(row.value); }
         }
     }
 
-    fn hidden_inputs(&self) -> Markup {
+    fn render_hidden_inputs(&self) -> Markup {
         html! {
             input type="hidden" name=(TYPE) value=(self.kind);
             @if self.is_new { input type="hidden" name="new" value="true"; }
@@ -169,19 +170,19 @@ impl Draft {
     }
 }
 
-fn hidden_row_inputs(row: &Row) -> Markup {
+fn render_hidden_row_inputs(row: &Row) -> Markup {
     html! {
         input type="hidden" name="field" value=(row.field);
-        input type="hidden" name="was" value=(row.before());
+        input type="hidden" name="was" value=(row.original_value());
     }
 }
 
-fn select_field(row: &Row, names: &[String]) -> Markup {
+fn render_select_field(row: &Row, names: &[String]) -> Markup {
     let id = format!("field-{}", row.field);
     html! {
         div.field data-key=(id) data-whole {
             label for=(id) { code { (row.field) } }
-            (hidden_row_inputs(row))
+            (render_hidden_row_inputs(row))
             select id=(id) name="value" { @for name in names { option selected[*name == row.value] { (name) } } }
         }
     }

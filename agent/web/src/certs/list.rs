@@ -10,10 +10,10 @@ use peerage_model::access::{Area, Resource, Verb};
 use serde::Deserialize;
 
 use super::status::{
-    issuer, names, reason_paragraph, relative_time, state_badge, state_class_and_label,
-    string_field,
+    format_cert_names, issuer_label, render_error_paragraph, render_relative_time,
+    render_state_badge, state_class_and_label, string_field,
 };
-use super::{CA, CERTS, ca, edit, item_path, tab_page};
+use super::{CA, CERTS, ca, edit, item_path, render_certs_tab};
 use crate::filter::Filter;
 use crate::page::with_inline_code;
 use crate::value::truncate;
@@ -47,27 +47,28 @@ pub(crate) struct CertAlerts {
 }
 
 impl CertAlerts {
-    pub(crate) async fn of(view: &View, certs: &[Cert]) -> Self {
-        let task = view.call(GetCa {}).await.ok().and_then(|ca| ca::pending_task(view, &ca));
-        let (words, look_at) = (&view.messages().certs, view.messages().summary.look_at);
+    pub(crate) async fn collect_alerts(view: &View, certs: &[Cert]) -> Self {
+        let task =
+            view.call(GetCa {}).await.ok().and_then(|ca| ca::render_rotation_prompt(view, &ca));
+        let (labels, look_at) = (&view.messages().certs, view.messages().summary.look_at);
         let is_urgent = |cert: &&Cert| cert.state.needs_attention() || cert.ends_soon;
         let mut urgent: Vec<_> = certs.iter().filter(is_urgent).collect();
         urgent.sort_by_key(|cert| cert.state);
         let items = html! {
             @if let Some(task) = &task {
-                li { (task) div.acts { a.btn.s-btn href=(CA) { (words.ca) } } }
+                li { (task) div.acts { a.btn.s-btn href=(CA) { (labels.ca) } } }
             }
             @for cert in urgent.iter().take(INBOX_ROWS) {
                 @let (class, word) = match cert.state.needs_attention() {
                     true => state_class_and_label(view, cert.state),
-                    false => ("due", words.ends_soon),
+                    false => ("due", labels.ends_soon),
                 };
                 li data-key={ "cert-" (cert.name) } {
                     i.g.(class) aria-hidden="true" {}
                     div {
-                        p.say { ((words.cert_is)(&cert.name, word)) }
-                        @if cert.until_ms.is_some() { p { (words.ends) " " (relative_time(view, cert.until_ms)) } }
-                        (reason_paragraph(cert.why.as_deref()))
+                        p.say { ((labels.cert_is)(&cert.name, word)) }
+                        @if cert.until_ms.is_some() { p { (labels.ends) " " (render_relative_time(view, cert.until_ms)) } }
+                        (render_error_paragraph(cert.why.as_deref()))
                     }
                     div.acts { a.btn.s-btn href=(item_path(CERTS, &cert.name)) { (look_at(&cert.name)) } }
                 }
@@ -75,8 +76,8 @@ impl CertAlerts {
             @if urgent.len() > INBOX_ROWS {
                 li {
                     i.g.warn aria-hidden="true" {}
-                    div { p.say { ((words.more)(urgent.len() - INBOX_ROWS)) } }
-                    div.acts { a.btn.s-btn href={ (CERTS) "#all" } { (words.certs) } }
+                    div { p.say { ((labels.more)(urgent.len() - INBOX_ROWS)) } }
+                    div.acts { a.btn.s-btn href={ (CERTS) "#all" } { (labels.certs) } }
                 }
             }
         };
@@ -84,12 +85,12 @@ impl CertAlerts {
     }
 }
 
-pub(super) async fn show(view: View, Query(query): Query<CertListQuery>) -> Response {
-    let (certs, words) = (view.visible_items(ListCerts {}).await, &view.messages().certs);
-    let inbox = CertAlerts::of(&view, &certs).await;
-    let may_not = view.denied_notice(Verb::modify(Area::Cert).on(Resource::Anywhere));
+pub(super) async fn show_cert_list(view: View, Query(query): Query<CertListQuery>) -> Response {
+    let (certs, labels) = (view.visible_items(ListCerts {}).await, &view.messages().certs);
+    let inbox = CertAlerts::collect_alerts(&view, &certs).await;
+    let may_not = view.render_denied_notice(Verb::modify(Area::Cert).on(Resource::Anywhere));
     let add =
-        html! { @if may_not.is_none() { a.btn.primary href=(edit::PATH) { (words.add_cert) } } };
+        html! { @if may_not.is_none() { a.btn.primary href=(edit::PATH) { (labels.add_cert) } } };
     let content = html! {
         @if inbox.count > 0 {
             section.panel #inbox {
@@ -99,18 +100,23 @@ pub(super) async fn show(view: View, Query(query): Query<CertListQuery>) -> Resp
         }
         section.panel #all {
             @if certs.is_empty() {
-                div.nil { h2 { (words.no_certs) } p { (with_inline_code(words.no_certs_how)) } (add) }
+                div.nil { h2 { (labels.no_certs) } p { (with_inline_code(labels.no_certs_how)) } (add) }
             } @else {
-                (paginated_table(&view, &certs, &query, &add))
+                (render_paginated_table(&view, &certs, &query, &add))
             }
             @if let Some(why) = may_not { div.foot { (why) } }
         }
     };
-    tab_page(&view, CERTS, None, &content).await
+    render_certs_tab(&view, CERTS, None, &content).await
 }
 
-fn paginated_table(view: &View, certs: &[Cert], query: &CertListQuery, add: &Markup) -> Markup {
-    let (words, of_lists) = (&view.messages().certs, &view.messages().nodes);
+fn render_paginated_table(
+    view: &View,
+    certs: &[Cert],
+    query: &CertListQuery,
+    add: &Markup,
+) -> Markup {
+    let (labels, of_lists) = (&view.messages().certs, &view.messages().nodes);
     let filter = Filter::parse(&query.q, &KEYS);
     let matching: Vec<_> = certs.iter().filter(|cert| matches_filter(&filter, cert)).collect();
     let last = matching.len().saturating_sub(1) / PAGE_ROWS;
@@ -120,7 +126,7 @@ fn paginated_table(view: &View, certs: &[Cert], query: &CertListQuery, add: &Mar
         form.tools role="search" {
             div.query {
                 input type="search" name="q" value=(query.q) placeholder="example.org state:failing"
-                    aria-label=(words.filter) spellcheck="false";
+                    aria-label=(labels.filter) spellcheck="false";
             }
             button.btn { (of_lists.apply) }
             span role="status" { ((of_lists.matching)(matching.len(), certs.len())) }
@@ -130,49 +136,49 @@ fn paginated_table(view: &View, certs: &[Cert], query: &CertListQuery, add: &Mar
             table.cards.rows {
                 thead {
                     tr {
-                        th { (words.cert) } th { (words.state) } th { (words.ends) } th { (words.next_order) }
-                        th { (words.served_by) } th { (words.issuer) }
+                        th { (labels.cert) } th { (labels.state) } th { (labels.ends) } th { (labels.next_order) }
+                        th { (labels.served_by) } th { (labels.issuer) }
                     }
                 }
-                tbody data-calm { @for cert in rows { (row(view, cert)) } }
+                tbody data-calm { @for cert in rows { (render_cert_row(view, cert)) } }
             }
         } @else {
-            div.nil { h2 { (words.none_fits) } a.btn href=(CERTS) { (of_lists.take_off) } }
+            div.nil { h2 { (labels.none_fits) } a.btn href=(CERTS) { (of_lists.take_off) } }
         }
         @if last > 0 {
             div.foot {
-                @if page > 0 { a.btn rel="prev" href=(link(page - 1)) { (words.previous) } }
+                @if page > 0 { a.btn rel="prev" href=(link(page - 1)) { (labels.previous) } }
                 span.soft { (page + 1) " / " (last + 1) }
-                @if page < last { a.btn rel="next" href=(link(page + 1)) { (words.next) } }
+                @if page < last { a.btn rel="next" href=(link(page + 1)) { (labels.next) } }
             }
         }
     }
 }
 
 fn matches_filter(filter: &Filter<'_>, cert: &Cert) -> bool {
-    let all = || format!("{} {}", cert.name, names(cert));
+    let all = || format!("{} {}", cert.name, format_cert_names(cert));
     filter.matches(all, |key| match key {
         "state" => format!("{:?}", cert.state),
         field => string_field(cert, field).unwrap_or_default().to_owned(),
     })
 }
 
-fn row(view: &View, cert: &Cert) -> Markup {
-    let words = &view.messages().certs;
+fn render_cert_row(view: &View, cert: &Cert) -> Markup {
+    let labels = &view.messages().certs;
     html! {
         tr data-key=(cert.name) {
             td.lead-c.break {
                 a href=(item_path(CERTS, &cert.name)) { b { (cert.name) } } " "
-                span.soft { (truncate(&names(cert), NAMES_CHARS_MAX)) }
+                span.soft { (truncate(&format_cert_names(cert), NAMES_CHARS_MAX)) }
             }
-            td { (state_badge(view, cert.state)) }
-            td data-th=(words.ends) { (relative_time(view, cert.until_ms)) }
-            td data-th=(words.next_order) { (relative_time(view, cert.instances.first().and_then(|worst| worst.next_ms))) }
-            td data-th=(words.served_by) { ((words.of_nodes)(cert.deployed, cert.nodes)) }
-            td data-th=(words.issuer) { (issuer(view, cert)) }
+            td { (render_state_badge(view, cert.state)) }
+            td data-th=(labels.ends) { (render_relative_time(view, cert.until_ms)) }
+            td data-th=(labels.next_order) { (render_relative_time(view, cert.instances.first().and_then(|worst| worst.next_ms))) }
+            td data-th=(labels.served_by) { ((labels.of_nodes)(cert.deployed, cert.nodes)) }
+            td data-th=(labels.issuer) { (issuer_label(view, cert)) }
         }
         @if cert.why.is_some() {
-            tr.note data-key={ (cert.name) "/note" } { td colspan="6" { (reason_paragraph(cert.why.as_deref())) } }
+            tr.note data-key={ (cert.name) "/note" } { td colspan="6" { (render_error_paragraph(cert.why.as_deref())) } }
         }
     }
 }

@@ -21,7 +21,7 @@ pub(super) use self::list::CertAlerts;
 use peerage_server::api::Agent;
 
 use super::datacenter::Tab;
-use super::page::{error_notice, with_error_status};
+use super::page::{render_error_notice, with_error_status};
 use super::view::View;
 
 /// The topic of the guide that explains these pages.
@@ -34,22 +34,28 @@ const PLUGINS: &str = "/acme/plugins";
 
 pub(super) fn routes() -> Router<Agent> {
     Router::new()
-        .route(CERTS, get(list::show))
-        .route(edit::PATH, get(edit::show).post(edit::save))
-        .route("/certs/{name}", get(cert::show))
-        .route("/certs/{name}/{deed}", get(cert::confirm_page).post(cert::change))
-        .route(ACCOUNTS, get(accounts::show).post(accounts::add))
-        .route("/acme/accounts/{name}/{deed}", get(accounts::confirm_page).post(accounts::change))
-        .route(PLUGINS, get(plugins::show))
-        .route(plugins::FORM, get(plugins::edit).post(plugins::save))
-        .route("/acme/plugins/{name}/test", post(plugins::test).get(plugins::show))
+        .route(CERTS, get(list::show_cert_list))
+        .route(edit::PATH, get(edit::show_cert_form).post(edit::handle_cert_form))
+        .route("/certs/{name}", get(cert::show_cert))
+        .route(
+            "/certs/{name}/{deed}",
+            get(cert::show_action_confirmation).post(cert::run_cert_action),
+        )
+        .route(ACCOUNTS, get(accounts::show_accounts).post(accounts::add_account))
+        .route(
+            "/acme/accounts/{name}/{deed}",
+            get(accounts::show_action_confirmation).post(accounts::run_account_action),
+        )
+        .route(PLUGINS, get(plugins::show_plugins))
+        .route(plugins::FORM, get(plugins::show_plugin_form).post(plugins::save_plugin))
+        .route("/acme/plugins/{name}/test", post(plugins::test_plugin).get(plugins::show_plugins))
         .route(
             "/acme/plugins/{name}/remove",
-            get(plugins::confirm_removal_page).post(plugins::remove),
+            get(plugins::show_removal_confirmation).post(plugins::remove_plugin),
         )
-        .route(CA, get(ca::show).post(ca::change))
-        .route(ca::FINISH, get(ca::confirm_finish_page))
-        .route(ca::ROOTS, get(ca::download))
+        .route(CA, get(ca::show_ca).post(ca::run_ca_action))
+        .route(ca::FINISH, get(ca::show_finish_rotation_confirmation))
+        .route(ca::ROOTS, get(ca::download_root_certificates))
 }
 
 /// Returns the privilege needed to modify the certificate `name`. An empty name stands for all
@@ -69,38 +75,43 @@ fn split_values(text: &str) -> Vec<String> {
 }
 
 /// Renders one of the four pages of the Certificates tab.
-async fn tab_page(view: &View, here: &str, error: Option<&ApiError>, content: &Markup) -> Response {
-    let words = &view.messages().certs;
+async fn render_certs_tab(
+    view: &View,
+    current_path: &str,
+    error: Option<&ApiError>,
+    content: &Markup,
+) -> Response {
+    let labels = &view.messages().certs;
     let pages = [
-        (CERTS, words.certs),
-        (ACCOUNTS, words.accounts),
-        (PLUGINS, words.plugins),
-        (CA, words.ca),
+        (CERTS, labels.certs),
+        (ACCOUNTS, labels.accounts),
+        (PLUGINS, labels.plugins),
+        (CA, labels.ca),
     ];
     let content = html! {
         @if view.denial_reason(Verb::audit(Area::Cert).on(Resource::Cert(""))).is_none() {
-            nav.sub aria-label=(words.certs) {
+            nav.sub aria-label=(labels.certs) {
                 @for (path, name) in pages {
-                    a href=(path) aria-current=[(path == here).then_some("page")] { (name) }
+                    a href=(path) aria-current=[(path == current_path).then_some("page")] { (name) }
                 }
             }
         }
-        div.stack { @if let Some(error) = error { (error_notice(error)) } (content) }
+        div.stack { @if let Some(error) = error { (render_error_notice(error)) } (content) }
     };
-    let facts = html! { li { (words.set_once) } };
-    with_error_status(error, view.tab_page(Tab::Certs, &facts, &content).await)
+    let facts = html! { li { (labels.set_once) } };
+    with_error_status(error, view.render_tab_page(Tab::Certs, &facts, &content).await)
 }
 
-fn breadcrumbs(view: &View) -> Markup {
-    html! { p.crumb { a href="/" { (view.datacenter()) } a href=(CERTS) { (view.messages().certs.certs) } } }
+fn render_breadcrumbs(view: &View) -> Markup {
+    html! { p.crumb { a href="/" { (view.cluster_name()) } a href=(CERTS) { (view.messages().certs.certs) } } }
 }
 
 /// Renders a page that contains a single form.
-fn form_page(view: &View, title: &str, error: Option<&ApiError>, form: &Markup) -> Response {
+fn render_form_page(view: &View, title: &str, error: Option<&ApiError>, form: &Markup) -> Response {
     let content = html! {
-        (breadcrumbs(view))
+        (render_breadcrumbs(view))
         header.head { h1.break { (title) } }
-        div.stack.page-narrow { @if let Some(error) = error { (error_notice(error)) } (form) }
+        div.stack.page-narrow { @if let Some(error) = error { (render_error_notice(error)) } (form) }
     };
     with_error_status(error, view.page_with_sidebar(title, TOPIC, None, &content))
 }
@@ -116,7 +127,7 @@ struct CertConfirmation<'d> {
 }
 
 impl CertConfirmation<'_> {
-    fn page(&self, view: &View) -> Response {
+    fn render_page(&self, view: &View) -> Response {
         let form = html! {
             form.panel method="post" action=(self.action) {
                 div.body { (self.explanation) }
@@ -126,6 +137,6 @@ impl CertConfirmation<'_> {
                 }
             }
         };
-        form_page(view, &self.title, None, &form)
+        render_form_page(view, &self.title, None, &form)
     }
 }

@@ -9,33 +9,33 @@ use crate::view::View;
 
 /// Returns the CSS class and the label of a state.
 pub(super) fn state_class_and_label(view: &View, state: CertState) -> (&'static str, &'static str) {
-    let words = &view.messages().certs;
+    let labels = &view.messages().certs;
     match state {
-        CertState::Expired => ("expired", words.expired),
-        CertState::Failing => ("fail", words.failing),
-        CertState::Undeployed => ("warn", words.undeployed),
-        CertState::Due => ("due", words.due),
-        CertState::Waiting => ("behind", words.waiting),
-        CertState::Ordering => ("turning", words.ordering),
-        CertState::Deploying => ("turning", words.deploying),
-        CertState::Valid => ("pass", words.valid),
-        CertState::Disabled => ("stopped", words.disabled),
+        CertState::Expired => ("expired", labels.expired),
+        CertState::Failing => ("fail", labels.failing),
+        CertState::Undeployed => ("warn", labels.undeployed),
+        CertState::Due => ("due", labels.due),
+        CertState::Waiting => ("behind", labels.waiting),
+        CertState::Ordering => ("turning", labels.ordering),
+        CertState::Deploying => ("turning", labels.deploying),
+        CertState::Valid => ("pass", labels.valid),
+        CertState::Disabled => ("stopped", labels.disabled),
     }
 }
 
-pub(super) fn state_badge(view: &View, state: CertState) -> Markup {
+pub(super) fn render_state_badge(view: &View, state: CertState) -> Markup {
     let (class, word) = state_class_and_label(view, state);
     html! { span.s.(class) data-mark { (word) } }
 }
 
 /// Renders a time in Unix milliseconds, or nothing if it is unknown.
-pub(super) fn relative_time(view: &View, at_ms: Option<u64>) -> Markup {
-    at_ms.map(|at_ms| view.time(&Since::At(at_ms).to_string())).unwrap_or_default()
+pub(super) fn render_relative_time(view: &View, at_ms: Option<u64>) -> Markup {
+    at_ms.map(|at_ms| view.render_relative_time(&Since::At(at_ms).to_string())).unwrap_or_default()
 }
 
 /// Renders an error message from the API or the CA as a paragraph. It is marked `lang="en"` because
 /// such messages are not translated.
-pub(super) fn reason_paragraph(why: Option<&str>) -> Markup {
+pub(super) fn render_error_paragraph(why: Option<&str>) -> Markup {
     html! { @if let Some(why) = why { p.break lang="en" { (with_inline_code(&to_sentence(why))) } } }
 }
 
@@ -46,12 +46,12 @@ pub(super) fn string_field<'c>(cert: &'c Cert, field: &str) -> Option<&'c str> {
 
 /// Returns a certificate's domain names and addresses as a comma-separated list. Placeholders such
 /// as `{node}` are not expanded.
-pub(super) fn names(cert: &Cert) -> String {
+pub(super) fn format_cert_names(cert: &Cert) -> String {
     let names = cert.fields.get("names").and_then(|names| names.as_array()).into_iter().flatten();
     Vec::from_iter(names.filter_map(|name| name.as_str())).join(", ")
 }
 
-pub(super) fn issuer<'c>(view: &View, cert: &'c Cert) -> &'c str {
+pub(super) fn issuer_label<'c>(view: &View, cert: &'c Cert) -> &'c str {
     match string_field(cert, "type") {
         Some("internal") => view.messages().certs.ca,
         Some("manual") => view.messages().certs.imported,
@@ -60,8 +60,8 @@ pub(super) fn issuer<'c>(view: &View, cert: &'c Cert) -> &'c str {
 }
 
 /// Renders the steps of the current order. An error appears at the step that failed.
-pub(super) fn steps_list(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
-    let words = &view.messages().certs;
+pub(super) fn render_order_steps(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
+    let labels = &view.messages().certs;
     let steps: &[Step] = match string_field(cert, "type") {
         Some("acme") => &Step::ALL,
         _ => &[Step::Key, Step::Issued, Step::Deployed],
@@ -72,13 +72,13 @@ pub(super) fn steps_list(view: &View, cert: &Cert, instance: &CertInstance) -> M
             @for step in steps.iter().copied() {
                 @let (is_done, is_next) = (Some(step) <= instance.step, Some(step) == next);
                 @let (class, word) = match (is_done, is_next) {
-                    (true, _) => ("pass", words.done),
+                    (true, _) => ("pass", labels.done),
                     (_, true) => state_class_and_label(view, instance.state),
-                    _ => ("left", words.not_yet),
+                    _ => ("left", labels.not_yet),
                 };
                 li.failing[is_next && instance.state.needs_attention()].waiting[!is_done && !is_next] {
                     i.g.(class) role="img" aria-label=(word) {}
-                    div { (step_name(view, step)) @if is_next { (reason_paragraph(instance.why.as_deref())) } }
+                    div { (step_name(view, step)) @if is_next { (render_error_paragraph(instance.why.as_deref())) } }
                 }
             }
         }
@@ -86,41 +86,41 @@ pub(super) fn steps_list(view: &View, cert: &Cert, instance: &CertInstance) -> M
 }
 
 fn step_name(view: &View, step: Step) -> &'static str {
-    let words = &view.messages().certs;
+    let labels = &view.messages().certs;
     match step {
-        Step::Key => words.step_key,
-        Step::Queued => words.step_queued,
-        Step::Permitted => words.step_permitted,
-        Step::Ordered => words.step_ordered,
-        Step::Challenged => words.step_challenged,
-        Step::Checked => words.step_checked,
-        Step::Validated => words.step_validated,
-        Step::Issued => words.step_issued,
-        Step::Deployed => words.step_deployed,
+        Step::Key => labels.step_key,
+        Step::Queued => labels.step_queued,
+        Step::Permitted => labels.step_permitted,
+        Step::Ordered => labels.step_ordered,
+        Step::Challenged => labels.step_challenged,
+        Step::Checked => labels.step_checked,
+        Step::Validated => labels.step_validated,
+        Step::Issued => labels.step_issued,
+        Step::Deployed => labels.step_deployed,
     }
 }
 
 /// Renders the results of the checks that nodes run on the ACME challenges before the CA validates
 /// them, one row per result.
-pub(super) fn findings_panel(view: &View, findings: &[Finding]) -> Markup {
-    let words = &view.messages().certs;
+pub(super) fn render_preflight_results(view: &View, findings: &[Finding]) -> Markup {
+    let labels = &view.messages().certs;
     html! {
         section.panel #findings {
-            header { h2 { (words.pre_flight) } }
+            header { h2 { (labels.pre_flight) } }
             table.cards {
-                thead { tr { th { (words.seen_from) } th { (words.name) } th { (words.looked_at) } th { (words.state) } } }
+                thead { tr { th { (labels.seen_from) } th { (labels.name) } th { (labels.looked_at) } th { (labels.state) } } }
                 tbody {
                     @for Finding { from, name, target, fault } in findings {
                         tr {
                             td.lead-c { b { (from) } }
-                            td.break data-th=(words.name) { (name) }
-                            td data-th=(words.looked_at) { code.break { (target) } }
+                            td.break data-th=(labels.name) { (name) }
+                            td data-th=(labels.looked_at) { code.break { (target) } }
                             td {
-                                @if fault.is_some() { span.s.fail { (words.fails) } }
-                                @else { span.s.pass { (words.passes) } }
+                                @if fault.is_some() { span.s.fail { (labels.fails) } }
+                                @else { span.s.pass { (labels.passes) } }
                             }
                         }
-                        @if fault.is_some() { tr.note { td colspan="4" { (reason_paragraph(fault.as_deref())) } } }
+                        @if fault.is_some() { tr.note { td colspan="4" { (render_error_paragraph(fault.as_deref())) } } }
                     }
                 }
             }

@@ -12,12 +12,12 @@ use peerage_model::access::Verb;
 use peerage_model::guests::SAMPLES_MAX;
 use serde::Deserialize;
 
-use super::components::{TOPIC, action_label, form_value, kind_label, state_badge};
+use super::components::{TOPIC, action_label, guest_form_value, kind_label, render_state_badge};
 use super::{power, tags};
 use crate::datacenter::Tab;
-use crate::identicon::{hue_class, identicon};
-use crate::page::{error_notice, to_sentence, with_error_status, with_inline_code};
-use crate::state::page_of_guest;
+use crate::identicon::{hue_class, render_identicon};
+use crate::page::{render_error_notice, to_sentence, with_error_status, with_inline_code};
+use crate::state::guest_url;
 use crate::view::View;
 
 /// How long the page waits for an action. After that, live updates and the guest's events show the
@@ -36,71 +36,77 @@ pub(super) struct GuestActionForm {
 
 type GuestPath = Path<(String, Engine, String)>;
 
-pub(super) async fn show(view: View, Path((node, engine, key)): GuestPath) -> Response {
+pub(super) async fn show_guest(view: View, Path((node, engine, key)): GuestPath) -> Response {
     match view.call(GetGuest { node, engine, key }).await {
-        Ok(detail) => page(&view, &detail, None),
-        Err(error) => view.error_page(&error),
+        Ok(detail) => render_guest_page(&view, &detail, None),
+        Err(error) => view.render_error_page(&error),
     }
 }
 
-pub(super) async fn act(
+pub(super) async fn run_guest_action(
     view: View,
     Path((node, engine, key)): GuestPath,
-    Form(pressed): Form<GuestActionForm>,
+    Form(submitted): Form<GuestActionForm>,
 ) -> Response {
     let detail = match view.call(GetGuest { node, engine, key }).await {
         Ok(detail) => detail,
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
     let guests = std::slice::from_ref(&detail.guest);
-    match power::run_action(&view, pressed.action, guests, &pressed.operation, ACTION_WAIT)
-        .await
-        .remove(&0)
+    match power::run_power_action(
+        &view,
+        submitted.action,
+        guests,
+        &submitted.operation,
+        ACTION_WAIT,
+    )
+    .await
+    .remove(&0)
     {
-        Some(Err(error)) => page(&view, &detail, Some(&error)),
-        _ => Redirect::to(&page_of_guest(&detail.guest)).into_response(),
+        Some(Err(error)) => render_guest_page(&view, &detail, Some(&error)),
+        _ => Redirect::to(&guest_url(&detail.guest)).into_response(),
     }
 }
 
-fn page(view: &View, detail: &GuestDetail, error: Option<&ApiError>) -> Response {
-    let (words, guest) = (&view.messages().guests, &detail.guest);
-    let may_not = view.denied_notice(Verb::POWER.on(guest.resource()));
+fn render_guest_page(view: &View, detail: &GuestDetail, error: Option<&ApiError>) -> Response {
+    let (labels, guest) = (&view.messages().guests, &detail.guest);
+    let may_not = view.render_denied_notice(Verb::POWER.on(guest.resource()));
     let content = html! {
         div.plate.(hue_class(&guest.node_id)) {
             p.crumb {
-                a href="/" { (view.datacenter()) } a href=(Tab::Guests.path()) { (words.guests) }
+                a href="/" { (view.cluster_name()) } a href=(Tab::Guests.path()) { (labels.guests) }
                 a href={ "/nodes/" (guest.node_id) } { (guest.node) }
             }
             header.head {
-                (identicon(&guest.node_id, true))
+                (render_identicon(&guest.node_id, true))
                 div {
-                    h1.break { (guest.name) " " (state_badge(view, guest)) }
+                    h1.break { (guest.name) " " (render_state_badge(view, guest)) }
                     ul.facts {
                         li { (guest.engine) " " (kind_label(view, guest.kind)) }
-                        li { (words.engine_word) " " code lang="en" { (guest.engine_state) } }
-                        @if let Some(since) = &guest.since { li { (words.since) " " (view.time(since)) } }
+                        li { (labels.engine_word) " " code lang="en" { (guest.engine_state) } }
+                        @if let Some(since) = &guest.since { li { (labels.since) " " (view.render_relative_time(since)) } }
                     }
                 }
-                @if may_not.is_none() { (buttons(view, guest)) }
+                @if may_not.is_none() { (render_power_buttons(view, guest)) }
             }
         }
         div.stack {
-            @if let Some(error) = error { (error_notice(error)) }
+            @if let Some(error) = error { (render_error_notice(error)) }
             @if let Some(age_s) = guest.age_s {
                 div.notice.warned #troubles {
                     i.g.slow aria-hidden="true" {}
                     div {
-                        p { b { (words.as_it_was) (view.age(age_s)) (view.messages().shell.ago) } }
+                        p { b { (labels.as_it_was) (view.render_age(age_s)) (view.messages().shell.ago) } }
                         @if let Some(problem) = &detail.trouble { p lang="en" { (with_inline_code(&to_sentence(problem))) } }
                     }
                 }
             }
             div.grid.even {
-                (load_panel(view, detail))
-                (details_panel(view, detail))
-                (events_panel(view, detail))
-                @if may_not.is_none() { (effects_panel(view, detail)) }
-                (tags::form(view, &page_of_guest(guest), guest.resource(), &guest.tags))
+                (render_load_panel(view, detail))
+                (render_details_panel(view, detail))
+                (render_events_panel(view, detail))
+                @if may_not.is_none() { (render_action_help_panel(view, detail)) }
+                (tags::render_tags_form(view, &guest_url(guest), guest.resource(), &guest.tags))
             }
             @if let Some(why) = may_not { (why) }
         }
@@ -113,11 +119,11 @@ fn page(view: &View, detail: &GuestDetail, error: Option<&ApiError>) -> Response
 
 /// Renders buttons for the power actions that the guest's state allows. The button for a forced
 /// stop opens a confirmation page first.
-fn buttons(view: &View, guest: &Guest) -> Markup {
+fn render_power_buttons(view: &View, guest: &Guest) -> Markup {
     let fits = |action: &Action| action.need(guest.engine, guest.state) == PowerRequirement::Engine;
     html! {
         div.acts {
-            form.acts #power method="post" action=(page_of_guest(guest)) {
+            form.acts #power method="post" action=(guest_url(guest)) {
                 input type="hidden" name="operation" value=(power::new_operation_id());
                 @for action in Action::ALL.into_iter().filter(|action| *action != Action::Kill && fits(action)) {
                     button.btn #(action) name="action" value=(action) { (action_label(view, action)) }
@@ -125,7 +131,7 @@ fn buttons(view: &View, guest: &Guest) -> Markup {
             }
             @if fits(&Action::Kill) {
                 form #killing method="post" action=(power::PATH) {
-                    input type="hidden" name="guest" value=(form_value(guest));
+                    input type="hidden" name="guest" value=(guest_form_value(guest));
                     button.btn.danger name="action" value=(Action::Kill) { (action_label(view, Action::Kill)) "…" }
                 }
             }
@@ -133,24 +139,24 @@ fn buttons(view: &View, guest: &Guest) -> Markup {
     }
 }
 
-fn load_panel(view: &View, GuestDetail { guest, samples, .. }: &GuestDetail) -> Markup {
-    let words = &view.messages().guests;
+fn render_load_panel(view: &View, GuestDetail { guest, samples, .. }: &GuestDetail) -> Markup {
+    let labels = &view.messages().guests;
     html! {
         @if guest.cpu_percent.is_some() || guest.memory_bytes.is_some() {
             section.panel #load {
-                header { h2 { (words.now) } span.age { (words.last_minutes) } }
+                header { h2 { (labels.now) } span.age { (labels.last_minutes) } }
                 div.vitals {
                     @if let Some(cpu) = guest.cpu_percent {
                         div.vital {
-                            span { (words.cpu) } span {}
-                            span.big-n { (format!("{cpu:.1} ")) small { (words.of_processor) } }
-                            (chart(samples, 10.0, |sample| sample.cpu_percent))
+                            span { (labels.cpu) } span {}
+                            span.big-n { (format!("{cpu:.1} ")) small { (labels.of_processor) } }
+                            (render_sparkline(samples, 10.0, |sample| sample.cpu_percent))
                         }
                     }
                     @if let Some(bytes) = guest.memory_bytes {
                         div.vital {
-                            span { (words.memory) } span {} span.big-n { (ByteSize(bytes).to_binary_units()) }
-                            (chart(samples, 1.0, |sample| sample.memory_bytes.map(|bytes| bytes as f64)))
+                            span { (labels.memory) } span {} span.big-n { (ByteSize(bytes).to_binary_units()) }
+                            (render_sparkline(samples, 1.0, |sample| sample.memory_bytes.map(|bytes| bytes as f64)))
                         }
                     }
                 }
@@ -161,7 +167,7 @@ fn load_panel(view: &View, GuestDetail { guest, samples, .. }: &GuestDetail) -> 
 
 /// Renders a sparkline, scaled from zero to the largest value but at least to `top_min`. The latest
 /// sample is on the right.
-fn chart(samples: &[Sample], top_min: f64, value: fn(&Sample) -> Option<f64>) -> Markup {
+fn render_sparkline(samples: &[Sample], top_min: f64, value: fn(&Sample) -> Option<f64>) -> Markup {
     let top = samples.iter().filter_map(value).fold(top_min, f64::max);
     let point = |(back, sample): (usize, &Sample)| {
         let x = CHART_WIDTH * (1.0 - back as f64 / (SAMPLES_MAX - 1) as f64);
@@ -175,43 +181,43 @@ fn chart(samples: &[Sample], top_min: f64, value: fn(&Sample) -> Option<f64>) ->
     }
 }
 
-fn details_panel(view: &View, GuestDetail { guest, path, .. }: &GuestDetail) -> Markup {
-    let words = &view.messages().guests;
+fn render_details_panel(view: &View, GuestDetail { guest, path, .. }: &GuestDetail) -> Markup {
+    let labels = &view.messages().guests;
     let codes = |name: &str, texts: &[String]| {
         html! { @if !texts.is_empty() { dt { (name) } dd { @for text in texts { code.break { (text) } " " } } } }
     };
     html! {
         section.panel.w7 {
-            header { h2 { (words.facts) } }
+            header { h2 { (labels.facts) } }
             div.body {
                 dl.kv {
-                    (codes(words.address, &guest.addresses))
-                    (codes(words.mac, &guest.macs))
-                    (codes(words.image, guest.image.as_slice()))
-                    @if let Some(manager) = &guest.managed_by { dt { (words.managed_by) } dd lang="en" { (manager) } }
-                    @if let Some(member) = &guest.member { dt { (words.is_member) } dd { a href={ "/nodes/" (member) } { (member) } } }
-                    (codes(words.id, std::slice::from_ref(&guest.id)))
-                    (codes(words.rights_on, std::slice::from_ref(path)))
+                    (codes(labels.address, &guest.addresses))
+                    (codes(labels.mac, &guest.macs))
+                    (codes(labels.image, guest.image.as_slice()))
+                    @if let Some(manager) = &guest.managed_by { dt { (labels.managed_by) } dd lang="en" { (manager) } }
+                    @if let Some(member) = &guest.member { dt { (labels.is_member) } dd { a href={ "/nodes/" (member) } { (member) } } }
+                    (codes(labels.id, std::slice::from_ref(&guest.id)))
+                    (codes(labels.rights_on, std::slice::from_ref(path)))
                 }
             }
         }
     }
 }
 
-fn events_panel(view: &View, detail: &GuestDetail) -> Markup {
-    let (words, now_ms) = (&view.messages().guests, view.agent.now_ms());
+fn render_events_panel(view: &View, detail: &GuestDetail) -> Markup {
+    let (labels, now_ms) = (&view.messages().guests, view.agent.now_ms());
     html! {
         section.panel.w5 #latest {
-            header { h2 { (words.latest) } }
+            header { h2 { (labels.latest) } }
             @if detail.events.is_empty() {
-                div.body { p.soft { (words.no_events) } }
+                div.body { p.soft { (labels.no_events) } }
             } @else {
                 ul.checks {
                     @for moment in &detail.events {
                         li {
                             i.g.info aria-hidden="true" {}
                             div lang="en" { (with_inline_code(&to_sentence(&moment.message))) }
-                            time { (view.age(now_ms.saturating_sub(moment.at_ms) as f64 / 1e3)) (view.messages().shell.ago) }
+                            time { (view.render_age(now_ms.saturating_sub(moment.at_ms) as f64 / 1e3)) (view.messages().shell.ago) }
                         }
                     }
                 }
@@ -220,7 +226,7 @@ fn events_panel(view: &View, detail: &GuestDetail) -> Markup {
     }
 }
 
-fn effects_panel(view: &View, detail: &GuestDetail) -> Markup {
+fn render_action_help_panel(view: &View, detail: &GuestDetail) -> Markup {
     html! {
         section.panel {
             header { h2 { (view.messages().guests.buttons) } }

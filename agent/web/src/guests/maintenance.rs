@@ -10,7 +10,9 @@ use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
 use super::components::TOPIC;
-use crate::page::{checkbox, error_notice, field, to_sentence, with_inline_code};
+use crate::page::{
+    render_checkbox, render_error_notice, render_field, to_sentence, with_inline_code,
+};
 use crate::view::View;
 
 #[derive(Default, Deserialize)]
@@ -23,16 +25,16 @@ pub(super) struct MaintenanceForm {
 pub(super) async fn show_drain_plan(view: View, Path(node): Path<String>) -> Response {
     let plan =
         view.call(DrainNode { node: node.clone(), dry_run: true, ..DrainNode::default() }).await;
-    page(&view, &node, true, &plan)
+    render_plan_page(&view, &node, true, &plan)
 }
 
 pub(super) async fn show_resume_plan(view: View, Path(node): Path<String>) -> Response {
     let plan =
         view.call(ResumeNode { node: node.clone(), dry_run: true, ..ResumeNode::default() }).await;
-    page(&view, &node, false, &plan)
+    render_plan_page(&view, &node, false, &plan)
 }
 
-pub(super) async fn drain(
+pub(super) async fn drain_node(
     view: View,
     Path(node): Path<String>,
     Form(MaintenanceForm { reason, mark_only }): Form<MaintenanceForm>,
@@ -42,7 +44,7 @@ pub(super) async fn drain(
     redirect_to_node(&view, &node, &view.call(request).await)
 }
 
-pub(super) async fn resume(
+pub(super) async fn resume_node(
     view: View,
     Path(node): Path<String>,
     Form(MaintenanceForm { mark_only, .. }): Form<MaintenanceForm>,
@@ -59,33 +61,38 @@ pub(super) async fn resume(
 fn redirect_to_node(view: &View, node: &str, answer: &ApiResult<DrainReport>) -> Response {
     match answer {
         Ok(_) => Redirect::to(&format!("/nodes/{}", url_encoded(node, false))).into_response(),
-        Err(error) => view.error_page(error),
+        Err(error) => view.render_error_page(error),
     }
 }
 
 /// Renders the plan for draining or resuming a node. If the node is unreachable there is no plan,
 /// and the form can only set or clear the maintenance flag.
-fn page(view: &View, node: &str, drains: bool, plan: &ApiResult<DrainReport>) -> Response {
-    let member = match view.member(node) {
+fn render_plan_page(
+    view: &View,
+    node: &str,
+    is_drain: bool,
+    plan: &ApiResult<DrainReport>,
+) -> Response {
+    let member = match view.find_member(node) {
         Ok(member) => member,
-        Err(error) => return view.error_page(&error),
+        Err(error) => return view.render_error_page(&error),
     };
-    let words = &view.messages().guests;
-    let (title, means) = if drains {
-        (words.drain_named, words.drain_means)
+    let labels = &view.messages().guests;
+    let (title, means) = if is_drain {
+        (labels.drain_named, labels.drain_means)
     } else {
-        (words.end_named, words.end_means)
+        (labels.end_named, labels.end_means)
     };
     let title = title(&member.name);
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
-            @if let Err(error) = plan { (error_notice(error)) }
+            @if let Err(error) = plan { (render_error_notice(error)) }
             @for engine in plan.iter().flat_map(|plan| &plan.unseen) {
                 div.notice.warned { i.g.warn aria-hidden="true" {} div lang="en" { p { (with_inline_code(&to_sentence(engine))) } } }
             }
-            form.panel #plan method="post" action=(view.here) {
-                div.body { p { (means) } @if plan.as_ref().is_ok_and(|plan| plan.steps.is_empty()) { p.soft { (words.no_steps) } } }
+            form.panel #plan method="post" action=(view.current_url) {
+                div.body { p { (means) } @if plan.as_ref().is_ok_and(|plan| plan.steps.is_empty()) { p.soft { (labels.no_steps) } } }
                 @if let Ok(plan) = plan {
                     table.cards {
                         tbody {
@@ -93,7 +100,7 @@ fn page(view: &View, node: &str, drains: bool, plan: &ApiResult<DrainReport>) ->
                                 tr {
                                     td.lead-c { b { (step.name) } " " span.soft { (step.engine) } }
                                     td {
-                                        @if step.outcome == StepOutcome::Left { span.tag { (words.left_out) } " " }
+                                        @if step.outcome == StepOutcome::Left { span.tag { (labels.left_out) } " " }
                                         span lang="en" { (with_inline_code(&to_sentence(&step.message))) }
                                     }
                                 }
@@ -102,8 +109,8 @@ fn page(view: &View, node: &str, drains: bool, plan: &ApiResult<DrainReport>) ->
                     }
                 }
                 div.body {
-                    @if drains { (field("reason", words.reason, "", &html! { input #reason name="reason" maxlength="200"; })) }
-                    (checkbox("mark_only", words.mark_only, words.mark_only_help, plan.is_err()))
+                    @if is_drain { (render_field("reason", labels.reason, "", &html! { input #reason name="reason" maxlength="200"; })) }
+                    (render_checkbox("mark_only", labels.mark_only, labels.mark_only_help, plan.is_err()))
                 }
                 div.foot {
                     button.btn.primary { (title) }

@@ -11,17 +11,29 @@ mod tags;
 use axum::Router;
 use axum::routing::{get, post};
 
-pub(super) use self::components::search_results;
-pub(super) use self::node::{maintenance_buttons, node_panels};
+pub(super) use self::components::render_guest_search_results;
+pub(super) use self::node::{render_guest_and_tag_panels, render_maintenance_buttons};
 use peerage_server::api::Agent;
 
 pub(super) fn routes() -> Router<Agent> {
     Router::new()
-        .route("/guests", get(list::show))
-        .route(power::PATH, post(power::act).get(list::show))
-        .route("/guests/{node}/{engine}/{key}", get(guest::show).post(guest::act))
-        .route("/guests/{node}/{engine}/{key}/tags", post(tags::save_guest_tags).get(guest::show))
-        .route("/nodes/{node}/tags", post(tags::save_node_tags).get(list::show))
-        .route("/nodes/{node}/drain", get(maintenance::show_drain_plan).post(maintenance::drain))
-        .route("/nodes/{node}/resume", get(maintenance::show_resume_plan).post(maintenance::resume))
+        .route("/guests", get(list::show_guest_list))
+        .route(power::PATH, post(power::preview_or_run_bulk_action).get(list::show_guest_list))
+        .route(
+            "/guests/{node}/{engine}/{key}",
+            get(guest::show_guest).post(guest::run_guest_action),
+        )
+        .route(
+            "/guests/{node}/{engine}/{key}/tags",
+            post(tags::save_guest_tags).get(guest::show_guest),
+        )
+        .route("/nodes/{node}/tags", post(tags::save_node_tags).get(list::show_guest_list))
+        .route(
+            "/nodes/{node}/drain",
+            get(maintenance::show_drain_plan).post(maintenance::drain_node),
+        )
+        .route(
+            "/nodes/{node}/resume",
+            get(maintenance::show_resume_plan).post(maintenance::resume_node),
+        )
 }

@@ -5,7 +5,7 @@ use peerage_api::guests::{GetTree, Health, Phase};
 use peerage_api::members::Member;
 use peerage_model::access::{Area, Resource, Verb};
 
-use super::components::{list_url, problems_notice, table};
+use super::components::{guest_list_url, render_guest_table, render_problems_notice};
 use super::tags;
 use crate::view::View;
 
@@ -13,18 +13,18 @@ use crate::view::View;
 const SHOWN_MAX: usize = 20;
 
 /// Renders the guests and tags panels of a member.
-pub(crate) async fn node_panels(view: &View, member: &Member) -> Markup {
+pub(crate) async fn render_guest_and_tag_panels(view: &View, member: &Member) -> Markup {
     if member.state.is_gone() {
         return Markup::default();
     }
-    let (words, filter) = (&view.messages().guests, format!("node:{}", member.name));
+    let (labels, filter) = (&view.messages().guests, format!("node:{}", member.name));
     let tree =
         view.visible_items(GetTree { target: format!("node:{}", member.id), bare: false }).await;
     html! {
         @if let Some(branch) = tree.first().filter(|branch| !branch.known || !branch.engines.is_empty()) {
             section.panel #guests {
                 header {
-                    h2 { (words.guests) }
+                    h2 { (labels.guests) }
                     span.age {
                         @for engine in &branch.engines {
                             span.s.(if engine.health == Health::Ok { "pass" } else { "stale" }) lang="en" title=[&engine.message] {
@@ -33,29 +33,29 @@ pub(crate) async fn node_panels(view: &View, member: &Member) -> Markup {
                             " "
                         }
                     }
-                    a href=(list_url(&filter)) { ((words.count)(branch.guests.len())) }
+                    a href=(guest_list_url(&filter)) { ((labels.count)(branch.guests.len())) }
                 }
-                @let problems = problems_notice(view, &tree);
+                @let problems = render_problems_notice(view, &tree);
                 @if !problems.0.is_empty() { div.body { (problems) } }
-                @if !branch.guests.is_empty() { (table(view, branch.guests.iter().take(SHOWN_MAX), false)) }
+                @if !branch.guests.is_empty() { (render_guest_table(view, branch.guests.iter().take(SHOWN_MAX), false)) }
                 @if branch.guests.len() > SHOWN_MAX {
-                    div.foot { a href=(list_url(&filter)) { ((words.more)(branch.guests.len() - SHOWN_MAX)) } }
+                    div.foot { a href=(guest_list_url(&filter)) { ((labels.more)(branch.guests.len() - SHOWN_MAX)) } }
                 }
             }
         }
-        (tags::form(view, &format!("/nodes/{}", member.id), Resource::Node(&member.id), &member.tags))
+        (tags::render_tags_form(view, &format!("/nodes/{}", member.id), Resource::Node(&member.id), &member.tags))
     }
 }
 
 /// Renders the buttons that start and end maintenance.
-pub(crate) fn maintenance_buttons(view: &View, member: &Member) -> Markup {
-    let (words, phase) = (&view.messages().guests, member.maintenance.as_ref().map(|it| it.phase));
+pub(crate) fn render_maintenance_buttons(view: &View, member: &Member) -> Markup {
+    let (labels, phase) = (&view.messages().guests, member.maintenance.as_ref().map(|it| it.phase));
     html! {
         @if !member.state.is_gone() && view.denial_reason(Verb::modify(Area::Node).on(Resource::Node(&member.id))).is_none() {
             @if matches!(phase, None | Some(Phase::Marked | Phase::Incomplete)) {
-                a.btn #drain href={ "/nodes/" (member.id) "/drain" } { (words.drain) }
+                a.btn #drain href={ "/nodes/" (member.id) "/drain" } { (labels.drain) }
             }
-            @if phase.is_some() { a.btn.primary #resume href={ "/nodes/" (member.id) "/resume" } { (words.end) } }
+            @if phase.is_some() { a.btn.primary #resume href={ "/nodes/" (member.id) "/resume" } { (labels.end) } }
         }
     }
 }

@@ -15,9 +15,11 @@ use peerage_server::api::ApiResult;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use super::components::{TOPIC, action_label, form_value, list_url, table};
-use crate::page::{to_sentence, validation_notice, with_inline_code};
-use crate::state::page_of_guest;
+use super::components::{
+    TOPIC, action_label, guest_form_value, guest_list_url, render_guest_table,
+};
+use crate::page::{render_validation_error, to_sentence, with_inline_code};
+use crate::state::guest_url;
 use crate::view::View;
 
 pub(super) const PATH: &str = "/guests/power";
@@ -30,13 +32,17 @@ const CONCURRENCY: usize = 8;
 /// How long the page waits for outcomes. The actions continue afterwards.
 const OUTCOME_WAIT: Duration = Duration::from_secs(20);
 
-pub(super) async fn act(view: View, Form(fields): Form<Vec<(String, String)>>) -> Response {
+pub(super) async fn preview_or_run_bulk_action(
+    view: View,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> Response {
     let value =
         |name: &str| fields.iter().find(|field| field.0 == name).map(|field| field.1.as_str());
     let Some(action) =
         Action::ALL.into_iter().find(|action| Some(action.as_str()) == value("action"))
     else {
-        return view.error_page(&ApiError::new(ErrorCode::BadRequest, "there is no such action"));
+        return view
+            .render_error_page(&ApiError::new(ErrorCode::BadRequest, "there is no such action"));
     };
     let filter = value("q").unwrap_or_default();
     let ticked: BTreeSet<&str> =
@@ -48,20 +54,22 @@ pub(super) async fn act(view: View, Form(fields): Form<Vec<(String, String)>>) -
         Target::of_guests(filter).ok().filter(|_| value("all").is_some() && operation.is_none());
     let mut guests = view.visible_items(ListGuests::default()).await;
     guests.retain(|guest| {
-        target.as_ref().map_or_else(|| ticked.contains(&*form_value(guest)), |it| it.matches(guest))
+        target
+            .as_ref()
+            .map_or_else(|| ticked.contains(&*guest_form_value(guest)), |it| it.matches(guest))
     });
-    let back = list_url(filter);
+    let back = guest_list_url(filter);
     match operation {
         Some(operation) if guests.len() <= GUESTS_MAX => {
             let missing = ticked.len().saturating_sub(guests.len());
-            outcomes_page(&view, action, (&guests, missing), operation, &back).await
+            run_and_render_outcomes(&view, action, (&guests, missing), operation, &back).await
         }
-        _ => preview(&view, action, guests, filter),
+        _ => render_bulk_preview(&view, action, guests, filter),
     }
 }
 
-fn preview(view: &View, action: Action, guests: Vec<Guest>, filter: &str) -> Response {
-    let words = &view.messages().guests;
+fn render_bulk_preview(view: &View, action: Action, guests: Vec<Guest>, filter: &str) -> Response {
+    let labels = &view.messages().guests;
     let (mut chosen, mut left) = (Vec::new(), Vec::new());
     for guest in guests {
         let need = if guest.age_s.is_some() {
@@ -71,24 +79,24 @@ fn preview(view: &View, action: Action, guests: Vec<Guest>, filter: &str) -> Res
         };
         match (view.denial_reason(Verb::POWER.on(guest.resource())), need) {
             (None, PowerRequirement::Engine) => chosen.push(guest),
-            (None, PowerRequirement::Nothing) => left.push((guest, html! { (words.as_wanted) })),
+            (None, PowerRequirement::Nothing) => left.push((guest, html! { (labels.as_wanted) })),
             (None, PowerRequirement::Impossible(why)) => {
                 left.push((guest, html! { span lang="en" { (to_sentence(why)) } }))
             }
             (Some(why), _) => left.push((guest, html! { span lang="en" { (to_sentence(&why)) } })),
         }
     }
-    let title = (words.do_to)(action_label(view, action), chosen.len());
+    let title = (labels.do_to)(action_label(view, action), chosen.len());
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
-            @if chosen.len() > GUESTS_MAX { (validation_notice(&(words.too_many)(GUESTS_MAX))) }
-            @else if chosen.is_empty() && left.is_empty() { (validation_notice(words.none_chosen)) }
+            @if chosen.len() > GUESTS_MAX { (render_validation_error(&(labels.too_many)(GUESTS_MAX))) }
+            @else if chosen.is_empty() && left.is_empty() { (render_validation_error(labels.none_chosen)) }
             form.panel method="post" action=(PATH) {
                 @let is_ready = (1..=GUESTS_MAX).contains(&chosen.len());
                 @if is_ready {
-                    (table(view, chosen.iter(), false))
-                    @for guest in &chosen { input type="hidden" name="guest" value=(form_value(guest)); }
+                    (render_guest_table(view, chosen.iter(), false))
+                    @for guest in &chosen { input type="hidden" name="guest" value=(guest_form_value(guest)); }
                     input type="hidden" name="q" value=(filter);
                     input type="hidden" name="operation" value=(new_operation_id());
                 }
@@ -96,12 +104,12 @@ fn preview(view: &View, action: Action, guests: Vec<Guest>, filter: &str) -> Res
                     @if is_ready {
                         button.btn.primary.danger[action == Action::Kill] name="action" value=(action) { (title) }
                     }
-                    a.btn href=(list_url(filter)) { (view.messages().shell.cancel) }
+                    a.btn href=(guest_list_url(filter)) { (view.messages().shell.cancel) }
                 }
             }
             @if !left.is_empty() {
                 section.panel {
-                    header { h2 { (words.left_out) } span.age { ((words.count)(left.len())) } }
+                    header { h2 { (labels.left_out) } span.age { ((labels.count)(left.len())) } }
                     table.cards { tbody { @for (guest, why) in left.iter().take(GUESTS_MAX) { tr { td.lead-c { (guest.full_name()) } td { (why) } } } } }
                 }
             }
@@ -110,33 +118,35 @@ fn preview(view: &View, action: Action, guests: Vec<Guest>, filter: &str) -> Res
     view.page_with_sidebar(&title, TOPIC, None, &content)
 }
 
-async fn outcomes_page(
+async fn run_and_render_outcomes(
     view: &View,
     action: Action,
     (guests, missing): (&[Guest], usize),
     operation: &str,
     back: &str,
 ) -> Response {
-    let (words, outcomes) =
-        (&view.messages().guests, run_action(view, action, guests, operation, OUTCOME_WAIT).await);
-    let title = (words.do_to)(action_label(view, action), guests.len());
+    let (labels, outcomes) = (
+        &view.messages().guests,
+        run_power_action(view, action, guests, operation, OUTCOME_WAIT).await,
+    );
+    let title = (labels.do_to)(action_label(view, action), guests.len());
     let content = html! {
-        header.head { h1 { (title) } div.acts { a.btn href=(back) { (words.back) } } }
-        @if missing > 0 { (validation_notice(&(words.missing)(missing))) }
+        header.head { h1 { (title) } div.acts { a.btn href=(back) { (labels.back) } } }
+        @if missing > 0 { (render_validation_error(&(labels.missing)(missing))) }
         section.panel #outcomes {
             table.cards {
-                thead { tr { th { (words.guest) } th colspan="2" { (words.outcome) } } }
+                thead { tr { th { (labels.guest) } th colspan="2" { (labels.outcome) } } }
                 tbody {
                     @for (at, guest) in guests.iter().enumerate() {
                         tr {
-                            td.lead-c { a href=(page_of_guest(guest)) { b { (guest.full_name()) } } }
+                            td.lead-c { a href=(guest_url(guest)) { b { (guest.full_name()) } } }
                             @match outcomes.get(&at) {
-                                Some(Ok(powered)) => { td { span.s.pass { (words.done) } } td lang="en" { (to_sentence(&powered.message)) } }
+                                Some(Ok(powered)) => { td { span.s.pass { (labels.done) } } td lang="en" { (to_sentence(&powered.message)) } }
                                 Some(Err(error)) => {
-                                    td { span.s.fail { (words.failed) } }
+                                    td { span.s.fail { (labels.failed) } }
                                     td lang="en" { (to_sentence(&error.message)) " " (with_inline_code(&error.hint.as_deref().map(to_sentence).unwrap_or_default())) }
                                 }
-                                None => td colspan="2" { span.s.wrap.turning { (words.goes_on) } },
+                                None => td colspan="2" { span.s.wrap.turning { (labels.goes_on) } },
                             }
                         }
                     }
@@ -154,7 +164,7 @@ pub(super) fn new_operation_id() -> String {
 
 /// Runs an action on these guests. Returns the outcomes that arrive in time, keyed by index in
 /// `guests`.
-pub(super) async fn run_action(
+pub(super) async fn run_power_action(
     view: &View,
     action: Action,
     guests: &[Guest],
@@ -163,7 +173,7 @@ pub(super) async fn run_action(
 ) -> BTreeMap<usize, ApiResult<Powered>> {
     let ask = |(at, guest): (usize, &Guest)| {
         let (node, engine, key) = (guest.node_id.clone(), guest.engine, guest.key.clone());
-        let asked = view.call_detached(PowerGuest {
+        let pending = view.call_detached(PowerGuest {
             node,
             engine,
             key,
@@ -171,16 +181,16 @@ pub(super) async fn run_action(
             timeout: None,
             operation: Some(operation.to_owned()),
         });
-        async move { (at, asked.await) }
+        async move { (at, pending.await) }
     };
-    let asked: Vec<_> = guests.iter().enumerate().map(ask).collect();
+    let pending: Vec<_> = guests.iter().enumerate().map(ask).collect();
     let (sender, mut ended) = mpsc::channel(guests.len().max(1));
     let report = move |outcome| {
         // Sending fails if the page stopped waiting for outcomes, which is harmless.
         let _ = sender.try_send(outcome);
         async {}
     };
-    tokio::spawn(stream::iter(asked).buffer_unordered(CONCURRENCY).for_each(report));
+    tokio::spawn(stream::iter(pending).buffer_unordered(CONCURRENCY).for_each(report));
     let (deadline, mut outcomes) = (Instant::now() + wait_max, BTreeMap::new());
     while let Ok(Some((at, outcome))) = timeout_at(deadline, ended.recv()).await {
         outcomes.insert(at, outcome);

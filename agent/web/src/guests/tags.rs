@@ -8,7 +8,7 @@ use peerage_api::text::url_encoded;
 use peerage_model::access::{Area, Resource, Verb};
 use serde::Deserialize;
 
-use crate::page::{field, panel};
+use crate::page::{render_field, render_panel};
 use crate::view::View;
 
 /// The tags form. Only the difference is submitted to the API, so a concurrently added tag is
@@ -21,7 +21,7 @@ pub(super) struct TagsForm {
 
 impl TagsForm {
     /// Returns the tags to add and those to remove.
-    fn difference(&self) -> (Vec<String>, Vec<String>) {
+    fn added_and_removed_tags(&self) -> (Vec<String>, Vec<String>) {
         let list = |text: &str| {
             text.replace(',', " ").split_whitespace().map(str::to_owned).collect::<Vec<_>>()
         };
@@ -35,18 +35,23 @@ impl TagsForm {
 
 /// Renders the tags form, which posts to `{path}/tags`. A user who is not allowed to change the
 /// tags sees them read-only.
-pub(super) fn form(view: &View, path: &str, of: Resource<'_>, tags: &[String]) -> Markup {
-    let (words, text) = (&view.messages().guests, tags.join(" "));
-    if view.denial_reason(Verb::modify(Area::Node).on(of)).is_some() {
-        return html! { @if !tags.is_empty() { (panel(words.tags, &html! { p { @for tag in tags { span.tag { (tag) } " " } } })) } };
+pub(super) fn render_tags_form(
+    view: &View,
+    path: &str,
+    resource: Resource<'_>,
+    tags: &[String],
+) -> Markup {
+    let (labels, text) = (&view.messages().guests, tags.join(" "));
+    if view.denial_reason(Verb::modify(Area::Node).on(resource)).is_some() {
+        return html! { @if !tags.is_empty() { (render_panel(labels.tags, &html! { p { @for tag in tags { span.tag { (tag) } " " } } })) } };
     }
     html! {
         form.panel #tagging method="post" action={ (path) "/tags" } {
             div.body data-whole {
                 input type="hidden" name="was" value=(text);
-                (field("tags", words.tags, words.tags_help, &html! { input #tags name="tags" value=(text) spellcheck="false"; }))
+                (render_field("tags", labels.tags, labels.tags_help, &html! { input #tags name="tags" value=(text) spellcheck="false"; }))
             }
-            div.foot { button.btn { (words.save_tags) } }
+            div.foot { button.btn { (labels.save_tags) } }
         }
     }
 }
@@ -54,23 +59,27 @@ pub(super) fn form(view: &View, path: &str, of: Resource<'_>, tags: &[String]) -
 pub(super) async fn save_node_tags(
     view: View,
     Path(node): Path<String>,
-    Form(typed): Form<TagsForm>,
+    Form(submitted): Form<TagsForm>,
 ) -> Response {
     let ((add, remove), back) =
-        (typed.difference(), format!("/nodes/{}", url_encoded(&node, false)));
-    view.call(TagNode { node, add, remove })
-        .await
-        .map_or_else(|error| view.error_page(&error), |_| Redirect::to(&back).into_response())
+        (submitted.added_and_removed_tags(), format!("/nodes/{}", url_encoded(&node, false)));
+    view.call(TagNode { node, add, remove }).await.map_or_else(
+        |error| view.render_error_page(&error),
+        |_| Redirect::to(&back).into_response(),
+    )
 }
 
 pub(super) async fn save_guest_tags(
     view: View,
     Path((node, engine, key)): Path<(String, Engine, String)>,
-    Form(typed): Form<TagsForm>,
+    Form(submitted): Form<TagsForm>,
 ) -> Response {
     let back =
         format!("/guests/{}/{engine}/{}", url_encoded(&node, false), url_encoded(&key, false));
-    let (add, remove) = typed.difference();
+    let (add, remove) = submitted.added_and_removed_tags();
     let tagged = view.call(TagGuest { node, engine, key, add, remove }).await;
-    tagged.map_or_else(|error| view.error_page(&error), |_| Redirect::to(&back).into_response())
+    tagged.map_or_else(
+        |error| view.render_error_page(&error),
+        |_| Redirect::to(&back).into_response(),
+    )
 }

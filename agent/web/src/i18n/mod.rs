@@ -79,7 +79,7 @@ impl Language {
     }
 
     /// Returns the language with this tag.
-    pub(super) fn of_tag(tag: &str) -> Option<Self> {
+    pub(super) fn from_tag(tag: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|language| language.tag().eq_ignore_ascii_case(tag))
     }
 
@@ -176,6 +176,6 @@ mod tests {
         ] {
             assert_eq!(Language::from_accept_language(header), language, "{header}");
         }
-        assert_eq!(Language::of_tag("ZH-hant"), Some(Chinese));
+        assert_eq!(Language::from_tag("ZH-hant"), Some(Chinese));
     }
 }

@@ -21,114 +21,125 @@ pub(super) const NEEDS_CONFIRMATION: [&str; 5] =
 ///
 /// # Errors
 /// The operation fails, or the page has no such form.
-pub(super) async fn run_action(
+pub(super) async fn run_form_action(
     view: &View,
-    what: &str,
-    place: &PermissionsPage,
-    filled: &SubmittedFields,
+    action: &str,
+    current_page: &PermissionsPage,
+    submitted: &SubmittedFields,
 ) -> ApiResult<()> {
-    let id = filled.text("id").to_owned();
-    match place {
-        _ if NEEDS_CONFIRMATION.contains(&what) => {
-            let try_for = filled.non_empty("try").map(|_| Span::seconds(TRY_SECONDS));
-            remove(view, what, id, try_for).await
+    let id = submitted.field_value("id").to_owned();
+    match current_page {
+        _ if NEEDS_CONFIRMATION.contains(&action) => {
+            let try_for = submitted.non_empty_value("try").map(|_| Span::seconds(TRY_SECONDS));
+            run_remove_action(view, action, id, try_for).await
         }
         PermissionsPage::User(user) => {
-            match change_user(view, what, user, id.clone(), filled).await {
+            match run_user_action(view, action, user, id.clone(), submitted).await {
                 Some(done) => done,
-                None => add(view, what, filled).await,
+                None => run_add_action(view, action, submitted).await,
             }
         }
         PermissionsPage::Group(group) => {
-            match change_group(view, what, group, id.clone(), filled).await {
+            match run_group_action(view, action, group, id.clone(), submitted).await {
                 Some(done) => done,
-                None => add(view, what, filled).await,
+                None => run_add_action(view, action, submitted).await,
             }
         }
-        PermissionsPage::Role(role) if what == "set-role" => {
-            let (name, comment) = (filled.changed("name"), filled.changed("comment"));
-            let (role, rights) = (role.clone(), filled.all_owned("rights"));
-            let rights =
-                (rights.join(" ") != filled.text(&original_field_name("rights"))).then_some(rights);
+        PermissionsPage::Role(role) if action == "set-role" => {
+            let (name, comment) =
+                (submitted.changed_value("name"), submitted.changed_value("comment"));
+            let (role, rights) = (role.clone(), submitted.all_values_owned("rights"));
+            let rights = (rights.join(" ")
+                != submitted.field_value(&original_field_name("rights")))
+            .then_some(rights);
             view.call(SetRole { role, name, comment, rights }).await.map(drop)
         }
-        _ => add(view, what, filled).await,
+        _ => run_add_action(view, action, submitted).await,
     }
 }
 
-async fn remove(view: &View, what: &str, id: String, try_for: Option<Span>) -> ApiResult<()> {
-    match what {
+async fn run_remove_action(
+    view: &View,
+    action: &str,
+    id: String,
+    try_for: Option<Span>,
+) -> ApiResult<()> {
+    match action {
         "end" => view.call(RemoveGrant { id, try_for }).await.map(drop),
         "revoke" => view.call(RevokeToken { token: id }).await.map(drop),
         "remove-user" => view.call(RemoveUser { user: id }).await.map(drop),
         "remove-group" => view.call(RemoveGroup { group: id }).await.map(drop),
         "remove-role" => view.call(RemoveRole { role: id }).await.map(drop),
-        _ => Err(unknown_form_error(what)),
+        _ => Err(unknown_form_error(action)),
     }
 }
 
-async fn add(view: &View, what: &str, filled: &SubmittedFields) -> ApiResult<()> {
-    let (name, comment) =
-        (filled.non_empty("name").unwrap_or_default(), filled.non_empty("comment"));
-    match what {
+async fn run_add_action(view: &View, action: &str, submitted: &SubmittedFields) -> ApiResult<()> {
+    let (name, comment) = (
+        submitted.non_empty_value("name").unwrap_or_default(),
+        submitted.non_empty_value("comment"),
+    );
+    match action {
         "grant" => {
-            let to = filled.non_empty("to").unwrap_or_default();
+            let to = submitted.non_empty_value("to").unwrap_or_default();
             let request = AddGrant {
                 // A grantee without a prefix such as `group:` is taken to be a user name.
                 to: if to.contains(':') { to } else { format!("user:{to}") },
-                role: filled.text("role").to_owned(),
-                path: normalize_path(filled.text("path")),
+                role: submitted.field_value("role").to_owned(),
+                path: normalize_path(submitted.field_value("path")),
                 propagate: true,
-                until: filled.span("until")?,
-                reason: filled.non_empty("reason"),
-                forbid: filled.non_empty("forbid").is_some(),
+                until: submitted.parse_duration_field("until")?,
+                reason: submitted.non_empty_value("reason"),
+                forbid: submitted.non_empty_value("forbid").is_some(),
             };
             view.call(request).await.map(drop)
         }
         "user" => {
-            let password = Some(filled.text("password").to_owned()).filter(|text| !text.is_empty());
-            let groups = filled.all_owned("groups");
+            let password =
+                Some(submitted.field_value("password").to_owned()).filter(|text| !text.is_empty());
+            let groups = submitted.all_values_owned("groups");
             let request = AddUser { name, password, groups, ..AddUser::default() };
             view.call(request).await.map(drop)
         }
         "group" => view.call(AddGroup { name, comment, ..AddGroup::default() }).await.map(drop),
         "role" => {
-            let rights = filled.all_owned("rights");
+            let rights = submitted.all_values_owned("rights");
             view.call(AddRole { name, comment, rights }).await.map(drop)
         }
-        _ => Err(unknown_form_error(what)),
+        _ => Err(unknown_form_error(action)),
     }
 }
 
 /// Runs an action submitted from a user's page. `id` names a group or a session. Returns `None` if
 /// the action is not specific to that page.
-async fn change_user(
+async fn run_user_action(
     view: &View,
-    what: &str,
+    action: &str,
     user: &str,
     id: String,
-    filled: &SubmittedFields,
+    submitted: &SubmittedFields,
 ) -> Option<ApiResult<()>> {
     let user = user.to_owned();
-    let update = match what {
+    let update = match action {
         "disable" => SetUser { enabled: Some(false), ..SetUser::default() },
         "enable" => SetUser { enabled: Some(true), ..SetUser::default() },
         "join" => SetUser { join: vec![id], ..SetUser::default() },
         "quit" => SetUser { quit: vec![id], ..SetUser::default() },
         "set-user" => SetUser {
-            name: filled.changed("name"),
-            comment: filled.changed("comment"),
-            mail: filled.changed("mail"),
-            expires: match filled.span("expires") {
+            name: submitted.changed_value("name"),
+            comment: submitted.changed_value("comment"),
+            mail: submitted.changed_value("mail"),
+            expires: match submitted.parse_duration_field("expires") {
                 Ok(span) => span,
                 Err(error) => return Some(Err(error)),
             },
             ..SetUser::default()
         },
         "password" => {
-            let current = Some(filled.text("current").to_owned()).filter(|text| !text.is_empty());
-            let password = filled.text("password").to_owned();
-            let revoke_tokens = filled.non_empty("revoke_tokens").is_some();
+            let current =
+                Some(submitted.field_value("current").to_owned()).filter(|text| !text.is_empty());
+            let password = submitted.field_value("password").to_owned();
+            let revoke_tokens = submitted.non_empty_value("revoke_tokens").is_some();
             let request = ChangePassword { user, password, current, revoke_tokens };
             return Some(view.call(request).await.map(drop));
         }
@@ -143,18 +154,18 @@ async fn change_user(
 
 /// Runs an action submitted from a group's page. `id` names a user or a group. Returns `None` if
 /// the action is not specific to that page.
-async fn change_group(
+async fn run_group_action(
     view: &View,
-    what: &str,
+    action: &str,
     group: &str,
     id: String,
-    filled: &SubmittedFields,
+    submitted: &SubmittedFields,
 ) -> Option<ApiResult<()>> {
-    let (join, quit) = match what {
+    let (join, quit) = match action {
         "join" | "nest" => (vec![group.to_owned()], Vec::new()),
         _ => (Vec::new(), vec![group.to_owned()]),
     };
-    Some(match what {
+    Some(match action {
         "join" | "quit" => {
             view.call(SetUser { user: id, join, quit, ..SetUser::default() }).await.map(drop)
         }
@@ -162,7 +173,8 @@ async fn change_group(
             view.call(SetGroup { group: id, join, quit, ..SetGroup::default() }).await.map(drop)
         }
         "set-group" => {
-            let (name, comment) = (filled.changed("name"), filled.changed("comment"));
+            let (name, comment) =
+                (submitted.changed_value("name"), submitted.changed_value("comment"));
             let group = group.to_owned();
             view.call(SetGroup { group, name, comment, ..SetGroup::default() }).await.map(drop)
         }
@@ -170,6 +182,6 @@ async fn change_group(
     })
 }
 
-fn unknown_form_error(what: &str) -> ApiError {
-    ApiError::new(ErrorCode::NotFound, format!("there is no form {what:?} here"))
+fn unknown_form_error(action: &str) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("there is no form {action:?} here"))
 }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::choices::{PATHS, RIGHTS, USERS};
 use crate::impersonate::resolve_user_id;
-use crate::page::{error_notice, with_inline_code};
+use crate::page::{render_error_notice, with_inline_code};
 use crate::view::View;
 
 /// The query parameters of the check.
@@ -20,27 +20,30 @@ pub(crate) struct PermissionCheckQuery {
 }
 
 /// Normalizes a path so that it starts with a slash. Empty input stays empty.
-pub(super) fn normalize_path(typed: &str) -> String {
-    match typed.trim() {
+pub(super) fn normalize_path(input: &str) -> String {
+    match input.trim() {
         "" => String::new(),
-        typed => format!("/{}", typed.trim_start_matches('/')),
+        input => format!("/{}", input.trim_start_matches('/')),
     }
 }
 
 /// Renders the form, and the result if a check was requested.
-pub(super) async fn panel(view: &View, question: &PermissionCheckQuery) -> Markup {
-    let words = &view.messages().permissions;
-    let typed = question.user.trim();
+pub(super) async fn render_permission_check_panel(
+    view: &View,
+    check_query: &PermissionCheckQuery,
+) -> Markup {
+    let labels = &view.messages().permissions;
+    let typed = check_query.user.trim();
     let user = typed.strip_prefix("user:").unwrap_or(typed).to_owned();
     let verdict = match user.is_empty() {
         true => None,
         false => {
-            let (user, right) = (user.clone(), question.right.trim().to_owned());
-            Some(view.call(CanUser { user, right, path: normalize_path(&question.path) }).await)
+            let (user, right) = (user.clone(), check_query.right.trim().to_owned());
+            Some(view.call(CanUser { user, right, path: normalize_path(&check_query.path) }).await)
         }
     };
     let policy = view.agent.sign_in().rights().policy();
-    let caller = view.asking.who.as_ref().ok();
+    let caller = view.request_context.who.as_ref().ok();
     let impersonable = caller.and_then(|caller| resolve_user_id(&policy, caller, &user));
     let ask = |name: &str, label: &str, value: &str, example: &str, list: &str| {
         html! {
@@ -53,19 +56,19 @@ pub(super) async fn panel(view: &View, question: &PermissionCheckQuery) -> Marku
     };
     html! {
         section.panel {
-            header { h2 { (words.can) } }
+            header { h2 { (labels.can) } }
             div.body {
                 form.tools.ask {
-                    (ask("user", words.who, &question.user, "ada", USERS))
-                    (ask("right", words.does, &question.right, "settings.modify", RIGHTS))
-                    (ask("path", words.to_what, &question.path, "/settings/storage", PATHS))
-                    button.btn { (words.ask) }
+                    (ask("user", labels.who, &check_query.user, "ada", USERS))
+                    (ask("right", labels.does, &check_query.right, "settings.modify", RIGHTS))
+                    (ask("path", labels.to_what, &check_query.path, "/settings/storage", PATHS))
+                    button.btn { (labels.ask) }
                 }
                 @if let Some(verdict) = &verdict { (render_verdict(view, verdict)) }
                 @if let Some(id) = impersonable {
                     form method="post" action="/impersonate" {
                         input type="hidden" name="user" value=(id);
-                        button.btn { ((words.as_user)(&user)) }
+                        button.btn { ((labels.as_user)(&user)) }
                     }
                 }
             }
@@ -74,17 +77,17 @@ pub(super) async fn panel(view: &View, question: &PermissionCheckQuery) -> Marku
 }
 
 fn render_verdict(view: &View, verdict: &ApiResult<Verdict>) -> Markup {
-    let words = &view.messages().permissions;
+    let labels = &view.messages().permissions;
     let verdict = match verdict {
         Ok(verdict) => verdict,
-        Err(error) => return error_notice(error),
+        Err(error) => return render_error_notice(error),
     };
     html! {
         div.notice.(if verdict.allowed { "good" } else { "bad" }) role="status" {
             i.g.(if verdict.allowed { "pass" } else { "refuses" }) aria-hidden="true" {}
             div {
                 p {
-                    b { (if verdict.allowed { words.yes } else { words.no }) } " "
+                    b { (if verdict.allowed { labels.yes } else { labels.no }) } " "
                     span lang="en" { (with_inline_code(&verdict.reason)) }
                 }
                 @if let Some(hint) = &verdict.hint { p.small lang="en" { (with_inline_code(hint)) } }
@@ -97,10 +100,10 @@ fn render_verdict(view: &View, verdict: &ApiResult<Verdict>) -> Markup {
 mod tests {
     #[test]
     fn path_is_accepted_with_or_without_leading_slash() {
-        for (typed, expected) in
+        for (input, expected) in
             [("settings/dns", "/settings/dns"), (" /nodes ", "/nodes"), ("/", "/"), ("", "")]
         {
-            assert_eq!(super::normalize_path(typed), expected);
+            assert_eq!(super::normalize_path(input), expected);
         }
     }
 }

@@ -22,23 +22,23 @@ const MEMBERS_MAX: usize = 100;
 /// Maximum number of documents scanned to find the sections of the settings.
 const DOCUMENTS_MAX: usize = 1000;
 
-fn datalist(id: &str, options: impl IntoIterator<Item = String>) -> Markup {
+fn render_datalist(id: &str, options: impl IntoIterator<Item = String>) -> Markup {
     html! { datalist id=(id) { @for option in options { option value=(option) {} } } }
 }
 
 /// Renders the suggestions for users, as `user:NAME`.
-pub(super) async fn users(view: &View) -> Markup {
+pub(super) async fn render_user_suggestions(view: &View) -> Markup {
     let users = view.visible_items(ListUsers {}).await;
-    datalist(USERS, users.into_iter().map(|user| format!("user:{}", user.name)))
+    render_datalist(USERS, users.into_iter().map(|user| format!("user:{}", user.name)))
 }
 
 /// Renders the suggestions for privileges.
-pub(super) fn rights() -> Markup {
-    datalist(RIGHTS, Verb::ALL.map(|verb| verb.to_string()))
+pub(super) fn render_privilege_suggestions() -> Markup {
+    render_datalist(RIGHTS, Verb::ALL.map(|verb| verb.to_string()))
 }
 
 /// Renders the suggestions for grantees.
-pub(super) async fn grantees(view: &View) -> Markup {
+pub(super) async fn render_grantee_suggestions(view: &View) -> Markup {
     let users = view
         .visible_items(ListUsers {})
         .await
@@ -49,26 +49,31 @@ pub(super) async fn grantees(view: &View) -> Markup {
     let tokens = view.visible_items(ListTokens {}).await;
     let tokens = tokens.into_iter().map(|token| format!("token:{}", token.name));
     let local = ["local:others", "local:group", "local:root"].map(str::to_owned);
-    datalist(GRANTEES, users.chain(groups).chain(local).chain(tokens))
+    render_datalist(GRANTEES, users.chain(groups).chain(local).chain(tokens))
 }
 
 /// Renders the suggestions for paths on which roles are commonly granted.
-pub(super) async fn paths(view: &View) -> Markup {
+pub(super) async fn render_path_suggestions(view: &View) -> Markup {
     let fixed = ["/", "/settings", "/nodes", "/access", "/access/users", "/certs"];
     let nodes =
         view.current_members().take(MEMBERS_MAX).map(|member| format!("/nodes/{}", member.name));
-    let sections = sections(view).await.into_iter().map(|section| format!("/settings/{section}"));
-    datalist(PATHS, fixed.map(str::to_owned).into_iter().chain(sections).chain(nodes))
+    let sections = visible_settings_sections(view)
+        .await
+        .into_iter()
+        .map(|section| format!("/settings/{section}"));
+    render_datalist(PATHS, fixed.map(str::to_owned).into_iter().chain(sections).chain(nodes))
 }
 
 /// Returns the first path segments of the documents that the user may see.
-async fn sections(view: &View) -> BTreeSet<String> {
+async fn visible_settings_sections(view: &View) -> BTreeSet<String> {
     let mut sections = BTreeSet::new();
     let listed = view.call(ListDocuments::default()).await;
-    let (Ok(documents), Ok(sight)) = (listed, view.visibility()) else { return sections };
+    let (Ok(documents), Ok(visibility)) = (listed, view.visibility_filter()) else {
+        return sections;
+    };
     for document in documents.into_iter().take(DOCUMENTS_MAX) {
         let document = document.make();
-        if sight.is_visible(&document) {
+        if visibility.is_visible(&document) {
             sections.extend(document.path.split('/').next().map(str::to_owned));
         }
         // Yield, so that a long scan does not starve other tasks.

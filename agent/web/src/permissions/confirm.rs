@@ -6,7 +6,7 @@ use peerage_api::ApiError;
 
 use super::return_to::PermissionsPage;
 use crate::datacenter::Tab;
-use crate::page::{error_notice, with_error_status};
+use crate::page::{render_error_notice, with_error_status};
 use crate::view::View;
 
 /// The content of a confirmation page.
@@ -23,28 +23,28 @@ pub(super) struct AccessConfirmation {
 
 /// Renders the page that asks the user to confirm an action on the item `id`. `error` is why an
 /// earlier attempt failed.
-pub(super) fn page(
+pub(super) fn render_confirmation(
     view: &View,
-    (what, id): (&str, &str),
-    place: &PermissionsPage,
+    (action_name, id): (&str, &str),
+    return_page: &PermissionsPage,
     confirmation: &AccessConfirmation,
     error: Option<&ApiError>,
 ) -> Response {
     let content = html! {
-        (breadcrumbs(view))
+        (render_breadcrumbs(view))
         header.head { h1 { (confirmation.title) } }
         div.stack.page-narrow {
-            @if let Some(error) = error { (error_notice(error)) }
-            form.panel method="post" action={ "/permissions/" (what) } {
+            @if let Some(error) = error { (render_error_notice(error)) }
+            form.panel method="post" action={ "/permissions/" (action_name) } {
                 div.body { (confirmation.explanation) }
                 div.foot {
-                    (place.hidden_field())
+                    (return_page.render_hidden_return_field())
                     input type="hidden" name="id" value=(id);
                     @if let Some(trial) = confirmation.trial {
                         button.btn.primary name="try" value="true" { (trial) }
                     }
                     button.btn.danger.primary[confirmation.trial.is_none()] { (confirmation.button) }
-                    a.btn href=(place.path()) { (view.messages().shell.cancel) }
+                    a.btn href=(return_page.path()) { (view.messages().shell.cancel) }
                 }
             }
         }
@@ -53,10 +53,10 @@ pub(super) fn page(
 }
 
 /// Renders the breadcrumbs of the Permissions pages.
-pub(super) fn breadcrumbs(view: &View) -> Markup {
+pub(super) fn render_breadcrumbs(view: &View) -> Markup {
     html! {
         p.crumb {
-            a href="/" { (view.datacenter()) }
+            a href="/" { (view.cluster_name()) }
             a href=(Tab::Permissions.path()) { (view.messages().shell.permissions) }
         }
     }

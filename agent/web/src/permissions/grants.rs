@@ -8,76 +8,76 @@ use super::choices::{GRANTEES, PATHS};
 use super::confirm::AccessConfirmation;
 use super::draft::{FormRenderer, RejectedForm, TextInput};
 use super::return_to::PermissionsPage;
-use crate::page::{checkbox, field};
+use crate::page::{render_checkbox, render_field};
 use crate::view::View;
 
 /// Renders the panel for these grants. On the page of a user or group, the form grants to that user
 /// or group.
-pub(super) async fn panel(
+pub(super) async fn render_grants_panel(
     view: &View,
-    place: &PermissionsPage,
+    current_page: &PermissionsPage,
     grants: &[Grant],
-    refused: Option<&RejectedForm>,
+    rejected: Option<&RejectedForm>,
 ) -> Markup {
-    let words = &view.messages().permissions;
-    let may_not = view.denied_notice(Verb::modify(Area::Access).on(Resource::Anywhere));
+    let labels = &view.messages().permissions;
+    let may_not = view.render_denied_notice(Verb::modify(Area::Access).on(Resource::Anywhere));
     html! {
         section.panel {
-            header { h2 { (words.grants_panel) } span.soft { (words.add_up) } }
-            @if grants.is_empty() { div.body { p.soft { (words.no_grants) } } }
-            @else { (table(view, place, grants)) div.body { p.small.soft { (words.apart) } } }
+            header { h2 { (labels.grants_panel) } span.soft { (labels.add_up) } }
+            @if grants.is_empty() { div.body { p.soft { (labels.no_grants) } } }
+            @else { (render_grants_table(view, current_page, grants)) div.body { p.small.soft { (labels.apart) } } }
             @match may_not {
                 Some(why) => { div.foot { (why) } }
-                None => (add_form(view, place, refused).await),
+                None => (render_add_grant_form(view, current_page, rejected).await),
             }
         }
     }
 }
 
-fn table(view: &View, place: &PermissionsPage, grants: &[Grant]) -> Markup {
-    let words = &view.messages().permissions;
+fn render_grants_table(view: &View, current_page: &PermissionsPage, grants: &[Grant]) -> Markup {
+    let labels = &view.messages().permissions;
     let may = |id| view.denial_reason(Verb::modify(Area::Access).on(Resource::Grant(id))).is_none();
     html! {
         table.cards.rows {
             thead {
                 tr {
-                    th { (words.to) } th { (words.role) } th { (words.on) } th { (words.until) }
-                    th { (words.because) } th { span.vh { (words.end_it) } }
+                    th { (labels.to) } th { (labels.role) } th { (labels.on) } th { (labels.until) }
+                    th { (labels.because) } th { span.vh { (labels.end_it) } }
                 }
             }
             tbody {
                 @for grant in grants {
                     tr data-key=(grant.id) {
-                        td.lead-c data-th=(words.to) {
+                        td.lead-c data-th=(labels.to) {
                             b { (grant.to) }
                             @match grant.to.as_str() {
-                                "local:root" => { span.sub2 { (words.all_roots) } }
-                                "local:group" => { span.sub2 { (words.all_groups) } }
-                                "local:others" => { span.sub2 { (words.all_others) } }
+                                "local:root" => { span.sub2 { (labels.all_roots) } }
+                                "local:group" => { span.sub2 { (labels.all_groups) } }
+                                "local:others" => { span.sub2 { (labels.all_others) } }
                                 _ => {}
                             }
                         }
-                        td data-th=(words.role) {
-                            @if grant.forbid { span.s.refuses { (words.forbidden) " " (grant.role) } }
+                        td data-th=(labels.role) {
+                            @if grant.forbid { span.s.refuses { (labels.forbidden) " " (grant.role) } }
                             @else { (grant.role) }
                         }
-                        td data-th=(words.on) {
-                            code { (grant.path) } @if grant.propagate { " " span.soft { (words.and_below) } }
+                        td data-th=(labels.on) {
+                            code { (grant.path) } @if grant.propagate { " " span.soft { (labels.and_below) } }
                         }
-                        td data-th=(words.until) {
+                        td data-th=(labels.until) {
                             @if let Some(until) = &grant.rests_until {
-                                span.s.paused { (words.rests) " " (view.time(until)) }
+                                span.s.paused { (labels.rests) " " (view.render_relative_time(until)) }
                             } @else { @match &grant.until {
-                                _ if grant.expired => span.s.expired { (words.ended) },
-                                Some(until) => (view.time(until)),
-                                None => span.soft { (words.no_end) },
+                                _ if grant.expired => span.s.expired { (labels.ended) },
+                                Some(until) => (view.render_relative_time(until)),
+                                None => span.soft { (labels.no_end) },
                             } }
                         }
-                        td data-th=(words.because) {
+                        td data-th=(labels.because) {
                             (grant.reason.as_deref().unwrap_or_default())
-                            @if let Some(by) = &grant.by { span.sub2 { ((words.granted_by)(by)) } }
+                            @if let Some(by) = &grant.by { span.sub2 { ((labels.granted_by)(by)) } }
                         }
-                        td.num { @if may(&grant.id) { (place.confirm_link("end", &grant.id, words.end_ask)) } }
+                        td.num { @if may(&grant.id) { (current_page.render_confirmation_link("end", &grant.id, labels.end_ask)) } }
                     }
                 }
             }
@@ -85,13 +85,17 @@ fn table(view: &View, place: &PermissionsPage, grants: &[Grant]) -> Markup {
     }
 }
 
-async fn add_form(view: &View, place: &PermissionsPage, refused: Option<&RejectedForm>) -> Markup {
-    let words = &view.messages().permissions;
-    let draft = FormRenderer::new("grant", place, refused);
+async fn render_add_grant_form(
+    view: &View,
+    current_page: &PermissionsPage,
+    rejected: Option<&RejectedForm>,
+) -> Markup {
+    let labels = &view.messages().permissions;
+    let draft = FormRenderer::new("grant", current_page, rejected);
     let roles = view.visible_items(ListRoles {}).await;
     let role = html! {
-        select id=(draft.id("role")) name="role" required {
-            option value="" { (words.choose) }
+        select id=(draft.field_id("role")) name="role" required {
+            option value="" { (labels.choose) }
             @for role in &roles {
                 option value=(role.id) data-key=(role.id) lang=[role.built_in.then_some("en")]
                     selected[draft.is_selected("role", &role.id, false)] {
@@ -103,42 +107,42 @@ async fn add_form(view: &View, place: &PermissionsPage, refused: Option<&Rejecte
     let (whom, path) = (
         TextInput {
             example: "user:ada",
-            help: words.to_help,
+            help: labels.to_help,
             list: Some(GRANTEES),
             ..TextInput::default()
         },
         TextInput {
             example: "/",
-            help: words.path_help,
+            help: labels.path_help,
             list: Some(PATHS),
             ..TextInput::default()
         },
     );
-    let until = TextInput { help: words.until_help, ..TextInput::default() };
+    let until = TextInput { help: labels.until_help, ..TextInput::default() };
     let fields = html! {
-        @match place {
+        @match current_page {
             // Identify the grantee by ID, because the name can change while the page is open.
-            PermissionsPage::User(_) | PermissionsPage::Group(_) => { input type="hidden" name="to" value=(place.to_form_value()); }
-            _ => (draft.text_input("to", words.to, &TextInput { is_required: true, ..whom })),
+            PermissionsPage::User(_) | PermissionsPage::Group(_) => { input type="hidden" name="to" value=(current_page.to_form_value()); }
+            _ => (draft.render_text_input("to", labels.to, &TextInput { is_required: true, ..whom })),
         }
         // A user who is allowed to grant only on some paths cannot list the roles, so show a text
         // input instead of a list.
         @if roles.is_empty() {
-            (draft.text_input("role", words.role, &TextInput { example: "Auditor", is_required: true, ..TextInput::default() }))
-        } @else { (field(&draft.id("role"), words.role, "", &role)) }
-        (draft.text_input("path", words.on, &TextInput { is_required: true, ..path }))
-        (draft.text_input("until", words.until, &until))
-        (draft.text_input("reason", words.because, &TextInput::default()))
+            (draft.render_text_input("role", labels.role, &TextInput { example: "Auditor", is_required: true, ..TextInput::default() }))
+        } @else { (render_field(&draft.field_id("role"), labels.role, "", &role)) }
+        (draft.render_text_input("path", labels.on, &TextInput { is_required: true, ..path }))
+        (draft.render_text_input("until", labels.until, &until))
+        (draft.render_text_input("reason", labels.because, &TextInput::default()))
         div.field {
-            (checkbox("forbid", words.forbid, words.forbid_help, draft.is_selected("forbid", "true", false)))
+            (render_checkbox("forbid", labels.forbid, labels.forbid_help, draft.is_selected("forbid", "true", false)))
         }
     };
-    draft.collapsible(words.grant, &fields, words.grant_it)
+    draft.render_collapsible_form(labels.grant, &fields, labels.grant_it)
 }
 
 /// Builds the confirmation for removing a grant: who loses which role on which path.
-pub(super) fn confirm_removal(view: &View, grant: &Grant) -> AccessConfirmation {
-    let words = &view.messages().permissions;
+pub(super) fn build_removal_confirmation(view: &View, grant: &Grant) -> AccessConfirmation {
+    let labels = &view.messages().permissions;
     let (kind, name) = grant.to.split_once(':').unwrap_or(("", &grant.to));
     let (rank, host) = match name.split_once('@') {
         Some((rank, host)) if kind == "local" => (rank, Some(host)),
@@ -146,31 +150,31 @@ pub(super) fn confirm_removal(view: &View, grant: &Grant) -> AccessConfirmation 
     };
     let who = match (kind, rank) {
         ("user", _) => name.to_owned(),
-        ("group", _) => (words.whole_group)(name),
-        ("token", _) => (words.program)(name),
-        (_, "root") => words.all_roots.to_owned(),
-        (_, "group") => words.all_groups.to_owned(),
-        (_, "others") => words.all_others.to_owned(),
+        ("group", _) => (labels.whole_group)(name),
+        ("token", _) => (labels.program)(name),
+        (_, "root") => labels.all_roots.to_owned(),
+        (_, "group") => labels.all_groups.to_owned(),
+        (_, "others") => labels.all_others.to_owned(),
         _ => grant.to.clone(),
     };
     let means = html! {
         dl.kv {
-            dt { (words.who) }
+            dt { (labels.who) }
             dd {
                 b { (who) }
-                @if let Some(host) = host { " " span.soft { "(" ((words.only_on)(host)) ")" } }
+                @if let Some(host) = host { " " span.soft { "(" ((labels.only_on)(host)) ")" } }
             }
-            dt { (if grant.forbid { words.regains } else { words.loses }) }
-            dd { (words.the_role) " " b { (grant.role) } }
-            dt { (words.on) }
-            dd { code { (grant.path) } @if grant.propagate { " " (words.and_below) } }
+            dt { (if grant.forbid { labels.regains } else { labels.loses }) }
+            dd { (labels.the_role) " " b { (grant.role) } }
+            dt { (labels.on) }
+            dd { code { (grant.path) } @if grant.propagate { " " (labels.and_below) } }
         }
-        @if kind == "local" && rank == "root" && !grant.forbid { p { (words.root_keeps) } }
-        p.soft { (if grant.forbid { words.grants_hold } else { words.others_hold }) }
+        @if kind == "local" && rank == "root" && !grant.forbid { p { (labels.root_keeps) } }
+        p.soft { (if grant.forbid { labels.grants_hold } else { labels.others_hold }) }
     };
-    let (title, button) = (words.end_title.to_owned(), words.end_grant.to_owned());
+    let (title, button) = (labels.end_title.to_owned(), labels.end_grant.to_owned());
     // Offer a temporary (trial) removal only for explicit grants. The API does not support it for
     // built-in default grants.
-    let trial = (!grant.id.starts_with("default:")).then_some(words.end_trial);
+    let trial = (!grant.id.starts_with("default:")).then_some(labels.end_trial);
     AccessConfirmation { title, explanation: means, button, trial }
 }

@@ -6,8 +6,8 @@ use peerage_api::access::{Group, ListGrants, ListGroups, ListUsers, User};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Area, Resource, Verb};
 
-use super::confirm::{AccessConfirmation, breadcrumbs};
-use super::draft::{FormRenderer, RejectedForm, TextInput, unshown_error};
+use super::confirm::{AccessConfirmation, render_breadcrumbs};
+use super::draft::{FormRenderer, RejectedForm, TextInput, render_unshown_error};
 use super::return_to::PermissionsPage;
 use super::{choices, grants};
 use crate::page::with_error_status;
@@ -15,115 +15,125 @@ use crate::view::View;
 
 /// Returns whether the user may change groups. This needs the privilege on `/`, because group
 /// membership affects grants on every path.
-fn may_modify(view: &View) -> bool {
+fn can_modify_groups(view: &View) -> bool {
     view.denial_reason(Verb::modify(Area::Access).on(Resource::Root)).is_none()
 }
 
 /// Renders the panel that lists all groups.
-pub(super) fn panel(view: &View, groups: &[Group], refused: Option<&RejectedForm>) -> Markup {
-    let (words, draft) =
-        (&view.messages().permissions, FormRenderer::new("group", &PermissionsPage::All, refused));
+pub(super) fn render_groups_panel(
+    view: &View,
+    groups: &[Group],
+    rejected: Option<&RejectedForm>,
+) -> Markup {
+    let (labels, draft) =
+        (&view.messages().permissions, FormRenderer::new("group", &PermissionsPage::All, rejected));
     let name = TextInput { example: "operators", is_required: true, ..TextInput::default() };
     let fields = html! {
-        (draft.text_input("name", words.name, &name))
-        (draft.text_input("comment", words.comment, &TextInput::default()))
+        (draft.render_text_input("name", labels.name, &name))
+        (draft.render_text_input("comment", labels.comment, &TextInput::default()))
     };
     html! {
         section.panel {
-            header { h2 { (words.groups) } }
-            @if groups.is_empty() { div.body { p.soft { (words.no_groups) } } }
+            header { h2 { (labels.groups) } }
+            @if groups.is_empty() { div.body { p.soft { (labels.no_groups) } } }
             @else {
                 table.cards {
-                    thead { tr { th { (words.name) } th { (words.users_panel) } th { (words.comment) } } }
+                    thead { tr { th { (labels.name) } th { (labels.users_panel) } th { (labels.comment) } } }
                     tbody {
                         @for group in groups {
                             tr data-key=(group.id) {
-                                td.lead-c data-th=(words.name) {
+                                td.lead-c data-th=(labels.name) {
                                     a href=(PermissionsPage::Group(group.id.clone()).path()) { b { (group.name) } }
                                 }
-                                td data-th=(words.users_panel) { (group.users.join(", ")) }
-                                td data-th=(words.comment) { (group.comment.as_deref().unwrap_or_default()) }
+                                td data-th=(labels.users_panel) { (group.users.join(", ")) }
+                                td data-th=(labels.comment) { (group.comment.as_deref().unwrap_or_default()) }
                             }
                         }
                     }
                 }
             }
-            @if may_modify(view) { (draft.collapsible(words.add_group, &fields, words.add_it)) }
+            @if can_modify_groups(view) { (draft.render_collapsible_form(labels.add_group, &fields, labels.add_it)) }
         }
     }
 }
 
 /// Renders the page of the group with this id or name.
-pub(super) async fn page(view: &View, id: &str, refused: Option<&RejectedForm>) -> Response {
+pub(super) async fn render_group_page(
+    view: &View,
+    id: &str,
+    rejected: Option<&RejectedForm>,
+) -> Response {
     let groups = view.visible_items(ListGroups {}).await;
     let Some(group) = groups.iter().find(|group| group.id == id || group.name == id) else {
-        return view.error_page(&ApiError::new(ErrorCode::NotFound, "there is no such group"));
+        return view
+            .render_error_page(&ApiError::new(ErrorCode::NotFound, "there is no such group"));
     };
-    let (words, place) = (&view.messages().permissions, PermissionsPage::Group(group.id.clone()));
+    let (labels, current_page) =
+        (&view.messages().permissions, PermissionsPage::Group(group.id.clone()));
     let users = view.visible_items(ListUsers {}).await;
     let mut granted = view.visible_items(ListGrants {}).await;
     granted.retain(|grant| grant.to.strip_prefix("group:") == Some(&group.name));
-    let draft = FormRenderer::new("set-group", &place, refused);
-    let line = |now| TextInput { now, ..TextInput::default() };
+    let draft = FormRenderer::new("set-group", &current_page, rejected);
+    let line = |now| TextInput { initial_value: now, ..TextInput::default() };
     let fields = html! {
-        (draft.text_input("name", words.name, &TextInput { is_required: true, ..line(&group.name) }))
-        (draft.text_input("comment", words.comment, &line(group.comment.as_deref().unwrap_or_default())))
+        (draft.render_text_input("name", labels.name, &TextInput { is_required: true, ..line(&group.name) }))
+        (draft.render_text_input("comment", labels.comment, &line(group.comment.as_deref().unwrap_or_default())))
     };
     let panels = html! {
-        (members(view, &place, group, &users, refused))
-        (nested_groups(view, &place, group, &groups, refused))
-        (grants::panel(view, &place, &granted, refused).await)
-        @if may_modify(view) {
-            section.panel { (draft.collapsible(words.set_details, &fields, words.save)) }
+        (render_members_panel(view, &current_page, group, &users, rejected))
+        (render_nested_groups_panel(view, &current_page, group, &groups, rejected))
+        (grants::render_grants_panel(view, &current_page, &granted, rejected).await)
+        @if can_modify_groups(view) {
+            section.panel { (draft.render_collapsible_form(labels.set_details, &fields, labels.save)) }
         }
-        (choices::paths(view).await)
+        (choices::render_path_suggestions(view).await)
     };
     let content = html! {
-        (breadcrumbs(view))
+        (render_breadcrumbs(view))
         header.head {
             div {
                 h1 { (group.name) }
                 ul.facts {
-                    li { ((words.users)(group.users.len())) }
+                    li { ((labels.users)(group.users.len())) }
                     @if let Some(comment) = &group.comment { li { (comment) } }
                 }
             }
-            @if may_modify(view) {
-                div.acts { (place.confirm_link("remove-group", &group.id, words.remove)) }
+            @if can_modify_groups(view) {
+                div.acts { (current_page.render_confirmation_link("remove-group", &group.id, labels.remove)) }
             }
         }
-        div.stack { (unshown_error(refused)) (panels) }
+        div.stack { (render_unshown_error(rejected)) (panels) }
     };
-    let error = refused.map(|refused| &refused.error);
+    let error = rejected.map(|rejected| &rejected.error);
     with_error_status(error, view.page_with_sidebar(&group.name, "rights", None, &content))
 }
 
-fn members(
+fn render_members_panel(
     view: &View,
-    place: &PermissionsPage,
+    current_page: &PermissionsPage,
     group: &Group,
     users: &[User],
-    refused: Option<&RejectedForm>,
+    rejected: Option<&RejectedForm>,
 ) -> Markup {
-    let words = &view.messages().permissions;
-    let (may, draft) = (may_modify(view), FormRenderer::new("join", place, refused));
+    let labels = &view.messages().permissions;
+    let (may, draft) = (can_modify_groups(view), FormRenderer::new("join", current_page, rejected));
     let is_direct = |user: &User| user.groups.contains(&group.name);
     let inside = users.iter().filter(|user| group.users.contains(&user.name));
     let outside = users.iter().filter(|user| !is_direct(user));
     let mut outside = outside.map(|user| (user.id.as_str(), user.name.as_str())).peekable();
     html! {
         section.panel {
-            header { h2 { (words.users_panel) } }
-            @if group.users.is_empty() { div.body { p.soft { (words.nobody_in) } } }
+            header { h2 { (labels.users_panel) } }
+            @if group.users.is_empty() { div.body { p.soft { (labels.nobody_in) } } }
             @else {
                 table.cards {
                     tbody {
                         @for user in inside {
                             tr data-key=(user.id) {
                                 td.lead-c { a href=(PermissionsPage::User(user.id.clone()).path()) { b { (user.name) } } }
-                                td { @if !is_direct(user) { span.soft { (words.through_group) } } }
+                                td { @if !is_direct(user) { span.soft { (labels.through_group) } } }
                                 td.num {
-                                    @if may && is_direct(user) { (place.action_button("quit", &user.id, words.take_out)) }
+                                    @if may && is_direct(user) { (current_page.render_action_button("quit", &user.id, labels.take_out)) }
                                 }
                             }
                         }
@@ -131,22 +141,22 @@ fn members(
                 }
             }
             @if may && outside.peek().is_some() {
-                (draft.collapsible(words.put_user, &draft.select("id", words.user, words.choose, outside), words.add_it))
+                (draft.render_collapsible_form(labels.put_user, &draft.render_select("id", labels.user, labels.choose, outside), labels.add_it))
             }
         }
     }
 }
 
 /// Renders the nested groups, whose users also belong to this group.
-fn nested_groups(
+fn render_nested_groups_panel(
     view: &View,
-    place: &PermissionsPage,
+    current_page: &PermissionsPage,
     group: &Group,
     groups: &[Group],
-    refused: Option<&RejectedForm>,
+    rejected: Option<&RejectedForm>,
 ) -> Markup {
-    let words = &view.messages().permissions;
-    let (may, draft) = (may_modify(view), FormRenderer::new("nest", place, refused));
+    let labels = &view.messages().permissions;
+    let (may, draft) = (can_modify_groups(view), FormRenderer::new("nest", current_page, rejected));
     let others = groups.iter().filter(|other| other.id != group.id);
     let (inside, outside): (Vec<&Group>, Vec<&Group>) =
         others.partition(|other| other.groups.contains(&group.name));
@@ -155,22 +165,22 @@ fn nested_groups(
     html! {
         @if may_add || !inside.is_empty() {
             section.panel {
-                header { h2 { (words.groups_inside) } }
-                @if inside.is_empty() { div.body { p.soft { (words.no_groups_inside) } } }
+                header { h2 { (labels.groups_inside) } }
+                @if inside.is_empty() { div.body { p.soft { (labels.no_groups_inside) } } }
                 @else {
                     table.cards {
                         tbody {
                             @for other in inside {
                                 tr data-key=(other.id) {
                                     td.lead-c { a href=(PermissionsPage::Group(other.id.clone()).path()) { b { (other.name) } } }
-                                    td.num { @if may { (place.action_button("unnest", &other.id, words.take_out)) } }
+                                    td.num { @if may { (current_page.render_action_button("unnest", &other.id, labels.take_out)) } }
                                 }
                             }
                         }
                     }
                 }
                 @if may_add {
-                    (draft.collapsible(words.put_group, &draft.select("id", words.group, words.choose, outside), words.add_it))
+                    (draft.render_collapsible_form(labels.put_group, &draft.render_select("id", labels.group, labels.choose, outside), labels.add_it))
                 }
             }
         }
@@ -178,12 +188,12 @@ fn nested_groups(
 }
 
 /// Builds the confirmation for removing a group.
-pub(super) fn confirm_removal(view: &View, group: &Group) -> AccessConfirmation {
-    let words = &view.messages().permissions;
-    let title = (words.remove_title)(&group.name);
+pub(super) fn build_removal_confirmation(view: &View, group: &Group) -> AccessConfirmation {
+    let labels = &view.messages().permissions;
+    let title = (labels.remove_title)(&group.name);
     let means = html! {
-        p { (words.remove_group_means) }
-        @if !group.users.is_empty() { dl.kv { dt { (words.users_panel) } dd { (group.users.join(", ")) } } }
+        p { (labels.remove_group_means) }
+        @if !group.users.is_empty() { dl.kv { dt { (labels.users_panel) } dd { (group.users.join(", ")) } } }
     };
     AccessConfirmation { explanation: means, button: title.clone(), title, trial: None }
 }

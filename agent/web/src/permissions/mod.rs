@@ -30,58 +30,77 @@ use self::can_i::PermissionCheckQuery;
 use self::confirm::AccessConfirmation;
 use self::draft::{RejectedForm, SubmittedFields};
 use self::return_to::PermissionsPage;
-pub(super) use self::tokens::{own_panel as own_tokens, revoke_checkbox};
+pub(super) use self::tokens::{
+    render_own_tokens_panel as own_tokens, render_revoke_tokens_checkbox,
+};
 use super::datacenter::Tab;
 use super::impersonate;
 use super::page::with_error_status;
 use super::view::View;
 
-pub(super) async fn show(view: View, Query(question): Query<PermissionCheckQuery>) -> Response {
-    page(&view, &question, None).await
+pub(super) async fn show_permissions_overview(
+    view: View,
+    Query(check_query): Query<PermissionCheckQuery>,
+) -> Response {
+    render_overview(&view, &check_query, None).await
 }
 
-pub(super) async fn user(view: View, Path(id): Path<String>) -> Response {
-    show_one(&view, &PermissionsPage::User(id)).await
+pub(super) async fn show_user(view: View, Path(id): Path<String>) -> Response {
+    show_permissions_page(&view, &PermissionsPage::User(id)).await
 }
 
-pub(super) async fn group(view: View, Path(id): Path<String>) -> Response {
-    show_one(&view, &PermissionsPage::Group(id)).await
+pub(super) async fn show_group(view: View, Path(id): Path<String>) -> Response {
+    show_permissions_page(&view, &PermissionsPage::Group(id)).await
 }
 
-pub(super) async fn role(view: View, Path(id): Path<String>) -> Response {
-    show_one(&view, &PermissionsPage::Role(id)).await
+pub(super) async fn show_role(view: View, Path(id): Path<String>) -> Response {
+    show_permissions_page(&view, &PermissionsPage::Role(id)).await
 }
 
-async fn show_one(view: &View, place: &PermissionsPage) -> Response {
-    page_at(view, place, None).await
+async fn show_permissions_page(view: &View, return_page: &PermissionsPage) -> Response {
+    render_permissions_page(view, return_page, None).await
 }
 
 /// Handles a form submitted from one of the Permissions pages. The last segment of the URL path
 /// names the action.
-pub(super) async fn change(
+pub(super) async fn handle_permissions_form(
     view: View,
-    Path(what): Path<String>,
-    Form(filled): Form<SubmittedFields>,
+    Path(action): Path<String>,
+    Form(submitted): Form<SubmittedFields>,
 ) -> Response {
-    let place = filled.return_page();
-    let done = match what.as_str() {
-        "token" => match tokens::create(&view, &filled).await {
-            Ok(token) => return tokens::created_page(&view, &place, &token),
+    let return_page = submitted.return_page();
+    let done = match action.as_str() {
+        "token" => match tokens::create_token(&view, &submitted).await {
+            Ok(token) => return tokens::render_new_token_page(&view, &return_page, &token),
             Err(error) => Err(error),
         },
-        what => actions::run_action(&view, what, &place, &filled).await,
+        action => actions::run_form_action(&view, action, &return_page, &submitted).await,
     };
     match done {
         // Return to the overview after a removal, because the page of the removed item no longer
         // exists.
-        Ok(()) if what.starts_with("remove-") => {
+        Ok(()) if action.starts_with("remove-") => {
             Redirect::to(Tab::Permissions.path()).into_response()
         }
-        Ok(()) => Redirect::to(&place.path()).into_response(),
-        Err(error) if actions::NEEDS_CONFIRMATION.contains(&what.as_str()) => {
-            confirmation_page(&view, &what, filled.text("id"), &place, Some(&error)).await
+        Ok(()) => Redirect::to(&return_page.path()).into_response(),
+        Err(error) if actions::NEEDS_CONFIRMATION.contains(&action.as_str()) => {
+            render_confirmation_page(
+                &view,
+                &action,
+                submitted.field_value("id"),
+                &return_page,
+                Some(&error),
+            )
+            .await
         }
-        Err(error) => page_at(&view, &place, Some(&RejectedForm::new(what, filled, error))).await,
+        Err(error) => {
+            render_permissions_page(
+                &view,
+                &return_page,
+                Some(&RejectedForm::new(action, submitted, error)),
+            )
+            .await
+        }
     }
 }
 
@@ -95,52 +114,57 @@ pub(super) struct ReturnToQuery {
 /// Shows the confirmation page for an irreversible action.
 pub(super) async fn show_confirmation(
     view: View,
-    Path((what, id)): Path<(String, String)>,
+    Path((action, id)): Path<(String, String)>,
     Query(back): Query<ReturnToQuery>,
 ) -> Response {
-    confirmation_page(&view, &what, &id, &PermissionsPage::parse(&back.from), None).await
+    render_confirmation_page(&view, &action, &id, &PermissionsPage::parse(&back.from), None).await
 }
 
-async fn confirmation_page(
+async fn render_confirmation_page(
     view: &View,
-    what: &str,
+    action: &str,
     id: &str,
-    place: &PermissionsPage,
+    return_page: &PermissionsPage,
     error: Option<&ApiError>,
 ) -> Response {
-    match build_confirmation(view, what, id).await {
-        Some(confirmation) => confirm::page(view, (what, id), place, &confirmation, error),
+    match build_confirmation(view, action, id).await {
+        Some(confirmation) => {
+            confirm::render_confirmation(view, (action, id), return_page, &confirmation, error)
+        }
         // The item was not found, for example because another user has already removed it.
         None => {
             let gone = ApiError::new(ErrorCode::NotFound, "there is no such thing any more");
-            view.error_page(error.unwrap_or(&gone))
+            view.render_error_page(error.unwrap_or(&gone))
         }
     }
 }
 
 /// Builds the confirmation for an action. Returns `None` if the item does not exist or the user may
 /// not see it.
-async fn build_confirmation(view: &View, what: &str, id: &str) -> Option<AccessConfirmation> {
-    Some(match what {
+async fn build_confirmation(view: &View, action: &str, id: &str) -> Option<AccessConfirmation> {
+    Some(match action {
         "end" => {
             let grants = view.visible_items(ListGrants {}).await;
-            grants::confirm_removal(view, grants.iter().find(|grant| grant.id == id)?)
+            grants::build_removal_confirmation(view, grants.iter().find(|grant| grant.id == id)?)
         }
         "revoke" => {
             let tokens = view.visible_items(ListTokens {}).await;
-            tokens::confirm_revocation(view, tokens.iter().find(|token| token.id == id)?)
+            tokens::build_revocation_confirmation(view, tokens.iter().find(|token| token.id == id)?)
         }
         "remove-user" => {
             let users = view.visible_items(ListUsers {}).await;
-            users::confirm_removal(view, users.iter().find(|user| user.id == id)?)
+            users::build_removal_confirmation(view, users.iter().find(|user| user.id == id)?)
         }
         "remove-group" => {
             let groups = view.visible_items(ListGroups {}).await;
-            groups::confirm_removal(view, groups.iter().find(|group| group.id == id)?)
+            groups::build_removal_confirmation(view, groups.iter().find(|group| group.id == id)?)
         }
         "remove-role" => {
             let roles = view.visible_items(ListRoles {}).await;
-            roles::confirm_removal(view, roles.iter().find(|role| role.id == id && !role.built_in)?)
+            roles::build_removal_confirmation(
+                view,
+                roles.iter().find(|role| role.id == id && !role.built_in)?,
+            )
         }
         _ => return None,
     })
@@ -154,62 +178,73 @@ pub(super) struct ImpersonateForm {
 }
 
 /// Starts or ends impersonating another user.
-pub(super) async fn impersonate(view: View, Form(eyes): Form<ImpersonateForm>) -> Response {
+pub(super) async fn set_impersonated_user(
+    view: View,
+    Form(impersonate_form): Form<ImpersonateForm>,
+) -> Response {
     let policy = view.agent.sign_in().rights().policy();
-    let caller = view.impersonator.as_ref().or(view.asking.who.as_ref().ok());
-    let id = caller.and_then(|caller| impersonate::resolve_user_id(&policy, caller, &eyes.user));
+    let caller = view.impersonator.as_ref().or(view.request_context.who.as_ref().ok());
+    let id = caller
+        .and_then(|caller| impersonate::resolve_user_id(&policy, caller, &impersonate_form.user));
     let mut response = Redirect::to("/").into_response();
-    if let Some(cookie) = impersonate::cookie(&id.unwrap_or_default()) {
+    if let Some(cookie) = impersonate::impersonation_cookie(&id.unwrap_or_default()) {
         response.headers_mut().append(SET_COOKIE, cookie);
     }
     response
 }
 
 /// Renders the page that contains a form, with the submitted values if the form was rejected.
-async fn page_at(view: &View, place: &PermissionsPage, refused: Option<&RejectedForm>) -> Response {
-    match (place, refused) {
-        (PermissionsPage::User(id), _) => user::page(view, id, refused).await,
-        (PermissionsPage::Group(id), _) => groups::page(view, id, refused).await,
-        (PermissionsPage::Role(id), _) => roles::page(view, id, refused).await,
-        (PermissionsPage::Own, Some(refused)) => tokens::retry_page(view, refused),
+async fn render_permissions_page(
+    view: &View,
+    return_page: &PermissionsPage,
+    rejected: Option<&RejectedForm>,
+) -> Response {
+    match (return_page, rejected) {
+        (PermissionsPage::User(id), _) => user::render_user_page(view, id, rejected).await,
+        (PermissionsPage::Group(id), _) => groups::render_group_page(view, id, rejected).await,
+        (PermissionsPage::Role(id), _) => roles::render_role_page(view, id, rejected).await,
+        (PermissionsPage::Own, Some(rejected)) => {
+            tokens::render_rejected_token_form(view, rejected)
+        }
         (PermissionsPage::All | PermissionsPage::Own, _) => {
-            page(view, &PermissionCheckQuery::default(), refused).await
+            render_overview(view, &PermissionCheckQuery::default(), rejected).await
         }
     }
 }
 
-async fn page(
+async fn render_overview(
     view: &View,
-    question: &PermissionCheckQuery,
-    refused: Option<&RejectedForm>,
+    check_query: &PermissionCheckQuery,
+    rejected: Option<&RejectedForm>,
 ) -> Response {
     let (users, grants) =
         (view.visible_items(ListUsers {}).await, view.visible_items(ListGrants {}).await);
     let (groups, roles) =
         (view.visible_items(ListGroups {}).await, view.visible_items(ListRoles {}).await);
     let tokens = view.visible_items(ListTokens {}).await;
-    let words = &view.messages().permissions;
-    let facts = html! { li { ((words.users)(users.len())) } li { ((words.grants)(grants.len())) } };
+    let labels = &view.messages().permissions;
+    let facts =
+        html! { li { ((labels.users)(users.len())) } li { ((labels.grants)(grants.len())) } };
     let may_look = view.denial_reason(Verb::audit(Area::Access).on(Resource::Access)).is_none();
     let panels = html! {
-        (can_i::panel(view, question).await)
-        (grants::panel(view, &PermissionsPage::All, &grants, refused).await)
+        (can_i::render_permission_check_panel(view, check_query).await)
+        (grants::render_grants_panel(view, &PermissionsPage::All, &grants, rejected).await)
         div.grid {
             div.w6.stack {
-                (users::panel(view, &users, &groups, refused))
-                @if may_look { (groups::panel(view, &groups, refused)) }
+                (users::render_users_panel(view, &users, &groups, rejected))
+                @if may_look { (groups::render_groups_panel(view, &groups, rejected)) }
             }
             div.w6.stack {
-                (tokens::panel(view, &PermissionsPage::All, &tokens, None, refused))
-                @if may_look { (roles::panel(view, &roles, refused)) }
+                (tokens::render_tokens_panel(view, &PermissionsPage::All, &tokens, None, rejected))
+                @if may_look { (roles::render_roles_panel(view, &roles, rejected)) }
             }
         }
-        (choices::users(view).await) (choices::grantees(view).await)
-        (choices::rights()) (choices::paths(view).await)
+        (choices::render_user_suggestions(view).await) (choices::render_grantee_suggestions(view).await)
+        (choices::render_privilege_suggestions()) (choices::render_path_suggestions(view).await)
     };
     let content = html! {
-        div.stack { (draft::unshown_error(refused)) (panels) }
+        div.stack { (draft::render_unshown_error(rejected)) (panels) }
     };
-    let error = refused.map(|refused| &refused.error);
-    with_error_status(error, view.tab_page(Tab::Permissions, &facts, &content).await)
+    let error = rejected.map(|rejected| &rejected.error);
+    with_error_status(error, view.render_tab_page(Tab::Permissions, &facts, &content).await)
 }

@@ -24,12 +24,12 @@ pub(super) enum PermissionsPage {
 
 impl PermissionsPage {
     /// Parses the output of [`to_form_value`](Self::to_form_value).
-    pub(super) fn parse(word: &str) -> Self {
-        match word.split_once(':') {
+    pub(super) fn parse(form_value: &str) -> Self {
+        match form_value.split_once(':') {
             Some(("user", id)) => Self::User(id.to_owned()),
             Some(("group", id)) => Self::Group(id.to_owned()),
             Some(("role", id)) => Self::Role(id.to_owned()),
-            _ if word == "own" => Self::Own,
+            _ if form_value == "own" => Self::Own,
             _ => Self::All,
         }
     }
@@ -58,15 +58,15 @@ impl PermissionsPage {
     }
 
     /// Renders the hidden field that names this page.
-    pub(super) fn hidden_field(&self) -> Markup {
+    pub(super) fn render_hidden_return_field(&self) -> Markup {
         html! { input type="hidden" name="from" value=(self.to_form_value()); }
     }
 
     /// Renders a button that applies the named action to the object `id`.
-    pub(super) fn action_button(&self, what: &str, id: &str, name: &str) -> Markup {
+    pub(super) fn render_action_button(&self, action_name: &str, id: &str, name: &str) -> Markup {
         html! {
-            form method="post" action={ "/permissions/" (what) } {
-                (self.hidden_field())
+            form method="post" action={ "/permissions/" (action_name) } {
+                (self.render_hidden_return_field())
                 input type="hidden" name="id" value=(id);
                 button.btn.quiet.s-btn { (name) }
             }
@@ -74,8 +74,13 @@ impl PermissionsPage {
     }
 
     /// Renders a link to the confirmation page of an irreversible action.
-    pub(super) fn confirm_link(&self, what: &str, id: &str, name: &str) -> Markup {
-        let way = format!("/permissions/{what}/{}", url_encoded(id, false));
+    pub(super) fn render_confirmation_link(
+        &self,
+        action_name: &str,
+        id: &str,
+        name: &str,
+    ) -> Markup {
+        let way = format!("/permissions/{action_name}/{}", url_encoded(id, false));
         html! { a.btn.quiet.s-btn href={ (way) "?from=" (url_encoded(&self.to_form_value(), false)) } { (name) } }
     }
 }

@@ -11,76 +11,76 @@ use super::choices::USERS;
 use super::confirm::AccessConfirmation;
 use super::draft::{FormRenderer, RejectedForm, SubmittedFields, TextInput};
 use super::return_to::PermissionsPage;
-use crate::page::{checkbox, panel as panel_of, with_error_status};
+use crate::page::{render_checkbox, render_panel as panel_of, with_error_status};
 use crate::view::View;
 
 /// Renders the signed-in user's tokens for the account page.
-pub(crate) fn own_panel(view: &View, tokens: &[Token], user: &str) -> Markup {
-    panel(view, &PermissionsPage::Own, tokens, Some(user), None)
+pub(crate) fn render_own_tokens_panel(view: &View, tokens: &[Token], user: &str) -> Markup {
+    render_tokens_panel(view, &PermissionsPage::Own, tokens, Some(user), None)
 }
 
 /// Renders the checkbox with which a password change also revokes the user's API tokens. Empty if
 /// `tokens` is empty.
-pub(crate) fn revoke_checkbox(view: &View, tokens: &[Token], is_on: bool) -> Markup {
-    let words = &view.messages().account;
+pub(crate) fn render_revoke_tokens_checkbox(view: &View, tokens: &[Token], is_on: bool) -> Markup {
+    let labels = &view.messages().account;
     let names = Vec::from_iter(tokens.iter().map(|token| token.name.as_str())).join(", ");
-    let help = (words.revoke_tokens_help)(&names);
-    html! { @if !tokens.is_empty() { (checkbox("revoke_tokens", words.revoke_tokens, &help, is_on)) } }
+    let help = (labels.revoke_tokens_help)(&names);
+    html! { @if !tokens.is_empty() { (render_checkbox("revoke_tokens", labels.revoke_tokens, &help, is_on)) } }
 }
 
 /// Renders the panel for these tokens. The form creates a token for the user id `user`, or asks for
 /// the user if that is `None`.
-pub(super) fn panel(
+pub(super) fn render_tokens_panel(
     view: &View,
-    place: &PermissionsPage,
+    current_page: &PermissionsPage,
     tokens: &[Token],
     user: Option<&str>,
-    refused: Option<&RejectedForm>,
+    rejected: Option<&RejectedForm>,
 ) -> Markup {
-    let words = &view.messages().permissions;
+    let labels = &view.messages().permissions;
     let may_make = match user {
         Some(user) => view.denial_reason(Verb::KEYS.on(Resource::Account(user))),
         None => view.denial_reason(Verb::KEYS.on(Resource::Access)),
     };
     html! {
         section.panel {
-            header { h2 { (words.tokens) } }
-            @if tokens.is_empty() { div.body { p.soft { (words.no_tokens) } } }
-            @else { (table(view, place, tokens)) }
+            header { h2 { (labels.tokens) } }
+            @if tokens.is_empty() { div.body { p.soft { (labels.no_tokens) } } }
+            @else { (render_tokens_table(view, current_page, tokens)) }
             @if may_make.is_none() {
-                (FormRenderer::new("token", place, refused)
-                    .collapsible(words.make_token, &fields(view, place, user, refused), words.make_it))
+                (FormRenderer::new("token", current_page, rejected)
+                    .render_collapsible_form(labels.make_token, &render_token_fields(view, current_page, user, rejected), labels.make_it))
             }
         }
     }
 }
 
-fn table(view: &View, place: &PermissionsPage, tokens: &[Token]) -> Markup {
-    let words = &view.messages().permissions;
+fn render_tokens_table(view: &View, current_page: &PermissionsPage, tokens: &[Token]) -> Markup {
+    let labels = &view.messages().permissions;
     let may = |id| view.denial_reason(Verb::KEYS.on(Resource::Token(id))).is_none();
     html! {
         table.cards {
             thead {
                 tr {
-                    th { (words.token) } th { (words.may) } th { (words.used) } th { (words.until) }
-                    th { span.vh { (words.revoke) } }
+                    th { (labels.token) } th { (labels.may) } th { (labels.used) } th { (labels.until) }
+                    th { span.vh { (labels.revoke) } }
                 }
             }
             tbody {
                 @for token in tokens {
                     tr data-key=(token.id) {
-                        td.lead-c data-th=(words.token) {
+                        td.lead-c data-th=(labels.token) {
                             b { (token.name) }
-                            @if *place == PermissionsPage::All { span.sub2 { (words.of) " " (token.user) } }
+                            @if *current_page == PermissionsPage::All { span.sub2 { (labels.of) " " (token.user) } }
                         }
-                        td data-th=(words.may) { (token.scopes.join(", ")) }
-                        td data-th=(words.used) {
-                            @match &token.used { Some(used) => (view.time(used)), None => (words.never) }
+                        td data-th=(labels.may) { (token.scopes.join(", ")) }
+                        td data-th=(labels.used) {
+                            @match &token.used { Some(used) => (view.render_relative_time(used)), None => (labels.never) }
                         }
-                        td data-th=(words.until) {
-                            @match &token.expires { Some(ends) => (view.time(ends)), None => (words.no_end) }
+                        td data-th=(labels.until) {
+                            @match &token.expires { Some(ends) => (view.render_relative_time(ends)), None => (labels.no_end) }
                         }
-                        td.num { @if may(&token.id) { (place.confirm_link("revoke", &token.id, words.revoke_ask)) } }
+                        td.num { @if may(&token.id) { (current_page.render_confirmation_link("revoke", &token.id, labels.revoke_ask)) } }
                     }
                 }
             }
@@ -88,28 +88,29 @@ fn table(view: &View, place: &PermissionsPage, tokens: &[Token]) -> Markup {
     }
 }
 
-fn fields(
+fn render_token_fields(
     view: &View,
-    place: &PermissionsPage,
+    current_page: &PermissionsPage,
     user: Option<&str>,
-    refused: Option<&RejectedForm>,
+    rejected: Option<&RejectedForm>,
 ) -> Markup {
-    let (words, draft) = (&view.messages().permissions, FormRenderer::new("token", place, refused));
+    let (labels, draft) =
+        (&view.messages().permissions, FormRenderer::new("token", current_page, rejected));
     let line = |example, help| TextInput { example, help, ..TextInput::default() };
     html! {
-        (draft.text_input("name", words.name, &TextInput { is_required: true, ..line("ci", "") }))
+        (draft.render_text_input("name", labels.name, &TextInput { is_required: true, ..line("ci", "") }))
         @match user {
             Some(user) => { input type="hidden" name="user" value=(user); }
             None => {
-                (draft.text_input("user", words.who, &TextInput {
+                (draft.render_text_input("user", labels.who, &TextInput {
                     is_required: true, list: Some(USERS), ..line("ada", "")
                 }))
             }
         }
-        (draft.text_input("scope", words.may, &line("read", words.scope_help)))
-        (draft.text_input("until", words.until, &line("90d", words.ttl_help)))
+        (draft.render_text_input("scope", labels.may, &line("read", labels.scope_help)))
+        (draft.render_text_input("until", labels.until, &line("90d", labels.ttl_help)))
         @if needs_password(view, user) {
-            (draft.password("current", words.current, words.current_help, "current-password"))
+            (draft.render_password_input("current", labels.current, labels.current_help, "current-password"))
         }
     }
 }
@@ -118,58 +119,63 @@ fn fields(
 /// token could be for the caller's own account. Local Unix users have no password here and are not
 /// asked.
 fn needs_password(view: &View, user: Option<&str>) -> bool {
-    let own = view.asking.who.as_ref().ok().and_then(|caller| caller.user());
+    let own = view.request_context.who.as_ref().ok().and_then(|caller| caller.user());
     own.is_some_and(|own| user.is_none_or(|user| user == own.id.to_string()))
 }
 
 /// Creates a token and returns its secret.
-pub(super) async fn create(view: &View, filled: &SubmittedFields) -> ApiResult<String> {
-    let user = filled.non_empty("user").unwrap_or_default();
+pub(super) async fn create_token(view: &View, submitted: &SubmittedFields) -> ApiResult<String> {
+    let user = submitted.non_empty_value("user").unwrap_or_default();
     let request = CreateToken {
-        name: filled.non_empty("name").unwrap_or_default(),
+        name: submitted.non_empty_value("name").unwrap_or_default(),
         user: user.strip_prefix("user:").unwrap_or(&user).to_owned(),
-        scopes: filled.text("scope").split_whitespace().map(str::to_owned).collect(),
-        ttl: filled.span("until")?,
-        current: Some(filled.text("current").to_owned()).filter(|current| !current.is_empty()),
+        scopes: submitted.field_value("scope").split_whitespace().map(str::to_owned).collect(),
+        ttl: submitted.parse_duration_field("until")?,
+        current: Some(submitted.field_value("current").to_owned())
+            .filter(|current| !current.is_empty()),
     };
     Ok(view.call(request).await?.token)
 }
 
 /// Renders the page that shows a new token. It cannot be displayed again.
-pub(super) fn created_page(view: &View, place: &PermissionsPage, token: &str) -> Response {
-    let words = &view.messages().permissions;
+pub(super) fn render_new_token_page(
+    view: &View,
+    current_page: &PermissionsPage,
+    token: &str,
+) -> Response {
+    let labels = &view.messages().permissions;
     let content = html! {
-        header.head { h1 { (words.made_token) } }
+        header.head { h1 { (labels.made_token) } }
         div.stack.page-narrow {
-            (panel_of(words.shown_once, &html! {
+            (panel_of(labels.shown_once, &html! {
                 output.token #token { (token) }
-                div.acts { (view.copy_button("token")) a.btn href=(place.path()) { (words.have_it) } }
+                div.acts { (view.render_copy_button("token")) a.btn href=(current_page.path()) { (labels.have_it) } }
             }))
         }
     };
-    view.page_with_sidebar(words.made_token, "rights", None, &content)
+    view.page_with_sidebar(labels.made_token, "rights", None, &content)
 }
 
 /// Renders a page with only the form, after a user's request for their own token was rejected.
-pub(super) fn retry_page(view: &View, refused: &RejectedForm) -> Response {
-    let (words, user) = (&view.messages().permissions, refused.filled.text("user"));
-    let fields = fields(view, &PermissionsPage::Own, Some(user), Some(refused));
-    let form = FormRenderer::new("token", &PermissionsPage::Own, Some(refused))
-        .form(&fields, words.make_it);
+pub(super) fn render_rejected_token_form(view: &View, rejected: &RejectedForm) -> Response {
+    let (labels, user) = (&view.messages().permissions, rejected.submitted.field_value("user"));
+    let fields = render_token_fields(view, &PermissionsPage::Own, Some(user), Some(rejected));
+    let form = FormRenderer::new("token", &PermissionsPage::Own, Some(rejected))
+        .render_form(&fields, labels.make_it);
     let content = html! {
-        header.head { h1 { (words.make_token) } }
+        header.head { h1 { (labels.make_token) } }
         div.stack.page-narrow { section.panel { (form) } }
     };
     with_error_status(
-        Some(&refused.error),
-        view.page_with_sidebar(words.make_token, "rights", None, &content),
+        Some(&rejected.error),
+        view.page_with_sidebar(labels.make_token, "rights", None, &content),
     )
 }
 
 /// Builds the confirmation for revoking a token.
-pub(super) fn confirm_revocation(view: &View, token: &Token) -> AccessConfirmation {
-    let words = &view.messages().permissions;
-    let title = (words.revoke_title)(&token.name);
-    let means = html! { p { ((words.revoke_means)(&token.user)) } };
+pub(super) fn build_revocation_confirmation(view: &View, token: &Token) -> AccessConfirmation {
+    let labels = &view.messages().permissions;
+    let title = (labels.revoke_title)(&token.name);
+    let means = html! { p { ((labels.revoke_means)(&token.user)) } };
     AccessConfirmation { explanation: means, button: title.clone(), title, trial: None }
 }

@@ -23,11 +23,12 @@ const STALLED_MESSAGE: &str =
 impl Cert {
     /// Builds the status of the certificate `name`. `fields` are the fields of its settings
     /// document.
-    pub fn of(fleet: &Fleet, holds: &OrderBlockers, name: &str, fields: Fields) -> Self {
+    pub fn of(fleet: &Fleet, blockers: &OrderBlockers, name: &str, fields: Fields) -> Self {
         let spec = fleet.catalog.spec(name);
         let slots = spec.iter().flat_map(|spec| Catalog::slots(name, spec, &fleet.roster));
         let cases = slots.filter_map(|slot| fleet.case(&slot));
-        let mut instances: Vec<_> = cases.map(|case| CertInstance::of(&case, holds)).collect();
+        let mut instances: Vec<_> =
+            cases.map(|case| CertInstance::from_case(&case, blockers)).collect();
         instances.sort_by(|a, b| (a.state, &a.node).cmp(&(b.state, &b.node)));
         let (state, why) = match instances.first() {
             Some(worst) => (worst.state, worst.why.clone()),
@@ -53,13 +54,14 @@ impl Cert {
 }
 
 impl CertInstance {
-    fn of(case: &CertCase, holds: &OrderBlockers) -> Self {
-        let (record, roster, hold) = (case.record, &case.fleet.roster, holds.get(&case.slot));
-        let mut deployments: Vec<_> = case.nodes.iter().map(|id| deployment(case, *id)).collect();
+    fn from_case(case: &CertCase, blockers: &OrderBlockers) -> Self {
+        let (record, roster, blocker) = (case.record, &case.fleet.roster, blockers.get(&case.slot));
+        let mut deployments: Vec<_> =
+            case.nodes.iter().map(|id| deployment_on_node(case, *id)).collect();
         deployments.sort_by(|a, b| (a.done, &a.node).cmp(&(b.done, &b.node)));
         let is_deployed = deployments.iter().all(|deployment| deployment.done);
         let fault = deployments.iter().find_map(|it| Some((&it.node, it.fault.as_ref()?)));
-        let (state, why) = CertState::of_order(case, hold).unwrap_or_else(|| match fault {
+        let (state, why) = CertState::of_order(case, blocker).unwrap_or_else(|| match fault {
             Some((node, fault)) => {
                 (CertState::Undeployed, Some(format!("issued, not deployed on {node}: {fault}")))
             }
@@ -67,8 +69,8 @@ impl CertInstance {
             None => (CertState::Deploying, None),
         });
         let is_renewed = case.source().is_ok() && !case.spec.disable;
-        let is_needed =
-            record.issued.is_none() || is_renewed && case.renewal_need().1 <= case.fleet.now_ms;
+        let is_needed = record.issued.is_none()
+            || is_renewed && case.renewal_reason_and_time().1 <= case.fleet.now_ms;
         let step = match &record.order {
             _ if !is_needed => Some(if is_deployed { Step::Deployed } else { Step::Issued }),
             Some(order) if record.permit.is_some() => Some(order.step.max(Step::Permitted)),
@@ -85,7 +87,7 @@ impl CertInstance {
             key_id: record.issued.as_ref().map(|issued| issued.key.id.clone()),
             step,
             holder: attempt.map(|order| roster.name_of(&order.holder)),
-            next_ms: hold
+            next_ms: blocker
                 .and_then(OrderBlocker::until_ms)
                 .or(is_renewed.then(|| case.attempt_ms())),
             has_window: record.window.is_some(),
@@ -101,30 +103,30 @@ impl CertState {
     /// current certificate does not need renewal yet.
     pub fn of_order(
         case: &CertCase,
-        hold: Option<&OrderBlocker>,
+        blocker: Option<&OrderBlocker>,
     ) -> Option<(Self, Option<String>)> {
-        let (now_ms, (reason, due_ms)) = (case.fleet.now_ms, case.renewal_need());
+        let (now_ms, (reason, due_ms)) = (case.fleet.now_ms, case.renewal_reason_and_time());
         let (state, why) = match (case.source(), case.last_failure()) {
             _ if case.spec.disable => return Some((Self::Disabled, None)),
             (Err(why), _) if case.spec.issuer != Issuer::Manual => (Self::Failing, why),
             _ if due_ms > now_ms => return None,
             (Err(why), _) if reason == Reason::Age => (Self::Due, why),
             (Err(why), _) => (Self::Failing, why),
-            (_, Some(failure)) => match hold {
-                Some(hold @ OrderBlocker::Limit(..)) => {
-                    (Self::Failing, format!("{}; {hold}", failure.words))
+            (_, Some(failure)) => match blocker {
+                Some(blocker @ OrderBlocker::Limit(..)) => {
+                    (Self::Failing, format!("{}; {blocker}", failure.words))
                 }
                 _ => (Self::Failing, failure.words.clone()),
             },
-            _ => match wait_reason(case, hold) {
+            _ => match wait_reason(case, blocker) {
                 Some(why) => (Self::Waiting, why),
                 None if now_ms > due_ms.max(case.changed_ms()).saturating_add(STALL_TIMEOUT_MS) => {
                     (
                         Self::Waiting,
-                        hold.map_or(STALLED_MESSAGE.to_owned(), OrderBlocker::to_string),
+                        blocker.map_or(STALLED_MESSAGE.to_owned(), OrderBlocker::to_string),
                     )
                 }
-                None => return Some((Self::Ordering, hold.map(OrderBlocker::to_string))),
+                None => return Some((Self::Ordering, blocker.map(OrderBlocker::to_string))),
             },
         };
         Some(match case.record.issued.as_ref().map(|issued| &issued.leaf) {
@@ -141,7 +143,7 @@ impl CertState {
 
 /// Returns why a certificate that is due cannot be ordered yet, or `None` if nothing blocks the
 /// order for long.
-fn wait_reason(case: &CertCase, hold: Option<&OrderBlocker>) -> Option<String> {
+fn wait_reason(case: &CertCase, blocker: Option<&OrderBlocker>) -> Option<String> {
     let Fleet { away, now_ms, .. } = case.fleet;
     let pause = case.pause().filter(|failure| failure.pause_ms > *now_ms);
     if case.nodes.iter().all(|node| away.contains_key(node)) {
@@ -151,11 +153,11 @@ fn wait_reason(case: &CertCase, hold: Option<&OrderBlocker>) -> Option<String> {
     } else if case.attempt_ms() > *now_ms {
         Some("most of its nodes are out of reach, and may renew it on their side".to_owned())
     } else {
-        hold.filter(|hold| **hold != OrderBlocker::Busy).map(OrderBlocker::to_string)
+        blocker.filter(|blocker| **blocker != OrderBlocker::Busy).map(OrderBlocker::to_string)
     }
 }
 
-fn deployment(case: &CertCase, node: NodeId) -> Deployment {
+fn deployment_on_node(case: &CertCase, node: NodeId) -> Deployment {
     let last = case.fleet.catalog.record(&case.slot.of(Some(node))).deployed.as_ref();
     let (done, fault) = match case.deployment_status(node) {
         Some(deployed) => (deployed.fault.is_none(), deployed.fault.clone()),
@@ -176,15 +178,15 @@ mod tests {
 
     #[test]
     fn certificate_expires_soon_if_any_instance_does() {
-        let mut world = CertFixture::of(2);
-        let all = world.add_spec("own", json!({"names": ["{node}.example.org"]}));
-        world.issue(&all.of(Some(node(1))), 90 * DAY_MS);
-        world.issue(&all.of(Some(node(2))), 8 * DAY_MS);
-        let ends_soon = |world: &CertFixture| {
-            Cert::of(&world.view_of(1), &OrderBlockers::new(), "own", Fields::new()).ends_soon
+        let mut fixture = CertFixture::of(2);
+        let all = fixture.add_spec("own", json!({"names": ["{node}.example.org"]}));
+        fixture.issue(&all.of(Some(node(1))), 90 * DAY_MS);
+        fixture.issue(&all.of(Some(node(2))), 8 * DAY_MS);
+        let ends_soon = |fixture: &CertFixture| {
+            Cert::of(&fixture.view_of(1), &OrderBlockers::new(), "own", Fields::new()).ends_soon
         };
-        assert!(!ends_soon(&world));
-        world.now_ms += 6 * DAY_MS;
-        assert!(ends_soon(&world));
+        assert!(!ends_soon(&fixture));
+        fixture.now_ms += 6 * DAY_MS;
+        assert!(ends_soon(&fixture));
     }
 }

@@ -11,7 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::members::MemberState;
 use crate::target::{Key, Subject};
-use crate::{Item, JsonResponse, Listed, Method, Operation, Span, Streamed, count, flag};
+use crate::{
+    Item, JsonResponse, Listed, Method, Operation, Span, Streamed, deserialize_flag,
+    deserialize_positive_count,
+};
 
 const AUDIT: Verb = Verb::audit(Area::Guest);
 
@@ -112,24 +115,24 @@ impl Item for Guest {
 }
 
 impl Subject for Guest {
-    fn has(&self, key: Option<Key>, fits: &dyn Fn(&str) -> bool) -> bool {
-        let any = |texts: &[String]| texts.iter().any(|text| fits(text));
+    fn has(&self, key: Option<Key>, predicate: &dyn Fn(&str) -> bool) -> bool {
+        let any = |texts: &[String]| texts.iter().any(|text| predicate(text));
         match key {
-            Some(Key::Name) => fits(&self.name),
-            Some(Key::Id) => fits(&self.id),
-            Some(Key::Node) => fits(&self.node) || fits(&self.node_id),
-            Some(Key::Engine) => fits(self.engine.as_str()),
-            Some(Key::State) => fits(self.state.as_str()),
-            Some(Key::Kind) => fits(self.kind.as_str()),
+            Some(Key::Name) => predicate(&self.name),
+            Some(Key::Id) => predicate(&self.id),
+            Some(Key::Node) => predicate(&self.node) || predicate(&self.node_id),
+            Some(Key::Engine) => predicate(self.engine.as_str()),
+            Some(Key::State) => predicate(self.state.as_str()),
+            Some(Key::Kind) => predicate(self.kind.as_str()),
             Some(Key::Tag) => any(&self.tags),
             Some(Key::NodeTag) => any(&self.node_tags),
             Some(Key::Address) => any(&self.addresses) || any(&self.macs),
-            Some(Key::Image) => self.image.as_deref().is_some_and(fits),
-            Some(Key::Manager) => self.managed_by.as_ref().is_some_and(|it| fits(&it.name)),
+            Some(Key::Image) => self.image.as_deref().is_some_and(predicate),
+            Some(Key::Manager) => self.managed_by.as_ref().is_some_and(|it| predicate(&it.name)),
             Some(Key::Version) => false,
             None => {
                 let keys = [Key::Name, Key::Address, Key::Image, Key::Tag];
-                keys.into_iter().any(|key| self.has(Some(key), fits))
+                keys.into_iter().any(|key| self.has(Some(key), predicate))
             }
         }
     }
@@ -186,7 +189,7 @@ pub struct GetTree {
     /// A guest selector, such as `tag:prod state:running`; empty selects all.
     pub target: String,
     /// Whether to omit the guests and return only the nodes and their engines.
-    #[serde(deserialize_with = "flag")]
+    #[serde(deserialize_with = "deserialize_flag")]
     pub bare: bool,
 }
 
@@ -345,7 +348,7 @@ pub struct WatchGuests {
     #[serde(rename = "for")]
     pub lasts: Option<Span>,
     /// The number of items after which the stream ends; `None` for no limit.
-    #[serde(deserialize_with = "count")]
+    #[serde(deserialize_with = "deserialize_positive_count")]
     pub limit: Option<NonZeroU32>,
 }
 

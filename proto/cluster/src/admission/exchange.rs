@@ -193,8 +193,8 @@ mod tests {
                 prop_assert_eq!(MemberFrame::decode(&frame.encode()).unwrap(), frame);
             }
             prop_assert_eq!(JoinerFrame::decode(&JoinerFrame::Ready.encode()).unwrap(), JoinerFrame::Ready);
-            let answer = InviteUsageResponse { admitted: vec![NodeId([1; 32])], pending: Vec::new(), revoked };
-            prop_assert_eq!(InviteUsageResponse::decode(&answer.encode()).unwrap(), answer);
+            let response = InviteUsageResponse { admitted: vec![NodeId([1; 32])], pending: Vec::new(), revoked };
+            prop_assert_eq!(InviteUsageResponse::decode(&response.encode()).unwrap(), response);
         }
     }
 }

@@ -26,8 +26,8 @@ fn join_frames_match_golden_file() {
     };
     let joiner = |name, frame| Sample::of(name, frame, JoinerFrame::encode, JoinerFrame::decode);
     let member = |name, frame| Sample::of(name, frame, MemberFrame::encode, MemberFrame::decode);
-    let question = InviteUsageRequest { invite: InviteId([7; 32]), joiner: NodeId([8; 32]) };
-    let answer = InviteUsageResponse {
+    let usage_request = InviteUsageRequest { invite: InviteId([7; 32]), joiner: NodeId([8; 32]) };
+    let usage_response = InviteUsageResponse {
         admitted: vec![NodeId([9; 32])],
         pending: vec![NodeId([10; 32])],
         revoked: true,
@@ -45,11 +45,16 @@ fn join_frames_match_golden_file() {
             member("admitted", MemberFrame::Admitted(vec![ByteBuf::from([4])])),
             Sample::of(
                 "question",
-                question,
+                usage_request,
                 InviteUsageRequest::encode,
                 InviteUsageRequest::decode,
             ),
-            Sample::of("answer", answer, InviteUsageResponse::encode, InviteUsageResponse::decode),
+            Sample::of(
+                "answer",
+                usage_response,
+                InviteUsageResponse::encode,
+                InviteUsageResponse::decode,
+            ),
         ],
     );
 }

@@ -45,7 +45,7 @@ pub struct JoinRequest {
     /// The requested node name.
     pub name: String,
     /// The joiner's advertised addresses.
-    #[serde(deserialize_with = "address::known")]
+    #[serde(deserialize_with = "address::deserialize_known_addresses")]
     pub addresses: Vec<Address>,
     /// The joiner's peerage version.
     pub version: String,
@@ -135,17 +135,17 @@ pub struct JoinValidator<'a> {
 /// # Errors
 /// The [`Refusal`] to send back.
 pub fn validate_join(
-    judge: &JoinValidator<'_>,
+    validator: &JoinValidator<'_>,
     request: &JoinRequest,
     joiner: NodeId,
     binding: &Binding,
 ) -> Result<ValidatedJoin, Refusal> {
-    let JoinValidator { roster, wall_ms, .. } = *judge;
+    let JoinValidator { roster, wall_ms, .. } = *validator;
     let signature = signature_array(&request.terms_signature)?;
     let invitation =
         Invitation::verify(&request.terms, &signature).map_err(|_| Refusal::NotProven)?;
     let terms = invitation.terms();
-    if terms.datacenter != judge.datacenter {
+    if terms.datacenter != validator.datacenter {
         return Err(Refusal::WrongDataCenter {
             wanted: terms.datacenter_name.clone(),
             found: Some(roster.datacenter_name.clone()),
@@ -157,28 +157,28 @@ pub fn validate_join(
     checked.map_err(|_| Refusal::NotProven)?;
     // Check compatibility in both directions: each side's version must be at least the oldest that
     // the other supports.
-    if request.wire_version < judge.wire_version_oldest
-        || judge.wire_version < request.wire_version_oldest
+    if request.wire_version < validator.wire_version_oldest
+        || validator.wire_version < request.wire_version_oldest
     {
         return Err(Refusal::Version {
             joiner: request.wire_version,
-            member: judge.name.to_owned(),
-            found: judge.wire_version,
+            member: validator.name.to_owned(),
+            found: validator.wire_version,
         });
     }
     if let Some(MembershipState::Removed(ending)) = roster.member(&joiner).map(|m| &m.standing) {
         return Err(Refusal::Removed { by: roster.name_of(&ending.by), who: ending.who.clone() });
     }
-    if let Some(ClockOff { estimate: Estimate { ahead_ms, peers } }) = judge.clock_off {
-        return Err(Refusal::SeedClockOff { member: judge.name.to_owned(), ahead_ms, peers });
+    if let Some(ClockOff { estimate: Estimate { ahead_ms, peers } }) = validator.clock_off {
+        return Err(Refusal::SeedClockOff { member: validator.name.to_owned(), ahead_ms, peers });
     }
-    if is_unaccepted(roster, &judge.me) {
-        return Err(Refusal::SeedUnaccepted { member: judge.name.to_owned() });
+    if awaits_operator_acceptance(roster, &validator.me) {
+        return Err(Refusal::SeedUnaccepted { member: validator.name.to_owned() });
     }
     let ahead = i128::from(request.wall_ms) - i128::from(wall_ms);
     let ahead_ms = ahead.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
     if u128::from(ahead_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis() {
-        return Err(Refusal::ClockOff { ahead_ms, member: judge.name.to_owned() });
+        return Err(Refusal::ClockOff { ahead_ms, member: validator.name.to_owned() });
     }
     // A joiner that was admitted and then crashed is readmitted, even if its invitation is no
     // longer valid.
@@ -204,13 +204,13 @@ fn validate_terms(
         Some(MembershipState::Member) => {}
         // The issuer has left the cluster. Only invitations that were recorded while it was a
         // member stay valid. Otherwise it could sign a new invitation and use it to readmit itself.
-        Some(MembershipState::Left(_)) if is_on_record(terms, roster) => {}
-        standing => {
-            let removed = standing.is_some();
+        Some(MembershipState::Left(_)) if is_recorded_invitation(terms, roster) => {}
+        state => {
+            let removed = state.is_some();
             return Err(Refusal::Issuer { issuer: terms.issuer_name.clone(), removed });
         }
     }
-    if is_unaccepted(roster, &terms.issuer) {
+    if awaits_operator_acceptance(roster, &terms.issuer) {
         let issuer = roster.name_of(&terms.issuer);
         return Err(Refusal::IssuerUnaccepted { issuer });
     }
@@ -233,9 +233,9 @@ fn validate_terms(
         return Err(Refusal::NamePattern { pattern: pattern.clone(), name: name.to_string() });
     }
     match roster.holder_of(name.as_str()) {
-        Some(holder) if request.replace => Ok((name, Some(holder.id))),
-        Some(holder) => {
-            Err(Refusal::NameTaken { name: name.to_string(), holder: holder.id.short() })
+        Some(name_owner) if request.replace => Ok((name, Some(name_owner.id))),
+        Some(name_owner) => {
+            Err(Refusal::NameTaken { name: name.to_string(), holder: name_owner.id.short() })
         }
         None => Ok((name, None)),
     }
@@ -248,13 +248,13 @@ fn name_matches(pattern: &str, name: &str) -> bool {
 }
 
 /// Returns whether the roster's record of the invitation has exactly these terms.
-fn is_on_record(terms: &Terms, roster: &Roster) -> bool {
+fn is_recorded_invitation(terms: &Terms, roster: &Roster) -> bool {
     roster.invite(&terms.invite).is_some_and(|record| record.terms.as_ref() == Some(terms))
 }
 
 /// Returns whether a member joined beyond its invitation's use limit and has not been accepted by
 /// an operator yet. Such a member cannot admit nodes.
-fn is_unaccepted(roster: &Roster, id: &NodeId) -> bool {
+fn awaits_operator_acceptance(roster: &Roster, id: &NodeId) -> bool {
     roster.member(id).is_some_and(|member| member.unaccepted.is_some())
 }
 
@@ -287,12 +287,12 @@ mod tests {
     const BINDING: Binding = [3; 32];
     const WALL_MS: u64 = 1_000_000_000;
 
-    fn now() -> Now {
+    fn test_time() -> Now {
         Now { mono: Duration::ZERO, wall_ms: WALL_MS }
     }
 
-    fn key(n: u8) -> Keypair {
-        Keypair::from_seed([n; 32])
+    fn node_key(node_index: u8) -> Keypair {
+        Keypair::from_seed([node_index; 32])
     }
 
     struct JoinFixture {
@@ -304,71 +304,77 @@ mod tests {
     impl JoinFixture {
         fn new() -> Self {
             let replica = Replica::new(
-                DataCenterId::founded(&key(1).node_id(), WALL_MS),
-                key(1),
+                DataCenterId::founded(&node_key(1).node_id(), WALL_MS),
+                node_key(1),
                 Limits::default(),
             );
             let secret = Secret::new([4; 16]);
             let terms = Terms {
                 datacenter: replica.datacenter(),
                 datacenter_name: "Lab".into(),
-                issuer: key(1).node_id(),
+                issuer: node_key(1).node_id(),
                 issuer_name: "pve-1".into(),
                 invite: secret.key().invite_id(),
-                seeds: vec![Seed { node: key(1).node_id(), addresses: Vec::new() }],
+                seeds: vec![Seed { node: node_key(1).node_id(), addresses: Vec::new() }],
                 issued_ms: WALL_MS,
                 expires_ms: WALL_MS + 1000,
                 uses: Some(1),
                 node_name: Some("pve-*".into()),
                 strict: false,
             };
-            let mut scene = Self { replica, terms, secret };
-            scene.admit(1, "pve-1", None);
-            scene
+            let mut fixture = Self { replica, terms, secret };
+            fixture.admit_node(1, "pve-1", None);
+            fixture
         }
 
-        fn write(&mut self, path: peerage_crdt::Path, edit: peerage_crdt::Edit) {
+        fn write_edit(&mut self, path: peerage_crdt::Path, edit: peerage_crdt::Edit) {
             let actor = Actor { who: "root".into(), via: "test".into() };
-            let _ = self.replica.write(&path, edit, actor, 1, now()).unwrap();
+            let _ = self.replica.write(&path, edit, actor, 1, test_time()).unwrap();
         }
 
-        fn admit(&mut self, n: u8, name: &str, invite: Option<InviteId>) {
-            let id = key(n).node_id();
+        fn admit_node(&mut self, node_index: u8, name: &str, invite: Option<InviteId>) {
+            let id = node_key(node_index).node_id();
             let roster = Roster::of(&self.replica);
             let edit = roster.admission(&id, &name.parse().unwrap(), &[], invite, WALL_MS);
-            self.write(member_path(&id), edit);
+            self.write_edit(member_path(&id), edit);
         }
 
-        fn remove(&mut self, n: u8) {
-            let (id, by) = (key(n).node_id(), self.replica.node_id());
+        fn remove_node(&mut self, node_index: u8) {
+            let (id, by) = (node_key(node_index).node_id(), self.replica.node_id());
             let edit = Roster::of(&self.replica).removal(by, WALL_MS);
-            self.write(member_path(&id), edit);
+            self.write_edit(member_path(&id), edit);
         }
 
-        fn validate(&self, joiner: u8, name: &str) -> Result<ValidatedJoin, Refusal> {
-            self.validate_with(joiner, name, |_| ())
+        fn validate_request(&self, joiner: u8, name: &str) -> Result<ValidatedJoin, Refusal> {
+            self.validate_altered_request(joiner, name, |_| ())
         }
 
-        fn validate_with(
+        fn validate_altered_request(
             &self,
             joiner: u8,
             name: &str,
             alter: impl FnOnce(&mut JoinRequest),
         ) -> Result<ValidatedJoin, Refusal> {
-            self.validate_with_skew(joiner, name, None, alter)
+            self.validate_request_with_skew(joiner, name, None, alter)
         }
 
-        fn validate_with_skew(
+        fn validate_request_with_skew(
             &self,
             joiner: u8,
             name: &str,
             clock_off: Option<ClockOff>,
             alter: impl FnOnce(&mut JoinRequest),
         ) -> Result<ValidatedJoin, Refusal> {
-            self.validate_as((self.replica.node_id(), key(1)), joiner, name, clock_off, alter)
+            self.validate_request_on_node(
+                (self.replica.node_id(), node_key(1)),
+                joiner,
+                name,
+                clock_off,
+                alter,
+            )
         }
 
-        fn validate_as(
+        fn validate_request_on_node(
             &self,
             (me, issuer): (NodeId, Keypair),
             joiner: u8,
@@ -376,7 +382,7 @@ mod tests {
             clock_off: Option<ClockOff>,
             alter: impl FnOnce(&mut JoinRequest),
         ) -> Result<ValidatedJoin, Refusal> {
-            let joiner = key(joiner).node_id();
+            let joiner = node_key(joiner).node_id();
             let invitation = Invitation::issue(self.terms.clone(), &issuer);
             let proof = prove(&self.terms, &self.secret.key(), joiner, name, &BINDING);
             let mut request = JoinRequest {
@@ -410,79 +416,83 @@ mod tests {
 
     #[test]
     fn joiner_with_secret_and_free_name_is_admitted() {
-        let judged = JoinFixture::new().validate(2, "pve-2").unwrap();
-        assert_eq!((judged.name.as_str(), judged.already), ("pve-2", false));
+        let result = JoinFixture::new().validate_request(2, "pve-2").unwrap();
+        assert_eq!((result.name.as_str(), result.already), ("pve-2", false));
     }
 
     /// Nodes must be able to join during a rolling upgrade.
     #[test]
     fn overlapping_protocol_versions_are_compatible() {
         for (newest, oldest) in [(2, 1), (4, 3), (9, 0)] {
-            let judged = JoinFixture::new().validate_with(2, "pve-2", |request| {
+            let result = JoinFixture::new().validate_altered_request(2, "pve-2", |request| {
                 (request.wire_version, request.wire_version_oldest) = (newest, oldest);
             });
-            assert!(judged.is_ok(), "{newest}: {judged:?}");
+            assert!(result.is_ok(), "{newest}: {result:?}");
         }
     }
 
     #[test]
     fn taken_name_is_replaced_only_on_request() {
-        let scene = JoinFixture::new();
-        let code = scene.validate(2, "pve-1").unwrap_err().code();
+        let fixture = JoinFixture::new();
+        let code = fixture.validate_request(2, "pve-1").unwrap_err().code();
         assert_eq!(code, "name_taken");
-        let judged = scene.validate_with(2, "pve-1", |request| request.replace = true).unwrap();
-        let holder = Roster::of(&scene.replica).holder_of("pve-1").map(|m| m.id);
-        assert!(holder.is_some());
-        assert_eq!(judged.replaces, holder);
-        let free = scene.validate_with(2, "pve-2", |request| request.replace = true).unwrap();
+        let result =
+            fixture.validate_altered_request(2, "pve-1", |request| request.replace = true).unwrap();
+        let name_owner = Roster::of(&fixture.replica).holder_of("pve-1").map(|m| m.id);
+        assert!(name_owner.is_some());
+        assert_eq!(result.replaces, name_owner);
+        let free =
+            fixture.validate_altered_request(2, "pve-2", |request| request.replace = true).unwrap();
         assert_eq!(free.replaces, None);
     }
 
     #[test]
     fn each_rejection_has_its_own_code() {
         let code = |outcome: Result<ValidatedJoin, Refusal>| outcome.unwrap_err().code();
-        let scene = JoinFixture::new();
-        assert_eq!(code(scene.validate(2, "pve-1")), "name_taken");
-        assert_eq!(code(scene.validate(2, "web-1")), "name_pattern");
-        assert_eq!(code(scene.validate(2, "pve-ü")), "bad_name");
-        let mut scene = JoinFixture::new();
-        scene.terms.expires_ms = WALL_MS - 7_500_000;
-        let expired = scene.validate(2, "pve-2").unwrap_err();
+        let fixture = JoinFixture::new();
+        assert_eq!(code(fixture.validate_request(2, "pve-1")), "name_taken");
+        assert_eq!(code(fixture.validate_request(2, "web-1")), "name_pattern");
+        assert_eq!(code(fixture.validate_request(2, "pve-ü")), "bad_name");
+        let mut fixture = JoinFixture::new();
+        fixture.terms.expires_ms = WALL_MS - 7_500_000;
+        let expired = fixture.validate_request(2, "pve-2").unwrap_err();
         assert_eq!(expired.to_string(), "the Join Information expired 2 h 5 min ago");
-        let mut scene = JoinFixture::new();
-        scene.terms.datacenter = DataCenterId([9; 16]);
-        assert_eq!(code(scene.validate(2, "pve-2")), "wrong_datacenter");
-        let mut scene = JoinFixture::new();
-        scene.admit(3, "pve-3", Some(scene.terms.invite));
-        assert_eq!(code(scene.validate(2, "pve-2")), "used_up");
-        assert!(scene.validate(3, "pve-3").unwrap().already);
-        let mut scene = JoinFixture::new();
-        scene.secret = Secret::new([8; 16]);
-        assert_eq!(code(scene.validate(2, "pve-2")), "not_proven");
-        let scene = JoinFixture::new();
-        let late = scene.validate_with(2, "pve-2", |request| request.wall_ms -= 61_000);
+        let mut fixture = JoinFixture::new();
+        fixture.terms.datacenter = DataCenterId([9; 16]);
+        assert_eq!(code(fixture.validate_request(2, "pve-2")), "wrong_datacenter");
+        let mut fixture = JoinFixture::new();
+        fixture.admit_node(3, "pve-3", Some(fixture.terms.invite));
+        assert_eq!(code(fixture.validate_request(2, "pve-2")), "used_up");
+        assert!(fixture.validate_request(3, "pve-3").unwrap().already);
+        let mut fixture = JoinFixture::new();
+        fixture.secret = Secret::new([8; 16]);
+        assert_eq!(code(fixture.validate_request(2, "pve-2")), "not_proven");
+        let fixture = JoinFixture::new();
+        let late =
+            fixture.validate_altered_request(2, "pve-2", |request| request.wall_ms -= 61_000);
         assert_eq!(code(late), "clock_off");
-        let old = scene.validate_with(2, "pve-2", |request| request.wire_version = 1);
+        let old = fixture.validate_altered_request(2, "pve-2", |request| request.wire_version = 1);
         assert_eq!(code(old), "version");
-        let new = scene.validate_with(2, "pve-2", |request| {
+        let new = fixture.validate_altered_request(2, "pve-2", |request| {
             (request.wire_version, request.wire_version_oldest) = (5, 4);
         });
         assert_eq!(code(new), "version");
-        let other_name = scene.validate_with(2, "pve-2", |request| request.name = "pve-7".into());
+        let other_name =
+            fixture.validate_altered_request(2, "pve-2", |request| request.name = "pve-7".into());
         assert_eq!(code(other_name), "not_proven");
     }
 
     /// A member that knows that its clock is two hours ahead must report that, and not blame the
     /// joining node's clock or call the invitation expired.
     #[test]
-    fn skewed_seed_reports_its_own_clock() {
-        let mut scene = JoinFixture::new();
-        scene.terms.expires_ms = WALL_MS - 1;
+    fn member_with_skewed_clock_blames_its_own_clock() {
+        let mut fixture = JoinFixture::new();
+        fixture.terms.expires_ms = WALL_MS - 1;
         let clock_off = Some(ClockOff { estimate: Estimate { ahead_ms: 7_200_000, peers: 2 } });
         for joiners_ms in [WALL_MS, WALL_MS - 7_200_000] {
-            let judged =
-                scene.validate_with_skew(2, "pve-2", clock_off, |r| r.wall_ms = joiners_ms);
-            let refusal = judged.unwrap_err();
+            let result = fixture
+                .validate_request_with_skew(2, "pve-2", clock_off, |r| r.wall_ms = joiners_ms);
+            let refusal = result.unwrap_err();
             assert_eq!(refusal.code(), "seed_clock_off");
             assert!(refusal.is_seed_specific() && refusal.is_transient());
             let message = refusal.to_string();
@@ -492,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_rejections_are_seed_specific_and_outrank_busy() {
+    fn clock_rejections_allow_trying_another_member_and_outrank_busy() {
         let clock_off = Refusal::ClockOff { ahead_ms: 90_000, member: "pve-1".into() };
         let expired = Refusal::Expired { ago: "1m".into() };
         assert!(clock_off.is_seed_specific() && expired.is_seed_specific());
@@ -503,74 +513,80 @@ mod tests {
 
     #[test]
     fn removed_nodes_and_their_invitations_are_rejected() {
-        let mut scene = JoinFixture::new();
-        scene.admit(2, "pve-2", None);
-        scene.remove(2);
-        assert_eq!(scene.validate(2, "pve-2").unwrap_err().code(), "removed");
-        scene.remove(1);
-        assert_eq!(scene.validate(3, "pve-3").unwrap_err().code(), "issuer");
+        let mut fixture = JoinFixture::new();
+        fixture.admit_node(2, "pve-2", None);
+        fixture.remove_node(2);
+        assert_eq!(fixture.validate_request(2, "pve-2").unwrap_err().code(), "removed");
+        fixture.remove_node(1);
+        assert_eq!(fixture.validate_request(3, "pve-3").unwrap_err().code(), "issuer");
     }
 
     /// A node that left must not be able to rejoin by signing a new invitation for itself.
     #[test]
     fn only_recorded_invitations_outlive_their_issuer() {
-        let mut scene = JoinFixture::new();
-        let (issuer, terms) = (key(1).node_id(), scene.terms.clone());
-        scene.write(member_path(&issuer), Roster::leave_edit(1));
-        assert_eq!(scene.validate(1, "pve-1").unwrap_err().code(), "issuer");
-        let invitation = Invitation::issue(terms.clone(), &key(1));
-        scene.write(invite_path(&terms.invite), Roster::invite_edit(&invitation));
-        assert!(scene.validate(2, "pve-2").is_ok());
-        scene.terms.uses = None;
-        assert_eq!(scene.validate(2, "pve-2").unwrap_err().code(), "issuer");
+        let mut fixture = JoinFixture::new();
+        let (issuer, terms) = (node_key(1).node_id(), fixture.terms.clone());
+        fixture.write_edit(member_path(&issuer), Roster::leave_edit(1));
+        assert_eq!(fixture.validate_request(1, "pve-1").unwrap_err().code(), "issuer");
+        let invitation = Invitation::issue(terms.clone(), &node_key(1));
+        fixture.write_edit(invite_path(&terms.invite), Roster::invite_edit(&invitation));
+        assert!(fixture.validate_request(2, "pve-2").is_ok());
+        fixture.terms.uses = None;
+        assert_eq!(fixture.validate_request(2, "pve-2").unwrap_err().code(), "issuer");
     }
 
     /// Two nodes join with one single-use invitation. Until an operator accepts the second, it must
     /// be unable to admit nodes, either with its own invitation or as the contacted member.
     #[test]
     fn over_limit_member_cannot_admit_until_accepted() {
-        let mut scene = JoinFixture::new();
-        let (first, beyond) = (key(2).node_id(), key(3).node_id());
-        let invitation = Invitation::issue(scene.terms.clone(), &key(1));
-        scene.write(invite_path(&scene.terms.invite), Roster::invite_edit(&invitation));
-        let invite = Some(scene.terms.invite);
-        scene.admit(2, "pve-2", invite);
-        scene.admit(3, "pve-3", invite);
+        let mut fixture = JoinFixture::new();
+        let (first, beyond) = (node_key(2).node_id(), node_key(3).node_id());
+        let invitation = Invitation::issue(fixture.terms.clone(), &node_key(1));
+        fixture.write_edit(invite_path(&fixture.terms.invite), Roster::invite_edit(&invitation));
+        let invite = Some(fixture.terms.invite);
+        fixture.admit_node(2, "pve-2", invite);
+        fixture.admit_node(3, "pve-3", invite);
         let used_up = invitation.terms().clone();
-        scene.secret = Secret::new([5; 16]);
+        fixture.secret = Secret::new([5; 16]);
         let of = |issuer: u8, secret: &Secret| Terms {
-            issuer: key(issuer).node_id(),
+            issuer: node_key(issuer).node_id(),
             issuer_name: format!("pve-{issuer}"),
             invite: secret.key().invite_id(),
             ..used_up.clone()
         };
-        let judged_by = |scene: &mut JoinFixture, issuer: u8, judge: NodeId| {
-            scene.terms = of(issuer, &scene.secret);
-            let judged = scene.validate_as((judge, key(issuer)), 4, "pve-4", None, |_| ());
-            judged.map(|_| ()).map_err(|refusal| refusal.code())
+        let judged_by = |fixture: &mut JoinFixture, issuer: u8, validator: NodeId| {
+            fixture.terms = of(issuer, &fixture.secret);
+            let result = fixture.validate_request_on_node(
+                (validator, node_key(issuer)),
+                4,
+                "pve-4",
+                None,
+                |_| (),
+            );
+            result.map(|_| ()).map_err(|refusal| refusal.code())
         };
-        assert_eq!(judged_by(&mut scene, 2, first), Ok(()));
-        assert_eq!(judged_by(&mut scene, 3, first), Err("issuer_unaccepted"));
-        assert_eq!(judged_by(&mut scene, 2, beyond), Err("seed_unaccepted"));
+        assert_eq!(judged_by(&mut fixture, 2, first), Ok(()));
+        assert_eq!(judged_by(&mut fixture, 3, first), Err("issuer_unaccepted"));
+        assert_eq!(judged_by(&mut fixture, 2, beyond), Err("seed_unaccepted"));
 
-        let roster = Roster::of(&scene.replica);
+        let roster = Roster::of(&fixture.replica);
         let member = roster.member(&beyond).unwrap();
         let accepting = Roster::accept_edit(member);
-        scene.write(member_path(&beyond), accepting);
+        fixture.write_edit(member_path(&beyond), accepting);
 
-        assert_eq!(judged_by(&mut scene, 3, first), Ok(()));
-        assert_eq!(judged_by(&mut scene, 2, beyond), Ok(()));
+        assert_eq!(judged_by(&mut fixture, 3, first), Ok(()));
+        assert_eq!(judged_by(&mut fixture, 2, beyond), Ok(()));
     }
 
     #[test]
     fn revoked_invitation_is_rejected() {
-        let mut scene = JoinFixture::new();
-        let path = invite_path(&scene.terms.invite);
-        let invitation = Invitation::issue(scene.terms.clone(), &key(1));
-        scene.write(path.clone(), Roster::invite_edit(&invitation));
-        assert!(scene.validate(2, "pve-2").is_ok());
-        scene.write(path, Roster::revoke_edit());
-        assert_eq!(scene.validate(2, "pve-2").unwrap_err().code(), "revoked");
+        let mut fixture = JoinFixture::new();
+        let path = invite_path(&fixture.terms.invite);
+        let invitation = Invitation::issue(fixture.terms.clone(), &node_key(1));
+        fixture.write_edit(path.clone(), Roster::invite_edit(&invitation));
+        assert!(fixture.validate_request(2, "pve-2").is_ok());
+        fixture.write_edit(path, Roster::revoke_edit());
+        assert_eq!(fixture.validate_request(2, "pve-2").unwrap_err().code(), "revoked");
     }
 
     #[test]
@@ -587,8 +603,8 @@ mod tests {
 
     #[test]
     fn name_conflict_is_case_insensitive() {
-        let scene = JoinFixture::new();
-        let refusal = scene.validate(2, "PVE-1").unwrap_err();
+        let fixture = JoinFixture::new();
+        let refusal = fixture.validate_request(2, "PVE-1").unwrap_err();
         assert_eq!(refusal.code(), "name_taken");
     }
 

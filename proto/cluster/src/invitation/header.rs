@@ -20,11 +20,11 @@ impl TokenFormat {
     pub(super) const SHORT: u16 = 0x8000;
 
     /// Parses a header. Returns `None` if the format is unknown or the length exceeds the limit.
-    pub(super) fn from_header(opening: [u8; HEADER_LEN]) -> Option<Self> {
-        let opening = u16::from_be_bytes(opening);
-        let length = usize::from(opening & !Self::BITS);
+    pub(super) fn from_header(header: [u8; HEADER_LEN]) -> Option<Self> {
+        let header = u16::from_be_bytes(header);
+        let length = usize::from(header & !Self::BITS);
         let fits = length <= TERMS_BYTES_MAX;
-        match opening & Self::BITS {
+        match header & Self::BITS {
             Self::SHORT => fits.then_some(Self::Short { content: length }),
             0 => fits.then_some(Self::Long { terms: length }),
             _ => None,

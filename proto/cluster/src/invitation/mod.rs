@@ -78,14 +78,14 @@ impl JoinInformation {
             return Err(TokenError::Damaged);
         }
         let bytes = BASE64URL_NOPAD.decode(encoded.as_bytes()).map_err(|_| TokenError::Damaged)?;
-        let content = verify_checksum(&bytes).ok_or(TokenError::Damaged)?;
-        let (opening, content) = content.split_first_chunk().ok_or(TokenError::Damaged)?;
-        let (invitation, secret) = match TokenFormat::from_header(*opening) {
+        let content = strip_valid_checksum(&bytes).ok_or(TokenError::Damaged)?;
+        let (header, content) = content.split_first_chunk().ok_or(TokenError::Damaged)?;
+        let (invitation, secret) = match TokenFormat::from_header(*header) {
             Some(TokenFormat::Short { content: length }) if length == content.len() => {
-                let short::Content { terms, signature, secret } = short::read(content)?;
+                let short::Content { terms, signature, secret } = short::decode_content(content)?;
                 (Invitation::verify(&codec::encode(&terms), &signature)?, secret)
             }
-            Some(TokenFormat::Long { terms }) => read_long(content, terms)?,
+            Some(TokenFormat::Long { terms }) => parse_long_format(content, terms)?,
             Some(TokenFormat::Short { .. }) => return Err(TokenError::Damaged),
             None => return Err(TokenError::Version),
         };
@@ -107,19 +107,20 @@ impl fmt::Display for JoinInformation {
         let Invitation { terms, body, signature } = &self.invitation;
         // The short format works only if re-encoding the terms reproduces the signed bytes, because
         // its parser verifies the signature over that re-encoding.
-        let is_ours = codec::encode(terms)[..] == body[..];
-        let content = short::write(terms, signature, self.secret.as_ref());
-        let short = TokenFormat::Short { content: content.len() }.to_header().filter(|_| is_ours);
-        let (opening, content) = match short {
-            Some(opening) => (opening, content),
+        let is_canonical = codec::encode(terms)[..] == body[..];
+        let content = short::encode_content(terms, signature, self.secret.as_ref());
+        let short =
+            TokenFormat::Short { content: content.len() }.to_header().filter(|_| is_canonical);
+        let (header, content) = match short {
+            Some(header) => (header, content),
             None => {
-                let opening = TokenFormat::Long { terms: body.len() }.to_header();
+                let header = TokenFormat::Long { terms: body.len() }.to_header();
                 let secret = self.secret.iter().flat_map(|Secret(secret)| secret);
                 let content = body.iter().chain(signature).chain(secret).copied().collect();
-                (opening.expect("terms that do not fit are neither read nor issued"), content)
+                (header.expect("terms that do not fit are neither read nor issued"), content)
             }
         };
-        let mut bytes = opening.to_vec();
+        let mut bytes = header.to_vec();
         bytes.extend(content);
         bytes.extend(checksum(&bytes));
         write!(f, "{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
@@ -127,8 +128,11 @@ impl fmt::Display for JoinInformation {
 }
 
 /// Parses the content of a long-format token.
-fn read_long(content: &[u8], terms: usize) -> Result<(Invitation, Option<Secret>), TokenError> {
-    let (body, rest) = content.split_at_checked(terms).ok_or(TokenError::Damaged)?;
+fn parse_long_format(
+    content: &[u8],
+    terms_len: usize,
+) -> Result<(Invitation, Option<Secret>), TokenError> {
+    let (body, rest) = content.split_at_checked(terms_len).ok_or(TokenError::Damaged)?;
     let (signature, secret) = rest.split_first_chunk().ok_or(TokenError::Damaged)?;
     let secret = match secret.len() {
         0 => None,
@@ -138,7 +142,7 @@ fn read_long(content: &[u8], terms: usize) -> Result<(Invitation, Option<Secret>
 }
 
 /// Strips the trailing checksum. Returns `None` if it does not match.
-fn verify_checksum(bytes: &[u8]) -> Option<&[u8]> {
+fn strip_valid_checksum(bytes: &[u8]) -> Option<&[u8]> {
     let (content, check) = bytes.split_last_chunk()?;
     (*check == checksum(content)).then_some(content)
 }

@@ -6,7 +6,7 @@ use peerage_types::text;
 
 use super::header::{HEADER_LEN, TokenFormat};
 use super::secret::SECRET_LEN;
-use super::{CHECK_LEN, PREFIX, TOKEN_CHARS_MAX, verify_checksum};
+use super::{CHECK_LEN, PREFIX, TOKEN_CHARS_MAX, strip_valid_checksum};
 
 /// The completeness of a partially entered token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,11 +30,11 @@ pub fn progress(text: &str) -> Progress {
         return Progress::Wrong;
     }
     // Four characters decode to three bytes, of which the first two are the header.
-    let Some(Ok(opening)) = encoded.get(..4).map(|four| BASE64URL_NOPAD.decode(four.as_bytes()))
+    let Some(Ok(header)) = encoded.get(..4).map(|four| BASE64URL_NOPAD.decode(four.as_bytes()))
     else {
         return Progress::More;
     };
-    let lengths = match TokenFormat::from_header([opening[0], opening[1]]) {
+    let lengths = match TokenFormat::from_header([header[0], header[1]]) {
         Some(TokenFormat::Short { content }) => content..=content,
         Some(TokenFormat::Long { terms }) => {
             let bare = terms + SIGNATURE_LEN;
@@ -43,8 +43,9 @@ pub fn progress(text: &str) -> Progress {
         None => return Progress::Wrong,
     };
     let chars = |content: &usize| BASE64URL_NOPAD.encode_len(HEADER_LEN + content + CHECK_LEN);
-    let is_whole =
-        || BASE64URL_NOPAD.decode(encoded.as_bytes()).is_ok_and(|b| verify_checksum(&b).is_some());
+    let is_whole = || {
+        BASE64URL_NOPAD.decode(encoded.as_bytes()).is_ok_and(|b| strip_valid_checksum(&b).is_some())
+    };
     match encoded.len() {
         length if length < chars(lengths.start()) => Progress::More,
         length if length == chars(lengths.start()) && is_whole() => Progress::Whole,

@@ -42,8 +42,8 @@ impl Secret {
     /// # Errors
     /// [`TokenError::Password`].
     pub fn from_password(text: &str) -> Result<Self, TokenError> {
-        let kept = text::join_wrapped_token(text).replace('-', "");
-        let bytes = BASE32_NOPAD.decode(kept.to_uppercase().as_bytes());
+        let compact = text::join_wrapped_token(text).replace('-', "");
+        let bytes = BASE32_NOPAD.decode(compact.to_uppercase().as_bytes());
         let bytes = bytes.map_err(|_| TokenError::Password)?;
         Ok(Self(bytes.try_into().map_err(|_| TokenError::Password)?))
     }

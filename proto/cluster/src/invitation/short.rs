@@ -48,30 +48,30 @@ pub(super) struct Content {
 }
 
 /// Encodes the terms, their signature and the secret.
-pub(super) fn write(
+pub(super) fn encode_content(
     terms: &Terms,
     signature: &[u8; SIGNATURE_LEN],
     secret: Option<&Secret>,
 ) -> Vec<u8> {
-    let flag = |holds: bool, flag: u8| if holds { flag } else { 0 };
+    let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
     let flags = flag(secret.is_some(), WITH_SECRET)
         | flag(terms.uses.is_some(), BOUNDED)
         | flag(terms.node_name.is_some(), WITH_PATTERN)
         | flag(terms.strict, STRICT);
     let mut out = vec![flags];
     out.extend(terms.datacenter.0);
-    write_text(&mut out, &terms.datacenter_name);
+    write_string(&mut out, &terms.datacenter_name);
     out.extend(terms.issuer.0);
-    write_text(&mut out, &terms.issuer_name);
+    write_string(&mut out, &terms.issuer_name);
     match secret {
         Some(Secret(secret)) => out.extend(secret),
         None => out.extend(terms.invite.0),
     }
-    write_number(&mut out, terms.issued_ms);
-    write_number(&mut out, terms.expires_ms.wrapping_sub(terms.issued_ms));
-    terms.uses.iter().for_each(|uses| write_number(&mut out, (*uses).into()));
-    terms.node_name.iter().for_each(|pattern| write_text(&mut out, pattern));
-    write_number(&mut out, terms.seeds.len() as u64);
+    write_varint(&mut out, terms.issued_ms);
+    write_varint(&mut out, terms.expires_ms.wrapping_sub(terms.issued_ms));
+    terms.uses.iter().for_each(|uses| write_varint(&mut out, (*uses).into()));
+    terms.node_name.iter().for_each(|pattern| write_string(&mut out, pattern));
+    write_varint(&mut out, terms.seeds.len() as u64);
     for seed in &terms.seeds {
         if seed.node == terms.issuer {
             out.push(ISSUER);
@@ -79,46 +79,46 @@ pub(super) fn write(
             out.push(OTHER);
             out.extend(seed.node.0);
         }
-        write_number(&mut out, seed.addresses.len() as u64);
+        write_varint(&mut out, seed.addresses.len() as u64);
         seed.addresses.iter().for_each(|address| write_address(&mut out, address));
     }
     out.extend(signature);
     out
 }
 
-/// Decodes the output of [`write`].
+/// Decodes the output of [`encode_content`].
 ///
 /// # Errors
 /// [`TokenError::Damaged`] if the input is malformed, or [`TokenError::Version`] for an unknown
 /// flag or tag.
-pub(super) fn read(bytes: &[u8]) -> Result<Content, TokenError> {
-    let mut from = Reader(bytes);
-    let [flags] = from.array()?;
+pub(super) fn decode_content(bytes: &[u8]) -> Result<Content, TokenError> {
+    let mut reader = Reader(bytes);
+    let [flags] = reader.read_array()?;
     if flags & !KNOWN_FLAGS != 0 {
         return Err(TokenError::Version);
     }
     let has_flag = |flag: u8| flags & flag != 0;
-    let datacenter = DataCenterId(from.array()?);
-    let datacenter_name = from.text()?;
-    let issuer = NodeId(from.array()?);
-    let issuer_name = from.text()?;
-    let secret = has_flag(WITH_SECRET).then(|| from.array().map(Secret)).transpose()?;
+    let datacenter = DataCenterId(reader.read_array()?);
+    let datacenter_name = reader.read_string()?;
+    let issuer = NodeId(reader.read_array()?);
+    let issuer_name = reader.read_string()?;
+    let secret = has_flag(WITH_SECRET).then(|| reader.read_array().map(Secret)).transpose()?;
     let invite = match &secret {
         Some(secret) => secret.key().invite_id(),
-        None => InviteId(from.array()?),
+        None => InviteId(reader.read_array()?),
     };
-    let issued_ms = from.number()?;
-    let expires_ms = issued_ms.wrapping_add(from.number()?);
-    let uses = has_flag(BOUNDED).then(|| from.number()).transpose()?;
+    let issued_ms = reader.read_varint()?;
+    let expires_ms = issued_ms.wrapping_add(reader.read_varint()?);
+    let uses = has_flag(BOUNDED).then(|| reader.read_varint()).transpose()?;
     let uses = uses.map(u32::try_from).transpose().map_err(|_| TokenError::Damaged)?;
-    let node_name = has_flag(WITH_PATTERN).then(|| from.text()).transpose()?;
-    let count = from.number()?;
+    let node_name = has_flag(WITH_PATTERN).then(|| reader.read_string()).transpose()?;
+    let count = reader.read_varint()?;
     if count > SEEDS_MAX as u64 {
         return Err(TokenError::Damaged);
     }
-    let seeds = (0..count).map(|_| from.seed(issuer)).collect::<Result<_, _>>()?;
-    let signature = from.array()?;
-    if !from.0.is_empty() {
+    let seeds = (0..count).map(|_| reader.read_seed(issuer)).collect::<Result<_, _>>()?;
+    let signature = reader.read_array()?;
+    if !reader.0.is_empty() {
         return Err(TokenError::Damaged);
     }
     let strict = has_flag(STRICT);
@@ -138,7 +138,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Content, TokenError> {
     Ok(Content { terms, signature, secret })
 }
 
-fn write_number(out: &mut Vec<u8>, mut number: u64) {
+fn write_varint(out: &mut Vec<u8>, mut number: u64) {
     while number > 0x7f {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -146,8 +146,8 @@ fn write_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-fn write_text(out: &mut Vec<u8>, text: &str) {
-    write_number(out, text.len() as u64);
+fn write_string(out: &mut Vec<u8>, text: &str) {
+    write_varint(out, text.len() as u64);
     out.extend(text.as_bytes());
 }
 
@@ -163,7 +163,7 @@ fn write_address(out: &mut Vec<u8>, address: &Address) {
         }
         Address::Name { host, .. } => {
             out.push(NAME);
-            write_text(out, host.as_str());
+            write_string(out, host.as_str());
         }
     }
     out.extend(address.port().to_be_bytes());
@@ -173,16 +173,16 @@ fn write_address(out: &mut Vec<u8>, address: &Address) {
 struct Reader<'a>(&'a [u8]);
 
 impl Reader<'_> {
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], TokenError> {
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], TokenError> {
         let (array, rest) = self.0.split_first_chunk().ok_or(TokenError::Damaged)?;
         self.0 = rest;
         Ok(*array)
     }
 
-    fn number(&mut self) -> Result<u64, TokenError> {
+    fn read_varint(&mut self) -> Result<u64, TokenError> {
         let mut number = 0;
         for shift in (0..u64::BITS).step_by(7) {
-            let [byte] = self.array()?;
+            let [byte] = self.read_array()?;
             number |= u64::from(byte & 0x7f) << shift;
             if byte & 0x80 == 0 {
                 return Ok(number);
@@ -191,39 +191,41 @@ impl Reader<'_> {
         Err(TokenError::Damaged)
     }
 
-    fn text(&mut self) -> Result<String, TokenError> {
-        let length = usize::try_from(self.number()?).map_err(|_| TokenError::Damaged)?;
+    fn read_string(&mut self) -> Result<String, TokenError> {
+        let length = usize::try_from(self.read_varint()?).map_err(|_| TokenError::Damaged)?;
         let (text, rest) = self.0.split_at_checked(length).ok_or(TokenError::Damaged)?;
         self.0 = rest;
         String::from_utf8(text.to_vec()).map_err(|_| TokenError::Damaged)
     }
 
-    fn seed(&mut self, issuer: NodeId) -> Result<Seed, TokenError> {
-        let node = match self.array()? {
+    fn read_seed(&mut self, issuer: NodeId) -> Result<Seed, TokenError> {
+        let node = match self.read_array()? {
             [ISSUER] => issuer,
-            [OTHER] => NodeId(self.array()?),
+            [OTHER] => NodeId(self.read_array()?),
             _ => return Err(TokenError::Version),
         };
         // Each address consumes input, so a forged count cannot cause a large allocation.
-        let addresses = (0..self.number()?).map(|_| self.address()).collect::<Result<_, _>>()?;
+        let addresses =
+            (0..self.read_varint()?).map(|_| self.read_address()).collect::<Result<_, _>>()?;
         Ok(Seed { node, addresses })
     }
 
-    fn address(&mut self) -> Result<Address, TokenError> {
-        let ip = match self.array()? {
-            [IPV4] => self.array::<4>()?.into(),
-            [IPV6] => self.array::<16>()?.into(),
+    fn read_address(&mut self) -> Result<Address, TokenError> {
+        let ip = match self.read_array()? {
+            [IPV4] => self.read_array::<4>()?.into(),
+            [IPV6] => self.read_array::<16>()?.into(),
             [NAME] => {
-                let host: HostName = self.text()?.parse().map_err(|_| TokenError::Damaged)?;
-                let port = self.port()?;
+                let host: HostName =
+                    self.read_string()?.parse().map_err(|_| TokenError::Damaged)?;
+                let port = self.read_port()?;
                 return Ok(Address::Name { host, port });
             }
             _ => return Err(TokenError::Version),
         };
-        Ok(Address::Ip(SocketAddr::new(ip, self.port()?)))
+        Ok(Address::Ip(SocketAddr::new(ip, self.read_port()?)))
     }
 
-    fn port(&mut self) -> Result<u16, TokenError> {
-        Ok(u16::from_be_bytes(self.array()?))
+    fn read_port(&mut self) -> Result<u16, TokenError> {
+        Ok(u16::from_be_bytes(self.read_array()?))
     }
 }

@@ -23,7 +23,7 @@ pub struct Seed {
     /// private key.
     pub node: NodeId,
     /// This member's addresses when the invitation was issued.
-    #[serde(deserialize_with = "address::known")]
+    #[serde(deserialize_with = "address::deserialize_known_addresses")]
     pub addresses: Vec<Address>,
 }
 

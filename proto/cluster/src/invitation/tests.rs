@@ -15,7 +15,7 @@ const LONG_BARE: &str = include_str!("long_bare.txt");
 const SHORT: &str = include_str!("short.txt");
 const NAMED: &str = include_str!("named.txt");
 
-fn sample() -> JoinInformation {
+fn sample_token() -> JoinInformation {
     let issuer = Keypair::from_seed([1; 32]);
     let secret = Secret::new([5; 16]);
     let terms = Terms {
@@ -42,19 +42,19 @@ fn sample() -> JoinInformation {
 
 #[test]
 fn limited_or_strict_terms_need_a_usage_query() {
-    let terms = sample().invitation.terms().clone();
-    let asks = |uses, strict| {
+    let terms = sample_token().invitation.terms().clone();
+    let needs_query = |uses, strict| {
         let terms = Terms { uses, strict, ..terms.clone() };
         [terms.issuer, NodeId([9; 32])].map(|member| terms.needs_usage_query(member))
     };
-    assert_eq!(asks(None, false), [false, false]);
-    assert_eq!(asks(None, true), [false, true]);
-    assert_eq!(asks(Some(3), false), [true, true]);
+    assert_eq!(needs_query(None, false), [false, false]);
+    assert_eq!(needs_query(None, true), [false, true]);
+    assert_eq!(needs_query(Some(3), false), [true, true]);
 }
 
 #[test]
 fn token_round_trips_across_line_breaks() {
-    let token = sample();
+    let token = sample_token();
     let text = token.to_string();
     assert_eq!(JoinInformation::parse(&text).unwrap(), token);
     let broken: Vec<String> =
@@ -64,7 +64,7 @@ fn token_round_trips_across_line_breaks() {
 
 #[test]
 fn altered_or_truncated_token_is_rejected() {
-    let text = sample().to_string();
+    let text = sample_token().to_string();
     for at in 0..text.len() {
         let mut altered = text.clone().into_bytes();
         altered[at] = if altered[at] == b'A' { b'B' } else { b'A' };
@@ -76,7 +76,7 @@ fn altered_or_truncated_token_is_rejected() {
 
 #[test]
 fn token_without_secret_accepts_its_password() {
-    let whole = sample();
+    let whole = sample_token();
     let bare = JoinInformation { secret: None, ..whole.clone() };
     let read = JoinInformation::parse(&bare.to_string()).unwrap();
     assert_eq!(read.secret, None);
@@ -89,18 +89,18 @@ fn token_without_secret_accepts_its_password() {
 
 #[test]
 fn pasted_whitespace_and_comments_are_ignored() {
-    let token = sample();
+    let token = sample_token();
     let text = token.to_string();
     let (head, tail) = text.split_at(50);
-    let handed = format!("\u{feff}# for pve-7\r\n{head}\u{200b}\r\n# more\r\n {tail}\r\n");
-    assert_eq!(JoinInformation::parse(&handed).unwrap(), token);
+    let pasted = format!("\u{feff}# for pve-7\r\n{head}\u{200b}\r\n# more\r\n {tail}\r\n");
+    assert_eq!(JoinInformation::parse(&pasted).unwrap(), token);
     let password = format!("\u{feff}{}\r\n", token.secret.unwrap().password());
     assert!(Secret::from_password(&password).is_ok());
 }
 
 #[test]
 fn completeness_follows_length_and_checksum() {
-    let whole = sample();
+    let whole = sample_token();
     let bare = JoinInformation { secret: None, ..whole.clone() };
     for text in [whole.to_string(), bare.to_string()] {
         for at in 0..text.len() {
@@ -114,17 +114,17 @@ fn completeness_follows_length_and_checksum() {
     }
     let mut damaged = whole.to_string();
     damaged.replace_range(60..61, if &damaged[60..61] == "A" { "B" } else { "A" });
-    for wrong in
+    for invalid in
         [&damaged, &format!("{whole}A"), "hello", "peerage2-AAAA", "peerage1-!", "peerage1-zzzz"]
     {
-        assert_eq!(progress(wrong), Progress::Wrong, "{wrong}");
+        assert_eq!(progress(invalid), Progress::Wrong, "{invalid}");
     }
     assert_eq!(progress(""), Progress::More);
 }
 
 #[test]
 fn long_format_tokens_still_parse() {
-    let whole = sample();
+    let whole = sample_token();
     let bare = JoinInformation { secret: None, ..whole.clone() };
     for (text, token) in [(LONG, whole), (LONG_BARE, bare)] {
         assert_eq!(JoinInformation::parse(text).unwrap(), token);
@@ -149,7 +149,7 @@ fn terms_with_unknown_fields_keep_their_encoding() {
         colour: &'static str,
     }
     let issuer = Keypair::from_seed([1; 32]);
-    let JoinInformation { invitation, secret } = sample();
+    let JoinInformation { invitation, secret } = sample_token();
     let body = codec::encode(&Newer { terms: invitation.terms, colour: "red" });
     let signature = issuer.sign(Domain::Invite, &body);
     let invitation = Invitation::verify(&body, &signature).unwrap();
@@ -160,11 +160,11 @@ fn terms_with_unknown_fields_keep_their_encoding() {
 
 #[test]
 fn short_format_matches_golden_file() {
-    assert_eq!(sample().to_string(), text::join_wrapped_token(SHORT));
+    assert_eq!(sample_token().to_string(), text::join_wrapped_token(SHORT));
 }
 
 fn sample_with_host_name() -> JoinInformation {
-    let JoinInformation { invitation, secret } = sample();
+    let JoinInformation { invitation, secret } = sample_token();
     let mut terms = invitation.terms;
     terms.seeds[0].addresses[0] = "pve-1.example.org:4747".parse().unwrap();
     let invitation = Invitation::issue(terms, &Keypair::from_seed([1; 32]));
@@ -178,14 +178,14 @@ fn host_name_costs_its_length_plus_one_byte() {
     assert_eq!(JoinInformation::parse(&text).unwrap(), sample_with_host_name());
     let bytes = |text: &str| BASE64URL_NOPAD.decode(&text.as_bytes()[PREFIX.len()..]).unwrap();
     let instead_of_ipv4 = "pve-1.example.org".len() + 1 - 4;
-    assert_eq!(bytes(&text).len(), bytes(&sample().to_string()).len() + instead_of_ipv4);
+    assert_eq!(bytes(&text).len(), bytes(&sample_token().to_string()).len() + instead_of_ipv4);
 }
 
 /// With four host names of nearly maximum length per contact member (seed), the invitation fits the
 /// size limit for one member but not for the maximum number.
 #[test]
 fn long_host_names_fit_for_one_seed_but_not_all() {
-    let JoinInformation { invitation, .. } = sample();
+    let JoinInformation { invitation, .. } = sample_token();
     let mut terms = invitation.terms;
     let name = |n: usize| format!("{n}{}.lan:4747", ".a-part-of-a-name".repeat(14));
     let addresses: Vec<Address> = (1..=4).map(|n| name(n).parse().unwrap()).collect();
@@ -214,8 +214,8 @@ fn invalid_host_name_is_reported_as_damaged() {
 
 /// A token whose terms were altered without the issuer's key is rejected as forged.
 #[test]
-fn unsigned_short_format_terms_are_forged() {
-    let JoinInformation { invitation, secret } = sample();
+fn short_token_with_altered_terms_is_rejected_as_forged() {
+    let JoinInformation { invitation, secret } = sample_token();
     let terms = Terms { uses: Some(99), ..invitation.terms };
     let body = codec::encode(&terms).into();
     let invitation = Invitation { terms, body, signature: invitation.signature };
@@ -247,14 +247,14 @@ fn non_tokens_give_specific_errors() {
 }
 
 /// Generates names of at most 16 bytes.
-fn name() -> impl Strategy<Value = String> {
+fn arbitrary_name() -> impl Strategy<Value = String> {
     prop_oneof!["[ -~]{1,16}", "[a-z0-9-]{16}", "[äöüß]{1,8}", "[一-三]{1,5}"]
 }
 
 /// Generates invitation terms that list no members to contact and were issued before the year 2109.
-fn terms() -> impl Strategy<Value = Terms> {
+fn arbitrary_terms() -> impl Strategy<Value = Terms> {
     let times = (0..1_u64 << 42, 0..1_u64 << 42);
-    let what = (name(), name(), any::<Option<u32>>(), any::<bool>());
+    let what = (arbitrary_name(), arbitrary_name(), any::<Option<u32>>(), any::<bool>());
     (any::<[u8; 16]>(), times, what).prop_map(|(datacenter, times, what)| Terms {
         datacenter: DataCenterId(datacenter),
         datacenter_name: what.0,
@@ -279,7 +279,7 @@ fn issue_token(terms: Terms, with_secret: bool) -> JoinInformation {
 proptest! {
     #[test]
     fn token_length_is_300_plus_60_per_extra_seed(
-        terms in terms(),
+        terms in arbitrary_terms(),
         seeds in prop::collection::vec(any::<([u8; 32], [u8; 4], u16)>(), 0..SEEDS_MAX),
         own in any::<([u8; 4], u16)>(),
         with_secret: bool,
@@ -298,7 +298,7 @@ proptest! {
 
     #[test]
     fn arbitrary_tokens_round_trip(
-        terms in terms(),
+        terms in arbitrary_terms(),
         seeds in prop::collection::vec(
             (any::<[u8; 32]>(), prop::collection::vec(address(), 0..8)),
             0..=SEEDS_MAX,

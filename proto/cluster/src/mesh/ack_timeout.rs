@@ -60,21 +60,21 @@ impl AckCheck {
     pub fn after_step(&mut self, counts: Counts, timeout: Duration, now: Duration) -> AckOutcome {
         let step = Self::step(timeout);
         let before = std::mem::replace(&mut self.counts, counts);
-        let begun = std::mem::replace(&mut self.step_start, now);
-        let was_handed_more = counts.handed_over != before.handed_over;
+        let previous_step_start = std::mem::replace(&mut self.step_start, now);
+        let has_queued_more = counts.handed_over != before.handed_over;
         self.idle_steps = if counts == before { self.idle_steps + 1 } else { 0 };
         if counts.answers != before.answers {
-            (self.unacked_since, self.is_acked) = (None, !was_handed_more);
+            (self.unacked_since, self.is_acked) = (None, !has_queued_more);
             return AckOutcome::Answer;
         }
-        if now.saturating_sub(begun) > step * 2 {
+        if now.saturating_sub(previous_step_start) > step * 2 {
             // This step took far too long, so this host stalled. Restart the timeout, because ACKs
             // that arrived meanwhile might not have been processed yet.
             (self.unacked_since, self.is_acked) = (None, false);
         } else if counts.questions != before.questions {
-            self.unacked_since.get_or_insert(begun + step);
+            self.unacked_since.get_or_insert(previous_step_start + step);
             self.is_acked = false;
-        } else if was_handed_more {
+        } else if has_queued_more {
             self.is_acked = false;
         }
         match self.unacked_since {
@@ -92,24 +92,27 @@ mod tests {
 
     /// Runs an [`AckCheck`] and returns the outcome of each step. A step is given as its end time
     /// in milliseconds, the total of frames sent that need an ACK, and the total of ACKs received.
-    fn outcomes(steps: &[(u64, u64, u64)]) -> Vec<AckOutcome> {
-        let mut look = AckCheck::new(Counts::default(), Duration::ZERO);
+    fn run_ack_check(steps: &[(u64, u64, u64)]) -> Vec<AckOutcome> {
+        let mut check = AckCheck::new(Counts::default(), Duration::ZERO);
         let step = |&(ms, questions, answers): &(u64, u64, u64)| {
             let counts = Counts { handed_over: 0, questions, answers };
-            look.after_step(counts, Duration::from_millis(400), Duration::from_millis(ms))
+            check.after_step(counts, Duration::from_millis(400), Duration::from_millis(ms))
         };
         steps.iter().map(step).collect()
     }
 
     #[test]
     fn missing_ack_makes_connection_suspect() {
-        assert_eq!(outcomes(&[(100, 1, 1), (200, 1, 1)]), [Answer, Done]);
+        assert_eq!(run_ack_check(&[(100, 1, 1), (200, 1, 1)]), [Answer, Done]);
         let unanswered = [(100, 1, 0), (200, 2, 0), (300, 2, 0), (400, 3, 0)];
-        assert_eq!(outcomes(&unanswered), [Open, Open, Open, Silent]);
+        assert_eq!(run_ack_check(&unanswered), [Open, Open, Open, Silent]);
     }
 
     #[test]
     fn stalled_host_does_not_suspect_peer() {
-        assert_eq!(outcomes(&[(100, 1, 0), (5_000, 1, 0), (5_100, 1, 1)]), [Open, Open, Answer]);
+        assert_eq!(
+            run_ack_check(&[(100, 1, 0), (5_000, 1, 0), (5_100, 1, 1)]),
+            [Open, Open, Answer]
+        );
     }
 }

@@ -34,14 +34,14 @@ impl Default for AdaptiveTimeout {
 impl AdaptiveTimeout {
     /// Returns the ACK timeout for the given round-trip time, scaled by this host's overload factor
     /// (1 on a healthy host).
-    pub fn timeout(&self, rtt: Duration, lateness: u32) -> Duration {
-        (self.0 * lateness).min(TIMEOUT_MAX).max(rtt * ROUND_TRIPS)
+    pub fn timeout(&self, rtt: Duration, overload_factor: u32) -> Duration {
+        (self.0 * overload_factor).min(TIMEOUT_MAX).max(rtt * ROUND_TRIPS)
     }
 
     /// Returns how long a dial tries only direct addresses before it also tries relays. The delay
     /// is longer if hosts are slow.
-    pub fn relay_delay(&self, lateness: u32) -> Duration {
-        (self.timeout(Duration::ZERO, lateness) / 2).min(RELAY_DELAY_MAX)
+    pub fn relay_delay(&self, overload_factor: u32) -> Duration {
+        (self.timeout(Duration::ZERO, overload_factor) / 2).min(RELAY_DELAY_MAX)
     }
 
     /// Increases the timeout after a false suspicion.
@@ -58,11 +58,12 @@ impl AdaptiveTimeout {
 /// Returns how many permits of the dial semaphore one dial takes: one on a healthy host, and more
 /// on an overloaded one. This limits concurrent handshakes, which would otherwise share the CPU and
 /// all time out.
-pub fn permits_per_dial(places: usize, lateness: u32) -> u32 {
+pub fn permits_per_dial(total_permits: usize, overload_factor: u32) -> u32 {
     // Divide only three quarters of the permits. The rest is left for older dials, which keep one
     // permit each after releasing their others.
-    let most = u32::try_from(places * 3 / 4 / OVERLOADED_DIAL_CONCURRENCY).unwrap_or(1).max(1);
-    lateness.saturating_pow(2).min(most)
+    let most =
+        u32::try_from(total_permits * 3 / 4 / OVERLOADED_DIAL_CONCURRENCY).unwrap_or(1).max(1);
+    overload_factor.saturating_pow(2).min(most)
 }
 
 #[cfg(test)]

@@ -44,11 +44,11 @@ pub(super) struct PeerAddrs {
     /// to detect that the roster has changed since.
     roster_at_hello: Vec<Address>,
     /// The source address of the peer's last inbound direct connection.
-    seen: Option<SocketAddr>,
+    observed: Option<SocketAddr>,
     /// The peer's current addresses at which it has been reached since this agent started.
-    proven: BTreeSet<SocketAddr>,
+    reached: BTreeSet<SocketAddr>,
     /// Whether the peer has completed a handshake since this agent started.
-    pub(super) is_met: bool,
+    pub(super) has_sent_hello: bool,
 }
 
 impl PeerAddrs {
@@ -61,17 +61,17 @@ impl PeerAddrs {
         roster: RosterAddrs,
         path: Path,
         dialled: bool,
-        known: impl Fn(&[Address]) -> Vec<SocketAddr>,
+        resolve_ips: impl Fn(&[Address]) -> Vec<SocketAddr>,
     ) {
-        self.is_met = true;
+        self.has_sent_hello = true;
         self.advertised = advertised.to_vec();
         self.roster_at_hello.clone_from(&roster.told);
-        let addresses = known(&self.addresses(roster));
-        self.proven.retain(|proven| addresses.contains(proven));
+        let addresses = resolve_ips(&self.addresses_by_preference(roster));
+        self.reached.retain(|proven| addresses.contains(proven));
         if let Path::Direct(address) = path {
-            self.proven.insert(address);
+            self.reached.insert(address);
             if !dialled {
-                self.seen = Some(address);
+                self.observed = Some(address);
             }
         }
     }
@@ -83,7 +83,7 @@ impl PeerAddrs {
     /// roster has changed since. Observed source addresses come last, because they might be NAT
     /// mappings: first the one seen by this node, then those seen by the member that admitted the
     /// peer.
-    pub(super) fn addresses(&self, roster: RosterAddrs) -> Vec<Address> {
+    pub(super) fn addresses_by_preference(&self, roster: RosterAddrs) -> Vec<Address> {
         let RosterAddrs { told: roster, seen } = roster;
         if roster.is_empty() {
             return roster;
@@ -94,7 +94,7 @@ impl PeerAddrs {
             (&roster, &self.advertised)
         };
         let mut addresses = Vec::with_capacity(first.len() + 1);
-        let seen = self.seen.iter().chain(&seen).copied().map(Address::Ip);
+        let seen = self.observed.iter().chain(&seen).copied().map(Address::Ip);
         for address in first.iter().chain(second).cloned().chain(seen) {
             if addresses.len() < ADDRESSES_TRIED_MAX && !addresses.contains(&address) {
                 addresses.push(address);
@@ -105,8 +105,8 @@ impl PeerAddrs {
 
     /// Returns whether the peer has been reached at any of these addresses since this agent
     /// started.
-    pub(super) fn is_proven(&self, addresses: &[SocketAddr]) -> bool {
-        addresses.iter().any(|address| self.proven.contains(address))
+    pub(super) fn was_reached_at_any(&self, addresses: &[SocketAddr]) -> bool {
+        addresses.iter().any(|address| self.reached.contains(address))
     }
 }
 
@@ -115,7 +115,7 @@ impl PeerAddrs {
 /// Only the dialler knows which address it reached, so only it looks for a better one. Otherwise
 /// the two nodes could move the connection back and forth between their preferred addresses. Both
 /// nodes rank a relay below any direct address.
-pub(super) fn better_than(
+pub(super) fn addresses_better_than_path(
     path: Path,
     dialled: bool,
     mut addresses: Vec<SocketAddr>,
@@ -138,77 +138,149 @@ mod tests {
 
     use super::*;
 
-    fn at(port: u16) -> SocketAddr {
+    fn socket_addr_with_port(port: u16) -> SocketAddr {
         ([192, 0, 2, 1], port).into()
     }
 
-    fn on(port: u16) -> Address {
-        Address::Ip(at(port))
+    fn address_with_port(port: u16) -> Address {
+        Address::Ip(socket_addr_with_port(port))
     }
 
-    fn named() -> Address {
+    fn dns_address() -> Address {
         "pve-1.lan:4747".parse().unwrap()
     }
 
-    fn places(advertised: &[Address]) -> RosterAddrs {
+    fn roster_addresses(advertised: &[Address]) -> RosterAddrs {
         advertised.to_vec().into()
     }
 
     /// Resolves addresses. Every host name maps to port 7.
-    fn resolve(addresses: &[Address]) -> Vec<SocketAddr> {
-        addresses.iter().map(|address| address.ip().unwrap_or(at(7))).collect()
+    fn resolve_addresses(addresses: &[Address]) -> Vec<SocketAddr> {
+        addresses.iter().map(|address| address.ip().unwrap_or(socket_addr_with_port(7))).collect()
     }
 
     #[test]
-    fn hello_addresses_come_first_until_roster_changes() {
+    fn handshake_addresses_come_first_until_roster_changes() {
         let mut addrs = PeerAddrs::default();
-        assert_eq!(addrs.addresses(places(&[on(1)])), [on(1)]);
-        let roster = || places(&[on(1), on(3)]);
-        addrs.record_hello(&[named(), on(1)], roster(), Path::Direct(at(9)), false, resolve);
-        assert_eq!(addrs.addresses(roster()), [named(), on(1), on(3), on(9)]);
+        assert_eq!(
+            addrs.addresses_by_preference(roster_addresses(&[address_with_port(1)])),
+            [address_with_port(1)]
+        );
+        let roster = || roster_addresses(&[address_with_port(1), address_with_port(3)]);
+        addrs.record_hello(
+            &[dns_address(), address_with_port(1)],
+            roster(),
+            Path::Direct(socket_addr_with_port(9)),
+            false,
+            resolve_addresses,
+        );
+        assert_eq!(
+            addrs.addresses_by_preference(roster()),
+            [dns_address(), address_with_port(1), address_with_port(3), address_with_port(9)]
+        );
         // The roster has changed since the handshake, so its addresses now come before those from
         // the handshake.
-        assert_eq!(addrs.addresses(places(&[on(4)])), [on(4), named(), on(1), on(9)]);
+        assert_eq!(
+            addrs.addresses_by_preference(roster_addresses(&[address_with_port(4)])),
+            [address_with_port(4), dns_address(), address_with_port(1), address_with_port(9)]
+        );
         // A node without addresses in the roster is no longer a member, and is not dialed.
-        assert!(addrs.addresses(RosterAddrs::default()).is_empty());
+        assert!(addrs.addresses_by_preference(RosterAddrs::default()).is_empty());
     }
 
     #[test]
     fn observed_addresses_are_tried_last() {
-        let roster = || RosterAddrs { told: vec![on(1)], seen: vec![at(8)] };
+        let roster = || RosterAddrs {
+            told: vec![address_with_port(1)],
+            seen: vec![socket_addr_with_port(8)],
+        };
         let mut addrs = PeerAddrs::default();
-        assert_eq!(addrs.addresses(roster()), [on(1), on(8)]);
-        addrs.record_hello(&[on(2)], roster(), Path::Direct(at(9)), false, resolve);
-        assert_eq!(addrs.addresses(roster()), [on(2), on(1), on(9), on(8)]);
+        assert_eq!(
+            addrs.addresses_by_preference(roster()),
+            [address_with_port(1), address_with_port(8)]
+        );
+        addrs.record_hello(
+            &[address_with_port(2)],
+            roster(),
+            Path::Direct(socket_addr_with_port(9)),
+            false,
+            resolve_addresses,
+        );
+        assert_eq!(
+            addrs.addresses_by_preference(roster()),
+            [
+                address_with_port(2),
+                address_with_port(1),
+                address_with_port(9),
+                address_with_port(8)
+            ]
+        );
     }
 
     #[test]
-    fn address_stays_proven_while_it_is_listed() {
+    fn address_counts_as_reached_only_while_it_is_listed() {
         let mut addrs = PeerAddrs::default();
-        let roster = || places(&[on(1), on(2)]);
-        addrs.record_hello(&[], roster(), Path::Direct(at(2)), true, resolve);
-        assert!(addrs.is_proven(&[at(1), at(2)]) && !addrs.is_proven(&[at(1)]));
-        addrs.record_hello(&[], roster(), Path::Through(NodeId([1; 32])), true, resolve);
-        assert!(addrs.is_proven(&[at(2)]));
-        addrs.record_hello(&[], places(&[on(1)]), Path::Direct(at(1)), true, resolve);
-        assert!(!addrs.is_proven(&[at(2)]) && addrs.is_proven(&[at(1)]));
-        addrs.record_hello(&[named()], places(&[on(1)]), Path::Direct(at(7)), true, resolve);
-        addrs.record_hello(&[named()], places(&[on(1)]), Path::Direct(at(1)), true, resolve);
-        assert!(addrs.is_proven(&[at(7)]), "its name leads there");
+        let roster = || roster_addresses(&[address_with_port(1), address_with_port(2)]);
+        addrs.record_hello(
+            &[],
+            roster(),
+            Path::Direct(socket_addr_with_port(2)),
+            true,
+            resolve_addresses,
+        );
+        assert!(
+            addrs.was_reached_at_any(&[socket_addr_with_port(1), socket_addr_with_port(2)])
+                && !addrs.was_reached_at_any(&[socket_addr_with_port(1)])
+        );
+        addrs.record_hello(&[], roster(), Path::Through(NodeId([1; 32])), true, resolve_addresses);
+        assert!(addrs.was_reached_at_any(&[socket_addr_with_port(2)]));
+        addrs.record_hello(
+            &[],
+            roster_addresses(&[address_with_port(1)]),
+            Path::Direct(socket_addr_with_port(1)),
+            true,
+            resolve_addresses,
+        );
+        assert!(
+            !addrs.was_reached_at_any(&[socket_addr_with_port(2)])
+                && addrs.was_reached_at_any(&[socket_addr_with_port(1)])
+        );
+        addrs.record_hello(
+            &[dns_address()],
+            roster_addresses(&[address_with_port(1)]),
+            Path::Direct(socket_addr_with_port(7)),
+            true,
+            resolve_addresses,
+        );
+        addrs.record_hello(
+            &[dns_address()],
+            roster_addresses(&[address_with_port(1)]),
+            Path::Direct(socket_addr_with_port(1)),
+            true,
+            resolve_addresses,
+        );
+        assert!(addrs.was_reached_at_any(&[socket_addr_with_port(7)]), "its name leads there");
     }
 
     #[test]
     fn better_addresses_rank_above_the_current_path() {
-        let all = || vec![at(1), at(2), at(3)];
-        let direct = |port| Path::Direct(at(port));
-        assert_eq!(better_than(direct(3), true, all()), [at(1), at(2)]);
-        assert!(better_than(direct(1), true, all()).is_empty());
+        let all =
+            || vec![socket_addr_with_port(1), socket_addr_with_port(2), socket_addr_with_port(3)];
+        let direct = |port| Path::Direct(socket_addr_with_port(port));
+        assert_eq!(
+            addresses_better_than_path(direct(3), true, all()),
+            [socket_addr_with_port(1), socket_addr_with_port(2)]
+        );
+        assert!(addresses_better_than_path(direct(1), true, all()).is_empty());
         // If the current address is no longer listed, every listed address is better.
-        assert_eq!(better_than(direct(7), true, all()), all());
+        assert_eq!(addresses_better_than_path(direct(7), true, all()), all());
         // Only the node that opened a direct connection looks for a better address.
-        assert!(better_than(direct(3), false, all()).is_empty());
+        assert!(addresses_better_than_path(direct(3), false, all()).is_empty());
         for dialled in [true, false] {
-            assert_eq!(better_than(Path::Through(NodeId([1; 32])), dialled, all()), all());
+            assert_eq!(
+                addresses_better_than_path(Path::Through(NodeId([1; 32])), dialled, all()),
+                all()
+            );
         }
     }
 }

@@ -14,42 +14,46 @@ const FAILURES: RateLimit = RateLimit { per_second: 0.2, burst: 128.0 };
 
 /// Separate rate limit on failed dials that were triggered by gossip about the target. The burst
 /// allows for a partition healing, which triggers a dial to every member at once.
-const FAILURES_ON_NEWS: RateLimit = RateLimit { per_second: 0.2, burst: 64.0 };
+const FAILURES_ON_GOSSIP: RateLimit = RateLimit { per_second: 0.2, burst: 64.0 };
 
 /// Token buckets for dials to nodes that were never reached.
 #[derive(Debug)]
 pub(super) struct FirstDialLimiter {
-    left: TokenBucket,
-    left_on_news: TokenBucket,
+    bucket: TokenBucket,
+    gossip_bucket: TokenBucket,
 }
 
 impl Default for FirstDialLimiter {
     fn default() -> Self {
-        let full = |of| TokenBucket::full(of, Duration::ZERO);
-        Self { left: full(FAILURES), left_on_news: full(FAILURES_ON_NEWS) }
+        let full = |limit| TokenBucket::full(limit, Duration::ZERO);
+        Self { bucket: full(FAILURES), gossip_bucket: full(FAILURES_ON_GOSSIP) }
     }
 }
 
 impl FirstDialLimiter {
-    fn bucket(&mut self, on_news: bool) -> (RateLimit, &mut TokenBucket) {
-        match on_news {
-            true => (FAILURES_ON_NEWS, &mut self.left_on_news),
-            false => (FAILURES, &mut self.left),
+    fn limit_and_bucket(&mut self, is_gossip_triggered: bool) -> (RateLimit, &mut TokenBucket) {
+        match is_gossip_triggered {
+            true => (FAILURES_ON_GOSSIP, &mut self.gossip_bucket),
+            false => (FAILURES, &mut self.bucket),
         }
     }
 
     /// Takes a token, or returns the time until one is available.
-    pub(super) fn take(&mut self, on_news: bool, now: Duration) -> Result<(), Duration> {
-        let (of, bucket) = self.bucket(on_news);
-        bucket.refill(of, now);
-        if bucket.take() { Ok(()) } else { Err(bucket.wait(of)) }
+    pub(super) fn take_token(
+        &mut self,
+        is_gossip_triggered: bool,
+        now: Duration,
+    ) -> Result<(), Duration> {
+        let (limit, bucket) = self.limit_and_bucket(is_gossip_triggered);
+        bucket.refill(limit, now);
+        if bucket.take() { Ok(()) } else { Err(bucket.wait(limit)) }
     }
 
     /// Returns the token that a dial took, because the dial succeeded or was never attempted for
     /// lack of an address.
-    pub(super) fn refund(&mut self, on_news: bool) {
-        let (of, bucket) = self.bucket(on_news);
-        bucket.give_back(of);
+    pub(super) fn refund_token(&mut self, is_gossip_triggered: bool) {
+        let (limit, bucket) = self.limit_and_bucket(is_gossip_triggered);
+        bucket.give_back(limit);
     }
 }
 
@@ -64,16 +68,19 @@ mod tests {
         let mut limiter = FirstDialLimiter::default();
         let mut failed = 0;
         for second in 1..=3_600u32 {
-            for on_news in [false, true].repeat(1_000) {
-                failed +=
-                    u32::from(limiter.take(on_news, Duration::from_secs(second.into())).is_ok());
+            for is_gossip_triggered in [false, true].repeat(1_000) {
+                failed += u32::from(
+                    limiter
+                        .take_token(is_gossip_triggered, Duration::from_secs(second.into()))
+                        .is_ok(),
+                );
             }
             assert!(f64::from(failed) < 200.0 + 0.4 * f64::from(second), "{failed} in {second} s");
         }
         for round in 1..10_000 {
             let now = Duration::from_secs(3_600 + 6 * round);
-            assert_eq!(limiter.take(false, now), Ok(()), "one that is reached takes nothing");
-            limiter.refund(false);
+            assert_eq!(limiter.take_token(false, now), Ok(()), "one that is reached takes nothing");
+            limiter.refund_token(false);
         }
     }
 }

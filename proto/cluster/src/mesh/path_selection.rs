@@ -8,7 +8,7 @@ use peerage_types::address::Address;
 use peerage_types::backoff::Backoff;
 use peerage_types::id::NodeId;
 
-use super::address_book::{PeerAddrs, RosterAddrs, better_than};
+use super::address_book::{PeerAddrs, RosterAddrs, addresses_better_than_path};
 use super::path::Path;
 
 /// Backoff between failover attempts to an unresponsive peer.
@@ -64,7 +64,7 @@ pub(super) fn select_path_action(
     Condition { path, dialled, is_doubted, is_stalled }: Condition,
     addrs: &PeerAddrs,
     roster: RosterAddrs,
-    known: impl Fn(&[Address]) -> Vec<SocketAddr>,
+    resolve_ips: impl Fn(&[Address]) -> Vec<SocketAddr>,
 ) -> PathAction {
     if is_doubted {
         return PathAction::Rescue { not_through: path.relay() };
@@ -72,18 +72,19 @@ pub(super) fn select_path_action(
     if is_stalled {
         return PathAction::Wider;
     }
-    let all = addrs.addresses(roster);
-    let better = better_than(path, dialled, known(&all));
+    let all = addrs.addresses_by_preference(roster);
+    let better = addresses_better_than_path(path, dialled, resolve_ips(&all));
     // On a relayed path, also keep trying DNS names that do not resolve yet, because they might
     // give a direct path later.
-    let is_unknown = |at: &Address| at.name().is_some() && known(slice::from_ref(at)).is_empty();
+    let is_unknown =
+        |at: &Address| at.name().is_some() && resolve_ips(slice::from_ref(at)).is_empty();
     let unknown = all.into_iter().filter(|at| !path.is_direct() && is_unknown(at));
     let addresses: Vec<Address> = better.iter().copied().map(Address::Ip).chain(unknown).collect();
     if addresses.is_empty() {
         return PathAction::Nothing;
     }
     let is_near = !path.is_direct() && !better.is_empty();
-    let wait_max = match is_near || addrs.is_proven(&better) {
+    let wait_max = match is_near || addrs.was_reached_at_any(&better) {
         true => UPGRADE_DELAY_MAX,
         false => UNPROVEN_WAIT_MAX,
     };
@@ -100,12 +101,12 @@ pub struct Attempts {
 impl Attempts {
     /// Records the result of a failover. Returns the delay before the next attempt if the peer was
     /// not reached.
-    pub fn after_failover(&mut self, is_reached: bool, draw: f64) -> Option<Duration> {
+    pub fn record_failover_result(&mut self, is_reached: bool, jitter: f64) -> Option<Duration> {
         if is_reached {
             *self = Self::default();
             return None;
         }
-        let wait = FAILOVER_BACKOFF.jittered_wait(self.failovers, draw);
+        let wait = FAILOVER_BACKOFF.jittered_wait(self.failovers, jitter);
         self.failovers = self.failovers.saturating_add(1);
         Some(wait)
     }
@@ -113,12 +114,13 @@ impl Attempts {
     /// Returns the delay before the next attempt to move to a better path. The delay grows with the
     /// failed attempts, and with the number of consecutive times that a new path failed soon after
     /// the move.
-    pub fn upgrade_delay(&self, wait_max: Duration, falls: u32, draw: f64) -> Duration {
-        Backoff::new(UPGRADE_DELAY, wait_max).jittered_wait(self.upgrades.max(falls), draw)
+    pub fn upgrade_delay(&self, wait_max: Duration, early_failures: u32, jitter: f64) -> Duration {
+        Backoff::new(UPGRADE_DELAY, wait_max)
+            .jittered_wait(self.upgrades.max(early_failures), jitter)
     }
 
     /// Records the result of a path upgrade.
-    pub fn after_upgrade(&mut self, has_moved: bool) {
+    pub fn record_upgrade_result(&mut self, has_moved: bool) {
         let upgrades = if has_moved { 0 } else { self.upgrades.saturating_add(1) };
         *self = Self { failovers: 0, upgrades };
     }

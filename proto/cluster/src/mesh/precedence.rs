@@ -83,30 +83,48 @@ mod tests {
     const HIGH: NodeId = NodeId([2; 32]);
     const SOON: Duration = Duration::from_millis(1);
 
-    fn by(dialler: NodeId, boot: u64) -> ConnectionRank {
+    fn rank_dialled_by(dialler: NodeId, boot: u64) -> ConnectionRank {
         ConnectionRank { boot, dialler, is_direct: true, name: 1, supersedes: None }
     }
 
     #[test]
     fn simultaneous_dials_keep_the_lower_key() {
-        assert_eq!(precedence(by(HIGH, 1), by(LOW, 1), SOON), Precedence::Better);
-        assert_eq!(precedence(by(LOW, 1), by(HIGH, 1), SOON), Precedence::Worse);
+        assert_eq!(
+            precedence(rank_dialled_by(HIGH, 1), rank_dialled_by(LOW, 1), SOON),
+            Precedence::Better
+        );
+        assert_eq!(
+            precedence(rank_dialled_by(LOW, 1), rank_dialled_by(HIGH, 1), SOON),
+            Precedence::Worse
+        );
         // A second dial by the same node wins, because that node must have lost its first
         // connection.
-        assert_eq!(precedence(by(LOW, 1), by(LOW, 1), SOON), Precedence::Better);
+        assert_eq!(
+            precedence(rank_dialled_by(LOW, 1), rank_dialled_by(LOW, 1), SOON),
+            Precedence::Better
+        );
         // A much later dial wins even from the node with the higher key, because that node must
         // have lost the old connection.
-        assert_eq!(precedence(by(LOW, 1), by(HIGH, 1), SIMULTANEOUS), Precedence::Better);
+        assert_eq!(
+            precedence(rank_dialled_by(LOW, 1), rank_dialled_by(HIGH, 1), SIMULTANEOUS),
+            Precedence::Better
+        );
         // A connection made after the peer restarted wins over one made before, regardless of who
         // dialled.
-        assert_eq!(precedence(by(LOW, 1), by(HIGH, 2), SOON), Precedence::Restart);
-        assert_eq!(precedence(by(LOW, 2), by(LOW, 1), SIMULTANEOUS), Precedence::Stale);
+        assert_eq!(
+            precedence(rank_dialled_by(LOW, 1), rank_dialled_by(HIGH, 2), SOON),
+            Precedence::Restart
+        );
+        assert_eq!(
+            precedence(rank_dialled_by(LOW, 2), rank_dialled_by(LOW, 1), SIMULTANEOUS),
+            Precedence::Stale
+        );
     }
 
     #[test]
     fn superseding_connection_wins_in_any_order() {
-        let first = by(LOW, 1);
-        let moved = ConnectionRank { name: 2, supersedes: Some(1), ..by(HIGH, 1) };
+        let first = rank_dialled_by(LOW, 1);
+        let moved = ConnectionRank { name: 2, supersedes: Some(1), ..rank_dialled_by(HIGH, 1) };
         for age in [SOON, SIMULTANEOUS] {
             assert_eq!(precedence(first, moved, age), Precedence::Better);
             assert_eq!(precedence(moved, first, age), Precedence::Worse);
@@ -118,8 +136,8 @@ mod tests {
 
     #[test]
     fn both_ends_agree_on_simultaneous_replacements() {
-        let of_low = ConnectionRank { name: 2, supersedes: Some(1), ..by(LOW, 1) };
-        let of_high = ConnectionRank { name: 3, supersedes: Some(1), ..by(HIGH, 1) };
+        let of_low = ConnectionRank { name: 2, supersedes: Some(1), ..rank_dialled_by(LOW, 1) };
+        let of_high = ConnectionRank { name: 3, supersedes: Some(1), ..rank_dialled_by(HIGH, 1) };
         assert_eq!(precedence(of_high, of_low, SOON), Precedence::Better);
         assert_eq!(precedence(of_low, of_high, SOON), Precedence::Worse);
         let relayed = ConnectionRank { is_direct: false, ..of_low };

@@ -94,32 +94,34 @@ impl Routes {
     pub fn begin_dial(
         &mut self,
         id: NodeId,
-        on_news: bool,
+        after_gossip: bool,
         now: Duration,
     ) -> Result<(), DialDelay> {
         let route = self.routes.entry(id).or_default();
-        if !on_news && !route.is_relay_backoff && route.backoff_until > now {
+        if !after_gossip && !route.is_relay_backoff && route.backoff_until > now {
             return Err(DialDelay::Resting(route.backoff_until - now));
         }
-        if !route.addrs.is_met {
-            self.first_dials.take(on_news, now).map_err(DialDelay::Unmet)?;
-            route.first_dial = Some(on_news);
+        if !route.addrs.has_sent_hello {
+            self.first_dials.take_token(after_gossip, now).map_err(DialDelay::Unmet)?;
+            route.first_dial = Some(after_gossip);
         }
         (route.backoff_until, route.came_back, route.is_repeat) = (Duration::ZERO, false, false);
         route.is_relay_backoff = false;
-        if on_news {
+        if after_gossip {
             route.failures = 0;
         }
         Ok(())
     }
 
     /// Records a failed dial and starts the backoff.
-    pub fn dial_failed(&mut self, id: NodeId, failure: Failure, now: Duration, draw: f64) {
+    pub fn dial_failed(&mut self, id: NodeId, failure: Failure, now: Duration, jitter: f64) {
         let Some(route) = self.routes.get_mut(&id) else { return };
-        if let Some(on_news) = route.first_dial.take().filter(|_| failure != Failure::Unreached) {
-            self.first_dials.refund(on_news);
+        if let Some(after_gossip) =
+            route.first_dial.take().filter(|_| failure != Failure::Unreached)
+        {
+            self.first_dials.refund_token(after_gossip);
         }
-        route.backoff_until = now + DIAL_BACKOFF.jittered_wait(route.failures, draw);
+        route.backoff_until = now + DIAL_BACKOFF.jittered_wait(route.failures, jitter);
         route.failures = route.failures.saturating_add(1);
         if failure == Failure::NoAddress {
             self.routes.remove(&id);
@@ -129,7 +131,7 @@ impl Routes {
     /// Records that the [failed](Self::dial_failed) dial was made only to relay packets for other
     /// nodes. Such a dial tries direct addresses only, so its backoff does not block
     /// [`Self::begin_dial`]. [`Self::is_backing_off`] still reports the backoff.
-    pub fn relay_dial_failed(&mut self, id: NodeId) {
+    pub fn record_relay_dial_failure(&mut self, id: NodeId) {
         self.routes.entry(id).and_modify(|route| route.is_relay_backoff = true);
     }
 
@@ -142,7 +144,7 @@ impl Routes {
     /// [failed](Self::dial_failed). That failure means nothing, because most of its packets were
     /// sent while the node was down. The retry is never repeated, so a flapping node cannot keep
     /// callers waiting forever.
-    pub fn retry_if_back(&mut self, id: NodeId, now: Duration) -> bool {
+    pub fn retry_dial_if_node_returned(&mut self, id: NodeId, now: Duration) -> bool {
         let is_due = self.routes.get(&id).is_some_and(|route| route.came_back && !route.is_repeat);
         let is_begun = is_due && self.begin_dial(id, true, now).is_ok();
         self.routes.entry(id).and_modify(|route| route.is_repeat = is_begun);
@@ -155,17 +157,17 @@ impl Routes {
         &mut self,
         id: NodeId,
         new: ConnectionRank,
-        present: Option<ExistingConnection>,
+        existing: Option<ExistingConnection>,
     ) -> Option<Precedence> {
         let route = self.routes.entry(id).or_default();
-        if let Some(on_news) = route.first_dial.take() {
-            self.first_dials.refund(on_news);
+        if let Some(after_gossip) = route.first_dial.take() {
+            self.first_dials.refund_token(after_gossip);
         }
         (route.failures, route.backoff_until) = (0, Duration::ZERO);
         if new.is_direct {
             route.relay_hint = None;
         }
-        let ExistingConnection { standing, age, is_doubted } = present?;
+        let ExistingConnection { standing, age, is_doubted } = existing?;
         let precedence = precedence(standing, new, age);
         if precedence.new_wins() {
             route.flaps =
@@ -182,13 +184,15 @@ impl Routes {
         advertised: &[Address],
         roster: RosterAddrs,
         Condition { path, dialled, .. }: Condition,
-        known: impl Fn(&[Address]) -> Vec<SocketAddr>,
+        resolve_ips: impl Fn(&[Address]) -> Vec<SocketAddr>,
     ) {
-        self.routes
-            .entry(id)
-            .or_default()
-            .addrs
-            .record_hello(advertised, roster, path, dialled, known);
+        self.routes.entry(id).or_default().addrs.record_hello(
+            advertised,
+            roster,
+            path,
+            dialled,
+            resolve_ips,
+        );
     }
 
     /// Resets the backoff of a node that is known to be back.
@@ -223,8 +227,8 @@ impl Routes {
     /// Returns the addresses of a node, best first.
     pub fn addresses(&self, id: NodeId, roster: RosterAddrs) -> Vec<Address> {
         match self.routes.get(&id) {
-            Some(route) => route.addrs.addresses(roster),
-            None => PeerAddrs::default().addresses(roster),
+            Some(route) => route.addrs.addresses_by_preference(roster),
+            None => PeerAddrs::default().addresses_by_preference(roster),
         }
     }
 
@@ -233,14 +237,14 @@ impl Routes {
     pub fn order_relays(
         &self,
         id: NodeId,
-        mut through: Vec<NodeId>,
+        mut candidates: Vec<NodeId>,
         rng: &mut impl Rng,
     ) -> Vec<NodeId> {
         let heard_through = self.routes.get(&id).and_then(|route| route.relay_hint);
-        through.retain(|member| *member != id);
-        through.shuffle(rng);
-        through.sort_by_key(|member| Some(*member) != heard_through);
-        through
+        candidates.retain(|member| *member != id);
+        candidates.shuffle(rng);
+        candidates.sort_by_key(|member| Some(*member) != heard_through);
+        candidates
     }
 
     /// Decides whether the connection to a node should move to another network path. `resolve_ips`
@@ -250,11 +254,11 @@ impl Routes {
         id: NodeId,
         condition: Condition,
         roster: RosterAddrs,
-        known: impl Fn(&[Address]) -> Vec<SocketAddr>,
+        resolve_ips: impl Fn(&[Address]) -> Vec<SocketAddr>,
     ) -> PathAction {
         let route = self.routes.get(&id);
         route.map_or(PathAction::Nothing, |route| {
-            select_path_action(condition, &route.addrs, roster, known)
+            select_path_action(condition, &route.addrs, roster, resolve_ips)
         })
     }
 }

@@ -24,18 +24,18 @@ fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-fn at(port: u16) -> SocketAddr {
+fn socket_addr(port: u16) -> SocketAddr {
     ([192, 0, 2, 1], port).into()
 }
 
-fn resolve(addresses: &[Address]) -> Vec<SocketAddr> {
+fn ip_addresses(addresses: &[Address]) -> Vec<SocketAddr> {
     addresses.iter().filter_map(Address::ip).collect()
 }
 
 /// A simulated connection. `boots` holds the restart counter of each end.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Link {
-    name: u64,
+    id: u64,
     dialler: usize,
     boots: [u64; 2],
     is_direct: bool,
@@ -73,7 +73,7 @@ struct DialSimulation {
     /// Maximum packet delay.
     delay_max: Duration,
     /// End of the partition. Dials fail until then.
-    cut_until: Duration,
+    partition_end: Duration,
     closed: BTreeSet<u64>,
     failed_dials: u32,
     /// Number of times that a connection was closed while still active at the other end.
@@ -86,26 +86,26 @@ impl DialSimulation {
         let delay_max = ms(rng.random_range(1..400));
         let (events, ends, closed) = Default::default();
         let (now, count, failed_dials, losses) = Default::default();
-        let mut world = Self {
+        let mut sim = Self {
             rng,
             now,
             events,
             count,
             ends,
             delay_max,
-            cut_until,
+            partition_end: cut_until,
             closed,
             failed_dials,
             losses,
         };
         for node in [0, 1] {
-            let soon = world.delay();
-            world.schedule(soon, node, Event::Need);
+            let soon = sim.random_delay();
+            sim.schedule(soon, node, Event::Need);
         }
-        world
+        sim
     }
 
-    fn delay(&mut self) -> Duration {
+    fn random_delay(&mut self) -> Duration {
         self.delay_max.mul_f64(self.rng.random())
     }
 
@@ -130,19 +130,19 @@ impl DialSimulation {
             Event::Need => {
                 let is_idle = end.link.is_none() && end.dial.is_none();
                 if is_idle && end.routes.begin_dial(peer, false, now).is_ok() {
-                    self.ends[node].dial = Some(self.dial(node, None));
+                    self.ends[node].dial = Some(self.start_dial(node, None));
                 }
                 self.schedule(SEND_INTERVAL, node, Event::Need);
             }
             Event::Move => {
                 if let Some((link, _)) = end.link {
-                    self.dial(node, Some(link.name));
+                    self.start_dial(node, Some(link.id));
                 }
             }
             Event::Restart => *end = End { boot: end.boot + 1, ..End::default() },
             Event::Handshaken(link) => {
-                if link.supersedes.is_some() || end.dial == Some(link.name) {
-                    let (there, back) = (self.delay(), self.delay());
+                if link.supersedes.is_some() || end.dial == Some(link.id) {
+                    let (there, back) = (self.random_delay(), self.random_delay());
                     self.schedule(there, 1 - node, Event::Greeted(link));
                     self.schedule(there + back, node, Event::Greeted(link));
                 }
@@ -153,31 +153,31 @@ impl DialSimulation {
                     self.failed_dials += 1;
                 }
             }
-            Event::Greeted(link) => self.install(node, link),
+            Event::Greeted(link) => self.install_connection(node, link),
             Event::Closed(name) => {
                 self.closed.insert(name);
-                self.losses += u32::from(end.link.take_if(|(it, _)| it.name == name).is_some());
+                self.losses += u32::from(end.link.take_if(|(it, _)| it.id == name).is_some());
             }
         }
     }
 
-    fn dial(&mut self, dialler: usize, supersedes: Option<u64>) -> u64 {
+    fn start_dial(&mut self, dialler: usize, supersedes: Option<u64>) -> u64 {
         let (name, boots) = (self.count, [0, 1].map(|node| self.ends[node].boot));
         self.schedule(DIAL_TIMEOUT, dialler, Event::TimedOut(name));
-        if self.now >= self.cut_until {
-            let link = Link { name, dialler, boots, is_direct: self.rng.random(), supersedes };
-            let handshake = self.delay() + self.delay();
+        if self.now >= self.partition_end {
+            let link = Link { id: name, dialler, boots, is_direct: self.rng.random(), supersedes };
+            let handshake = self.random_delay() + self.random_delay();
             self.schedule(handshake, dialler, Event::Handshaken(link));
         }
         name
     }
 
-    fn install(&mut self, node: usize, link: Link) {
+    fn install_connection(&mut self, node: usize, link: Link) {
         let (peer, now, end) = (IDS[1 - node], self.now, &mut self.ends[node]);
-        if link.boots[node] != end.boot || self.closed.contains(&link.name) {
+        if link.boots[node] != end.boot || self.closed.contains(&link.id) {
             return;
         }
-        let standing = |Link { name, dialler, boots, is_direct, supersedes }| ConnectionRank {
+        let standing = |Link { id: name, dialler, boots, is_direct, supersedes }| ConnectionRank {
             boot: boots[1 - node],
             dialler: IDS[dialler],
             is_direct,
@@ -196,12 +196,12 @@ impl DialSimulation {
             false => Some(link),
         };
         if let Some(loser) = loser {
-            self.schedule(RETIREMENT, 1 - node, Event::Closed(loser.name));
+            self.schedule(RETIREMENT, 1 - node, Event::Closed(loser.id));
         }
     }
 
     /// Whether both ends hold the same connection.
-    fn agrees(&self) -> bool {
+    fn ends_share_connection(&self) -> bool {
         matches!([self.ends[0].link, self.ends[1].link], [Some((a, _)), Some((b, _))] if a == b)
     }
 }
@@ -209,13 +209,13 @@ impl DialSimulation {
 #[test]
 fn simultaneous_dials_and_migrations_converge() {
     for seed in 0..2_000 {
-        let mut world = DialSimulation::new(seed, Duration::ZERO);
+        let mut sim = DialSimulation::new(seed, Duration::ZERO);
         for round in 1..=5 {
-            world.run_until(ms(round * 10_000));
-            assert!(world.agrees() && world.losses == 0, "seed {seed}, round {round}");
+            sim.run_until(ms(round * 10_000));
+            assert!(sim.ends_share_connection() && sim.losses == 0, "seed {seed}, round {round}");
             for node in [0, 1] {
-                let soon = world.delay();
-                world.schedule(soon, node, Event::Move);
+                let soon = sim.random_delay();
+                sim.schedule(soon, node, Event::Move);
             }
         }
     }
@@ -224,14 +224,14 @@ fn simultaneous_dials_and_migrations_converge() {
 #[test]
 fn random_restarts_and_migrations_converge() {
     for seed in 0..2_000 {
-        let mut world = DialSimulation::new(seed, Duration::ZERO);
+        let mut sim = DialSimulation::new(seed, Duration::ZERO);
         for _ in 0..12 {
-            let event = if world.rng.random() { Event::Restart } else { Event::Move };
-            let (when, node) = (world.rng.random_range(0..8_000), world.rng.random_range(0..2));
-            world.schedule(ms(when), node, event);
+            let event = if sim.rng.random() { Event::Restart } else { Event::Move };
+            let (when, node) = (sim.rng.random_range(0..8_000), sim.rng.random_range(0..2));
+            sim.schedule(ms(when), node, event);
         }
-        world.run_until(ms(20_000));
-        assert!(world.agrees(), "seed {seed}");
+        sim.run_until(ms(20_000));
+        assert!(sim.ends_share_connection(), "seed {seed}");
     }
 }
 
@@ -239,13 +239,13 @@ fn random_restarts_and_migrations_converge() {
 fn dials_back_off_in_partition_and_recover_quickly() {
     for seed in 0..200 {
         let cut = ms(600_000 + seed * 53);
-        let mut world = DialSimulation::new(seed, cut);
-        world.run_until(cut);
+        let mut sim = DialSimulation::new(seed, cut);
+        sim.run_until(cut);
         // Each node waits for its dial to time out, then for at least half the maximum backoff.
         let most = 2 * (6 + cut.div_duration_f64(DIAL_TIMEOUT + BACKOFF_MAX / 2) as u32);
-        assert!(world.failed_dials <= most, "seed {seed}: {} dials", world.failed_dials);
-        world.run_until(cut + DIAL_TIMEOUT + BACKOFF_MAX + ms(2_000));
-        assert!(world.agrees(), "seed {seed}");
+        assert!(sim.failed_dials <= most, "seed {seed}: {} dials", sim.failed_dials);
+        sim.run_until(cut + DIAL_TIMEOUT + BACKOFF_MAX + ms(2_000));
+        assert!(sim.ends_share_connection(), "seed {seed}");
     }
 }
 
@@ -264,7 +264,7 @@ fn failed_relay_dial_does_not_delay_own_dial() {
     let (mut routes, node, now) = (Routes::default(), IDS[0], ms(1));
     routes.begin_dial(node, false, now).unwrap();
     routes.dial_failed(node, Failure::Unreached, now, 1.0);
-    routes.relay_dial_failed(node);
+    routes.record_relay_dial_failure(node);
     assert!(routes.is_backing_off(node, now));
     assert_eq!(routes.begin_dial(node, false, now), Ok(()));
     routes.dial_failed(node, Failure::Unreached, now, 1.0);
@@ -274,12 +274,13 @@ fn failed_relay_dial_does_not_delay_own_dial() {
 #[test]
 fn path_action_leaves_silent_relayed_or_worse_paths() {
     let (mut routes, node) = (Routes::default(), IDS[0]);
-    let roster = || RosterAddrs::from(vec![Address::Ip(at(1)), Address::Ip(at(2))]);
+    let roster =
+        || RosterAddrs::from(vec![Address::Ip(socket_addr(1)), Address::Ip(socket_addr(2))]);
     let on = |path| Condition { path, dialled: true, is_doubted: false, is_stalled: false };
-    let (best, worse) = (on(Path::Direct(at(1))), on(Path::Direct(at(2))));
+    let (best, worse) = (on(Path::Direct(socket_addr(1))), on(Path::Direct(socket_addr(2))));
     let relayed = on(Path::Through(IDS[1]));
-    routes.record_hello(node, &[], roster(), worse, resolve);
-    let want = |condition| routes.path_action(node, condition, roster(), resolve);
+    routes.record_hello(node, &[], roster(), worse, ip_addresses);
+    let want = |condition| routes.path_action(node, condition, roster(), ip_addresses);
     assert_eq!(want(best), PathAction::Nothing);
     assert_eq!(want(Condition { is_stalled: true, ..best }), PathAction::Wider);
     let rescue = PathAction::Rescue { not_through: Some(IDS[1]) };
@@ -297,7 +298,7 @@ fn failed_dial_is_retried_once_if_node_came_back() {
     let (mut routes, now) = (Routes::default(), Duration::ZERO);
     let fail = |routes: &mut Routes| {
         routes.dial_failed(IDS[0], Failure::Unreached, now, 0.5);
-        routes.retry_if_back(IDS[0], now)
+        routes.retry_dial_if_node_returned(IDS[0], now)
     };
     routes.begin_dial(IDS[0], false, now).unwrap();
     routes.reset_backoff(IDS[0]);

@@ -22,7 +22,7 @@ use peerage_types::id::{InviteId, NodeId};
 use peerage_types::time::Hlc;
 use serde_json::{Value, json};
 
-use super::records::edit;
+use super::records::edit_setting_fields;
 use super::{Member, MembershipStamp, Roster, Unaccepted};
 
 /// The member record field that holds the acceptance.
@@ -33,17 +33,20 @@ const NAMED_MAX: usize = 3;
 
 /// Returns who accepted a member that joined beyond an invitation's use limit, and when. Returns
 /// `None` unless the acceptance is for `invite`, the invitation that the member joined with.
-pub(super) fn read(document: &Document, invite: Option<InviteId>) -> Option<MembershipStamp> {
+pub(super) fn read_acceptance(
+    document: &Document,
+    invite: Option<InviteId>,
+) -> Option<MembershipStamp> {
     let (_, value, change) = document.fields().find(|(field, _, _)| field.as_str() == ACCEPTED)?;
     let of = value.get("invite").and_then(Value::as_str).and_then(|text| text.parse().ok());
-    (of == invite).then(|| MembershipStamp::of(change))
+    (of == invite).then(|| MembershipStamp::from_change(change))
 }
 
 impl Roster {
     /// Returns the edit that accepts a member, for [`member_path`](super::member_path). It applies
     /// only to the invitation that the member joined with.
     pub fn accept_edit(member: &Member) -> Edit {
-        edit([(ACCEPTED, json!({"invite": member.invite}))])
+        edit_setting_fields([(ACCEPTED, json!({"invite": member.invite}))])
     }
 
     /// Whether a member is allowed to accept nodes that joined beyond an invitation's use limit. It
@@ -133,10 +136,11 @@ impl Roster {
         unaccepted: &BTreeMap<NodeId, Unaccepted>,
     ) -> Option<NodeId> {
         let issuer = member.invite.and_then(|invite| self.invite(&invite)?.issuer());
-        let by = [Some(member.admitted_by), issuer].into_iter().flatten();
+        let sponsor = [Some(member.admitted_by), issuer].into_iter().flatten();
         // A node is unaffected if it was admitted before the unaccepted member left and rejoined.
-        let was_so = |id: &NodeId| self.member(id).is_some_and(|by| by.since <= member.since);
-        by.into_iter().find(|id| *id != member.id && unaccepted.contains_key(id) && was_so(id))
+        let was_so =
+            |id: &NodeId| self.member(id).is_some_and(|sponsor| sponsor.since <= member.since);
+        sponsor.into_iter().find(|id| *id != member.id && unaccepted.contains_key(id) && was_so(id))
     }
 }
 
@@ -147,58 +151,65 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::roster::tests::{invitation, merge, replica, write, write_as};
+    use crate::roster::tests::{invitation, merge_change, replica, write_as_node, write_edit};
     use crate::roster::{RosterEvent, invite_path, member_path};
 
     const INVITE: InviteId = InviteId([7; 32]);
     const OTHER: InviteId = InviteId([8; 32]);
 
-    fn key(n: u8) -> Keypair {
+    fn keypair(n: u8) -> Keypair {
         Keypair::from_seed([n; 32])
     }
 
-    fn id(n: u8) -> NodeId {
-        key(n).node_id()
+    fn node_id(n: u8) -> NodeId {
+        keypair(n).node_id()
     }
 
-    fn admit(
+    fn admit_node(
         replica: &mut Replica,
-        n: u8,
-        by: u8,
+        node: u8,
+        author: u8,
         invite: Option<InviteId>,
         wall_ms: u64,
     ) -> SignedChange {
-        let name = format!("pve-{n}").parse().unwrap();
-        let edit = Roster::of(replica).admission(&id(n), &name, &[], invite, wall_ms);
-        write_as(replica, by, &member_path(&id(n)), edit, wall_ms)
+        let name = format!("pve-{node}").parse().unwrap();
+        let edit = Roster::of(replica).admission(&node_id(node), &name, &[], invite, wall_ms);
+        write_as_node(replica, author, &member_path(&node_id(node)), edit, wall_ms)
     }
 
-    fn invite(replica: &mut Replica, issuer: u8, invite: InviteId, uses: u32) -> SignedChange {
-        let edit = Roster::invite_edit(&invitation(&key(issuer), invite, uses));
-        write(replica, &invite_path(&invite), edit, 10)
+    fn record_invite(
+        replica: &mut Replica,
+        issuer: u8,
+        invite: InviteId,
+        uses: u32,
+    ) -> SignedChange {
+        let edit = Roster::invite_edit(&invitation(&keypair(issuer), invite, uses));
+        write_edit(replica, &invite_path(&invite), edit, 10)
     }
 
-    fn accept(replica: &mut Replica, n: u8, by: u8) {
+    fn accept_node(replica: &mut Replica, node: u8, author: u8) {
         let roster = Roster::of(replica);
-        let edit = Roster::accept_edit(roster.member(&id(n)).unwrap());
-        write_as(replica, by, &member_path(&id(n)), edit, 9000);
+        let edit = Roster::accept_edit(roster.member(&node_id(node)).unwrap());
+        write_as_node(replica, author, &member_path(&node_id(node)), edit, 9000);
     }
 
-    fn remove(replica: &mut Replica, n: u8, by: u8, wall_ms: u64) {
-        let edit = Roster::of(replica).removal(id(by), wall_ms);
-        write_as(replica, by, &member_path(&id(n)), edit, wall_ms);
+    fn remove_node(replica: &mut Replica, node: u8, author: u8, wall_ms: u64) {
+        let edit = Roster::of(replica).removal(node_id(author), wall_ms);
+        write_as_node(replica, author, &member_path(&node_id(node)), edit, wall_ms);
     }
 
-    fn unaccepted(replica: &Replica) -> Vec<u8> {
+    fn unaccepted_nodes(replica: &Replica) -> Vec<u8> {
         let roster = Roster::of(replica);
-        (1..20).filter(|n| roster.member(&id(*n)).is_some_and(|m| m.unaccepted.is_some())).collect()
+        (1..20)
+            .filter(|n| roster.member(&node_id(*n)).is_some_and(|m| m.unaccepted.is_some()))
+            .collect()
     }
 
     /// Returns the founder's replica, with a single-use invitation.
     fn founder_replica() -> Replica {
         let mut a = replica(1);
-        admit(&mut a, 1, 1, None, 1);
-        invite(&mut a, 1, INVITE, 1);
+        admit_node(&mut a, 1, 1, None, 1);
+        record_invite(&mut a, 1, INVITE, 1);
         a
     }
 
@@ -206,34 +217,34 @@ mod tests {
     fn second_user_of_single_use_invite_is_unaccepted() {
         let mut a = founder_replica();
         let mut b = replica(2);
-        let later = admit(&mut b, 4, 2, Some(INVITE), 2000);
+        let later = admit_node(&mut b, 4, 2, Some(INVITE), 2000);
         let before = Roster::of(&a);
-        admit(&mut a, 3, 1, Some(INVITE), 1000);
-        assert_eq!(unaccepted(&a), [] as [u8; 0]);
-        merge(&mut a, later);
-        assert_eq!(unaccepted(&a), [4]);
+        admit_node(&mut a, 3, 1, Some(INVITE), 1000);
+        assert_eq!(unaccepted_nodes(&a), [] as [u8; 0]);
+        merge_change(&mut a, later);
+        assert_eq!(unaccepted_nodes(&a), [4]);
         let roster = Roster::of(&a);
-        let why = roster.why_unaccepted(roster.member(&id(4)).unwrap()).unwrap();
+        let why = roster.why_unaccepted(roster.member(&node_id(4)).unwrap()).unwrap();
         assert!(why.contains("admits 1 node, and pve-3 used it before"), "{why}");
         let is_expected =
-            |event: &RosterEvent| matches!(event, RosterEvent::Unaccepted(m) if m.id == id(4));
+            |event: &RosterEvent| matches!(event, RosterEvent::Unaccepted(m) if m.id == node_id(4));
         assert!(roster.events_since(&before).iter().any(is_expected));
 
-        accept(&mut a, 4, 1);
+        accept_node(&mut a, 4, 1);
 
-        assert_eq!(unaccepted(&a), [] as [u8; 0]);
+        assert_eq!(unaccepted_nodes(&a), [] as [u8; 0]);
         let is_expected =
-            |event: &RosterEvent| matches!(event, RosterEvent::Accepted(m) if m.id == id(4));
+            |event: &RosterEvent| matches!(event, RosterEvent::Accepted(m) if m.id == node_id(4));
         assert!(Roster::of(&a).events_since(&roster).iter().any(is_expected));
     }
 
     #[test]
     fn removed_node_still_counts_as_a_use() {
         let mut a = founder_replica();
-        admit(&mut a, 3, 1, Some(INVITE), 1000);
-        remove(&mut a, 3, 1, 1500);
-        admit(&mut a, 4, 1, Some(INVITE), 2000);
-        assert_eq!(unaccepted(&a), [4]);
+        admit_node(&mut a, 3, 1, Some(INVITE), 1000);
+        remove_node(&mut a, 3, 1, 1500);
+        admit_node(&mut a, 4, 1, Some(INVITE), 2000);
+        assert_eq!(unaccepted_nodes(&a), [4]);
     }
 
     /// A member that joined beyond the use limit admits a node and issues an invitation. The nodes
@@ -241,17 +252,17 @@ mod tests {
     #[test]
     fn unaccepted_status_is_transitive() {
         let mut a = founder_replica();
-        admit(&mut a, 3, 1, Some(INVITE), 1000);
-        admit(&mut a, 4, 1, Some(INVITE), 2000);
-        admit(&mut a, 5, 4, None, 3000);
-        invite(&mut a, 4, OTHER, 5);
-        admit(&mut a, 6, 1, Some(OTHER), 4000);
-        admit(&mut a, 7, 6, None, 5000);
-        assert_eq!(unaccepted(&a), [4, 5, 6, 7]);
-        accept(&mut a, 6, 1);
-        assert_eq!(unaccepted(&a), [4, 5]);
-        accept(&mut a, 4, 1);
-        assert_eq!(unaccepted(&a), [] as [u8; 0]);
+        admit_node(&mut a, 3, 1, Some(INVITE), 1000);
+        admit_node(&mut a, 4, 1, Some(INVITE), 2000);
+        admit_node(&mut a, 5, 4, None, 3000);
+        record_invite(&mut a, 4, OTHER, 5);
+        admit_node(&mut a, 6, 1, Some(OTHER), 4000);
+        admit_node(&mut a, 7, 6, None, 5000);
+        assert_eq!(unaccepted_nodes(&a), [4, 5, 6, 7]);
+        accept_node(&mut a, 6, 1);
+        assert_eq!(unaccepted_nodes(&a), [4, 5]);
+        accept_node(&mut a, 4, 1);
+        assert_eq!(unaccepted_nodes(&a), [] as [u8; 0]);
     }
 
     /// If the founder leaves and rejoins with a used invitation, the nodes that it admitted earlier
@@ -259,13 +270,13 @@ mod tests {
     #[test]
     fn over_limit_rejoin_does_not_affect_earlier_admissions() {
         let mut a = founder_replica();
-        admit(&mut a, 3, 1, None, 1000);
-        write_as(&mut a, 1, &member_path(&id(1)), Roster::leave_edit(2000), 2000);
-        admit(&mut a, 4, 3, Some(INVITE), 2500);
-        admit(&mut a, 1, 3, Some(INVITE), 3000);
-        assert_eq!(unaccepted(&a), [1]);
-        admit(&mut a, 5, 1, None, 4000);
-        assert_eq!(unaccepted(&a), [1, 5]);
+        admit_node(&mut a, 3, 1, None, 1000);
+        write_as_node(&mut a, 1, &member_path(&node_id(1)), Roster::leave_edit(2000), 2000);
+        admit_node(&mut a, 4, 3, Some(INVITE), 2500);
+        admit_node(&mut a, 1, 3, Some(INVITE), 3000);
+        assert_eq!(unaccepted_nodes(&a), [1]);
+        admit_node(&mut a, 5, 1, None, 4000);
+        assert_eq!(unaccepted_nodes(&a), [1, 5]);
     }
 
     /// If an invitation's first user rejoins with another one, that must not free a use or clear
@@ -273,15 +284,15 @@ mod tests {
     #[test]
     fn invite_stays_used_after_its_user_rejoins() {
         let mut a = founder_replica();
-        invite(&mut a, 1, OTHER, 1);
-        admit(&mut a, 3, 1, Some(INVITE), 1000);
-        admit(&mut a, 4, 1, Some(INVITE), 2000);
-        assert_eq!(unaccepted(&a), [4]);
+        record_invite(&mut a, 1, OTHER, 1);
+        admit_node(&mut a, 3, 1, Some(INVITE), 1000);
+        admit_node(&mut a, 4, 1, Some(INVITE), 2000);
+        assert_eq!(unaccepted_nodes(&a), [4]);
         for at in [3000, 4000] {
-            write_as(&mut a, 3, &member_path(&id(3)), Roster::leave_edit(at), at);
-            admit(&mut a, 3, 1, Some(OTHER), at + 500);
+            write_as_node(&mut a, 3, &member_path(&node_id(3)), Roster::leave_edit(at), at);
+            admit_node(&mut a, 3, 1, Some(OTHER), at + 500);
         }
-        assert_eq!(unaccepted(&a), [4]);
+        assert_eq!(unaccepted_nodes(&a), [4]);
         let used: Vec<_> = Roster::of(&a).admitted_with(&INVITE).collect();
         assert_eq!(used.len(), 2);
     }
@@ -289,39 +300,39 @@ mod tests {
     #[test]
     fn acceptance_does_not_carry_over_to_a_rejoin() {
         let mut a = founder_replica();
-        invite(&mut a, 1, OTHER, 1);
-        admit(&mut a, 3, 1, Some(INVITE), 1000);
-        admit(&mut a, 5, 1, Some(OTHER), 1000);
-        admit(&mut a, 4, 1, Some(INVITE), 2000);
-        accept(&mut a, 4, 1);
-        write_as(&mut a, 4, &member_path(&id(4)), Roster::leave_edit(9500), 9500);
-        admit(&mut a, 4, 1, Some(OTHER), 9600);
-        assert_eq!(unaccepted(&a), [4]);
+        record_invite(&mut a, 1, OTHER, 1);
+        admit_node(&mut a, 3, 1, Some(INVITE), 1000);
+        admit_node(&mut a, 5, 1, Some(OTHER), 1000);
+        admit_node(&mut a, 4, 1, Some(INVITE), 2000);
+        accept_node(&mut a, 4, 1);
+        write_as_node(&mut a, 4, &member_path(&node_id(4)), Roster::leave_edit(9500), 9500);
+        admit_node(&mut a, 4, 1, Some(OTHER), 9600);
+        assert_eq!(unaccepted_nodes(&a), [4]);
     }
 
     #[test]
     fn unaccepted_member_may_accept_only_as_last_resort() {
         let mut a = founder_replica();
-        admit(&mut a, 3, 1, Some(INVITE), 1000);
-        admit(&mut a, 4, 1, Some(INVITE), 2000);
-        let may = |a: &Replica| [1, 3, 4].map(|n| Roster::of(a).may_accept(&id(n)));
+        admit_node(&mut a, 3, 1, Some(INVITE), 1000);
+        admit_node(&mut a, 4, 1, Some(INVITE), 2000);
+        let may = |a: &Replica| [1, 3, 4].map(|n| Roster::of(a).may_accept(&node_id(n)));
         assert_eq!(may(&a), [true, true, false]);
         for n in [1, 3] {
-            remove(&mut a, n, 4, 3000);
+            remove_node(&mut a, n, 4, 3000);
         }
-        assert!(Roster::of(&a).may_accept(&id(4)));
+        assert!(Roster::of(&a).may_accept(&node_id(4)));
     }
 
     #[test]
     fn unknown_use_limit_leaves_members_accepted() {
         let mut a = founder_replica();
         for n in 3..6 {
-            admit(&mut a, n, 1, Some(OTHER), 1000 + u64::from(n));
+            admit_node(&mut a, n, 1, Some(OTHER), 1000 + u64::from(n));
         }
-        assert_eq!(unaccepted(&a), [] as [u8; 0]);
+        assert_eq!(unaccepted_nodes(&a), [] as [u8; 0]);
         // The invitation's record, which holds the use limit, arrives after the admissions.
-        invite(&mut a, 1, OTHER, 2);
-        assert_eq!(unaccepted(&a), [5]);
+        record_invite(&mut a, 1, OTHER, 2);
+        assert_eq!(unaccepted_nodes(&a), [5]);
     }
 
     proptest! {
@@ -331,25 +342,25 @@ mod tests {
         fn unaccepted_set_is_independent_of_delivery_order(
             times in prop::collection::vec(100..105u64, 1..8),
             uses in 1..4u32,
-            turn in any::<prop::sample::Index>(),
+            rotation in any::<prop::sample::Index>(),
         ) {
             let mut writers = [replica(1), replica(2)];
-            let mut changes = vec![invite(&mut writers[0], 1, INVITE, uses)];
+            let mut changes = vec![record_invite(&mut writers[0], 1, INVITE, uses)];
             for (n, at) in times.iter().enumerate() {
                 let writer = &mut writers[n % 2];
-                changes.push(admit(writer, 10 + n as u8, 1 + (n % 2) as u8, Some(INVITE), *at));
+                changes.push(admit_node(writer, 10 + n as u8, 1 + (n % 2) as u8, Some(INVITE), *at));
             }
             let mut found = Vec::new();
             for turned in [false, true] {
-                let mut hearer = replica(9);
+                let mut receiver = replica(9);
                 if turned {
-                    let middle = turn.index(changes.len());
+                    let middle = rotation.index(changes.len());
                     changes.rotate_left(middle);
                 }
                 for change in &changes {
-                    merge(&mut hearer, change.clone());
+                    merge_change(&mut receiver, change.clone());
                 }
-                found.push(unaccepted(&hearer));
+                found.push(unaccepted_nodes(&receiver));
             }
             prop_assert_eq!(&found[0], &found[1]);
             prop_assert_eq!(found[0].len(), times.len().saturating_sub(uses as usize));

@@ -19,7 +19,7 @@ impl Member {
     /// Decodes a member's record. Returns `None` if the admission has not arrived yet, unless the
     /// record has a removal. The membership status is computed later from all records
     /// ([`removal`]).
-    pub(super) fn read(id: NodeId, document: &Document) -> Option<Self> {
+    pub(super) fn from_document(id: NodeId, document: &Document) -> Option<Self> {
         // If the admitting node equivocated (signed two changes with one sequence number), the
         // admission may survive only as a quote in the proof of that. The quote still provides the
         // name and addresses.
@@ -32,13 +32,13 @@ impl Member {
             Some(name) if name.parse::<NodeName>().is_ok() => name.to_owned(),
             _ => format!("node-{}", id.short()),
         };
-        let removals = Removal::all(document);
-        let place = MemberTenure::read(id, document, &given_name);
-        let admission = match &place {
-            Some(place) => place.admission,
+        let removals = Removal::votes_in_document(document);
+        let tenure = MemberTenure::from_document(id, document, &given_name);
+        let admission = match &tenure {
+            Some(tenure) => tenure.admission,
             None => changes_setting(document, "removed").next()?,
         };
-        let admitted = place.as_ref().map_or(admission.stamp(), |place| place.admitted);
+        let admitted = tenure.as_ref().map_or(admission.stamp(), |tenure| tenure.admitted);
         let texts = |name: &str| {
             let list = value(name).and_then(Value::as_array);
             list.into_iter().flatten().filter_map(Value::as_str)
@@ -47,7 +47,7 @@ impl Member {
         let addresses = addresses.map(Address::canonical).take(ADDRESSES_MAX).collect();
         let seen = texts("seen").filter_map(|text| text.parse().ok());
         let seen = seen.map(canonical).take(SEEN_MAX).collect();
-        let admission_terms = place.as_ref().and_then(|place| place.terms);
+        let admission_terms = tenure.as_ref().and_then(|tenure| tenure.terms);
         let invite = admission_terms
             .and_then(|admission_terms| admission_terms.get("invite")?.as_str()?.parse().ok());
         let used = admission_terms
@@ -59,7 +59,7 @@ impl Member {
             Some((by.parse().ok()?, Hlc(since).min(admitted.at)))
         });
         let used = used.collect();
-        let claim = place.as_ref().map_or(admitted.at, |place| place.claim);
+        let claim = tenure.as_ref().map_or(admitted.at, |tenure| tenure.claim);
         Some(Self {
             id,
             name: given_name.clone(),
@@ -68,22 +68,22 @@ impl Member {
             addresses,
             seen,
             sealing: sealing_key(id, document),
-            host_key: HostKey::of(id, document),
+            host_key: HostKey::from_member_record(id, document),
             admitted,
-            since: place.as_ref().map_or(admitted.at, |place| place.since),
+            since: tenure.as_ref().map_or(admitted.at, |tenure| tenure.since),
             claim,
             own_claim: claim,
-            replaces: place.as_ref().and_then(MemberTenure::replaces),
-            admitted_by: place.as_ref().map_or(id, |_| admission.dot.writer.node),
-            admission: place.as_ref().map(|place| place.admission.dot),
+            replaces: tenure.as_ref().and_then(MemberTenure::replaced_member),
+            admitted_by: tenure.as_ref().map_or(id, |_| admission.dot.writer.node),
+            admission: tenure.as_ref().map(|tenure| tenure.admission.dot),
             invite,
-            used,
-            accepted: acceptance::read(document, invite),
+            earlier_invites: used,
+            accepted: acceptance::read_acceptance(document, invite),
             unaccepted: None,
-            left: place.and_then(|place| place.left).map(MembershipStamp::of),
+            left: tenure.and_then(|tenure| tenure.left).map(MembershipStamp::from_change),
             removals,
-            objects: removal::has_refuted(id, document),
-            is_final: false,
+            has_refuted_removal: removal::has_refuted(id, document),
+            is_removal_final: false,
         })
     }
 }

@@ -26,13 +26,13 @@ impl HostKey {
 
     /// Returns the edit that publishes this key. `nonce` is appended to the value, so that the
     /// write is not skipped as a no-op if another member already wrote the same key to this field.
-    pub fn publish_edit(self, number: u32) -> Edit {
+    pub fn publish_edit(self, nonce: u32) -> Edit {
         let field = FIELD.parse().expect("a word is the name of a field");
-        Edit { set: [(field, format!("{self} {number}").into())].into(), ..Edit::default() }
+        Edit { set: [(field, format!("{self} {nonce}").into())].into(), ..Edit::default() }
     }
 
     /// Returns the key in a member's record. Only values written by the member itself count.
-    pub(super) fn of(id: NodeId, record: &Document) -> Option<Self> {
+    pub(super) fn from_member_record(id: NodeId, record: &Document) -> Option<Self> {
         let own = record.siblings(FIELD).filter(|change| change.dot.writer.node == id);
         own.filter_map(|change| Self::read(change.set.get(FIELD)?.as_str()?)).last()
     }

@@ -6,8 +6,10 @@ use peerage_crdt::{Actor, AuditScope, Edit, FIELDS_MAX, Replica, SignedChange};
 use peerage_types::time::Now;
 use serde_json::json;
 
-use super::records::edit;
-use super::tests::{fleet, id, merge, replica, write, write_as};
+use super::records::edit_setting_fields;
+use super::tests::{
+    merge_change, node_id, replica, replica_with_members, write_as_node, write_edit,
+};
 use super::{MembershipState, Roster, admission_chain, member_path, unadmitted_signers};
 
 const NOW: Now = Now { mono: Duration::ZERO, wall_ms: 9000 };
@@ -15,31 +17,31 @@ const NOW: Now = Now { mono: Duration::ZERO, wall_ms: 9000 };
 /// A member must not be able to block its removal by filling its record up to the document limit.
 #[test]
 fn member_with_full_record_can_be_removed() {
-    let (mut honest, record) = (fleet(2), member_path(&id(2)));
+    let (mut honest, record) = (replica_with_members(2), member_path(&node_id(2)));
     for part in 0..8 {
         let junk = (0..FIELDS_MAX / 8).map(|n| (format!("j{part}x{n}").parse().unwrap(), json!(0)));
         let edit = Edit { set: junk.collect(), ..Edit::default() };
         let (written, _) = replica(2).write(&record, edit, Actor::agent(), part, NOW).unwrap();
-        merge(&mut honest, written.change.unwrap());
+        merge_change(&mut honest, written.change.unwrap());
     }
-    write(&mut honest, &record, Roster::default().removal(id(1), 100), 100);
-    assert!(!Roster::of(&honest).is_current(&id(2)));
+    write_edit(&mut honest, &record, Roster::default().removal(node_id(1), 100), 100);
+    assert!(!Roster::of(&honest).is_current(&node_id(2)));
 }
 
 /// Overwriting an admission must neither hide a member from `remove` nor cost another member its
 /// claim to its name.
 #[test]
 fn admission_cannot_be_overwritten() {
-    let mut honest = fleet(3);
+    let mut honest = replica_with_members(3);
     let claims =
         |replica: &Replica| Vec::from_iter(Roster::of(replica).all().map(|m| (m.id, m.claim)));
     let before = claims(&honest);
     for n in 1..=3 {
-        write_as(
+        write_as_node(
             &mut honest,
             2,
-            &member_path(&id(n)),
-            edit([("admitted", json!(n))]),
+            &member_path(&node_id(n)),
+            edit_setting_fields([("admitted", json!(n))]),
             100 + u64::from(n),
         );
     }
@@ -50,19 +52,20 @@ fn admission_cannot_be_overwritten() {
 /// second vote. A member must not be able to reuse number 1 by replacing its first vote with a
 /// backdated one of another number.
 #[test]
-fn removal_number_stays_used() {
-    let mut honest = fleet(4);
+fn removal_vote_number_cannot_be_reused() {
+    let mut honest = replica_with_members(4);
     for (n, number, wall_ms) in [(3, 1, 200), (3, 9, 100), (4, 1, 300)] {
-        let removal = edit([("removed", json!({ "number": number }))]);
+        let removal = edit_setting_fields([("removed", json!({ "number": number }))]);
         let now = Now { wall_ms, ..NOW };
-        let written = replica(2).write(&member_path(&id(n)), removal, Actor::agent(), wall_ms, now);
-        merge(&mut honest, written.unwrap().0.change.unwrap());
+        let written =
+            replica(2).write(&member_path(&node_id(n)), removal, Actor::agent(), wall_ms, now);
+        merge_change(&mut honest, written.unwrap().0.change.unwrap());
     }
     let roster = Roster::of(&honest);
-    assert!(roster.member(&id(4)).unwrap().can_refute());
+    assert!(roster.member(&node_id(4)).unwrap().can_refute());
     assert_eq!(
-        roster.member(&id(3)).unwrap().removed_alone_by(),
-        Some(id(2)),
+        roster.member(&node_id(3)).unwrap().removed_alone_by(),
+        Some(node_id(2)),
         "it counts as one vote"
     );
 }
@@ -71,33 +74,35 @@ fn removal_number_stays_used() {
 /// equivocation must not undo either.
 #[test]
 fn equivocation_does_not_undo_admission_or_removal() {
-    let admission = Roster::default().admission(&id(4), &"pve-4".parse().unwrap(), &[], None, 50);
-    for (n, original_edit) in [(4, admission), (3, Roster::default().removal(id(2), 50))] {
-        let mut witness = fleet(3);
-        let first = write(&mut replica(2), &member_path(&id(n)), original_edit, 50);
-        merge(&mut witness, first.clone());
-        let before = statuses(&witness);
+    let admission =
+        Roster::default().admission(&node_id(4), &"pve-4".parse().unwrap(), &[], None, 50);
+    for (n, original_edit) in [(4, admission), (3, Roster::default().removal(node_id(2), 50))] {
+        let mut witness = replica_with_members(3);
+        let first = write_edit(&mut replica(2), &member_path(&node_id(n)), original_edit, 50);
+        merge_change(&mut witness, first.clone());
+        let before = membership_states(&witness);
 
         let conflicting = conflicting_change(&first);
         let proof = witness.merge(conflicting.clone(), false, NOW).testimony;
-        assert_ne!(statuses(&witness), before, "the conflicting change replaced it");
-        let written = proof.into_iter().map(|(path, edit)| write(&mut witness, &path, edit, 60));
+        assert_ne!(membership_states(&witness), before, "the conflicting change replaced it");
+        let written =
+            proof.into_iter().map(|(path, edit)| write_edit(&mut witness, &path, edit, 60));
         let written: Vec<SignedChange> = written.collect();
 
         // This replica receives the proof and the conflicting change, but not the original change.
-        let mut late = fleet(3);
+        let mut late = replica_with_members(3);
         for change in written.iter().chain([&conflicting]) {
-            merge(&mut late, SignedChange::verify(change.bytes()).unwrap());
+            merge_change(&mut late, SignedChange::verify(change.bytes()).unwrap());
         }
         for node in [&witness, &late] {
-            assert_eq!(statuses(node), before);
-            assert_eq!(node.equivocators().get(&id(2)), Some(&1));
+            assert_eq!(membership_states(node), before);
+            assert_eq!(node.equivocators().get(&node_id(2)), Some(&1));
             assert!(
-                AuditScope::of(node, id(2), 8000, 9000)
+                AuditScope::of(node, node_id(2), 8000, 9000)
                     .changes(node)
                     .any(|entry| entry.hash() == first.hash())
             );
-            assert!(!admission_chain(node, &id(n), 4).is_empty());
+            assert!(!admission_chain(node, &node_id(n), 4).is_empty());
         }
         assert_eq!(witness.content_fingerprint(), late.content_fingerprint());
         assert!(late.merge(first, false, NOW).testimony.is_empty(), "it is said once");
@@ -105,7 +110,7 @@ fn equivocation_does_not_undo_admission_or_removal() {
         for change in written {
             let set = change.set.clone().into_iter().collect();
             let edit = Edit { set, ..Edit::default() };
-            assert!(late.write(&member_path(&id(1)), edit, Actor::agent(), 7, NOW).is_err());
+            assert!(late.write(&member_path(&node_id(1)), edit, Actor::agent(), 7, NOW).is_err());
         }
     }
 }
@@ -113,29 +118,42 @@ fn equivocation_does_not_undo_admission_or_removal() {
 /// Returns a change by node 2 that has the same sequence number as `first` and wins over it on all
 /// nodes.
 fn conflicting_change(first: &SignedChange) -> SignedChange {
-    let other = |n| write(&mut replica(2), &"x".parse().unwrap(), edit([("n", json!(n))]), 50);
+    let other = |n| {
+        write_edit(
+            &mut replica(2),
+            &"x".parse().unwrap(),
+            edit_setting_fields([("n", json!(n))]),
+            50,
+        )
+    };
     (0..).map(other).find(|conflicting| conflicting.hash() < first.hash()).unwrap()
 }
 
-fn statuses(replica: &Replica) -> Vec<(String, MembershipState)> {
+fn membership_states(replica: &Replica) -> Vec<(String, MembershipState)> {
     Roster::of(replica).all().map(|member| (member.name.clone(), member.standing.clone())).collect()
 }
 
 /// Changes signed with keys that a member invented must be reverted along with its own.
 #[test]
 fn changes_by_unadmitted_keys_are_reverted() {
-    let (mut honest, path) = (fleet(2), "x".parse().unwrap());
+    let (mut honest, path) = (replica_with_members(2), "x".parse().unwrap());
     // The member admits node 3. Keys 20 and 21 admit each other.
     for (by, n) in [(2, 3), (20, 21), (21, 20)] {
         let admission =
-            Roster::default().admission(&id(n), &"guest".parse().unwrap(), &[], None, 50);
-        write_as(&mut honest, by, &member_path(&id(n)), admission, 50);
+            Roster::default().admission(&node_id(n), &"guest".parse().unwrap(), &[], None, 50);
+        write_as_node(&mut honest, by, &member_path(&node_id(n)), admission, 50);
     }
-    write_as(&mut honest, 3, &"y".parse().unwrap(), edit([("n", json!(1))]), 60);
-    write_as(&mut honest, 21, &path, edit([("n", json!(1))]), 60);
+    write_as_node(
+        &mut honest,
+        3,
+        &"y".parse().unwrap(),
+        edit_setting_fields([("n", json!(1))]),
+        60,
+    );
+    write_as_node(&mut honest, 21, &path, edit_setting_fields([("n", json!(1))]), 60);
 
-    assert_eq!(unadmitted_signers(&honest), [id(20), id(21)].into());
+    assert_eq!(unadmitted_signers(&honest), [node_id(20), node_id(21)].into());
     let audit =
-        AuditScope::of(&honest, id(2), 8000, 9000).with_signers(unadmitted_signers(&honest));
+        AuditScope::of(&honest, node_id(2), 8000, 9000).with_signers(unadmitted_signers(&honest));
     assert_eq!(Vec::from_iter(audit.undo_plans(&honest, None).map(|(path, _)| path)), [&path]);
 }

@@ -8,7 +8,7 @@ use peerage_types::identity::SIGNATURE_LEN;
 use serde_json::json;
 
 use super::Roster;
-use super::records::edit;
+use super::records::edit_setting_fields;
 use crate::invitation::{Invitation, Terms};
 
 /// Field names in an invitation's record.
@@ -29,7 +29,7 @@ pub struct InviteRecord {
 
 impl InviteRecord {
     /// Reads the record of an invitation.
-    pub(super) fn read(id: InviteId, document: &Document) -> Self {
+    pub(super) fn from_document(id: InviteId, document: &Document) -> Self {
         let terms =
             read_signed_terms(document).filter(|invitation| invitation.terms().invite == id);
         Self {
@@ -60,7 +60,7 @@ impl Roster {
     /// Returns the edit that records an invitation, for [`invite_path`](super::invite_path).
     /// Written by the issuer, or by an admitting member that finds no record.
     pub fn invite_edit(invitation: &Invitation) -> Edit {
-        edit([
+        edit_setting_fields([
             (TERMS, json!(BASE64URL_NOPAD.encode(invitation.body()))),
             (SIGNATURE, json!(BASE64URL_NOPAD.encode(invitation.signature()))),
         ])
@@ -68,7 +68,7 @@ impl Roster {
 
     /// Returns the edit that revokes an invitation, for [`invite_path`](super::invite_path).
     pub fn revoke_edit() -> Edit {
-        edit([(REVOKED, json!(true))])
+        edit_setting_fields([(REVOKED, json!(true))])
     }
 }
 
@@ -78,18 +78,18 @@ mod tests {
 
     use super::*;
     use crate::roster::invite_path;
-    use crate::roster::tests::{invitation, replica, write};
+    use crate::roster::tests::{invitation, replica, write_edit};
 
-    fn read_back(invitation: &Invitation, as_id: InviteId) -> InviteRecord {
+    fn write_and_read_record(invitation: &Invitation, as_id: InviteId) -> InviteRecord {
         let mut replica = replica(9);
-        write(&mut replica, &invite_path(&as_id), Roster::invite_edit(invitation), 1);
+        write_edit(&mut replica, &invite_path(&as_id), Roster::invite_edit(invitation), 1);
         Roster::of(&replica).invite(&as_id).expect("it is on record").clone()
     }
 
     #[test]
     fn record_keeps_signed_terms_regardless_of_writer() {
         let invitation = invitation(&Keypair::from_seed([1; 32]), InviteId([7; 32]), 3);
-        let record = read_back(&invitation, InviteId([7; 32]));
+        let record = write_and_read_record(&invitation, InviteId([7; 32]));
         assert_eq!(record.terms.as_ref(), Some(invitation.terms()));
         assert_eq!((record.uses(), record.issuer()), (Some(3), Some(invitation.terms().issuer)));
     }
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn terms_of_another_invitation_are_ignored() {
         let invitation = invitation(&Keypair::from_seed([1; 32]), InviteId([7; 32]), 3);
-        let record = read_back(&invitation, InviteId([8; 32]));
+        let record = write_and_read_record(&invitation, InviteId([8; 32]));
         assert_eq!((record.terms, record.revoked), (None, false));
     }
 }

@@ -11,7 +11,7 @@ use peerage_types::time::Hlc;
 
 use super::HostKey;
 use super::Roster;
-use super::name::truncate;
+use super::name::truncate_for_error;
 
 /// Maximum number of observed addresses kept per member, besides its advertised ones.
 pub const SEEN_MAX: usize = 2;
@@ -38,12 +38,16 @@ pub struct MembershipStamp {
 }
 
 impl MembershipStamp {
-    pub(super) fn of(change: &SignedChange) -> Self {
+    pub(super) fn from_change(change: &SignedChange) -> Self {
         let who = match &*change.actor.via {
             VIA_JOIN => REPLACED_BY,
             _ => &change.actor.who,
         };
-        Self { by: change.dot.writer.node, who: truncate(who), at_ms: change.at.wall_ms() }
+        Self {
+            by: change.dot.writer.node,
+            who: truncate_for_error(who),
+            at_ms: change.at.wall_ms(),
+        }
     }
 }
 
@@ -135,7 +139,7 @@ pub struct Member {
     /// The invitations that the node used for earlier memberships, each with that membership's
     /// start time. They still count against the invitations' use limits. The latest [`USED_MAX`]
     /// are kept.
-    pub(super) used: Vec<(InviteId, Hlc)>,
+    pub(super) earlier_invites: Vec<(InviteId, Hlc)>,
     /// Who accepted the member after it joined beyond its invitation's use limit.
     pub accepted: Option<MembershipStamp>,
     /// Why the member cannot admit nodes until it is accepted, or `None` if it can.
@@ -146,8 +150,8 @@ pub struct Member {
     /// The votes to remove the node, earliest first.
     pub removals: Vec<Removal>,
     /// Whether the node has refuted its removal.
-    pub(super) objects: bool,
-    pub(super) is_final: bool,
+    pub(super) has_refuted_removal: bool,
+    pub(super) is_removal_final: bool,
 }
 
 /// The member record field that holds the member's public key for receiving encrypted secrets.
@@ -156,15 +160,15 @@ pub(super) const SEALING: &str = "sealing";
 /// Returns the edit that publishes a member's public encryption key in its own record. Only the
 /// member's own write counts. `nonce` is appended to the value, so that the write is not skipped as
 /// a no-op if another member already wrote the same key there.
-pub fn sealing_key_edit(key: SealingId, number: u32) -> Edit {
+pub fn sealing_key_edit(key: SealingId, nonce: u32) -> Edit {
     let field = SEALING.parse().expect("a word is the name of a field");
-    Edit { set: [(field, format!("{key}.{number}").into())].into(), ..Edit::default() }
+    Edit { set: [(field, format!("{key}.{nonce}").into())].into(), ..Edit::default() }
 }
 
 impl Member {
     /// Returns the number of earlier memberships, capped at [`USED_MAX`].
     pub fn memberships_before(&self) -> usize {
-        self.used.len()
+        self.earlier_invites.len()
     }
 
     /// Returns the leave or removal that ended the membership, if any.
@@ -190,19 +194,19 @@ impl Member {
     /// Returns when the node first used `invite`, if it did.
     pub(super) fn invite_used_at(&self, invite: &InviteId) -> Option<Hlc> {
         let now = self.invite.iter().map(|by| (*by, self.since));
-        let uses = now.chain(self.used.iter().copied());
+        let uses = now.chain(self.earlier_invites.iter().copied());
         uses.filter(|(by, _)| by == invite).map(|(_, since)| since).min()
     }
 
     /// Returns every invitation that the node has used.
     pub(super) fn invites_used(&self) -> BTreeSet<InviteId> {
-        self.invite.into_iter().chain(self.used.iter().map(|(by, _)| *by)).collect()
+        self.invite.into_iter().chain(self.earlier_invites.iter().map(|(by, _)| *by)).collect()
     }
 
     /// Returns the used invitations to record in the node's next admission.
     pub(super) fn invite_history(&self) -> Vec<(InviteId, Hlc)> {
         let now = self.invite.map(|by| (by, self.since));
-        let mut used: Vec<_> = self.used.iter().copied().chain(now).collect();
+        let mut used: Vec<_> = self.earlier_invites.iter().copied().chain(now).collect();
         used.drain(..used.len().saturating_sub(USED_MAX));
         used
     }

@@ -5,12 +5,12 @@ use peerage_crdt::{Replica, SignedChange};
 use peerage_types::id::NodeId;
 
 use super::precedence::{admission_of, changes_setting};
-use super::records::{ADMITTED, AGAIN, LEFT, member_at};
+use super::records::{ADMITTED, AGAIN, LEFT, member_id_from_path};
 use super::{Member, MembershipState, Roster, member_path, removal};
 
 /// Whether a change admits a node.
 pub fn is_admission(change: &SignedChange) -> bool {
-    member_at(&change.path).is_some()
+    member_id_from_path(&change.path).is_some()
         && [ADMITTED, AGAIN].iter().any(|f| change.set.contains_key(*f))
 }
 
@@ -76,7 +76,7 @@ pub fn admissions_by(
     replica: &Replica,
     roster: &Roster,
     node: &NodeId,
-    most: usize,
+    limit: usize,
 ) -> Vec<SignedChange> {
     let theirs = roster.current().filter(|member| member.admitted_by == *node);
     let admission = |member: &Member| {
@@ -84,6 +84,6 @@ pub fn admissions_by(
     };
     let mut admissions: Vec<_> = theirs.filter_map(admission).collect();
     admissions.sort_by_key(|change| change.stamp());
-    let surplus = admissions.len().saturating_sub(most);
+    let surplus = admissions.len().saturating_sub(limit);
     admissions.split_off(surplus)
 }

@@ -32,8 +32,8 @@ use std::sync::Arc;
 use peerage_crdt::{Document, Path, Replica};
 use peerage_types::id::{InviteId, NodeId};
 
-use self::name::truncate;
-use self::records::{invite_at, member_at};
+use self::name::truncate_for_error;
+use self::records::{invite_id_from_path, member_id_from_path};
 
 pub use self::events::RosterEvent;
 pub use self::host_key::HostKey;
@@ -107,13 +107,13 @@ impl Roster {
         let mut roster = self.clone();
         for path in changed {
             let document = replica.document(path).filter(|document| document.exists());
-            if let Some(id) = member_at(path) {
-                match document.and_then(|document| Member::read(id, document)) {
+            if let Some(id) = member_id_from_path(path) {
+                match document.and_then(|document| Member::from_document(id, document)) {
                     Some(member) => roster.members.insert(id, Arc::new(member)),
                     None => roster.members.remove(&id),
                 };
-            } else if let Some(id) = invite_at(path) {
-                match document.map(|document| InviteRecord::read(id, document)) {
+            } else if let Some(id) = invite_id_from_path(path) {
+                match document.map(|document| InviteRecord::from_document(id, document)) {
                     Some(invite) => roster.invites.insert(id, invite),
                     None => roster.invites.remove(&id),
                 };
@@ -124,7 +124,7 @@ impl Roster {
         roster.update_removals();
         roster.current = roster.current().map(|member| member.id).collect();
         roster.update_claims();
-        roster.resolve_names();
+        roster.resolve_name_conflicts();
         roster.update_acceptance();
         roster
     }
@@ -202,9 +202,9 @@ impl Roster {
         let by_id: Vec<_> = by_id.filter(|_| text.len() >= 4).collect();
         match by_id[..] {
             [member] => Ok(member),
-            [] => Err(ResolveError::Nobody(truncate(text))),
+            [] => Err(ResolveError::Nobody(truncate_for_error(text))),
             _ => Err(ResolveError::Ambiguous {
-                text: truncate(text),
+                text: truncate_for_error(text),
                 candidates: by_id.iter().map(|m| m.name.clone()).collect(),
             }),
         }

@@ -59,7 +59,7 @@ impl FromStr for NodeName {
 
     fn from_str(text: &str) -> Result<Self, NameError> {
         if text.parse::<IpAddr>().is_ok() || is_number(text) {
-            return Err(NameError::Address(truncate(text)));
+            return Err(NameError::Address(truncate_for_error(text)));
         }
         let fits = text.len() <= NODE_NAME_BYTES_MAX
             && text.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -67,7 +67,7 @@ impl FromStr for NodeName {
             && !text.ends_with('.')
             && !text.contains("..");
         if !fits {
-            return Err(NameError::Node(truncate(text)));
+            return Err(NameError::Node(truncate_for_error(text)));
         }
         let label = text.split('.').next().unwrap_or_default();
         if LOOPBACK_NAMES.iter().any(|name| is_same_name(name, label)) {
@@ -118,10 +118,10 @@ pub fn datacenter_name(text: &str) -> Result<String, NameError> {
     let fits = !name.is_empty()
         && name.chars().count() <= DATACENTER_NAME_CHARS_MAX
         && !name.chars().any(char::is_control);
-    if fits { Ok(name.to_owned()) } else { Err(NameError::DataCenter(truncate(text))) }
+    if fits { Ok(name.to_owned()) } else { Err(NameError::DataCenter(truncate_for_error(text))) }
 }
 
 /// Truncates a string for use in an error message.
-pub(super) fn truncate(text: &str) -> String {
+pub(super) fn truncate_for_error(text: &str) -> String {
     text.chars().take(80).collect()
 }

@@ -62,7 +62,11 @@ pub(super) struct MemberTenure<'d> {
 impl<'d> MemberTenure<'d> {
     /// Reads the membership and name times from a node's record. `assigned_name` is the node's
     /// current assigned name. Returns `None` if the node was never admitted.
-    pub(super) fn read(id: NodeId, document: &'d Document, given: &str) -> Option<Self> {
+    pub(super) fn from_document(
+        id: NodeId,
+        document: &'d Document,
+        assigned_name: &str,
+    ) -> Option<Self> {
         let is_own = |change: &&SignedChange| change.dot.writer.node == id;
         let first = changes_setting(document, ADMITTED)
             .filter(|change| !is_own(change) || is_founding(change));
@@ -79,7 +83,7 @@ impl<'d> MemberTenure<'d> {
         let since = if is_out { first.last().map(|c| c.at) } else { times().map(|s| s.at).min() };
         let since = since.unwrap_or(admission.at);
         let gives = |change: &&SignedChange| {
-            change.set.get("name").and_then(Value::as_str).is_some_and(|name| name == given)
+            change.set.get("name").and_then(Value::as_str).is_some_and(|name| name == assigned_name)
         };
         let named = changes_setting(document, "name").find(gives).map_or(since, |change| change.at);
         Some(Self {
@@ -93,14 +97,14 @@ impl<'d> MemberTenure<'d> {
     }
 
     /// Returns the replaced member named in the admission.
-    pub(super) fn replaces(&self) -> Option<NodeId> {
+    pub(super) fn replaced_member(&self) -> Option<NodeId> {
         self.admission.set.get(ADMITTED)?.get(REPLACES)?.as_str()?.parse().ok()
     }
 }
 
 /// Returns the change that admitted a node.
 pub(super) fn admission_of(node: NodeId, document: &Document) -> Option<&SignedChange> {
-    MemberTenure::read(node, document, "").map(|place| place.admission)
+    MemberTenure::from_document(node, document, "").map(|tenure| tenure.admission)
 }
 
 /// Whether `admission` is the founder's self-admission that created the cluster.
@@ -135,7 +139,7 @@ impl Roster {
     /// Transfers the name claims of replaced members to their replacements.
     pub(super) fn update_claims(&mut self) {
         let differs = |member: &Member| {
-            let claim = self.claim_of(member);
+            let claim = self.earliest_name_claim(member);
             (claim != member.claim).then_some((member.id, claim))
         };
         let claims: Vec<_> = self.all().filter_map(differs).collect();
@@ -144,13 +148,13 @@ impl Roster {
         }
     }
 
-    fn claim_of(&self, member: &Member) -> Hlc {
+    fn earliest_name_claim(&self, member: &Member) -> Hlc {
         let mut claim = member.own_claim;
-        let mut holder = member;
+        let mut successor = member;
         for _ in 0..SUCCESSION_MAX {
-            let Some(before) = self.predecessor(holder) else { break };
+            let Some(before) = self.predecessor(successor) else { break };
             claim = claim.min(before.own_claim);
-            holder = before;
+            successor = before;
         }
         claim
     }
@@ -170,7 +174,7 @@ impl Roster {
     }
 
     /// Gives every name to the member with the earliest claim.
-    pub(super) fn resolve_names(&mut self) {
+    pub(super) fn resolve_name_conflicts(&mut self) {
         let claims = self.current().map(|it| (fold_case(&it.given_name), it.claim, it.id));
         let mut claims = Vec::from_iter(claims);
         claims.sort_unstable();
@@ -209,29 +213,35 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::roster::tests::{id, merge, replica, write, write_as};
+    use crate::roster::tests::{merge_change, node_id, replica, write_as_node, write_edit};
     use crate::roster::{NodeName, VIA_JOIN, member_path};
 
-    fn admit(replica: &mut Replica, n: u8, name: &str, wall_ms: u64) -> SignedChange {
-        let edit = admission(replica, n, name, wall_ms);
-        write(replica, &member_path(&id(n)), edit, wall_ms)
+    fn admit_node(replica: &mut Replica, node: u8, name: &str, wall_ms: u64) -> SignedChange {
+        let edit = admission_edit(replica, node, name, wall_ms);
+        write_edit(replica, &member_path(&node_id(node)), edit, wall_ms)
     }
 
-    fn admission(replica: &Replica, n: u8, name: &str, wall_ms: u64) -> Edit {
+    fn admission_edit(replica: &Replica, node: u8, name: &str, wall_ms: u64) -> Edit {
         let name: NodeName = name.parse().unwrap();
-        Roster::of(replica).admission(&id(n), &name, &[], None, wall_ms)
+        Roster::of(replica).admission(&node_id(node), &name, &[], None, wall_ms)
     }
 
-    fn leave(replica: &mut Replica, n: u8, wall_ms: u64) -> SignedChange {
-        write_as(replica, n, &member_path(&id(n)), Roster::leave_edit(wall_ms), wall_ms)
+    fn record_leave(replica: &mut Replica, node: u8, wall_ms: u64) -> SignedChange {
+        write_as_node(
+            replica,
+            node,
+            &member_path(&node_id(node)),
+            Roster::leave_edit(wall_ms),
+            wall_ms,
+        )
     }
 
-    fn rename(replica: &mut Replica, n: u8, name: &str, wall_ms: u64) -> SignedChange {
+    fn rename_node(replica: &mut Replica, node: u8, name: &str, wall_ms: u64) -> SignedChange {
         let edit = Roster::rename_edit(&name.parse().unwrap());
-        write(replica, &member_path(&id(n)), edit, wall_ms)
+        write_edit(replica, &member_path(&node_id(node)), edit, wall_ms)
     }
 
-    fn holder(replica: &Replica, name: &str) -> Option<NodeId> {
+    fn name_owner(replica: &Replica, name: &str) -> Option<NodeId> {
         Roster::of(replica).holder_of(name).map(|member| member.id)
     }
 
@@ -241,13 +251,13 @@ mod tests {
     #[test]
     fn duplicate_admission_keeps_the_original_claim() {
         let (mut a, mut b, mut c) = (replica(1), replica(2), replica(9));
-        let first = admit(&mut a, 3, "web", 1000);
-        let other = admit(&mut c, 4, "web", 2000);
-        let again = admit(&mut b, 3, "web", 3000);
+        let first = admit_node(&mut a, 3, "web", 1000);
+        let other = admit_node(&mut c, 4, "web", 2000);
+        let again = admit_node(&mut b, 3, "web", 3000);
         for change in [again, other, first] {
-            merge(&mut c, change);
+            merge_change(&mut c, change);
         }
-        assert_eq!(holder(&c, "web"), Some(id(3)));
+        assert_eq!(name_owner(&c, "web"), Some(node_id(3)));
     }
 
     /// A node leaves and another takes its name. A member that does not know of the leave then
@@ -255,13 +265,13 @@ mod tests {
     #[test]
     fn leaving_frees_the_name_despite_stale_readmission() {
         let (mut a, mut b) = (replica(1), replica(2));
-        let first = admit(&mut a, 3, "web", 1000);
-        merge(&mut b, first);
-        leave(&mut a, 3, 2000);
-        admit(&mut a, 4, "web", 2500);
-        let again = admit(&mut b, 3, "web", 3000);
-        merge(&mut a, again);
-        assert_eq!(holder(&a, "web"), Some(id(4)));
+        let first = admit_node(&mut a, 3, "web", 1000);
+        merge_change(&mut b, first);
+        record_leave(&mut a, 3, 2000);
+        admit_node(&mut a, 4, "web", 2500);
+        let again = admit_node(&mut b, 3, "web", 3000);
+        merge_change(&mut a, again);
+        assert_eq!(name_owner(&a, "web"), Some(node_id(4)));
     }
 
     /// The oldest member is renamed to a name that the other side of a partition has already given
@@ -269,15 +279,15 @@ mod tests {
     #[test]
     fn rename_starts_a_new_claim() {
         let (mut a, mut b) = (replica(1), replica(2));
-        let oldest = admit(&mut a, 3, "db", 1000);
-        merge(&mut b, oldest);
-        let newcomer = admit(&mut b, 4, "web", 2000);
-        rename(&mut a, 3, "web", 3000);
-        merge(&mut a, newcomer);
-        assert_eq!(holder(&a, "web"), Some(id(4)));
-        let kept = admission(&a, 3, "web", 4000);
-        write(&mut a, &member_path(&id(3)), kept, 4000);
-        assert_eq!(holder(&a, "web"), Some(id(4)), "being admitted again changes nothing");
+        let oldest = admit_node(&mut a, 3, "db", 1000);
+        merge_change(&mut b, oldest);
+        let newcomer = admit_node(&mut b, 4, "web", 2000);
+        rename_node(&mut a, 3, "web", 3000);
+        merge_change(&mut a, newcomer);
+        assert_eq!(name_owner(&a, "web"), Some(node_id(4)));
+        let kept = admission_edit(&a, 3, "web", 4000);
+        write_edit(&mut a, &member_path(&node_id(3)), kept, 4000);
+        assert_eq!(name_owner(&a, "web"), Some(node_id(4)), "being admitted again changes nothing");
     }
 
     /// A reinstalled host must not lose its name to a member that lost the original conflict.
@@ -285,17 +295,19 @@ mod tests {
     fn replacement_inherits_the_claim() {
         let mut a = replica(1);
         let mut b = replica(2);
-        admit(&mut a, 3, "web", 1000);
-        let second = admit(&mut b, 4, "web", 2000);
-        merge(&mut a, second);
-        replace(&mut a, 3, 5, "web", 3000);
-        assert_eq!(holder(&a, "web"), Some(id(5)));
+        admit_node(&mut a, 3, "web", 1000);
+        let second = admit_node(&mut b, 4, "web", 2000);
+        merge_change(&mut a, second);
+        replace_node(&mut a, 3, 5, "web", 3000);
+        assert_eq!(name_owner(&a, "web"), Some(node_id(5)));
     }
 
-    fn replace(replica: &mut Replica, old: u8, new: u8, name: &str, wall_ms: u64) {
+    fn replace_node(replica: &mut Replica, old: u8, new: u8, name: &str, wall_ms: u64) {
         let removal = Roster::of(replica).removal(replica.node_id(), wall_ms);
-        let replacement = Roster::in_place_of(&id(old), admission(replica, new, name, wall_ms));
-        let edits = vec![(member_path(&id(old)), removal), (member_path(&id(new)), replacement)];
+        let replacement =
+            Roster::in_place_of(&node_id(old), admission_edit(replica, new, name, wall_ms));
+        let edits =
+            vec![(member_path(&node_id(old)), removal), (member_path(&node_id(new)), replacement)];
         let actor = Actor { who: "pve-1".into(), via: VIA_JOIN.into() };
         let now = Now { mono: std::time::Duration::ZERO, wall_ms };
         let _ = replica.write_all(edits, actor, 1, now).expect("within the bounds");
@@ -306,13 +318,13 @@ mod tests {
     #[test]
     fn replacing_an_earlier_removal_inherits_nothing() {
         let mut a = replica(1);
-        admit(&mut a, 3, "web", 1000);
+        admit_node(&mut a, 3, "web", 1000);
         let removal = Roster::of(&a).removal(a.node_id(), 2000);
-        write(&mut a, &member_path(&id(3)), removal, 2000);
-        admit(&mut a, 4, "web", 3000);
-        let replacement = Roster::in_place_of(&id(3), admission(&a, 5, "web", 4000));
-        write(&mut a, &member_path(&id(5)), replacement, 4000);
-        assert_eq!(holder(&a, "web"), Some(id(4)));
+        write_edit(&mut a, &member_path(&node_id(3)), removal, 2000);
+        admit_node(&mut a, 4, "web", 3000);
+        let replacement = Roster::in_place_of(&node_id(3), admission_edit(&a, 5, "web", 4000));
+        write_edit(&mut a, &member_path(&node_id(5)), replacement, 4000);
+        assert_eq!(name_owner(&a, "web"), Some(node_id(4)));
     }
 
     /// A compromised member invents membership and claim times in an admission's value, for its own
@@ -320,21 +332,21 @@ mod tests {
     #[test]
     fn times_in_field_values_do_not_win_a_name() {
         let mut a = replica(1);
-        admit(&mut a, 4, "web", 2000);
+        admit_node(&mut a, 4, "web", 2000);
         let early =
             json!({"before": [1], "claim": {"name": "web", "at": 1}, "since": 1, "at_ms": 1});
         for n in [3, 5] {
-            let mut edit = admission(&a, n, "web", 3000);
+            let mut edit = admission_edit(&a, n, "web", 3000);
             edit.set.insert(ADMITTED.parse().unwrap(), early.clone());
-            write(&mut a, &member_path(&id(n)), edit, 3000);
+            write_edit(&mut a, &member_path(&node_id(n)), edit, 3000);
         }
         // Node 5 backdates its name to before its admission, and readmits itself.
-        let again = Roster::default().admission(&id(5), &"web".parse().unwrap(), &[], None, 1);
+        let again = Roster::default().admission(&node_id(5), &"web".parse().unwrap(), &[], None, 1);
         let mut own = replica(5);
-        let backdated = write(&mut own, &member_path(&id(5)), again, 1);
-        merge(&mut a, backdated);
-        assert_eq!(holder(&a, "web"), Some(id(4)));
-        assert_eq!(Roster::of(&a).member(&id(5)).unwrap().admitted_by, id(1));
+        let backdated = write_edit(&mut own, &member_path(&node_id(5)), again, 1);
+        merge_change(&mut a, backdated);
+        assert_eq!(name_owner(&a, "web"), Some(node_id(4)));
+        assert_eq!(Roster::of(&a).member(&node_id(5)).unwrap().admitted_by, node_id(1));
     }
 
     /// Reference model of the module's rules. Replays a node's full history in timestamp order and
@@ -375,7 +387,7 @@ mod tests {
                 let (side, wall_ms) = (usize::from(side), 1000 + 10 * at as u64);
                 let name = ["web", "db"][name];
                 let roster = Roster::of(&sides[side]);
-                let known = roster.member(&id(n)).filter(|member| member.is_current());
+                let known = roster.member(&node_id(n)).filter(|member| member.is_current());
                 let knows = known.is_some();
 
                 let edit = match what {
@@ -383,11 +395,11 @@ mod tests {
                     0 | 1 => {
                         let asks = if n == 5 { "db" } else { "web" };
                         let name = known.map_or(asks, |member| member.given_name.as_str());
-                        admission(&sides[side], n, name, wall_ms)
+                        admission_edit(&sides[side], n, name, wall_ms)
                     }
 
                     2 if knows => {
-                        all.push(leave(&mut sides[side], n, wall_ms));
+                        all.push(record_leave(&mut sides[side], n, wall_ms));
                         continue;
                     }
                     3 if known.is_some_and(|member| member.given_name != name) => {
@@ -396,7 +408,7 @@ mod tests {
                     _ => {
                         // Sync only this side, so that the other lags behind.
                         for change in &all[synced[side]..] {
-                            merge(&mut sides[side], change.clone());
+                            merge_change(&mut sides[side], change.clone());
                         }
                         synced[side] = all.len();
                         continue;
@@ -404,12 +416,12 @@ mod tests {
                 };
                 let actor = Actor { who: "root".into(), via: "test".into() };
                 let now = Now { mono: std::time::Duration::ZERO, wall_ms };
-                let written = sides[side].write(&member_path(&id(n)), edit, actor, 1, now);
+                let written = sides[side].write(&member_path(&node_id(n)), edit, actor, 1, now);
                 all.extend(written.expect("within the bounds").0.change);
             }
             for side in &mut sides {
                 for change in &all {
-                    merge(side, change.clone());
+                    merge_change(side, change.clone());
                 }
             }
             let [one, other] = sides.each_ref().map(Roster::of);
@@ -417,7 +429,7 @@ mod tests {
             // If both sides concurrently admit or rename one node, they converge (checked above),
             // but not always on the model's result.
             let is_crossed = |n: u8| {
-                let of_it = || all.iter().filter(|change| change.path == member_path(&id(n)));
+                let of_it = || all.iter().filter(|change| change.path == member_path(&node_id(n)));
                 let with = |field| of_it().filter(|change| change.set.contains_key(field)).count();
                 let (fresh, again, left) = (with(ADMITTED), with(AGAIN), with(LEFT));
                 let renamed = of_it().any(|change| {
@@ -430,17 +442,17 @@ mod tests {
                 return Ok(());
             }
             let claims = (3..6).filter_map(|n| {
-                let path = member_path(&id(n));
+                let path = member_path(&node_id(n));
                 let (since, name, claim) = reference_tenure(all.iter().filter(|c| c.path == path))?;
                 Some((n, since, name, claim))
             });
             let claims: Vec<_> = claims.collect();
             for (n, since, name, claim) in &claims {
-                let member = one.member(&id(*n)).expect("it belongs");
+                let member = one.member(&node_id(*n)).expect("it belongs");
                 prop_assert_eq!((member.since, &member.given_name), (*since, name));
                 prop_assert_eq!(member.claim, *claim);
                 let of_name = claims.iter().filter(|(_, _, other, _)| other == name);
-                let first = of_name.map(|(n, _, _, claim)| (*claim, id(*n))).min();
+                let first = of_name.map(|(n, _, _, claim)| (*claim, node_id(*n))).min();
                 prop_assert_eq!(member.name == *name, first.is_some_and(|f| f.1 == member.id));
             }
         }

@@ -38,12 +38,12 @@ pub fn invite_path(id: &InviteId) -> Path {
 impl Roster {
     /// Returns the edit that creates a cluster, for [`datacenter_path`].
     pub fn create_cluster_edit(name: &str, at_ms: u64) -> Edit {
-        edit([("name", json!(name)), ("founded_ms", json!(at_ms))])
+        edit_setting_fields([("name", json!(name)), ("founded_ms", json!(at_ms))])
     }
 
     /// Returns the edit that renames the cluster, for [`datacenter_path`].
     pub fn rename_cluster_edit(name: &str) -> Edit {
-        edit([("name", json!(name))])
+        edit_setting_fields([("name", json!(name))])
     }
 
     /// Returns the edit that admits a node, for [`member_path`]. A node that left rejoins with it;
@@ -58,7 +58,7 @@ impl Roster {
     ) -> Edit {
         let addresses = ("addresses", json!(addresses));
         if self.is_current(id) {
-            return edit([addresses, (AGAIN, json!(at_ms))]);
+            return edit_setting_fields([addresses, (AGAIN, json!(at_ms))]);
         }
         // Including the time makes a second admission with the same invitation differ from the
         // first, so it is not skipped as a no-op.
@@ -67,7 +67,7 @@ impl Roster {
         if !used.is_empty() {
             admitted["used"] = json!(used);
         }
-        edit([("name", json!(name)), addresses, (ADMITTED, admitted)])
+        edit_setting_fields([("name", json!(name)), addresses, (ADMITTED, admitted)])
     }
 
     /// Adds the node's observed addresses to an admission, replacing those of an earlier one.
@@ -79,9 +79,9 @@ impl Roster {
     ) -> Edit {
         let seen: Vec<String> = seen.iter().take(SEEN_MAX).map(SocketAddr::to_string).collect();
         if !seen.is_empty() {
-            admission.set.insert(field("seen"), json!(seen));
+            admission.set.insert(parse_field("seen"), json!(seen));
         } else if self.member(id).is_some_and(|member| !member.seen.is_empty()) {
-            admission.unset.insert(field("seen"));
+            admission.unset.insert(parse_field("seen"));
         }
         admission
     }
@@ -89,36 +89,36 @@ impl Roster {
     /// Returns the edit for a voluntary leave, for [`member_path`]. It counts only if the node
     /// itself writes it.
     pub fn leave_edit(at_ms: u64) -> Edit {
-        edit([(LEFT, json!(at_ms))])
+        edit_setting_fields([(LEFT, json!(at_ms))])
     }
 
     /// Returns the edit that renames a member, for [`member_path`].
     pub fn rename_edit(name: &NodeName) -> Edit {
-        edit([("name", json!(name))])
+        edit_setting_fields([("name", json!(name))])
     }
 
     /// Returns the edit that sets a member's addresses, best first, for [`member_path`].
     pub fn addresses_edit(addresses: &[Address]) -> Edit {
-        edit([("addresses", json!(addresses))])
+        edit_setting_fields([("addresses", json!(addresses))])
     }
 }
 
-pub(super) fn edit<const N: usize>(fields: [(&'static str, Value); N]) -> Edit {
-    let set = fields.into_iter().map(|(name, value)| (field(name), value)).collect();
+pub(super) fn edit_setting_fields<const N: usize>(fields: [(&'static str, Value); N]) -> Edit {
+    let set = fields.into_iter().map(|(name, value)| (parse_field(name), value)).collect();
     Edit { set, ..Edit::default() }
 }
 
-pub(super) fn field(name: &'static str) -> Field {
+pub(super) fn parse_field(name: &'static str) -> Field {
     name.parse().expect("the roster's own field names are well-formed")
 }
 
 /// Returns the node whose record is at `path`. Only the canonical spelling of the ID is accepted.
-pub(super) fn member_at(path: &Path) -> Option<NodeId> {
+pub(super) fn member_id_from_path(path: &Path) -> Option<NodeId> {
     let id = path.as_str().strip_prefix("@member/")?.parse().ok()?;
     (*path == member_path(&id)).then_some(id)
 }
 
-pub(super) fn invite_at(path: &Path) -> Option<InviteId> {
+pub(super) fn invite_id_from_path(path: &Path) -> Option<InviteId> {
     let id = path.as_str().strip_prefix("@invite/")?.parse().ok()?;
     (*path == invite_path(&id)).then_some(id)
 }

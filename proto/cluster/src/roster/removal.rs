@@ -36,7 +36,7 @@ use peerage_types::id::NodeId;
 use serde_json::json;
 
 use super::precedence::{admission_of, changes_setting};
-use super::records::{edit, member_at};
+use super::records::{edit_setting_fields, member_id_from_path};
 use super::{Member, MembershipStamp, MembershipState, Removal, Roster, member_path};
 
 /// Number of nodes that one member can remove on its own, even if they refute.
@@ -53,7 +53,7 @@ const REFUTATION: &str = "revoked";
 
 impl Removal {
     /// Returns the recorded votes to remove a node, one per voter, earliest first.
-    pub(super) fn all(document: &Document) -> Vec<Self> {
+    pub(super) fn votes_in_document(document: &Document) -> Vec<Self> {
         let mut votes = BTreeMap::new();
         for change in changes_setting(document, REMOVED) {
             let (dot, stamp) = (change.dot, change.stamp());
@@ -61,9 +61,9 @@ impl Removal {
                 dot,
                 stamp,
                 numbers: BTreeSet::new(),
-                asked: MembershipStamp::of(change),
+                asked: MembershipStamp::from_change(change),
             };
-            votes.entry(dot.writer.node).or_insert_with(first).numbers.extend(number(change));
+            votes.entry(dot.writer.node).or_insert_with(first).numbers.extend(vote_number(change));
         }
         let mut removals: Vec<_> = votes.into_values().collect();
         removals.sort_unstable_by_key(|removal| removal.stamp);
@@ -77,7 +77,7 @@ impl Removal {
     }
 }
 
-fn number(removal: &SignedChange) -> Option<u64> {
+fn vote_number(removal: &SignedChange) -> Option<u64> {
     removal.set.get(REMOVED)?.get("number")?.as_u64()
 }
 
@@ -88,7 +88,7 @@ pub(super) fn has_refuted(id: NodeId, document: &Document) -> bool {
 
 /// Whether a change is a vote to remove a node.
 pub(super) fn is_removal(change: &SignedChange) -> bool {
-    member_at(&change.path).is_some() && change.set.contains_key(REMOVED)
+    member_id_from_path(&change.path).is_some() && change.set.contains_key(REMOVED)
 }
 
 /// Whether a change is its writer's refutation of its own removal.
@@ -110,7 +110,7 @@ impl Member {
 
     /// Whether the node is removed but could still refute that.
     pub fn can_refute(&self) -> bool {
-        matches!(self.standing, MembershipState::Removed(_)) && !self.is_final
+        matches!(self.standing, MembershipState::Removed(_)) && !self.is_removal_final
     }
 
     /// Returns the voter if exactly one node, other than this member itself, voted for the removal.
@@ -131,49 +131,49 @@ impl Member {
 impl Roster {
     /// Returns the edit by which the member `by` votes to remove a node, for that node's
     /// [`member_path`]. Also seconds a pending removal.
-    pub fn removal(&self, by: NodeId, at_ms: u64) -> Edit {
-        let earlier = self.all().filter(|member| member.has_removal_vote_from(&by)).count();
+    pub fn removal(&self, voter: NodeId, at_ms: u64) -> Edit {
+        let earlier = self.all().filter(|member| member.has_removal_vote_from(&voter)).count();
         // Including the time makes a second member's vote differ from the first, so it is not
         // skipped as a no-op.
-        edit([(REMOVED, json!({"number": earlier + 1, "at_ms": at_ms}))])
+        edit_setting_fields([(REMOVED, json!({"number": earlier + 1, "at_ms": at_ms}))])
     }
 
     /// Returns the edit by which a node refutes its removal, for [`member_path`].
     pub fn refute_edit(at_ms: u64) -> Edit {
-        edit([(REFUTATION, json!(at_ms))])
+        edit_setting_fields([(REFUTATION, json!(at_ms))])
     }
 
     /// Evaluates the removal votes and updates each node's status.
     pub(super) fn update_removals(&mut self) {
-        let mut given: BTreeMap<(NodeId, u64), usize> = BTreeMap::new();
+        let mut number_uses: BTreeMap<(NodeId, u64), usize> = BTreeMap::new();
         for number in self.all().flat_map(|member| &member.removals).flat_map(Removal::solo_numbers)
         {
-            *given.entry(number).or_default() += 1;
+            *number_uses.entry(number).or_default() += 1;
         }
         let settled = |member: &Member| {
             let removals = &member.removals;
             let can_vote = |removal: &&Removal| {
-                self.member(&removal.asked.by).is_some_and(|by| by.admission.is_some())
+                self.member(&removal.asked.by).is_some_and(|voter| voter.admission.is_some())
             };
             let votes = || removals.iter().filter(can_vote);
             let is_enough = |removal: &Removal| {
                 removal.asked.by == member.id
-                    || removal.solo_numbers().any(|number| given[&number] == 1)
+                    || removal.solo_numbers().any(|number| number_uses[&number] == 1)
             };
             let is_final = votes().count() >= VOTES_REQUIRED || votes().any(is_enough);
-            let removed = removals.first().filter(|_| is_final || !member.objects);
+            let removed = removals.first().filter(|_| is_final || !member.has_refuted_removal);
             let standing = match (removed, &member.left) {
                 (Some(removal), _) => MembershipState::Removed(removal.asked.clone()),
                 (None, Some(ending)) => MembershipState::Left(ending.clone()),
                 (None, None) => MembershipState::Member,
             };
-            let has_changed = (&standing, is_final) != (&member.standing, member.is_final);
+            let has_changed = (&standing, is_final) != (&member.standing, member.is_removal_final);
             has_changed.then_some((member.id, standing, is_final))
         };
         let settled: Vec<_> = self.all().filter_map(settled).collect();
         for (id, standing, is_final) in settled {
             self.update_member(&id, |member| {
-                (member.standing, member.is_final) = (standing, is_final)
+                (member.standing, member.is_removal_final) = (standing, is_final)
             });
         }
     }
@@ -187,13 +187,15 @@ pub(super) fn removal_proof(
     roster: &Roster,
     member: &Member,
 ) -> Vec<SignedChange> {
-    let mut others = roster.all().filter(|other| other.id != member.id && !member.is_final);
+    let mut others = roster.all().filter(|other| other.id != member.id && !member.is_removal_final);
     let record = |node: &NodeId| replica.document(&member_path(node));
     // Of several votes by one member, use the one with the lowest number.
     let change_of = |node: &NodeId, removal: &Removal| {
         let written = changes_setting(record(node)?, REMOVED)
             .filter(|change| change.dot.writer.node == removal.asked.by);
-        written.min_by_key(|change| number(change).filter(|number| *number > 0).unwrap_or(u64::MAX))
+        written.min_by_key(|change| {
+            vote_number(change).filter(|number| *number > 0).unwrap_or(u64::MAX)
+        })
     };
     let given: BTreeSet<_> = member.removals.iter().flat_map(Removal::solo_numbers).collect();
     let twice = others.find_map(|other| {
@@ -220,40 +222,49 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::roster::tests::{fleet, id, merge, write, write_as};
+    use crate::roster::tests::{
+        merge_change, node_id, replica_with_members, write_as_node, write_edit,
+    };
     use crate::roster::{RosterEvent, departure_proof};
 
-    fn remove(replica: &mut Replica, n: u8, by: u8, wall_ms: u64) -> SignedChange {
-        let edit = Roster::of(replica).removal(id(by), wall_ms);
-        write_as(replica, by, &member_path(&id(n)), edit, wall_ms)
+    fn vote_to_remove(replica: &mut Replica, node: u8, voter: u8, wall_ms: u64) -> SignedChange {
+        let edit = Roster::of(replica).removal(node_id(voter), wall_ms);
+        write_as_node(replica, voter, &member_path(&node_id(node)), edit, wall_ms)
     }
 
-    fn refute(replica: &mut Replica, n: u8, wall_ms: u64) -> SignedChange {
-        write_as(replica, n, &member_path(&id(n)), Roster::refute_edit(wall_ms), wall_ms)
+    fn refute_removal(replica: &mut Replica, node: u8, wall_ms: u64) -> SignedChange {
+        write_as_node(
+            replica,
+            node,
+            &member_path(&node_id(node)),
+            Roster::refute_edit(wall_ms),
+            wall_ms,
+        )
     }
 
-    fn current(replica: &Replica) -> Vec<u8> {
+    fn current_members(replica: &Replica) -> Vec<u8> {
         let roster = Roster::of(replica);
-        (1..=20).filter(|n| roster.is_current(&id(*n))).collect()
+        (1..=20).filter(|n| roster.is_current(&node_id(*n))).collect()
     }
 
     #[test]
     fn fourth_removal_needs_second_vote_if_refuted() {
-        let mut a = fleet(8);
+        let mut a = replica_with_members(8);
         for n in 3..=7 {
-            remove(&mut a, n, 2, 100 + u64::from(n));
-            refute(&mut a, n, 200 + u64::from(n));
+            vote_to_remove(&mut a, n, 2, 100 + u64::from(n));
+            refute_removal(&mut a, n, 200 + u64::from(n));
         }
-        assert_eq!(current(&a), [1, 2, 6, 7, 8]);
+        assert_eq!(current_members(&a), [1, 2, 6, 7, 8]);
         let before = Roster::of(&a);
-        let asked = before.member(&id(6)).unwrap().pending_removal().unwrap();
-        assert_eq!((asked.by, &*asked.who), (id(2), "root"));
+        let asked = before.member(&node_id(6)).unwrap().pending_removal().unwrap();
+        assert_eq!((asked.by, &*asked.who), (node_id(2), "root"));
 
-        remove(&mut a, 6, 8, 300);
-        refute(&mut a, 6, 400);
+        vote_to_remove(&mut a, 6, 8, 300);
+        refute_removal(&mut a, 6, 400);
 
-        assert_eq!(current(&a), [1, 2, 7, 8]);
-        let removed = |e: &RosterEvent| matches!(e, RosterEvent::Removed(m, _) if m.id == id(6));
+        assert_eq!(current_members(&a), [1, 2, 7, 8]);
+        let removed =
+            |e: &RosterEvent| matches!(e, RosterEvent::Removed(m, _) if m.id == node_id(6));
         assert!(Roster::of(&a).events_since(&before).iter().any(removed));
     }
 
@@ -261,73 +272,73 @@ mod tests {
     /// before the previous one. The removed nodes must still be able to refute.
     #[test]
     fn reused_removal_numbers_can_be_refuted() {
-        let mut a = fleet(6);
+        let mut a = replica_with_members(6);
         for n in 3..=6 {
-            let edit = Roster::default().removal(id(2), 1000);
+            let edit = Roster::default().removal(node_id(2), 1000);
             let wall_ms = 1000 - u64::from(n);
-            write_as(&mut a, 2, &member_path(&id(n)), edit, wall_ms);
-            refute(&mut a, n, 2000);
+            write_as_node(&mut a, 2, &member_path(&node_id(n)), edit, wall_ms);
+            refute_removal(&mut a, n, 2000);
         }
-        assert_eq!(current(&a), [1, 2, 3, 4, 5, 6]);
+        assert_eq!(current_members(&a), [1, 2, 3, 4, 5, 6]);
     }
 
     #[test]
     fn last_member_can_remove_all_absent_nodes() {
-        let mut a = fleet(9);
-        (2..=8).for_each(|n| drop(remove(&mut a, n, 1, 100)));
-        assert_eq!(current(&a), [1, 9]);
-        remove(&mut a, 9, 1, 200);
-        assert_eq!(current(&a), [1]);
+        let mut a = replica_with_members(9);
+        (2..=8).for_each(|n| drop(vote_to_remove(&mut a, n, 1, 100)));
+        assert_eq!(current_members(&a), [1, 9]);
+        vote_to_remove(&mut a, 9, 1, 200);
+        assert_eq!(current_members(&a), [1]);
     }
 
     /// A compromised member must not be able to erase other nodes' refutations.
     #[test]
     fn refutation_cannot_be_erased() {
-        let mut a = fleet(6);
+        let mut a = replica_with_members(6);
         for n in 2..=6 {
-            remove(&mut a, n, 1, 100 + u64::from(n));
-            refute(&mut a, n, 200 + u64::from(n));
+            vote_to_remove(&mut a, n, 1, 100 + u64::from(n));
+            refute_removal(&mut a, n, 200 + u64::from(n));
         }
-        assert_eq!(current(&a), [1, 5, 6]);
-        let path = member_path(&id(6));
+        assert_eq!(current_members(&a), [1, 5, 6]);
+        let path = member_path(&node_id(6));
         let unset = [REFUTATION.parse().unwrap()].into();
         let actor = Actor { who: "root".into(), via: "test".into() };
         let now = Now { mono: Duration::ZERO, wall_ms: 300 };
         let _ = a.write(&path, Edit { unset, ..Edit::default() }, actor, 1, now);
-        assert_eq!(current(&a), [1, 5, 6]);
+        assert_eq!(current_members(&a), [1, 5, 6]);
         // Overwriting the refutation must not erase it either.
-        write(&mut a, &path, Roster::refute_edit(400), 400);
-        remove(&mut a, 5, 1, 500);
-        assert_eq!(current(&a), [1, 5, 6]);
+        write_edit(&mut a, &path, Roster::refute_edit(400), 400);
+        vote_to_remove(&mut a, 5, 1, 500);
+        assert_eq!(current_members(&a), [1, 5, 6]);
     }
 
     /// A compromised member votes with invented keys.
     #[test]
     fn unadmitted_keys_cannot_vote() {
-        let mut a = fleet(4);
-        for by in [20, 21, 22] {
-            remove(&mut a, 4, by, u64::from(by) * 100);
+        let mut a = replica_with_members(4);
+        for voter in [20, 21, 22] {
+            vote_to_remove(&mut a, 4, voter, u64::from(voter) * 100);
         }
-        refute(&mut a, 4, 9000);
-        assert_eq!(current(&a), [1, 2, 3, 4]);
+        refute_removal(&mut a, 4, 9000);
+        assert_eq!(current_members(&a), [1, 2, 3, 4]);
     }
 
     /// A returning node receives the proof of its removal before the same member's other removals.
     #[test]
     fn removal_proof_reproduces_the_status() {
-        let mut a = fleet(8);
-        (3..=7).for_each(|n| drop(remove(&mut a, n, 2, 100)));
-        let twice = Roster::default().removal(id(2), 200);
-        write_as(&mut a, 2, &member_path(&id(8)), twice, 200);
-        remove(&mut a, 6, 1, 300);
+        let mut a = replica_with_members(8);
+        (3..=7).for_each(|n| drop(vote_to_remove(&mut a, n, 2, 100)));
+        let twice = Roster::default().removal(node_id(2), 200);
+        write_as_node(&mut a, 2, &member_path(&node_id(8)), twice, 200);
+        vote_to_remove(&mut a, 6, 1, 300);
         let roster = Roster::of(&a);
         for n in 3..=8 {
-            let mut own = fleet(8);
-            departure_proof(&a, &roster, &id(n))
+            let mut own = replica_with_members(8);
+            departure_proof(&a, &roster, &node_id(n))
                 .into_iter()
-                .for_each(|change| merge(&mut own, change));
+                .for_each(|change| merge_change(&mut own, change));
             let seen = Roster::of(&own);
-            let [here, there] = [&roster, &seen].map(|r| r.member(&id(n)).unwrap());
+            let [here, there] = [&roster, &seen].map(|r| r.member(&node_id(n)).unwrap());
             assert_eq!(here.standing, there.standing, "{n}");
             assert_eq!(here.can_refute(), there.can_refute(), "{n}");
         }
@@ -342,40 +353,40 @@ mod tests {
             steps in prop::collection::vec((0..3u8, 3..11u8, any::<bool>()), 1..30),
             order in prop::collection::vec(any::<u32>(), 30),
         ) {
-            let mut a = fleet(10);
+            let mut a = replica_with_members(10);
             let mut changes = Vec::new();
-            for (at, (what, n, wrong)) in steps.into_iter().enumerate() {
+            for (at, (what, n, reuses_number)) in steps.into_iter().enumerate() {
                 let wall_ms = 100 + at as u64;
                 let roster = Roster::of(&a);
-                let was_asked = roster.member(&id(n)).unwrap().has_removal_vote_from(&id(1 + what));
+                let was_asked = roster.member(&node_id(n)).unwrap().has_removal_vote_from(&node_id(1 + what));
                 changes.push(match what {
-                    0 if !was_asked => remove(&mut a, n, 1, wall_ms),
+                    0 if !was_asked => vote_to_remove(&mut a, n, 1, wall_ms),
                     1 if !was_asked => {
-                        let counted = if wrong { Roster::default() } else { roster };
-                        let edit = counted.removal(id(2), wall_ms);
-                        write_as(&mut a, 2, &member_path(&id(n)), edit, wall_ms)
+                        let counted = if reuses_number { Roster::default() } else { roster };
+                        let edit = counted.removal(node_id(2), wall_ms);
+                        write_as_node(&mut a, 2, &member_path(&node_id(n)), edit, wall_ms)
                     }
-                    _ => refute(&mut a, n, wall_ms),
+                    _ => refute_removal(&mut a, n, wall_ms),
                 });
             }
             let mut turned: Vec<_> = changes.iter().zip(order).collect();
             turned.sort_by_key(|(_, turn)| *turn);
-            let mut hearer = fleet(10);
+            let mut receiver = replica_with_members(10);
             let mut out = BTreeSet::new();
             for (change, _) in turned {
-                merge(&mut hearer, change.clone());
-                let roster = Roster::of(&hearer);
+                merge_change(&mut receiver, change.clone());
+                let roster = Roster::of(&receiver);
                 for n in 3..=10 {
-                    let member = roster.member(&id(n)).unwrap();
+                    let member = roster.member(&node_id(n)).unwrap();
                     let is_final = matches!(member.standing, MembershipState::Removed(_))
-                        && member.removals.iter().any(|r| r.asked.by == id(1) && r.solo_numbers().count() > 0);
+                        && member.removals.iter().any(|r| r.asked.by == node_id(1) && r.solo_numbers().count() > 0);
                     if is_final || member.removals.len() >= VOTES_REQUIRED {
                         out.insert(n);
                     }
                 }
-                prop_assert!(out.iter().all(|n| !roster.is_current(&id(*n))));
+                prop_assert!(out.iter().all(|n| !roster.is_current(&node_id(*n))));
             }
-            prop_assert_eq!(Roster::of(&hearer), Roster::of(&a));
+            prop_assert_eq!(Roster::of(&receiver), Roster::of(&a));
         }
     }
 }

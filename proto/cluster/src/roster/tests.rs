@@ -38,26 +38,31 @@ fn datacenter() -> DataCenterId {
     DataCenterId::founded(&Keypair::from_seed([1; 32]).node_id(), 1)
 }
 
-pub(super) fn replica(n: u8) -> Replica {
-    Replica::new(datacenter(), Keypair::from_seed([n; 32]), Limits::default())
+pub(super) fn replica(node: u8) -> Replica {
+    Replica::new(datacenter(), Keypair::from_seed([node; 32]), Limits::default())
 }
 
-pub(super) fn id(n: u8) -> NodeId {
-    Keypair::from_seed([n; 32]).node_id()
+pub(super) fn node_id(node: u8) -> NodeId {
+    Keypair::from_seed([node; 32]).node_id()
 }
 
 /// Returns the replica of a cluster with members 1 to `nodes`.
-pub(super) fn fleet(nodes: u8) -> Replica {
+pub(super) fn replica_with_members(nodes: u8) -> Replica {
     let mut a = replica(1);
     for n in 1..=nodes {
         let name = format!("pve-{n}").parse().unwrap();
-        let edit = Roster::of(&a).admission(&id(n), &name, &[], None, u64::from(n));
-        write(&mut a, &member_path(&id(n)), edit, u64::from(n));
+        let edit = Roster::of(&a).admission(&node_id(n), &name, &[], None, u64::from(n));
+        write_edit(&mut a, &member_path(&node_id(n)), edit, u64::from(n));
     }
     a
 }
 
-pub(super) fn write(replica: &mut Replica, path: &Path, edit: Edit, wall_ms: u64) -> SignedChange {
+pub(super) fn write_edit(
+    replica: &mut Replica,
+    path: &Path,
+    edit: Edit,
+    wall_ms: u64,
+) -> SignedChange {
     let actor = Actor { who: "root".into(), via: "test".into() };
     let now = Now { mono: Duration::ZERO, wall_ms };
     let (written, _) = replica.write(path, edit, actor, 1, now).expect("within the bounds");
@@ -66,52 +71,52 @@ pub(super) fn write(replica: &mut Replica, path: &Path, edit: Edit, wall_ms: u64
 
 /// Writes an edit signed by `node`, which first receives this replica's member and invitation
 /// records. Merges the change into `replica`.
-pub(super) fn write_as(
+pub(super) fn write_as_node(
     replica: &mut Replica,
-    n: u8,
+    node: u8,
     path: &Path,
     edit: Edit,
     wall_ms: u64,
 ) -> SignedChange {
-    let mut own = self::replica(n);
+    let mut own = self::replica(node);
     if own.node_id() == replica.node_id() {
-        return write(replica, path, edit, wall_ms);
+        return write_edit(replica, path, edit, wall_ms);
     }
     let documents = ["@member/", "@invite/"].map(|kind| replica.documents(kind));
     for (change, _) in documents.into_iter().flatten().flat_map(|(_, document)| document.history())
     {
-        merge(&mut own, change.clone());
+        merge_change(&mut own, change.clone());
     }
     let actor = Actor { who: "root".into(), via: "test".into() };
     let now = Now { mono: Duration::ZERO, wall_ms };
     // Each write uses a new writer incarnation (a separate run of sequence numbers), so that
     // sequence numbers do not collide.
-    let incarnation = u64::from(n) << 32 | wall_ms;
+    let incarnation = u64::from(node) << 32 | wall_ms;
     let (written, _) = own.write(path, edit, actor, incarnation, now).expect("within the bounds");
     let change = written.change.expect("says something new");
-    merge(replica, change.clone());
+    merge_change(replica, change.clone());
     change
 }
 
-fn admit(replica: &mut Replica, n: u8, name: &str, wall_ms: u64) -> SignedChange {
-    let id = Keypair::from_seed([n; 32]).node_id();
+fn admit_node(replica: &mut Replica, node: u8, name: &str, wall_ms: u64) -> SignedChange {
+    let id = Keypair::from_seed([node; 32]).node_id();
     let addresses = ["127.0.0.1:4747".parse().unwrap()];
     let roster = Roster::of(replica);
     let edit = roster.admission(&id, &name.parse().unwrap(), &addresses, None, wall_ms);
-    write(replica, &member_path(&id), edit, wall_ms)
+    write_edit(replica, &member_path(&id), edit, wall_ms)
 }
 
-pub(super) fn merge(replica: &mut Replica, change: SignedChange) {
+pub(super) fn merge_change(replica: &mut Replica, change: SignedChange) {
     let _ = replica.merge(change, false, Now { mono: Duration::ZERO, wall_ms: 9000 });
 }
 
 #[test]
 fn earlier_admission_wins_a_name_conflict() {
     let (mut a, mut b) = (replica(1), replica(2));
-    let later = admit(&mut a, 3, "pve-3", 2000);
-    let earlier = admit(&mut b, 4, "pve-3", 1000);
-    merge(&mut a, earlier);
-    merge(&mut b, later);
+    let later = admit_node(&mut a, 3, "pve-3", 2000);
+    let earlier = admit_node(&mut b, 4, "pve-3", 1000);
+    merge_change(&mut a, earlier);
+    merge_change(&mut b, later);
     let names = |replica: &Replica| {
         Roster::of(replica).all().map(|m| (m.id, m.name.clone())).collect::<Vec<_>>()
     };
@@ -137,9 +142,9 @@ fn observed_addresses_persist_until_readmission() {
         roster.with_observed_addresses(&id, seen, edit)
     };
     let edit = admitted(&a, &seen, 1000);
-    write(&mut a, &path, edit, 1000);
+    write_edit(&mut a, &path, edit, 1000);
     let advertised = ["pve-3.lan:4748".parse().unwrap(), Address::Ip(seen[1])];
-    write(&mut a, &path, Roster::addresses_edit(&advertised), 2000);
+    write_edit(&mut a, &path, Roster::addresses_edit(&advertised), 2000);
 
     let member = Roster::of(&a).member(&id).unwrap().clone();
 
@@ -147,17 +152,17 @@ fn observed_addresses_persist_until_readmission() {
     let places: Vec<String> = member.all_addresses().iter().map(Address::to_string).collect();
     assert_eq!(places, ["pve-3.lan:4748", "198.51.100.2:4747", "198.51.100.1:4747"]);
     let edit = admitted(&a, &[], 3000);
-    write(&mut a, &path, edit, 3000);
+    write_edit(&mut a, &path, edit, 3000);
     assert!(Roster::of(&a).member(&id).unwrap().seen.is_empty());
 }
 
 #[test]
 fn names_are_case_insensitive() {
     let (mut a, mut b) = (replica(1), replica(2));
-    let later = admit(&mut a, 3, "Web1", 2000);
-    let earlier = admit(&mut b, 4, "web1", 1000);
-    merge(&mut a, earlier);
-    merge(&mut b, later);
+    let later = admit_node(&mut a, 3, "Web1", 2000);
+    let earlier = admit_node(&mut b, 4, "web1", 1000);
+    merge_change(&mut a, earlier);
+    merge_change(&mut b, later);
     let [earlier, later] = [4, 3].map(|n| Keypair::from_seed([n; 32]).node_id());
     for replica in [&a, &b] {
         let roster = Roster::of(replica);
@@ -191,14 +196,14 @@ proptest! {
             let (path, edit) = match what {
                 0 => (datacenter_path(), Roster::create_cluster_edit(name, wall_ms)),
                 1 if known => {
-                    write_as(&mut a, n, &member, Roster::leave_edit(wall_ms), wall_ms);
+                    write_as_node(&mut a, n, &member, Roster::leave_edit(wall_ms), wall_ms);
                     roster = roster.with_changes(&a, [&member]);
                     prop_assert_eq!(&roster, &Roster::of(&a));
                     continue;
                 }
                 2 if known => (member, roster.removal(a.node_id(), wall_ms)),
                 7 if known => {
-                    write_as(&mut a, n, &member, Roster::refute_edit(wall_ms), wall_ms);
+                    write_as_node(&mut a, n, &member, Roster::refute_edit(wall_ms), wall_ms);
                     roster = roster.with_changes(&a, [&member]);
                     prop_assert_eq!(&roster, &Roster::of(&a));
                     continue;
@@ -232,11 +237,11 @@ proptest! {
 #[test]
 fn readmission_keeps_name_precedence() {
     let mut a = replica(1);
-    admit(&mut a, 3, "pve-3", 1000);
+    admit_node(&mut a, 3, "pve-3", 1000);
     let mut b = replica(2);
-    let other = admit(&mut b, 4, "pve-3", 2000);
-    admit(&mut a, 3, "pve-3", 3000);
-    merge(&mut a, other);
+    let other = admit_node(&mut b, 4, "pve-3", 2000);
+    admit_node(&mut a, 3, "pve-3", 3000);
+    merge_change(&mut a, other);
     let first = Keypair::from_seed([3; 32]).node_id();
     let roster = Roster::of(&a);
     assert_eq!(roster.holder_of("pve-3").map(|m| m.id), Some(first));
@@ -249,11 +254,11 @@ fn readmission_keeps_name_precedence() {
 #[test]
 fn rejoined_node_loses_name_precedence() {
     let mut a = replica(1);
-    admit(&mut a, 3, "pve-3", 1000);
+    admit_node(&mut a, 3, "pve-3", 1000);
     let id = Keypair::from_seed([3; 32]).node_id();
-    write_as(&mut a, 3, &member_path(&id), Roster::leave_edit(2000), 2000);
-    admit(&mut a, 4, "pve-3", 3000);
-    admit(&mut a, 3, "pve-3", 4000);
+    write_as_node(&mut a, 3, &member_path(&id), Roster::leave_edit(2000), 2000);
+    admit_node(&mut a, 4, "pve-3", 3000);
+    admit_node(&mut a, 3, "pve-3", 4000);
     let roster = Roster::of(&a);
     assert_eq!(
         roster.holder_of("pve-3").map(|m| m.id),
@@ -264,12 +269,12 @@ fn rejoined_node_loses_name_precedence() {
 #[test]
 fn removed_node_cannot_be_readmitted() {
     let mut a = replica(1);
-    admit(&mut a, 3, "pve-3", 1000);
+    admit_node(&mut a, 3, "pve-3", 1000);
     let id = Keypair::from_seed([3; 32]).node_id();
     let by = a.node_id();
     let removal = Roster::of(&a).removal(by, 2000);
-    write(&mut a, &member_path(&id), removal, 2000);
-    admit(&mut a, 3, "pve-9", 3000);
+    write_edit(&mut a, &member_path(&id), removal, 2000);
+    admit_node(&mut a, 3, "pve-9", 3000);
     let roster = Roster::of(&a);
     let ending = MembershipStamp { by, who: "root".into(), at_ms: 2000 };
     assert_eq!(roster.member(&id).unwrap().standing, MembershipState::Removed(ending));
@@ -278,24 +283,24 @@ fn removed_node_cannot_be_readmitted() {
 #[test]
 fn departed_node_rejoins_by_new_admission() {
     let mut a = replica(1);
-    admit(&mut a, 3, "pve-3", 1000);
+    admit_node(&mut a, 3, "pve-3", 1000);
     let id = Keypair::from_seed([3; 32]).node_id();
-    write_as(&mut a, 3, &member_path(&id), Roster::leave_edit(2000), 2000);
+    write_as_node(&mut a, 3, &member_path(&id), Roster::leave_edit(2000), 2000);
     assert!(!Roster::of(&a).is_current(&id));
-    admit(&mut a, 3, "pve-3", 3000);
+    admit_node(&mut a, 3, "pve-3", 3000);
     assert!(Roster::of(&a).is_current(&id));
 }
 
 #[test]
 fn readmission_concurrent_with_leave_wins() {
     let (mut a, mut b) = (replica(1), replica(2));
-    let first = admit(&mut a, 3, "pve-3", 1000);
-    merge(&mut b, first);
+    let first = admit_node(&mut a, 3, "pve-3", 1000);
+    merge_change(&mut b, first);
     let id = Keypair::from_seed([3; 32]).node_id();
-    let left = write_as(&mut a, 3, &member_path(&id), Roster::leave_edit(2000), 2000);
-    let again = admit(&mut b, 3, "pve-3", 3000);
-    merge(&mut a, again);
-    merge(&mut b, left);
+    let left = write_as_node(&mut a, 3, &member_path(&id), Roster::leave_edit(2000), 2000);
+    let again = admit_node(&mut b, 3, "pve-3", 3000);
+    merge_change(&mut a, again);
+    merge_change(&mut b, left);
     assert!(Roster::of(&a).is_current(&id) && Roster::of(&b).is_current(&id));
 }
 
@@ -303,12 +308,12 @@ fn readmission_concurrent_with_leave_wins() {
 #[test]
 fn unknown_member_fields_survive_every_edit() {
     let mut a = replica(1);
-    admit(&mut a, 3, "pve-3", 1000);
+    admit_node(&mut a, 3, "pve-3", 1000);
     let id = Keypair::from_seed([3; 32]).node_id();
     let path = member_path(&id);
     let colour =
         Edit { set: [("colour".parse().unwrap(), "blue".into())].into(), ..Edit::default() };
-    write(&mut a, &path, colour, 1001);
+    write_edit(&mut a, &path, colour, 1001);
     let edits: [fn(&Roster, NodeId) -> Edit; 5] = [
         |_, _| Roster::rename_edit(&"db-3".parse().unwrap()),
         |_, _| Roster::addresses_edit(&["127.0.0.1:4748".parse().unwrap()]),
@@ -318,7 +323,7 @@ fn unknown_member_fields_survive_every_edit() {
     ];
     for (edit, wall_ms) in edits.into_iter().zip(1002..) {
         let edit = edit(&Roster::of(&a), id);
-        write(&mut a, &path, edit, wall_ms);
+        write_edit(&mut a, &path, edit, wall_ms);
         let value = a.document(&path).unwrap().value("colour");
         assert_eq!(value, Some(&"blue".into()), "at {wall_ms}");
     }
@@ -327,8 +332,8 @@ fn unknown_member_fields_survive_every_edit() {
 #[test]
 fn member_resolves_by_name_id_or_id_prefix() {
     let mut a = replica(1);
-    admit(&mut a, 3, "pve-3", 1000);
-    admit(&mut a, 4, "pve-4", 1000);
+    admit_node(&mut a, 3, "pve-3", 1000);
+    admit_node(&mut a, 4, "pve-4", 1000);
     let roster = Roster::of(&a);
     let id = Keypair::from_seed([3; 32]).node_id();
     for text in ["pve-3", &id.to_string(), &id.short()] {

@@ -9,14 +9,14 @@ use peerage_crdt::Replica;
 use peerage_types::id::NodeId;
 
 use super::precedence::{changes_setting, is_founding};
-use super::records::{ADMITTED, AGAIN, member_at};
+use super::records::{ADMITTED, AGAIN, member_id_from_path};
 
 /// Returns the signing keys that have no admission chain to the founder. Empty if this node's own
 /// chain is incomplete, because the result would be unreliable.
 pub fn unadmitted_signers(replica: &Replica) -> BTreeSet<NodeId> {
     let (mut admitted_by, mut next) = (BTreeMap::<NodeId, Vec<NodeId>>::new(), Vec::new());
     for (path, document) in replica.documents("@member/") {
-        let Some(node) = member_at(path) else { continue };
+        let Some(node) = member_id_from_path(path) else { continue };
         for admission in changes_setting(document, ADMITTED).chain(changes_setting(document, AGAIN))
         {
             let by = admission.dot.writer.node;
@@ -24,13 +24,17 @@ pub fn unadmitted_signers(replica: &Replica) -> BTreeSet<NodeId> {
             next.extend(is_founding(admission).then_some(by));
         }
     }
-    let mut known = BTreeSet::new();
+    let mut admitted = BTreeSet::new();
     while let Some(node) = next.pop() {
-        known.insert(node);
+        admitted.insert(node);
         next.extend(admitted_by.remove(&node).unwrap_or_default());
     }
-    if !known.contains(&replica.node_id()) {
+    if !admitted.contains(&replica.node_id()) {
         return BTreeSet::new();
     }
-    replica.signers().chain(admitted_by.into_keys()).filter(|node| !known.contains(node)).collect()
+    replica
+        .signers()
+        .chain(admitted_by.into_keys())
+        .filter(|node| !admitted.contains(node))
+        .collect()
 }

@@ -20,7 +20,7 @@ const ENDED: &str = "ended";
 const EPOCH_FILTER_THRESHOLD: usize = 16;
 
 /// Counts ended memberships, including those of nodes that rejoined. The count never decreases.
-fn ended_memberships(roster: &Roster) -> u64 {
+fn count_ended_memberships(roster: &Roster) -> u64 {
     let ended = |member: &Member| member.memberships_before() + usize::from(!member.is_current());
     roster.all().map(ended).sum::<usize>() as u64
 }
@@ -40,7 +40,7 @@ impl Epoch<'_> {
     /// Returns the current and former members that might know the epoch's key: those it was
     /// encrypted for, and those that encrypted it. The record's whole retained history is searched,
     /// so a node cannot hide by overwriting a change.
-    fn holders(&self, roster: &Roster) -> BTreeSet<NodeId> {
+    fn key_holders(&self, roster: &Roster) -> BTreeSet<NodeId> {
         let changes = || self.document.history().map(|(change, _)| change);
         let named = changes().flat_map(|change| change.set.keys());
         let named = named.filter_map(|field| field.as_str().strip_prefix(KEY)?.parse().ok());
@@ -50,13 +50,13 @@ impl Epoch<'_> {
 
     /// Whether the epoch may seal new secrets: its creator knew of all former members, and none of
     /// them had the key.
-    fn is_current(&self, replica: &Replica, roster: &Roster) -> bool {
+    fn is_safe_for_new_secrets(&self, replica: &Replica, roster: &Roster) -> bool {
         let me = replica.node_id();
         let may = |node: &NodeId| *node == me || is_trusted(roster, node);
         let made = self.document.siblings(ENDED).last().filter(|made| may(&made.dot.writer.node));
         let knew = made.and_then(|made| made.set.get(ENDED)?.as_u64());
-        knew.is_some_and(|knew| knew >= ended_memberships(roster))
-            && self.holders(roster).iter().all(may)
+        knew.is_some_and(|knew| knew >= count_ended_memberships(roster))
+            && self.key_holders(roster).iter().all(may)
     }
 
     fn has_key_for(&self, node: &NodeId) -> bool {
@@ -87,13 +87,13 @@ pub struct Sealer<'r> {
     replica: &'r Replica,
     roster: &'r Roster,
     key: Option<EpochKey>,
-    made: Option<(Path, Edit)>,
+    new_epoch: Option<(Path, Edit)>,
 }
 
 impl<'r> Sealer<'r> {
     /// Creates a sealer for one commit.
     pub fn new(replica: &'r Replica, roster: &'r Roster) -> Self {
-        Self { replica, roster, key: None, made: None }
+        Self { replica, roster, key: None, new_epoch: None }
     }
 
     /// Encrypts `value` and binds it to `path` and `field`.
@@ -109,23 +109,24 @@ impl<'r> Sealer<'r> {
             .take()
             .or_else(|| self.current_key())
             .unwrap_or_else(|| self.create_epoch(rng));
-        let place = SecretLocation {
+        let location = SecretLocation {
             datacenter: self.replica.datacenter(),
             path: path.as_str(),
             field: field.as_str(),
         };
-        let sealed = key.seal(place, value, rng);
+        let sealed = key.seal(location, value, rng);
         self.key = Some(key);
         sealed
     }
 
     /// Returns the newly created epoch, if any. It must be written in the same commit.
     pub fn into_new_epoch(self) -> Option<(Path, Edit)> {
-        self.made
+        self.new_epoch
     }
 
     fn current_key(&self) -> Option<EpochKey> {
-        let current = epochs(self.replica).filter(|it| it.is_current(self.replica, self.roster));
+        let current =
+            epochs(self.replica).filter(|it| it.is_safe_for_new_secrets(self.replica, self.roster));
         let mut keys = current.filter_map(|epoch| epoch.key(self.replica));
         keys.next()
     }
@@ -137,12 +138,12 @@ impl<'r> Sealer<'r> {
         let others = others.filter_map(|node| Some((node, self.roster.member(&node)?.sealing?)));
         let mut edit = Edit::default();
         let ended_field = ENDED.parse().expect("a word is the name of a field");
-        edit.set.insert(ended_field, ended_memberships(self.roster).into());
+        edit.set.insert(ended_field, count_ended_memberships(self.roster).into());
         for (node, to) in [me].into_iter().chain(others) {
-            let wrap = key.wrap(self.replica.datacenter(), &node, &to, rng);
+            let wrap = key.wrap_for_node(self.replica.datacenter(), &node, &to, rng);
             edit.set.extend(wrap.map(|wrap| (key_field(&node), wrap.into())));
         }
-        self.made = Some((epoch_path(&key.id()), edit));
+        self.new_epoch = Some((epoch_path(&key.id()), edit));
         key
     }
 }
@@ -215,7 +216,7 @@ pub fn missing_keys(replica: &Replica, roster: &Roster) -> Vec<(Wrap, BTreeSet<N
         if lacking.is_empty() || epoch.key(replica).is_none() {
             continue;
         }
-        let holders = epoch.holders(roster);
+        let holders = epoch.key_holders(roster);
         let wrap = |node| (Wrap { epoch: epoch.id, node }, holders.clone());
         missing.extend(lacking.into_iter().map(wrap));
     }
@@ -229,14 +230,14 @@ pub struct KeyWrapJob {
     datacenter: DataCenterId,
     key: EpochKey,
     node: NodeId,
-    to: SealingId,
+    recipient_key: SealingId,
 }
 
 impl KeyWrapJob {
     /// Wraps the key and returns the path, field and value to write. `None` if the member's
     /// published key is invalid.
-    pub fn wrap(&self, rng: &mut impl CryptoRng) -> Option<(Path, Field, Value)> {
-        let wrap = self.key.wrap(self.datacenter, &self.node, &self.to, rng)?;
+    pub fn wrap_key(&self, rng: &mut impl CryptoRng) -> Option<(Path, Field, Value)> {
+        let wrap = self.key.wrap_for_node(self.datacenter, &self.node, &self.recipient_key, rng)?;
         Some((epoch_path(&self.key.id()), key_field(&self.node), wrap.into()))
     }
 }
@@ -251,7 +252,7 @@ pub fn prepare_wrap_jobs(
     let wrapping = |Wrap { epoch: id, node }: &Wrap| {
         let epoch = Epoch { id: *id, document: replica.document(&epoch_path(id))? };
         let to = roster.member(node).filter(|_| is_trusted(roster, node))?.sealing?;
-        Some(KeyWrapJob { datacenter, key: epoch.key(replica)?, node: *node, to })
+        Some(KeyWrapJob { datacenter, key: epoch.key(replica)?, node: *node, recipient_key: to })
     };
     wraps.iter().filter_map(wrapping).collect()
 }
@@ -264,14 +265,14 @@ pub fn repair_own_keys(replica: &Replica, rng: &mut impl CryptoRng) -> Vec<(Path
     let field = key_field(&me);
     let mut edits = Vec::new();
     for epoch in needed_epochs(replica) {
-        let Some(shown) = epoch.document.value(field.as_str()) else { continue };
-        let opens = |wrap| ring.own().unwrap(datacenter, &me, &epoch.id, wrap).is_some();
-        if shown.as_str().is_some_and(|wrap| ring.is_valid_wrap(&epoch.id, wrap, || opens(wrap))) {
+        let Some(stored) = epoch.document.value(field.as_str()) else { continue };
+        let opens = |wrap| ring.own().unwrap_epoch_key(datacenter, &me, &epoch.id, wrap).is_some();
+        if stored.as_str().is_some_and(|wrap| ring.is_valid_wrap(&epoch.id, wrap, || opens(wrap))) {
             continue;
         }
         let mut edit = Edit::default();
         let own = epoch.key(replica);
-        match own.and_then(|key| key.wrap(datacenter, &me, &ring.own().public(), rng)) {
+        match own.and_then(|key| key.wrap_for_node(datacenter, &me, &ring.own().public(), rng)) {
             Some(wrap) => drop(edit.set.insert(field.clone(), wrap.into())),
             None => drop(edit.unset.insert(field.clone())),
         }
@@ -295,7 +296,7 @@ pub struct SecretExposure {
 /// Returns the secrets that former members know, and those that no member can decrypt.
 pub fn exposed_secrets(replica: &Replica, roster: &Roster) -> Vec<SecretExposure> {
     let gone = |epoch: Epoch| {
-        let holders = epoch.holders(roster);
+        let holders = epoch.key_holders(roster);
         let is_held = holders.iter().any(|node| roster.is_current(node));
         let gone = holders.into_iter().filter(|node| !roster.is_current(node)).collect::<Vec<_>>();
         (epoch.id, (gone, is_held))

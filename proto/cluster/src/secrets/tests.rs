@@ -20,8 +20,8 @@ fn rng() -> StdRng {
     StdRng::seed_from_u64(CALLS.replace(CALLS.get() + 1))
 }
 
-fn node(n: u8) -> NodeId {
-    Keypair::from_seed([n; 32]).node_id()
+fn node(index: u8) -> NodeId {
+    Keypair::from_seed([index; 32]).node_id()
 }
 
 fn secret_location() -> (Path, Field) {
@@ -33,37 +33,38 @@ struct Fleet(Vec<Replica>);
 
 impl Fleet {
     /// Creates members that have published their sealing keys.
-    fn of(nodes: u8) -> Self {
+    fn with_members(nodes: u8) -> Self {
         let datacenter = DataCenterId::founded(&node(1), 1);
-        let replica = |n| Replica::new(datacenter, Keypair::from_seed([n; 32]), Limits::default());
+        let replica =
+            |index| Replica::new(datacenter, Keypair::from_seed([index; 32]), Limits::default());
         let mut fleet = Self((1..=nodes).map(replica).collect());
-        for n in 1..=nodes {
-            let name = format!("pve-{n}").parse().unwrap();
-            fleet.write(
+        for index in 1..=nodes {
+            let name = format!("pve-{index}").parse().unwrap();
+            fleet.write_and_sync(
                 1,
-                &member_path(&node(n)),
-                Roster::default().admission(&node(n), &name, &[], None, 1),
+                &member_path(&node(index)),
+                Roster::default().admission(&node(index), &name, &[], None, 1),
             );
-            fleet.publish(n);
+            fleet.publish_sealing_key(index);
         }
         fleet
     }
 
-    fn publish(&mut self, n: u8) {
-        let key = self.on(n).keyring().own().public();
-        self.write(n, &member_path(&node(n)), sealing_key_edit(key, 1));
+    fn publish_sealing_key(&mut self, index: u8) {
+        let key = self.replica(index).keyring().own().public();
+        self.write_and_sync(index, &member_path(&node(index)), sealing_key_edit(key, 1));
     }
 
-    fn on(&self, n: u8) -> &Replica {
-        &self.0[usize::from(n) - 1]
+    fn replica(&self, index: u8) -> &Replica {
+        &self.0[usize::from(index) - 1]
     }
 
-    fn write(&mut self, n: u8, path: &Path, edit: Edit) {
-        self.write_all(n, vec![(path.clone(), edit)]);
+    fn write_and_sync(&mut self, index: u8, path: &Path, edit: Edit) {
+        self.write_all_and_sync(index, vec![(path.clone(), edit)]);
     }
 
-    fn write_all(&mut self, n: u8, edits: Vec<(Path, Edit)>) {
-        let changes = self.write_alone(n, edits);
+    fn write_all_and_sync(&mut self, index: u8, edits: Vec<(Path, Edit)>) {
+        let changes = self.write_without_sync(index, edits);
         for replica in &mut self.0 {
             for change in &changes {
                 let _ = replica.merge(change.clone(), false, now());
@@ -72,16 +73,16 @@ impl Fleet {
     }
 
     /// Writes on one node without syncing.
-    fn write_alone(&mut self, n: u8, edits: Vec<(Path, Edit)>) -> Vec<SignedChange> {
+    fn write_without_sync(&mut self, index: u8, edits: Vec<(Path, Edit)>) -> Vec<SignedChange> {
         let actor = Actor { who: "root".into(), via: "test".into() };
-        let replica = &mut self.0[usize::from(n) - 1];
+        let replica = &mut self.0[usize::from(index) - 1];
         let (written, _) = replica.write_all(edits, actor, 1, now()).expect("within all bounds");
         written.into_iter().filter_map(|written| written.change).collect()
     }
 
     /// Returns the edits that set an encrypted password, as written by the given node.
-    fn seal_edits(&self, n: u8, password: &str) -> Vec<(Path, Edit)> {
-        let (replica, (path, field)) = (self.on(n), secret_location());
+    fn password_edits(&self, index: u8, password: &str) -> Vec<(Path, Edit)> {
+        let (replica, (path, field)) = (self.replica(index), secret_location());
         let roster = Roster::of(replica);
         let mut sealer = Sealer::new(replica, &roster);
         let sealed = sealer.seal(&path, &field, &password.into(), &mut rng());
@@ -89,23 +90,24 @@ impl Fleet {
         sealer.into_new_epoch().into_iter().chain([(path, edit)]).collect()
     }
 
-    fn set(&mut self, n: u8, password: &str) {
-        let edits = self.seal_edits(n, password);
-        self.write_all(n, edits);
+    fn set_password(&mut self, index: u8, password: &str) {
+        let edits = self.password_edits(index, password);
+        self.write_all_and_sync(index, edits);
     }
 
-    fn read_secret(&self, n: u8) -> Result<Value, DecryptError> {
+    fn read_secret(&self, index: u8) -> Result<Value, DecryptError> {
         let (path, field) = secret_location();
-        let value = self.on(n).document(&path).and_then(|d| d.value(field.as_str())).unwrap();
+        let value =
+            self.replica(index).document(&path).and_then(|d| d.value(field.as_str())).unwrap();
         assert!(is_sealed(value), "{value}");
-        self.on(n).open(&path, &field, value)
+        self.replica(index).open(&path, &field, value)
     }
 
     /// Removes a node with the vote of node 1.
-    fn remove(&mut self, n: u8) {
-        let removal = Roster::of(self.on(1)).removal(node(1), 2_000);
-        self.write(1, &member_path(&node(n)), removal);
-        assert!(!Roster::of(self.on(1)).is_current(&node(n)));
+    fn remove_node(&mut self, index: u8) {
+        let removal = Roster::of(self.replica(1)).removal(node(1), 2_000);
+        self.write_and_sync(1, &member_path(&node(index)), removal);
+        assert!(!Roster::of(self.replica(1)).is_current(&node(index)));
     }
 }
 
@@ -115,29 +117,34 @@ fn now() -> Now {
 
 #[test]
 fn only_members_can_read_a_secret() {
-    let mut fleet = Fleet::of(3);
-    fleet.set(2, "hunter2");
-    for n in 1..=3 {
-        assert_eq!(fleet.read_secret(n), Ok(json!("hunter2")));
+    let mut fleet = Fleet::with_members(3);
+    fleet.set_password(2, "hunter2");
+    for index in 1..=3 {
+        assert_eq!(fleet.read_secret(index), Ok(json!("hunter2")));
     }
     let outsider = Keyring::of(&Keypair::from_seed([9; 32]));
-    let epochs = fleet.on(1).stored_documents("@epoch/").collect::<Vec<_>>();
+    let epochs = fleet.replica(1).stored_documents("@epoch/").collect::<Vec<_>>();
     let [(path, epoch)] = epochs[..] else { panic!("one epoch serves all: {epochs:?}") };
     let id = path.as_str().strip_prefix("@epoch/").unwrap().parse().unwrap();
     for (_, wrap, _) in epoch.fields() {
         let Some(wrap) = wrap.as_str() else { continue };
         for me in (1..=3).chain([9]).map(node) {
-            assert!(outsider.own().unwrap(fleet.on(1).datacenter(), &me, &id, wrap).is_none());
+            assert!(
+                outsider
+                    .own()
+                    .unwrap_epoch_key(fleet.replica(1).datacenter(), &me, &id, wrap)
+                    .is_none()
+            );
         }
     }
 }
 
 #[test]
 fn sealed_value_is_bound_to_location_and_padded() {
-    let mut fleet = Fleet::of(1);
-    fleet.set(1, "hunter2");
+    let mut fleet = Fleet::with_members(1);
+    fleet.set_password(1, "hunter2");
     let (path, field) = secret_location();
-    let replica = fleet.on(1);
+    let replica = fleet.replica(1);
     let value = replica.document(&path).unwrap().value("password").unwrap().clone();
     let (other, elsewhere) = ("user".parse().unwrap(), "storage/nas2".parse().unwrap());
     assert_eq!(replica.open(&path, &other, &value), Err(DecryptError::Strange));
@@ -148,45 +155,45 @@ fn sealed_value_is_bound_to_location_and_padded() {
     altered.replace_range(place..=place, other);
     let altered = serde_json::from_str(&altered).unwrap();
     assert_eq!(replica.open(&path, &field, &altered), Err(DecryptError::Strange));
-    let mut longer = Fleet::of(1);
-    longer.set(1, "hunter2 and more");
-    let longer = longer.on(1).document(&path).unwrap().value("password").unwrap().to_string();
+    let mut longer = Fleet::with_members(1);
+    longer.set_password(1, "hunter2 and more");
+    let longer = longer.replica(1).document(&path).unwrap().value("password").unwrap().to_string();
     assert_eq!(value.to_string().len(), longer.len());
 }
 
 #[test]
 fn removal_rotates_the_key_and_lists_exposed_secrets() {
-    let mut fleet = Fleet::of(3);
-    fleet.set(1, "old");
+    let mut fleet = Fleet::with_members(3);
+    fleet.set_password(1, "old");
     let before =
-        fleet.on(1).document(&secret_location().0).unwrap().value("password").unwrap().clone();
+        fleet.replica(1).document(&secret_location().0).unwrap().value("password").unwrap().clone();
     let exposed = |fleet: &Fleet| {
-        let exposed = exposed_secrets(fleet.on(1), &Roster::of(fleet.on(1)));
+        let exposed = exposed_secrets(fleet.replica(1), &Roster::of(fleet.replica(1)));
         exposed.into_iter().flat_map(|one| one.to).collect::<Vec<_>>()
     };
     assert!(exposed(&fleet).is_empty());
-    fleet.remove(3);
+    fleet.remove_node(3);
     assert_eq!(exposed(&fleet), [node(3)]);
-    fleet.set(2, "new");
+    fleet.set_password(2, "new");
     assert_eq!((fleet.read_secret(1), fleet.read_secret(2)), (Ok(json!("new")), Ok(json!("new"))));
     assert!(matches!(fleet.read_secret(3), Err(DecryptError::NoKey(_))));
     assert!(exposed(&fleet).is_empty());
     // Reverting to the old value exposes it again.
     let (path, field) = secret_location();
-    fleet.write(1, &path, Edit { set: [(field, before)].into(), ..Edit::default() });
+    fleet.write_and_sync(1, &path, Edit { set: [(field, before)].into(), ..Edit::default() });
     assert_eq!(fleet.read_secret(2), Ok(json!("old")));
     assert_eq!(exposed(&fleet), [node(3)]);
 }
 
 #[test]
 fn joiner_gets_keys_of_all_concurrent_epochs() {
-    let mut fleet = Fleet::of(4);
-    fleet.remove(4);
+    let mut fleet = Fleet::with_members(4);
+    fleet.remove_node(4);
     // Each side of a partition begins an epoch and writes.
-    let here = fleet.seal_edits(1, "here");
-    let there = fleet.seal_edits(2, "there");
-    let here = fleet.write_alone(1, here);
-    let there = fleet.write_alone(2, there);
+    let here = fleet.password_edits(1, "here");
+    let there = fleet.password_edits(2, "there");
+    let here = fleet.write_without_sync(1, here);
+    let there = fleet.write_without_sync(2, there);
     for replica in &mut fleet.0 {
         for change in here.iter().chain(&there) {
             let _ = replica.merge(change.clone(), false, now());
@@ -198,7 +205,7 @@ fn joiner_gets_keys_of_all_concurrent_epochs() {
 
     // A fifth node joins.
     let replica =
-        Replica::new(fleet.on(1).datacenter(), Keypair::from_seed([5; 32]), Limits::default());
+        Replica::new(fleet.replica(1).datacenter(), Keypair::from_seed([5; 32]), Limits::default());
     fleet.0.push(replica);
     let known: Vec<SignedChange> = fleet.0[0]
         .stored_documents("")
@@ -209,49 +216,49 @@ fn joiner_gets_keys_of_all_concurrent_epochs() {
         let _ = fleet.0[4].merge(change, false, now());
     }
     let admission = Roster::default().admission(&node(5), &"pve-5".parse().unwrap(), &[], None, 1);
-    fleet.write(1, &member_path(&node(5)), admission);
+    fleet.write_and_sync(1, &member_path(&node(5)), admission);
     assert!(
-        missing_keys(fleet.on(1), &Roster::of(fleet.on(1))).is_empty(),
+        missing_keys(fleet.replica(1), &Roster::of(fleet.replica(1))).is_empty(),
         "its key is not known yet"
     );
-    fleet.publish(5);
+    fleet.publish_sealing_key(5);
     assert!(matches!(fleet.read_secret(5), Err(DecryptError::NoKey(_))));
-    let roster = Roster::of(fleet.on(2));
+    let roster = Roster::of(fleet.replica(2));
     let wraps: BTreeSet<Wrap> =
-        missing_keys(fleet.on(2), &roster).into_iter().map(|(wrap, _)| wrap).collect();
+        missing_keys(fleet.replica(2), &roster).into_iter().map(|(wrap, _)| wrap).collect();
     assert_eq!(wraps.len(), 2, "both epochs");
-    for wrapping in prepare_wrap_jobs(fleet.on(2), &roster, &wraps) {
-        let (path, field, wrap) = wrapping.wrap(&mut rng()).unwrap();
-        fleet.write(2, &path, Edit { set: [(field, wrap)].into(), ..Edit::default() });
+    for wrapping in prepare_wrap_jobs(fleet.replica(2), &roster, &wraps) {
+        let (path, field, wrap) = wrapping.wrap_key(&mut rng()).unwrap();
+        fleet.write_and_sync(2, &path, Edit { set: [(field, wrap)].into(), ..Edit::default() });
     }
     assert_eq!(fleet.read_secret(5), read);
-    assert!(missing_keys(fleet.on(3), &Roster::of(fleet.on(3))).is_empty());
+    assert!(missing_keys(fleet.replica(3), &Roster::of(fleet.replica(3))).is_empty());
 }
 
 /// A member overwrites another member's wrapped key with junk.
 #[test]
 fn corrupt_wrapped_key_does_not_hide_the_valid_one() {
-    let mut fleet = Fleet::of(2);
-    fleet.set(1, "hunter2");
-    let epoch = fleet.on(1).stored_documents("@epoch/").next().unwrap().0.clone();
+    let mut fleet = Fleet::with_members(2);
+    fleet.set_password(1, "hunter2");
+    let epoch = fleet.replica(1).stored_documents("@epoch/").next().unwrap().0.clone();
     let key: Field = format!("key:{}", node(2)).parse().unwrap();
     let junk = Edit { set: [(key.clone(), json!("nonsense"))].into(), ..Edit::default() };
-    fleet.write(1, &epoch, junk.clone());
+    fleet.write_and_sync(1, &epoch, junk.clone());
     assert_eq!(fleet.read_secret(2), Ok(json!("hunter2")));
     // The node rewrites its key before the valid one drops out of the history.
-    let repairs = repair_own_keys(fleet.on(2), &mut rng());
+    let repairs = repair_own_keys(fleet.replica(2), &mut rng());
     assert_eq!(repairs.len(), 1);
-    fleet.write_all(2, repairs);
-    assert!(repair_own_keys(fleet.on(2), &mut rng()).is_empty());
+    fleet.write_all_and_sync(2, repairs);
+    assert!(repair_own_keys(fleet.replica(2), &mut rng()).is_empty());
     // A node that finds only the junk removes it to request a new key.
-    fleet.write(1, &epoch, junk);
+    fleet.write_and_sync(1, &epoch, junk);
     let again =
-        Replica::new(fleet.on(1).datacenter(), Keypair::from_seed([2; 32]), Limits::default());
-    let shown = fleet.on(1).document(&epoch).unwrap();
+        Replica::new(fleet.replica(1).datacenter(), Keypair::from_seed([2; 32]), Limits::default());
+    let shown = fleet.replica(1).document(&epoch).unwrap();
     let latest = shown.siblings(key.as_str()).last().unwrap().clone();
     fleet.0[1] = again;
     let _ = fleet.0[1].merge(latest, false, now());
-    let repairs = repair_own_keys(fleet.on(2), &mut rng());
+    let repairs = repair_own_keys(fleet.replica(2), &mut rng());
     assert_eq!(repairs[0].1.unset, [key].into());
 }
 
@@ -259,21 +266,26 @@ fn corrupt_wrapped_key_does_not_hide_the_valid_one() {
 /// therefore force a new key.
 #[test]
 fn epoch_older_than_last_removal_is_not_reused() {
-    let mut fleet = Fleet::of(3);
-    fleet.set(3, "old");
+    let mut fleet = Fleet::with_members(3);
+    fleet.set_password(3, "old");
     let epoch = |fleet: &Fleet| {
-        let value =
-            fleet.on(1).document(&secret_location().0).unwrap().value("password").unwrap().clone();
+        let value = fleet
+            .replica(1)
+            .document(&secret_location().0)
+            .unwrap()
+            .value("password")
+            .unwrap()
+            .clone();
         epoch_of(&value).unwrap()
     };
     let before = epoch(&fleet);
-    fleet.set(1, "same epoch");
+    fleet.set_password(1, "same epoch");
     assert_eq!(epoch(&fleet), before);
-    fleet.remove(2);
-    fleet.set(1, "new epoch");
+    fleet.remove_node(2);
+    fleet.set_password(1, "new epoch");
     assert_ne!(epoch(&fleet), before);
     let now = epoch(&fleet);
-    fleet.set(3, "the same again");
+    fleet.set_password(3, "the same again");
     assert_eq!(epoch(&fleet), now);
 }
 
@@ -281,11 +293,11 @@ fn epoch_older_than_last_removal_is_not_reused() {
 #[test]
 fn interrupted_rotation_completes_when_rest_arrives() {
     for first in [0, 1] {
-        let mut fleet = Fleet::of(3);
-        fleet.set(1, "old");
-        fleet.remove(3);
-        let edits = fleet.seal_edits(1, "new");
-        let mut changes = fleet.write_alone(1, edits);
+        let mut fleet = Fleet::with_members(3);
+        fleet.set_password(1, "old");
+        fleet.remove_node(3);
+        let edits = fleet.password_edits(1, "new");
+        let mut changes = fleet.write_without_sync(1, edits);
         assert_eq!(changes.len(), 2);
         let _ = fleet.0[1].merge(changes.remove(first), false, now());
         let half = fleet.read_secret(2);
@@ -294,7 +306,7 @@ fn interrupted_rotation_completes_when_rest_arrives() {
             "{half:?}"
         );
         // Node 2 can still write a secret while it has received only one of the two changes.
-        let meanwhile = fleet.seal_edits(2, "meanwhile");
+        let meanwhile = fleet.password_edits(2, "meanwhile");
         assert!(!meanwhile.is_empty());
         let _ = fleet.0[1].merge(changes.remove(0), false, now());
         assert_eq!(fleet.read_secret(2), Ok(json!("new")));

@@ -55,32 +55,32 @@ impl DuplicateIdentityProof {
 mod tests {
     use super::*;
 
-    fn start(boot: u64, instance: u64) -> BootId {
+    fn boot_id(boot: u64, instance: u64) -> BootId {
         BootId { boot, instance }
     }
 
     #[test]
-    fn only_fresh_proof_from_earlier_boot_is_valid() {
+    fn only_fresh_proof_from_earlier_process_is_valid() {
         let (key, other) = (Keypair::from_seed([1; 32]), Keypair::from_seed([2; 32]));
-        let (node, own) = (key.node_id(), start(7, 99));
-        let word = DuplicateIdentityProof::sign(&key, start(6, 5), own);
-        assert_eq!(DuplicateIdentityProof::decode(&word.encode()), Some(word.clone()));
-        assert!(word.proves_earlier_duplicate(node, own));
+        let (node, own) = (key.node_id(), boot_id(7, 99));
+        let proof = DuplicateIdentityProof::sign(&key, boot_id(6, 5), own);
+        assert_eq!(DuplicateIdentityProof::decode(&proof.encode()), Some(proof.clone()));
+        assert!(proof.proves_earlier_duplicate(node, own));
 
         // A replayed proof from before the node's last restart.
-        assert!(!word.proves_earlier_duplicate(node, start(7, 100)));
+        assert!(!proof.proves_earlier_duplicate(node, boot_id(7, 100)));
         assert!(
-            !DuplicateIdentityProof::sign(&other, start(6, 5), own)
+            !DuplicateIdentityProof::sign(&other, boot_id(6, 5), own)
                 .proves_earlier_duplicate(node, own)
         );
         // Any peer can get a node to sign a proof addressed to the node itself, so such a proof
         // must not count.
         assert!(!DuplicateIdentityProof::sign(&key, own, own).proves_earlier_duplicate(node, own));
         assert!(
-            !DuplicateIdentityProof::sign(&key, start(8, 1), own)
+            !DuplicateIdentityProof::sign(&key, boot_id(8, 1), own)
                 .proves_earlier_duplicate(node, own)
         );
-        let forged = DuplicateIdentityProof { own: start(5, 5), ..word };
+        let forged = DuplicateIdentityProof { own: boot_id(5, 5), ..proof };
         assert!(!forged.proves_earlier_duplicate(node, own));
     }
 }

@@ -82,21 +82,21 @@ fn handshake_messages_match_golden_file() {
 
 #[test]
 fn wire_codes_are_stable() {
-    fn named<T: std::fmt::Debug>(of: impl Fn(u64) -> T, last: u64) -> String {
+    fn format_code_names<T: std::fmt::Debug>(of: impl Fn(u64) -> T, last: u64) -> String {
         (0..=last).map(|number| format!("{number} {:?} ", of(number))).collect()
     }
     assert_eq!(
-        named(RefusalCode::from, 9),
+        format_code_names(RefusalCode::from, 9),
         "0 Other(0) 1 WrongDataCenter 2 NotMember 3 Removed 4 Left 5 Version 6 Standalone \
          7 DuplicateIdentity 8 Busy 9 Malformed "
     );
     assert_eq!(
-        named(CloseCode::from, 11),
+        format_code_names(CloseCode::from, 11),
         "0 Dropped 1 Refused 2 Duplicate 3 Replaced 4 Protocol 5 TooSlow 6 Overrun 7 Leaving \
          8 Removed 9 Done 10 Busy 11 Shutdown "
     );
     assert_eq!(
-        named(StreamCode::from, 5),
+        format_code_names(StreamCode::from, 5),
         "0 Other(0) 1 UnknownKind 2 TooLong 3 Busy 4 TooSlow 5 Unknown "
     );
     let kinds = (0..=u8::MAX).filter_map(|byte| Some((byte, StreamKind::from_byte(byte)?)));

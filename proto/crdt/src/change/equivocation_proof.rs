@@ -22,7 +22,7 @@ pub(crate) const EQUIVOCATION_FIELD: &str = "twice";
 
 impl SignedChange {
     /// Returns this change encoded as base64, for embedding in another change as evidence.
-    pub(crate) fn quotation(&self) -> Value {
+    pub(crate) fn to_quotation(&self) -> Value {
         BASE64_NOPAD.encode(&self.encoded()).into()
     }
 
@@ -46,7 +46,7 @@ impl Change {
     }
 
     /// Decodes the quoted change, without verifying its signature.
-    pub(super) fn read_quoted(&self) -> Option<SignedChange> {
+    pub(super) fn decode_quoted_change(&self) -> Option<SignedChange> {
         SignedChange::decode_trusted(self.evidence_bytes(QUOTED_FIELD)?.into()).ok()
     }
 
@@ -63,7 +63,7 @@ impl Change {
             one.dot == other.dot
                 && one.body != other.body
                 && self.path == Path::of_member(&one.dot.writer.node)
-                && [one, other].iter().all(|tally| tally.is_signed(self.datacenter))
+                && [one, other].iter().all(|head| head.is_signed(self.datacenter))
         };
         self.set.len() == 1
             && (self.evidence_bytes(QUOTED_FIELD).is_some_and(quotes)

@@ -30,14 +30,14 @@ struct HeaderFields {
 impl UnverifiedHeader {
     /// Decodes the header of an encoded change. Returns `None` if it is malformed.
     pub fn peek(bytes: &[u8]) -> Option<Self> {
-        let (Envelope { signature, body }, _) = Envelope::split(bytes).ok()?;
+        let (Envelope { signature, body }, _) = Envelope::split_from_values(bytes).ok()?;
         let HeaderFields { datacenter, dot } = codec::decode(body, CHANGE_BYTES_MAX).ok()?;
         Some(Self { datacenter, dot, signature })
     }
 
     /// Returns whether the header has the same signature as `change`. If so, no other valid change
     /// can have this header.
-    pub(crate) fn matches(&self, change: &SignedChange) -> bool {
+    pub(crate) fn has_signature_of(&self, change: &SignedChange) -> bool {
         change.0.signature.get() == Some(&self.signature)
     }
 }

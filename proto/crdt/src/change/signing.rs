@@ -58,7 +58,7 @@ impl Signature {
     ) -> Vec<Self> {
         let count = u8::try_from(bodies.len()).expect("SIGNED_TOGETHER_MAX is far less");
         let mut paths = Vec::from_iter(
-            (0..bodies.len()).map(|index| Vec::with_capacity(depth(index, bodies.len()))),
+            (0..bodies.len()).map(|index| Vec::with_capacity(audit_path_len(index, bodies.len()))),
         );
         let root = merkle_root(bodies, &mut paths);
         let bytes = key.sign(Domain::Change, &signed_message(datacenter, first, count, &root));
@@ -68,20 +68,21 @@ impl Signature {
     }
 
     /// Parses a signature from the start of `bytes`. Returns it and the remaining bytes.
-    pub(super) fn split(bytes: &[u8]) -> Option<(Self, &[u8])> {
+    pub(super) fn parse_prefix(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (&[count, index], rest) = bytes.split_first_chunk()?;
         if usize::from(count) > SIGNATURE_BATCH_MAX || index >= count {
             return None;
         }
         let (signature, rest) = rest.split_first_chunk()?;
-        let (path, rest) = rest.split_at_checked(32 * depth(index.into(), count.into()))?;
+        let (path, rest) =
+            rest.split_at_checked(32 * audit_path_len(index.into(), count.into()))?;
         let path = path.as_chunks().0.to_vec();
         let inclusion = (count > 1).then(|| Box::new(InclusionProof { index, count, path }));
         Some((Self { bytes: *signature, inclusion }, rest))
     }
 
     /// Appends the encoded signature to `bytes`.
-    pub(super) fn append(&self, bytes: &mut Vec<u8>) {
+    pub(super) fn append_to(&self, bytes: &mut Vec<u8>) {
         let (index, count, path) = self.batch_position();
         for part in [&[count, index][..], &self.bytes, path.as_flattened()] {
             bytes.extend_from_slice(part);
@@ -90,7 +91,7 @@ impl Signature {
 
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        self.append(&mut bytes);
+        self.append_to(&mut bytes);
         bytes
     }
 
@@ -102,22 +103,22 @@ impl Signature {
     }
 
     /// Verifies that the writer of `dot` signed the change whose body hash is `body`.
-    pub(super) fn check(
+    pub(super) fn verify_change(
         &self,
         datacenter: DataCenterId,
         dot: &Dot,
         body: &Hash,
-        checked: &mut SignatureCache,
+        cache: &mut SignatureCache,
     ) -> Result<(), SignatureError> {
         let (index, count, path) = self.batch_position();
         let first = Dot { seq: dot.seq.checked_sub(index.into()).ok_or(SignatureError)?, ..*dot };
-        let root = checked.root_from_path(index.into(), count.into(), *body, path);
+        let root = cache.root_from_path(index.into(), count.into(), *body, path);
         let claim = (root, datacenter, first, count, self.bytes);
         let verified = || {
             let signed = signed_message(datacenter, &first, count, &root);
             dot.writer.node.verify(Domain::Change, &signed, &self.bytes).map(|()| claim)
         };
-        checked.claims.get_or_try_insert(|known| *known == claim, verified).map(drop)
+        cache.claims.get_or_try_insert(|cached| *cached == claim, verified).map(drop)
     }
 }
 
@@ -130,7 +131,7 @@ impl Serialize for Signature {
 impl<'de> Deserialize<'de> for Signature {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes = ByteBuf::deserialize(deserializer)?;
-        match Self::split(&bytes) {
+        match Self::parse_prefix(&bytes) {
             Some((signature, [])) => Ok(signature),
             _ => Err(de::Error::custom("invalid change signature")),
         }
@@ -150,7 +151,7 @@ pub struct SignatureCache {
 
 impl SignatureCache {
     /// Computes the Merkle root from a leaf and its audit path. The path must have the length given
-    /// by [`depth`].
+    /// by [`audit_path_len`].
     fn root_from_path(&mut self, index: usize, count: usize, body: Hash, path: &[Hash]) -> Hash {
         let Some((sibling, below)) = path.split_last() else { return body };
         let (left, right) = match left_subtree_size(count) {
@@ -159,7 +160,7 @@ impl SignatureCache {
         };
         match &mut self.nodes[below.len()] {
             Some([l, r, hash]) if (*l, *r) == (left, right) => *hash,
-            known => known.insert([left, right, node_hash(&left, &right)])[2],
+            cached => cached.insert([left, right, node_hash(&left, &right)])[2],
         }
     }
 }
@@ -192,11 +193,11 @@ fn merkle_root(bodies: &[Hash], paths: &mut [Vec<Hash>]) -> Hash {
 }
 
 /// Returns the audit path length for leaf `index` in a tree of `count` leaves.
-fn depth(index: usize, count: usize) -> usize {
+fn audit_path_len(index: usize, count: usize) -> usize {
     match left_subtree_size(count) {
         _ if count == 1 => 0,
-        left if index < left => 1 + depth(index, left),
-        left => 1 + depth(index - left, count - left),
+        left if index < left => 1 + audit_path_len(index, left),
+        left => 1 + audit_path_len(index - left, count - left),
     }
 }
 
@@ -219,10 +220,14 @@ mod tests {
             let signatures = Signature::sign_batch(&key, DC, &first_dot(&key), &bodies[..count]);
             for (index, signature) in signatures.iter().enumerate() {
                 let bytes = [&signature.encode()[..], b"rest"].concat();
-                assert_eq!(Signature::split(&bytes), Some((signature.clone(), &b"rest"[..])));
+                assert_eq!(
+                    Signature::parse_prefix(&bytes),
+                    Some((signature.clone(), &b"rest"[..]))
+                );
                 let dot = Dot { seq: 7 + index as u64, ..first_dot(&key) };
-                let check =
-                    |dot, body| signature.check(DC, &dot, body, &mut SignatureCache::default());
+                let check = |dot, body| {
+                    signature.verify_change(DC, &dot, body, &mut SignatureCache::default())
+                };
                 assert_eq!(check(dot, &bodies[index]), Ok(()), "{index} of {count}");
                 assert!(check(dot, &[99; 32]).is_err());
                 assert!(check(Dot { seq: dot.seq + 1, ..dot }, &bodies[index]).is_err());
@@ -235,56 +240,64 @@ mod tests {
         let (key, other) = (Keypair::from_seed([1; 32]), Keypair::from_seed([2; 32]));
         let bodies = [[1; 32], [2; 32], [3; 32]];
         let signatures = Signature::sign_batch(&key, DC, &first_dot(&key), &bodies);
-        let mut checked = SignatureCache::default();
-        assert_eq!(signatures[0].check(DC, &first_dot(&key), &bodies[0], &mut checked), Ok(()));
+        let mut cache = SignatureCache::default();
+        assert_eq!(
+            signatures[0].verify_change(DC, &first_dot(&key), &bodies[0], &mut cache),
+            Ok(())
+        );
         let second = Dot { seq: 8, ..first_dot(&key) };
-        assert_eq!(signatures[1].check(DC, &second, &bodies[1], &mut checked), Ok(()));
-        assert!(signatures[1].check(DC, &second, &bodies[2], &mut checked).is_err());
-        assert!(signatures[0].check(DC, &first_dot(&other), &bodies[0], &mut checked).is_err());
+        assert_eq!(signatures[1].verify_change(DC, &second, &bodies[1], &mut cache), Ok(()));
+        assert!(signatures[1].verify_change(DC, &second, &bodies[2], &mut cache).is_err());
+        assert!(
+            signatures[0].verify_change(DC, &first_dot(&other), &bodies[0], &mut cache).is_err()
+        );
         assert!(
             signatures[0]
-                .check(DataCenterId([8; 16]), &first_dot(&key), &bodies[0], &mut checked)
+                .verify_change(DataCenterId([8; 16]), &first_dot(&key), &bodies[0], &mut cache)
                 .is_err()
         );
     }
 
     #[test]
     fn cache_keeps_only_valid_signatures() {
-        let (key, mut checked) = (Keypair::from_seed([1; 32]), SignatureCache::default());
+        let (key, mut cache) = (Keypair::from_seed([1; 32]), SignatureCache::default());
         let signed =
             |n: u8| Signature::sign_batch(&key, DC, &first_dot(&key), &[[n; 32]]).remove(0);
         for n in [1, 2, 1, 2] {
-            assert_eq!(signed(n).check(DC, &first_dot(&key), &[n; 32], &mut checked), Ok(()));
-            assert!(signed(n + 1).check(DC, &first_dot(&key), &[n; 32], &mut checked).is_err());
+            assert_eq!(signed(n).verify_change(DC, &first_dot(&key), &[n; 32], &mut cache), Ok(()));
+            assert!(
+                signed(n + 1).verify_change(DC, &first_dot(&key), &[n; 32], &mut cache).is_err()
+            );
         }
-        assert_eq!(checked.claims.len(), 2, "each was verified once");
+        assert_eq!(cache.claims.len(), 2, "each was verified once");
     }
 
     #[test]
     fn cache_does_not_accept_a_wrong_audit_path() {
         let key = Keypair::from_seed([1; 32]);
         let bodies: Vec<Hash> = (0..SIGNATURE_BATCH_MAX as u8 - 3).map(|n| [n; 32]).collect();
-        let mut checked = SignatureCache::default();
+        let mut cache = SignatureCache::default();
         for (index, right) in
             Signature::sign_batch(&key, DC, &first_dot(&key), &bodies).iter().enumerate()
         {
             let dot = Dot { seq: 7 + index as u64, ..first_dot(&key) };
             for level in 0..right.batch_position().2.len() {
-                assert_eq!(right.check(DC, &dot, &bodies[index], &mut checked), Ok(()));
-                let mut wrong = right.clone();
-                wrong.inclusion.as_mut().unwrap().path[level][0] ^= 1;
-                assert!(wrong.check(DC, &dot, &bodies[index], &mut checked).is_err());
+                assert_eq!(right.verify_change(DC, &dot, &bodies[index], &mut cache), Ok(()));
+                let mut corrupted = right.clone();
+                corrupted.inclusion.as_mut().unwrap().path[level][0] ^= 1;
+                assert!(corrupted.verify_change(DC, &dot, &bodies[index], &mut cache).is_err());
             }
         }
     }
 
     #[test]
-    fn split_rejects_invalid_batch_headers() {
+    fn parsing_rejects_invalid_batch_headers() {
         for count in 0..=255 {
             for index in 0..=255 {
-                let read = Signature::split(&[&[count, index][..], &[7; 300]].concat()).is_some();
+                let read =
+                    Signature::parse_prefix(&[&[count, index][..], &[7; 300]].concat()).is_some();
                 assert_eq!(read, index < count && usize::from(count) <= SIGNATURE_BATCH_MAX);
-                assert!(Signature::split(&[count, index, 7]).is_none());
+                assert!(Signature::parse_prefix(&[count, index, 7]).is_none());
             }
         }
     }

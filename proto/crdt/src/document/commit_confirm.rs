@@ -49,10 +49,10 @@ impl Document {
             self.trials().into_iter().map(|tried| tried.change).filter(|change| ends(change));
         let reverted: Vec<SignedChange> = reverted.cloned().collect();
         let mut fields = BTreeSet::new();
-        for (_, kept) in self.history.iter_mut().filter(|(_, kept)| !kept.is_expired) {
-            if ends(&kept.change) {
-                kept.is_expired = true;
-                fields.extend(kept.change.touched_fields().cloned());
+        for (_, tracked) in self.history.iter_mut().filter(|(_, tracked)| !tracked.is_expired) {
+            if ends(&tracked.change) {
+                tracked.is_expired = true;
+                fields.extend(tracked.change.touched_fields().cloned());
             }
         }
         fields.iter().for_each(|field| self.refresh_field(field));
@@ -62,7 +62,10 @@ impl Document {
     /// Returns whether an expired trial still occupies space that cannot be evicted.
     pub(crate) fn retains_expired_trial(&self) -> bool {
         self.has_trials
-            && self.history.values().any(|kept| kept.is_expired && kept.role() != Role::History)
+            && self
+                .history
+                .values()
+                .any(|tracked| tracked.is_expired && tracked.storage_role() != Role::History)
     }
 
     /// Returns the field values as they will be once all trials expire, or `None` if no trial is
@@ -88,7 +91,7 @@ impl Document {
             change.based_on.get(field).into_iter().flatten().any(|seen| seen.covers(dot))
         };
         let wrote = |other: &&SignedChange| saw(&other.dot) && other.set.get(field) == Some(value);
-        let mut changes = self.history.values().rev().map(|kept| &kept.change);
+        let mut changes = self.history.values().rev().map(|tracked| &tracked.change);
         changes.find(wrote).map_or(change.dot, |other| other.dot)
     }
 
@@ -97,8 +100,8 @@ impl Document {
         if !self.has_trials {
             return;
         }
-        for (stamp, kept) in self.history.iter_mut() {
-            kept.is_expired = other.history.get(stamp).is_some_and(|other| other.is_expired);
+        for (stamp, tracked) in self.history.iter_mut() {
+            tracked.is_expired = other.history.get(stamp).is_some_and(|other| other.is_expired);
         }
         self.refresh_all_fields();
     }
@@ -108,12 +111,13 @@ impl Document {
         if !self.has_trials {
             return Vec::new();
         }
-        let lasts = |kept: &&TrackedChange| kept.change.trial.is_some() && !kept.is_expired;
-        let tried = self.history.values().filter(lasts).map(|kept| &kept.change);
+        let lasts =
+            |tracked: &&TrackedChange| tracked.change.trial.is_some() && !tracked.is_expired;
+        let tried = self.history.values().filter(lasts).map(|tracked| &tracked.change);
         let tried = tried.map(|change| {
             let decides = |field: &&Field| {
-                let speaker = self.fields.get(*field).and_then(|it| self.winning_change(field, it));
-                speaker.is_some_and(|speaker| speaker.dot == change.dot)
+                let winner = self.fields.get(*field).and_then(|it| self.winning_change(field, it));
+                winner.is_some_and(|winner| winner.dot == change.dot)
             };
             ActiveTrial { change, fields: change.touched_fields().filter(decides).collect() }
         });
@@ -157,13 +161,17 @@ impl Document {
     /// Returns whether `change` is an expired trial.
     pub fn is_expired_trial(&self, change: &SignedChange) -> bool {
         change.trial.is_some()
-            && self.history.get(&change.stamp()).is_some_and(|kept| kept.is_expired)
+            && self.history.get(&change.stamp()).is_some_and(|tracked| tracked.is_expired)
     }
 
     /// Returns the contribution of expired trials to the document's tag.
     pub(super) fn expired_trials_fingerprint(&self) -> u64 {
-        let counts = |kept: &&TrackedChange| kept.is_expired && kept.role() != Role::History;
+        let counts = |tracked: &&TrackedChange| {
+            tracked.is_expired && tracked.storage_role() != Role::History
+        };
         let over = self.history.values().filter(counts);
-        over.fold(0, |sum: u64, kept| sum.wrapping_add(kept.change.fingerprint().rotate_left(1)))
+        over.fold(0, |sum: u64, tracked| {
+            sum.wrapping_add(tracked.change.fingerprint().rotate_left(1))
+        })
     }
 }

@@ -19,15 +19,15 @@ impl Document {
     /// That is unnecessary once all members know them to be superseded. The exception is a change
     /// that a member might still store for another field: it must stay listed, or that member would
     /// treat it as new after reloading from disk.
-    pub(crate) fn trim_causal_context(&mut self, held: &impl Fn(&Dot) -> bool) {
+    pub(crate) fn trim_causal_context(&mut self, is_stable: &impl Fn(&Dot) -> bool) {
         let rare = [&self.removals, &self.tombstones].map(|register| register.has_empty_context());
         if rare == [true; 2] && self.fields.values().all(Register::has_empty_context) {
             return;
         }
         let mut fields: BTreeMap<&Field, VersionVector> = BTreeMap::new();
         let (mut removals, mut tombs) = (VersionVector::default(), VersionVector::default());
-        let covered = self.history.values().filter(|kept| held(&kept.change.dot));
-        for change in covered.map(|kept| &*kept.change) {
+        let covered = self.history.values().filter(|tracked| is_stable(&tracked.change.dot));
+        for change in covered.map(|tracked| &*tracked.change) {
             for (field, seen) in &change.based_on {
                 add_dots(fields.entry(field).or_default(), seen);
             }
@@ -39,18 +39,19 @@ impl Document {
         let nothing = VersionVector::default();
         for (field, register) in self.fields.iter_mut() {
             let superseded = fields.get(field).unwrap_or(&nothing);
-            register.trim_context(|dot| superseded.covers(dot) && held(dot));
+            register.trim_context(|dot| superseded.covers(dot) && is_stable(dot));
         }
         if !self.removals.has_empty_context() {
-            self.removals.trim_context(|dot| removals.covers(dot) && held(dot));
+            self.removals.trim_context(|dot| removals.covers(dot) && is_stable(dot));
         }
         if !self.tombstones.has_empty_context() {
-            self.tombstones.trim_context(|dot| tombs.covers(dot) && held(dot));
+            self.tombstones.trim_context(|dot| tombs.covers(dot) && is_stable(dot));
         }
-        for kept in self.history.values() {
-            let change = &kept.change;
+        for tracked in self.history.values() {
+            let change = &tracked.change;
             let is_superseded = |field| fields.get(field).is_some_and(|s| s.covers(&change.dot));
-            if kept.role() == Role::History && change.touched_fields().all(is_superseded) {
+            if tracked.storage_role() == Role::History && change.touched_fields().all(is_superseded)
+            {
                 continue;
             }
             for field in change
@@ -58,12 +59,12 @@ impl Document {
                 .filter(|field| merge_policy(&change.path, field) != MergePolicy::Terminal)
             {
                 if let Some(register) = self.fields.get_mut(field) {
-                    register.note_seen(&change.dot);
+                    register.mark_superseded(&change.dot);
                 }
             }
             if change.remove {
-                self.removals.note_seen(&change.dot);
-                self.tombstones.note_seen(&change.dot);
+                self.removals.mark_superseded(&change.dot);
+                self.tombstones.mark_superseded(&change.dot);
             }
         }
         self.fields.retain(|_, register| !register.is_empty());
@@ -71,7 +72,7 @@ impl Document {
 
     /// Returns whether the change, or at least every value that it omits, is superseded.
     pub(crate) fn accepts_abridged(&self, change: &SignedChange) -> bool {
-        let role = self.history.get(&change.stamp()).map(TrackedChange::role);
+        let role = self.history.get(&change.stamp()).map(TrackedChange::storage_role);
         role == Some(Role::History) || self.supersedes_omitted_values(change)
     }
 
@@ -79,8 +80,13 @@ impl Document {
     /// document.
     pub(crate) fn tombstone_view(&self) -> TombstoneView<'_> {
         let mut touched: BTreeMap<&Field, usize> = BTreeMap::new();
-        for kept in self.history.values().filter(|kept| kept.role() != Role::History) {
-            kept.change.touched_fields().for_each(|field| *touched.entry(field).or_default() += 1);
+        for tracked in
+            self.history.values().filter(|tracked| tracked.storage_role() != Role::History)
+        {
+            tracked
+                .change
+                .touched_fields()
+                .for_each(|field| *touched.entry(field).or_default() += 1);
         }
         TombstoneView { document: self, touched }
     }
@@ -90,30 +96,35 @@ impl Document {
     pub(crate) fn drop_tombstone(
         &mut self,
         tombstone: &SignedChange,
-        held: &impl Fn(&Dot) -> bool,
+        is_stable: &impl Fn(&Dot) -> bool,
     ) -> Vec<SignedChange> {
         let stamp = tombstone.stamp();
-        if self.history.get(&stamp).is_none_or(|kept| kept.role() == Role::Live) {
+        if self.history.get(&stamp).is_none_or(|tracked| tracked.storage_role() == Role::Live) {
             return Vec::new();
         }
         for field in &tombstone.unset {
             let register = self.fields.get_mut(field);
             if register.is_some_and(|register| register.remove_sibling(&tombstone.dot)) {
-                self.update_entry(stamp, |kept| kept.release(Some(field)));
+                self.update_history_entry(stamp, |tracked| {
+                    tracked.remove_register_ref(Some(field))
+                });
             }
         }
         for removals in [false, true] {
             let register = if removals { &mut self.removals } else { &mut self.tombstones };
             if register.remove_sibling(&tombstone.dot) {
-                self.update_entry(stamp, |kept| kept.release(None));
+                self.update_history_entry(stamp, |tracked| tracked.remove_register_ref(None));
             }
         }
         self.refresh_all_fields();
         let until = self.history.iter().take_while(|(other, _)| **other <= stamp);
-        let until = until.filter(|(_, kept)| kept.role() == Role::History);
-        let mut forgotten: Vec<SignedChange> = until.map(|(_, kept)| kept.change.clone()).collect();
-        forgotten.retain(|change| held(&change.dot) && self.evict(change.stamp(), change.dot));
-        forgotten
+        let until = until.filter(|(_, tracked)| tracked.storage_role() == Role::History);
+        let mut dropped: Vec<SignedChange> =
+            until.map(|(_, tracked)| tracked.change.clone()).collect();
+        dropped.retain(|change| {
+            is_stable(&change.dot) && self.evict_change(change.stamp(), change.dot)
+        });
+        dropped
     }
 
     /// Returns whether the document has no stored changes.
@@ -133,24 +144,31 @@ impl<'d> TombstoneView<'d> {
     /// Returns the tombstones older than `before_ms`, oldest first. If the document still exists,
     /// the newest `keep` of its tombstones and superseded changes stay as history and are not
     /// returned.
-    pub(crate) fn expired(&self, keep: usize, before_ms: u64) -> Vec<&'d SignedChange> {
-        let silent = self.document.history.values().filter(|kept| kept.role() != Role::Live);
-        let silent: Vec<&TrackedChange> = silent.collect();
+    pub(crate) fn expired_tombstones(&self, keep: usize, before_ms: u64) -> Vec<&'d SignedChange> {
+        let not_live =
+            self.document.history.values().filter(|tracked| tracked.storage_role() != Role::Live);
+        let not_live: Vec<&TrackedChange> = not_live.collect();
         let keep = if self.document.exists() { keep } else { 0 };
-        let old = silent[..silent.len().saturating_sub(keep)].iter();
-        let tombstones = old.filter(|kept| kept.role() == Role::Tombstone).map(|kept| &kept.change);
+        let old = not_live[..not_live.len().saturating_sub(keep)].iter();
+        let tombstones = old
+            .filter(|tracked| tracked.storage_role() == Role::Tombstone)
+            .map(|tracked| &tracked.change);
         tombstones.take_while(|change| change.at.wall_ms() < before_ms).collect()
     }
 
     /// Returns whether a tombstone can be garbage-collected. Every member must have stored it and
     /// the changes that it references (`held`). Also, no stored change must conflict with it or
     /// become visible again without it.
-    pub(crate) fn can_drop(&self, tombstone: &SignedChange, held: &impl Fn(&Dot) -> bool) -> bool {
-        if !held(&tombstone.dot) || !tombstone.references().all(held) {
+    pub(crate) fn can_drop(
+        &self,
+        tombstone: &SignedChange,
+        is_stable: &impl Fn(&Dot) -> bool,
+    ) -> bool {
+        if !is_stable(&tombstone.dot) || !tombstone.references().all(is_stable) {
             return false;
         }
         let (document, stamp) = (self.document, tombstone.stamp());
-        match document.history.get(&stamp).map(TrackedChange::role) {
+        match document.history.get(&stamp).map(TrackedChange::storage_role) {
             None | Some(Role::History) => return true,
             Some(Role::Live) => return false,
             Some(Role::Tombstone) => {}
@@ -165,9 +183,10 @@ impl<'d> TombstoneView<'d> {
         }
         // Keep this tombstone if it references an earlier removal that no live change references.
         // Otherwise that removal would reappear as a conflict.
-        let of_role = |role| document.history.values().filter(move |kept| kept.role() == role);
-        let live = || of_role(Role::Live).map(|kept| &*kept.change);
-        let others = of_role(Role::Tombstone).map(|kept| &*kept.change);
+        let of_role =
+            |role| document.history.values().filter(move |tracked| tracked.storage_role() == role);
+        let live = || of_role(Role::Live).map(|tracked| &*tracked.change);
+        let others = of_role(Role::Tombstone).map(|tracked| &*tracked.change);
         let mut needed =
             others.filter(|other| other.remove && has_seen_removal(tombstone, &other.dot));
         if needed.any(|other| !live().any(|change| has_seen_removal(change, &other.dot))) {

@@ -25,7 +25,7 @@ impl Document {
     /// Plans the undo of the changes selected by `should_undo`. A field whose current value comes
     /// from another change is left alone.
     pub(crate) fn undo_plan(&self, should_undo: impl Fn(&Dot) -> bool) -> UndoPlan {
-        let changes = self.history.values().map(|kept| &kept.change);
+        let changes = self.history.values().map(|tracked| &tracked.change);
         let (undone, others): (Vec<&SignedChange>, Vec<_>) =
             changes.partition(|change| should_undo(&change.dot));
         let mut plan = UndoPlan::default();
@@ -49,7 +49,7 @@ impl Document {
                 continue;
             }
             let lost = |dot: &Dot| {
-                !should_undo(dot) && !others.iter().any(|c| accounts_for(c, field, dot))
+                !should_undo(dot) && !others.iter().any(|c| provides_or_supersedes(c, field, dot))
             };
             if referenced_dots(&undone, field).any(lost) {
                 plan.lost.insert(field.clone());
@@ -92,7 +92,7 @@ fn referenced_dots<'c>(
 
 /// Returns whether `change` makes the write `dot` to `field` available or irrelevant: either it is
 /// that write and still has the value, or it supersedes that write.
-fn accounts_for(change: &SignedChange, field: &Field, dot: &Dot) -> bool {
+fn provides_or_supersedes(change: &SignedChange, field: &Field, dot: &Dot) -> bool {
     let seen = change.based_on.get(field).into_iter().flatten();
     (change.dot == *dot && change.omitted_fields().all(|left_out| left_out != field))
         || seen.into_iter().any(|seen| seen.covers(dot))

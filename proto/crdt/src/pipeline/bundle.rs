@@ -15,7 +15,7 @@ use std::time::Duration;
 use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
 
-use crate::change::{SIGNATURE_BATCH_MAX, sign_again};
+use crate::change::{SIGNATURE_BATCH_MAX, sign_again_in_batches};
 use crate::{SignedChange, terminates_record};
 
 /// Delay between one push and the next, as a multiple of the mean commit time, which reflects the
@@ -79,43 +79,43 @@ struct PushQueue {
     /// Number of commits that the queued changes belong to.
     commits: usize,
     /// Number of changes in the largest queued commit.
-    largest: usize,
+    largest_commit_len: usize,
     /// Total size of the changes.
     bytes: usize,
     /// Whether any of the changes must be pushed immediately.
     is_urgent: bool,
     /// When this queue was last pushed.
-    pushed: Option<Duration>,
+    last_push: Option<Duration>,
 }
 
 impl PushQueue {
-    fn add(&mut self, changes: Vec<SignedChange>, is_urgent: fn(&SignedChange) -> bool) {
+    fn add_commit(&mut self, changes: Vec<SignedChange>, is_urgent: fn(&SignedChange) -> bool) {
         self.commits += usize::from(!changes.is_empty());
-        self.largest = self.largest.max(changes.len());
+        self.largest_commit_len = self.largest_commit_len.max(changes.len());
         self.bytes += changes.iter().map(SignedChange::size_bytes).sum::<usize>();
         self.is_urgent |= changes.iter().any(is_urgent);
         self.changes.extend(changes);
     }
 
     fn deadline(&self, wait: Option<Duration>) -> Option<Duration> {
-        let has_capacity =
-            self.changes.len() + self.largest <= SIGNATURE_BATCH_MAX && self.bytes < BYTES_MAX;
+        let has_capacity = self.changes.len() + self.largest_commit_len <= SIGNATURE_BATCH_MAX
+            && self.bytes < BYTES_MAX;
         let wait = wait.filter(|_| has_capacity && !self.is_urgent);
-        let due = self.pushed.zip(wait).map(|(pushed, wait)| pushed + wait);
+        let due = self.last_push.zip(wait).map(|(pushed, wait)| pushed + wait);
         (!self.changes.is_empty()).then_some(due.unwrap_or_default())
     }
 
-    fn take(&mut self, now: Duration) -> Vec<SignedChange> {
-        let pushed = if self.commits > 0 { Some(now) } else { self.pushed };
-        mem::replace(self, Self { pushed, ..Self::default() }).changes
+    fn take_changes(&mut self, now: Duration) -> Vec<SignedChange> {
+        let pushed = if self.commits > 0 { Some(now) } else { self.last_push };
+        mem::replace(self, Self { last_push: pushed, ..Self::default() }).changes
     }
 }
 
 impl PushBatcher {
     /// Records the duration of a commit.
-    pub fn note_commit(&mut self, took: Duration) {
+    pub fn note_commit(&mut self, duration: Duration) {
         let longest = WAIT_MAX / WAIT_COMMITS;
-        let sum = self.mean_commit_time * (SMOOTHING - 1) + took.min(2 * longest);
+        let sum = self.mean_commit_time * (SMOOTHING - 1) + duration.min(2 * longest);
         self.mean_commit_time = (sum / SMOOTHING).min(longest);
     }
 
@@ -136,8 +136,8 @@ impl PushBatcher {
         if !own.is_empty() {
             self.last_write = now;
         }
-        self.own.add(own, |change| change.path.is_reserved());
-        self.forwarded.add(forwarded, |change| terminates_record(change));
+        self.own.add_commit(own, |change| change.path.is_reserved());
+        self.forwarded.add_commit(forwarded, |change| terminates_record(change));
     }
 
     /// Returns when the batch should be pushed, or `None` if it is empty. Local changes to system
@@ -167,17 +167,17 @@ impl PushBatcher {
     }
 
     /// Takes the changes to push now. `key` is the local node's key.
-    pub(super) fn take(&mut self, key: &Keypair, now: Duration) -> Vec<SignedChange> {
-        let (commits, mut own) = (self.own.commits, self.own.take(now));
+    pub(super) fn take_batch(&mut self, key: &Keypair, now: Duration) -> Vec<SignedChange> {
+        let (commits, mut own) = (self.own.commits, self.own.take_changes(now));
         if commits > 0 {
             self.is_busy = commits > 1;
             let active_peers = mem::take(&mut self.active_peers).len();
             self.active_peers_before = if self.is_busy { active_peers } else { 0 };
         }
         if commits > 1 {
-            own = sign_again(&own, key);
+            own = sign_again_in_batches(&own, key);
         }
-        [self.forwarded.take(now), own].concat()
+        [self.forwarded.take_changes(now), own].concat()
     }
 }
 
@@ -192,13 +192,13 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn key() -> Keypair {
+    fn test_key() -> Keypair {
         Keypair::from_seed([1; 32])
     }
 
     /// Returns `count` changes of one writer, each in its own commit.
     fn sample_changes(count: usize) -> Vec<SignedChange> {
-        let mut replica = Replica::new(DataCenterId([1; 16]), key(), Limits::default());
+        let mut replica = Replica::new(DataCenterId([1; 16]), test_key(), Limits::default());
         let write = |n| {
             let set = [("f".parse().unwrap(), "x".repeat(300).into())].into();
             let (edit, now) = (Edit { set, ..Edit::default() }, Now { mono: MS, wall_ms: 1_000 });
@@ -210,37 +210,37 @@ mod tests {
 
     #[test]
     fn write_waits_only_after_a_push_with_other_writers() {
-        let (mut bundle, changes) =
+        let (mut batcher, changes) =
             (PushBatcher::default(), sample_changes(SIGNATURE_BATCH_MAX + 1));
-        bundle.note_commit(SMOOTHING * MS);
-        bundle.note_peer_push(NodeId([2; 32]));
-        assert_eq!(bundle.due(), None);
-        bundle.add(key().node_id(), changes[..1].to_vec(), 5 * MS);
-        assert_eq!(bundle.due(), Some(Duration::ZERO), "it is the first");
-        assert_eq!(bundle.take(&key(), 5 * MS).len(), 1);
-        bundle.add(key().node_id(), changes[1..2].to_vec(), 5 * MS);
-        assert_eq!(bundle.due(), Some(Duration::ZERO), "nobody else writes");
-        bundle.note_peer_push(NodeId([2; 32]));
-        assert_eq!(bundle.due(), Some((5 + WAIT_COMMITS) * MS));
-        (0..SMOOTHING).for_each(|_| bundle.note_commit(Duration::from_secs(9)));
-        assert_eq!(bundle.due(), Some(5 * MS + WAIT_MAX));
-        bundle.add(key().node_id(), changes[2..].to_vec(), 5 * MS);
-        assert_eq!(bundle.due(), Some(Duration::ZERO), "it is full");
+        batcher.note_commit(SMOOTHING * MS);
+        batcher.note_peer_push(NodeId([2; 32]));
+        assert_eq!(batcher.due(), None);
+        batcher.add(test_key().node_id(), changes[..1].to_vec(), 5 * MS);
+        assert_eq!(batcher.due(), Some(Duration::ZERO), "it is the first");
+        assert_eq!(batcher.take_batch(&test_key(), 5 * MS).len(), 1);
+        batcher.add(test_key().node_id(), changes[1..2].to_vec(), 5 * MS);
+        assert_eq!(batcher.due(), Some(Duration::ZERO), "nobody else writes");
+        batcher.note_peer_push(NodeId([2; 32]));
+        assert_eq!(batcher.due(), Some((5 + WAIT_COMMITS) * MS));
+        (0..SMOOTHING).for_each(|_| batcher.note_commit(Duration::from_secs(9)));
+        assert_eq!(batcher.due(), Some(5 * MS + WAIT_MAX));
+        batcher.add(test_key().node_id(), changes[2..].to_vec(), 5 * MS);
+        assert_eq!(batcher.due(), Some(Duration::ZERO), "it is full");
     }
 
     /// Returns a batcher whose mean commit time is 1 ms. It pushed `commits` commits at time 0,
     /// then received pushes from `active_peers` members, and has one local change queued at time
     /// `at`.
     fn batcher_after_push(commits: usize, active_peers: u8, at: Duration) -> PushBatcher {
-        let (mut bundle, changes, me) =
-            (PushBatcher::default(), sample_changes(3), key().node_id());
-        bundle.note_commit(SMOOTHING * MS);
-        bundle.note_peer_push(NodeId([255; 32]));
-        changes[..commits].iter().for_each(|it| bundle.add(me, vec![it.clone()], Duration::ZERO));
-        bundle.take(&key(), Duration::ZERO);
-        (0..2 * active_peers).for_each(|n| bundle.note_peer_push(NodeId([n / 2; 32])));
-        bundle.add(me, changes[2..].to_vec(), at);
-        bundle
+        let (mut batcher, changes, me) =
+            (PushBatcher::default(), sample_changes(3), test_key().node_id());
+        batcher.note_commit(SMOOTHING * MS);
+        batcher.note_peer_push(NodeId([255; 32]));
+        changes[..commits].iter().for_each(|it| batcher.add(me, vec![it.clone()], Duration::ZERO));
+        batcher.take_batch(&test_key(), Duration::ZERO);
+        (0..2 * active_peers).for_each(|n| batcher.note_peer_push(NodeId([n / 2; 32])));
+        batcher.add(me, changes[2..].to_vec(), at);
+        batcher
     }
 
     #[test]
@@ -258,12 +258,12 @@ mod tests {
     /// Otherwise each pause between the peers' batches would reset the delay to its minimum.
     #[test]
     fn busy_node_batches_until_peers_are_quiet() {
-        let (mut bundle, changes) = (batcher_after_push(2, 9, MS), sample_changes(2));
+        let (mut batcher, changes) = (batcher_after_push(2, 9, MS), sample_changes(2));
         let mut next_wait = || {
-            bundle.add(key().node_id(), changes[..1].to_vec(), SECOND);
-            bundle.take(&key(), SECOND);
-            bundle.add(key().node_id(), changes[1..].to_vec(), 2 * SECOND);
-            bundle.due().unwrap().saturating_sub(SECOND)
+            batcher.add(test_key().node_id(), changes[..1].to_vec(), SECOND);
+            batcher.take_batch(&test_key(), SECOND);
+            batcher.add(test_key().node_id(), changes[1..].to_vec(), 2 * SECOND);
+            batcher.due().unwrap().saturating_sub(SECOND)
         };
         assert_eq!(next_wait(), 9 * BUSY_WAIT_COMMITS_PER_NODE * MS);
         assert_eq!(next_wait(), Duration::ZERO);
@@ -272,9 +272,9 @@ mod tests {
     #[test]
     fn delay_exceeds_half_a_second_only_with_many_peers() {
         let due = |active_peers| {
-            let mut bundle = batcher_after_push(2, active_peers, MS);
-            (0..SMOOTHING).for_each(|_| bundle.note_commit(Duration::from_secs(9)));
-            bundle.due().unwrap()
+            let mut batcher = batcher_after_push(2, active_peers, MS);
+            (0..SMOOTHING).for_each(|_| batcher.note_commit(Duration::from_secs(9)));
+            batcher.due().unwrap()
         };
         assert_eq!([1, 20, 24, 100].map(due), [500, 500, 600, 800].map(|ms| ms * MS));
     }
@@ -283,65 +283,68 @@ mod tests {
     /// verify a second signature for a few extra changes.
     #[test]
     fn full_batch_has_one_signature() {
-        let mut bundle = batcher_after_push(2, 9, MS);
-        bundle.take(&key(), MS);
-        bundle.note_peer_push(NodeId([2; 32]));
+        let mut batcher = batcher_after_push(2, 9, MS);
+        batcher.take_batch(&test_key(), MS);
+        batcher.note_peer_push(NodeId([2; 32]));
         for commit in sample_changes(2 * SIGNATURE_BATCH_MAX).chunks(3) {
-            if bundle.due().is_none_or(|due| due > MS) {
-                bundle.add(key().node_id(), commit.to_vec(), MS);
+            if batcher.due().is_none_or(|due| due > MS) {
+                batcher.add(test_key().node_id(), commit.to_vec(), MS);
             }
         }
-        let signed_with = Vec::from_iter(bundle.take(&key(), MS).iter().map(|it| it.bytes()[1]));
+        let signed_with =
+            Vec::from_iter(batcher.take_batch(&test_key(), MS).iter().map(|it| it.bytes()[1]));
         assert_eq!(signed_with, [63; 63]);
     }
 
     #[test]
     fn batch_is_sent_soon_after_writes_stop() {
-        let mut bundle = batcher_after_push(2, 31, MS);
+        let mut batcher = batcher_after_push(2, 31, MS);
         // A commit with only remote changes does not extend the delay.
-        bundle.add(key().node_id(), Vec::new(), 9 * MS);
-        assert_eq!(bundle.due(), Some((1 + QUIET_COMMITS) * MS));
+        batcher.add(test_key().node_id(), Vec::new(), 9 * MS);
+        assert_eq!(batcher.due(), Some((1 + QUIET_COMMITS) * MS));
     }
 
     #[test]
     fn forwarded_changes_are_batched_and_keep_signatures() {
-        let (mut bundle, changes, me) =
+        let (mut batcher, changes, me) =
             (PushBatcher::default(), sample_changes(3), Keypair::from_seed([2; 32]));
-        bundle.note_commit(SMOOTHING * MS);
-        bundle.add(me.node_id(), changes[..1].to_vec(), 5 * MS);
-        assert_eq!(bundle.due(), Some(Duration::ZERO));
-        bundle.take(&me, MS);
+        batcher.note_commit(SMOOTHING * MS);
+        batcher.add(me.node_id(), changes[..1].to_vec(), 5 * MS);
+        assert_eq!(batcher.due(), Some(Duration::ZERO));
+        batcher.take_batch(&me, MS);
         changes[1..]
             .iter()
-            .for_each(|change| bundle.add(me.node_id(), vec![change.clone()], 5 * MS));
-        assert_eq!(bundle.due(), Some((1 + WAIT_COMMITS) * MS));
-        bundle.disable_batching();
-        assert_eq!(bundle.due(), Some(Duration::ZERO));
-        let sent = bundle.take(&me, MS);
+            .for_each(|change| batcher.add(me.node_id(), vec![change.clone()], 5 * MS));
+        assert_eq!(batcher.due(), Some((1 + WAIT_COMMITS) * MS));
+        batcher.disable_batching();
+        assert_eq!(batcher.due(), Some(Duration::ZERO));
+        let sent = batcher.take_batch(&me, MS);
         assert!(sent.iter().map(SignedChange::bytes).eq(changes[1..].iter().map(|it| it.bytes())));
     }
 
     #[test]
     fn member_removal_is_forwarded_immediately() {
-        let (mut bundle, me) = (PushBatcher::default(), Keypair::from_seed([2; 32]));
-        bundle.note_commit(SMOOTHING * MS);
-        bundle.add(me.node_id(), sample_changes(1), 5 * MS);
-        bundle.take(&me, MS);
-        let mut replica = Replica::new(DataCenterId([1; 16]), key(), Limits::default());
+        let (mut batcher, me) = (PushBatcher::default(), Keypair::from_seed([2; 32]));
+        batcher.note_commit(SMOOTHING * MS);
+        batcher.add(me.node_id(), sample_changes(1), 5 * MS);
+        batcher.take_batch(&me, MS);
+        let mut replica = Replica::new(DataCenterId([1; 16]), test_key(), Limits::default());
         let edit = Edit { set: [("removed".parse().unwrap(), 1.into())].into(), ..Edit::default() };
         let (path, now) = (Path::of_member(&me.node_id()), Now { mono: MS, wall_ms: 1_000 });
         let removal = replica.write(&path, edit, Actor::agent(), 1, now).unwrap().0.change;
-        bundle.add(me.node_id(), Vec::from_iter(removal), 5 * MS);
-        assert_eq!(bundle.due(), Some(Duration::ZERO));
+        batcher.add(me.node_id(), Vec::from_iter(removal), 5 * MS);
+        assert_eq!(batcher.due(), Some(Duration::ZERO));
     }
 
     #[test]
     fn batched_changes_keep_identity_and_share_a_signature() {
-        let (mut bundle, mut changes) = (PushBatcher::default(), sample_changes(6));
+        let (mut batcher, mut changes) = (PushBatcher::default(), sample_changes(6));
         // Leave a gap, because one signature can only cover consecutive sequence numbers.
         changes.remove(4);
-        changes.iter().for_each(|change| bundle.add(key().node_id(), vec![change.clone()], 5 * MS));
-        let sent = bundle.take(&key(), MS);
+        changes
+            .iter()
+            .for_each(|change| batcher.add(test_key().node_id(), vec![change.clone()], 5 * MS));
+        let sent = batcher.take_batch(&test_key(), MS);
         let read = sent.iter().map(|change| SignedChange::verify(change.bytes()).unwrap());
         assert!(
             read.zip(&changes)

@@ -52,10 +52,10 @@ pub struct WritePipeline<R> {
     /// Queued resyncs, which start once all pending operations are durable.
     resyncs: VecDeque<PendingResync<R>>,
     /// The replica that replaces the current one when the resync commit in flight is durable.
-    next: Option<Replica>,
+    resynced_replica: Option<Replica>,
     /// The changes that watchers were about to be notified of when a commit failed. `Some` from the
     /// failure until the replica is reloaded from disk.
-    lost: Option<BTreeSet<Dot>>,
+    undelivered_notifications: Option<BTreeSet<Dot>>,
     /// Whether any commit has failed.
     has_failed: bool,
 }
@@ -63,7 +63,7 @@ pub struct WritePipeline<R> {
 /// A queued request to resync from a member's snapshot.
 #[derive(Debug)]
 struct PendingResync<R> {
-    holdings: ReplicaSnapshot,
+    snapshot: ReplicaSnapshot,
     now: Now,
     reply: R,
 }
@@ -127,8 +127,8 @@ struct Group<R> {
 
 impl<R> Default for Group<R> {
     fn default() -> Self {
-        let (outputs, asked) = (Outputs::default(), BTreeSet::new());
-        Self { outputs, receipt_dots: asked, has_local_write: false, replies: Vec::new() }
+        let (outputs, receipt_dots) = (Outputs::default(), BTreeSet::new());
+        Self { outputs, receipt_dots, has_local_write: false, replies: Vec::new() }
     }
 }
 
@@ -146,7 +146,15 @@ impl<R> WritePipeline<R> {
     /// Creates a pipeline for a replica that is fully durable.
     pub fn new(replica: Replica) -> Self {
         let (pending, committing, resyncs) = (Group::default(), None, VecDeque::new());
-        Self { replica, pending, committing, resyncs, next: None, lost: None, has_failed: false }
+        Self {
+            replica,
+            pending,
+            committing,
+            resyncs,
+            resynced_replica: None,
+            undelivered_notifications: None,
+            has_failed: false,
+        }
     }
 
     /// Returns the replica, including operations that are not durable yet. The latest local changes
@@ -157,13 +165,13 @@ impl<R> WritePipeline<R> {
 
     /// Like [`replica`](Self::replica), but signs all changes first so that they can be encoded.
     pub fn signed_replica(&mut self) -> &Replica {
-        self.replica.sign();
+        self.replica.sign_pending_changes();
         &self.replica
     }
 
     /// Drains the batcher and returns the changes to push to peers.
-    pub fn drain_batch(&self, bundle: &mut PushBatcher, now: Duration) -> Vec<SignedChange> {
-        bundle.take(&self.replica.key, now)
+    pub fn drain_push_batch(&self, batcher: &mut PushBatcher, now: Duration) -> Vec<SignedChange> {
+        batcher.take_batch(&self.replica.key, now)
     }
 
     /// Returns the commit in flight.
@@ -174,7 +182,7 @@ impl<R> WritePipeline<R> {
     /// Returns how many more requests the next commit can take. Callers must wait while this is 0.
     /// It is always 0 during a resync.
     pub fn remaining_capacity(&self) -> usize {
-        if !self.resyncs.is_empty() || self.next.is_some() {
+        if !self.resyncs.is_empty() || self.resynced_replica.is_some() {
             return 0;
         }
         GROUP_MAX.saturating_sub(self.pending.replies.len())
@@ -201,21 +209,21 @@ impl<R> WritePipeline<R> {
         let (written, outputs) = self.replica.write_unsigned(edits, actor, incarnation, now)?;
         self.pending.has_local_write |= !outputs.commit.is_empty();
         self.add_to_group(outputs);
-        let mut asked = BTreeSet::new();
+        let mut receipt_dots = BTreeSet::new();
         for (written, fields) in written.iter().zip(&touched) {
             match &written.change {
-                Some(change) => drop(asked.insert(change.dot)),
+                Some(change) => drop(receipt_dots.insert(change.dot)),
                 // The edit changed nothing. Push the earlier changes that set these values again,
                 // because peers might not have them yet.
                 None => {
-                    let existing = changes_setting(&self.replica, &written.path, fields);
-                    asked.extend(existing.keys());
+                    let existing = changes_that_set_fields(&self.replica, &written.path, fields);
+                    receipt_dots.extend(existing.keys());
                     self.pending.outputs.send.extend(existing.into_values());
                 }
             }
         }
-        self.pending.receipt_dots.extend(&asked);
-        Ok(AcceptedWrite { written, asked })
+        self.pending.receipt_dots.extend(&receipt_dots);
+        Ok(AcceptedWrite { written, asked: receipt_dots })
     }
 
     /// Merges changes from peers; see [`Replica::merge`]. Returns whether all were accepted.
@@ -261,12 +269,12 @@ impl<R> WritePipeline<R> {
         mut incarnation: impl FnMut() -> u64,
         now: Now,
     ) -> Vec<WriteError> {
-        let testimony = mem::take(&mut self.pending.outputs.testimony);
+        let evidence = mem::take(&mut self.pending.outputs.testimony);
         let write = |(path, edit)| {
             let edits = self.replica.lacks_evidence(&path, &edit).then(|| vec![(path, edit)])?;
             self.write(edits, Actor::agent(), incarnation(), false, now).err()
         };
-        testimony.into_iter().filter_map(write).collect()
+        evidence.into_iter().filter_map(write).collect()
     }
 
     /// Adopts a peer's version vector at the end of a sync session; see [`Replica::absorb`].
@@ -277,8 +285,8 @@ impl<R> WritePipeline<R> {
 
     /// Applies a GC round that all members have acknowledged; see [`Replica::apply_gc`]. Returns whether
     /// it could be applied.
-    pub fn apply_gc(&mut self, agreed: &GcCertificate) -> bool {
-        let outputs = self.replica.apply_gc(agreed);
+    pub fn apply_gc(&mut self, certificate: &GcCertificate) -> bool {
+        let outputs = self.replica.apply_gc(certificate);
         let added = outputs.is_some();
         outputs.into_iter().for_each(|outputs| self.add_to_group(outputs));
         added
@@ -288,8 +296,8 @@ impl<R> WritePipeline<R> {
     ///
     /// # Errors
     /// [`GcRejection`](super::GcRejection) if this node rejects the proposal.
-    pub fn ack_gc(&mut self, cut: &GcProposal) -> Result<GcAck, super::GcRejection> {
-        self.replica.ack_gc(cut)
+    pub fn ack_gc(&mut self, proposal: &GcProposal) -> Result<GcAck, super::GcRejection> {
+        self.replica.ack_gc(proposal)
     }
 
     /// Queues a resync from a member's snapshot; see [`Replica::resync_from`].
@@ -297,8 +305,8 @@ impl<R> WritePipeline<R> {
     /// The resync starts once all pending operations are durable, and is skipped if the local GC
     /// watermark has caught up by then. `reply` is released when the resync is durable. Until then
     /// no requests are accepted; see [`remaining_capacity`](Self::remaining_capacity).
-    pub fn request_resync(&mut self, holdings: ReplicaSnapshot, now: Now, reply: R) {
-        self.resyncs.push_back(PendingResync { holdings, now, reply });
+    pub fn request_resync(&mut self, snapshot: ReplicaSnapshot, now: Now, reply: R) {
+        self.resyncs.push_back(PendingResync { snapshot, now, reply });
     }
 
     /// Evicts history; see [`Replica::compact`]. Returns the number of changes that were evicted or
@@ -306,22 +314,25 @@ impl<R> WritePipeline<R> {
     pub fn compact(&mut self) -> u64 {
         let outputs = self.replica.compact();
         let forgets = |op: &&StoreOp| matches!(op, StoreOp::Forget(_) | StoreOp::Put(_));
-        let forgotten = outputs.commit.ops.iter().filter(forgets).count();
+        let evicted = outputs.commit.ops.iter().filter(forgets).count();
         self.add_to_group(outputs);
-        forgotten as u64
+        evicted as u64
     }
 
     /// Holds a reply until all operations so far are durable. This is needed even if the request
     /// changed nothing, because the state that it saw may not be durable yet.
     pub fn reply_after_commit(&mut self, reply: R) {
-        debug_assert!(self.lost.is_none(), "no requests are allowed until the replica is reloaded");
+        debug_assert!(
+            self.undelivered_notifications.is_none(),
+            "no requests are allowed until the replica is reloaded"
+        );
         self.pending.replies.push(reply);
     }
 
     /// Returns the reply to a read if it may be sent immediately. While a local write is not
     /// durable, the reply could reveal that write, so it is held until the commit.
     #[must_use = "a returned reply must be sent"]
-    pub fn gate_read_reply(&mut self, reply: R) -> Option<R> {
+    pub fn release_or_hold_read_reply(&mut self, reply: R) -> Option<R> {
         let writing = self.committing.as_ref().is_some_and(|(_, group)| group.has_local_write);
         if !writing && !self.pending.has_local_write {
             return Some(reply);
@@ -352,25 +363,28 @@ impl<R> WritePipeline<R> {
     }
 
     fn add_to_group(&mut self, outputs: Outputs) {
-        debug_assert!(self.lost.is_none(), "no requests are allowed until the replica is reloaded");
-        debug_assert!(self.next.is_none(), "no requests are allowed during a resync");
+        debug_assert!(
+            self.undelivered_notifications.is_none(),
+            "no requests are allowed until the replica is reloaded"
+        );
+        debug_assert!(self.resynced_replica.is_none(), "no requests are allowed during a resync");
         self.pending.outputs.extend(outputs);
     }
 
     /// Returns the owner's next action. Returns `None` while a commit is in flight, between
     /// [`failed`](Self::failed) and [`reloaded`](Self::reloaded), and if nothing is pending.
     pub fn poll(&mut self) -> Option<PipelineAction<R>> {
-        if self.committing.is_some() || self.lost.is_some() {
+        if self.committing.is_some() || self.undelivered_notifications.is_some() {
             return None;
         }
         if self.pending.is_empty() {
             return self.resyncs.pop_front().map(|resync| self.start_resync(resync));
         }
-        self.replica.sign();
+        self.replica.sign_pending_changes();
         let mut group = mem::take(&mut self.pending);
         let commit = mem::take(&mut group.outputs.commit);
         if commit.is_empty() {
-            return Some(PipelineAction::Speak(post_commit(group, false)));
+            return Some(PipelineAction::Speak(into_post_commit(group, false)));
         }
         let commit = Arc::new(commit);
         self.committing = Some((commit.clone(), group));
@@ -388,7 +402,7 @@ impl<R> WritePipeline<R> {
         let is_plain =
             |change: &SignedChange| !change.path.is_reserved() && change.commit.is_none();
         let waits = self.has_failed
-            || self.next.is_some()
+            || self.resynced_replica.is_some()
             || group.has_local_write
             || !group.outputs.notify.iter().all(is_plain);
         if waits { Vec::new() } else { mem::take(&mut group.outputs.notify) }
@@ -402,16 +416,16 @@ impl<R> WritePipeline<R> {
     }
 
     fn start_resync(&mut self, resync: PendingResync<R>) -> PipelineAction<R> {
-        let PendingResync { holdings, now, reply } = resync;
+        let PendingResync { snapshot, now, reply } = resync;
         let mut group = Group { replies: vec![reply], ..Group::default() };
-        if holdings.floor.version() <= self.replica.stored_gc_watermark().version() {
+        if snapshot.floor.version() <= self.replica.stored_gc_watermark().version() {
             // Another resync or a GC round has already brought this node up to date.
-            return PipelineAction::Speak(post_commit(group, false));
+            return PipelineAction::Speak(into_post_commit(group, false));
         }
-        let Resync { replica, commit, news } = self.replica.resync_from(holdings, now);
+        let Resync { replica, commit, news } = self.replica.resync_from(snapshot, now);
         group.outputs.notify = news;
         let commit = Arc::new(commit);
-        self.next = Some(replica);
+        self.resynced_replica = Some(replica);
         self.committing = Some((commit.clone(), group));
         PipelineAction::Commit(commit)
     }
@@ -422,13 +436,13 @@ impl<R> WritePipeline<R> {
     /// If no commit is in flight.
     pub fn committed(&mut self) -> PostCommit<R> {
         let (commit, group) = self.committing.take().expect("a commit is in flight");
-        let next = self.next.take();
+        let next = self.resynced_replica.take();
         let resynced = next.is_some();
         match next {
             Some(next) => self.replica = next,
             None => self.replica.committed(&commit),
         }
-        PostCommit { anew: resynced, ..post_commit(group, true) }
+        PostCommit { anew: resynced, ..into_post_commit(group, true) }
     }
 
     /// Reports that the commit in flight failed, which also discards the pending group. Returns the
@@ -441,8 +455,8 @@ impl<R> WritePipeline<R> {
         let (_, failed) = self.committing.take().expect("a commit is in flight");
         let gathered = mem::take(&mut self.pending);
         let news = failed.outputs.notify.iter().chain(&gathered.outputs.notify);
-        self.lost = Some(news.map(|change| change.dot).collect());
-        (self.next, self.has_failed) = (None, true);
+        self.undelivered_notifications = Some(news.map(|change| change.dot).collect());
+        (self.resynced_replica, self.has_failed) = (None, true);
         let resync = self.resyncs.drain(..).map(|resync| resync.reply);
         failed.replies.into_iter().chain(gathered.replies).chain(resync).collect()
     }
@@ -454,25 +468,23 @@ impl<R> WritePipeline<R> {
     /// have reached the disk after all.
     pub fn reloaded(&mut self, replica: Replica) -> Vec<SignedChange> {
         let before = mem::replace(&mut self.replica, replica);
-        let unnotified = self.lost.take().unwrap_or_default();
+        let unnotified = self.undelivered_notifications.take().unwrap_or_default();
         self.replica.resume_from(&before, &unnotified)
     }
 }
 
 /// Converts a durable group into its outputs.
-fn post_commit<R>(group: Group<R>, stored: bool) -> PostCommit<R> {
-    let Group {
-        outputs: Outputs { send, notify, ended, .. }, receipt_dots: asked, replies, ..
-    } = group;
-    let (ask, push) = match asked.is_empty() {
+fn into_post_commit<R>(group: Group<R>, stored: bool) -> PostCommit<R> {
+    let Group { outputs: Outputs { send, notify, ended, .. }, receipt_dots, replies, .. } = group;
+    let (ask, push) = match receipt_dots.is_empty() {
         true => (Vec::new(), send),
-        false => send.into_iter().partition(|change| asked.contains(&change.dot)),
+        false => send.into_iter().partition(|change| receipt_dots.contains(&change.dot)),
     };
     PostCommit { news: notify, ended, push, ask, replies, stored, anew: false }
 }
 
 /// Returns the changes that set the current values of `fields`.
-fn changes_setting(
+fn changes_that_set_fields(
     replica: &Replica,
     path: &Path,
     fields: &BTreeSet<Field>,

@@ -38,12 +38,12 @@ pub struct Pacing {
     /// Whether a caller other than a writer is waiting for the next commit.
     is_urgent: bool,
     /// The number of writes in the commit in flight, and its start time.
-    running: (usize, Duration),
+    running_commit: (usize, Duration),
     /// The number of local writes that the next commit waits for, and the time at which it stops
     /// waiting.
-    expected: (usize, Duration),
+    expected_writes: (usize, Duration),
     /// When the last two commits with local writes finished, oldest first.
-    written: [Option<Duration>; 2],
+    recent_write_commits: [Option<Duration>; 2],
 }
 
 impl Pacing {
@@ -66,33 +66,34 @@ impl Pacing {
     /// Returns when the next commit should start. `since` is the earliest time at which it could
     /// have started.
     pub fn start_time(&self, since: Duration, is_silent: bool) -> Duration {
-        let is_writing = self.written[0].is_some_and(|written| since < written + WRITING_WINDOW);
+        let is_writing =
+            self.recent_write_commits[0].is_some_and(|written| since < written + WRITING_WINDOW);
         let awaits_write = is_writing && self.pushes <= PUSHES_WAITING_MAX;
         match self.writes {
             _ if self.is_urgent => since,
             0 if is_silent && awaits_write => since + MERGES_WAIT_FOR_WRITE,
             0 if is_silent => since + MERGES_WAIT,
-            writes if (1..self.expected.0).contains(&writes) => self.expected.1,
+            writes if (1..self.expected_writes.0).contains(&writes) => self.expected_writes.1,
             _ => since,
         }
     }
 
     /// Records that a commit has started.
     pub fn begin(&mut self, now: Duration) {
-        self.running = (std::mem::take(&mut self.writes), now);
+        self.running_commit = (std::mem::take(&mut self.writes), now);
         (self.pushes, self.is_urgent) = (0, false);
     }
 
     /// Records that the commit is durable, and expects its writers to write again soon. Returns the
     /// commit's duration.
     pub fn end(&mut self, now: Duration) -> Duration {
-        let (writes, took) = (self.running.0, now.saturating_sub(self.running.1));
+        let (writes, duration) = (self.running_commit.0, now.saturating_sub(self.running_commit.1));
         if writes > 0 {
-            let wait = (took * WRITERS_WAIT_COMMITS).min(WRITERS_WAIT_MAX);
-            self.expected = (writes + self.writes, now + wait);
-            self.written = [self.written[1], Some(now)];
+            let wait = (duration * WRITERS_WAIT_COMMITS).min(WRITERS_WAIT_MAX);
+            self.expected_writes = (writes + self.writes, now + wait);
+            self.recent_write_commits = [self.recent_write_commits[1], Some(now)];
         }
-        took
+        duration
     }
 }
 
@@ -138,7 +139,7 @@ mod tests {
 
     #[test]
     fn queued_pushes_end_the_longer_delay() {
-        let mut pacing = Pacing { written: [Some(MS); 2], ..Pacing::default() };
+        let mut pacing = Pacing { recent_write_commits: [Some(MS); 2], ..Pacing::default() };
         (0..PUSHES_WAITING_MAX).for_each(|_| pacing.push());
         assert_eq!(pacing.start_time(MS, true), MS + MERGES_WAIT_FOR_WRITE);
         pacing.push();

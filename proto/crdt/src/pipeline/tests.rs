@@ -5,34 +5,36 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::laws::{DC, actor, field, key, now, replica, set};
+use crate::laws::{DC, new_replica, node_key, set_field_edit, test_actor, test_field, time_at_ms};
 use crate::{GcWatermark, HOLD_MAX, Limits, VersionVector};
 
 const PATHS: [&str; 3] = ["a", "b", "c"];
 
-fn path(n: usize) -> Path {
+fn nth_path(n: usize) -> Path {
     PATHS[n % PATHS.len()].parse().unwrap()
 }
 
 /// Returns limits with so little history that the replica evicts constantly.
-fn limits() -> Limits {
+fn minimal_history_limits() -> Limits {
     let history_age = Duration::ZERO;
     Limits { history_changes: 1, history_age, history_bytes: 0, ..Limits::default() }
 }
 
 fn new_pipeline<R>() -> WritePipeline<R> {
-    WritePipeline::new(Replica::new(DC, key(3), limits()))
+    WritePipeline::new(Replica::new(DC, node_key(3), minimal_history_limits()))
 }
 
 /// Writes a value to documents, as one commit.
-fn write<R>(
+fn write_documents<R>(
     pipeline: &mut WritePipeline<R>,
     paths: &[usize],
     value: u8,
     receipt: bool,
 ) -> AcceptedWrite {
-    let edits = paths.iter().map(|n| (path(*n), set(0, value))).collect();
-    pipeline.write(edits, actor(), 1, receipt, now(1000)).expect("the write is in bounds")
+    let edits = paths.iter().map(|n| (nth_path(*n), set_field_edit(0, value))).collect();
+    pipeline
+        .write(edits, test_actor(), 1, receipt, time_at_ms(1000))
+        .expect("the write is in bounds")
 }
 
 fn start_commit<R>(pipeline: &mut WritePipeline<R>) -> Arc<Commit> {
@@ -42,29 +44,30 @@ fn start_commit<R>(pipeline: &mut WritePipeline<R>) -> Arc<Commit> {
     }
 }
 
-fn dots(changes: &[SignedChange]) -> Vec<Dot> {
+fn dots_of(changes: &[SignedChange]) -> Vec<Dot> {
     changes.iter().map(|change| change.dot).collect()
 }
 
 /// Returns the changes of one commit by another node.
 fn remote_commit(paths: &[usize]) -> Vec<SignedChange> {
-    let edits = paths.iter().map(|n| (path(*n), set(1, 1))).collect();
-    let (_, outputs) = replica(0).write_all(edits, actor(), 1, now(1000)).unwrap();
+    let edits = paths.iter().map(|n| (nth_path(*n), set_field_edit(1, 1))).collect();
+    let (_, outputs) = new_replica(0).write_all(edits, test_actor(), 1, time_at_ms(1000)).unwrap();
     outputs.send
 }
 
 #[test]
 fn requests_during_a_commit_join_the_next() {
     let mut pipeline = new_pipeline();
-    let first = write(&mut pipeline, &[0], 1, false).written.remove(0).change.unwrap().dot;
+    let first =
+        write_documents(&mut pipeline, &[0], 1, false).written.remove(0).change.unwrap().dot;
     pipeline.reply_after_commit("first");
     let commit = start_commit(&mut pipeline);
     assert_eq!(commit.ops.len(), 1);
-    let second = write(&mut pipeline, &[1, 2], 2, true).asked;
+    let second = write_documents(&mut pipeline, &[1, 2], 2, true).asked;
     pipeline.reply_after_commit("second");
     assert!(pipeline.poll().is_none(), "one commit runs at a time");
     let released = pipeline.committed();
-    assert_eq!((dots(&released.push), dots(&released.news)), (vec![first], vec![first]));
+    assert_eq!((dots_of(&released.push), dots_of(&released.news)), (vec![first], vec![first]));
     assert_eq!((released.replies, released.ask.len()), (vec!["first"], 0));
     let Some(PipelineAction::Commit(commit)) = pipeline.poll() else {
         panic!("the second write waits")
@@ -72,43 +75,43 @@ fn requests_during_a_commit_join_the_next() {
     assert_eq!(commit.ops.len(), 2);
     let released = pipeline.committed();
     assert_eq!((released.replies, released.push.len()), (vec!["second"], 0));
-    assert_eq!(BTreeSet::from_iter(dots(&released.ask)), second);
+    assert_eq!(BTreeSet::from_iter(dots_of(&released.ask)), second);
     assert!(pipeline.poll().is_none());
 }
 
 #[test]
 fn only_reads_that_saw_a_local_write_wait() {
     let mut pipeline = new_pipeline();
-    assert_eq!(pipeline.gate_read_reply("before"), Some("before"));
-    assert!(pipeline.merge(remote_commit(&[0]), false, now(1000)));
-    assert_eq!(pipeline.gate_read_reply("of others"), Some("of others"));
-    let _ = write(&mut pipeline, &[1], 1, false);
-    assert_eq!(pipeline.gate_read_reply("gathered"), None);
+    assert_eq!(pipeline.release_or_hold_read_reply("before"), Some("before"));
+    assert!(pipeline.merge(remote_commit(&[0]), false, time_at_ms(1000)));
+    assert_eq!(pipeline.release_or_hold_read_reply("of others"), Some("of others"));
+    let _ = write_documents(&mut pipeline, &[1], 1, false);
+    assert_eq!(pipeline.release_or_hold_read_reply("gathered"), None);
     let _ = start_commit(&mut pipeline);
-    assert_eq!(pipeline.gate_read_reply("committing"), None);
+    assert_eq!(pipeline.release_or_hold_read_reply("committing"), None);
     assert_eq!(pipeline.committed().replies, ["gathered"]);
     let Some(PipelineAction::Speak(released)) = pipeline.poll() else {
         panic!("nothing is left to store")
     };
     assert_eq!((released.replies, released.stored), (vec!["committing"], false));
-    assert_eq!(pipeline.gate_read_reply("after"), Some("after"));
+    assert_eq!(pipeline.release_or_hold_read_reply("after"), Some("after"));
 }
 
 #[test]
 fn only_remote_changes_notify_early_until_a_failure() {
     let (mut pipeline, theirs) = (new_pipeline::<()>(), remote_commit(&[0]));
-    let _ = (write(&mut pipeline, &[1], 1, false), start_commit(&mut pipeline));
+    let _ = (write_documents(&mut pipeline, &[1], 1, false), start_commit(&mut pipeline));
     assert_eq!(
         (pipeline.take_early_notifications().len(), pipeline.committed().news.len()),
         (0, 1)
     );
-    let _ = (pipeline.merge(theirs.clone(), true, now(1000)), start_commit(&mut pipeline));
+    let _ = (pipeline.merge(theirs.clone(), true, time_at_ms(1000)), start_commit(&mut pipeline));
     assert_eq!(
-        (dots(&pipeline.take_early_notifications()), pipeline.take_early_notifications().len()),
-        (dots(&theirs), 0)
+        (dots_of(&pipeline.take_early_notifications()), pipeline.take_early_notifications().len()),
+        (dots_of(&theirs), 0)
     );
-    let _ = (pipeline.failed(), pipeline.reloaded(Disk::default().load()));
-    let _ = (pipeline.merge(theirs, true, now(1000)), start_commit(&mut pipeline));
+    let _ = (pipeline.failed(), pipeline.reloaded(Disk::default().load_replica()));
+    let _ = (pipeline.merge(theirs, true, time_at_ms(1000)), start_commit(&mut pipeline));
     assert_eq!(
         (pipeline.take_early_notifications().len(), pipeline.committed().news.len()),
         (0, 1)
@@ -118,25 +121,26 @@ fn only_remote_changes_notify_early_until_a_failure() {
 #[test]
 fn noop_write_with_receipt_pushes_existing_change() {
     let mut pipeline = new_pipeline::<()>();
-    let stands = write(&mut pipeline, &[0], 1, false).written.remove(0).change.unwrap().dot;
+    let stands =
+        write_documents(&mut pipeline, &[0], 1, false).written.remove(0).change.unwrap().dot;
     let _ = (start_commit(&mut pipeline), pipeline.committed());
-    assert!(write(&mut pipeline, &[0], 1, false).asked.is_empty());
+    assert!(write_documents(&mut pipeline, &[0], 1, false).asked.is_empty());
     assert!(pipeline.poll().is_none());
-    assert_eq!(write(&mut pipeline, &[0], 1, true).asked, [stands].into());
+    assert_eq!(write_documents(&mut pipeline, &[0], 1, true).asked, [stands].into());
     let Some(PipelineAction::Speak(released)) = pipeline.poll() else {
         panic!("there is nothing to store")
     };
-    assert_eq!((dots(&released.ask), released.push.len()), (vec![stands], 0));
+    assert_eq!((dots_of(&released.ask), released.push.len()), (vec![stands], 0));
 }
 
 #[test]
 fn incomplete_commit_is_notified_after_timeout() {
     let mut pipeline = new_pipeline::<()>();
-    pipeline.merge([remote_commit(&[0, 1]).remove(0)], false, now(1000));
+    pipeline.merge([remote_commit(&[0, 1]).remove(0)], false, time_at_ms(1000));
     let _ = start_commit(&mut pipeline);
     assert!(pipeline.committed().news.is_empty());
     let due = pipeline.overdue_at().unwrap();
-    assert!(pipeline.notify_overdue(now(1000)).is_empty());
+    assert!(pipeline.notify_overdue(time_at_ms(1000)).is_empty());
     assert_eq!(pipeline.notify_overdue(Now { mono: due, wall_ms: 1000 }).len(), 1);
     let Some(PipelineAction::Speak(released)) = pipeline.poll() else {
         panic!("there is nothing to store")
@@ -151,22 +155,22 @@ fn incomplete_commit_is_notified_after_timeout() {
 fn failed_commit_does_not_lose_notifications() {
     let mut pipeline = new_pipeline();
     let changes = remote_commit(&[0, 1]);
-    pipeline.merge([changes[0].clone()], false, now(1000));
+    pipeline.merge([changes[0].clone()], false, time_at_ms(1000));
     let first = start_commit(&mut pipeline);
     assert!(pipeline.committed().news.is_empty());
-    pipeline.merge([changes[1].clone()], false, now(1000));
+    pipeline.merge([changes[1].clone()], false, time_at_ms(1000));
     pipeline.reply_after_commit("merged");
     let _ = start_commit(&mut pipeline);
     pipeline.reply_after_commit("decided meanwhile");
     assert_eq!(pipeline.failed(), ["merged", "decided meanwhile"]);
     assert!(pipeline.poll().is_none(), "the disk is read first");
     let mut disk = Disk::default();
-    disk.apply(&first);
-    assert!(pipeline.reloaded(disk.load()).is_empty());
+    disk.apply_commit(&first);
+    assert!(pipeline.reloaded(disk.load_replica()).is_empty());
     assert!(pipeline.replica().change(&changes[1].dot).is_none());
-    pipeline.merge([changes[1].clone()], false, now(1000));
+    pipeline.merge([changes[1].clone()], false, time_at_ms(1000));
     let _ = start_commit(&mut pipeline);
-    assert_eq!(dots(&pipeline.committed().news), dots(&changes));
+    assert_eq!(dots_of(&pipeline.committed().news), dots_of(&changes));
 }
 
 /// A model of the state on disk.
@@ -175,16 +179,16 @@ struct Disk {
     changes: BTreeMap<Dot, Arc<[u8]>>,
     seen: VersionVector,
     /// Every change that was ever stored, including superseded ones.
-    ever: BTreeSet<Dot>,
+    ever_stored: BTreeSet<Dot>,
 }
 
 impl Disk {
-    fn apply(&mut self, commit: &Commit) {
+    fn apply_commit(&mut self, commit: &Commit) {
         for op in &commit.ops {
             match op {
                 StoreOp::Put(change) => {
                     self.changes.insert(change.dot, change.bytes());
-                    self.ever.insert(change.dot);
+                    self.ever_stored.insert(change.dot);
                 }
                 StoreOp::Forget(dot) => drop(self.changes.remove(dot)),
                 StoreOp::Seen(writer, seq) => drop(self.seen.raise(*writer, *seq)),
@@ -196,21 +200,21 @@ impl Disk {
         }
     }
 
-    fn holds(&self, dot: &Dot) -> bool {
-        self.ever.contains(dot) || self.seen.covers(dot)
+    fn has_stored(&self, dot: &Dot) -> bool {
+        self.ever_stored.contains(dot) || self.seen.covers(dot)
     }
 
-    fn load(&self) -> Replica {
+    fn load_replica(&self) -> Replica {
         let changes =
             self.changes.values().map(|bytes| SignedChange::decode_trusted(bytes.clone()).unwrap());
         Replica::load(
             DC,
-            key(3),
-            limits(),
+            node_key(3),
+            minimal_history_limits(),
             changes,
             self.seen.clone(),
             GcWatermark::default(),
-            now(1000),
+            time_at_ms(1000),
         )
     }
 }
@@ -241,7 +245,7 @@ enum Input {
     },
 }
 
-fn inputs() -> impl Strategy<Value = Vec<Input>> {
+fn arbitrary_inputs() -> impl Strategy<Value = Vec<Input>> {
     let index = any::<prop::sample::Index>;
     let input = prop_oneof![
         4 => (1u8..8, 0u8..3, any::<bool>())
@@ -260,16 +264,17 @@ fn inputs() -> impl Strategy<Value = Vec<Input>> {
 }
 
 /// Returns two other nodes and all their changes.
-fn peers() -> ([Replica; 2], Vec<SignedChange>) {
-    let mut peers = [replica(0), replica(1)];
+fn peers_with_changes() -> ([Replica; 2], Vec<SignedChange>) {
+    let mut peers = [new_replica(0), new_replica(1)];
     let mut changes = Vec::new();
     for n in 0..12u8 {
         let paths = (0..PATHS.len()).filter(|path| (n + 1) >> path & 1 == 1);
-        let value = |path| (field(path as u8), json!(n.to_string().repeat(60)));
+        let value = |path| (test_field(path as u8), json!(n.to_string().repeat(60)));
         let edit = |path| Edit { set: [value(path)].into(), ..Edit::default() };
-        let edits = paths.map(|n| (path(n), edit(n))).collect();
+        let edits = paths.map(|n| (nth_path(n), edit(n))).collect();
         let writer = &mut peers[usize::from(n % 2)];
-        let (_, outputs) = writer.write_all(edits, actor(), 1, now(1000 + u64::from(n))).unwrap();
+        let (_, outputs) =
+            writer.write_all(edits, test_actor(), 1, time_at_ms(1000 + u64::from(n))).unwrap();
         changes.extend(outputs.send);
     }
     (peers, changes)
@@ -302,7 +307,7 @@ impl PipelineHarness {
         Self {
             pipeline: new_pipeline(),
             disk: Disk::default(),
-            now: now(2000),
+            now: time_at_ms(2000),
             incarnation: 1,
             requests: 0,
             replies: 0,
@@ -329,13 +334,14 @@ impl PipelineHarness {
         self.pipeline.reply_after_commit(Reply::Decided { upon, wrote });
     }
 
-    fn handle(&mut self, input: Input, peers: &[Replica], changes: &[SignedChange]) {
+    fn handle_input(&mut self, input: Input, peers: &[Replica], changes: &[SignedChange]) {
         let at = self.now;
         match input {
             Input::Write { paths, value, receipt } => {
                 let paths = (0..PATHS.len()).filter(|path| paths >> path & 1 == 1);
-                let edits = paths.map(|n| (path(n), set(0, value))).collect();
-                let written = self.pipeline.write(edits, actor(), self.incarnation, receipt, at);
+                let edits = paths.map(|n| (nth_path(n), set_field_edit(0, value))).collect();
+                let written =
+                    self.pipeline.write(edits, test_actor(), self.incarnation, receipt, at);
                 let written = written.expect("the write is in bounds").written;
                 let wrote = written.into_iter().filter_map(|written| written.change);
                 self.queue_reply(wrote.map(|change| change.dot).collect());
@@ -363,7 +369,7 @@ impl PipelineHarness {
             Input::Read => {
                 self.requests += 1;
                 let showed = Reply::Showed(self.local_dots());
-                if let Some(reply) = self.pipeline.gate_read_reply(showed) {
+                if let Some(reply) = self.pipeline.release_or_hold_read_reply(showed) {
                     self.check_reply(reply);
                 }
             }
@@ -379,7 +385,7 @@ impl PipelineHarness {
             },
             Input::Committed => {
                 if let Some(commit) = self.pipeline.commit_in_flight() {
-                    self.disk.apply(commit);
+                    self.disk.apply_commit(commit);
                     let released = self.pipeline.committed();
                     self.check_outputs(released);
                 }
@@ -387,30 +393,32 @@ impl PipelineHarness {
             Input::Failed { kept } => {
                 let Some(commit) = self.pipeline.commit_in_flight() else { return };
                 if kept {
-                    self.disk.apply(commit);
+                    self.disk.apply_commit(commit);
                 }
                 self.replies += self.pipeline.failed().len();
                 self.incarnation += 1;
-                let unnotified = self.pipeline.reloaded(self.disk.load());
+                let unnotified = self.pipeline.reloaded(self.disk.load_replica());
                 self.check_notifications(&unnotified);
             }
         }
-        assert!(self.disk.load().vector().dominates(self.pipeline.replica().durable_vector()));
+        assert!(
+            self.disk.load_replica().vector().dominates(self.pipeline.replica().durable_vector())
+        );
     }
 
     fn check_outputs(&mut self, released: PostCommit<Reply>) {
-        let PostCommit { news, push, ask, replies, .. } = released;
-        self.check_notifications(&news);
+        let PostCommit { news: changes_to_notify, push, ask, replies, .. } = released;
+        self.check_notifications(&changes_to_notify);
         for change in push.iter().chain(&ask) {
-            assert!(self.disk.holds(&change.dot), "{change:?} is pushed and is not on disk");
+            assert!(self.disk.has_stored(&change.dot), "{change:?} is pushed and is not on disk");
             self.pushed.insert(change.dot);
         }
         replies.into_iter().for_each(|reply| self.check_reply(reply));
     }
 
-    fn check_notifications(&mut self, news: &[SignedChange]) {
-        for change in news {
-            assert!(self.disk.holds(&change.dot), "{change:?} is notified but not on disk");
+    fn check_notifications(&mut self, changes_to_notify: &[SignedChange]) {
+        for change in changes_to_notify {
+            assert!(self.disk.has_stored(&change.dot), "{change:?} is notified but not on disk");
             assert!(self.notified.insert(change.dot), "{change:?} is notified twice");
         }
     }
@@ -419,7 +427,7 @@ impl PipelineHarness {
         self.replies += 1;
         let (Reply::Decided { upon: dots, .. } | Reply::Showed(dots)) = &reply;
         for dot in dots {
-            assert!(self.disk.holds(dot), "{dot:?} is in a reply but not on disk");
+            assert!(self.disk.has_stored(dot), "{dot:?} is in a reply but not on disk");
         }
         if let Reply::Decided { wrote, .. } = reply {
             assert!(wrote.is_subset(&self.pushed), "a write is acknowledged and not pushed");
@@ -427,13 +435,13 @@ impl PipelineHarness {
     }
 
     /// Runs the pipeline until all commits and notifications have finished.
-    fn drain(&mut self) {
+    fn run_until_idle(&mut self) {
         for input in [Input::Committed, Input::Wait] {
-            self.handle(input, &[], &[]);
+            self.handle_input(input, &[], &[]);
             while let Some(next) = self.pipeline.poll() {
                 match next {
                     PipelineAction::Speak(released) => self.check_outputs(released),
-                    PipelineAction::Commit(_) => self.handle(Input::Committed, &[], &[]),
+                    PipelineAction::Commit(_) => self.handle_input(Input::Committed, &[], &[]),
                 }
             }
         }
@@ -444,17 +452,17 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn only_durable_state_is_released(inputs in inputs()) {
-        let (peers, changes) = peers();
-        let mut owner = PipelineHarness::new();
+    fn only_durable_state_is_released(inputs in arbitrary_inputs()) {
+        let (peers, changes) = peers_with_changes();
+        let mut harness = PipelineHarness::new();
         for input in inputs {
-            owner.handle(input, &peers, &changes);
+            harness.handle_input(input, &peers, &changes);
         }
-        owner.drain();
-        prop_assert_eq!(owner.requests, owner.replies, "every request gets exactly one reply");
-        let decided = owner.applied_dots();
-        prop_assert!(decided.is_subset(&owner.notified), "every applied change is notified");
-        prop_assert_eq!(owner.pipeline.replica().digest(), owner.disk.load().digest());
-        prop_assert!(owner.pipeline.replica().undurable.is_empty());
+        harness.run_until_idle();
+        prop_assert_eq!(harness.requests, harness.replies, "every request gets exactly one reply");
+        let decided = harness.applied_dots();
+        prop_assert!(decided.is_subset(&harness.notified), "every applied change is notified");
+        prop_assert_eq!(harness.pipeline.replica().digest(), harness.disk.load_replica().digest());
+        prop_assert!(harness.pipeline.replica().undurable.is_empty());
     }
 }

@@ -28,8 +28,8 @@ fn wire_format_matches_golden_file() {
     let floor = GcWatermark::default().with_round(&agreed);
     let sync = |name, frame| Sample::of(name, frame, SyncFrame::encode, SyncFrame::decode);
     let push = |name, frame| Sample::of(name, frame, PushFrame::encode, PushFrame::decode);
-    let asks = |name, frame| Sample::of(name, frame, GcRequest::encode, GcRequest::decode);
-    let says = |name, frame| Sample::of(name, frame, GcResponse::encode, GcResponse::decode);
+    let gc_request = |name, frame| Sample::of(name, frame, GcRequest::encode, GcRequest::decode);
+    let gc_response = |name, frame| Sample::of(name, frame, GcResponse::encode, GcResponse::decode);
     let changes = vec![ByteBuf::from([1, 2]), ByteBuf::new()];
     assert_golden(
         include_str!("golden.txt"),
@@ -53,14 +53,14 @@ fn wire_format_matches_golden_file() {
                 PushFrame::Changes { changes, relay: true, receipt: true, floor: 5 },
             ),
             push("push: receipt", PushFrame::Receipt(vec![Dot { writer, seq: 9 }])),
-            asks("cut: agree", GcRequest::Agree(cut)),
-            asks("cut: add", GcRequest::Add(agreed)),
-            asks("cut: stand", GcRequest::Stand(5)),
-            says("cut: yes", GcResponse::Yes),
-            says("cut: agreed", GcResponse::Agreed(consent)),
-            says("cut: no, differs", GcResponse::No(GcRejection::Differs)),
-            says("cut: no, writes", GcResponse::No(GcRejection::Writes(writer))),
-            says("cut: no, members", GcResponse::No(GcRejection::Members)),
+            gc_request("cut: agree", GcRequest::Agree(cut)),
+            gc_request("cut: add", GcRequest::Add(agreed)),
+            gc_request("cut: stand", GcRequest::Stand(5)),
+            gc_response("cut: yes", GcResponse::Yes),
+            gc_response("cut: agreed", GcResponse::Agreed(consent)),
+            gc_response("cut: no, differs", GcResponse::No(GcRejection::Differs)),
+            gc_response("cut: no, writes", GcResponse::No(GcRejection::Writes(writer))),
+            gc_response("cut: no, members", GcResponse::No(GcRejection::Members)),
             Sample::of("floor", floor, GcWatermark::encode, GcWatermark::decode),
         ],
     );

@@ -17,7 +17,7 @@ use super::account::{
 use super::caller::Rank;
 use super::grant::{Grant, Grantee};
 use super::names::{Name, Named, fold_name, resolve_name_conflicts, same_name};
-use super::record::{AuditStamp, MADE_ON, ROOT, Record, Subject, field};
+use super::record::{AuditStamp, MADE_ON, ROOT, Record, Subject, parse_field};
 use super::resource_path::{ResourcePath, ResourcePathError};
 use super::role::{BuiltIn, RoleRef, Verbs};
 use super::token::{Scope, Token};
@@ -56,9 +56,9 @@ pub struct CustomRole {
 }
 
 impl CustomRole {
-    fn read(id: RoleId, record: &Record) -> Self {
+    fn from_record(id: RoleId, record: &Record) -> Self {
         let verbs = |all: bool| {
-            let elements = record.elements(MAY).filter(|(_, is_sure)| all || *is_sure);
+            let elements = record.list_elements(MAY).filter(|(_, is_sure)| all || *is_sure);
             elements.filter_map(|(verb, _)| verb.parse().ok()).collect()
         };
         Self {
@@ -81,18 +81,18 @@ impl CustomRole {
     ) -> Edit {
         let mut edit = Edit::default();
         if let Some(name) = name {
-            edit.set.insert(field(NAME), json!(name));
+            edit.set.insert(parse_field(NAME), json!(name));
         }
         match comment {
             Some("") if before.is_some_and(|role| role.comment.is_some()) => {
-                edit.unset.insert(field(COMMENT));
+                edit.unset.insert(parse_field(COMMENT));
             }
             None | Some("") => {}
-            Some(comment) => drop(edit.set.insert(field(COMMENT), json!(comment))),
+            Some(comment) => drop(edit.set.insert(parse_field(COMMENT), json!(comment))),
         }
         let had = before.map(|role| role.maybe).unwrap_or_default();
         if let Some(verbs) = verbs {
-            let name = |verb| field(&format!("{MAY}{verb}"));
+            let name = |verb| parse_field(&format!("{MAY}{verb}"));
             edit.set.extend(verbs.iter().map(|verb| (name(verb), json!(true))));
             edit.unset.extend(had.iter().filter(|verb| !verbs.has(*verb)).map(name));
         }
@@ -109,7 +109,7 @@ impl Named for CustomRole {
         &mut self.name
     }
 
-    fn is_there(&self) -> bool {
+    fn exists(&self) -> bool {
         !self.removed
     }
 }
@@ -147,7 +147,7 @@ impl Access {
         let mut access = self.clone();
         for path in changed {
             let Some(subject) = Subject::at(path) else { continue };
-            access.load_record(subject, record(replica, subject).as_ref());
+            access.load_record(subject, read_record(replica, subject).as_ref());
         }
         access.with_derived_state()
     }
@@ -157,14 +157,14 @@ impl Access {
         let mut access = self.clone();
         for (path, edit) in edits {
             let Some(subject) = Subject::at(path) else { continue };
-            let before = record(replica, subject).unwrap_or_default();
+            let before = read_record(replica, subject).unwrap_or_default();
             access.load_record(subject, Some(&before.with_edit(edit, at)));
         }
         access.with_derived_state()
     }
 
     fn load_record(&mut self, subject: Subject, record: Option<&Record>) {
-        fn put<I: Ord, T>(all: &mut BTreeMap<I, Arc<T>>, id: I, one: Option<T>) {
+        fn insert_or_remove<I: Ord, T>(all: &mut BTreeMap<I, Arc<T>>, id: I, one: Option<T>) {
             match one {
                 Some(one) => all.insert(id, Arc::new(one)),
                 None => all.remove(&id),
@@ -172,25 +172,45 @@ impl Access {
         }
         match subject {
             Subject::User(id) => {
-                put(&mut self.accounts, id, record.map(|record| Account::read(id, record)));
+                insert_or_remove(
+                    &mut self.accounts,
+                    id,
+                    record.map(|record| Account::from_record(id, record)),
+                );
             }
             Subject::Group(id) => {
-                put(&mut self.groups, id, record.map(|record| Group::read(id, record)));
+                insert_or_remove(
+                    &mut self.groups,
+                    id,
+                    record.map(|record| Group::from_record(id, record)),
+                );
             }
             Subject::Role(id) => {
-                put(&mut self.roles, id, record.map(|record| CustomRole::read(id, record)));
+                insert_or_remove(
+                    &mut self.roles,
+                    id,
+                    record.map(|record| CustomRole::from_record(id, record)),
+                );
             }
             Subject::Grant(id) => {
-                put(&mut self.grants, id, record.and_then(|record| Grant::read(id, record)));
+                insert_or_remove(
+                    &mut self.grants,
+                    id,
+                    record.and_then(|record| Grant::from_record(id, record)),
+                );
             }
             Subject::Token(id) => {
-                put(&mut self.tokens, id, record.and_then(|record| Token::read(id, record)));
+                insert_or_remove(
+                    &mut self.tokens,
+                    id,
+                    record.and_then(|record| Token::from_record(id, record)),
+                );
             }
             Subject::Ended => {
                 let all = record.into_iter().flat_map(|record| {
                     let ids =
-                        record.elements("").filter_map(|(id, _)| Some((id, id.parse().ok()?)));
-                    ids.filter_map(|(field, id)| Some((id, record.latest(field)?)))
+                        record.list_elements("").filter_map(|(id, _)| Some((id, id.parse().ok()?)));
+                    ids.filter_map(|(field, id)| Some((id, record.latest_time(field)?)))
                 });
                 self.revoked_sessions = all.collect();
             }
@@ -249,15 +269,19 @@ impl Access {
     }
 
     /// Formats a resource path with names in place of IDs.
-    pub fn format_resource_path(&self, place: &ResourcePath, roster: &Roster) -> String {
-        place.format_named(roster, |id| self.name_of(id))
+    pub fn format_resource_path(&self, resource_path: &ResourcePath, roster: &Roster) -> String {
+        resource_path.format_named(roster, |id| self.name_of(id))
     }
 
     /// Formats a token scope with names in place of IDs.
     pub fn name_of_scope(&self, scope: &Scope, roster: &Roster) -> String {
         match scope {
-            Scope::Role(role, place) => {
-                format!("{}@{}", self.name_of_role(role), self.format_resource_path(place, roster))
+            Scope::Role(role, resource_path) => {
+                format!(
+                    "{}@{}",
+                    self.name_of_role(role),
+                    self.format_resource_path(resource_path, roster)
+                )
             }
             other => other.to_string(),
         }
@@ -281,12 +305,13 @@ impl Access {
     /// Returns the sorted names of these groups. A removed group is included if a deny rule still
     /// applies through it, with its short ID appended because the name may have been reused.
     pub fn names_of_groups(&self, of: &Groups) -> Vec<String> {
-        let mut names: Vec<_> = of.maybe.iter().filter_map(|id| self.name_in_list(id)).collect();
+        let mut names: Vec<_> =
+            of.maybe.iter().filter_map(|id| self.group_display_name(id)).collect();
         names.sort();
         names
     }
 
-    fn name_in_list(&self, id: &GroupId) -> Option<String> {
+    fn group_display_name(&self, id: &GroupId) -> Option<String> {
         let group = self.groups.get(id)?;
         let name = &group.name.shown;
         let still_counts = || self.deny_rules_of(Subject::Group(*id)).next().is_some();
@@ -299,7 +324,7 @@ impl Access {
     /// Looks up a group by name or ID, preferring those in `of`.
     pub fn group_among(&self, of: &Groups, text: &str) -> Option<GroupId> {
         let is_it =
-            |id: &&GroupId| self.name_in_list(id).is_some_and(|name| same_name(&name, text));
+            |id: &&GroupId| self.group_display_name(id).is_some_and(|name| same_name(&name, text));
         let listed = of.maybe.iter().find(is_it).copied();
         listed.or_else(|| self.group_named(text).map(|group| group.id))
     }
@@ -365,14 +390,14 @@ impl Access {
     }
 
     /// Returns a grant, even if revoked.
-    pub(super) fn any_grant(&self, id: &GrantId) -> Option<&Grant> {
+    pub(super) fn grant_including_revoked(&self, id: &GrantId) -> Option<&Grant> {
         self.grants.get(id).map(|grant| &**grant)
     }
 
     /// Looks up a grant by ID, or by a unique ID prefix of at least eight digits.
     pub fn grant_named(&self, text: &str) -> Option<&Grant> {
         if let Ok(id) = text.parse() {
-            return self.any_grant(&id).filter(|grant| !grant.ended);
+            return self.grant_including_revoked(&id).filter(|grant| !grant.ended);
         }
         let is_it = |grant: &&Grant| {
             let id = grant.id.map(|id| id.to_string()).unwrap_or_default();
@@ -451,17 +476,17 @@ impl Access {
         now_ms: u64,
     ) -> Option<Edit> {
         let over = self.revoked_sessions.iter().filter(|(_, ends_ms)| **ends_ms <= now_ms);
-        let unset: BTreeSet<_> = over.map(|(id, _)| field(&id.to_string())).collect();
+        let unset: BTreeSet<_> = over.map(|(id, _)| parse_field(&id.to_string())).collect();
         if self.revoked_sessions.len() - unset.len() >= REVOKED_SESSIONS_MAX {
             return None;
         }
-        let set = [(field(&session.to_string()), json!(ends_ms))].into();
+        let set = [(parse_field(&session.to_string()), json!(ends_ms))].into();
         Some(Edit { set, unset, ..Edit::default() })
     }
 
     /// Returns the edit that applies an update to the current record of a user or group.
     pub fn update_edit(replica: &Replica, subject: Subject, update: &AccountUpdate) -> Edit {
-        update.edit(&record(replica, subject).unwrap_or_default())
+        update.to_edit(&read_record(replica, subject).unwrap_or_default())
     }
 
     /// Returns the edits that rewrite grants and tokens from the node `from` to its replacement
@@ -474,7 +499,7 @@ impl Access {
                 Subject::Token(_) => super::token::TOKEN,
                 _ => return None,
             };
-            let mut value_json = Record::of(document)?.value(name)?.clone();
+            let mut value_json = Record::from_document(document)?.value(name)?.clone();
             // Take out the ID of the node on which the record was created, so that the replacement
             // below does not change it.
             let made_on = value_json.as_object_mut()?.remove(MADE_ON);
@@ -485,7 +510,7 @@ impl Access {
             value_json.as_object_mut()?.extend(made_on.map(|node| (MADE_ON.to_owned(), node)));
             Some((
                 path.clone(),
-                Edit { set: [(field(name), value_json)].into(), ..Edit::default() },
+                Edit { set: [(parse_field(name), value_json)].into(), ..Edit::default() },
             ))
         };
         replica.documents(ROOT).filter_map(renamed).collect()
@@ -515,9 +540,9 @@ impl Access {
         &self,
         replica: &Replica,
         subject: Subject,
-        touch: &AuditStamp,
+        stamp: &AuditStamp,
     ) -> Vec<(Path, Edit)> {
-        let subject_record = record(replica, subject).unwrap_or_default();
+        let subject_record = read_record(replica, subject).unwrap_or_default();
         let is_for_it = |grant: &&Grant| match (subject, grant.to) {
             // Revoking a deny rule would restore the rights that it denies.
             (Subject::Group(_) | Subject::Role(_), _) if grant.forbid => false,
@@ -529,17 +554,17 @@ impl Access {
             _ => matches!(subject, Subject::Role(id) if grant.role == RoleRef::Own(id)),
         };
         let grants = self.grants().filter(is_for_it).filter_map(|grant| grant.id);
-        let grants = grants.map(|id| (Subject::Grant(id).path(), Grant::revoke_edit(touch)));
+        let grants = grants.map(|id| (Subject::Grant(id).path(), Grant::revoke_edit(stamp)));
         let tokens = self.tokens().filter(|token| subject == Subject::User(token.user));
         let tokens =
-            tokens.map(|token| (Subject::Token(token.id).path(), Token::revoke_edit(touch)));
-        let itself = (subject.path(), AccountUpdate::remove_edit(&subject_record, touch));
+            tokens.map(|token| (Subject::Token(token.id).path(), Token::revoke_edit(stamp)));
+        let itself = (subject.path(), AccountUpdate::remove_edit(&subject_record, stamp));
         std::iter::once(itself).chain(grants).chain(tokens).collect()
     }
 }
 
-fn record(replica: &Replica, subject: Subject) -> Option<Record> {
-    Record::of(replica.document(&subject.path())?)
+fn read_record(replica: &Replica, subject: Subject) -> Option<Record> {
+    Record::from_document(replica.document(&subject.path())?)
 }
 
 /// Finds an entry by exact ID, then by display name, then by unique ID prefix.

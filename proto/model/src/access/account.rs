@@ -8,7 +8,7 @@ use peerage_types::id::{GroupId, UserId};
 use serde_json::json;
 
 use super::names::{Name, Named};
-use super::record::{AuditStamp, Record, field};
+use super::record::{AuditStamp, Record, parse_field};
 use super::totp::TotpState;
 
 /// Maximum nesting depth of groups.
@@ -40,9 +40,9 @@ pub struct Groups {
 }
 
 impl Groups {
-    fn read(record: &Record) -> Self {
+    fn from_record(record: &Record) -> Self {
         let mut groups = Self::default();
-        for (id, is_sure) in record.elements(IN) {
+        for (id, is_sure) in record.list_elements(IN) {
             let Ok(id) = id.parse() else { continue };
             groups.maybe.insert(id);
             if is_sure {
@@ -113,7 +113,7 @@ pub struct Account {
 }
 
 impl Account {
-    pub(super) fn read(id: UserId, record: &Record) -> Self {
+    pub(super) fn from_record(id: UserId, record: &Record) -> Self {
         let given = record.text(NAME).unwrap_or_default();
         Self {
             id,
@@ -121,13 +121,13 @@ impl Account {
             disabled: record.is_set_by_any(DISABLED),
             comment: record.text(COMMENT),
             mail: record.text(MAIL),
-            expires_ms: record.earliest(EXPIRES),
+            expires_ms: record.earliest_time(EXPIRES),
             password: record.agreed_text(PASSWORD),
             password_contested: record.is_set_by_any(PASSWORD)
                 && record.agreed_text(PASSWORD).is_none(),
-            codes: TotpState::read(record),
+            codes: TotpState::from_record(record),
             generation: record.joined_text(GENERATION),
-            groups: Groups::read(record),
+            groups: Groups::from_record(record),
             all_groups: Groups::default(),
             removed: record.is_set_by_any(REMOVED),
         }
@@ -155,13 +155,13 @@ pub struct Group {
 }
 
 impl Group {
-    pub(super) fn read(id: GroupId, record: &Record) -> Self {
+    pub(super) fn from_record(id: GroupId, record: &Record) -> Self {
         let given = record.text(NAME).unwrap_or_default();
         Self {
             id,
             name: Name::new(given, record.written_at(NAME)),
             comment: record.text(COMMENT),
-            groups: Groups::read(record),
+            groups: Groups::from_record(record),
             removed: record.is_set_by_any(REMOVED),
         }
     }
@@ -176,7 +176,7 @@ impl Named for Account {
         &mut self.name
     }
 
-    fn is_there(&self) -> bool {
+    fn exists(&self) -> bool {
         !self.removed
     }
 }
@@ -190,7 +190,7 @@ impl Named for Group {
         &mut self.name
     }
 
-    fn is_there(&self) -> bool {
+    fn exists(&self) -> bool {
         !self.removed
     }
 }
@@ -262,16 +262,16 @@ pub struct AccountUpdate {
 
 impl AccountUpdate {
     /// Returns the edit that creates the user or group.
-    pub fn create_edit(&self, touch: &AuditStamp) -> Edit {
-        touch.stamp_creation(self.edit(&Record::default()))
+    pub fn create_edit(&self, stamp: &AuditStamp) -> Edit {
+        stamp.stamp_creation(self.to_edit(&Record::default()))
     }
 
     /// Returns the edit that applies this update to `record`.
-    pub(super) fn edit(&self, record: &Record) -> Edit {
+    pub(super) fn to_edit(&self, record: &Record) -> Edit {
         let mut edit = Edit::default();
         let mut put = |name: &str, value: Option<serde_json::Value>| match value {
-            Some(value) => drop(edit.set.insert(field(name), value)),
-            None if record.is_set_by_any(name) => drop(edit.unset.insert(field(name))),
+            Some(value) => drop(edit.set.insert(parse_field(name), value)),
+            None if record.is_set_by_any(name) => drop(edit.unset.insert(parse_field(name))),
             None => {}
         };
         let texts = [
@@ -301,12 +301,13 @@ impl AccountUpdate {
     /// Returns the edit that removes a user or group. Personal data and credentials are erased. The
     /// name stays for the history, and groups and rights stay for deny rules, which may still
     /// arrive from the other side of a partition.
-    pub(super) fn remove_edit(record: &Record, touch: &AuditStamp) -> Edit {
-        let codes =
-            TotpState::read(record).map(|codes| codes.disable_edit().unset).unwrap_or_default();
+    pub(super) fn remove_edit(record: &Record, stamp: &AuditStamp) -> Edit {
+        let codes = TotpState::from_record(record)
+            .map(|codes| codes.disable_edit().unset)
+            .unwrap_or_default();
         let known = record.existing_fields(&[COMMENT, MAIL, PASSWORD, GENERATION]);
         Edit {
-            set: [(field(REMOVED), touch.value())].into(),
+            set: [(parse_field(REMOVED), stamp.to_json())].into(),
             unset: known.chain(codes).collect(),
             ..Edit::default()
         }

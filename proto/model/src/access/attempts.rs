@@ -66,7 +66,7 @@ pub struct Attempt(Vec<AttemptKey>);
 /// The sign-in rate limiter of one node.
 #[derive(Debug, Default)]
 pub struct Attempts {
-    left: BTreeMap<AttemptKey, TokenBucket>,
+    buckets: BTreeMap<AttemptKey, TokenBucket>,
 }
 
 impl Attempts {
@@ -82,7 +82,7 @@ impl Attempts {
     ) -> Result<Attempt, TooManyAttempts> {
         // Normalize the name. Truncation is safe because no valid name is this long.
         let name = fold_name(name).chars().take(2 * ACCESS_NAME_CHARS_MAX).collect();
-        self.take(vec![AttemptKey::Name(source, name), AttemptKey::Any(source)], now)
+        self.take_tokens(vec![AttemptKey::Name(source, name), AttemptKey::Any(source)], now)
     }
 
     /// Begins a signed-in user's attempt to re-enter the password.
@@ -94,7 +94,7 @@ impl Attempts {
         user: UserId,
         now: Duration,
     ) -> Result<Attempt, TooManyAttempts> {
-        self.take(vec![AttemptKey::Own(user)], now)
+        self.take_tokens(vec![AttemptKey::Own(user)], now)
     }
 
     /// Begins a TOTP attempt after a correct password. It is counted across all networks, because
@@ -103,38 +103,42 @@ impl Attempts {
     /// # Errors
     /// [`TooManyAttempts`], and the attempt does not count.
     pub fn begin_code(&mut self, user: UserId, now: Duration) -> Result<Attempt, TooManyAttempts> {
-        self.take(vec![AttemptKey::Code(user)], now)
+        self.take_tokens(vec![AttemptKey::Code(user)], now)
     }
 
-    fn take(&mut self, all: Vec<AttemptKey>, now: Duration) -> Result<Attempt, TooManyAttempts> {
-        for tried in &all {
+    fn take_tokens(
+        &mut self,
+        keys: Vec<AttemptKey>,
+        now: Duration,
+    ) -> Result<Attempt, TooManyAttempts> {
+        for tried in &keys {
             let of = tried.rate_limit();
-            let Some(bucket) = self.left.get_mut(tried) else { continue };
+            let Some(bucket) = self.buckets.get_mut(tried) else { continue };
             bucket.refill(of, now);
             if !bucket.has_one() {
                 return Err(TooManyAttempts { wait: bucket.wait(of) });
             }
         }
-        for tried in &all {
+        for tried in &keys {
             let full = || TokenBucket::full(tried.rate_limit(), now);
-            self.left.entry(tried.clone()).or_insert_with(full).take();
+            self.buckets.entry(tried.clone()).or_insert_with(full).take();
         }
-        self.evict(now);
-        Ok(Attempt(all))
+        self.evict_fullest_buckets(now);
+        Ok(Attempt(keys))
     }
 
     /// Refunds an attempt that succeeded or was never evaluated.
     pub fn refund(&mut self, attempt: Attempt) {
         for tried in attempt.0 {
-            if let Some(bucket) = self.left.get_mut(&tried) {
+            if let Some(bucket) = self.buckets.get_mut(&tried) {
                 bucket.give_back(tried.rate_limit());
             }
         }
     }
 
     /// Evicts the fullest buckets if there are too many.
-    fn evict(&mut self, now: Duration) {
-        if self.left.len() <= BUCKETS_MAX {
+    fn evict_fullest_buckets(&mut self, now: Duration) {
+        if self.buckets.len() <= BUCKETS_MAX {
             return;
         }
         let share = |tried: &AttemptKey, bucket: &TokenBucket| {
@@ -143,11 +147,11 @@ impl Attempts {
             bucket.refill(of, now);
             bucket.fill_ratio(of)
         };
-        let mut shares: Vec<f64> = self.left.iter().map(|(key, b)| share(key, b)).collect();
+        let mut shares: Vec<f64> = self.buckets.iter().map(|(key, b)| share(key, b)).collect();
         shares.sort_by(|a, b| b.total_cmp(a));
         // Evict a quarter at once, so that this runs rarely.
         let bound = shares[BUCKETS_MAX / 4];
-        self.left.retain(|key, bucket| share(key, bucket) < bound);
+        self.buckets.retain(|key, bucket| share(key, bucket) < bound);
     }
 }
 
@@ -155,7 +159,7 @@ impl Attempts {
 mod tests {
     use super::*;
 
-    fn from(n: u32) -> Source {
+    fn source_from_ipv4(n: u32) -> Source {
         std::net::IpAddr::from(std::net::Ipv4Addr::from(n)).into()
     }
 
@@ -163,31 +167,38 @@ mod tests {
     fn guessing_is_throttled_without_locking_out_the_user() {
         let mut attempts = Attempts::default();
         let now = Duration::from_secs(100);
-        let tried = (0..1000).filter(|_| attempts.begin("Alice", from(1), now).is_ok()).count();
+        let tried =
+            (0..1000).filter(|_| attempts.begin("Alice", source_from_ipv4(1), now).is_ok()).count();
         assert_eq!(tried, 5);
-        let wait = attempts.begin("alice", from(1), now).unwrap_err().wait;
+        let wait = attempts.begin("alice", source_from_ipv4(1), now).unwrap_err().wait;
         assert!(wait <= Duration::from_secs(30), "{wait:?}");
-        assert!(attempts.begin("ALICE", from(1), now).is_err());
-        assert!(attempts.begin("alice", from(2), now).is_ok());
-        assert!(attempts.begin("alice", from(1), now + wait + Duration::from_millis(1)).is_ok());
+        assert!(attempts.begin("ALICE", source_from_ipv4(1), now).is_err());
+        assert!(attempts.begin("alice", source_from_ipv4(2), now).is_ok());
+        assert!(
+            attempts
+                .begin("alice", source_from_ipv4(1), now + wait + Duration::from_millis(1))
+                .is_ok()
+        );
     }
 
     #[test]
     fn one_network_cannot_try_all_names() {
         let mut attempts = Attempts::default();
         let tries = |attempts: &mut Attempts, now| {
-            (0..1000).filter(|n| attempts.begin(&format!("u{n}"), from(1), now).is_ok()).count()
+            (0..1000)
+                .filter(|n| attempts.begin(&format!("u{n}"), source_from_ipv4(1), now).is_ok())
+                .count()
         };
         assert_eq!(tries(&mut attempts, Duration::ZERO), 30);
         assert_eq!(tries(&mut attempts, Duration::from_secs(51)), 10);
-        assert_eq!(attempts.left.len(), 31, "names that were refused take no memory");
+        assert_eq!(attempts.buckets.len(), 31, "names that were refused take no memory");
     }
 
     #[test]
     fn successful_attempt_is_refunded() {
         let mut attempts = Attempts::default();
         for _ in 0..100 {
-            let attempt = attempts.begin("alice", from(1), Duration::ZERO).unwrap();
+            let attempt = attempts.begin("alice", source_from_ipv4(1), Duration::ZERO).unwrap();
             attempts.refund(attempt);
         }
     }
@@ -197,10 +208,10 @@ mod tests {
         let mut attempts = Attempts::default();
         let tried = |n: &u32| {
             if n.is_multiple_of(5) {
-                let own = attempts.begin("mallory", from(1), Duration::ZERO);
+                let own = attempts.begin("mallory", source_from_ipv4(1), Duration::ZERO);
                 own.into_iter().for_each(|own| attempts.refund(own));
             }
-            attempts.begin(&format!("u{n}"), from(1), Duration::ZERO).is_ok()
+            attempts.begin(&format!("u{n}"), source_from_ipv4(1), Duration::ZERO).is_ok()
         };
         assert_eq!((0..200).filter(tried).count(), 30);
     }
@@ -217,12 +228,15 @@ mod tests {
     fn memory_is_bounded_across_many_networks() {
         let mut attempts = Attempts::default();
         for _ in 0..5 {
-            let _ = attempts.begin("alice", from(1), Duration::ZERO);
+            let _ = attempts.begin("alice", source_from_ipv4(1), Duration::ZERO);
         }
         for n in 2..100_000 {
-            let _ = attempts.begin("alice", from(n), Duration::ZERO);
-            assert!(attempts.left.len() <= BUCKETS_MAX + 2);
+            let _ = attempts.begin("alice", source_from_ipv4(n), Duration::ZERO);
+            assert!(attempts.buckets.len() <= BUCKETS_MAX + 2);
         }
-        assert!(attempts.begin("alice", from(1), Duration::ZERO).is_err(), "it is remembered");
+        assert!(
+            attempts.begin("alice", source_from_ipv4(1), Duration::ZERO).is_err(),
+            "it is remembered"
+        );
     }
 }

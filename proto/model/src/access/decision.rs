@@ -33,17 +33,17 @@ const ESCALATING_VERBS: [Verb; 2] = [MANAGE_ACCESS, Verb::INVITE];
 /// when the decision is displayed.
 pub fn decide<'a>(policy: &'a Policy, caller: &'a Caller, right: Right<'a>) -> Decision<'a> {
     let refused = |cause| Decision::Refused(Refusal { policy, caller, right, cause });
-    let who = match RbacPrincipal::of(policy, caller) {
-        Ok(who) => who,
+    let principal = match RbacPrincipal::from_caller(policy, caller) {
+        Ok(principal) => principal,
         Err(cause) => return refused(cause),
     };
-    if let RbacPrincipal::Superuser(reason) = who {
+    if let RbacPrincipal::Superuser(reason) = principal {
         return Decision::Allowed(reason);
     }
     let (parsed, text);
     let on = match right.on {
         Resource::Anywhere => CheckTarget::Anywhere,
-        Resource::Own => match who.account() {
+        Resource::Own => match principal.account() {
             Some(account) => CheckTarget::At(ResolvedResource::Account(Some(account.id))),
             None if is_self_service(right.verb) => return Decision::Allowed(AllowReason::Own),
             None => return refused(DenyReason::Missing),
@@ -64,8 +64,8 @@ pub fn decide<'a>(policy: &'a Policy, caller: &'a Caller, right: Right<'a>) -> D
             CheckTarget::At(policy.resolve_resource(resource).unwrap_or(ResolvedResource::Root))
         }
     };
-    let evaluator = Evaluator { policy, who, verb: right.verb };
-    match evaluator.evaluate(on).and_then(|reason| evaluator.check_escalation(on, reason)) {
+    let evaluator = Evaluator { policy, principal, verb: right.verb };
+    match evaluator.evaluate_on(on).and_then(|reason| evaluator.check_escalation(on, reason)) {
         Ok(reason) => Decision::Allowed(reason),
         Err(cause) => refused(cause),
     }
@@ -73,16 +73,16 @@ pub fn decide<'a>(policy: &'a Policy, caller: &'a Caller, right: Right<'a>) -> D
 
 /// Whether the caller has this verb on every resource.
 pub fn is_allowed_everywhere(policy: &Policy, caller: &Caller, verb: Verb) -> bool {
-    let who = match RbacPrincipal::of(policy, caller) {
+    let principal = match RbacPrincipal::from_caller(policy, caller) {
         Ok(RbacPrincipal::Superuser(_)) => return true,
-        Ok(who) => who,
+        Ok(principal) => principal,
         Err(_) => return false,
     };
-    let evaluator = Evaluator { policy, who, verb };
+    let evaluator = Evaluator { policy, principal, verb };
     let is_whole = |grant: &Grant| grant.place.is_root() && grant.propagate;
     evaluator.deny_rules().next().is_none()
-        && evaluator.grants().any(is_whole)
-        && evaluator.evaluate(CheckTarget::At(ResolvedResource::Root)).is_ok()
+        && evaluator.applicable_grants().any(is_whole)
+        && evaluator.evaluate_on(CheckTarget::At(ResolvedResource::Root)).is_ok()
 }
 
 /// The resource on which a right is checked.
@@ -112,7 +112,7 @@ enum GranteeMatch {
 }
 
 impl<'a> RbacPrincipal<'a> {
-    fn of(policy: &'a Policy, caller: &'a Caller) -> Result<Self, DenyReason<'a>> {
+    fn from_caller(policy: &'a Policy, caller: &'a Caller) -> Result<Self, DenyReason<'a>> {
         let user = |user: &User| {
             let token = match user.by {
                 AuthMethod::Session { .. } => None,
@@ -187,19 +187,20 @@ impl<'a> RbacPrincipal<'a> {
 /// Checks one privilege for one caller against the grants and deny rules.
 struct Evaluator<'a> {
     policy: &'a Policy,
-    who: RbacPrincipal<'a>,
+    principal: RbacPrincipal<'a>,
     verb: Verb,
 }
 
 impl<'a> Evaluator<'a> {
-    fn evaluate(&self, on: CheckTarget<'_>) -> Result<AllowReason<'a>, DenyReason<'a>> {
+    fn evaluate_on(&self, on: CheckTarget<'_>) -> Result<AllowReason<'a>, DenyReason<'a>> {
         let reason = match on {
-            CheckTarget::At(spot) => {
-                if let Some(forbid) = self.deny_rules().find(|forbid| grant_covers(forbid, spot)) {
+            CheckTarget::At(target) => {
+                if let Some(forbid) = self.deny_rules().find(|forbid| grant_covers(forbid, target))
+                {
                     return Err(DenyReason::Forbidden(forbid));
                 }
-                let grant = self.grants().find(|grant| grant_covers(grant, spot));
-                let own = || self.is_own(spot).then_some(AllowReason::Own);
+                let grant = self.applicable_grants().find(|grant| grant_covers(grant, target));
+                let own = || self.is_own_account_access(target).then_some(AllowReason::Own);
                 grant.map(AllowReason::Granted).or_else(own)
             }
             // A right that is denied everywhere it is granted counts as missing.
@@ -208,11 +209,11 @@ impl<'a> Evaluator<'a> {
                     !self.deny_rules().any(|forbid| deny_overrides(forbid, grant))
                 };
                 let own = || match self.own_account_resource() {
-                    Some(spot) => !self.deny_rules().any(|forbid| grant_covers(forbid, spot)),
+                    Some(target) => !self.deny_rules().any(|forbid| grant_covers(forbid, target)),
                     // A local user has sessions, but no account that a deny rule could name.
                     None => true,
                 };
-                let grant = self.grants().find(leaves).map(AllowReason::Granted);
+                let grant = self.applicable_grants().find(leaves).map(AllowReason::Granted);
                 grant.or_else(|| (is_self_service(self.verb) && own()).then_some(AllowReason::Own))
             }
         };
@@ -220,13 +221,13 @@ impl<'a> Evaluator<'a> {
             |grant: &'a Grant| self.deny_rules().find(|forbid| deny_overrides(forbid, grant));
         let missing = || match on {
             CheckTarget::Anywhere => self
-                .grants()
+                .applicable_grants()
                 .find_map(overriding_deny)
                 .map_or(DenyReason::Missing, DenyReason::Forbidden),
             CheckTarget::At(_) => DenyReason::Missing,
         };
         let reason = reason.ok_or_else(missing)?;
-        match self.who {
+        match self.principal {
             RbacPrincipal::User(_, Some(token)) if !self.is_in_scope(token, on) => {
                 Err(DenyReason::Scope(token))
             }
@@ -243,18 +244,19 @@ impl<'a> Evaluator<'a> {
         reason: AllowReason<'a>,
     ) -> Result<AllowReason<'a>, DenyReason<'a>> {
         let CheckTarget::At(ResolvedResource::Account(Some(id))) = on else { return Ok(reason) };
-        let has = |who, verb| {
-            Evaluator { policy: self.policy, who, verb }
-                .evaluate(CheckTarget::At(ResolvedResource::Root))
+        let has = |principal, verb| {
+            Evaluator { policy: self.policy, principal, verb }
+                .evaluate_on(CheckTarget::At(ResolvedResource::Root))
                 .is_ok()
         };
-        let is_own = self.who.account().is_some_and(|own| own.id == id);
-        if is_own || self.verb.deed == VerbAction::Audit || has(self.who, MANAGE_ACCESS) {
+        let is_own = self.principal.account().is_some_and(|own| own.id == id);
+        if is_own || self.verb.deed == VerbAction::Audit || has(self.principal, MANAGE_ACCESS) {
             return Ok(reason);
         }
         let Some(account) = self.policy.access.account(&id) else { return Ok(reason) };
-        let more =
-            |verb: &Verb| has(RbacPrincipal::User(account, None), *verb) && !has(self.who, *verb);
+        let more = |verb: &Verb| {
+            has(RbacPrincipal::User(account, None), *verb) && !has(self.principal, *verb)
+        };
         match ESCALATING_VERBS.into_iter().find(more) {
             Some(verb) => Err(DenyReason::Above(account, verb)),
             None => Ok(reason),
@@ -265,26 +267,26 @@ impl<'a> Evaluator<'a> {
     /// memberships that concurrent writes disagree on.
     fn deny_rules(&self) -> impl Iterator<Item = &'a Grant> {
         let access = &self.policy.access;
-        let token = match self.who {
+        let token = match self.principal {
             RbacPrincipal::User(_, token) => token.map(|token| Grantee::Token(token.id)),
             _ => None,
         };
         self.active_rules(true).filter(move |grant| {
-            let applies = self.who.matches_grantee(grant.to, true) >= GranteeMatch::Maybe;
+            let applies = self.principal.matches_grantee(grant.to, true) >= GranteeMatch::Maybe;
             (applies || token == Some(grant.to)) && access.verbs(&grant.role, true).has(self.verb)
         })
     }
 
     /// Returns the grants of this verb that apply to this caller.
-    fn grants(&self) -> impl Iterator<Item = &'a Grant> {
+    fn applicable_grants(&self) -> impl Iterator<Item = &'a Grant> {
         let access = &self.policy.access;
-        let defaults = match self.who {
+        let defaults = match self.principal {
             RbacPrincipal::Local(_, node) => Some(access.defaults_of(node)),
             _ => None,
         };
         let defaults = defaults.into_iter().flatten().map(|grant| -> &'a Grant { grant });
         self.active_rules(false).chain(defaults).filter(move |grant| {
-            self.who.matches_grantee(grant.to, false) == GranteeMatch::Surely
+            self.principal.matches_grantee(grant.to, false) == GranteeMatch::Surely
                 && access.verbs(&grant.role, false).has(self.verb)
         })
     }
@@ -297,19 +299,19 @@ impl<'a> Evaluator<'a> {
 
     /// Whether this is self-service, which every user is allowed: viewing their own account or
     /// managing its credentials.
-    fn is_own(&self, spot: ResolvedResource<'_>) -> bool {
-        is_self_service(self.verb) && self.own_account_resource() == Some(spot)
+    fn is_own_account_access(&self, target: ResolvedResource<'_>) -> bool {
+        is_self_service(self.verb) && self.own_account_resource() == Some(target)
     }
 
     fn own_account_resource(&self) -> Option<ResolvedResource<'static>> {
-        self.who.account().map(|account| ResolvedResource::Account(Some(account.id)))
+        self.principal.account().map(|account| ResolvedResource::Account(Some(account.id)))
     }
 
     /// Whether the token's scopes cover this request. Its user's rights have already been checked.
     fn is_in_scope(&self, token: &Token, on: CheckTarget<'_>) -> bool {
         let access = &self.policy.access;
-        let covers = |place: &ResourcePath, below| match on {
-            CheckTarget::At(spot) => place.covers(spot, below),
+        let covers = |resource_path: &ResourcePath, below| match on {
+            CheckTarget::At(target) => resource_path.covers(target, below),
             CheckTarget::Anywhere => true,
         };
         let scoped = token.scopes.iter().any(|scope| match scope {
@@ -320,8 +322,8 @@ impl<'a> Evaluator<'a> {
             }
             Scope::Read => self.verb.deed == VerbAction::Audit && self.verb.area != Area::Secrets,
             Scope::Secrets => [Area::Secrets, Area::Settings].map(Verb::audit).contains(&self.verb),
-            Scope::Role(role, place) => {
-                access.verbs(role, false).has(self.verb) && covers(place, true)
+            Scope::Role(role, resource_path) => {
+                access.verbs(role, false).has(self.verb) && covers(resource_path, true)
             }
         });
         scoped
@@ -337,8 +339,8 @@ fn is_self_service(verb: Verb) -> bool {
     verb == Verb::KEYS || verb == Verb::audit(Area::Access)
 }
 
-fn grant_covers(grant: &Grant, spot: ResolvedResource<'_>) -> bool {
-    grant.place.covers(spot, grant.propagate)
+fn grant_covers(grant: &Grant, target: ResolvedResource<'_>) -> bool {
+    grant.place.covers(target, grant.propagate)
 }
 
 /// Whether a deny rule covers every resource that a grant does.
@@ -454,7 +456,7 @@ impl Refusal<'_> {
     pub fn hint(&self) -> String {
         let access = &self.policy.access;
         match (self.cause, self.caller) {
-            (DenyReason::Missing, Caller::Process(process)) => self.hint_for(process),
+            (DenyReason::Missing, Caller::Process(process)) => self.hint_for_local_process(process),
             (
                 DenyReason::Missing,
                 Caller::Forwarded(Forwarded { asker: OriginalCaller::Local(_), by }),
@@ -468,14 +470,14 @@ impl Refusal<'_> {
                 | Caller::Forwarded(Forwarded { asker: OriginalCaller::User(user), .. }),
             ) => {
                 let role = self.smallest_role().unwrap_or_default();
-                let place = self.path_to_grant();
+                let resource_path = self.path_to_grant();
                 let on = match self.right.on {
                     Resource::Anywhere => "PATH".to_owned(),
-                    _ => access.format_resource_path(&place, &self.policy.roster),
+                    _ => access.format_resource_path(&resource_path, &self.policy.roster),
                 };
                 format!(
                     "{} can change that: `peerage grant add --to user:{} --role {role} --path {on}`",
-                    self.grantors(&place),
+                    self.format_possible_grantors(&resource_path),
                     user.name
                 )
             }
@@ -483,26 +485,26 @@ impl Refusal<'_> {
                 let id = grant.id.map(|id| id.short()).unwrap_or_default();
                 format!(
                     "{} can remove it: `peerage grant remove {id}`",
-                    self.grantors(&grant.place)
+                    self.format_possible_grantors(&grant.place)
                 )
             }
             (DenyReason::Scope(_), _) if self.right.verb.area == Area::Secrets => {
                 "make a token with `--scope secrets`; scopes add up".to_owned()
             }
             (DenyReason::Scope(token), _) => {
-                let place = self.path_to_grant();
-                let on = access.format_resource_path(&place, &self.policy.roster);
+                let resource_path = self.path_to_grant();
+                let on = access.format_resource_path(&resource_path, &self.policy.roster);
                 format!(
                     "make a token with `--scope {}@{on}`, or let {} add to this one: `peerage grant \
                      add --to token:{} ...`",
                     self.smallest_role().unwrap_or_default(),
-                    self.grantors(&place),
+                    self.format_possible_grantors(&resource_path),
                     access.name_of_token(&token.id)
                 )
             }
             (DenyReason::TokenGone, _) => "make another one: `peerage token create`".to_owned(),
             (DenyReason::Above(..), _) => {
-                format!("{} can do it", self.grantors(&ResourcePath::root()))
+                format!("{} can do it", self.format_possible_grantors(&ResourcePath::root()))
             }
             (DenyReason::Gone, _) => {
                 "a user is removed for good: `peerage user add` makes another one".to_owned()
@@ -513,23 +515,23 @@ impl Refusal<'_> {
                     DenyReason::Disabled => format!("enable {name}"),
                     _ => format!("set {name} --expires 0"),
                 };
-                let grantors = self.grantors(&ResourcePath::root());
+                let grantors = self.format_possible_grantors(&ResourcePath::root());
                 format!("{grantors} can change that: `peerage user {how}`")
             }
         }
     }
 
-    fn hint_for(&self, process: &Process) -> String {
+    fn hint_for_local_process(&self, process: &Process) -> String {
         let Policy { host, me, .. } = self.policy;
         let group = &host.group;
         let group_may = {
             let member = Evaluator {
                 policy: self.policy,
-                who: RbacPrincipal::Local(Rank::Group, *me),
+                principal: RbacPrincipal::Local(Rank::Group, *me),
                 verb: self.right.verb,
             };
             member
-                .evaluate(
+                .evaluate_on(
                     self.policy
                         .resolve_resource(self.right.on)
                         .map_or(CheckTarget::Anywhere, CheckTarget::At),
@@ -549,27 +551,27 @@ impl Refusal<'_> {
     /// Returns the path on which the missing right would have to be granted.
     fn path_to_grant(&self) -> ResourcePath {
         let Policy { me, access, roster, .. } = self.policy;
-        let node = |id: NodeId| ResourcePath::read(&format!("/nodes/{id}"));
-        let account = |id: UserId| ResourcePath::read(&format!("/access/users/{id}"));
-        let place = match (self.policy.resolve_resource(self.right.on), self.right.on) {
+        let node = |id: NodeId| ResourcePath::parse_stored(&format!("/nodes/{id}"));
+        let account = |id: UserId| ResourcePath::parse_stored(&format!("/access/users/{id}"));
+        let resource_path = match (self.policy.resolve_resource(self.right.on), self.right.on) {
             (Some(ResolvedResource::Node(id)), _) => id.and_then(node),
-            (Some(ResolvedResource::Guest(id, engine, key)), _) => {
-                id.and_then(|id| ResourcePath::read(&format!("/nodes/{id}/guests/{engine}/{key}")))
-            }
+            (Some(ResolvedResource::Guest(id, engine, key)), _) => id.and_then(|id| {
+                ResourcePath::parse_stored(&format!("/nodes/{id}/guests/{engine}/{key}"))
+            }),
             (Some(ResolvedResource::Account(id)), _) => id.and_then(account),
-            (Some(ResolvedResource::Place(place)), _) => Some(place.clone()),
+            (Some(ResolvedResource::Place(resource_path)), _) => Some(resource_path.clone()),
             (Some(ResolvedResource::Setting(path)), _) => {
                 access.parse_resource_path(&format!("/settings/{path}"), roster).ok()
             }
             (Some(ResolvedResource::Cert(name)), _) => {
                 access.parse_resource_path(&format!("/certs/{name}"), roster).ok()
             }
-            (Some(ResolvedResource::Access), _) => ResourcePath::read("/access"),
+            (Some(ResolvedResource::Access), _) => ResourcePath::parse_stored("/access"),
             (None, Resource::Path(text)) => access.parse_resource_path(text, roster).ok(),
             _ => None,
         };
         let on_own = matches!(self.right.on, Resource::ThisNode).then(|| node(*me)).flatten();
-        place.or(on_own).unwrap_or_else(ResourcePath::root)
+        resource_path.or(on_own).unwrap_or_else(ResourcePath::root)
     }
 
     /// Returns the smallest role that has the missing verb. For a read verb, read-only roles are
@@ -590,7 +592,7 @@ impl Refusal<'_> {
 
     /// Formats the users who could grant on this path. Only considers users who have a grant to
     /// manage permissions there, directly or through a group.
-    fn grantors(&self, on: &ResourcePath) -> String {
+    fn format_possible_grantors(&self, on: &ResourcePath) -> String {
         let (access, now_ms) = (&self.policy.access, self.policy.now_ms);
         let gives = |grant: &&Grant| {
             !grant.forbid
@@ -610,9 +612,12 @@ impl Refusal<'_> {
             users.contains(&account.id) || !account.all_groups.sure.is_disjoint(&groups)
         };
         let decides = |account: &&Account| {
-            let evaluator = |who| Evaluator { policy: self.policy, who, verb: MANAGE_ACCESS };
-            RbacPrincipal::from_user(self.policy, account.id, None).is_ok_and(|who| {
-                evaluator(who).evaluate(CheckTarget::At(ResolvedResource::Place(on))).is_ok()
+            let evaluator =
+                |principal| Evaluator { policy: self.policy, principal, verb: MANAGE_ACCESS };
+            RbacPrincipal::from_user(self.policy, account.id, None).is_ok_and(|principal| {
+                evaluator(principal)
+                    .evaluate_on(CheckTarget::At(ResolvedResource::Place(on)))
+                    .is_ok()
             })
         };
         let accounts = access.accounts().filter(applies).filter(decides);
@@ -698,12 +703,14 @@ impl Policy {
         // count.
         let for_good = Self { now_ms: u64::MAX, ..self.clone() };
         let decides = |policy: &Self| {
-            let Ok(who) = RbacPrincipal::from_user(policy, account.id, None) else { return false };
-            let evaluator = Evaluator { policy, who, verb: MANAGE_ACCESS };
+            let Ok(principal) = RbacPrincipal::from_user(policy, account.id, None) else {
+                return false;
+            };
+            let evaluator = Evaluator { policy, principal, verb: MANAGE_ACCESS };
             // Check `/access` too: a user who is denied there could not remove that deny rule.
             [ResolvedResource::Root, ResolvedResource::Access]
                 .into_iter()
-                .all(|spot| evaluator.evaluate(CheckTarget::At(spot)).is_ok())
+                .all(|target| evaluator.evaluate_on(CheckTarget::At(target)).is_ok())
         };
         account.password.is_some() && decides(self) && decides(&for_good)
     }

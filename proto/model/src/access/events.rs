@@ -52,7 +52,7 @@ impl Access {
             }
             Subject::Token(id) => format!("the token {} was {what}", self.name_of_token(&id)),
             Subject::Grant(id) => {
-                let description = self.any_grant(&id)?.describe(self, roster);
+                let description = self.grant_including_revoked(&id)?.describe(self, roster);
                 match sets(SUSPENDED) {
                     _ if sets("removed") => format!("ended: {description}"),
                     true => format!("does not count for a while: {description}"),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::caller::Rank;
-use super::record::{AuditStamp, Record, field};
+use super::record::{AuditStamp, Record, parse_field};
 use super::resource_path::ResourcePath;
 use super::role::{BuiltIn, RoleRef};
 
@@ -47,21 +47,21 @@ impl FromStr for Grantee {
     type Err = ParseGranteeError;
 
     fn from_str(text: &str) -> Result<Self, ParseGranteeError> {
-        let wrong = || ParseGranteeError(text.chars().take(80).collect());
-        let (kind, rest) = text.split_once(':').ok_or_else(wrong)?;
+        let invalid = || ParseGranteeError(text.chars().take(80).collect());
+        let (kind, rest) = text.split_once(':').ok_or_else(invalid)?;
         let (name, node) = match rest.split_once('@') {
             Some((name, node)) if kind == "local" => {
-                (name, Some(node.parse().map_err(|_| wrong())?))
+                (name, Some(node.parse().map_err(|_| invalid())?))
             }
             _ => (rest, None),
         };
         let rank = || Rank::ALL.into_iter().find(|rank| rank.as_str() == name);
         match kind {
-            "user" => name.parse().map(Self::User).map_err(|_| wrong()),
-            "group" => name.parse().map(Self::Group).map_err(|_| wrong()),
-            "token" => name.parse().map(Self::Token).map_err(|_| wrong()),
-            "local" => rank().map(|rank| Self::Local(rank, node)).ok_or_else(wrong),
-            _ => Err(wrong()),
+            "user" => name.parse().map(Self::User).map_err(|_| invalid()),
+            "group" => name.parse().map(Self::Group).map_err(|_| invalid()),
+            "token" => name.parse().map(Self::Token).map_err(|_| invalid()),
+            "local" => rank().map(|rank| Self::Local(rank, node)).ok_or_else(invalid),
+            _ => Err(invalid()),
         }
     }
 }
@@ -135,12 +135,12 @@ static DEFAULTS: LazyLock<[Grant; 3]> = LazyLock::new(|| {
 
 impl Grant {
     /// Creates a grant that applies to a path and everything below it, and never expires.
-    pub fn new(to: Grantee, role: RoleRef, place: ResourcePath) -> Self {
+    pub fn new(to: Grantee, role: RoleRef, resource_path: ResourcePath) -> Self {
         Self {
             id: None,
             to,
             role,
-            place,
+            place: resource_path,
             propagate: true,
             forbid: false,
             until_ms: None,
@@ -174,7 +174,7 @@ impl Grant {
 
     /// Decodes a grant. Returns `None` if a newer version wrote something that this one cannot
     /// parse.
-    pub(super) fn read(id: GrantId, record: &Record) -> Option<Self> {
+    pub(super) fn from_record(id: GrantId, record: &Record) -> Option<Self> {
         let stored = record.value(GRANT)?;
         let text = |name: &str| stored.get(name).and_then(Value::as_str);
         let flag = |name: &str| stored.get(name).and_then(Value::as_bool).unwrap_or(false);
@@ -182,7 +182,7 @@ impl Grant {
             id: Some(id),
             to: text("to")?.parse().ok()?,
             role: text("role")?.parse().ok()?,
-            place: ResourcePath::read(text("path")?)?,
+            place: ResourcePath::parse_stored(text("path")?)?,
             propagate: flag("propagate"),
             forbid: flag("forbid"),
             until_ms: match stored.get("until_ms") {
@@ -193,7 +193,7 @@ impl Grant {
             // Fail closed: if the end of a suspension cannot be parsed, a grant stays suspended,
             // and a deny rule stays in effect.
             rests_until_ms: {
-                let rests = record.numbers(SUSPENDED, "until_ms");
+                let rests = record.concurrent_numbers(SUSPENDED, "until_ms");
                 match flag("forbid") {
                     true => rests.map(|until| until.unwrap_or(0)).min(),
                     false => rests.map(|until| until.unwrap_or(u64::MAX)).max(),
@@ -206,8 +206,8 @@ impl Grant {
     }
 
     /// Returns the edit that creates the grant, for [`Subject::Grant`](super::Subject::Grant).
-    pub fn create_edit(&self, touch: &AuditStamp) -> Edit {
-        let mut stored = touch.value();
+    pub fn create_edit(&self, stamp: &AuditStamp) -> Edit {
+        let mut stored = stamp.to_json();
         let more = json!({
             "to": self.to, "role": self.role, "path": self.place.as_str(),
             "propagate": self.propagate, "forbid": self.forbid,
@@ -215,19 +215,19 @@ impl Grant {
         });
         let more = more.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
         more.for_each(|(name, value)| stored[name] = value.clone());
-        Edit { set: [(field(GRANT), stored)].into(), ..Edit::default() }
+        Edit { set: [(parse_field(GRANT), stored)].into(), ..Edit::default() }
     }
 
     /// Returns the edit that suspends a grant until `until_ms` (milliseconds since the Unix epoch).
-    pub fn suspend_edit(touch: &AuditStamp, until_ms: u64) -> Edit {
-        let mut stored = touch.value();
+    pub fn suspend_edit(stamp: &AuditStamp, until_ms: u64) -> Edit {
+        let mut stored = stamp.to_json();
         stored["until_ms"] = until_ms.into();
-        Edit { set: [(field(SUSPENDED), stored)].into(), ..Edit::default() }
+        Edit { set: [(parse_field(SUSPENDED), stored)].into(), ..Edit::default() }
     }
 
     /// Returns the edit that revokes a grant.
-    pub fn revoke_edit(touch: &AuditStamp) -> Edit {
-        Edit { set: [(field(REMOVED), touch.value())].into(), ..Edit::default() }
+    pub fn revoke_edit(stamp: &AuditStamp) -> Edit {
+        Edit { set: [(parse_field(REMOVED), stamp.to_json())].into(), ..Edit::default() }
     }
 }
 
@@ -246,8 +246,8 @@ mod tests {
         ] {
             assert_eq!(to.to_string().parse::<Grantee>(), Ok(to));
         }
-        for wrong in ["alice", "user:alice", "local:guests", "local:group@pve-1", "host:x"] {
-            assert!(wrong.parse::<Grantee>().is_err(), "{wrong}");
+        for invalid in ["alice", "user:alice", "local:guests", "local:group@pve-1", "host:x"] {
+            assert!(invalid.parse::<Grantee>().is_err(), "{invalid}");
         }
     }
 }

@@ -43,7 +43,7 @@ pub use grant::{Grant, Grantee, REASON_CHARS_MAX};
 pub use names::{ACCESS_NAME_CHARS_MAX, BadName, Name, access_name, same_name};
 pub use password::{PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, PasswordError, check_password};
 pub use policy::{Host, Policy};
-pub use private::private_permissions;
+pub use private::private_cluster_permission_edits;
 pub use record::{AuditStamp, Subject};
 pub use resource_path::{ResourcePath, ResourcePathError};
 pub use restore::AccessRestorePlan;

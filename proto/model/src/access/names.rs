@@ -60,8 +60,8 @@ pub struct Name {
 }
 
 impl Name {
-    pub(super) fn new(given: String, since: Hlc) -> Self {
-        Self { shown: given.clone(), given, since }
+    pub(super) fn new(assigned: String, since: Hlc) -> Self {
+        Self { shown: assigned.clone(), given: assigned, since }
     }
 }
 
@@ -70,7 +70,7 @@ pub(super) trait Named: Clone {
     fn name(&self) -> &Name;
     fn name_mut(&mut self) -> &mut Name;
     /// Whether the entry still exists. A removed one gives up its name.
-    fn is_there(&self) -> bool;
+    fn exists(&self) -> bool;
 }
 
 /// Gives each name to the entry that took it first, and a suffix to the others.
@@ -78,14 +78,14 @@ pub(super) fn resolve_name_conflicts<I: Copy + Ord + Display, T: Named>(
     all: &mut BTreeMap<I, Arc<T>>,
 ) {
     let mut holders: BTreeMap<String, (Hlc, I)> = BTreeMap::new();
-    for (id, one) in all.iter().filter(|(_, one)| one.is_there()) {
+    for (id, one) in all.iter().filter(|(_, one)| one.exists()) {
         let claim = (one.name().since, *id);
         let holder = holders.entry(fold_name(&one.name().given)).or_insert(claim);
         *holder = (*holder).min(claim);
     }
     for (id, one) in all {
         let given = &one.name().given;
-        let holder = holders.get(&fold_name(given)).filter(|_| one.is_there());
+        let holder = holders.get(&fold_name(given)).filter(|_| one.exists());
         let shown = match holder {
             // Valid names never contain '~', so this one cannot collide.
             Some((_, holder)) if holder != id => format!("{given}~{:.8}", id.to_string()),

@@ -18,8 +18,8 @@ const ROLE: &str = "StatusViewer";
 
 /// Returns the edits that restrict unprivileged local users on all hosts to viewing node status.
 /// `new_id` generates random IDs.
-pub fn private_permissions(
-    touch: &AuditStamp,
+pub fn private_cluster_permission_edits(
+    stamp: &AuditStamp,
     mut new_id: impl FnMut() -> [u8; 16],
 ) -> Vec<(Path, Edit)> {
     let (role, others) = (RoleId(new_id()), Grantee::Local(Rank::Others, None));
@@ -29,14 +29,14 @@ pub fn private_permissions(
     // Write a grant on `/` and revoke it immediately. That disables the default read access of
     // these users without granting anything.
     let mut end_of_default =
-        Grant::new(others, RoleRef::Own(role), ResourcePath::root()).create_edit(touch);
-    end_of_default.set.extend(Grant::revoke_edit(touch).set);
+        Grant::new(others, RoleRef::Own(role), ResourcePath::root()).create_edit(stamp);
+    end_of_default.set.extend(Grant::revoke_edit(stamp).set);
     // Grant the role on `/nodes`, not `/`, where its `member.audit` privilege would also allow
     // listing invitations.
-    let nodes = ResourcePath::read("/nodes").expect("this path exists");
-    let grant = Grant::new(others, RoleRef::Own(role), nodes).create_edit(touch);
+    let nodes = ResourcePath::parse_stored("/nodes").expect("this path exists");
+    let grant = Grant::new(others, RoleRef::Own(role), nodes).create_edit(stamp);
     vec![
-        (Subject::Role(role).path(), touch.stamp_creation(definition)),
+        (Subject::Role(role).path(), stamp.stamp_creation(definition)),
         (Subject::Grant(GrantId(new_id())).path(), end_of_default),
         (Subject::Grant(GrantId(new_id())).path(), grant),
     ]

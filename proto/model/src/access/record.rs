@@ -86,7 +86,7 @@ struct ConcurrentValues {
 
 impl Record {
     /// Reads a document. Returns `None` if it has no fields.
-    pub(super) fn of(document: &Document) -> Option<Self> {
+    pub(super) fn from_document(document: &Document) -> Option<Self> {
         let mut fields = BTreeMap::new();
         for (field, value, change) in document.fields() {
             let entry = ConcurrentValues { values: vec![Some(value.clone())], at: change.at };
@@ -140,7 +140,7 @@ impl Record {
 
     /// Returns the fields that start with `prefix`, each with all its concurrent strings. A
     /// deletion appears as an empty string.
-    pub(super) fn claims(
+    pub(super) fn concurrent_strings_by_field(
         &self,
         prefix: &'static str,
     ) -> impl Iterator<Item = (String, BTreeSet<String>)> {
@@ -163,20 +163,24 @@ impl Record {
     }
 
     /// Returns the earliest of the concurrent times.
-    pub(super) fn earliest(&self, field: &str) -> Option<u64> {
+    pub(super) fn earliest_time(&self, field: &str) -> Option<u64> {
         let values = &self.fields.get(field)?.values;
         values.iter().flatten().filter_map(Value::as_u64).min()
     }
 
     /// Returns the number under the key `name` in each concurrent value, or `None` for one that is
     /// unreadable.
-    pub(super) fn numbers(&self, field: &str, name: &str) -> impl Iterator<Item = Option<u64>> {
+    pub(super) fn concurrent_numbers(
+        &self,
+        field: &str,
+        name: &str,
+    ) -> impl Iterator<Item = Option<u64>> {
         let values = self.fields.get(field).into_iter().flat_map(|entry| &entry.values).flatten();
         values.map(move |value| value.get(name).and_then(Value::as_u64))
     }
 
     /// Returns the latest of the concurrent times.
-    pub(super) fn latest(&self, field: &str) -> Option<u64> {
+    pub(super) fn latest_time(&self, field: &str) -> Option<u64> {
         let values = &self.fields.get(field)?.values;
         values.iter().flatten().filter_map(Value::as_u64).max()
     }
@@ -188,7 +192,7 @@ impl Record {
 
     /// Returns the elements of the list stored in fields that start with `prefix`, each with
     /// whether all concurrent writes include it.
-    pub(super) fn elements(&self, prefix: &str) -> impl Iterator<Item = (&str, bool)> {
+    pub(super) fn list_elements(&self, prefix: &str) -> impl Iterator<Item = (&str, bool)> {
         self.fields.iter().filter_map(move |(field, entry)| {
             let element = field.strip_prefix(prefix)?;
             let maybe = entry.values.iter().any(Option::is_some);
@@ -198,12 +202,12 @@ impl Record {
 
     /// Returns the fields among `names` that are set in the record.
     pub(super) fn existing_fields(&self, names: &[&str]) -> impl Iterator<Item = Field> {
-        names.iter().filter(|name| self.is_set_by_any(name)).map(|name| field(name))
+        names.iter().filter(|name| self.is_set_by_any(name)).map(|name| parse_field(name))
     }
 }
 
 /// Parses a known-valid field name.
-pub(super) fn field(name: &str) -> Field {
+pub(super) fn parse_field(name: &str) -> Field {
     name.parse().expect("the field names of records are well-formed")
 }
 
@@ -221,11 +225,11 @@ pub struct AuditStamp {
 impl AuditStamp {
     /// Adds this stamp to the edit that creates a record.
     pub fn stamp_creation(&self, mut edit: Edit) -> Edit {
-        edit.set.insert(field("added"), self.value());
+        edit.set.insert(parse_field("added"), self.to_json());
         edit
     }
 
-    pub(super) fn value(&self) -> Value {
+    pub(super) fn to_json(&self) -> Value {
         json!({MADE_ON: self.by, "who": self.actor.who, "at_ms": self.at_ms})
     }
 }

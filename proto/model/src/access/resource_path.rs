@@ -57,7 +57,7 @@ impl ResourcePath {
     }
 
     /// Parses the stored form, in which nodes and users are IDs.
-    pub(super) fn read(text: &str) -> Option<Self> {
+    pub(super) fn parse_stored(text: &str) -> Option<Self> {
         let parts: Vec<&str> = text.split('/').skip(1).collect();
         let fits = text.starts_with('/')
             && text.len() <= RESOURCE_PATH_BYTES_MAX
@@ -106,7 +106,7 @@ impl ResourcePath {
             // have no effect.
             _ => return Err(malformed()),
         }
-        Self::read(&format!("/{}", parts.join("/"))).ok_or_else(malformed)
+        Self::parse_stored(&format!("/{}", parts.join("/"))).ok_or_else(malformed)
     }
 
     /// Returns the stored form, with IDs.
@@ -123,7 +123,7 @@ impl ResourcePath {
     }
 
     /// Returns the same path with its node replaced by `node`.
-    pub(super) fn on_node(&self, node: NodeId) -> Self {
+    pub(super) fn with_node(&self, node: NodeId) -> Self {
         match self.id {
             Some(Id::Node(id)) => {
                 let text = self.text.replacen(&id.to_string(), &node.to_string(), 1);
@@ -143,12 +143,12 @@ impl ResourcePath {
     }
 
     /// Whether this path equals `target` or, if `include_descendants` is set, is an ancestor of it.
-    pub(super) fn covers(&self, spot: ResolvedResource<'_>, below: bool) -> bool {
-        let (mut granted, mut own) = (self.segments(), spot.segments());
+    pub(super) fn covers(&self, target: ResolvedResource<'_>, include_descendants: bool) -> bool {
+        let (mut granted, mut own) = (self.segments(), target.segments());
         loop {
             match (granted.next(), own.next()) {
                 (None, None) => return true,
-                (None, Some(_)) => return below,
+                (None, Some(_)) => return include_descendants,
                 (Some(granted), Some(own)) if granted == own => {}
                 (Some(_), _) => return false,
             }

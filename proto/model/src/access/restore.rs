@@ -33,8 +33,8 @@ impl Access {
     pub fn plan_restore(
         &self,
         roster: &Roster,
-        takes_place: impl Fn(&NodeId) -> Option<NodeId>,
-        touch: &AuditStamp,
+        replacement_of: impl Fn(&NodeId) -> Option<NodeId>,
+        stamp: &AuditStamp,
     ) -> AccessRestorePlan {
         let mut plan = AccessRestorePlan::default();
         // If several entries have the same name, write the one that currently displays it first, so
@@ -42,19 +42,19 @@ impl Access {
         let is_later = |name: &Name| name.shown != name.given;
         let mut groups: Vec<&Group> = self.groups().collect();
         groups.sort_by_key(|group| is_later(&group.name));
-        let there: BTreeSet<GroupId> = groups.iter().map(|group| group.id).collect();
+        let restored_groups: BTreeSet<GroupId> = groups.iter().map(|group| group.id).collect();
         for group in groups {
             let update = AccountUpdate {
                 name: Some(group.name.given.clone()),
                 comment: group.comment.clone(),
                 enters: plan.restorable_groups(
                     &group.groups,
-                    &there,
+                    &restored_groups,
                     &format!("the group {}", group.name.shown),
                 ),
                 ..AccountUpdate::default()
             };
-            plan.edits.push((Subject::Group(group.id).path(), update.create_edit(touch)));
+            plan.edits.push((Subject::Group(group.id).path(), update.create_edit(stamp)));
         }
         let mut accounts: Vec<&Account> = self.accounts().collect();
         accounts.sort_by_key(|account| is_later(&account.name));
@@ -69,12 +69,12 @@ impl Access {
                 generation: Some(account.generation.clone()),
                 enters: plan.restorable_groups(
                     &account.groups,
-                    &there,
+                    &restored_groups,
                     &format!("the user {}", account.name.shown),
                 ),
                 quits: Vec::new(),
             };
-            let mut edit = update.create_edit(touch);
+            let mut edit = update.create_edit(stamp);
             let codes = account.codes.as_ref().map(TotpState::restore_edit);
             edit.set.extend(codes.into_iter().flat_map(|codes| codes.set));
             plan.edits.push((Subject::User(account.id).path(), edit));
@@ -88,10 +88,10 @@ impl Access {
             }
             let (name, comment) = (Some(&*role.name.given), role.comment.as_deref());
             let edit = CustomRole::update_edit(None, name, comment, Some(role.sure));
-            plan.edits.push((Subject::Role(role.id).path(), touch.stamp_creation(edit)));
+            plan.edits.push((Subject::Role(role.id).path(), stamp.stamp_creation(edit)));
         }
         for grant in self.all_grants() {
-            match self.restore_grant_edit(grant, &takes_place, touch) {
+            match self.restore_grant_edit(grant, &replacement_of, stamp) {
                 Some(edit) => {
                     let id = grant.id.expect("only the defaults have none");
                     plan.edits.push((Subject::Grant(id).path(), edit));
@@ -101,8 +101,8 @@ impl Access {
                     let to = self.name_of_grantee(&grant.to, |id| roster.name_of(id));
                     let role = self.name_of_role(&grant.role);
                     let place = self.format_resource_path(&grant.place, roster);
-                    let what = if grant.forbid { "forbid" } else { "grant" };
-                    plan.left_out.push(format!("the {what} of {role} to {to} on {place}"));
+                    let owner_label = if grant.forbid { "forbid" } else { "grant" };
+                    plan.left_out.push(format!("the {owner_label} of {role} to {to} on {place}"));
                 }
             }
         }
@@ -114,15 +114,15 @@ impl Access {
     fn restore_grant_edit(
         &self,
         grant: &Grant,
-        takes_place: &impl Fn(&NodeId) -> Option<NodeId>,
-        touch: &AuditStamp,
+        replacement_of: &impl Fn(&NodeId) -> Option<NodeId>,
+        stamp: &AuditStamp,
     ) -> Option<Edit> {
         let to = match grant.to {
             Grantee::User(id) => Grantee::User(self.account(&id)?.id),
             Grantee::Group(id) => Grantee::Group(self.groups().find(|group| group.id == id)?.id),
             Grantee::Token(_) => return None,
             Grantee::Local(rank, None) => Grantee::Local(rank, None),
-            Grantee::Local(rank, Some(node)) => Grantee::Local(rank, Some(takes_place(&node)?)),
+            Grantee::Local(rank, Some(node)) => Grantee::Local(rank, Some(replacement_of(&node)?)),
         };
         // A grant on `/` to local users disables their default grant even after it is revoked, so
         // it must be restored too.
@@ -137,12 +137,12 @@ impl Access {
             self.custom_roles().find(|role| role.id == id)?;
         }
         let place = match grant.place.node() {
-            Some(node) => grant.place.on_node(takes_place(&node)?),
+            Some(node) => grant.place.with_node(replacement_of(&node)?),
             None => grant.place.clone(),
         };
-        let mut edit = Grant { to, place, ..grant.clone() }.create_edit(touch);
+        let mut edit = Grant { to, place, ..grant.clone() }.create_edit(stamp);
         if grant.ended {
-            edit.set.extend(Grant::revoke_edit(touch).set);
+            edit.set.extend(Grant::revoke_edit(stamp).set);
         }
         Some(edit)
     }
@@ -153,12 +153,12 @@ impl AccessRestorePlan {
     fn restorable_groups(
         &mut self,
         groups: &Groups,
-        there: &BTreeSet<GroupId>,
-        what: &str,
+        restored_groups: &BTreeSet<GroupId>,
+        owner_label: &str,
     ) -> Vec<GroupId> {
         if groups.sure != groups.maybe {
-            self.left_out.push(format!("groups of {what} that are in conflict"));
+            self.left_out.push(format!("groups of {owner_label} that are in conflict"));
         }
-        groups.sure.intersection(there).copied().collect()
+        groups.sure.intersection(restored_groups).copied().collect()
     }
 }

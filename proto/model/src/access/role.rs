@@ -18,7 +18,7 @@ impl Verbs {
 
     /// Whether the set has this verb.
     pub fn has(self, verb: Verb) -> bool {
-        self.0 & Self::bit(verb) != 0
+        self.0 & Self::bit_mask(verb) != 0
     }
 
     /// Returns the number of verbs.
@@ -31,14 +31,14 @@ impl Verbs {
         Verb::ALL.into_iter().filter(move |verb| self.has(*verb))
     }
 
-    fn bit(verb: Verb) -> u32 {
+    fn bit_mask(verb: Verb) -> u32 {
         Verb::ALL.iter().position(|other| *other == verb).map_or(0, |at| 1 << at)
     }
 }
 
 impl FromIterator<Verb> for Verbs {
     fn from_iter<I: IntoIterator<Item = Verb>>(verbs: I) -> Self {
-        Self(verbs.into_iter().fold(0, |set, verb| set | Self::bit(verb)))
+        Self(verbs.into_iter().fold(0, |set, verb| set | Self::bit_mask(verb)))
     }
 }
 

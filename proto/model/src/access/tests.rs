@@ -25,15 +25,15 @@ const OPS: GroupId = GroupId([0xb1; 16]);
 
 #[test]
 fn local_users_read_and_the_group_writes_by_default() {
-    let policy = policy(&side(1));
-    assert!(decide(&policy, &process(1000, 1000, &[]), READ).allows());
-    assert!(!decide(&policy, &process(1000, 1000, &[]), WRITE).allows());
+    let policy = policy_of(&partition_side(1));
+    assert!(decide(&policy, &process_caller(1000, 1000, &[]), READ).allows());
+    assert!(!decide(&policy, &process_caller(1000, 1000, &[]), WRITE).allows());
     let listed = Host { members: vec!["bob".into(), "alice".into()], ..(*policy.host).clone() };
     let listed = Policy { host: Arc::new(listed), ..policy.clone() };
     for (policy, caller) in [
-        (&policy, process(1000, PEERAGE, &[])),
-        (&policy, process(1000, 1000, &[27, PEERAGE])),
-        (&listed, process(1000, 1000, &[])),
+        (&policy, process_caller(1000, PEERAGE, &[])),
+        (&policy, process_caller(1000, 1000, &[27, PEERAGE])),
+        (&listed, process_caller(1000, 1000, &[])),
     ] {
         let decision = decide(policy, &caller, WRITE);
         assert!(decision.allows(), "{decision}");
@@ -44,48 +44,49 @@ fn local_users_read_and_the_group_writes_by_default() {
 
 #[test]
 fn root_and_agent_user_bypass_deny_rules() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     for rank in Rank::ALL {
-        side.grant(&Grant { forbid: true, ..admin_grant(Grantee::Local(rank, None)) });
+        side.add_grant(&Grant { forbid: true, ..admin_grant(Grantee::Local(rank, None)) });
     }
-    let policy = policy(&side);
+    let policy = policy_of(&side);
     for (uid, reason) in [(0, "root may do everything"), (991, "the user that the agent runs as")] {
-        let caller = process(uid, 5, &[]);
+        let caller = process_caller(uid, 5, &[]);
         let decision = decide(&policy, &caller, WRITE);
         assert!(decision.allows() && decision.to_string().starts_with(reason), "{decision}");
     }
-    assert!(!decide(&policy, &process(1000, PEERAGE, &[]), READ).allows());
+    assert!(!decide(&policy, &process_caller(1000, PEERAGE, &[]), READ).allows());
 }
 
 #[test]
 fn denial_names_the_missing_right_and_a_fix() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     side.add_user(ALICE, "alice");
-    let policy = policy(&side);
+    let policy = policy_of(&side);
     let refusal = |caller: &Caller| match decide(&policy, caller, WRITE) {
         Decision::Refused(refusal) => (refusal.to_string(), refusal.hint()),
         Decision::Allowed(_) => panic!("{caller}"),
     };
     let missing = "you (alice) may not do this: it takes settings.modify on /settings/storage/nas1; \
                    the role SettingsEditor has it";
-    let (words, hint) = refusal(&process(1000, 1000, &[27]));
-    assert_eq!(words, missing);
+    let (message, hint) = refusal(&process_caller(1000, 1000, &[27]));
+    assert_eq!(message, missing);
     assert_eq!(hint, "use sudo, or have root run: usermod -aG peerage alice");
-    let (words, hint) = refusal(&user(ALICE));
-    assert_eq!(words, missing);
+    let (message, hint) = refusal(&user_caller(ALICE));
+    assert_eq!(message, missing);
     let command = "`peerage grant add --to user:alice --role SettingsEditor --path \
                    /settings/storage/nas1`";
     assert!(hint.starts_with("root of any node can") && hint.ends_with(command), "{hint}");
     let nameless = Process { user: None, ..local_process(1000, 1000, &[]) };
-    let (words, hint) = refusal(&Caller::Process(nameless));
-    assert!(words.starts_with("you (uid 1000) may not") && !hint.contains("usermod"), "{hint}");
+    let (message, hint) = refusal(&Caller::Process(nameless));
+    assert!(message.starts_with("you (uid 1000) may not") && !hint.contains("usermod"), "{hint}");
 }
 
 #[test]
 fn missing_host_group_has_no_members() {
-    let policy = policy(&side(1));
+    let policy = policy_of(&partition_side(1));
     let host = Host { group_id: None, members: vec!["alice".into()], ..(*policy.host).clone() };
-    let (policy, caller) = (Policy { host: Arc::new(host), ..policy }, process(1000, 1000, &[0]));
+    let (policy, caller) =
+        (Policy { host: Arc::new(host), ..policy }, process_caller(1000, 1000, &[0]));
     let Decision::Refused(refusal) = decide(&policy, &caller, WRITE) else { panic!() };
     assert!(refusal.hint().contains("no group \"peerage\""), "{}", refusal.hint());
 }
@@ -94,7 +95,7 @@ fn missing_host_group_has_no_members() {
 /// members.
 #[test]
 fn restore_keeps_rights_and_disabled_defaults() {
-    let mut old = side(1);
+    let mut old = partition_side(1);
     old.add_member(1, "pve-1");
     old.add_member(7, "pve-7");
     old.add_user(ALICE, "alice");
@@ -102,47 +103,51 @@ fn restore_keeps_rights_and_disabled_defaults() {
     old.update_user(ALICE, &AccountUpdate { enters: vec![OPS], ..AccountUpdate::default() });
     let role = |role| RoleRef::BuiltIn(role);
     let storage = old.resource_path("/settings/storage");
-    old.grant(&Grant::new(Grantee::Group(OPS), role(BuiltIn::SettingsEditor), storage));
+    old.add_grant(&Grant::new(Grantee::Group(OPS), role(BuiltIn::SettingsEditor), storage));
     let own = old.resource_path(&format!("/nodes/{}", old.id()));
-    old.grant(&Grant::new(Grantee::User(ALICE), role(BuiltIn::Operator), own));
+    old.add_grant(&Grant::new(Grantee::User(ALICE), role(BuiltIn::Operator), own));
     let on_gone = old.resource_path("/nodes/pve-7");
-    old.grant(&Grant::new(Grantee::User(ALICE), role(BuiltIn::Operator), on_gone));
+    old.add_grant(&Grant::new(Grantee::User(ALICE), role(BuiltIn::Operator), on_gone));
     let all = Grantee::Local(Rank::Group, None);
     // This grant's role was removed, which revoked the grant.
     let of_old = RoleRef::Own(RoleId([5; 16]));
-    let default = old.grant(&Grant::new(all, of_old, ResourcePath::root()));
-    old.write(Subject::Grant(default).path(), Grant::revoke_edit(&audit_stamp()));
-    let mut new = side_of(2, 2);
+    let default = old.add_grant(&Grant::new(all, of_old, ResourcePath::root()));
+    old.write_edit(Subject::Grant(default).path(), Grant::revoke_edit(&audit_stamp()));
+    let mut new = partition_side_with_founder(2, 2);
     new.add_member(2, "pve-2");
     let (was, is) = (old.id(), new.id());
 
     let takes_place = |node: &NodeId| (*node == was).then_some(is);
     let roster = Roster::of(&old.replica);
     let plan = Access::of(&old.replica).plan_restore(&roster, takes_place, &audit_stamp());
-    plan.edits.into_iter().for_each(|(path, edit)| new.write(path, edit));
+    plan.edits.into_iter().for_each(|(path, edit)| new.write_edit(path, edit));
 
     assert_eq!(plan.left_out, ["the grant of Operator to user:alice on /nodes/pve-7"]);
-    let policy = policy(&new);
-    assert!(decide(&policy, &user(ALICE), WRITE).allows());
+    let policy = policy_of(&new);
+    assert!(decide(&policy, &user_caller(ALICE), WRITE).allows());
     let own = is.to_string();
     let steers = Verb::modify(Area::Node).on(Resource::Node(&own));
-    assert!(decide(&policy, &user(ALICE), steers).allows());
-    assert!(!decide(&policy, &process(1000, PEERAGE, &[]), WRITE).allows(), "it was taken away");
+    assert!(decide(&policy, &user_caller(ALICE), steers).allows());
+    assert!(
+        !decide(&policy, &process_caller(1000, PEERAGE, &[]), WRITE).allows(),
+        "it was taken away"
+    );
 }
 
 #[test]
 fn renaming_a_node_or_user_keeps_rights() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     let node = side.add_member(7, "pve-7");
     side.add_user(ALICE, "alice");
     let place = side.resource_path("/nodes/pve-7");
-    side.grant(&Grant::new(Grantee::User(ALICE), RoleRef::BuiltIn(BuiltIn::Operator), place));
+    side.add_grant(&Grant::new(Grantee::User(ALICE), RoleRef::BuiltIn(BuiltIn::Operator), place));
     let may = |side: &Side, name: &str| {
-        let policy = policy(side);
-        decide(&policy, &user(ALICE), Verb::modify(Area::Node).on(Resource::Node(name))).allows()
+        let policy = policy_of(side);
+        decide(&policy, &user_caller(ALICE), Verb::modify(Area::Node).on(Resource::Node(name)))
+            .allows()
     };
     assert!(may(&side, "pve-7") && !may(&side, "pve-1"));
-    side.write(member_path(&node), Roster::rename_edit(&"web".parse().unwrap()));
+    side.write_edit(member_path(&node), Roster::rename_edit(&"web".parse().unwrap()));
     side.update_user(
         ALICE,
         &AccountUpdate { name: Some("alicia".into()), ..AccountUpdate::default() },
@@ -161,13 +166,13 @@ fn renaming_a_node_or_user_keeps_rights() {
 /// host.
 #[test]
 fn full_scope_token_cannot_escalate() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     side.add_user(ALICE, "alice");
-    side.grant(&admin_grant(Grantee::User(ALICE)));
+    side.add_grant(&admin_grant(Grantee::User(ALICE)));
     let token = ApiToken::new(TokenId([3; 16]), [0; 24]);
     let edit = Token::create_edit("t", ALICE, &token, &[Scope::All], None, &audit_stamp());
-    side.write(Subject::Token(token.id).path(), edit);
-    let policy = policy(&side);
+    side.write_edit(Subject::Token(token.id).path(), edit);
+    let policy = policy_of(&side);
     let by = AuthMethod::Token(token.id);
     let caller = Caller::User(User { id: ALICE, name: "alice".into(), by });
     let may = |verb: Verb| decide(&policy, &caller, verb.on(Resource::Root)).allows();
@@ -177,12 +182,16 @@ fn full_scope_token_cannot_escalate() {
 
 #[test]
 fn node_rules_transfer_to_its_replacement() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     let (old, new) = (side.add_member(7, "pve-7"), side.add_member(8, "pve-8"));
     side.add_user(ALICE, "alice");
-    side.grant(&admin_grant(Grantee::User(ALICE)));
+    side.add_grant(&admin_grant(Grantee::User(ALICE)));
     let place = side.resource_path("/nodes/pve-7");
-    side.grant(&Grant { place: place.clone(), forbid: true, ..admin_grant(Grantee::User(ALICE)) });
+    side.add_grant(&Grant {
+        place: place.clone(),
+        forbid: true,
+        ..admin_grant(Grantee::User(ALICE))
+    });
     let token = ApiToken::new(TokenId([3; 16]), [0; 24]);
     let scope = [Scope::Role(RoleRef::BuiltIn(BuiltIn::Operator), place)];
     let edit = Token::create_edit(
@@ -193,14 +202,14 @@ fn node_rules_transfer_to_its_replacement() {
         None,
         &AuditStamp { by: old, ..audit_stamp() },
     );
-    side.write(Subject::Token(token.id).path(), edit);
+    side.write_edit(Subject::Token(token.id).path(), edit);
     let edits = Access::replace_node_edits(&side.replica, old, new);
     assert_eq!(edits.len(), 2);
-    edits.into_iter().for_each(|(path, edit)| side.write(path, edit));
-    let policy = policy(&side);
+    edits.into_iter().for_each(|(path, edit)| side.write_edit(path, edit));
+    let policy = policy_of(&side);
     let may = |name| {
         let right = Verb::modify(Area::Node).on(Resource::Node(name));
-        decide(&policy, &user(ALICE), right).allows()
+        decide(&policy, &user_caller(ALICE), right).allows()
     };
     assert!(may("pve-7") && !may("pve-8"));
     let scopes = &policy.access.token(&token.id).unwrap().scopes;
@@ -212,75 +221,78 @@ fn node_rules_transfer_to_its_replacement() {
 }
 
 #[test]
-fn root_grant_permanently_replaces_the_default() {
-    let mut side = side(1);
+fn grant_on_root_path_permanently_replaces_default() {
+    let mut side = partition_side(1);
     let others = Grantee::Local(Rank::Others, None);
     let looks = |place| Grant::new(others, RoleRef::BuiltIn(BuiltIn::Auditor), place);
-    let caller = process(1000, 1000, &[]);
+    let caller = process_caller(1000, 1000, &[]);
     let sees = |side: &Side, path: &str| {
-        let policy = policy(side);
+        let policy = policy_of(side);
         decide(&policy, &caller, Verb::audit(Area::Settings).on(Resource::Setting(path))).allows()
     };
-    let part = side.grant(&looks(side.resource_path("/settings/storage")));
-    side.write(Subject::Grant(part).path(), Grant::revoke_edit(&audit_stamp()));
+    let part = side.add_grant(&looks(side.resource_path("/settings/storage")));
+    side.write_edit(Subject::Grant(part).path(), Grant::revoke_edit(&audit_stamp()));
     assert!(sees(&side, "dns"), "who may grant on a part takes nothing away elsewhere");
-    let all = side.grant(&looks(ResourcePath::root()));
-    side.write(Subject::Grant(all).path(), Grant::revoke_edit(&audit_stamp()));
+    let all = side.add_grant(&looks(ResourcePath::root()));
+    side.write_edit(Subject::Grant(all).path(), Grant::revoke_edit(&audit_stamp()));
     assert!(!sees(&side, "storage/nas1") && !sees(&side, "dns"));
-    side.grant(&looks(side.resource_path("/settings/storage")));
+    side.add_grant(&looks(side.resource_path("/settings/storage")));
     assert!(sees(&side, "storage/nas1") && !sees(&side, "dns"));
 }
 
 #[test]
 fn grants_and_accounts_are_valid_until_expiry() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     side.add_user(ALICE, "alice");
-    side.grant(&Grant { until_ms: Some(NOW_MS + 1000), ..admin_grant(Grantee::User(ALICE)) });
-    let policy = policy(&side);
+    side.add_grant(&Grant { until_ms: Some(NOW_MS + 1000), ..admin_grant(Grantee::User(ALICE)) });
+    let policy = policy_of(&side);
     let at = |now_ms| Policy { now_ms, ..policy.clone() };
-    assert!(decide(&at(NOW_MS + 999), &user(ALICE), WRITE).allows());
-    assert!(!decide(&at(NOW_MS + 1000), &user(ALICE), WRITE).allows());
+    assert!(decide(&at(NOW_MS + 999), &user_caller(ALICE), WRITE).allows());
+    assert!(!decide(&at(NOW_MS + 1000), &user_caller(ALICE), WRITE).allows());
     let update = AccountUpdate { expires_ms: Some(Some(NOW_MS + 500)), ..AccountUpdate::default() };
     side.update_user(ALICE, &update);
-    let policy = Policy { now_ms: NOW_MS + 500, ..self::policy(&side) };
-    let (alice, own) = (user(ALICE), Verb::KEYS.on(Resource::Own));
+    let policy = Policy { now_ms: NOW_MS + 500, ..self::policy_of(&side) };
+    let (alice, own) = (user_caller(ALICE), Verb::KEYS.on(Resource::Own));
     let decision = decide(&policy, &alice, own);
     assert_eq!(decision.to_string(), "the user alice has expired");
 }
 
 #[test]
 fn suspended_grant_resumes_afterwards() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     side.add_user(ALICE, "alice");
-    let id = side.grant(&admin_grant(Grantee::User(ALICE)));
-    side.write(Subject::Grant(id).path(), Grant::suspend_edit(&audit_stamp(), NOW_MS + 1000));
+    let id = side.add_grant(&admin_grant(Grantee::User(ALICE)));
+    side.write_edit(Subject::Grant(id).path(), Grant::suspend_edit(&audit_stamp(), NOW_MS + 1000));
     let forbid = Grant { forbid: true, ..admin_grant(Grantee::Local(Rank::Others, None)) };
-    let forbid = side.grant(&forbid);
-    side.write(Subject::Grant(forbid).path(), Grant::suspend_edit(&audit_stamp(), NOW_MS + 1000));
-    let policy = policy(&side);
+    let forbid = side.add_grant(&forbid);
+    side.write_edit(
+        Subject::Grant(forbid).path(),
+        Grant::suspend_edit(&audit_stamp(), NOW_MS + 1000),
+    );
+    let policy = policy_of(&side);
     let at = |now_ms| Policy { now_ms, ..policy.clone() };
-    let others = process(1000, 1000, &[]);
+    let others = process_caller(1000, 1000, &[]);
     for (now_ms, alice, other) in [(NOW_MS + 999, false, true), (NOW_MS + 1000, true, false)] {
-        assert_eq!(decide(&at(now_ms), &user(ALICE), WRITE).allows(), alice, "{now_ms}");
+        assert_eq!(decide(&at(now_ms), &user_caller(ALICE), WRITE).allows(), alice, "{now_ms}");
         assert_eq!(decide(&at(now_ms), &others, READ).allows(), other, "{now_ms}");
     }
-    side.write(Subject::Grant(id).path(), Grant::revoke_edit(&audit_stamp()));
-    let policy = Policy { now_ms: NOW_MS + 9999, ..self::policy(&side) };
-    assert!(!decide(&policy, &user(ALICE), WRITE).allows(), "it ended for good");
+    side.write_edit(Subject::Grant(id).path(), Grant::revoke_edit(&audit_stamp()));
+    let policy = Policy { now_ms: NOW_MS + 9999, ..self::policy_of(&side) };
+    assert!(!decide(&policy, &user_caller(ALICE), WRITE).allows(), "it ended for good");
 }
 
 #[test]
 fn concurrent_edits_resolve_to_fewer_rights() {
-    let (mut a, mut b) = (side(1), side(2));
+    let (mut a, mut b) = (partition_side(1), partition_side(2));
     let groups = [OPS, GroupId([0xb2; 16])];
     a.add_user(ALICE, "alice");
     groups.iter().for_each(|group| a.add_group(*group, "ops"));
     let [ops, barred] = groups;
     a.update_user(ALICE, &AccountUpdate { enters: vec![ops], ..AccountUpdate::default() });
-    a.grant(&admin_grant(Grantee::Group(ops)));
-    a.grant(&Grant { forbid: true, ..admin_grant(Grantee::Group(barred)) });
+    a.add_grant(&admin_grant(Grantee::Group(ops)));
+    a.add_grant(&Grant { forbid: true, ..admin_grant(Grantee::Group(barred)) });
     b.sync_with(&mut a);
-    let may = |side: &Side| decide(&policy(side), &user(ALICE), WRITE).allows();
+    let may = |side: &Side| decide(&policy_of(side), &user_caller(ALICE), WRITE).allows();
     assert!(may(&a) && may(&b));
 
     // One side removes alice from the privileged group, the other re-adds her.
@@ -316,14 +328,14 @@ fn concurrent_edits_resolve_to_fewer_rights() {
 
 #[test]
 fn removal_wins_over_concurrent_edits() {
-    let (mut a, mut b) = (side(1), side(2));
+    let (mut a, mut b) = (partition_side(1), partition_side(2));
     a.add_user(ALICE, "alice");
-    let id = a.grant(&admin_grant(Grantee::User(ALICE)));
+    let id = a.add_grant(&admin_grant(Grantee::User(ALICE)));
     b.sync_with(&mut a);
     let gone =
         Access::of(&a.replica).remove_edits(&a.replica, Subject::User(ALICE), &audit_stamp());
     assert_eq!(gone.len(), 2, "the user, and the grant to it");
-    gone.into_iter().for_each(|(path, edit)| a.write(path, edit));
+    gone.into_iter().for_each(|(path, edit)| a.write_edit(path, edit));
     let update = AccountUpdate {
         enabled: Some(true),
         password: Some("x".into()),
@@ -334,7 +346,7 @@ fn removal_wins_over_concurrent_edits() {
     for side in [&a, &b] {
         let access = Access::of(&side.replica);
         assert!(access.account(&ALICE).is_none() && access.grant_named(&id.to_string()).is_none());
-        let (policy, caller) = (policy(side), user(ALICE));
+        let (policy, caller) = (policy_of(side), user_caller(ALICE));
         let decision = decide(&policy, &caller, READ);
         assert!(decision.to_string().contains("any more"), "{decision}");
     }
@@ -342,7 +354,7 @@ fn removal_wins_over_concurrent_edits() {
 
 #[test]
 fn first_claim_wins_a_user_name_conflict() {
-    let (mut a, mut b) = (side(1), side(2));
+    let (mut a, mut b) = (partition_side(1), partition_side(2));
     a.now_ms += 5;
     a.add_user(UserId([1; 16]), "carol");
     b.add_user(UserId([2; 16]), "Carol");
@@ -356,7 +368,7 @@ fn first_claim_wins_a_user_name_conflict() {
 
 #[test]
 fn full_id_takes_precedence_over_a_name() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     let (bob, carol) = (UserId([0xb0; 16]), UserId([0xca; 16]));
     side.add_user(ALICE, "alice");
     side.add_user(bob, &ALICE.to_string());
@@ -371,7 +383,7 @@ fn full_id_takes_precedence_over_a_name() {
 
 #[test]
 fn ambiguous_id_prefix_matches_nothing() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     let mut other = ALICE;
     other.0[15] ^= 1;
     side.add_user(ALICE, "alice");
@@ -383,15 +395,15 @@ fn ambiguous_id_prefix_matches_nothing() {
 
 #[test]
 fn lockout_of_last_administrator_is_detected() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     side.add_user(ALICE, "alice");
-    side.grant(&admin_grant(Grantee::User(ALICE)));
-    let without_password = policy(&side);
+    side.add_grant(&admin_grant(Grantee::User(ALICE)));
+    let without_password = policy_of(&side);
     side.update_user(
         ALICE,
         &AccountUpdate { password: Some("hash".into()), ..AccountUpdate::default() },
     );
-    let now = policy(&side);
+    let now = policy_of(&side);
     let after = |update: &AccountUpdate| {
         let subject = Subject::User(ALICE);
         let edit = Access::update_edit(&side.replica, subject, update);
@@ -414,13 +426,13 @@ fn lockout_of_last_administrator_is_detected() {
 
     // A deny rule on `/access` is a lockout too, because the user could not remove that rule.
     let place = side.resource_path("/access");
-    side.grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
-    assert!(now.is_locked_out_by(&policy(&side)));
+    side.add_grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
+    assert!(now.is_locked_out_by(&policy_of(&side)));
 }
 
 #[test]
 fn group_nesting_is_bounded_and_detects_cycles() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     let group = |n: u8| GroupId([n; 16]);
     (0..10).for_each(|n| side.add_group(group(n), &format!("g{n}")));
     side.add_user(ALICE, "alice");
@@ -459,7 +471,7 @@ fn group_nesting_is_bounded_and_detects_cycles() {
 /// must not enumerate them.
 #[test]
 fn nesting_depth_is_not_exponential() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     let group = |layer: u8, n: u8| GroupId([layer * 18 + n; 16]);
     for layer in 0..6 {
         for n in 0..18 {
@@ -470,7 +482,10 @@ fn nesting_depth_is_not_exponential() {
                 enters: outer.unwrap_or_default(),
                 ..AccountUpdate::default()
             };
-            side.write(Subject::Group(group(layer, n)).path(), update.create_edit(&audit_stamp()));
+            side.write_edit(
+                Subject::Group(group(layer, n)).path(),
+                update.create_edit(&audit_stamp()),
+            );
         }
     }
     assert_eq!(Access::of(&side.replica).nesting_of_group(group(3, 3)), 6);
@@ -478,46 +493,47 @@ fn nesting_depth_is_not_exponential() {
 
 #[test]
 fn deny_rule_matches_any_unicode_form_of_its_path() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     side.add_user(ALICE, "alice");
-    side.grant(&admin_grant(Grantee::User(ALICE)));
+    side.add_grant(&admin_grant(Grantee::User(ALICE)));
     let place = side.resource_path("/settings/dns/caf\u{e9}");
-    side.grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
-    let policy = policy(&side);
+    side.add_grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
+    let policy = policy_of(&side);
     for path in ["dns/caf\u{e9}", "dns/cafe\u{301}", "dns/cafe\u{301}/x"] {
         let right = Verb::audit(Area::Settings).on(Resource::Setting(path));
-        assert!(!decide(&policy, &user(ALICE), right).allows(), "{path}");
+        assert!(!decide(&policy, &user_caller(ALICE), right).allows(), "{path}");
     }
 }
 
 #[test]
 fn account_manager_cannot_manage_stronger_accounts() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     let (bob, carol) = (UserId([0xb0; 16]), UserId([0xca; 16]));
     for (id, name) in [(ALICE, "alice"), (bob, "bob"), (carol, "carol")] {
         side.add_user(id, name);
     }
-    side.grant(&admin_grant(Grantee::User(ALICE)));
+    side.add_grant(&admin_grant(Grantee::User(ALICE)));
     let place = side.resource_path("/access");
-    side.grant(&Grant { place, ..admin_grant(Grantee::User(bob)) });
-    let policy = policy(&side);
+    side.add_grant(&Grant { place, ..admin_grant(Grantee::User(bob)) });
+    let policy = policy_of(&side);
     for verb in [Verb::KEYS, Verb::modify(Area::Access)] {
-        let may =
-            |who, whom| decide(&policy, &user(who), verb.on(Resource::Account(whom))).allows();
+        let may = |who, whom| {
+            decide(&policy, &user_caller(who), verb.on(Resource::Account(whom))).allows()
+        };
         assert!(may(bob, "carol") && may(bob, "bob") && may(ALICE, "bob") && may(ALICE, "alice"));
         assert!(!may(bob, "alice"));
-        let (bob, right) = (user(bob), verb.on(Resource::Account("alice")));
+        let (bob, right) = (user_caller(bob), verb.on(Resource::Account("alice")));
         let Decision::Refused(refusal) = decide(&policy, &bob, right) else { panic!() };
         assert!(refusal.to_string().contains("alice has access.modify on /"), "{refusal}");
         assert_eq!(refusal.hint(), "alice or root of any node can do it");
     }
     let looks = Verb::audit(Area::Access).on(Resource::Account("alice"));
-    assert!(decide(&policy, &user(bob), looks).allows());
+    assert!(decide(&policy, &user_caller(bob), looks).allows());
 
     // A user who invites their own host becomes root on a member, and can then manage permissions.
     let invites = RoleRef::BuiltIn(BuiltIn::Inviter);
-    side.grant(&Grant::new(Grantee::User(carol), invites, ResourcePath::root()));
-    let (policy, bob) = (self::policy(&side), user(bob));
+    side.add_grant(&Grant::new(Grantee::User(carol), invites, ResourcePath::root()));
+    let (policy, bob) = (self::policy_of(&side), user_caller(bob));
     for on in [Resource::Account("carol"), Resource::Path("/access/users/carol")] {
         let decision = decide(&policy, &bob, Verb::KEYS.on(on));
         assert!(decision.to_string().contains("carol has member.invite on /"), "{decision}");
@@ -525,32 +541,32 @@ fn account_manager_cannot_manage_stronger_accounts() {
 }
 
 #[test]
-fn any_deny_rule_negates_allowed_everywhere() {
-    let mut side = side(1);
+fn any_deny_rule_makes_is_allowed_everywhere_false() {
+    let mut side = partition_side(1);
     let bob = UserId([0xb0; 16]);
     side.add_user(ALICE, "alice");
     side.add_user(bob, "bob");
-    side.grant(&Grant { propagate: false, ..admin_grant(Grantee::User(ALICE)) });
+    side.add_grant(&Grant { propagate: false, ..admin_grant(Grantee::User(ALICE)) });
     let everywhere =
-        |side: &Side, id| is_allowed_everywhere(&policy(side), &user(id), Verb::INVITE);
+        |side: &Side, id| is_allowed_everywhere(&policy_of(side), &user_caller(id), Verb::INVITE);
     assert!(!everywhere(&side, ALICE));
-    side.grant(&admin_grant(Grantee::User(ALICE)));
+    side.add_grant(&admin_grant(Grantee::User(ALICE)));
     assert!(everywhere(&side, ALICE) && !everywhere(&side, bob));
     let place = side.resource_path("/nodes");
-    side.grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
+    side.add_grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
     assert!(!everywhere(&side, ALICE));
-    assert!(is_allowed_everywhere(&policy(&side), &process(0, 0, &[]), Verb::INVITE));
+    assert!(is_allowed_everywhere(&policy_of(&side), &process_caller(0, 0, &[]), Verb::INVITE));
 }
 
 #[test]
-fn fully_denied_right_hints_at_the_deny_rule() {
-    let mut side = side(1);
+fn denial_hint_names_the_overriding_deny_rule() {
+    let mut side = partition_side(1);
     side.add_user(ALICE, "alice");
     let place = side.resource_path("/settings/dns");
     let may = Grant { place, ..admin_grant(Grantee::User(ALICE)) };
-    side.grant(&may);
-    side.grant(&Grant { forbid: true, ..may });
-    let (policy, alice) = (policy(&side), user(ALICE));
+    side.add_grant(&may);
+    side.add_grant(&Grant { forbid: true, ..may });
+    let (policy, alice) = (policy_of(&side), user_caller(ALICE));
     let right = Verb::modify(Area::Settings).on(Resource::Anywhere);
     let Decision::Refused(refusal) = decide(&policy, &alice, right) else { panic!() };
     assert!(refusal.hint().contains("`peerage grant remove"), "{}", refusal.hint());
@@ -558,7 +574,7 @@ fn fully_denied_right_hints_at_the_deny_rule() {
 
 #[test]
 fn grant_path_must_match_a_resource_type() {
-    let mut side = side(1);
+    let mut side = partition_side(1);
     side.add_member(1, "pve-1");
     side.add_user(ALICE, "alice");
     for path in ["/", "/nodes", "/nodes/pve-1", "/settings/dns/lan", "/access/users/alice"] {
@@ -576,37 +592,37 @@ fn grant_path_must_match_a_resource_type() {
 
 #[test]
 fn deny_rule_outlives_its_role_and_group() {
-    let (mut a, mut b) = (side(1), side(2));
+    let (mut a, mut b) = (partition_side(1), partition_side(2));
     let (barred, inner, role) = (OPS, GroupId([0xb2; 16]), RoleId([7; 16]));
     a.add_user(ALICE, "alice");
-    a.grant(&admin_grant(Grantee::User(ALICE)));
+    a.add_grant(&admin_grant(Grantee::User(ALICE)));
     a.add_group(barred, "barred");
     a.add_group(inner, "inner");
     a.update_group(inner, &AccountUpdate { enters: vec![barred], ..AccountUpdate::default() });
     a.update_user(ALICE, &AccountUpdate { enters: vec![inner], ..AccountUpdate::default() });
     let verbs = [Verb::modify(Area::Settings)].into_iter().collect();
     let edit = CustomRole::update_edit(None, Some("writes"), None, Some(verbs));
-    a.write(Subject::Role(role).path(), audit_stamp().stamp_creation(edit));
+    a.write_edit(Subject::Role(role).path(), audit_stamp().stamp_creation(edit));
     b.sync_with(&mut a);
-    let may = |side: &Side| decide(&policy(side), &user(ALICE), WRITE).allows();
+    let may = |side: &Side| decide(&policy_of(side), &user_caller(ALICE), WRITE).allows();
     assert!(may(&a) && may(&b));
 
     // One side denies the role, the other removes it.
     let forbid = Grant::new(Grantee::User(ALICE), RoleRef::Own(role), ResourcePath::root());
-    let forbid = a.grant(&Grant { forbid: true, ..forbid });
+    let forbid = a.add_grant(&Grant { forbid: true, ..forbid });
     let gone = Access::of(&b.replica).remove_edits(&b.replica, Subject::Role(role), &audit_stamp());
-    gone.into_iter().for_each(|(path, edit)| b.write(path, edit));
+    gone.into_iter().for_each(|(path, edit)| b.write_edit(path, edit));
     b.sync_with(&mut a);
     assert!(!may(&a) && !may(&b));
-    a.write(Subject::Grant(forbid).path(), Grant::revoke_edit(&audit_stamp()));
+    a.write_edit(Subject::Grant(forbid).path(), Grant::revoke_edit(&audit_stamp()));
     b.sync_with(&mut a);
     assert!(may(&a) && may(&b));
 
     // One side denies a group, the other removes the subgroup through which alice is in it.
-    a.grant(&Grant { forbid: true, ..admin_grant(Grantee::Group(barred)) });
+    a.add_grant(&Grant { forbid: true, ..admin_grant(Grantee::Group(barred)) });
     let gone =
         Access::of(&b.replica).remove_edits(&b.replica, Subject::Group(inner), &audit_stamp());
-    gone.into_iter().for_each(|(path, edit)| b.write(path, edit));
+    gone.into_iter().for_each(|(path, edit)| b.write_edit(path, edit));
     b.sync_with(&mut a);
     assert!(!may(&a) && !may(&b));
     let access = Access::of(&a.replica);
@@ -620,7 +636,7 @@ fn deny_rule_outlives_its_role_and_group() {
 
 #[test]
 fn concurrent_passwords_are_void_and_end_sessions() {
-    let (mut a, mut b) = (side(1), side(2));
+    let (mut a, mut b) = (partition_side(1), partition_side(2));
     a.add_user(ALICE, "alice");
     let set = |password: &str, generation: &str| AccountUpdate {
         password: Some(password.into()),
@@ -656,7 +672,7 @@ fn concurrent_passwords_are_void_and_end_sessions() {
 
 #[test]
 fn ticket_is_valid_on_all_members_until_revoked() {
-    let (mut a, mut b) = (side(1), side(2));
+    let (mut a, mut b) = (partition_side(1), partition_side(2));
     a.add_user(ALICE, "alice");
     a.update_user(
         ALICE,
@@ -664,18 +680,18 @@ fn ticket_is_valid_on_all_members_until_revoked() {
     );
     let signer = a.add_member(1, "pve-1");
     b.sync_with(&mut a);
-    let (key, dc) = (Keypair::from_seed([1; 32]), Some(side(1).replica.datacenter()));
+    let (key, dc) = (Keypair::from_seed([1; 32]), Some(partition_side(1).replica.datacenter()));
     let bearer = Bearer::User { id: ALICE, generation: "g1".into() };
     let ticket = Ticket::new(signer, dc, SessionId([5; 16]), bearer, NOW_MS);
     let text = ticket.signed(&key);
     let read = Ticket::read(&text).unwrap();
     assert_eq!(read, ticket);
-    let caller = |side: &Side, now_ms| read.caller(&Policy { now_ms, ..policy(side) }, dc);
+    let caller = |side: &Side, now_ms| read.caller(&Policy { now_ms, ..policy_of(side) }, dc);
     assert!(matches!(caller(&b, NOW_MS), Ok(Caller::User(_))));
     let hour = IDLE_MAX.as_millis() as u64;
     assert_eq!(caller(&b, NOW_MS + hour), Err(TicketError::Idle));
     assert_eq!(caller(&b, NOW_MS + 24 * hour), Err(TicketError::Over));
-    assert_eq!(read.caller(&policy(&b), None), Err(TicketError::Elsewhere));
+    assert_eq!(read.caller(&policy_of(&b), None), Err(TicketError::Elsewhere));
     let renewed = read.renewed(b.id(), dc, NOW_MS + hour / 2).unwrap();
     assert_eq!((renewed.session, renewed.times.begun_ms), (ticket.session, NOW_MS));
     assert_eq!(renewed.times.idle_ms(), NOW_MS + hour / 2 + hour);
@@ -691,35 +707,35 @@ fn ticket_is_valid_on_all_members_until_revoked() {
 
     // A member cannot issue a ticket that outlives its own removal, or that begins in the future.
     let times = Times { begun_ms: NOW_MS + 99 * hour, made_ms: NOW_MS };
-    let early = Ticket { times, ..ticket.clone() }.caller(&policy(&b), dc);
+    let early = Ticket { times, ..ticket.clone() }.caller(&policy_of(&b), dc);
     assert_eq!(early, Err(TicketError::Early));
-    let mut apart = side(3);
+    let mut apart = partition_side(3);
     a.sync_with(&mut apart);
     let renewed = read.renewed(apart.id(), dc, NOW_MS + hour / 2).unwrap();
-    apart.remove(signer);
-    let gone = renewed.caller(&Policy { now_ms: NOW_MS + hour / 2, ..policy(&apart) }, dc);
+    apart.remove_member(signer);
+    let gone = renewed.caller(&Policy { now_ms: NOW_MS + hour / 2, ..policy_of(&apart) }, dc);
     assert_eq!(gone, Err(TicketError::SignerGone("pve-1".into())));
 
     // A session ends when it is revoked, when all of its user's are, or when its signer is removed.
     let ended =
         Access::of(&a.replica).revoke_session_edit(ticket.session, ticket.times.ends_ms(), NOW_MS);
-    a.write(Subject::Ended.path(), ended.unwrap());
+    a.write_edit(Subject::Ended.path(), ended.unwrap());
     assert_eq!(caller(&a, NOW_MS), Err(TicketError::Ended));
     b.update_user(
         ALICE,
         &AccountUpdate { generation: Some("g2".into()), ..AccountUpdate::default() },
     );
     assert_eq!(caller(&b, NOW_MS), Err(TicketError::Ended));
-    b.remove(signer);
+    b.remove_member(signer);
     assert_eq!(caller(&b, NOW_MS), Err(TicketError::SignerGone("pve-1".into())));
 }
 
 #[test]
 fn login_link_ticket_is_valid_on_its_host_only() {
-    let side = side(1);
+    let side = partition_side(1);
     let bearer = Bearer::Local { uid: 0, name: Some("root".into()) };
     let alone = Ticket::new(side.id(), None, SessionId([5; 16]), bearer.clone(), NOW_MS);
-    let policy = policy(&side);
+    let policy = policy_of(&side);
     let caller = alone.caller(&policy, Some(side.replica.datacenter())).unwrap();
     assert!(decide(&policy, &caller, WRITE).allows(), "and it outlasts the founding");
     assert_eq!(caller.actor().via, "session");
@@ -797,7 +813,7 @@ const GRANT_PATHS: [&str; 7] = [
     "/access",
 ];
 
-fn case() -> impl Strategy<Value = Case> {
+fn arbitrary_case() -> impl Strategy<Value = Case> {
     let some = |of: usize| prop::collection::btree_set(0..of, 0..3);
     let to = prop_oneof![
         (0..2_usize).prop_map(GeneratedGrantee::User),
@@ -932,14 +948,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn decisions_match_the_reference_oracle(case in case()) {
-        let mut side = side(1);
+    fn decisions_match_the_reference_oracle(case in arbitrary_case()) {
+        let mut side = partition_side(1);
         side.add_member(1, "pve-1");
         let user_id = |n: usize| UserId([0x10 + n as u8; 16]);
         let group_id = |n: usize| GroupId([0x20 + n as u8; 16]);
         let token_id = |n: usize| TokenId([0x30 + n as u8; 16]);
         let me = side.id().to_string();
-        let place = |n: usize| ResourcePath::read(&GRANT_PATHS[n].replace("SELF", &me)).unwrap();
+        let place = |n: usize| ResourcePath::parse_stored(&GRANT_PATHS[n].replace("SELF", &me)).unwrap();
         let role = |n: usize| RoleRef::BuiltIn(ROLES[n]);
         (0..4).for_each(|n| side.add_group(group_id(n), &format!("g{n}")));
         for (n, outer) in case.groups.iter().enumerate() {
@@ -957,7 +973,7 @@ proptest! {
             let token = ApiToken::new(token_id(n), [0; 24]);
             let name = format!("t{n}");
             let edit = Token::create_edit(&name, user_id(n), &token, &scopes, None, &audit_stamp());
-            side.write(Subject::Token(token_id(n)).path(), edit);
+            side.write_edit(Subject::Token(token_id(n)).path(), edit);
         }
         for grant in &case.grants {
             // A generated grant to "the token" is written once for each user's token.
@@ -973,16 +989,16 @@ proptest! {
                     forbid: grant.forbid,
                     ..Grant::new(to, role(grant.role), place(grant.place))
                 };
-                let id = side.grant(&made);
+                let id = side.add_grant(&made);
                 if grant.ended {
-                    side.write(Subject::Grant(id).path(), Grant::revoke_edit(&audit_stamp()));
+                    side.write_edit(Subject::Grant(id).path(), Grant::revoke_edit(&audit_stamp()));
                 }
             }
         }
-        let policy = policy(&side);
+        let policy = policy_of(&side);
         let mut callers = vec![];
         for n in 0..2 {
-            callers.push((OracleCaller::User(n), user(user_id(n))));
+            callers.push((OracleCaller::User(n), user_caller(user_id(n))));
             let by = AuthMethod::Token(token_id(n));
             callers.push((OracleCaller::Token(n), Caller::User(User { id: user_id(n), name: "u".into(), by })));
         }
@@ -1013,12 +1029,12 @@ struct Side {
     written: Vec<SignedChange>,
 }
 
-fn side(seed: u8) -> Side {
-    side_of(seed, 1)
+fn partition_side(seed: u8) -> Side {
+    partition_side_with_founder(seed, 1)
 }
 
 /// Returns a node of the cluster that node `founder` created.
-fn side_of(seed: u8, founder: u8) -> Side {
+fn partition_side_with_founder(seed: u8, founder: u8) -> Side {
     let key = Keypair::from_seed([seed; 32]);
     let founder = Keypair::from_seed([founder; 32]).node_id();
     let datacenter = DataCenterId::founded(&founder, NOW_MS);
@@ -1031,13 +1047,14 @@ impl Side {
         self.replica.node_id()
     }
 
-    fn now(&mut self) -> Now {
+    fn advance_clock(&mut self) -> Now {
         self.now_ms += 1;
         Now { mono: std::time::Duration::ZERO, wall_ms: self.now_ms }
     }
 
-    fn write(&mut self, path: peerage_crdt::Path, edit: Edit) {
-        let (now, actor) = (self.now(), Actor { who: "root".into(), via: "socket".into() });
+    fn write_edit(&mut self, path: peerage_crdt::Path, edit: Edit) {
+        let (now, actor) =
+            (self.advance_clock(), Actor { who: "root".into(), via: "socket".into() });
         let written = self.replica.write(&path, edit, actor, 1, now).unwrap().0;
         self.written.extend(written.change);
     }
@@ -1047,7 +1064,7 @@ impl Side {
         for (from, to) in [(0, 1), (1, 0)] {
             let sides = [&mut *self, &mut *other];
             let changes = sides[from].written.clone();
-            let now = sides[to].now();
+            let now = sides[to].advance_clock();
             for change in changes {
                 let _ = sides[to].replica.merge(change, false, now);
             }
@@ -1056,31 +1073,31 @@ impl Side {
 
     fn add_user(&mut self, id: UserId, name: &str) {
         let update = AccountUpdate { name: Some(name.into()), ..AccountUpdate::default() };
-        self.write(Subject::User(id).path(), update.create_edit(&audit_stamp()));
+        self.write_edit(Subject::User(id).path(), update.create_edit(&audit_stamp()));
     }
 
     fn add_group(&mut self, id: GroupId, name: &str) {
         let update = AccountUpdate { name: Some(name.into()), ..AccountUpdate::default() };
-        self.write(Subject::Group(id).path(), update.create_edit(&audit_stamp()));
+        self.write_edit(Subject::Group(id).path(), update.create_edit(&audit_stamp()));
     }
 
     fn update_user(&mut self, id: UserId, update: &AccountUpdate) {
         let subject = Subject::User(id);
         let edit = Access::update_edit(&self.replica, subject, update);
-        self.write(subject.path(), edit);
+        self.write_edit(subject.path(), edit);
     }
 
     fn update_group(&mut self, id: GroupId, update: &AccountUpdate) {
         let subject = Subject::Group(id);
         let edit = Access::update_edit(&self.replica, subject, update);
-        self.write(subject.path(), edit);
+        self.write_edit(subject.path(), edit);
     }
 
-    fn grant(&mut self, grant: &Grant) -> GrantId {
+    fn add_grant(&mut self, grant: &Grant) -> GrantId {
         let number = self.written.len() as u64;
         let mut id = GrantId([self.id().0[0]; 16]);
         id.0[..8].copy_from_slice(&number.to_be_bytes());
-        self.write(Subject::Grant(id).path(), grant.create_edit(&audit_stamp()));
+        self.write_edit(Subject::Grant(id).path(), grant.create_edit(&audit_stamp()));
         id
     }
 
@@ -1088,13 +1105,13 @@ impl Side {
         let id = Keypair::from_seed([seed; 32]).node_id();
         let roster = Roster::of(&self.replica);
         let edit = roster.admission(&id, &name.parse().unwrap(), &[], None, NOW_MS);
-        self.write(member_path(&id), edit);
+        self.write_edit(member_path(&id), edit);
         id
     }
 
-    fn remove(&mut self, member: NodeId) {
+    fn remove_member(&mut self, member: NodeId) {
         let edit = Roster::of(&self.replica).removal(self.id(), NOW_MS);
-        self.write(member_path(&member), edit);
+        self.write_edit(member_path(&member), edit);
     }
 
     fn resource_path(&self, path: &str) -> ResourcePath {
@@ -1111,7 +1128,7 @@ fn admin_grant(to: Grantee) -> Grant {
     Grant::new(to, RoleRef::BuiltIn(BuiltIn::Administrator), ResourcePath::root())
 }
 
-fn policy(side: &Side) -> Policy {
+fn policy_of(side: &Side) -> Policy {
     let host = Host {
         agent_uid: 991,
         group: "peerage".into(),
@@ -1131,11 +1148,11 @@ fn local_process(uid: u32, gid: u32, groups: &[u32]) -> Process {
     Process { uid, gid, user: Some("alice".into()), groups: groups.to_vec(), session: None }
 }
 
-fn process(uid: u32, gid: u32, groups: &[u32]) -> Caller {
+fn process_caller(uid: u32, gid: u32, groups: &[u32]) -> Caller {
     Caller::Process(local_process(uid, gid, groups))
 }
 
-fn user(id: UserId) -> Caller {
+fn user_caller(id: UserId) -> Caller {
     let by = AuthMethod::Session { id: SessionId([0; 16]), signer: NodeId([0; 32]) };
     Caller::User(User { id, name: "alice".into(), by })
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::names::{Name, Named};
-use super::record::{AuditStamp, Record, field};
+use super::record::{AuditStamp, Record, parse_field};
 use super::resource_path::ResourcePath;
 use super::role::RoleRef;
 
@@ -110,14 +110,14 @@ pub enum Scope {
 
 impl Scope {
     /// Parses the stored form, with IDs.
-    fn read(text: &str) -> Option<Self> {
+    fn parse_stored(text: &str) -> Option<Self> {
         match text {
             "read" => Some(Self::Read),
             "all" => Some(Self::All),
             "secrets" => Some(Self::Secrets),
             _ => {
                 let (role, place) = text.split_once('@')?;
-                Some(Self::Role(role.parse().ok()?, ResourcePath::read(place)?))
+                Some(Self::Role(role.parse().ok()?, ResourcePath::parse_stored(place)?))
             }
         }
     }
@@ -159,7 +159,7 @@ pub struct Token {
 }
 
 impl Token {
-    pub(super) fn read(id: TokenId, record: &Record) -> Option<Self> {
+    pub(super) fn from_record(id: TokenId, record: &Record) -> Option<Self> {
         let stored = record.value(TOKEN)?;
         let text = |name: &str| stored.get(name).and_then(Value::as_str);
         let number = |name: &str| stored.get(name).and_then(Value::as_u64);
@@ -169,11 +169,11 @@ impl Token {
             name: Name::new(record.text(NAME).unwrap_or_default(), record.written_at(NAME)),
             user: text("user")?.parse().ok()?,
             hash: text("hash")?.to_owned(),
-            scopes: scopes.filter_map(|scope| Scope::read(scope.as_str()?)).collect(),
+            scopes: scopes.filter_map(|scope| Scope::parse_stored(scope.as_str()?)).collect(),
             made_ms: number("at_ms").unwrap_or(0),
             // Fail closed: an unreadable expiry counts as expired.
             expires_ms: stored.get("expires_ms").map(|at| at.as_u64().unwrap_or(0)),
-            used_ms: record.latest(USED),
+            used_ms: record.latest_time(USED),
             revoked: record.is_set_by_any(REVOKED),
         })
     }
@@ -195,27 +195,30 @@ impl Token {
         token: &ApiToken,
         scopes: &[Scope],
         expires_ms: Option<u64>,
-        touch: &AuditStamp,
+        stamp: &AuditStamp,
     ) -> Edit {
-        let mut stored = touch.value();
+        let mut stored = stamp.to_json();
         stored["user"] = json!(user);
         stored["hash"] = json!(token.hash());
         stored["scopes"] = scopes.iter().map(Scope::to_string).collect();
         if let Some(expires_ms) = expires_ms {
             stored["expires_ms"] = json!(expires_ms);
         }
-        Edit { set: [(field(NAME), json!(name)), (field(TOKEN), stored)].into(), ..Edit::default() }
+        Edit {
+            set: [(parse_field(NAME), json!(name)), (parse_field(TOKEN), stored)].into(),
+            ..Edit::default()
+        }
     }
 
     /// Returns the edit that records a use at `now_ms`.
     pub fn record_use_edit(now_ms: u64) -> Edit {
         let hour = now_ms - now_ms % LAST_USED_INTERVAL_MS;
-        Edit { set: [(field(USED), json!(hour))].into(), ..Edit::default() }
+        Edit { set: [(parse_field(USED), json!(hour))].into(), ..Edit::default() }
     }
 
     /// Returns the edit that revokes a token.
-    pub fn revoke_edit(touch: &AuditStamp) -> Edit {
-        Edit { set: [(field(REVOKED), touch.value())].into(), ..Edit::default() }
+    pub fn revoke_edit(stamp: &AuditStamp) -> Edit {
+        Edit { set: [(parse_field(REVOKED), stamp.to_json())].into(), ..Edit::default() }
     }
 }
 
@@ -228,7 +231,7 @@ impl Named for Token {
         &mut self.name
     }
 
-    fn is_there(&self) -> bool {
+    fn exists(&self) -> bool {
         !self.revoked
     }
 }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use totp_rs::{Builder, Totp};
 
-use super::record::{Record, field};
+use super::record::{Record, parse_field};
 
 /// Key length in bytes. RFC 4226, section 4, recommends 160 bits.
 pub const TOTP_KEY_BYTES: usize = 20;
@@ -67,27 +67,27 @@ impl TotpKey {
     pub fn url(&self, user: &str, datacenter: &str) -> String {
         // The URL format separates the names with a colon.
         let [user, issuer] = [user, datacenter].map(|name| name.replace(':', " "));
-        let builder = self.builder().with_account_name(user).with_issuer(Some(issuer));
+        let builder = self.totp_builder().with_account_name(user).with_issuer(Some(issuer));
         builder.build().and_then(|totp| totp.to_url()).expect("a user has a name")
     }
 
     /// Returns the code for a time in milliseconds since the Unix epoch.
     pub fn code_at(&self, now_ms: u64) -> String {
-        self.totp().generate(now_ms / 1000).to_string()
+        self.totp_generator().generate(now_ms / 1000).to_string()
     }
 
     /// Verifies a code against the current time, allowing one step of drift.
     pub fn verify(&self, code: &str, now_ms: u64) -> Option<VerifiedCode> {
-        let step = self.totp().check(&strip_separators(code), now_ms / 1000)?;
+        let step = self.totp_generator().check(&strip_separators(code), now_ms / 1000)?;
         Some(VerifiedCode { field: format!("{STEP}{step}"), step: Some(step) })
     }
 
-    fn builder(&self) -> Builder {
+    fn totp_builder(&self) -> Builder {
         Builder::new().with_secret(self.0.to_vec()).with_step_duration(STEP_MS / 1000)
     }
 
-    fn totp(&self) -> Totp {
-        self.builder().build().expect("the key has as many bytes as the standard wants")
+    fn totp_generator(&self) -> Totp {
+        self.totp_builder().build().expect("the key has as many bytes as the standard wants")
     }
 }
 
@@ -142,15 +142,15 @@ pub struct TotpState {
 }
 
 impl TotpState {
-    pub(super) fn read(record: &Record) -> Option<Self> {
-        let claims = |prefix| record.claims(prefix);
+    pub(super) fn from_record(record: &Record) -> Option<Self> {
+        let claims = |prefix| record.concurrent_strings_by_field(prefix);
         let claims = claims(RECOVERY).chain(claims(STEP)).collect();
         record.is_set_by_any(KEY).then(|| Self { key: record.agreed_value(KEY).cloned(), claims })
     }
 
     /// Returns the field that holds the sealed key.
     pub fn key_field() -> Field {
-        field(KEY)
+        parse_field(KEY)
     }
 
     /// Returns the number of unused recovery codes.
@@ -171,36 +171,36 @@ impl TotpState {
         // be an attacker's too.
         self.key.as_ref()?;
         let recovery = || VerifiedCode { field: recovery_field(user, code), step: None };
-        let shown = key.and_then(|key| key.verify(code, now_ms)).unwrap_or_else(recovery);
-        Some(shown).filter(|shown| self.is_unused(shown))
+        let verified = key.and_then(|key| key.verify(code, now_ms)).unwrap_or_else(recovery);
+        Some(verified).filter(|verified| self.is_unused(verified))
     }
 
     /// Whether a code is still unused.
-    pub fn is_unused(&self, shown: &VerifiedCode) -> bool {
-        match self.claims.get(&shown.field) {
+    pub fn is_unused(&self, verified: &VerifiedCode) -> bool {
+        match self.claims.get(&verified.field) {
             Some(by) => by.is_empty(),
-            None => shown.step.is_some(),
+            None => verified.step.is_some(),
         }
     }
 
     /// Returns the edit that marks a code as used by writing the unique string `claim_id`. Also
     /// prunes the entries of old codes.
-    pub fn claim_edit(&self, shown: &VerifiedCode, by: &str) -> Edit {
+    pub fn claim_edit(&self, verified: &VerifiedCode, claim_id: &str) -> Edit {
         let is_old = |field: &&String| {
             let step = field.strip_prefix(STEP).and_then(|step| step.parse::<u64>().ok());
-            step.zip(shown.step).is_some_and(|(step, now)| step + REMEMBERED_STEPS < now)
+            step.zip(verified.step).is_some_and(|(step, now)| step + REMEMBERED_STEPS < now)
         };
         Edit {
-            set: [(field(&shown.field), json!(by))].into(),
-            unset: self.claims.keys().filter(is_old).map(|old| field(old)).collect(),
+            set: [(parse_field(&verified.field), json!(claim_id))].into(),
+            unset: self.claims.keys().filter(is_old).map(|old| parse_field(old)).collect(),
             ..Edit::default()
         }
     }
 
     /// Whether `claim_id` is the only recorded use of this code. If there is another, the code was
     /// used concurrently on another node.
-    pub fn is_sole_claim(&self, shown: &VerifiedCode, by: &str) -> bool {
-        self.claims.get(&shown.field).is_some_and(|all| all.iter().eq([by]))
+    pub fn is_sole_claim(&self, verified: &VerifiedCode, claim_id: &str) -> bool {
+        self.claims.get(&verified.field).is_some_and(|all| all.iter().eq([claim_id]))
     }
 
     /// Returns the edit that enrols a user with a sealed key and recovery codes, replacing any
@@ -209,14 +209,14 @@ impl TotpState {
         before: Option<&Self>,
         user: &UserId,
         key: Value,
-        shown: &VerifiedCode,
+        verified: &VerifiedCode,
         recovery: &[String],
     ) -> Edit {
         let mut edit = before.map(Self::disable_edit).unwrap_or_default();
         edit.set.insert(Self::key_field(), key);
-        edit.set.insert(field(&shown.field), json!(""));
+        edit.set.insert(parse_field(&verified.field), json!(""));
         for code in recovery {
-            edit.set.insert(field(&recovery_field(user, code)), json!(true));
+            edit.set.insert(parse_field(&recovery_field(user, code)), json!(true));
         }
         edit.unset.retain(|field| !edit.set.contains_key(field));
         edit
@@ -229,7 +229,7 @@ impl TotpState {
         // could be an attacker's too.
         let claims = self.claims.iter().filter(|_| self.key.is_some()).map(|(name, by)| {
             let by = by.iter().next().map_or(json!(true), |by| json!(by));
-            (field(name), by)
+            (parse_field(name), by)
         });
         let key = self.key.clone().unwrap_or_default();
         Edit { set: claims.chain([(Self::key_field(), key)]).collect(), ..Edit::default() }
@@ -237,7 +237,7 @@ impl TotpState {
 
     /// Returns the edit that disables TOTP.
     pub fn disable_edit(&self) -> Edit {
-        let claims = self.claims.keys().map(|claims| field(claims));
+        let claims = self.claims.keys().map(|claims| parse_field(claims));
         Edit { unset: claims.chain([Self::key_field()]).collect(), ..Edit::default() }
     }
 }

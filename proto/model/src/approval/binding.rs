@@ -66,7 +66,7 @@ pub(super) struct GuardedDocument<'r> {
     destination: &'static [&'static str],
     pub(super) document: Option<&'r Document>,
     /// The ids of the imported keys of a certificate.
-    pub(super) imported: BTreeMap<Slot, String>,
+    pub(super) imported_key_ids: BTreeMap<Slot, String>,
     /// The changes that store the certificate's imported keys.
     imports: Vec<&'r SignedChange>,
 }
@@ -74,13 +74,13 @@ pub(super) struct GuardedDocument<'r> {
 impl<'r> GuardedDocument<'r> {
     /// Loads the document at `path` with its imported keys. Returns `None` if its section has no
     /// destination fields.
-    pub(super) fn of(replica: &'r Replica, path: &'r Path) -> Option<Self> {
-        let (section, destination) = destination_of(path)?;
+    pub(super) fn load(replica: &'r Replica, path: &'r Path) -> Option<Self> {
+        let (section, destination) = section_and_destination_fields(path)?;
         let (mut imported, mut imports) = (BTreeMap::new(), Vec::new());
         if let Some(name) = path.as_str().strip_prefix(CERTS) {
             for (record, document) in replica.documents(&format!("{}{name}", Path::CERT_RECORDS)) {
                 if let Some(slot) = Slot::from_path(record).filter(|slot| slot.name == name)
-                    && let Some((id, change)) = imported_key::stored_key(document)
+                    && let Some((id, change)) = imported_key::current_imported_key(document)
                 {
                     imported.insert(slot, id);
                     imports.push(change);
@@ -88,7 +88,7 @@ impl<'r> GuardedDocument<'r> {
             }
         }
         let document = replica.document(path);
-        Some(Self { path, section, destination, document, imported, imports })
+        Some(Self { path, section, destination, document, imported_key_ids: imported, imports })
     }
 
     pub(super) fn is_destination(&self, field: &str) -> bool {
@@ -97,26 +97,26 @@ impl<'r> GuardedDocument<'r> {
 
     /// Returns whether this field is a secret or a destination field, so that changing it affects
     /// approvals.
-    pub(super) fn is_bound(&self, field: &str) -> bool {
+    pub(super) fn affects_bindings(&self, field: &str) -> bool {
         self.is_destination(field) || self.section.rule(field).is_some_and(|rule| rule.secret)
     }
 
     /// Returns the changes in the history that touch a secret or a destination field, oldest first.
     /// The history always keeps the changes that determine a field's current value.
-    pub(super) fn changes(&self) -> impl Iterator<Item = &'r SignedChange> {
+    pub(super) fn binding_changes(&self) -> impl Iterator<Item = &'r SignedChange> {
         let history = self.document.into_iter().flat_map(Document::history);
         history.map(|(change, _)| change).filter(|change| {
-            change.remove || change.touched_fields().any(|it| self.is_bound(it.as_str()))
+            change.remove || change.touched_fields().any(|it| self.affects_bindings(it.as_str()))
         })
     }
 
     /// Returns whether the latest change to the secrets or their destination was written by version
     /// 0.1, which records no approvals.
-    pub(super) fn is_legacy(&self) -> bool {
+    pub(super) fn is_last_written_by_v0_1(&self) -> bool {
         // Ignore key changes by newer versions. An agent re-encrypts an imported key for new nodes,
         // and that must not make a version 0.1 document need approval.
         let imports = self.imports.iter().copied().filter(|it| it.dot.writer.is_legacy());
-        let latest = self.changes().chain(imports).max_by_key(|change| change.stamp());
+        let latest = self.binding_changes().chain(imports).max_by_key(|change| change.stamp());
         latest.is_some_and(|change| change.dot.writer.is_legacy())
     }
 
@@ -124,7 +124,8 @@ impl<'r> GuardedDocument<'r> {
     /// had this combination of secret and destination.
     pub(super) fn had_legacy_binding(&self, binding: &Binding) -> bool {
         let Some(document) = self.document else { return false };
-        let legacy = Vec::from_iter(self.changes().filter(|change| change.dot.writer.is_legacy()));
+        let legacy =
+            Vec::from_iter(self.binding_changes().filter(|change| change.dot.writer.is_legacy()));
         legacy.iter().rev().take(LEGACY_STATES_MAX).any(|change| {
             let stamp = change.stamp().to_string();
             let state = document.as_of(&stamp, TrialMode::Over);
@@ -135,7 +136,7 @@ impl<'r> GuardedDocument<'r> {
 
     /// Returns whether every destination field that `edit` does not touch was last written by
     /// `author` or by version 0.1.
-    pub(super) fn is_all_by(&self, edit: &Edit, author: &str) -> bool {
+    pub(super) fn untouched_destination_is_by(&self, edit: &Edit, author: &str) -> bool {
         let is_kept = |name: &&&str| !edit.set.contains_key(**name) && !edit.unset.contains(**name);
         let kept = self.destination.iter().filter(is_kept);
         kept.flat_map(|name| self.document.into_iter().flat_map(|it| it.siblings(name)))
@@ -147,20 +148,22 @@ impl<'r> GuardedDocument<'r> {
     pub(super) fn bindings(&self, fields: &Fields) -> BTreeMap<Binding, Secret> {
         let mut bindings = BTreeMap::new();
         for (field, sealed) in fields.iter().filter(|(_, value)| is_sealed(value)) {
-            let binding = self.digest(json!(["field", field.as_str(), sealed]), fields, None);
+            let binding =
+                self.binding_digest(json!(["field", field.as_str(), sealed]), fields, None);
             bindings.insert(binding, Secret::Field(field.clone()));
         }
         if self.section.name == TEMPLATES {
             let sources = fields.get("secrets").and_then(Value::as_array).into_iter().flatten();
             for source in sources.filter_map(Value::as_str) {
-                let binding = self.digest(json!(["document", source]), fields, None);
+                let binding = self.binding_digest(json!(["document", source]), fields, None);
                 bindings.insert(binding, Secret::Document(source.to_owned()));
             }
         }
-        for (slot, id) in self.imported.iter().filter(|_| fields.contains_key("folder")) {
+        for (slot, id) in self.imported_key_ids.iter().filter(|_| fields.contains_key("folder")) {
             // Leave the `nodes` field out of a per-node key's digest, because that key never leaves
             // its node.
-            let binding = self.digest(json!(["key", id]), fields, slot.node.map(|_| "nodes"));
+            let binding =
+                self.binding_digest(json!(["key", id]), fields, slot.node.map(|_| "nodes"));
             bindings.insert(binding, Secret::ImportedKey(slot.clone()));
         }
         bindings
@@ -168,11 +171,11 @@ impl<'r> GuardedDocument<'r> {
 
     /// Returns the digests of secret and destination for the current state and for each state after
     /// a trial expires.
-    pub(super) fn bindings_over(&self, timeline: &Timeline) -> BTreeSet<Binding> {
+    pub(super) fn bindings_in_timeline(&self, timeline: &Timeline) -> BTreeSet<Binding> {
         timeline.states().flat_map(|fields| self.bindings(&fields).into_keys()).collect()
     }
 
-    fn digest(&self, secret: Value, fields: &Fields, ignored: Option<&str>) -> Binding {
+    fn binding_digest(&self, secret: Value, fields: &Fields, ignored: Option<&str>) -> Binding {
         let destination = fields.iter().map(|(field, value)| (field.as_str(), value));
         let destination: BTreeMap<&str, &Value> = destination
             .filter(|(field, _)| self.is_destination(field) && Some(*field) != ignored)
@@ -183,7 +186,9 @@ impl<'r> GuardedDocument<'r> {
 }
 
 /// Returns the section of a document and its destination fields, if it has any.
-pub(super) fn destination_of(path: &Path) -> Option<(&'static Section, &'static [&'static str])> {
+pub(super) fn section_and_destination_fields(
+    path: &Path,
+) -> Option<(&'static Section, &'static [&'static str])> {
     let section = Section::of(path.as_str())?;
     Some((section, section.destination_fields().filter(|fields| !fields.is_empty())?))
 }

@@ -7,9 +7,9 @@
 //!
 //! - A *binding* is the digest of a secret and the [destination fields] of its document.
 //! - The reserved document `@approval/<path>` lists the approved bindings of `<path>`. Users cannot
-//!   write it; [`record_edits`] updates it in the same commit as the document.
+//!   write it; [`approval_record_edits`] updates it in the same commit as the document.
 //! - [`check`] fails for a document with a binding that is not listed. So a write path that
-//!   forgets [`record_edits`] withholds secrets and cannot leak them.
+//!   forgets [`approval_record_edits`] withholds secrets and cannot leak them.
 //!
 //! Version 0.1 records no approvals. A document needs none while the latest change to its secrets
 //! and destination fields is by such a [legacy writer](peerage_crdt::Writer::is_legacy).
@@ -30,7 +30,7 @@ use serde_json::Value;
 pub use self::binding::Secret;
 use self::binding::{Binding, GuardedDocument};
 use self::timeline::Timeline;
-pub use self::write::{Author, DeniedError, fit_commit, record_edits};
+pub use self::write::{Author, DeniedError, approval_record_edits, truncate_to_fit_commit};
 use crate::settings::{SECTIONS, last_valid_state};
 
 /// The path prefix of approval records.
@@ -40,7 +40,7 @@ const ROOT: &str = "@approval/";
 /// destination). After concurrent writes, the bindings in all of their values are approved.
 const APPROVED: &str = "approved";
 
-/// The approval record field in which [`Pending::approve`] stores the approval time, in
+/// The approval record field in which [`Pending::approval_edit`] stores the approval time, in
 /// milliseconds since the Unix epoch.
 const CONFIRMED: &str = "confirmed_ms";
 
@@ -74,10 +74,10 @@ impl Pending {
     /// Returns the secrets and destination that await approval in a document, or `None` if its
     /// secrets can be used.
     pub fn of(replica: &Replica, path: &Path) -> Option<Self> {
-        let guarded = GuardedDocument::of(replica, path)?;
-        let mut destination = fields_in_force(path, guarded.document?);
+        let guarded = GuardedDocument::load(replica, path)?;
+        let mut destination = effective_fields(path, guarded.document?);
         let bindings = guarded.bindings(&destination);
-        if bindings.is_empty() || guarded.is_legacy() {
+        if bindings.is_empty() || guarded.is_last_written_by_v0_1() {
             return None;
         }
         let mut approved = approved_bindings(replica, path);
@@ -86,7 +86,7 @@ impl Pending {
         if secrets.is_empty() {
             return None;
         }
-        let current = guarded.bindings_over(&Timeline::of(guarded.document));
+        let current = guarded.bindings_in_timeline(&Timeline::from_document(guarded.document));
         approved.retain(|binding| current.contains(binding));
         approved.extend(bindings.into_keys());
         destination.retain(|field, _| guarded.is_destination(field.as_str()));
@@ -95,15 +95,15 @@ impl Pending {
 
     /// Returns all documents that await approval and whose path begins with `prefix`.
     pub fn all(replica: &Replica, prefix: &str) -> Vec<Self> {
-        let paths = guarded_paths(replica).filter(|path| path.begins_with(prefix));
+        let paths = paths_needing_approval(replica).filter(|path| path.begins_with(prefix));
         paths.filter_map(|path| Self::of(replica, path)).collect()
     }
 
     /// Returns the edit that approves the destination. The caller must have checked that the user
     /// is allowed to read all [`secrets`](Self::secrets).
-    pub fn approve(&self, now_ms: u64) -> Option<(Path, Edit)> {
-        let (path, mut edit) = record_list_edit(&self.path, &self.bindings)?;
-        edit.set.insert(field(CONFIRMED), now_ms.into());
+    pub fn approval_edit(&self, now_ms: u64) -> Option<(Path, Edit)> {
+        let (path, mut edit) = set_bindings_edit(&self.path, &self.bindings)?;
+        edit.set.insert(parse_field(CONFIRMED), now_ms.into());
         Some((path, edit))
     }
 }
@@ -119,29 +119,29 @@ pub fn check(replica: &Replica, path: &Path) -> Result<(), UnapprovedError> {
 
 /// Returns approval records for all approved documents, so that they stay approved when the
 /// settings are copied to another replica.
-pub fn export(replica: &Replica) -> Vec<(Path, Edit)> {
+pub fn export_approval_records(replica: &Replica) -> Vec<(Path, Edit)> {
     let record = |path: &Path| {
         check(replica, path).ok()?;
-        let guarded = GuardedDocument::of(replica, path)?;
-        let bindings = guarded.bindings(&fields_in_force(path, guarded.document?));
-        record_list_edit(path, &bindings.into_keys().collect())
+        let guarded = GuardedDocument::load(replica, path)?;
+        let bindings = guarded.bindings(&effective_fields(path, guarded.document?));
+        set_bindings_edit(path, &bindings.into_keys().collect())
     };
-    guarded_paths(replica).filter_map(record).collect()
+    paths_needing_approval(replica).filter_map(record).collect()
 }
 
 /// Returns whether a path is that of an approval record.
-pub fn is_record(path: &Path) -> bool {
+pub fn is_approval_record(path: &Path) -> bool {
     path.begins_with(ROOT)
 }
 
-/// If `change` is an explicit approval ([`Pending::approve`]), returns the path of the approved
+/// If `change` is an explicit approval ([`Pending::approval_edit`]), returns the path of the approved
 /// document.
-pub fn approved_by(change: &Change) -> Option<Path> {
+pub fn approved_document_path(change: &Change) -> Option<Path> {
     let path = change.path.as_str().strip_prefix(ROOT)?;
     change.set.contains_key(CONFIRMED).then(|| Path::setting(path).ok())?
 }
 
-fn guarded_paths(replica: &Replica) -> impl Iterator<Item = &Path> {
+fn paths_needing_approval(replica: &Replica) -> impl Iterator<Item = &Path> {
     let sections = SECTIONS.iter().filter(|section| section.destination_fields().is_some());
     sections.flat_map(move |section| {
         let paths = replica.documents(section.name).map(|(path, _)| path);
@@ -149,7 +149,7 @@ fn guarded_paths(replica: &Replica) -> impl Iterator<Item = &Path> {
     })
 }
 
-fn fields_in_force(path: &Path, document: &Document) -> Fields {
+fn effective_fields(path: &Path, document: &Document) -> Fields {
     let stored = || document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
     last_valid_state(path, document).unwrap_or_else(|| stored().collect())
 }
@@ -160,12 +160,13 @@ fn record_path(path: &Path) -> Option<Path> {
     format!("{ROOT}{path}").parse().ok()
 }
 
-fn record<'r>(replica: &'r Replica, path: &Path) -> Option<&'r Document> {
+fn approval_record<'r>(replica: &'r Replica, path: &Path) -> Option<&'r Document> {
     replica.document(&record_path(path)?)
 }
 
 fn approved_bindings(replica: &Replica, path: &Path) -> BTreeSet<Binding> {
-    let changes = record(replica, path).into_iter().flat_map(|record| record.siblings(APPROVED));
+    let changes =
+        approval_record(replica, path).into_iter().flat_map(|record| record.siblings(APPROVED));
     changes.flat_map(|change| listed_bindings(change)).collect()
 }
 
@@ -176,12 +177,12 @@ fn listed_bindings(change: &Change) -> impl Iterator<Item = Binding> {
 
 /// Returns the edit that stores `bindings` as the approved list for `path`, or `None` if `bindings`
 /// is empty.
-fn record_list_edit(path: &Path, bindings: &BTreeSet<Binding>) -> Option<(Path, Edit)> {
+fn set_bindings_edit(path: &Path, bindings: &BTreeSet<Binding>) -> Option<(Path, Edit)> {
     let path = record_path(path).filter(|_| !bindings.is_empty())?;
     let list = bindings.iter().map(|binding| binding.0.as_str()).collect();
-    Some((path, Edit { set: [(field(APPROVED), list)].into(), ..Edit::default() }))
+    Some((path, Edit { set: [(parse_field(APPROVED), list)].into(), ..Edit::default() }))
 }
 
-fn field(name: &str) -> Field {
+fn parse_field(name: &str) -> Field {
     name.parse().expect("a word is the name of a field")
 }

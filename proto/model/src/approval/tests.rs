@@ -16,7 +16,7 @@ const TARGET: &str = "metrics/influx";
 enum User {
     Admin,
     Editor,
-    /// A write path of the current version that fails to call [`record_edits`].
+    /// A write path of the current version that fails to call [`approval_record_edits`].
     Unchecked,
     /// An agent of version 0.1, which records no approvals.
     Legacy,
@@ -31,22 +31,22 @@ struct Pair {
     reverts: bool,
 }
 
-fn path() -> Path {
+fn target_path() -> Path {
     TARGET.parse().unwrap()
 }
 
 /// Returns a value that counts as encrypted. `text` identifies the secret's owner.
-fn sealed(text: &str) -> Value {
+fn fake_encrypted_value(text: &str) -> Value {
     json!({ "$sealed": format!("{}.{text}", "0".repeat(32)) })
 }
 
 /// Returns the edit that sets the members of an object, and unsets those that are null.
-fn edit(fields: &Value) -> Edit {
+fn edit_from_json(fields: &Value) -> Edit {
     let mut edit = Edit::default();
     for (name, value) in fields.as_object().unwrap() {
         match value {
-            Value::Null => drop(edit.unset.insert(field(name))),
-            value => drop(edit.set.insert(field(name), value.clone())),
+            Value::Null => drop(edit.unset.insert(parse_field(name))),
+            value => drop(edit.set.insert(parse_field(name), value.clone())),
         }
     }
     edit
@@ -65,10 +65,9 @@ impl Pair {
             now_ms: 1_000,
             reverts: false,
         };
-        let fields =
-            json!({"type": "influxdb", "server": "db", "port": 1, "token": sealed("admin")});
-        assert!(pair.write(0, creator, edit(&fields)));
-        pair.sync();
+        let fields = json!({"type": "influxdb", "server": "db", "port": 1, "token": fake_encrypted_value("admin")});
+        assert!(pair.write_as_user(0, creator, edit_from_json(&fields)));
+        pair.sync_replicas();
         pair
     }
 
@@ -77,17 +76,19 @@ impl Pair {
     }
 
     /// Writes to the metrics target's document, and returns whether the write was accepted.
-    fn write(&mut self, node: usize, user: User, edit: Edit) -> bool {
+    fn write_as_user(&mut self, node: usize, user: User, edit: Edit) -> bool {
         // The editor knows the plaintext of her own secrets only. She can merely write back the
         // administrator's encrypted values.
         let token = edit.set.get("token").map(Value::to_string).unwrap_or_default();
         let own = if user == User::Admin { "admin" } else { "editor" };
-        let stored = self.replicas[node].document(&path()).into_iter().flat_map(Document::history);
+        let stored =
+            self.replicas[node].document(&target_path()).into_iter().flat_map(Document::history);
         let is_replay =
             stored.into_iter().any(|(it, _)| it.set.get("token") == edit.set.get("token"));
         let supplies = token.contains(own) && (user != User::Admin || !is_replay);
-        let supplied = supplies.then(|| (path(), field("token"))).into_iter().collect();
-        let mut edits = vec![(path(), edit)];
+        let supplied =
+            supplies.then(|| (target_path(), parse_field("token"))).into_iter().collect();
+        let mut edits = vec![(target_path(), edit)];
         if matches!(user, User::Admin | User::Editor) {
             let author = Author {
                 name: &format!("{user:?}"),
@@ -95,15 +96,15 @@ impl Pair {
                 supplied: &supplied,
                 is_revert: self.reverts,
             };
-            let Ok(records) = record_edits(&self.replicas[node], &edits, author) else {
+            let Ok(records) = approval_record_edits(&self.replicas[node], &edits, author) else {
                 return false;
             };
             edits.extend(records);
         }
-        self.commit(node, user, edits)
+        self.commit_edits(node, user, edits)
     }
 
-    fn commit(&mut self, node: usize, user: User, edits: Vec<(Path, Edit)>) -> bool {
+    fn commit_edits(&mut self, node: usize, user: User, edits: Vec<(Path, Edit)>) -> bool {
         self.now_ms += 1;
         let incarnation =
             if user == User::Legacy { 1 } else { Writer::tagged_incarnation(1 << 63) };
@@ -112,15 +113,19 @@ impl Pair {
         written.map(|(_, outputs)| self.unsent[node].extend(outputs.send)).is_ok()
     }
 
-    fn set(&mut self, node: usize, user: User, fields: Value) -> bool {
-        self.write(node, user, edit(&fields))
+    fn set_fields(&mut self, node: usize, user: User, fields: Value) -> bool {
+        self.write_as_user(node, user, edit_from_json(&fields))
     }
 
-    fn try_for(&mut self, node: usize, user: User, fields: Value, ms: u64) -> bool {
-        self.write(node, user, Edit { until_ms: Some(self.now_ms + ms), ..edit(&fields) })
+    fn set_fields_on_trial(&mut self, node: usize, user: User, fields: Value, ms: u64) -> bool {
+        self.write_as_user(
+            node,
+            user,
+            Edit { until_ms: Some(self.now_ms + ms), ..edit_from_json(&fields) },
+        )
     }
 
-    fn sync(&mut self) {
+    fn sync_replicas(&mut self) {
         let now = self.now();
         for node in 0..2 {
             for change in std::mem::take(&mut self.unsent[node]) {
@@ -129,24 +134,24 @@ impl Pair {
         }
     }
 
-    fn wait(&mut self, ms: u64) {
+    fn advance_clock(&mut self, ms: u64) {
         self.now_ms += ms;
         let now = self.now();
         self.replicas.iter_mut().for_each(|replica| drop(replica.end_trials(now)));
     }
 
     fn is_approved(&self, node: usize) -> bool {
-        check(&self.replicas[node], &path()).is_ok()
+        check(&self.replicas[node], &target_path()).is_ok()
     }
 
     /// Returns two replicas whose document awaits approval, because the editor's port and server
     /// were merged with the administrator's concurrent new token.
-    fn pending() -> Self {
+    fn with_pending_approval() -> Self {
         let mut pair = Self::new(User::Admin);
-        let own = json!({"token": sealed("editor"), "port": 6, "server": "rogue"});
-        assert!(pair.set(1, User::Editor, own));
-        assert!(pair.set(0, User::Admin, json!({"token": sealed("admin2")})));
-        pair.sync();
+        let own = json!({"token": fake_encrypted_value("editor"), "port": 6, "server": "rogue"});
+        assert!(pair.set_fields(1, User::Editor, own));
+        assert!(pair.set_fields(0, User::Admin, json!({"token": fake_encrypted_value("admin2")})));
+        pair.sync_replicas();
         assert!(!pair.is_approved(0) && !pair.is_approved(1));
         pair
     }
@@ -155,30 +160,30 @@ impl Pair {
 #[test]
 fn binding_digest_is_stable_across_versions() {
     let pair = Pair::new(User::Admin);
-    let bindings = Vec::from_iter(approved_bindings(&pair.replicas[1], &path()));
+    let bindings = Vec::from_iter(approved_bindings(&pair.replicas[1], &target_path()));
     // SHA-256 of ["peerage approval 1","metrics/influx",["field","token",{"$sealed":"00…0.admin"}],
     // {"port":1,"server":"db","type":"influxdb"}]
     assert_eq!(bindings, [Binding("CbMs7iOa53KGVDAoDLvHrJC8tlB2Yy4fRaoBisgU8Us".into())]);
 }
 
 #[test]
-fn legacy_document_works_until_an_unchecked_write_moves_it() {
+fn v0_1_document_is_approved_until_unchecked_write() {
     let mut pair = Pair::new(User::Legacy);
     assert!(pair.is_approved(1));
-    assert!(!pair.set(1, User::Editor, json!({"port": 6})));
-    assert!(pair.set(1, User::Editor, json!({"comment": "x"})) && pair.is_approved(1));
-    assert!(pair.set(1, User::Unchecked, json!({"port": 6})));
+    assert!(!pair.set_fields(1, User::Editor, json!({"port": 6})));
+    assert!(pair.set_fields(1, User::Editor, json!({"comment": "x"})) && pair.is_approved(1));
+    assert!(pair.set_fields(1, User::Unchecked, json!({"port": 6})));
     assert!(!pair.is_approved(1));
 }
 
 #[test]
 fn legacy_node_can_change_an_approved_document() {
     let mut pair = Pair::new(User::Legacy);
-    assert!(pair.set(1, User::Admin, json!({"port": 2})));
-    pair.sync();
-    for fields in [json!({"port": 3}), json!({"token": sealed("admin2")})] {
-        assert!(pair.set(0, User::Legacy, fields));
-        pair.sync();
+    assert!(pair.set_fields(1, User::Admin, json!({"port": 2})));
+    pair.sync_replicas();
+    for fields in [json!({"port": 3}), json!({"token": fake_encrypted_value("admin2")})] {
+        assert!(pair.set_fields(0, User::Legacy, fields));
+        pair.sync_replicas();
         assert!(pair.is_approved(1));
     }
 }
@@ -187,25 +192,33 @@ fn legacy_node_can_change_an_approved_document() {
 fn every_state_of_an_administrators_trials_is_approved() {
     for creator in [User::Admin, User::Legacy] {
         let mut pair = Pair::new(creator);
-        assert!(pair.try_for(0, User::Admin, json!({"port": 2}), 100));
-        assert!(pair.try_for(0, User::Admin, json!({"bucket": "b"}), 200));
-        assert!(pair.set(0, User::Admin, json!({"token": sealed("admin2")})));
-        pair.sync();
+        assert!(pair.set_fields_on_trial(0, User::Admin, json!({"port": 2}), 100));
+        assert!(pair.set_fields_on_trial(0, User::Admin, json!({"bucket": "b"}), 200));
+        assert!(pair.set_fields(0, User::Admin, json!({"token": fake_encrypted_value("admin2")})));
+        pair.sync_replicas();
         for _ in 0..3 {
             assert!(pair.is_approved(0) && pair.is_approved(1), "{creator:?} at {}", pair.now_ms);
-            pair.wait(100);
+            pair.advance_clock(100);
         }
     }
 }
 
 #[test]
-fn editor_trial_with_own_secret_ends_approved() {
+fn editor_trial_with_own_secret_stays_approved() {
     for creator in [User::Admin, User::Legacy] {
         let mut pair = Pair::new(creator);
-        assert!(pair.try_for(0, User::Editor, json!({"token": sealed("editor"), "port": 6}), 100));
+        assert!(pair.set_fields_on_trial(
+            0,
+            User::Editor,
+            json!({"token": fake_encrypted_value("editor"), "port": 6}),
+            100
+        ));
         assert!(pair.is_approved(0));
-        assert!(!pair.set(0, User::Editor, json!({"server": "rogue"})), "it outlasts the trial");
-        pair.wait(200);
+        assert!(
+            !pair.set_fields(0, User::Editor, json!({"server": "rogue"})),
+            "it outlasts the trial"
+        );
+        pair.advance_clock(200);
         assert!(pair.is_approved(0));
     }
 }
@@ -213,22 +226,26 @@ fn editor_trial_with_own_secret_ends_approved() {
 #[test]
 fn concurrent_admin_edits_need_no_approval() {
     let mut pair = Pair::new(User::Admin);
-    assert!(pair.set(0, User::Admin, json!({"port": 2})));
-    assert!(pair.set(1, User::Admin, json!({"port": 3})));
-    pair.sync();
+    assert!(pair.set_fields(0, User::Admin, json!({"port": 2})));
+    assert!(pair.set_fields(1, User::Admin, json!({"port": 3})));
+    pair.sync_replicas();
     assert!(pair.is_approved(0) && pair.is_approved(1));
 }
 
 #[test]
 fn partial_repair_of_a_pending_document_approves_nothing() {
-    let mut pair = Pair::pending();
-    assert!(pair.set(0, User::Admin, json!({"port": 1})));
+    let mut pair = Pair::with_pending_approval();
+    assert!(pair.set_fields(0, User::Admin, json!({"port": 1})));
     assert!(!pair.is_approved(0), "the server is still the editor's");
-    assert!(pair.set(0, User::Admin, json!({"server": "db"})));
+    assert!(pair.set_fields(0, User::Admin, json!({"server": "db"})));
     assert!(pair.is_approved(0), "this state was approved before");
 
-    let mut pair = Pair::pending();
-    assert!(pair.set(0, User::Admin, json!({"type": "influxdb", "server": "new", "port": 2})));
+    let mut pair = Pair::with_pending_approval();
+    assert!(pair.set_fields(
+        0,
+        User::Admin,
+        json!({"type": "influxdb", "server": "new", "port": 2})
+    ));
     assert!(pair.is_approved(0), "the write names the whole destination");
 }
 
@@ -237,36 +254,36 @@ fn restoring_a_secret_does_not_approve_fields_that_an_editor_planted() {
     for creator in [User::Admin, User::Legacy] {
         for (reverts, port) in [(false, None), (true, None), (true, Some(6))] {
             let mut pair = Pair::new(creator);
-            assert!(pair.set(0, User::Editor, json!({"token": null, "port": 6})));
-            let mut restore = edit(&json!({"token": sealed("admin")}));
-            restore.set.extend(port.map(|port| (field("port"), json!(port))));
+            assert!(pair.set_fields(0, User::Editor, json!({"token": null, "port": 6})));
+            let mut restore = edit_from_json(&json!({"token": fake_encrypted_value("admin")}));
+            restore.set.extend(port.map(|port| (parse_field("port"), json!(port))));
             pair.reverts = reverts;
 
-            assert!(pair.write(0, User::Admin, restore));
+            assert!(pair.write_as_user(0, User::Admin, restore));
             assert!(!pair.is_approved(0), "{creator:?}, revert: {reverts}");
-            assert!(pair.set(0, User::Admin, json!({"port": 1})) && pair.is_approved(0));
+            assert!(pair.set_fields(0, User::Admin, json!({"port": 1})) && pair.is_approved(0));
         }
     }
 }
 
 #[test]
 fn approval_replicates_and_ends_with_the_document() {
-    let mut pair = Pair::pending();
+    let mut pair = Pair::with_pending_approval();
     let pending = Pending::all(&pair.replicas[0], "").pop().unwrap();
-    assert_eq!(pending.secrets, [Secret::Field(field("token"))]);
+    assert_eq!(pending.secrets, [Secret::Field(parse_field("token"))]);
     assert_eq!(
         json!(pending.destination),
         json!({"port": 6, "server": "rogue", "type": "influxdb"})
     );
-    assert!(export(&pair.replicas[0]).is_empty(), "a copy must not approve it");
+    assert!(export_approval_records(&pair.replicas[0]).is_empty(), "a copy must not approve it");
 
-    assert!(pair.commit(0, User::Admin, vec![pending.approve(5).unwrap()]));
-    assert_eq!(approved_by(&pair.unsent[0][0]), Some(path()));
-    pair.sync();
-    assert!(pair.is_approved(1) && export(&pair.replicas[1]).len() == 1);
+    assert!(pair.commit_edits(0, User::Admin, vec![pending.approval_edit(5).unwrap()]));
+    assert_eq!(approved_document_path(&pair.unsent[0][0]), Some(target_path()));
+    pair.sync_replicas();
+    assert!(pair.is_approved(1) && export_approval_records(&pair.replicas[1]).len() == 1);
 
-    assert!(pair.write(1, User::Editor, Edit { remove: true, ..Edit::default() }));
-    assert!(!record(&pair.replicas[1], &path()).unwrap().exists());
+    assert!(pair.write_as_user(1, User::Editor, Edit { remove: true, ..Edit::default() }));
+    assert!(!approval_record(&pair.replicas[1], &target_path()).unwrap().exists());
 }
 
 #[test]
@@ -274,7 +291,7 @@ fn bulk_commit_reserves_capacity_for_records() {
     let edits = |section: &str| {
         let paths = (0..COMMIT_CHANGES_MAX).map(|n| format!("{section}/n{n}").parse().unwrap());
         let mut edits = Vec::from_iter(paths.map(|path| (path, Edit::default())));
-        fit_commit(&mut edits, 0);
+        truncate_to_fit_commit(&mut edits, 0);
         edits.len()
     };
     assert_eq!(edits("app"), COMMIT_CHANGES_MAX);
@@ -304,9 +321,10 @@ enum Step {
     },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn arbitrary_step() -> impl Strategy<Value = Step> {
     let choice = |values: Vec<Value>| prop::option::of(prop::sample::select(values));
-    let token = choice(vec![sealed("admin"), sealed("editor"), Value::Null]);
+    let token =
+        choice(vec![fake_encrypted_value("admin"), fake_encrypted_value("editor"), Value::Null]);
     let (port, bucket) = (choice(vec![json!(1), json!(6)]), choice(vec![json!("b"), Value::Null]));
     let fields = (token, port, bucket).prop_map(|(token, port, bucket)| {
         let all = [("token", token), ("port", port), ("bucket", bucket)].into_iter();
@@ -332,31 +350,31 @@ proptest! {
     #[test]
     fn admin_secret_is_never_sent_elsewhere(
         creator in prop::sample::select(vec![User::Admin, User::Legacy]),
-        steps in prop::collection::vec(step(), 1..20),
+        steps in prop::collection::vec(arbitrary_step(), 1..20),
     ) {
         let mut pair = Pair::new(creator);
         for step in steps {
             match step {
                 Step::Write { node, user, fields, trial_ms } => {
                     let until_ms = trial_ms.map(|ms| pair.now_ms + ms);
-                    pair.write(node, user, Edit { until_ms, ..edit(&fields) });
+                    pair.write_as_user(node, user, Edit { until_ms, ..edit_from_json(&fields) });
                 }
                 Step::Remove { node, user } => {
-                    pair.write(node, user, Edit { remove: true, ..Edit::default() });
+                    pair.write_as_user(node, user, Edit { remove: true, ..Edit::default() });
                 }
                 Step::Reset { node } => {
-                    pair.write(node, User::Admin, Edit { remove: true, ..Edit::default() });
-                    let token = sealed(&format!("admin{}", pair.now_ms));
+                    pair.write_as_user(node, User::Admin, Edit { remove: true, ..Edit::default() });
+                    let token = fake_encrypted_value(&format!("admin{}", pair.now_ms));
                     let fields = json!({"type": "influxdb", "server": "db", "port": 1, "token": token});
-                    prop_assert!(pair.set(node, User::Admin, fields) && pair.is_approved(node));
+                    prop_assert!(pair.set_fields(node, User::Admin, fields) && pair.is_approved(node));
                 }
-                Step::Sync => pair.sync(),
-                Step::Wait => pair.wait(20),
+                Step::Sync => pair.sync_replicas(),
+                Step::Wait => pair.advance_clock(20),
                 Step::Compact { node } => drop(pair.replicas[node].compact()),
             }
             for node in (0..2).filter(|node| pair.is_approved(*node)) {
-                let document = pair.replicas[node].document(&path());
-                let used = json!(document.map(|it| fields_in_force(&path(), it)));
+                let document = pair.replicas[node].document(&target_path());
+                let used = json!(document.map(|it| effective_fields(&target_path(), it)));
                 if used["token"].to_string().contains("admin") {
                     prop_assert!(used["port"] == 1 && used["bucket"].is_null(), "{used}");
                 }

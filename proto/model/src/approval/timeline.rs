@@ -10,7 +10,7 @@ use super::Fields;
 
 #[derive(Default)]
 pub(super) struct Timeline<'d> {
-    now: Fields,
+    current: Fields,
     /// The fields after all trials have expired.
     permanent: Fields,
     trials: BTreeMap<Field, Trial<'d>>,
@@ -22,7 +22,7 @@ struct Trial<'d> {
 }
 
 impl<'d> Timeline<'d> {
-    pub(super) fn of(document: Option<&'d Document>) -> Self {
+    pub(super) fn from_document(document: Option<&'d Document>) -> Self {
         let Some(document) = document else { return Self::default() };
         let now = document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
         let now: Fields = now.collect();
@@ -33,19 +33,23 @@ impl<'d> Timeline<'d> {
             let fields = tried.fields.into_iter().cloned();
             trials.extend(fields.map(|field| (field, Trial { until_ms, author })));
         }
-        Self { permanent: document.after_trials().unwrap_or_else(|| now.clone()), now, trials }
+        Self {
+            permanent: document.after_trials().unwrap_or_else(|| now.clone()),
+            current: now,
+            trials,
+        }
     }
 
-    pub(super) fn apply(&mut self, edit: &Edit, author: &'d str) {
-        let all = self.now.keys().chain(self.permanent.keys()).filter(|_| edit.remove);
+    pub(super) fn apply_edit(&mut self, edit: &Edit, author: &'d str) {
+        let all = self.current.keys().chain(self.permanent.keys()).filter(|_| edit.remove);
         let unset: Vec<Field> = all.chain(&edit.unset).cloned().collect();
         let set = edit.set.iter().map(|(field, value)| (field.clone(), Some(value)));
         for (field, value) in unset.into_iter().map(|field| (field, None)).chain(set) {
-            put(&mut self.now, &field, value);
+            set_or_remove_field(&mut self.current, &field, value);
             match edit.until_ms {
                 Some(until_ms) => drop(self.trials.insert(field, Trial { until_ms, author })),
                 None => {
-                    put(&mut self.permanent, &field, value);
+                    set_or_remove_field(&mut self.permanent, &field, value);
                     self.trials.remove(&field);
                 }
             }
@@ -56,23 +60,23 @@ impl<'d> Timeline<'d> {
     pub(super) fn states(&self) -> impl Iterator<Item = Fields> {
         let expiries: BTreeSet<u64> = self.trials.values().map(|trial| trial.until_ms).collect();
         let later = expiries.into_iter().map(|at_ms| {
-            let mut fields = self.now.clone();
+            let mut fields = self.current.clone();
             for (field, _) in self.trials.iter().filter(|(_, trial)| trial.until_ms <= at_ms) {
-                put(&mut fields, field, self.permanent.get(field));
+                set_or_remove_field(&mut fields, field, self.permanent.get(field));
             }
             fields
         });
-        std::iter::once(self.now.clone()).chain(later)
+        std::iter::once(self.current.clone()).chain(later)
     }
 
     /// Returns the fields whose permanent values are temporarily overridden by the trial of a user
     /// other than `author`.
-    pub(super) fn tried_by_others(&self, author: &str) -> impl Iterator<Item = &Field> {
+    pub(super) fn fields_on_trial_by_others(&self, author: &str) -> impl Iterator<Item = &Field> {
         self.trials.iter().filter(move |(_, trial)| trial.author != author).map(|(field, _)| field)
     }
 }
 
-fn put(fields: &mut Fields, field: &Field, value: Option<&serde_json::Value>) {
+fn set_or_remove_field(fields: &mut Fields, field: &Field, value: Option<&serde_json::Value>) {
     match value {
         Some(value) => fields.insert(field.clone(), value.clone()),
         None => fields.remove(field),

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use peerage_crdt::{COMMIT_CHANGES_MAX, Edit, Field, Path, Replica};
 
-use super::binding::{Binding, GuardedDocument, Secret, destination_of};
+use super::binding::{Binding, GuardedDocument, Secret, section_and_destination_fields};
 use super::timeline::Timeline;
-use super::{approved_bindings, listed_bindings, record, record_list_edit, record_path};
+use super::{approval_record, approved_bindings, listed_bindings, record_path, set_bindings_edit};
 use crate::certs::{CERTS, Slot, imported_key};
 
 /// The user who requests a write.
@@ -42,64 +42,67 @@ pub struct DeniedError {
 ///
 /// # Errors
 /// [`DeniedError`] if the write would redirect a secret that its author cannot read.
-pub fn record_edits(
+pub fn approval_record_edits(
     replica: &Replica,
     edits: &[(Path, Edit)],
     author: Author<'_>,
 ) -> Result<Vec<(Path, Edit)>, DeniedError> {
     let imports = edits.iter().filter_map(|(path, edit)| {
-        Some((Slot::from_path(path)?, imported_key::key_in_edit(edit)?))
+        Some((Slot::from_path(path)?, imported_key::imported_key_in_edit(edit)?))
     });
     let imports: Vec<(Slot, String)> = imports.collect();
     let records = edits.iter().map(|(path, edit)| {
         let name = path.as_str().strip_prefix(CERTS);
         let import = imports.iter().find(|(slot, _)| Some(slot.name.as_str()) == name);
-        record_edit(replica, path, edit, import, author)
+        approval_record_edit(replica, path, edit, import, author)
     });
     records.filter_map(Result::transpose).collect()
 }
 
 /// Truncates `edits` so that they fit into one commit, together with their approval records, a new
 /// key epoch and `other_changes` further changes.
-pub fn fit_commit(edits: &mut Vec<(Path, Edit)>, other_changes: usize) {
+pub fn truncate_to_fit_commit(edits: &mut Vec<(Path, Edit)>, other_changes: usize) {
     let (mut changes, mut epoch) = (other_changes, 0);
     edits.retain(|(path, _)| {
-        let record = usize::from(destination_of(path).is_some());
+        let record = usize::from(section_and_destination_fields(path).is_some());
         epoch |= record;
         changes += 1 + record;
         changes + epoch <= COMMIT_CHANGES_MAX
     });
 }
 
-fn record_edit(
+fn approval_record_edit(
     replica: &Replica,
     path: &Path,
     edit: &Edit,
     import: Option<&(Slot, String)>,
     author: Author<'_>,
 ) -> Result<Option<(Path, Edit)>, DeniedError> {
-    let Some(mut guarded) = GuardedDocument::of(replica, path) else { return Ok(None) };
+    let Some(mut guarded) = GuardedDocument::load(replica, path) else { return Ok(None) };
     let mut touched = edit.set.keys().chain(&edit.unset);
-    if !(edit.remove || import.is_some() || touched.any(|it| guarded.is_bound(it.as_str()))) {
+    if !(edit.remove || import.is_some() || touched.any(|it| guarded.affects_bindings(it.as_str())))
+    {
         return Ok(None);
     }
-    let mut timeline = Timeline::of(guarded.document);
-    let before = guarded.bindings_over(&timeline);
+    let mut timeline = Timeline::from_document(guarded.document);
+    let before = guarded.bindings_in_timeline(&timeline);
     let recorded = approved_bindings(replica, path);
-    let valid = if guarded.is_legacy() { &before } else { &recorded };
+    let valid = if guarded.is_last_written_by_v0_1() { &before } else { &recorded };
     let is_pending = !before.is_subset(valid);
     // Detect a template whose secrets were removed earlier. Its file could have been changed
     // without approval since then.
     let was_detached = before.is_empty()
-        && (record(replica, path).is_some()
+        && (approval_record(replica, path).is_some()
             || guarded
-                .changes()
+                .binding_changes()
                 .any(|change| change.touched_fields().any(|it| it.as_str() == "secrets")));
-    timeline.apply(edit, author.name);
-    guarded.imported.extend(import.cloned());
+    timeline.apply_edit(edit, author.name);
+    guarded.imported_key_ids.extend(import.cloned());
 
     // The author approves the visible values, not those hidden by another user's trial.
-    let is_hidden = timeline.tried_by_others(author.name).any(|it| guarded.is_bound(it.as_str()));
+    let is_hidden = timeline
+        .fields_on_trial_by_others(author.name)
+        .any(|it| guarded.affects_bindings(it.as_str()));
     let mut after = BTreeSet::new();
     for (nth, fields) in timeline.states().enumerate() {
         for (binding, secret) in guarded.bindings(&fields) {
@@ -115,7 +118,7 @@ fn record_edit(
             if is_new && !is_supplied && !(author.can_read_secrets)(secret.source(path)) {
                 return Err(DeniedError { path: path.clone(), secret });
             }
-            let returns = match &secret {
+            let restores_secret = match &secret {
                 Secret::Field(field) => edit.set.get(field).is_some_and(|sealed| {
                     guarded.document.and_then(|it| it.value(field.as_str())) != Some(sealed)
                 }),
@@ -129,7 +132,10 @@ fn record_edit(
                 was_approved(replica, path, &binding)
                     || match author.is_revert {
                         true => guarded.had_legacy_binding(&binding),
-                        false => !(is_pending || returns) || guarded.is_all_by(edit, author.name),
+                        false => {
+                            !(is_pending || restores_secret)
+                                || guarded.untouched_destination_is_by(edit, author.name)
+                        }
                     }
             };
             let approves = (is_supplied || is_new && is_deliberate()) && (nth == 0 || !is_hidden);
@@ -141,18 +147,20 @@ fn record_edit(
     if after == recorded {
         return Ok(None);
     }
-    Ok(record_list_edit(path, &after).or_else(|| clear_record_edit(replica, path)))
+    Ok(set_bindings_edit(path, &after).or_else(|| clear_record_edit(replica, path)))
 }
 
 fn was_approved(replica: &Replica, path: &Path, binding: &Binding) -> bool {
-    let mut history = record(replica, path).into_iter().flat_map(|record| record.history());
+    let mut history =
+        approval_record(replica, path).into_iter().flat_map(|record| record.history());
     history.any(|(change, _)| listed_bindings(change).any(|it| it == *binding))
 }
 
 /// Returns the edit that unsets all fields of a record, so that garbage collection can drop it.
 fn clear_record_edit(replica: &Replica, path: &Path) -> Option<(Path, Edit)> {
-    let record = record(replica, path)?;
+    let record = approval_record(replica, path)?;
     let is_set = |name: &&str| record.siblings(name).any(|change| change.set.contains_key(*name));
-    let unset = [super::APPROVED, super::CONFIRMED].into_iter().filter(is_set).map(super::field);
+    let unset =
+        [super::APPROVED, super::CONFIRMED].into_iter().filter(is_set).map(super::parse_field);
     Some((record_path(path)?, Edit { unset: unset.collect(), ..Edit::default() }))
 }

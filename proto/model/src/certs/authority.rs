@@ -82,7 +82,7 @@ impl Authority {
     }
 
     /// Whether `host` is an IP address in one of the [`PRIVATE_NETWORKS`].
-    pub(super) fn is_private(host: &str) -> bool {
+    pub(super) fn is_private_ip(host: &str) -> bool {
         host.parse()
             .is_ok_and(|ip| PRIVATE_NETWORKS.iter().any(|net| is_in_network(ip, net) == Some(true)))
     }

@@ -97,16 +97,16 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub(super) fn replay(mut all: Vec<&RateLimitUsage>) -> Self {
+    pub(super) fn from_usage(mut usages: Vec<&RateLimitUsage>) -> Self {
         let mut budget = Self::default();
-        all.sort_by_key(|spent| spent.at_ms);
-        for spent in all {
-            budget.take((spent.limit, spent.subject.clone()), spent.at_ms, spent.weight);
+        usages.sort_by_key(|spent| spent.at_ms);
+        for spent in usages {
+            budget.charge_bucket((spent.limit, spent.subject.clone()), spent.at_ms, spent.weight);
         }
         budget
     }
 
-    pub(super) fn take(&mut self, bucket: Bucket, at_ms: u64, weight: u64) {
+    pub(super) fn charge_bucket(&mut self, bucket: Bucket, at_ms: u64, weight: u64) {
         if bucket.0 == Limit::Failures {
             return self.failures.entry(bucket.1).or_default().push(at_ms);
         }
@@ -129,7 +129,7 @@ impl Budget {
     }
 
     /// Returns the number of tokens available now.
-    pub(super) fn left(&self, bucket: &Bucket, now_ms: u64) -> u64 {
+    pub(super) fn tokens_left(&self, bucket: &Bucket, now_ms: u64) -> u64 {
         let counts = 1..=bucket.0.bucket().0;
         counts.take_while(|count| self.available_at_ms(bucket, *count, now_ms) <= now_ms).count()
             as u64
@@ -137,7 +137,7 @@ impl Budget {
 }
 
 /// Returns the buckets that the first certificate for these names is charged to.
-pub(super) fn buckets(account: &str, names: &[String]) -> Vec<Bucket> {
+pub(super) fn buckets_for_new_certificate(account: &str, names: &[String]) -> Vec<Bucket> {
     let domains: BTreeSet<_> = names.iter().map(|name| registered_domain(name)).collect();
     let set = match names {
         [first, _, ..] => format!("{first} and more ({:08x})", digest(&names) >> 32),

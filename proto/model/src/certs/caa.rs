@@ -91,24 +91,28 @@ mod tests {
 
     #[test]
     fn one_record_that_names_the_ca_is_enough() {
-        assert!(allows("a.test", &[]));
-        assert!(allows("a.test", &["iodef mailto:a@a.test"]));
-        assert!(allows("a.test", &["issue ;", "ISSUE  CA.test ; other=1"]));
-        assert!(!allows("a.test", &["issue ;"]));
-        assert!(!allows("a.test", &["issue other.test"]));
+        assert!(is_issuance_allowed("a.test", &[]));
+        assert!(is_issuance_allowed("a.test", &["iodef mailto:a@a.test"]));
+        assert!(is_issuance_allowed("a.test", &["issue ;", "ISSUE  CA.test ; other=1"]));
+        assert!(!is_issuance_allowed("a.test", &["issue ;"]));
+        assert!(!is_issuance_allowed("a.test", &["issue other.test"]));
     }
 
     #[test]
     fn issuewild_replaces_issue_for_wildcards_only() {
         let records = ["issue ca.test", "issuewild ;"];
-        assert!(allows("a.test", &records) && !allows("*.a.test", &records));
-        assert!(allows("*.a.test", &["issue ;", "issuewild ca.test"]));
-        assert!(!allows("*.a.test", &["issue ;"]));
+        assert!(
+            is_issuance_allowed("a.test", &records) && !is_issuance_allowed("*.a.test", &records)
+        );
+        assert!(is_issuance_allowed("*.a.test", &["issue ;", "issuewild ca.test"]));
+        assert!(!is_issuance_allowed("*.a.test", &["issue ;"]));
     }
 
     #[test]
     fn parameters_bind_the_account_and_the_method() {
-        let with = |parameters: &str| allows("a.test", &[&format!("issue ca.test; {parameters}")]);
+        let with = |parameters: &str| {
+            is_issuance_allowed("a.test", &[&format!("issue ca.test; {parameters}")])
+        };
         assert!(with("accounturi=urn:1; validationmethods=http-01,dns-01"));
         assert!(!with("accounturi=urn:2"));
         assert!(!with("accounturi=urn:1; accounturi=urn:1"));
@@ -118,22 +122,23 @@ mod tests {
 
     #[test]
     fn unknown_critical_tag_forbids_issuance() {
-        assert!(allows("a.test", &["new x", "!issue ca.test"]));
-        assert!(!allows("a.test", &["!new x", "issue ca.test"]));
+        assert!(is_issuance_allowed("a.test", &["new x", "!issue ca.test"]));
+        assert!(!is_issuance_allowed("a.test", &["!new x", "issue ca.test"]));
         assert!(
-            Caa::check_records(&[record("!new x")], "a.test", &Claim::default(), "dns-01").is_ok()
+            Caa::check_records(&[parse_record("!new x")], "a.test", &Claim::default(), "dns-01")
+                .is_ok()
         );
     }
 
-    fn allows(name: &str, records: &[&str]) -> bool {
+    fn is_issuance_allowed(name: &str, records: &[&str]) -> bool {
         let caa_identities = vec!["ca.test".into()];
         let claim = Claim { account_url: "urn:1".into(), caa_identities, ..Claim::default() };
-        let records: Vec<_> = records.iter().map(|text| record(text)).collect();
+        let records: Vec<_> = records.iter().map(|text| parse_record(text)).collect();
         Caa::check_records(&records, name, &claim, "dns-01").is_ok()
     }
 
     /// Parses `TAG VALUE`. A leading `!` marks the record as critical.
-    fn record(text: &str) -> Caa {
+    fn parse_record(text: &str) -> Caa {
         let (tag, value) = text.trim_start_matches('!').split_once(' ').unwrap();
         Caa { is_critical: text.starts_with('!'), tag: tag.into(), value: value.into() }
     }

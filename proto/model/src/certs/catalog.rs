@@ -92,12 +92,12 @@ impl Catalog {
             if path.as_str() == AUTHORITY {
                 catalog.ca = document.and_then(|document| parse_setting(path, document));
             } else if let Some(account) = path.as_str().strip_prefix(PAUSES) {
-                match document.map(Pauses::read) {
+                match document.map(Pauses::from_document) {
                     Some(pauses) => catalog.pauses.insert(account.into(), pauses.into()),
                     None => catalog.pauses.remove(account),
                 };
             } else if let Some(slot) = Slot::from_path(path) {
-                match document.map(Record::read) {
+                match document.map(Record::from_document) {
                     Some(record) => catalog.records.insert(slot.into(), record.into()),
                     None => catalog.records.remove(&slot),
                 };

@@ -41,16 +41,18 @@ pub struct Claim {
 
 /// Whether `text` is base64url of bounded length, and thus safe in a path or response.
 pub fn is_token(text: &str) -> bool {
-    is_word(text, b"-_")
+    is_bounded_ascii_word(text, b"-_")
 }
 
-fn is_name(text: &str) -> bool {
-    is_word(text, b"-_.:*")
+fn is_valid_name(text: &str) -> bool {
+    is_bounded_ascii_word(text, b"-_.:*")
 }
 
-fn is_word(text: &str, signs: &[u8]) -> bool {
+fn is_bounded_ascii_word(text: &str, allowed_punctuation: &[u8]) -> bool {
     (1..=WORD_BYTES_MAX).contains(&text.len())
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || signs.contains(&byte))
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || allowed_punctuation.contains(&byte))
 }
 
 /// Returns the http-01 response body.
@@ -112,27 +114,27 @@ impl ChallengeRequest {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let request: Self = codec::decode(bytes, StreamKind::Challenge.frame_bytes_max())?;
         let malformed = || DecodeError::Malformed("a name or a token is out of bounds".into());
-        request.is_bounded().then_some(request).ok_or_else(malformed)
+        request.has_valid_fields().then_some(request).ok_or_else(malformed)
     }
 
-    fn is_bounded(&self) -> bool {
+    fn has_valid_fields(&self) -> bool {
         let all = |words: &[String], fits: fn(&str) -> bool| {
             words.len() <= NAMES_MAX && words.iter().all(|word| fits(word))
         };
         match self {
             Self::Lease { plugin, hosts, thumbprint, tokens, .. } => {
-                is_name(plugin)
+                is_valid_name(plugin)
                     && is_token(thumbprint)
-                    && all(hosts, is_name)
+                    && all(hosts, is_valid_name)
                     && all(tokens, is_token)
             }
-            Self::Withdraw { plugin, tokens } => is_name(plugin) && all(tokens, is_token),
+            Self::Withdraw { plugin, tokens } => is_valid_name(plugin) && all(tokens, is_token),
             Self::Close(_) => true,
             Self::Check { claim, challenges } => {
-                is_name(&claim.plugin)
+                is_valid_name(&claim.plugin)
                     && is_token(&claim.thumbprint)
                     && challenges.len() <= NAMES_MAX
-                    && challenges.iter().all(|one| is_name(&one.name) && is_token(&one.token))
+                    && challenges.iter().all(|one| is_valid_name(&one.name) && is_token(&one.token))
             }
         }
     }
@@ -172,10 +174,10 @@ impl Reply {
         match &mut self {
             Self::Done => {}
             Self::Refused(why) => bound(why),
-            Self::Seen(sightings) => {
-                sightings.sort_by_key(|one| (one.fault.is_none(), one.is_blind));
-                sightings.truncate(FINDINGS_MAX);
-                for ChallengeObservation { name, target, fault, .. } in sightings {
+            Self::Seen(observations) => {
+                observations.sort_by_key(|one| (one.fault.is_none(), one.is_blind));
+                observations.truncate(FINDINGS_MAX);
+                for ChallengeObservation { name, target, fault, .. } in observations {
                     [name, target].into_iter().chain(fault).for_each(bound);
                 }
             }
@@ -203,18 +205,18 @@ pub struct ChallengeObservation {
 /// Merges the nodes' results into at most [`FINDINGS_MAX`] findings, failures first.
 ///
 /// A missing route counts as a failure only if no other node could reach the target.
-pub fn findings(seen: &[(String, ChallengeObservation)]) -> Vec<Finding> {
+pub fn findings(observations: &[(String, ChallengeObservation)]) -> Vec<Finding> {
     let finding = |(from, one): &(String, ChallengeObservation)| {
         let ChallengeObservation { name, mut target, mut fault, is_blind } = one.clone();
         let covers = |other: &ChallengeObservation| !other.is_blind && other.target == one.target;
         if let Some(why) =
-            fault.take_if(|_| is_blind && seen.iter().any(|(_, other)| covers(other)))
+            fault.take_if(|_| is_blind && observations.iter().any(|(_, other)| covers(other)))
         {
             target = format!("{target} ({why})");
         }
         Finding { from: from.clone(), name, target, fault }
     };
-    let mut findings: Vec<_> = seen.iter().map(finding).collect();
+    let mut findings: Vec<_> = observations.iter().map(finding).collect();
     findings.sort_by_key(|finding| finding.fault.is_none());
     findings.truncate(FINDINGS_MAX);
     findings

@@ -39,13 +39,13 @@ impl Fleet {
 
     /// Whether `at_ms` is not too far in the future. Timestamps from a wrong clock must not block
     /// the cluster.
-    pub(super) fn is_credible(&self, at_ms: u64) -> bool {
+    pub(super) fn is_plausible_timestamp(&self, at_ms: u64) -> bool {
         at_ms <= self.now_ms + 10 * MINUTE_MS
     }
 
     /// Returns how many online members rank before this node for a job.
     pub fn rank(&self, job: &str) -> usize {
-        ranked(job, self.present()).iter().take_while(|node| **node != self.me).count()
+        rank_nodes_for_job(job, self.present()).iter().take_while(|node| **node != self.me).count()
     }
 
     /// Returns when this node should register an account or finish its key rollover, or `None` if
@@ -63,24 +63,25 @@ impl Fleet {
     }
 
     /// Returns the remaining budget at the CA with this directory URL.
-    pub(super) fn budget(&self, directory: &str) -> Budget {
+    pub(super) fn rate_limit_budget(&self, directory: &str) -> Budget {
         let (all, ca) =
             (self.catalog.records.values().flat_map(|it| &it.spent), digest(&directory));
-        Budget::replay(
-            all.filter(|spent| spent.ca == ca && self.is_credible(spent.at_ms)).collect(),
+        Budget::from_usage(
+            all.filter(|spent| spent.ca == ca && self.is_plausible_timestamp(spent.at_ms))
+                .collect(),
         )
     }
 
     /// Returns the rate-limit cost of one order, in percent of a token. The cost grows with the
     /// share of offline members, so that each side of a partition spends only its share of the
     /// budget.
-    pub(super) fn weight(&self) -> u64 {
+    pub(super) fn order_cost_percent(&self) -> u64 {
         (100 * self.roster.count() / self.present().count().max(1)) as u64
     }
 }
 
 /// Ranks the nodes for a job by rendezvous hashing.
-pub(super) fn ranked(job: &str, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+pub(super) fn rank_nodes_for_job(job: &str, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
     let (mut nodes, job) = (Vec::from_iter(nodes), digest(&job));
     // Ids are random, so a multiplication mixes well enough, and costs little at 1,000 nodes.
     nodes.sort_by_key(|node| {

@@ -40,16 +40,16 @@ impl CaRequestKind {
         (account, directory): (&str, &str),
         at_ms: u64,
         wait: Duration,
-        words: &str,
+        message: &str,
     ) -> Option<(Path, Edit)> {
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-        let words = words.chars().take(MESSAGE_CHARS_MAX).collect();
-        let pause = Pause { ca: digest(&directory), at_ms, wait_ms, words };
-        let set = [(self.field().parse().ok()?, json!(pause))].into();
+        let message = message.chars().take(MESSAGE_CHARS_MAX).collect();
+        let pause = Pause { ca: digest(&directory), at_ms, wait_ms, words: message };
+        let set = [(self.field_name().parse().ok()?, json!(pause))].into();
         Some((format!("{PAUSES}{account}").parse().ok()?, Edit { set, ..Edit::default() }))
     }
 
-    fn field(self) -> &'static str {
+    fn field_name(self) -> &'static str {
         match self {
             Self::Account => "account",
             Self::Window => "window",
@@ -74,19 +74,23 @@ struct Pause {
 }
 
 impl Pauses {
-    pub(super) fn read(document: &Document) -> Self {
-        let of = |kind: CaRequestKind| Pause::deserialize(document.value(kind.field())?).ok();
+    pub(super) fn from_document(document: &Document) -> Self {
+        let of = |kind: CaRequestKind| Pause::deserialize(document.value(kind.field_name())?).ok();
         Self { account: of(CaRequestKind::Account), window: of(CaRequestKind::Window) }
     }
 
     /// Returns the latest pause of a request kind at this CA: start, end and the CA's message.
-    pub(super) fn latest(&self, kind: CaRequestKind, directory: &str) -> Option<(u64, u64, &str)> {
+    pub(super) fn latest_pause(
+        &self,
+        kind: CaRequestKind,
+        directory: &str,
+    ) -> Option<(u64, u64, &str)> {
         let pause = match kind {
             CaRequestKind::Account => &self.account,
             CaRequestKind::Window => &self.window,
         };
-        let Pause { at_ms, wait_ms, words, .. } =
+        let Pause { at_ms, wait_ms, words: message, .. } =
             pause.as_ref().filter(|pause| pause.ca == digest(&directory))?;
-        Some((*at_ms, at_ms.saturating_add((*wait_ms).min(PAUSE_MAX_MS)), words))
+        Some((*at_ms, at_ms.saturating_add((*wait_ms).min(PAUSE_MAX_MS)), message))
     }
 }

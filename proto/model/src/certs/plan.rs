@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::budget::buckets;
+use super::budget::buckets_for_new_certificate;
 use super::{DAY_MS, DIRECTORIES, Fleet, Limit, Limits, Shape, Spec};
 
 /// The rate-limit cost of issuing the first certificates of a spec.
@@ -51,14 +51,14 @@ impl Fleet {
     /// A message if the names are invalid.
     pub fn plan(&self, name: &str, spec: &Spec, nodes: Option<u32>) -> Result<Plan, String> {
         let authority = self.catalog.authority().ok();
-        let (mut plan, mut sets) = (Plan::default(), Vec::new());
+        let (mut plan, mut name_sets) = (Plan::default(), Vec::new());
         for slot in super::Catalog::slots(name, spec, &self.roster) {
             let member = slot.node.and_then(|node| self.roster.member(&node));
             plan.example = spec.names_of(member, authority)?;
             plan.certificates += 1;
             let issued = self.catalog.record(&slot).issued.as_ref();
             if issued.is_none_or(|issued| issued.leaf.names != plan.example) {
-                sets.push(plan.example.clone());
+                name_sets.push(plan.example.clone());
             }
         }
         let nodes = nodes.filter(|_| spec.shape != Shape::Shared).map_or(0, u64::from);
@@ -72,25 +72,29 @@ impl Fleet {
             // no rate limit with another address.
             let is_by_address = spec.shape == Shape::Address || names.len() < spec.names.len();
             let address = is_by_address.then(|| format!("the address of node-{number}"));
-            sets.push(names.into_iter().chain(address).collect());
+            name_sets.push(names.into_iter().chain(address).collect());
             plan.certificates += 1;
         }
-        plan.orders = sets.len() as u64;
-        plan.costs = spec.account().map(|account| self.costs(account, &sets)).unwrap_or_default();
+        plan.orders = name_sets.len() as u64;
+        plan.costs = spec
+            .account()
+            .map(|account| self.rate_limit_costs(account, &name_sets))
+            .unwrap_or_default();
         plan.seconds = plan.costs.iter().map(|cost| cost.seconds).max().unwrap_or(0);
         plan.days = plan.seconds / (DAY_MS / 1000);
-        plan.cheaper = suggest_cheaper(spec).filter(|_| plan.seconds > 0 && plan.orders > 1);
+        plan.cheaper = suggest_cheaper_spec(spec).filter(|_| plan.seconds > 0 && plan.orders > 1);
         Ok(plan)
     }
 
-    fn costs(&self, account: &str, sets: &[Vec<String>]) -> Vec<Cost> {
+    fn rate_limit_costs(&self, account: &str, name_sets: &[Vec<String>]) -> Vec<Cost> {
         let directory = match self.catalog.account(account) {
             Ok(account) if account.limits() == Limits::None => return Vec::new(),
             Ok(account) => &account.directory,
             Err(_) => DIRECTORIES[0].1,
         };
-        let (budget, mut needs) = (self.budget(directory), BTreeMap::new());
-        for bucket in sets.iter().flat_map(|names| buckets(account, names)) {
+        let (budget, mut needs) = (self.rate_limit_budget(directory), BTreeMap::new());
+        for bucket in name_sets.iter().flat_map(|names| buckets_for_new_certificate(account, names))
+        {
             *needs.entry(bucket).or_insert(0) += 1;
         }
         let worst = |limit: Limit| {
@@ -98,7 +102,7 @@ impl Fleet {
             let (free_ms, bucket, &needed) = needs
                 .map(|(it, needed)| (budget.available_at_ms(it, *needed, self.now_ms), it, needed))
                 .max()?;
-            let (left, subject) = (budget.left(bucket, self.now_ms), bucket.1.clone());
+            let (left, subject) = (budget.tokens_left(bucket, self.now_ms), bucket.1.clone());
             let seconds = free_ms.saturating_sub(self.now_ms) / 1000;
             Some(Cost { limit, subject, needed, left, seconds })
         };
@@ -106,7 +110,7 @@ impl Fleet {
     }
 }
 
-fn suggest_cheaper(spec: &Spec) -> Option<String> {
+fn suggest_cheaper_spec(spec: &Spec) -> Option<String> {
     let wildcard = |name: &String| match name.split_once('.') {
         Some((first, rest)) if first.contains('{') => format!("*.{rest}"),
         _ => name.clone(),

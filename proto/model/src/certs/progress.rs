@@ -2,7 +2,7 @@
 
 use peerage_types::id::NodeId;
 
-use super::budget::{Bucket, buckets};
+use super::budget::{Bucket, buckets_for_new_certificate};
 use super::{
     CertCase, Deployed, FailedAttempt, Issued, Key, Leaf, Limit, Limits, Order, RateLimitUsage,
     Source, Step, digest, retry_delay_ms,
@@ -18,7 +18,7 @@ impl<'f> CertCase<'f> {
     /// Returns the order entry for a new attempt by this node. It resumes the existing order at the
     /// CA if the names, issuer and key are unchanged.
     pub fn queued_order(&self, key: &Key, attempt: u64) -> Order {
-        let (before, subject) = (self.record.order.as_ref(), self.subject(key));
+        let (before, subject) = (self.record.order.as_ref(), self.order_inputs_hash(key));
         Order {
             holder: self.fleet.me,
             attempt: Some(attempt),
@@ -55,7 +55,7 @@ impl<'f> CertCase<'f> {
             retry_ms: at_ms + retry_delay_ms(self.spec.retry, count, left_ms),
             pause_ms,
             account: self.spec.account().map(str::to_owned),
-            basis: self.retry_basis(),
+            basis: self.retry_trigger_hash(),
             after: self.record.serial().map(str::to_owned),
         }
     }
@@ -93,7 +93,7 @@ impl<'f> CertCase<'f> {
                 && matches!(&issued.source, Source::Acme { directory, .. } if *directory == acme_account.directory)
         });
         let is_open = self.record.order.as_ref().is_some_and(|order| order.url.is_some());
-        let mut all = buckets(account, names);
+        let mut all = buckets_for_new_certificate(account, names);
         all.retain(|(limit, _)| match limit {
             Limit::Orders => !is_renewal && !is_open,
             Limit::Domain => !is_renewal,
@@ -112,10 +112,11 @@ impl<'f> CertCase<'f> {
     pub fn usage_after(
         &self,
         directory: &str,
-        taken: impl IntoIterator<Item = Bucket>,
+        charged: impl IntoIterator<Item = Bucket>,
     ) -> Vec<RateLimitUsage> {
-        let (ca, at_ms, weight) = (digest(&directory), self.fleet.now_ms, self.fleet.weight());
-        let new = taken.into_iter().map(|(limit, subject)| RateLimitUsage {
+        let (ca, at_ms, weight) =
+            (digest(&directory), self.fleet.now_ms, self.fleet.order_cost_percent());
+        let new = charged.into_iter().map(|(limit, subject)| RateLimitUsage {
             ca,
             limit,
             subject,
@@ -139,7 +140,7 @@ impl<'f> CertCase<'f> {
         let deployed = self.fleet.catalog.record(&self.slot.of(Some(node))).deployed.as_ref();
         deployed.filter(|deployed| {
             Some(deployed.subject) == self.deployment_hash()
-                && (deployed.fault.is_none() || deployed.basis == self.retry_basis())
+                && (deployed.fault.is_none() || deployed.basis == self.retry_trigger_hash())
         })
     }
 }

@@ -82,14 +82,14 @@ impl Fleet {
     /// Returns the blocked orders of all accounts.
     pub fn blocked_orders(&self) -> OrderBlockers {
         let turns = self.catalog.accounts.keys().flat_map(|account| self.queue(account));
-        turns.filter_map(|turn| Some((turn.slot, turn.hold?))).collect()
+        turns.filter_map(|queued| Some((queued.slot, queued.hold?))).collect()
     }
 
     /// Returns an account's orders that wait for a permit, most urgent first.
     pub fn queue(&self, account: &str) -> Vec<QueuedOrder> {
         let Ok(acme_account) = self.catalog.account(account) else { return Vec::new() };
         let (open, mut waiting): (Vec<_>, Vec<_>) =
-            self.attempts(account).partition(|case| case.record.permit.is_some());
+            self.active_attempts(account).partition(|case| case.record.permit.is_some());
         if waiting.is_empty() {
             return Vec::new();
         }
@@ -97,21 +97,21 @@ impl Fleet {
             let ends = case.record.issued.as_ref().map_or(u64::MAX, |it| it.leaf.until_ms);
             (ends, case.record.order.as_ref().map(|order| order.at_ms))
         });
-        let (pause, open_max) = self.pause(account);
+        let (pause, open_max) = self.pause_and_open_order_limit(account);
         let is_recent =
             self.catalog.accounts[account].changed_ms.abs_diff(self.now_ms) < ROLLOVER_MAX_MS;
         let is_held = acme_account.has_pending_setup() && (acme_account.url.is_none() || is_recent);
         let common = is_held.then_some(OrderBlocker::Account).or(pause);
         let mut open_orders = OpenOrders {
-            budget: self.budget(&acme_account.directory),
+            budget: self.rate_limit_budget(&acme_account.directory),
             names: BTreeSet::new(),
             free_slots: open_max,
         };
-        open.iter().for_each(|case| open_orders.add(case));
-        let turn = |case: CertCase| {
-            let hold = common.clone().or_else(|| open_orders.blocker(&case));
+        open.iter().for_each(|case| open_orders.add_order(case));
+        let queued = |case: CertCase| {
+            let hold = common.clone().or_else(|| open_orders.blocker_for(&case));
             if hold.is_none() {
-                open_orders.add(&case);
+                open_orders.add_order(&case);
             }
             Some(QueuedOrder {
                 attempt: case.record.order.as_ref()?.attempt?,
@@ -119,45 +119,48 @@ impl Fleet {
                 hold,
             })
         };
-        waiting.into_iter().filter_map(turn).collect()
+        waiting.into_iter().filter_map(queued).collect()
     }
 
     /// Whether any order of an account is at the CA now.
     pub fn has_open_orders(&self, account: &str) -> bool {
-        self.attempts(account).any(|case| case.record.permit.is_some())
+        self.active_attempts(account).any(|case| case.record.permit.is_some())
     }
 
     /// Returns the account's certificates that have an active or queued attempt.
-    fn attempts(&self, account: &str) -> impl Iterator<Item = CertCase<'_>> {
+    fn active_attempts(&self, account: &str) -> impl Iterator<Item = CertCase<'_>> {
         self.catalog.records.iter().filter_map(move |(slot, record)| {
             let order = record.order.as_ref().filter(|order| order.attempt.is_some())?;
             let case = self.case(slot).filter(|case| case.spec.account() == Some(account))?;
             let is_held = self.roster.is_current(&order.holder)
                 && !self.away.contains_key(&order.holder)
                 && !case.spec.disable;
-            (is_held && case.stalls_ms() > self.now_ms).then_some(case)
+            (is_held && case.stall_deadline_ms() > self.now_ms).then_some(case)
         })
     }
 
     /// Returns the record's latest failure if the CA responded to it by pausing this account.
-    pub(super) fn pause_in<'r>(
+    pub(super) fn failure_with_pause<'r>(
         &self,
         record: &'r Record,
         account: &str,
     ) -> Option<&'r FailedAttempt> {
         record.trouble.as_ref().filter(|it| {
-            it.pause_ms > 0 && it.account.as_deref() == Some(account) && self.is_credible(it.at_ms)
+            it.pause_ms > 0
+                && it.account.as_deref() == Some(account)
+                && self.is_plausible_timestamp(it.at_ms)
         })
     }
 
     /// Returns the pause that the CA imposed on the account's orders, if still active, and the
     /// maximum number of open orders. After a pause, that maximum is 1 until a certificate has been
     /// issued.
-    fn pause(&self, account: &str) -> (Option<OrderBlocker>, usize) {
-        let Some((until_ms, message)) = self.pause_of_orders(account) else {
+    fn pause_and_open_order_limit(&self, account: &str) -> (Option<OrderBlocker>, usize) {
+        let Some((until_ms, message)) = self.latest_order_pause(account) else {
             return (None, OPEN_MAX);
         };
-        let mut issued = self.records_of(account).filter_map(|record| record.issued.as_ref());
+        let mut issued =
+            self.records_of_account(account).filter_map(|record| record.issued.as_ref());
         let open_max = if issued.any(|issued| issued.at_ms > until_ms) { OPEN_MAX } else { 1 };
         (
             (until_ms > self.now_ms).then(|| OrderBlocker::Paused(until_ms, message.to_owned())),
@@ -169,13 +172,16 @@ impl Fleet {
     /// if it may proceed.
     pub fn pause_of(&self, account: &str, kind: CaRequestKind) -> Option<(Duration, &str)> {
         let directory = &self.catalog.account(account).ok()?.directory;
-        let own =
-            self.catalog.pauses.get(account).and_then(|pauses| pauses.latest(kind, directory));
-        let own = own.filter(|(at_ms, ..)| self.is_credible(*at_ms));
+        let own = self
+            .catalog
+            .pauses
+            .get(account)
+            .and_then(|pauses| pauses.latest_pause(kind, directory));
+        let own = own.filter(|(at_ms, ..)| self.is_plausible_timestamp(*at_ms));
         let own = own.map(|(_, until_ms, message)| (until_ms, message));
         // A pause on orders does not block account requests, because a compromised account key must
         // be replaceable at any time.
-        let of_orders = self.pause_of_orders(account).filter(|_| kind == CaRequestKind::Window);
+        let of_orders = self.latest_order_pause(account).filter(|_| kind == CaRequestKind::Window);
         let (until_ms, message) = own.max(of_orders).filter(|(until, _)| *until > self.now_ms)?;
         Some((Duration::from_millis(until_ms - self.now_ms), message))
     }
@@ -195,12 +201,13 @@ impl Fleet {
 
     /// Returns the end of the latest pause that an order of this account received, and the CA's
     /// message.
-    fn pause_of_orders(&self, account: &str) -> Option<(u64, &str)> {
-        let failures = self.records_of(account).filter_map(|it| self.pause_in(it, account));
+    fn latest_order_pause(&self, account: &str) -> Option<(u64, &str)> {
+        let failures =
+            self.records_of_account(account).filter_map(|it| self.failure_with_pause(it, account));
         failures.map(|it| (it.pause_ms.min(it.at_ms + PAUSE_MAX_MS), it.words.as_str())).max()
     }
 
-    fn records_of(&self, account: &str) -> impl Iterator<Item = &Record> {
+    fn records_of_account(&self, account: &str) -> impl Iterator<Item = &Record> {
         self.catalog.records.iter().filter_map(move |(slot, record)| {
             (self.catalog.spec(&slot.name).ok()?.account() == Some(account)).then_some(&**record)
         })
@@ -228,20 +235,21 @@ struct OpenOrders {
 }
 
 impl OpenOrders {
-    fn add(&mut self, case: &CertCase) {
+    fn add_order(&mut self, case: &CertCase) {
         self.free_slots = self.free_slots.saturating_sub(1);
-        self.names.extend(hosts(case));
+        self.names.extend(names_to_validate(case));
         for bucket in case.buckets() {
-            self.budget.take(bucket, case.fleet.now_ms, case.fleet.weight());
+            self.budget.charge_bucket(bucket, case.fleet.now_ms, case.fleet.order_cost_percent());
         }
     }
 
-    fn blocker(&self, case: &CertCase) -> Option<OrderBlocker> {
-        if self.free_slots == 0 || hosts(case).any(|host| self.names.contains(&host)) {
+    fn blocker_for(&self, case: &CertCase) -> Option<OrderBlocker> {
+        if self.free_slots == 0 || names_to_validate(case).any(|host| self.names.contains(&host)) {
             return Some(OrderBlocker::Busy);
         }
         let now_ms = case.fleet.now_ms;
-        let buckets = hosts(case).map(|host| (Limit::Failures, host)).chain(case.buckets());
+        let buckets =
+            names_to_validate(case).map(|host| (Limit::Failures, host)).chain(case.buckets());
         let (free_ms, (limit, subject)) = buckets
             .map(|bucket| (self.budget.available_at_ms(&bucket, 1, now_ms), bucket))
             .max()?;
@@ -250,6 +258,6 @@ impl OpenOrders {
 }
 
 /// Returns the names that the CA validates. A wildcard is validated at its base domain.
-fn hosts<'a>(case: &'a CertCase) -> impl Iterator<Item = String> + 'a {
+fn names_to_validate<'a>(case: &'a CertCase) -> impl Iterator<Item = String> + 'a {
     case.names.iter().flatten().map(|name| name.trim_start_matches("*.").to_owned())
 }

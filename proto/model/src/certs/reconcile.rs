@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use peerage_types::id::NodeId;
 
-use super::fleet::{STARTUP_GRACE_MS, ranked};
+use super::fleet::{STARTUP_GRACE_MS, rank_nodes_for_job};
 use super::{
     DAY_MS, FailedAttempt, Fleet, Issuer, Key, MINUTE_MS, Outcome, Plugin, Record, SECOND_MS,
     Shape, Slot, Source, Spec, digest,
@@ -100,12 +100,13 @@ impl<'f> CertCase<'f> {
         if is_old_news && now_ms < started_ms + STARTUP_GRACE_MS {
             return NextAction::Rest(started_ms + STARTUP_GRACE_MS);
         }
-        if let Some(duty) = self.maintenance_action() {
-            return duty;
+        if let Some(action) = self.maintenance_action() {
+            return action;
         }
         let attempt = self.record.order.as_ref().filter(|order| order.attempt.is_some());
         let own = attempt.filter(|order| order.holder == me);
-        let (Ok(source), Some(rank), false) = (self.source(), self.rank(), self.spec.disable)
+        let (Ok(source), Some(rank), false) =
+            (self.source(), self.ordering_rank(), self.spec.disable)
         else {
             return own.map_or(NextAction::Rest(u64::MAX), |_| NextAction::Cancel);
         };
@@ -113,10 +114,12 @@ impl<'f> CertCase<'f> {
         if own.is_some() && (due_ms > now_ms || self.spec.account().is_none()) {
             return NextAction::Cancel;
         }
-        let is_held = attempt.is_some_and(|order| self.is_candidate(&order.holder));
+        let is_held = attempt.is_some_and(|order| self.is_ordering_candidate(&order.holder));
         let turn_ms = match (rank as u64, is_held) {
             (0, _) => due_ms,
-            (rank, true) => self.stalls_ms().max(due_ms).saturating_add((rank - 1) * STALL_MS),
+            (rank, true) => {
+                self.stall_deadline_ms().max(due_ms).saturating_add((rank - 1) * STALL_MS)
+            }
             (rank, false) => due_ms.max(started_ms).saturating_add(rank * STALL_MS),
         };
         let has_turn = turn_ms <= now_ms;
@@ -125,7 +128,8 @@ impl<'f> CertCase<'f> {
             _ if !is_acme && has_turn => NextAction::Sign,
             (_, None) if is_acme && (has_turn || rank == 0) => NextAction::MakeKey,
             (Some(order), Some(key))
-                if order.subject == self.subject(key) && self.stalls_ms() > now_ms =>
+                if order.subject == self.order_inputs_hash(key)
+                    && self.stall_deadline_ms() > now_ms =>
             {
                 self.record.permit.map_or(NextAction::Rest(u64::MAX), |_| NextAction::Order)
             }
@@ -139,12 +143,12 @@ impl<'f> CertCase<'f> {
     fn maintenance_action(&self) -> Option<NextAction> {
         let key = &self.record.issued.as_ref()?.key;
         let is_asked = self.record.revocation_outcome() == Some(&Outcome::Asked);
-        let duty = match is_asked {
+        let action = match is_asked {
             true => NextAction::Revoke,
             false if !self.recipients().is_subset(&key.nodes) => NextAction::ShareKey,
             false => return None,
         };
-        self.is_maintainer().then_some(duty)
+        self.is_maintainer().then_some(action)
     }
 
     /// Whether this node maintains the current certificate: it ranks first among the online nodes
@@ -153,7 +157,7 @@ impl<'f> CertCase<'f> {
         let Some(issued) = &self.record.issued else { return false };
         let have = issued.key.nodes.intersection(&self.nodes).copied();
         let present = have.filter(|node| !self.fleet.away.contains_key(node));
-        ranked(&self.slot.name, present).first() == Some(&self.fleet.me)
+        rank_nodes_for_job(&self.slot.name, present).first() == Some(&self.fleet.me)
     }
 
     /// Returns the issuer of the next certificate.
@@ -206,7 +210,7 @@ impl<'f> CertCase<'f> {
     }
 
     /// Returns why a new certificate is needed, and from when.
-    pub fn renewal_need(&self) -> (Reason, u64) {
+    pub fn renewal_reason_and_time(&self) -> (Reason, u64) {
         // Cap the change time at the present, so that a writer whose clock is ahead cannot delay
         // the renewal.
         let since_ms = self.changed_ms().min(self.fleet.now_ms);
@@ -216,7 +220,7 @@ impl<'f> CertCase<'f> {
         // Detect a certificate that is not valid yet because the internal CA signed it with a clock
         // that was ahead.
         let is_early = matches!(issued.source, Source::Internal { .. })
-            && !self.fleet.is_credible(issued.leaf.from_ms);
+            && !self.fleet.is_plausible_timestamp(issued.leaf.from_ms);
         if self.renewal_requested_ms() > issued.fulfils
             || self.record.revocation_outcome() == Some(&Outcome::Done)
         {
@@ -236,7 +240,7 @@ impl<'f> CertCase<'f> {
     /// Returns when the next attempt is due. A minority partition leaves renewal to the majority
     /// until three quarters of the lifetime have passed.
     pub fn attempt_ms(&self) -> u64 {
-        let (reason, mut due_ms) = self.renewal_need();
+        let (reason, mut due_ms) = self.renewal_reason_and_time();
         let away = self.nodes.iter().filter(|node| self.fleet.away.contains_key(node)).count();
         if let (Reason::Age, Some(issued)) = (reason, &self.record.issued)
             && 2 * away > self.nodes.len()
@@ -259,7 +263,7 @@ impl<'f> CertCase<'f> {
     /// arrive, and it might already have renewed a shared certificate. A non-urgent renewal
     /// therefore waits for those records.
     pub fn caught_up_ms(&self, returned_ms: u64) -> u64 {
-        let can_wait = self.nodes.len() > 1 && self.renewal_need().0 == Reason::Age;
+        let can_wait = self.nodes.len() > 1 && self.renewal_reason_and_time().0 == Reason::Age;
         let issued = self.record.issued.as_ref().filter(|_| can_wait);
         issued.map_or(0, |issued| (returned_ms + CATCHING_UP_MS).min(issued.leaf.at_ms(750)))
     }
@@ -268,14 +272,14 @@ impl<'f> CertCase<'f> {
     /// since.
     pub fn last_failure(&self) -> Option<&'f FailedAttempt> {
         let counts = |it: &&FailedAttempt| {
-            it.basis == self.retry_basis() && self.fleet.is_credible(it.at_ms)
+            it.basis == self.retry_trigger_hash() && self.fleet.is_plausible_timestamp(it.at_ms)
         };
         self.record.trouble.as_ref().filter(counts)
     }
 
     /// Returns the latest failure if the CA responded to it by pausing the current account.
     pub fn pause(&self) -> Option<&'f FailedAttempt> {
-        self.fleet.pause_in(self.record, self.spec.account()?)
+        self.fleet.failure_with_pause(self.record, self.spec.account()?)
     }
 
     /// Returns the key prepared for the next certificate, if it has the right type and exactly the
@@ -301,12 +305,16 @@ impl<'f> CertCase<'f> {
 
     /// Returns the time at which the order counts as stalled, so that another node can take it
     /// over. Returns `u64::MAX` while the order waits for its permit.
-    pub(super) fn stalls_ms(&self) -> u64 {
+    pub(super) fn stall_deadline_ms(&self) -> u64 {
         let (Some(order), Some(permit)) = (&self.record.order, self.record.permit) else {
             return u64::MAX;
         };
         let stepped_ms = order.at_ms.max(permit.at_ms);
-        if self.fleet.is_credible(stepped_ms) { stepped_ms + self.attempt_timeout_ms() } else { 0 }
+        if self.fleet.is_plausible_timestamp(stepped_ms) {
+            stepped_ms + self.attempt_timeout_ms()
+        } else {
+            0
+        }
     }
 
     /// Returns the timeout of an attempt, in milliseconds. It includes one minute per DNS record,
@@ -321,9 +329,9 @@ impl<'f> CertCase<'f> {
 
     /// Returns how many nodes rank before this one for ordering. After a failure the next node goes
     /// first, because it may be able to reach the CA.
-    fn rank(&self) -> Option<usize> {
-        let candidates = self.nodes.iter().copied().filter(|node| self.is_candidate(node));
-        let mut nodes = ranked(&self.slot.name, candidates);
+    fn ordering_rank(&self) -> Option<usize> {
+        let candidates = self.nodes.iter().copied().filter(|node| self.is_ordering_candidate(node));
+        let mut nodes = rank_nodes_for_job(&self.slot.name, candidates);
         let first = self.record.order.as_ref().and_then(|order| {
             let holder = nodes.iter().position(|node| *node == order.holder)?;
             Some((holder + usize::from(order.attempt.is_none())) % nodes.len())
@@ -332,7 +340,7 @@ impl<'f> CertCase<'f> {
         nodes.iter().position(|node| *node == self.fleet.me)
     }
 
-    fn is_candidate(&self, node: &NodeId) -> bool {
+    fn is_ordering_candidate(&self, node: &NodeId) -> bool {
         self.nodes.contains(node)
             && self.plugin().is_none_or(|plugin| plugin.can_order(node))
             && self.takeover_ms(node).is_none_or(|at_ms| at_ms > self.fleet.now_ms)
@@ -375,12 +383,12 @@ impl<'f> CertCase<'f> {
     }
 
     /// Returns a hash that changes when a failed attempt should be retried immediately.
-    pub fn retry_basis(&self) -> u64 {
+    pub fn retry_trigger_hash(&self) -> u64 {
         let of_all = self.fleet.catalog.record(&self.slot.of(None)).retry;
         digest(&(self.change_times(), self.renewal_requested_ms(), self.record.retry, of_all))
     }
 
-    pub(super) fn subject(&self, key: &Key) -> u64 {
+    pub(super) fn order_inputs_hash(&self, key: &Key) -> u64 {
         digest(&(&self.names, self.source(), &key.id))
     }
 }

@@ -114,31 +114,33 @@ pub enum Entry {
 }
 
 impl Record {
-    pub(super) fn read(document: &Document) -> Self {
-        fn field<T: DeserializeOwned + Default>(document: &Document, name: &str) -> T {
+    pub(super) fn from_document(document: &Document) -> Self {
+        fn read_field<T: DeserializeOwned + Default>(document: &Document, name: &str) -> T {
             document.value(name).and_then(|value| T::deserialize(value).ok()).unwrap_or_default()
         }
-        let issued = newest(document).map(|(issued, _)| issued);
+        let issued = newest_issued_certificate(document).map(|(issued, _)| issued);
         let serial = issued.as_ref().map(|issued| issued.leaf.serial.clone());
         let is_current = |other: &String| serial.as_ref() == Some(other);
-        let order = field::<Option<Order>>(document, "order").filter(|it| it.replaces == serial);
+        let order =
+            read_field::<Option<Order>>(document, "order").filter(|it| it.replaces == serial);
         let attempt = order.as_ref().and_then(|order| order.attempt);
         let next = document.value("next").and_then(|pair| Key::deserialize(&pair[0]).ok());
         let next_by = document.fields().find(|(field, ..)| field.as_str() == "next");
         Self {
             next_by: next_by.map(|(.., change)| change.dot.writer.node),
             next: next.filter(|next| issued.as_ref().is_none_or(|it| it.key.id != next.id)),
-            permit: field::<Option<Permit>>(document, "permit")
+            permit: read_field::<Option<Permit>>(document, "permit")
                 .filter(|permit| Some(permit.attempt) == attempt),
-            trouble: field::<Option<FailedAttempt>>(document, "trouble")
+            trouble: read_field::<Option<FailedAttempt>>(document, "trouble")
                 .filter(|failure| failure.after == serial),
-            window: field::<Option<Window>>(document, "window").filter(|it| is_current(&it.serial)),
-            revocation: field(document, "revocation"),
-            findings: field(document, "findings"),
-            spent: field(document, "spent"),
-            renew: field(document, "renew"),
-            retry: field(document, "retry"),
-            deployed: field(document, "deployed"),
+            window: read_field::<Option<Window>>(document, "window")
+                .filter(|it| is_current(&it.serial)),
+            revocation: read_field(document, "revocation"),
+            findings: read_field(document, "findings"),
+            spent: read_field(document, "spent"),
+            renew: read_field(document, "renew"),
+            retry: read_field(document, "retry"),
+            deployed: read_field(document, "deployed"),
             changed_ms: document.stamp().map_or(0, |stamp| stamp.at.wall_ms()),
             issued,
             order,
@@ -158,7 +160,7 @@ impl Record {
 }
 
 /// Returns the newest certificate among concurrent writes.
-fn newest(document: &Document) -> Option<(Issued, &Value)> {
+fn newest_issued_certificate(document: &Document) -> Option<(Issued, &Value)> {
     let pairs = document.siblings("issued").filter_map(|change| {
         let pair = change.set.get("issued")?;
         Some((Issued::deserialize(&pair[0]).ok()?, &pair[1], change.stamp()))
@@ -180,7 +182,7 @@ pub struct Material {
 impl Material {
     /// Returns the material that a record holds for this key ID.
     pub fn of(document: &Document, key: &str) -> Option<Self> {
-        let issued = newest(document).filter(|(issued, _)| issued.key.id == key);
+        let issued = newest_issued_certificate(document).filter(|(issued, _)| issued.key.id == key);
         let next = || document.value("next").filter(|pair| pair[0]["id"] == key).map(|it| &it[1]);
         Self::deserialize(issued.map(|(_, material)| material).or_else(next)?).ok()
     }

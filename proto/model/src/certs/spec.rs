@@ -155,10 +155,14 @@ impl Spec {
         for name in self.names.iter().map(String::as_str).chain(implied) {
             match (name.contains('{'), member) {
                 (true, Some(member)) => {
-                    names.extend(self.expand_name(name, member).into_iter().filter(permitted));
+                    names.extend(
+                        self.expand_placeholders(name, member).into_iter().filter(permitted),
+                    );
                 }
                 (true, None) => return Err(format!("a shared certificate cannot name {name}")),
-                (false, _) if permitted(&canonical(name)) => drop(names.insert(canonical(name))),
+                (false, _) if permitted(&canonicalize_name(name)) => {
+                    names.insert(canonicalize_name(name));
+                }
                 (false, _) => {
                     return Err(format!("the cluster's CA may not sign for {name}: {widen}"));
                 }
@@ -174,24 +178,25 @@ impl Spec {
         }
     }
 
-    fn expand_name(&self, name: &str, member: &Member) -> Vec<String> {
+    fn expand_placeholders(&self, name: &str, member: &Member) -> Vec<String> {
         if name != ADDRESS {
-            return vec![canonical(&name.replace(NODE, &member.given_name))];
+            return vec![canonicalize_name(&name.replace(NODE, &member.given_name))];
         }
-        let mut hosts: Vec<_> = member.addresses.iter().map(|at| canonical(&at.host())).collect();
+        let mut hosts: Vec<_> =
+            member.addresses.iter().map(|at| canonicalize_name(&at.host())).collect();
         if self.account().is_some() {
             hosts.retain(|host| host.parse::<IpAddr>().is_ok());
             // Drop private addresses, which a public CA cannot reach. If the node has only private
             // addresses, keep them and assume that the CA is private too.
-            if !hosts.iter().all(|host| Authority::is_private(host)) {
-                hosts.retain(|host| !Authority::is_private(host));
+            if !hosts.iter().all(|host| Authority::is_private_ip(host)) {
+                hosts.retain(|host| !Authority::is_private_ip(host));
             }
         }
         hosts
     }
 }
 
-fn canonical(name: &str) -> String {
+fn canonicalize_name(name: &str) -> String {
     match name.parse::<IpAddr>() {
         Ok(ip) => ip.to_canonical().to_string(),
         Err(_) => name.trim_end_matches('.').to_ascii_lowercase(),

@@ -36,45 +36,52 @@ impl CertFixture {
         let datacenter = DataCenterId::founded(&node(1), 1);
         let new =
             |n| Replica::new(datacenter, Keypair::from_seed([n; 32]), replica::Limits::default());
-        let mut world =
+        let mut fixture =
             Self { replica: new(1), nodes, away: BTreeMap::new(), now_ms: 20_000 * DAY_MS };
         for n in 1..=nodes {
             let (name, path) = (format!("pve-{n}").parse().unwrap(), member_path(&node(n)));
-            world.write((path.clone(), Roster::default().admission(&node(n), &name, &[], None, 1)));
+            fixture.write_edit((
+                path.clone(),
+                Roster::default().admission(&node(n), &name, &[], None, 1),
+            ));
             let mut own = new(n);
             let edits = vec![(path, sealing_key_edit(own.keyring().own().public(), 1))];
-            let (mut written, _) = own.write_all(edits, Actor::agent(), 2, world.now()).unwrap();
-            let _ = world.replica.merge(written.remove(0).change.unwrap(), false, world.now());
+            let (mut written, _) = own.write_all(edits, Actor::agent(), 2, fixture.now()).unwrap();
+            let _ = fixture.replica.merge(written.remove(0).change.unwrap(), false, fixture.now());
         }
         let account =
             json!({"directory": DIRECTORIES[0].1, "key": "k", "url": "https://ca.test/1"});
-        world.set("acme/accounts/main", account);
-        world.set("acme/plugins/http", json!({"type": "standalone"}));
-        world
+        fixture.set_fields("acme/accounts/main", account);
+        fixture.set_fields("acme/plugins/http", json!({"type": "standalone"}));
+        fixture
     }
 
     pub(super) fn now(&self) -> Now {
         Now { mono: Duration::ZERO, wall_ms: self.now_ms }
     }
 
-    pub(super) fn write(&mut self, edit: (Path, Edit)) {
+    pub(super) fn write_edit(&mut self, edit: (Path, Edit)) {
         let _ = self.replica.write_all(vec![edit], Actor::agent(), 1, self.now()).unwrap();
     }
 
-    pub(super) fn set(&mut self, path: &str, fields: Value) {
+    pub(super) fn set_fields(&mut self, path: &str, fields: Value) {
         let set = serde_json::from_value(fields).unwrap();
-        self.write((path.parse().unwrap(), Edit { set, ..Edit::default() }));
+        self.write_edit((path.parse().unwrap(), Edit { set, ..Edit::default() }));
     }
 
-    pub(super) fn record(&mut self, slot: &Slot, entries: impl IntoIterator<Item = Entry>) {
-        self.write(slot.edit(entries));
+    pub(super) fn write_record_entries(
+        &mut self,
+        slot: &Slot,
+        entries: impl IntoIterator<Item = Entry>,
+    ) {
+        self.write_edit(slot.edit(entries));
     }
 
     /// Defines a certificate with these fields.
     pub fn add_spec(&mut self, name: &str, fields: Value) -> Slot {
         let path = format!("{CERTS}{name}");
-        self.set(&path, json!({"type": "acme", "account": "main", "plugin": "http"}));
-        self.set(&path, fields);
+        self.set_fields(&path, json!({"type": "acme", "account": "main", "plugin": "http"}));
+        self.set_fields(&path, fields);
         Slot { name: name.to_owned(), node: None }
     }
 
@@ -92,13 +99,16 @@ impl CertFixture {
         let case = fleet.case(slot).unwrap();
         let (serial, names) = (slot.name.clone(), case.names.clone().unwrap());
         let leaf = Leaf { serial, names, from_ms, until_ms: from_ms + life_ms, ..Leaf::default() };
-        let issued = case.issued_entry(leaf, key(&case), case.source().unwrap(), from_ms);
+        let issued = case.issued_entry(leaf, test_key(&case), case.source().unwrap(), from_ms);
         let spent = Entry::Spent(case.usage_after(DIRECTORIES[0].1, case.buckets()));
-        self.record(slot, [Entry::Issued(issued.clone().into(), Material::default()), spent]);
+        self.write_record_entries(
+            slot,
+            [Entry::Issued(issued.clone().into(), Material::default()), spent],
+        );
         issued
     }
 }
 
-pub(super) fn key(case: &CertCase) -> Key {
+pub(super) fn test_key(case: &CertCase) -> Key {
     Key { id: "key".to_owned(), kind: Some(KeyType::P256), nodes: case.nodes.clone() }
 }

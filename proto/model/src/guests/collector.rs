@@ -64,7 +64,7 @@ pub struct GuestCollector {
     units: BTreeMap<GuestKey, Guest>,
     /// The guests saved by the agent's previous run, each with the time at which it was last
     /// confirmed. They are shown for an engine that has not responded since the agent started.
-    earlier: Vec<(Guest, u64)>,
+    previous_run_guests: Vec<(Guest, u64)>,
 }
 
 #[derive(Debug)]
@@ -78,9 +78,9 @@ struct SourceState {
 impl GuestCollector {
     /// Creates a collector from a previous run's [`units`](Self::units) and
     /// [`last_known`](Inventory::last_known) guests.
-    pub fn new(units: Vec<Guest>, earlier: Vec<(Guest, u64)>) -> Self {
+    pub fn new(units: Vec<Guest>, previous_run_guests: Vec<(Guest, u64)>) -> Self {
         let units = units.into_iter().map(|guest| (guest.full_key(), guest)).collect();
-        Self { sources: BTreeMap::new(), units, earlier }
+        Self { sources: BTreeMap::new(), units, previous_run_guests }
     }
 
     /// Applies an engine's report. Returns `false` if the inventory is certainly unchanged.
@@ -91,7 +91,7 @@ impl GuestCollector {
             return false;
         }
         let earlier = self
-            .earlier
+            .previous_run_guests
             .extract_if(.., |(guest, _)| report != Report::Unchanged && guest.source() == source);
         let (earlier, times): (Vec<Guest>, Vec<u64>) = earlier.unzip();
         match report {
@@ -130,7 +130,7 @@ impl GuestCollector {
 
     /// Records the number of running guests for each engine that cannot be queried. `running`
     /// supplies that number.
-    pub fn count_unqueryable(&mut self, running: impl Fn(Source) -> Option<u32>) {
+    pub fn record_unqueryable_running_counts(&mut self, running: impl Fn(Source) -> Option<u32>) {
         for SourceState { status, .. } in self.sources.values_mut() {
             status.running = running(status.source).filter(|_| status.health.is_unqueryable());
         }

@@ -27,7 +27,7 @@ pub fn plan(inventory: &Inventory) -> Plan<'_> {
         // Without inspecting the container, it is unknown whether stopping would remove it.
         let is_uninspected =
             matches!(guest.engine, Engine::Docker | Engine::Podman) && guest.since_ms.is_none();
-        match reason_to_leave(guest) {
+        match reason_to_leave_running(guest) {
             Some(reason) => plan.leaves.push((guest, reason)),
             None if is_uninspected => {
                 plan.unseen.push(format!("{}: a container does not answer", guest.source()))
@@ -45,7 +45,7 @@ pub fn plan(inventory: &Inventory) -> Plan<'_> {
     plan
 }
 
-fn reason_to_leave(guest: &Guest) -> Option<&'static str> {
+fn reason_to_leave_running(guest: &Guest) -> Option<&'static str> {
     Some(match guest.manager.as_ref().map(|manager| manager.kind) {
         Some(ManagerKind::Swarm) => "Swarm moves it: `docker node update --availability drain`",
         Some(ManagerKind::Kubernetes) => "Kubernetes moves it: `kubectl drain`",

@@ -7,7 +7,7 @@ use peerage_types::id::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::guest::{GuestKey, sanitize};
+use super::guest::{GuestKey, sanitize_text};
 use super::inventory::{Delta, Inventory, SignedInventory};
 
 /// Maximum number of load samples per guest.
@@ -132,7 +132,9 @@ impl Detail {
     pub fn bounded(mut self) -> Self {
         self.samples.truncate(SAMPLES_MAX);
         self.history.truncate(HISTORY_MAX);
-        self.history.iter_mut().for_each(|moment| sanitize(&mut moment.message, MESSAGE_BYTES_MAX));
+        self.history
+            .iter_mut()
+            .for_each(|moment| sanitize_text(&mut moment.message, MESSAGE_BYTES_MAX));
         self
     }
 }

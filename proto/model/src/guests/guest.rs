@@ -230,7 +230,14 @@ pub struct Guest {
 
 impl Guest {
     /// Creates a guest with all optional fields empty.
-    pub fn new(engine: Engine, id: &str, name: &str, kind: Kind, state: State, word: &str) -> Self {
+    pub fn new(
+        engine: Engine,
+        id: &str,
+        name: &str,
+        kind: Kind,
+        state: State,
+        engine_status: &str,
+    ) -> Self {
         Self {
             engine,
             user: None,
@@ -238,7 +245,7 @@ impl Guest {
             name: name.to_owned(),
             kind,
             state,
-            word: word.to_owned(),
+            word: engine_status.to_owned(),
             since_ms: None,
             pid: None,
             addresses: Vec::new(),
@@ -291,18 +298,18 @@ impl Guest {
     #[must_use]
     pub fn bounded(mut self) -> Self {
         for part in [&mut self.id, &mut self.name] {
-            sanitize(part, TEXT_BYTES_MAX);
+            sanitize_text(part, TEXT_BYTES_MAX);
             if part.contains('/') || part.chars().all(|c| c == '.') {
                 *part = format!("_{}", part.replace('/', "_"));
-                sanitize(part, TEXT_BYTES_MAX);
+                sanitize_text(part, TEXT_BYTES_MAX);
             }
         }
-        sanitize(&mut self.word, WORD_BYTES_MAX);
+        sanitize_text(&mut self.word, WORD_BYTES_MAX);
         let manager = self.manager.as_mut().map(|manager| &mut manager.name);
-        self.image.iter_mut().chain(manager).for_each(|text| sanitize(text, TEXT_BYTES_MAX));
+        self.image.iter_mut().chain(manager).for_each(|text| sanitize_text(text, TEXT_BYTES_MAX));
         self.since_ms = self.since_ms.filter(|ms| *ms <= TIME_MAX_MS);
         self.macs = self.macs.iter().filter_map(|text| mac(text)).collect();
-        self.tags.iter_mut().for_each(|tag| sanitize(tag, WORD_BYTES_MAX));
+        self.tags.iter_mut().for_each(|tag| sanitize_text(tag, WORD_BYTES_MAX));
         normalize_list(&mut self.addresses);
         normalize_list(&mut self.macs);
         normalize_list(&mut self.tags);
@@ -311,7 +318,7 @@ impl Guest {
 }
 
 /// Removes control characters and truncates to `bytes_max`.
-pub(super) fn sanitize(text: &mut String, bytes_max: usize) {
+pub(super) fn sanitize_text(text: &mut String, bytes_max: usize) {
     text.retain(|c| !c.is_control());
     if text.len() > bytes_max {
         let end = (0..=bytes_max).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
@@ -340,10 +347,11 @@ pub fn mac(text: &str) -> Option<String> {
 pub fn machine_id_hash(uuid: &str) -> Option<u64> {
     let digits = uuid.trim().replace('-', "").to_ascii_lowercase();
     let is_id = digits.len() == 32 && digits.bytes().all(|b| b.is_ascii_hexdigit());
-    (is_id && digits.bytes().any(|b| b != b'0')).then(|| hash(format!("guest {digits}").as_bytes()))
+    (is_id && digits.bytes().any(|b| b != b'0'))
+        .then(|| stable_hash(format!("guest {digits}").as_bytes()))
 }
 
 /// Returns a hash that is stable across nodes and versions.
-pub(super) fn hash(bytes: &[u8]) -> u64 {
+pub(super) fn stable_hash(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(*Sha256::digest(bytes).first_chunk().expect("SHA-256 has 32 bytes"))
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 
 use super::engine::{Engine, Health, Source, SourceStatus};
-use super::guest::{Guest, GuestKey, Kind, State, hash, mac, sanitize};
+use super::guest::{Guest, GuestKey, Kind, State, mac, sanitize_text, stable_hash};
 
 /// Maximum number of guests per node.
 pub const GUESTS_MAX: usize = 2_000;
@@ -60,7 +60,7 @@ impl Inventory {
         self.guests.shrink_to_fit();
         self.sources.truncate(SOURCES_MAX);
         self.sources.shrink_to_fit();
-        self.sources.iter_mut().for_each(|status| sanitize(&mut status.why, WHY_BYTES_MAX));
+        self.sources.iter_mut().for_each(|status| sanitize_text(&mut status.why, WHY_BYTES_MAX));
         self.macs = self.macs.iter().filter_map(|text| mac(text)).take(MACS_MAX).collect();
         self
     }
@@ -92,7 +92,7 @@ impl Inventory {
     /// Returns a hash of the inventory. Only the node that the inventory describes should compute
     /// it: a node of another version would drop unknown fields and get a different hash.
     pub fn digest(&self) -> u64 {
-        hash(&codec::encode(self))
+        stable_hash(&codec::encode(self))
     }
 
     /// Returns the guest counts.
@@ -205,13 +205,15 @@ impl SignedInventory {
     pub fn new(
         key: &Keypair,
         datacenter: DataCenterId,
-        edition: (u64, u64),
+        revision: (u64, u64),
         at_ms: u64,
         inventory: &Inventory,
     ) -> Self {
         let bytes = codec::encode(inventory);
-        let (node, digest, signature) = (key.node_id(), hash(&bytes), [0; SIGNATURE_LEN].into());
-        let mut signed = Self { node, edition, digest, at_ms, bytes: bytes.into(), signature };
+        let (node, digest, signature) =
+            (key.node_id(), stable_hash(&bytes), [0; SIGNATURE_LEN].into());
+        let mut signed =
+            Self { node, edition: revision, digest, at_ms, bytes: bytes.into(), signature };
         signed.signature = key.sign(Domain::Guests, &signed.signed_payload(datacenter)).into();
         signed
     }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::engine::Engine;
-use super::guest::{GuestKey, hash, sanitize};
+use super::guest::{GuestKey, sanitize_text, stable_hash};
 use crate::settings::is_tag;
 
 /// Maximum number of tags on a node or guest.
@@ -111,11 +111,14 @@ impl Labels {
     /// Returns a copy of the view, updated for the documents at the `changed` paths.
     #[must_use]
     pub fn after<'p>(&self, replica: &Replica, changed: impl Iterator<Item = &'p Path>) -> Self {
-        let mut marks = self.clone();
+        let mut labels = self.clone();
         for path in changed {
-            marks.read(path, replica.document(path).filter(|document| document.exists()));
+            labels.update_from_document(
+                path,
+                replica.document(path).filter(|document| document.exists()),
+            );
         }
-        marks
+        labels
     }
 
     /// Returns the tags of a node.
@@ -159,13 +162,12 @@ impl Labels {
         };
         let mut edit = Edit::default();
         for tag in add.iter().chain(remove) {
-            let field =
-                Field::named(tag).ok().filter(|_| is_well_formed(tag)).ok_or_else(|| {
-                    format!(
-                        "\"{tag:.80}\" is not a valid tag: use at most {TAG_BYTES_MAX} lowercase \
+            let field = Field::named(tag).ok().filter(|_| is_valid_tag(tag)).ok_or_else(|| {
+                format!(
+                    "\"{tag:.80}\" is not a valid tag: use at most {TAG_BYTES_MAX} lowercase \
                      letters, digits and _ - + ."
-                    )
-                })?;
+                )
+            })?;
             match (has.contains(tag), remove.contains(tag)) {
                 (false, false) => drop(edit.set.insert(field, json!(true))),
                 (true, true) => drop(edit.unset.insert(field)),
@@ -175,14 +177,17 @@ impl Labels {
         if has.len() + edit.set.len() - edit.unset.len() > TAGS_MAX {
             return Err(format!("a node or a guest has at most {TAGS_MAX} tags"));
         }
-        Ok((edit != Edit::default()).then(|| (record_path(&path), edit)))
+        Ok((edit != Edit::default()).then(|| (parse_record_path(&path), edit)))
     }
 
-    fn read(&mut self, path: &Path, document: Option<&Document>) -> Option<()> {
+    fn update_from_document(&mut self, path: &Path, document: Option<&Document>) -> Option<()> {
         if let Some(node) = path.as_str().strip_prefix(MAINTENANCE) {
-            let node = node.parse().ok().filter(|node| *path == Maintenance::path(node))?;
+            let node = node
+                .parse()
+                .ok()
+                .filter(|node| *path == Maintenance::record_path_for_node(node))?;
             self.maintenances.remove(&node);
-            self.maintenances.insert(node, Maintenance::read(document?)?);
+            self.maintenances.insert(node, Maintenance::from_document(document?)?);
             return Some(());
         }
         let rest = path.as_str().strip_prefix(TAGS)?;
@@ -196,7 +201,7 @@ impl Labels {
             None => None,
         };
         let fields = document.into_iter().flat_map(Document::fields);
-        let tags = fields.map(|(field, ..)| field.as_str()).filter(|tag| is_well_formed(tag));
+        let tags = fields.map(|(field, ..)| field.as_str()).filter(|tag| is_valid_tag(tag));
         let tags: Vec<String> = tags.take(2 * TAGS_MAX).map(str::to_owned).collect();
         let all = self.tags.entry(node).or_default();
         if tags.is_empty() {
@@ -236,23 +241,23 @@ impl Maintenance {
     /// Returns the edit that stores this maintenance state for `node`.
     pub fn edit(&self, node: &NodeId) -> (Path, Edit) {
         let mut kept = self.clone();
-        sanitize(&mut kept.reason, REASON_BYTES_MAX);
-        (Self::path(node), set_field_edit(STATE, json!(kept)))
+        sanitize_text(&mut kept.reason, REASON_BYTES_MAX);
+        (Self::record_path_for_node(node), set_field_edit(STATE, json!(kept)))
     }
 
     /// Returns the edit that ends the maintenance of `node`.
     pub fn end(node: &NodeId) -> (Path, Edit) {
-        (Self::path(node), Edit { remove: true, ..Edit::default() })
+        (Self::record_path_for_node(node), Edit { remove: true, ..Edit::default() })
     }
 
-    fn path(node: &NodeId) -> Path {
-        record_path(&format!("{MAINTENANCE}{node}"))
+    fn record_path_for_node(node: &NodeId) -> Path {
+        parse_record_path(&format!("{MAINTENANCE}{node}"))
     }
 
-    fn read(document: &Document) -> Option<(Self, Vec<DrainedGuest>)> {
+    fn from_document(document: &Document) -> Option<(Self, Vec<DrainedGuest>)> {
         let mut maintenance = Self::deserialize(document.value(STATE)?).ok()?;
-        sanitize(&mut maintenance.reason, REASON_BYTES_MAX);
-        sanitize(&mut maintenance.by, REASON_BYTES_MAX);
+        sanitize_text(&mut maintenance.reason, REASON_BYTES_MAX);
+        sanitize_text(&mut maintenance.by, REASON_BYTES_MAX);
         let stopped =
             document.fields().filter_map(|(_, value, _)| DrainedGuest::deserialize(value).ok());
         let mut stopped: Vec<DrainedGuest> = stopped.collect();
@@ -265,17 +270,17 @@ impl DrainedGuest {
     /// Returns the edit that records this guest as stopped. It is written before the guest is
     /// stopped, so that a crash cannot lose the record.
     pub fn edit(&self, node: &NodeId) -> (Path, Edit) {
-        (Maintenance::path(node), set_field_edit(&self.field(), json!(self)))
+        (Maintenance::record_path_for_node(node), set_field_edit(&self.field_name(), json!(self)))
     }
 
     /// Returns the edit that removes this guest from the list of stopped guests, once it is running
     /// again.
     pub fn end(&self, node: &NodeId) -> (Path, Edit) {
-        let unset = Field::named(&self.field()).into_iter().collect();
-        (Maintenance::path(node), Edit { unset, ..Edit::default() })
+        let unset = Field::named(&self.field_name()).into_iter().collect();
+        (Maintenance::record_path_for_node(node), Edit { unset, ..Edit::default() })
     }
 
-    fn field(&self) -> String {
+    fn field_name(&self) -> String {
         format!("guest-{:016x}", guest_hash(self.guest.engine, &self.guest.key))
     }
 }
@@ -291,13 +296,13 @@ pub struct TagRules {
 
 impl TagRules {
     /// Reads the rules from the current settings.
-    pub fn of(replica: &Replica, marks: &Labels) -> Self {
-        let options = replica.document(&record_path("options"));
+    pub fn of(replica: &Replica, labels: &Labels) -> Self {
+        let options = replica.document(&parse_record_path("options"));
         let field = |name| options.and_then(|it| it.value(name)).cloned().unwrap_or_default();
         let list = |value: &Value| BTreeSet::<String>::deserialize(value).unwrap_or_default();
         let access = field("user-tag-access");
         let (mut listed, existing) =
-            (list(&access["user-allow-list"]), marks.tags.values().flat_map(BTreeMap::values));
+            (list(&access["user-allow-list"]), labels.tags.values().flat_map(BTreeMap::values));
         let allowed = match access["user-allow"].as_str() {
             Some("none") => Some(BTreeSet::new()),
             Some("list") => Some(listed),
@@ -316,16 +321,16 @@ impl TagRules {
     }
 }
 
-fn is_well_formed(tag: &str) -> bool {
+fn is_valid_tag(tag: &str) -> bool {
     tag.len() <= TAG_BYTES_MAX && is_tag(tag)
 }
 
 /// Hashes a guest key, which may be long or contain characters that are invalid in a path.
 fn guest_hash(engine: Engine, key: &str) -> u64 {
-    hash(format!("{engine}:{key}").as_bytes())
+    stable_hash(format!("{engine}:{key}").as_bytes())
 }
 
-fn record_path(path: &str) -> Path {
+fn parse_record_path(path: &str) -> Path {
     path.parse().expect("ids and hashes in hex are well-formed parts of a path")
 }
 

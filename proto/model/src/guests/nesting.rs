@@ -20,8 +20,8 @@ enum HardwareId<'i> {
 pub fn hosts(inventories: &[(NodeId, &Inventory)]) -> BTreeMap<NodeId, (NodeId, GuestKey)> {
     let mut members: BTreeMap<HardwareId<'_>, Vec<NodeId>> = BTreeMap::new();
     for (node, inventory) in inventories {
-        for known in hardware_ids(inventory.machine, &inventory.macs) {
-            members.entry(known).or_default().push(*node);
+        for hardware_id in hardware_ids(inventory.machine, &inventory.macs) {
+            members.entry(hardware_id).or_default().push(*node);
         }
     }
     let mut candidates: BTreeMap<NodeId, Vec<(NodeId, GuestKey)>> = BTreeMap::new();
@@ -29,8 +29,8 @@ pub fn hosts(inventories: &[(NodeId, &Inventory)]) -> BTreeMap<NodeId, (NodeId, 
         for guest in &inventory.guests {
             // Ignore identifiers shared by several members: Docker assigns the same MAC address on
             // every host.
-            let found =
-                hardware_ids(guest.machine, &guest.macs).filter_map(|known| members.get(&known));
+            let found = hardware_ids(guest.machine, &guest.macs)
+                .filter_map(|hardware_id| members.get(&hardware_id));
             let member = found.filter(|all| all.len() == 1).map(|all| all[0]).find(|it| it != host);
             if let Some(member) = member {
                 candidates.entry(member).or_default().push((*host, guest.full_key()));

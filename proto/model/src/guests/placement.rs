@@ -51,11 +51,14 @@ pub fn first_wait(others: usize, rng: &mut impl Rng) -> Duration {
 /// Returns the `count` members of `alive` that should store replicas of the inventory of `owner`,
 /// highest-ranked first. Never includes `owner`.
 pub fn replica_holders(
-    of: NodeId,
+    owner: NodeId,
     alive: impl IntoIterator<Item = NodeId>,
     count: usize,
 ) -> Vec<NodeId> {
-    let ranked = alive.into_iter().filter(|node| *node != of).map(|node| (weight(of, node), node));
+    let ranked = alive
+        .into_iter()
+        .filter(|node| *node != owner)
+        .map(|node| (rendezvous_weight(owner, node), node));
     let mut ranked: Vec<(u64, NodeId)> = ranked.collect();
     if ranked.len() > count {
         ranked.select_nth_unstable(count);
@@ -67,10 +70,10 @@ pub fn replica_holders(
 
 /// Returns the rendezvous weight. Node ids are public keys and already random, so SplitMix64 mixing
 /// is enough.
-fn weight(of: NodeId, keeper: NodeId) -> u64 {
+fn rendezvous_weight(owner: NodeId, candidate: NodeId) -> u64 {
     let start =
         |node: NodeId| u64::from_be_bytes(*node.0.first_chunk().expect("an id has 32 bytes"));
-    let mixed = start(of).rotate_left(32) ^ start(keeper);
+    let mixed = start(owner).rotate_left(32) ^ start(candidate);
     let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ (mixed >> 31)
@@ -144,9 +147,9 @@ impl InventoryPlacement {
                 wanted.insert((holding.node, to));
                 // When replicating a dead node's inventory, first ask whether the member already
                 // has it, because the other holders send the same inventory.
-                let has = (holding.node != self.me).then_some(holding.digest);
+                let assumed_digest = (holding.node != self.me).then_some(holding.digest);
                 let holder = self.holders.entry((holding.node, to));
-                let holder = holder.or_insert_with(|| HolderState::new(boot, has, now));
+                let holder = holder.or_insert_with(|| HolderState::new(boot, assumed_digest, now));
                 if holder.boot != boot {
                     (holder.boot, holder.next, holder.failures) = (boot, now, 0);
                 }
@@ -159,12 +162,12 @@ impl InventoryPlacement {
         offers
     }
 
-    /// Records the result of a replication request. `is_stored` is whether the member now has the
+    /// Records the result of a replication request. `matches_stored_document` is whether the member now has the
     /// inventory, or `None` if it did not respond.
-    pub fn on_offer_result(&mut self, now: Duration, offer: Offer, keeps: Option<bool>) {
+    pub fn on_offer_result(&mut self, now: Duration, offer: Offer, is_stored: Option<bool>) {
         let Some(holder) = self.holders.get_mut(&(offer.holding.node, offer.to)) else { return };
         holder.is_in_flight = false;
-        match keeps {
+        match is_stored {
             Some(true) => {
                 (holder.known_digest, holder.next, holder.failures) =
                     (Some(offer.holding.digest), now + RENEW_EVERY, 0);
@@ -185,11 +188,11 @@ impl InventoryPlacement {
 }
 
 impl HolderState {
-    fn new(boot: u64, has: Option<u64>, now: Duration) -> Self {
+    fn new(boot: u64, assumed_digest: Option<u64>, now: Duration) -> Self {
         let sends = TokenBucket::full(SEND_RATE_LIMIT, now);
         Self {
             boot,
-            known_digest: has,
+            known_digest: assumed_digest,
             next: now,
             sends,
             failures: 0,

@@ -175,12 +175,17 @@ impl Action {
     }
 
     /// Describes the state of the guest after the engine has performed the action.
-    pub fn outcome(self, taken: PowerOutcome, before: &Guest, now: Option<&Guest>) -> String {
+    pub fn outcome(
+        self,
+        engine_outcome: PowerOutcome,
+        before: &Guest,
+        now: Option<&Guest>,
+    ) -> String {
         let mut message = match now {
             None => format!("it has ended, and {} has removed it", before.engine),
             Some(now) => format!("it is {}", now.describe_state()),
         };
-        if taken == PowerOutcome::Killed
+        if engine_outcome == PowerOutcome::Killed
             || (self == Self::Stop && now.is_some_and(|it| it.word.ends_with(SIGKILL_SUFFIX)))
         {
             message += &format!("; it did not end in time, so {} killed it", before.engine);

@@ -139,11 +139,11 @@ fn inventory_signature_binds_node_and_cluster() {
 #[test]
 fn offers_are_rate_limited_and_renewed_after_restart() {
     let (me, mut alive) = (node(0), (1..=9).map(|n| (node(n), 1)).collect::<BTreeMap<_, _>>());
-    let mut keeping = InventoryPlacement::new(me);
+    let mut placement = InventoryPlacement::new(me);
     let mut round = |second: u64, digest: u64, alive: &BTreeMap<NodeId, u64>| {
         let now = Duration::from_secs(second);
-        let offers = keeping.offers(now, &[HeldInventory { node: me, digest }], alive);
-        offers.iter().for_each(|offer| keeping.on_offer_result(now, *offer, Some(true)));
+        let offers = placement.offers(now, &[HeldInventory { node: me, digest }], alive);
+        offers.iter().for_each(|offer| placement.on_offer_result(now, *offer, Some(true)));
         offers
     };
     let sent: usize = (0..600).map(|second| round(second, second, &alive).len()).sum();
@@ -174,21 +174,21 @@ fn holder_offers_foreign_inventory_only_while_owner_is_dead() {
     let mut alive: BTreeMap<_, _> = (0..9).map(|n| (node(n), 1)).collect();
     let me = replica_holders(node(0), alive.keys().copied(), 1)[0];
     alive.remove(&me);
-    let (mut keeping, held) =
+    let (mut placement, held) =
         (InventoryPlacement::new(me), [HeldInventory { node: node(0), digest: 7 }]);
-    assert_eq!(keeping.offers(Duration::ZERO, &held, &alive), []);
+    assert_eq!(placement.offers(Duration::ZERO, &held, &alive), []);
 
     alive.remove(&node(0));
-    let asked = keeping.offers(Duration::ZERO, &held, &alive);
-    keeping.on_offer_result(Duration::ZERO, asked[0], Some(false));
+    let offers = placement.offers(Duration::ZERO, &held, &alive);
+    placement.on_offer_result(Duration::ZERO, offers[0], Some(false));
 
     assert!(
-        asked.len() == REPLICA_COUNT - 1 && asked.iter().all(|offer| !offer.is_whole),
-        "{asked:?}"
+        offers.len() == REPLICA_COUNT - 1 && offers.iter().all(|offer| !offer.is_whole),
+        "{offers:?}"
     );
     assert_eq!(
-        keeping.offers(Duration::ZERO, &held, &alive),
-        [Offer { is_whole: true, ..asked[0] }]
+        placement.offers(Duration::ZERO, &held, &alive),
+        [Offer { is_whole: true, ..offers[0] }]
     );
 }
 

@@ -52,7 +52,7 @@ impl CertFiles {
     /// # Errors
     /// A message that names the invalid value.
     pub fn check(&self) -> Result<(), String> {
-        if !is_made_of(&self.serial, SERIAL_DIGITS_MAX, |c| c.is_ascii_hexdigit()) {
+        if !is_bounded_and_consists_of(&self.serial, SERIAL_DIGITS_MAX, |c| c.is_ascii_hexdigit()) {
             return Err(format!("a serial number has 1 to {SERIAL_DIGITS_MAX} hex digits"));
         }
         if self.mode & !0o770 != 0 {
@@ -142,10 +142,12 @@ fn base64url_error(what: &str) -> String {
 }
 
 fn is_token(text: &str) -> bool {
-    is_made_of(text, TOKEN_BYTES_MAX, |c| c.is_ascii_alphanumeric() || "-_".contains(c))
+    is_bounded_and_consists_of(text, TOKEN_BYTES_MAX, |c| {
+        c.is_ascii_alphanumeric() || "-_".contains(c)
+    })
 }
 
-fn is_made_of(text: &str, bytes_max: usize, is_allowed: fn(char) -> bool) -> bool {
+fn is_bounded_and_consists_of(text: &str, bytes_max: usize, is_allowed: fn(char) -> bool) -> bool {
     (1..=bytes_max).contains(&text.len()) && text.chars().all(is_allowed)
 }
 

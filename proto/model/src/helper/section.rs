@@ -54,7 +54,7 @@ impl HostConfigKind {
 
     /// Renders the host's files from the section's documents that apply to the host. An empty list
     /// makes the helper remove the files written earlier. `None` leaves them unchanged.
-    pub fn render(
+    pub fn render_files(
         self,
         documents: &BTreeMap<String, Fields>,
         roster: &Roster,
@@ -114,7 +114,7 @@ fn render_hosts(fields: &Fields, roster: &Roster) -> String {
         }
     }
     let entries = fields.get("entries").and_then(Value::as_object).into_iter().flatten();
-    for (name, ips) in entries.filter(|(name, _)| is_host(name)) {
+    for (name, ips) in entries.filter(|(name, _)| is_valid_host_name(name)) {
         let ips = ips.as_array().into_iter().flatten().filter_map(|ip| ip.as_str()?.parse().ok());
         lines.extend(ips.map(|ip: IpAddr| (name.clone(), ip)));
     }
@@ -132,7 +132,7 @@ fn render_known_hosts(fields: &Fields, roster: &Roster) -> String {
 
 /// Returns a member's host names, FQDN first, or `None` if its name is not a valid host name.
 fn host_names(member: &Member, fields: &Fields) -> Option<Vec<String>> {
-    let name = Some(&member.name).filter(|name| is_host(name))?;
+    let name = Some(&member.name).filter(|name| is_valid_host_name(name))?;
     let domain = fields.get("domain").and_then(Value::as_str);
     Some(
         domain.map(|domain| format!("{name}.{domain}")).into_iter().chain([name.clone()]).collect(),
@@ -153,24 +153,26 @@ fn render_nftables(table: &str, roster: &Roster) -> String {
     script
 }
 
-fn is_host(name: &str) -> bool {
+fn is_valid_host_name(name: &str) -> bool {
     name.parse::<HostName>().is_ok()
 }
 
 /// Returns the servers in the field `list`. Anything but a host name or IP address is dropped, to
 /// prevent injection.
-fn servers<'a>(fields: &'a Fields, list: &str) -> Vec<&'a str> {
+fn valid_ntp_servers<'a>(fields: &'a Fields, list: &str) -> Vec<&'a str> {
     let named = fields.get(list).and_then(Value::as_array).into_iter().flatten();
     named
         .filter_map(Value::as_str)
-        .filter(|name| is_host(name) || name.parse::<IpAddr>().is_ok())
+        .filter(|name| is_valid_host_name(name) || name.parse::<IpAddr>().is_ok())
         .collect()
 }
 
 /// Renders a timesyncd.conf(5) file.
 fn render_timesyncd(fields: &Fields) -> String {
-    let (ntp, fallback) =
-        (servers(fields, "servers").join(" "), servers(fields, "fallback").join(" "));
+    let (ntp, fallback) = (
+        valid_ntp_servers(fields, "servers").join(" "),
+        valid_ntp_servers(fields, "fallback").join(" "),
+    );
     format!("[Time]\nNTP={ntp}\nFallbackNTP={fallback}\n")
 }
 
@@ -178,7 +180,7 @@ fn render_timesyncd(fields: &Fields) -> String {
 fn render_chrony(fields: &Fields) -> String {
     let lines = |list, more| {
         let line = move |server| format!("server {server} iburst{more}\n");
-        servers(fields, list).into_iter().map(line)
+        valid_ntp_servers(fields, list).into_iter().map(line)
     };
     lines("servers", " prefer").chain(lines("fallback", "")).collect()
 }

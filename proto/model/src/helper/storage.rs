@@ -116,7 +116,7 @@ impl Storage {
     /// # Errors
     /// A message that names the invalid field and its allowed values. It never quotes a password.
     pub fn layout(&self, id: &str, credentials: &Path) -> Result<Layout, String> {
-        if !is_name(id) {
+        if !is_plain_name(id) {
             return Err(format!("{id:?} is not a valid storage name"));
         }
         let path = format!("/{}", validate_path("path", &self.path)?);
@@ -138,10 +138,20 @@ impl Storage {
             )
         });
         let folders = folders.map(|folder| folder.map(str::to_owned)).collect::<Result<_, _>>()?;
-        Ok(Layout { unit: self.unit(id, &path, credentials)?, path, mount_point, folders })
+        Ok(Layout {
+            unit: self.render_mount_unit(id, &path, credentials)?,
+            path,
+            mount_point,
+            folders,
+        })
     }
 
-    fn unit(&self, id: &str, path: &str, file: &Path) -> Result<Option<MountUnit>, String> {
+    fn render_mount_unit(
+        &self,
+        id: &str,
+        path: &str,
+        file: &Path,
+    ) -> Result<Option<MountUnit>, String> {
         let given = self.options.split(',').map(str::trim).filter(|one| !one.is_empty());
         let mut options: Vec<_> = given.map(validate_option).collect::<Result<_, _>>()?;
         let mut credentials = None;
@@ -205,10 +215,10 @@ fn render_credentials(
     [("username", user), ("password", password)].into_iter().chain(domain).map(line).collect()
 }
 
-fn validate_option(given: &str) -> Result<String, String> {
-    let (name, value) = given.split_once('=').unwrap_or((given, "1"));
-    match OPTIONS.split(' ').any(|known| known == name) && is_name(value) {
-        true => Ok(given.to_owned()),
+fn validate_option(option: &str) -> Result<String, String> {
+    let (name, value) = option.split_once('=').unwrap_or((option, "1"));
+    match OPTIONS.split(' ').any(|known| known == name) && is_plain_name(value) {
+        true => Ok(option.to_owned()),
         false => Err(format!(
             "the mount option {name:.40?} is not allowed in this form: use common options, such as \
              ro or vers=4.2"
@@ -220,7 +230,7 @@ fn validate_option(given: &str) -> Result<String, String> {
 /// trailing slashes.
 fn validate_path<'p>(field: &str, path: &'p str) -> Result<&'p str, String> {
     let inner = path.trim_matches('/');
-    match inner.split('/').all(is_name) {
+    match inner.split('/').all(is_plain_name) {
         true => Ok(inner),
         false => {
             Err(format!("{field} must be a path of letters, digits and . _ -, and is {path:.200?}"))
@@ -228,7 +238,7 @@ fn validate_path<'p>(field: &str, path: &'p str) -> Result<&'p str, String> {
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_plain_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
 }
@@ -243,7 +253,7 @@ mod tests {
     #[test]
     fn share_renders_to_unit_without_its_password() {
         let more = json!({"username": "u", "password": "a,b", "options": "soft, uid=7", "content": ["iso"]});
-        let Layout { unit, folders, .. } = layout(more).unwrap();
+        let Layout { unit, folders, .. } = cifs_layout_with(more).unwrap();
         let MountUnit { name, text, credentials } = unit.unwrap();
         assert_eq!(name, "mnt-nas\\x2d1.mount");
         let mount = "What=//nas/data\nWhere=/mnt/nas-1\nType=cifs\nOptions=soft,uid=7,credentials=/c,nosuid,nodev,";
@@ -273,14 +283,15 @@ mod tests {
             json!({"path": "/"}),
             json!({"content": ["iso"], "content-dirs": {"iso": "../../etc"}}),
         ] {
-            assert!(layout(more.clone()).is_err(), "{more}");
+            assert!(cifs_layout_with(more.clone()).is_err(), "{more}");
         }
     }
 
-    fn layout(more: Value) -> Result<Layout, String> {
+    fn cifs_layout_with(extra_fields: Value) -> Result<Layout, String> {
         let usual =
             json!({"type": "cifs", "server": "nas", "share": "data", "path": "/mnt/nas-1/"});
-        let fields = [usual, more].into_iter().flat_map(|part| part.as_object().unwrap().clone());
+        let fields =
+            [usual, extra_fields].into_iter().flat_map(|part| part.as_object().unwrap().clone());
         deserialize_document::<Storage>("storage/nas1", fields.collect())
             .unwrap()
             .layout("nas1", Path::new("/c"))

@@ -59,12 +59,12 @@ impl SignedNodeMeta {
     pub(super) fn sign(
         key: &Keypair,
         datacenter: DataCenterId,
-        moment: MetaVersion,
+        version: MetaVersion,
         mut facts: BTreeMap<String, String>,
     ) -> Self {
         let node = key.node_id();
         let body = loop {
-            let body = Body { datacenter, node, moment, facts };
+            let body = Body { datacenter, node, moment: version, facts };
             let encoded = codec::encode(&body);
             if encoded.len() + SIGNATURE_LEN <= RECORD_BYTES_MAX {
                 break encoded;
@@ -85,13 +85,13 @@ impl SignedNodeMeta {
     pub(super) fn decode(bytes: ByteBuf) -> Result<Self, DecodeError> {
         let body = bytes.get(SIGNATURE_LEN..).unwrap_or_default();
         let body: Body = codec::decode(body, RECORD_BYTES_MAX - SIGNATURE_LEN)?;
-        let Body { datacenter, node, moment, facts } = body;
+        let Body { datacenter, node, moment: version, facts } = body;
         let facts = facts.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        Ok(Self { datacenter, node, version: moment, meta: Arc::new(NodeMeta::read(facts)), bytes })
+        Ok(Self { datacenter, node, version, meta: Arc::new(NodeMeta::read(facts)), bytes })
     }
 
     /// Returns whether the record carries a valid signature of its node.
-    pub(super) fn is_signed(&self) -> bool {
+    pub(super) fn has_valid_signature(&self) -> bool {
         let parts = self.bytes.split_first_chunk();
         parts.is_some_and(|(signature, body)| {
             self.node.verify(Domain::Vitals, body, signature).is_ok()

@@ -100,7 +100,7 @@ pub struct NodeMetaTable {
     facts: BTreeMap<String, String>,
     /// The members whose records are stored, excluding this node.
     members: BTreeMap<NodeIdPrefix, NodeId>,
-    known: BTreeMap<NodeId, StoredMeta>,
+    stored: BTreeMap<NodeId, StoredMeta>,
     /// The last node whose record was sent in the previous message. If not all records fit, the
     /// next message continues after it.
     last_sent: Option<NodeId>,
@@ -122,17 +122,26 @@ impl NodeMetaTable {
         let own =
             SignedNodeMeta::sign(&key, datacenter, MetaVersion { boot, count: 1 }, facts.clone());
         let (members, known) = (BTreeMap::new(), BTreeMap::new());
-        Self { key, datacenter, own, facts, members, known, last_sent: None, has_urgent: false }
+        Self {
+            key,
+            datacenter,
+            own,
+            facts,
+            members,
+            stored: known,
+            last_sent: None,
+            has_urgent: false,
+        }
     }
 
     /// Sets the members whose records are stored, and drops all other records.
     pub fn set_members(&mut self, members: &BTreeSet<NodeId>) {
-        self.known.retain(|node, _| members.contains(node));
+        self.stored.retain(|node, _| members.contains(node));
         self.members = members.iter().map(|node| (id_prefix(node), *node)).collect();
     }
 
     /// Updates this node's metadata. No new record is signed if the facts are unchanged.
-    pub fn set_own(&mut self, own: &NodeMeta) {
+    pub fn set_own_metadata(&mut self, own: &NodeMeta) {
         let facts = own.facts();
         if self.facts != facts {
             self.facts = facts;
@@ -142,11 +151,11 @@ impl NodeMetaTable {
 
     /// Signs the same facts again with a new version, as a heartbeat.
     pub fn renew(&mut self) {
-        self.sign_own(self.own.version.next());
+        self.sign_own_record(self.own.version.next());
     }
 
-    fn sign_own(&mut self, moment: MetaVersion) {
-        self.own = SignedNodeMeta::sign(&self.key, self.datacenter, moment, self.facts.clone());
+    fn sign_own_record(&mut self, version: MetaVersion) {
+        self.own = SignedNodeMeta::sign(&self.key, self.datacenter, version, self.facts.clone());
     }
 
     /// Returns whether a record with a change other than load or memory usage has arrived since the
@@ -157,22 +166,22 @@ impl NodeMetaTable {
 
     /// Returns the number of nodes in this node's digest.
     pub fn entries(&self) -> usize {
-        1 + self.known.len()
+        1 + self.stored.len()
     }
 
     /// Returns the other members' metadata, each with its last-seen time.
     pub fn all(&self) -> impl Iterator<Item = (NodeId, &Arc<NodeMeta>, Duration)> {
-        self.known.iter().map(|(node, known)| (*node, &known.record.meta, known.last_seen))
+        self.stored.iter().map(|(node, known)| (*node, &known.record.meta, known.last_seen))
     }
 
     /// Returns when a node was last heard from.
     pub fn last_seen(&self, node: &NodeId) -> Option<Duration> {
-        self.known.get(node).map(|known| known.last_seen)
+        self.stored.get(node).map(|known| known.last_seen)
     }
 
     /// Evicts the records of nodes that have been silent for [`RETENTION`].
     pub fn evict_stale(&mut self, now: Duration) {
-        self.known.retain(|_, known| now.saturating_sub(known.last_seen) < RETENTION);
+        self.stored.retain(|_, known| now.saturating_sub(known.last_seen) < RETENTION);
     }
 
     /// Returns the digest message that starts an exchange.
@@ -188,14 +197,15 @@ impl NodeMetaTable {
     fn records(&self) -> impl Iterator<Item = (&SignedNodeMeta, Option<Duration>)> {
         let me = self.own.node;
         let before =
-            self.known.range(..me).map(|(_, known)| (&known.record, Some(known.last_seen)));
-        let after = self.known.range(me..).map(|(_, known)| (&known.record, Some(known.last_seen)));
+            self.stored.range(..me).map(|(_, known)| (&known.record, Some(known.last_seen)));
+        let after =
+            self.stored.range(me..).map(|(_, known)| (&known.record, Some(known.last_seen)));
         before.chain([(&self.own, None)]).chain(after)
     }
 
     /// Returns the records that a peer lacks, in node order, as many as fit in one message. If not
     /// all fit, this node's record has priority and the others are sent round-robin.
-    fn select_records(
+    fn select_records_to_send(
         &mut self,
         now: Duration,
         lacks: impl Fn(&SignedNodeMeta) -> bool,
@@ -242,8 +252,9 @@ impl NodeMetaTable {
                 let news = self.merge_records(now, records)?;
                 let wanted: BTreeSet<NodeIdPrefix> =
                     wanted.into_iter().take(DIGEST_ENTRIES_MAX).collect();
-                let records =
-                    self.select_records(now, |record| wanted.contains(&id_prefix(&record.node)));
+                let records = self.select_records_to_send(now, |record| {
+                    wanted.contains(&id_prefix(&record.node))
+                });
                 let answer =
                     (!records.is_empty()).then(|| codec::encode(&MetaMessage::Words(records)));
                 Ok(MetaExchangeOutcome { answer, news })
@@ -265,18 +276,18 @@ impl NodeMetaTable {
         }
         let theirs: BTreeMap<NodeIdPrefix, MetaVersion> =
             digest.iter().map(|MetaDigestEntry(node, at)| (*node, *at)).collect();
-        if let Some(known) = self.known.get_mut(&from)
+        if let Some(known) = self.stored.get_mut(&from)
             && theirs.get(&id_prefix(&from)) == Some(&known.record.version)
         {
             // The node itself confirms that its record is current.
             known.last_seen = now;
         }
-        let records = self.select_records(now, |record| {
+        let records = self.select_records_to_send(now, |record| {
             theirs.get(&id_prefix(&record.node)).is_none_or(|at| *at < record.version)
         });
         let is_later = |(node, at): (&NodeIdPrefix, &MetaVersion)| {
             let here = match self.members.get(node) {
-                Some(member) => self.known.get(member).map(|known| known.record.version),
+                Some(member) => self.stored.get(member).map(|known| known.record.version),
                 // Request our own record too if the peer has a newer version. That happens when
                 // this node's start counter was rolled back.
                 None if *node == id_prefix(&self.own.node) => Some(self.own.version),
@@ -292,10 +303,10 @@ impl NodeMetaTable {
     fn merge_records(
         &mut self,
         now: Duration,
-        passed: Vec<ForwardedRecord>,
+        records: Vec<ForwardedRecord>,
     ) -> Result<bool, InvalidMessage> {
         let (mut news, mut last) = (false, None);
-        for ForwardedRecord { word: record, age_s } in passed {
+        for ForwardedRecord { word: record, age_s } in records {
             let record = SignedNodeMeta::decode(record)?;
             let node = record.node;
             if last >= Some(node) || record.datacenter != self.datacenter {
@@ -307,7 +318,7 @@ impl NodeMetaTable {
             let is_own = node == self.own.node;
             let before = match is_own {
                 true => Some(self.own.version),
-                false => self.known.get(&node).map(|known| known.record.version),
+                false => self.stored.get(&node).map(|known| known.record.version),
             };
             let heard = now.saturating_sub(Duration::from_secs(age_s));
             let is_member = self.members.get(&id_prefix(&node)) == Some(&node);
@@ -317,18 +328,18 @@ impl NodeMetaTable {
             {
                 continue;
             }
-            if !record.is_signed() {
+            if !record.has_valid_signature() {
                 return Err(InvalidMessage::Unsigned);
             }
             if is_own {
                 // A peer has a newer version of this node's own record, so the disk and its start
                 // counter were rolled back. Sign a version above it.
-                self.sign_own(record.version.next());
+                self.sign_own_record(record.version.next());
                 continue;
             }
             let is_urgent = |known: &StoredMeta| record.meta.is_urgent_after(&known.record.meta);
-            self.has_urgent = self.has_urgent || self.known.get(&node).is_none_or(is_urgent);
-            self.known.insert(node, StoredMeta { record, last_seen: heard });
+            self.has_urgent = self.has_urgent || self.stored.get(&node).is_none_or(is_urgent);
+            self.stored.insert(node, StoredMeta { record, last_seen: heard });
             news = true;
         }
         Ok(news)
@@ -359,15 +370,15 @@ mod tests {
     }
 
     /// Returns the table of node `n` in a five-node cluster.
-    fn table(n: u8, boot: u64) -> NodeMetaTable {
-        let mut book =
+    fn table_of_node(n: u8, boot: u64) -> NodeMetaTable {
+        let mut meta_table =
             NodeMetaTable::new(key(n), DataCenterId([1; 16]), boot, &meta_with_load(f64::from(n)));
-        book.set_members(&(1..=5).filter(|other| *other != n).map(id).collect());
-        book
+        meta_table.set_members(&(1..=5).filter(|other| *other != n).map(id).collect());
+        meta_table
     }
 
     /// Runs one exchange initiated by `a`.
-    fn exchange(a: &mut NodeMetaTable, b: &mut NodeMetaTable, now: Duration) {
+    fn run_exchange(a: &mut NodeMetaTable, b: &mut NodeMetaTable, now: Duration) {
         let (of_a, of_b) = (a.own.node, b.own.node);
         let answer =
             b.handle_message(now, of_a, &a.digest_message()).expect("it is well-formed").answer;
@@ -376,19 +387,22 @@ mod tests {
         last.into_iter().for_each(|last| drop(b.handle_message(now, of_a, &last).unwrap()));
     }
 
-    fn load(book: &NodeMetaTable, of: u8) -> Option<f64> {
-        book.known.get(&id(of)).and_then(|known| known.record.meta.load1)
+    fn stored_load_of(meta_table: &NodeMetaTable, of: u8) -> Option<f64> {
+        meta_table.stored.get(&id(of)).and_then(|known| known.record.meta.load1)
     }
 
     #[test]
     fn one_exchange_updates_both_nodes() {
-        let [mut a, mut b, mut c] = [1, 2, 3].map(|n| table(n, 1));
-        exchange(&mut a, &mut b, NOW);
-        assert_eq!((load(&a, 2), load(&b, 1)), (Some(2.0), Some(1.0)));
-        b.set_own(&meta_with_load(9.0));
-        exchange(&mut c, &mut b, NOW);
-        exchange(&mut a, &mut c, NOW);
-        assert_eq!((load(&a, 2), load(&a, 3), load(&c, 1)), (Some(9.0), Some(3.0), Some(1.0)));
+        let [mut a, mut b, mut c] = [1, 2, 3].map(|n| table_of_node(n, 1));
+        run_exchange(&mut a, &mut b, NOW);
+        assert_eq!((stored_load_of(&a, 2), stored_load_of(&b, 1)), (Some(2.0), Some(1.0)));
+        b.set_own_metadata(&meta_with_load(9.0));
+        run_exchange(&mut c, &mut b, NOW);
+        run_exchange(&mut a, &mut c, NOW);
+        assert_eq!(
+            (stored_load_of(&a, 2), stored_load_of(&a, 3), stored_load_of(&c, 1)),
+            (Some(9.0), Some(3.0), Some(1.0))
+        );
     }
 
     #[test]
@@ -450,23 +464,23 @@ mod tests {
             colours: vec!["red"],
         });
         let record = [&key(1).sign(Domain::Vitals, &body)[..], &body].concat();
-        let [mut b, mut c] = [2, 3].map(|n| table(n, 1));
+        let [mut b, mut c] = [2, 3].map(|n| table_of_node(n, 1));
         b.merge_records(NOW, vec![ForwardedRecord { word: record.clone().into(), age_s: 0 }])
             .expect("it is signed");
 
-        exchange(&mut c, &mut b, NOW);
+        run_exchange(&mut c, &mut b, NOW);
 
-        assert_eq!(load(&c, 1), Some(7.0));
-        assert_eq!(c.known[&id(1)].record.bytes, record);
+        assert_eq!(stored_load_of(&c, 1), Some(7.0));
+        assert_eq!(c.stored[&id(1)].record.bytes, record);
     }
 
     /// When the updates exceed one message, nodes with high ids must not starve.
     #[test]
     fn oversized_backlog_is_sent_round_robin() {
         let (nodes, facts) = (3..200_u8, BTreeMap::from([("x".to_owned(), "x".repeat(600))]));
-        let [mut a, mut b] = [1, 2].map(|n| table(n, 1));
-        for book in [&mut a, &mut b] {
-            book.set_members(&nodes.clone().map(id).collect());
+        let [mut a, mut b] = [1, 2].map(|n| table_of_node(n, 1));
+        for meta_table in [&mut a, &mut b] {
+            meta_table.set_members(&nodes.clone().map(id).collect());
         }
         for second in 1..=15 {
             for node in nodes.clone() {
@@ -477,16 +491,16 @@ mod tests {
                 a.merge_records(NOW, vec![ForwardedRecord { word: record, age_s: 0 }])
                     .expect("it is signed");
             }
-            exchange(&mut b, &mut a, NOW);
+            run_exchange(&mut b, &mut a, NOW);
         }
-        let latest = b.known.values().map(|known| known.record.version.count);
-        assert_eq!((b.known.len(), latest.min() > Some(8)), (nodes.len(), true));
+        let latest = b.stored.values().map(|known| known.record.version.count);
+        assert_eq!((b.stored.len(), latest.min() > Some(8)), (nodes.len(), true));
     }
 
     /// A member must not be able to forge another member's record.
     #[test]
     fn forged_record_is_rejected() {
-        let mut b = table(2, 1);
+        let mut b = table_of_node(2, 1);
         let at = MetaVersion { boot: u64::MAX, count: u64::MAX };
         let mut lie =
             SignedNodeMeta::sign(&key(3), DataCenterId([1; 16]), at, meta_with_load(9.0).facts());
@@ -498,15 +512,15 @@ mod tests {
         let lie =
             codec::encode(&MetaMessage::Words(vec![ForwardedRecord { word: lie.bytes, age_s: 0 }]));
         assert_eq!(b.handle_message(NOW, id(3), &lie), Err(InvalidMessage::Unsigned));
-        exchange(&mut table(1, 1), &mut b, NOW);
-        assert_eq!(load(&b, 1), Some(1.0), "the lie does not keep the truth out");
+        run_exchange(&mut table_of_node(1, 1), &mut b, NOW);
+        assert_eq!(stored_load_of(&b, 1), Some(1.0), "the lie does not keep the truth out");
     }
 
     /// Each member can store only one bounded record. Without that limit, 40 messages of 2.6 KB can
     /// grow an agent's memory by 158 MB.
     #[test]
     fn each_member_stores_at_most_one_record() {
-        let mut b = table(2, 1);
+        let mut b = table_of_node(2, 1);
         let record = |count, node: u8| {
             let facts = (0..64).map(|n| (format!("{n}"), "x".repeat(1_000))).collect();
             let record = SignedNodeMeta::sign(
@@ -521,7 +535,7 @@ mod tests {
         assert!(matches!(b.handle_message(NOW, id(3), &twice), Err(InvalidMessage::Content(_))));
         let non_member = codec::encode(&MetaMessage::Words(vec![record(1, 77)]));
         assert_eq!(b.handle_message(NOW, id(3), &non_member), Ok(MetaExchangeOutcome::default()));
-        assert_eq!(b.known.len(), 1);
+        assert_eq!(b.stored.len(), 1);
         assert!(
             b.records().all(|(record, _)| record.bytes.len() <= super::super::RECORD_BYTES_MAX)
         );
@@ -529,32 +543,32 @@ mod tests {
 
     #[test]
     fn forwarding_preserves_age_and_direct_contact_resets_it() {
-        let [mut a, mut b, mut c] = [1, 2, 3].map(|n| table(n, 1));
-        exchange(&mut a, &mut b, NOW);
+        let [mut a, mut b, mut c] = [1, 2, 3].map(|n| table_of_node(n, 1));
+        run_exchange(&mut a, &mut b, NOW);
         let later = NOW + Duration::from_secs(600);
-        exchange(&mut b, &mut c, later);
+        run_exchange(&mut b, &mut c, later);
         assert_eq!(c.last_seen(&id(1)), Some(NOW));
-        exchange(&mut a, &mut b, later);
+        run_exchange(&mut a, &mut b, later);
         assert_eq!(b.last_seen(&id(1)), Some(later));
         c.evict_stale(NOW + RETENTION);
         assert_eq!((c.last_seen(&id(1)), c.last_seen(&id(2))), (None, Some(later)));
     }
 
     #[test]
-    fn record_propagates_after_boot_number_rollback() {
-        let (mut before, mut b) = (table(1, 9), table(2, 1));
-        exchange(&mut before, &mut b, NOW);
-        let mut again = table(1, 3);
-        again.set_own(&meta_with_load(7.0));
-        exchange(&mut again, &mut b, NOW);
-        exchange(&mut again, &mut b, NOW);
-        assert_eq!(load(&b, 1), Some(7.0));
+    fn record_propagates_after_start_counter_rollback() {
+        let (mut before, mut b) = (table_of_node(1, 9), table_of_node(2, 1));
+        run_exchange(&mut before, &mut b, NOW);
+        let mut again = table_of_node(1, 3);
+        again.set_own_metadata(&meta_with_load(7.0));
+        run_exchange(&mut again, &mut b, NOW);
+        run_exchange(&mut again, &mut b, NOW);
+        assert_eq!(stored_load_of(&b, 1), Some(7.0));
     }
 
     proptest! {
         #[test]
         fn arbitrary_messages_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-            let _ = table(2, 1).handle_message(NOW, id(1), &bytes);
+            let _ = table_of_node(2, 1).handle_message(NOW, id(1), &bytes);
             let _ = SignedNodeMeta::decode(ByteBuf::from(bytes));
         }
     }

@@ -30,16 +30,16 @@ impl Deduplicator {
         data: &Value,
         at_ms: u64,
     ) -> Option<Notification> {
-        let severity = severity(kind, data)?;
+        let severity = event_severity(kind, data)?;
         let node = node.unwrap_or_default();
         let id = if !data["stamp"].is_null() || !data["ended_ms"].is_null() {
             // This event has its own unique stamp, so its ID omits the time. A node that was
             // offline sees the event much later than the others.
-            EventId { hash: hash(&[kind.as_bytes(), data.to_string().as_bytes()]), at_s: 0 }
+            EventId { hash: stable_hash(&[kind.as_bytes(), data.to_string().as_bytes()]), at_s: 0 }
         } else {
             // The message of a liveness event differs between nodes, so it is not hashed.
             let words = if data["was"].is_null() { message } else { "" };
-            self.next_event_id(hash(&[kind, node, words].map(str::as_bytes)), at_ms / 1000)
+            self.next_event_id(stable_hash(&[kind, node, words].map(str::as_bytes)), at_ms / 1000)
         };
         let path = data["path"].as_str().unwrap_or_default();
         let [kind, node, path, message] = [kind, node, path, message].map(str::to_owned);
@@ -67,7 +67,7 @@ pub fn is_expected_in_maintenance(kind: &str, data: &Value) -> bool {
         || (data["notice"] == "begins" && is_harmless())
 }
 
-fn severity(kind: &str, data: &Value) -> Option<Severity> {
+fn event_severity(kind: &str, data: &Value) -> Option<Severity> {
     let is_grave = || NoticeKind::ALL.iter().any(|one| one.as_str() == kind && one.is_critical());
     Some(match (kind, data["notice"].as_str()) {
         (_, Some("begins")) if is_grave() => Severity::Error,
@@ -87,7 +87,7 @@ fn severity(kind: &str, data: &Value) -> Option<Severity> {
 }
 
 /// Returns a hash that is stable across nodes and versions.
-pub(super) fn hash(parts: &[&[u8]]) -> u64 {
+pub(super) fn stable_hash(parts: &[&[u8]]) -> u64 {
     let mut hash = Sha256::new();
     for part in parts {
         hash.update((part.len() as u64).to_be_bytes());

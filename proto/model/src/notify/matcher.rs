@@ -57,11 +57,11 @@ impl Matcher {
 
     /// Returns whether the notification should go to this matcher's targets. A matcher without
     /// conditions matches everything.
-    pub fn matches(&self, one: &Notification) -> bool {
+    pub fn matches(&self, notification: &Notification) -> bool {
         let severities = Some(&self.match_severity).filter(|named| !named.is_empty());
-        let by_severity = severities.map(|named| named.contains(&one.severity));
+        let by_severity = severities.map(|named| named.contains(&notification.severity));
         let holds = |condition: &Condition| {
-            field_getter(&condition.field).is_some_and(|read| condition.matches(read(one)))
+            field_getter(&condition.field).is_some_and(|read| condition.matches(read(notification)))
         };
         let mut held = by_severity.into_iter().chain(self.match_field.iter().map(holds)).peekable();
         let matches = match self.mode {

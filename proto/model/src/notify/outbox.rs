@@ -12,7 +12,7 @@ use std::time::Duration;
 use peerage_types::id::NodeId;
 use peerage_types::time::Now;
 
-use super::dedup::hash;
+use super::dedup::stable_hash;
 use super::{EventId, Notification};
 
 /// Batching delay, so that notifications with a common cause go into one mail.
@@ -47,7 +47,7 @@ pub(super) const SENT_MAX: usize = 4096;
 /// Returns the nodes in the order in which they act as sender for `target`.
 pub fn rank_senders(target: &str, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
     let mut nodes = Vec::from_iter(nodes);
-    nodes.sort_by_cached_key(|node| hash(&[target.as_bytes(), node.as_bytes()]));
+    nodes.sort_by_cached_key(|node| stable_hash(&[target.as_bytes(), node.as_bytes()]));
     nodes
 }
 
@@ -66,13 +66,13 @@ pub enum Step {
 pub struct Outbox {
     me: NodeId,
     /// Events observed by this node and not yet delivered, oldest first.
-    waiting: VecDeque<Notification>,
+    pending: VecDeque<Notification>,
     /// The `down` events that this node observed while it could reach no other member.
     unreliable_downs: BTreeSet<EventId>,
     /// The current sender's index in the ranking of nodes. It advances when the sender makes no
     /// progress.
-    turn: usize,
-    turn_ends: Duration,
+    sender_index: usize,
+    failover_at: Duration,
     next_offer: Duration,
     offers_newest: bool,
     /// Notifications that this node has accepted for sending.
@@ -81,7 +81,7 @@ pub struct Outbox {
     cooldown_until: Duration,
     /// The delivered events. The value is `true` if this node delivered the event itself.
     sent: BTreeMap<EventId, bool>,
-    order: VecDeque<EventId>,
+    delivery_order: VecDeque<EventId>,
     dropped: u64,
 }
 
@@ -90,17 +90,17 @@ impl Outbox {
     pub fn new(me: NodeId) -> Self {
         Self {
             me,
-            waiting: VecDeque::new(),
+            pending: VecDeque::new(),
             unreliable_downs: BTreeSet::new(),
-            turn: 0,
-            turn_ends: Duration::ZERO,
+            sender_index: 0,
+            failover_at: Duration::ZERO,
             next_offer: Duration::ZERO,
             offers_newest: false,
             accepted: Vec::new(),
             is_sending: false,
             cooldown_until: Duration::ZERO,
             sent: BTreeMap::new(),
-            order: VecDeque::new(),
+            delivery_order: VecDeque::new(),
             dropped: 0,
         }
     }
@@ -110,13 +110,13 @@ impl Outbox {
         if is_delivered(&self.sent, notification.id) {
             return;
         }
-        if self.waiting.is_empty() {
-            self.turn = 0;
-            self.begin_turn(now.mono + BATCH_DELAY);
+        if self.pending.is_empty() {
+            self.sender_index = 0;
+            self.restart_failover_timer(now.mono + BATCH_DELAY);
         }
-        self.waiting.push_back(notification);
-        if self.waiting.len() > WAITING_MAX {
-            self.waiting.pop_front();
+        self.pending.push_back(notification);
+        if self.pending.len() > WAITING_MAX {
+            self.pending.pop_front();
             self.dropped += 1;
         }
     }
@@ -125,19 +125,19 @@ impl Outbox {
     /// members, since it may be the one that is partitioned.
     pub fn mark_isolated(&mut self) {
         self.unreliable_downs =
-            self.waiting.iter().filter(|one| one.kind == "down").map(|one| one.id).collect();
+            self.pending.iter().filter(|one| one.kind == "down").map(|one| one.id).collect();
     }
 
     /// If `event` reports a node alive, drops any pending `down` event for that node that was
     /// observed while this node was isolated. Returns whether there was one, in which case `event`
     /// need not be sent either.
     pub fn withdraw(&mut self, event: &Notification) -> bool {
-        let before = self.waiting.len();
+        let before = self.pending.len();
         if event.kind == "alive" {
-            self.waiting
+            self.pending
                 .retain(|one| one.node != event.node || !self.unreliable_downs.contains(&one.id));
         }
-        self.waiting.len() < before
+        self.pending.len() < before
     }
 
     /// Accepts notifications that the node `from` asks this node to deliver. Returns the IDs of
@@ -148,13 +148,13 @@ impl Outbox {
         offered: Vec<Notification>,
         now: Now,
     ) -> Vec<EventId> {
-        let mut known = Vec::new();
+        let mut already_delivered = Vec::new();
         self.accepted.retain(|(witness, _)| *witness != from);
         for one in offered.into_iter().take(OFFER_MAX) {
             let is_taken =
                 self.accepted.iter().any(|(_, other)| one.id.dedup_range().contains(&other.id));
             if is_delivered(&self.sent, one.id) {
-                known.push(one.id);
+                already_delivered.push(one.id);
             } else if !is_taken
                 && self.accepted.len() < ACCEPTED_MAX
                 && now.mono >= self.cooldown_until
@@ -162,7 +162,7 @@ impl Outbox {
                 self.accepted.push((from, one.sanitize()));
             }
         }
-        known
+        already_delivered
     }
 
     /// Records that another member has delivered these events.
@@ -185,16 +185,16 @@ impl Outbox {
     /// [`rank_senders`].
     pub fn step(&mut self, now: Now, senders: impl FnOnce() -> Vec<NodeId>) -> Option<Step> {
         if self.deadline().is_some_and(|deadline| deadline <= now.mono) {
-            let before = self.waiting.len();
-            self.waiting.retain(|one| now.wall_ms.saturating_sub(one.at_ms) < WAITING_MS_MAX);
-            self.dropped += (before - self.waiting.len()) as u64;
-            if now.mono >= self.turn_ends {
-                self.turn += 1;
-                self.begin_turn(now.mono);
+            let before = self.pending.len();
+            self.pending.retain(|one| now.wall_ms.saturating_sub(one.at_ms) < WAITING_MS_MAX);
+            self.dropped += (before - self.pending.len()) as u64;
+            if now.mono >= self.failover_at {
+                self.sender_index += 1;
+                self.restart_failover_timer(now.mono);
             }
             self.next_offer = now.mono + OFFER_EVERY;
             let (offer, senders) = (self.build_offer(now), senders());
-            match senders.get(self.turn % senders.len().max(1)) {
+            match senders.get(self.sender_index % senders.len().max(1)) {
                 Some(sender) if *sender == self.me => drop(self.accept_offer(self.me, offer, now)),
                 Some(sender) if !offer.is_empty() => return Some(Step::Offer(*sender, offer)),
                 _ => {}
@@ -209,12 +209,12 @@ impl Outbox {
 
     /// Returns when the next step is due in the absence of other input, on the [`Now::mono`] clock.
     pub fn deadline(&self) -> Option<Duration> {
-        (!self.waiting.is_empty()).then_some(self.next_offer)
+        (!self.pending.is_empty()).then_some(self.next_offer)
     }
 
     /// Returns the events observed by this node and not yet delivered, oldest first.
     pub fn waiting(&self) -> &VecDeque<Notification> {
-        &self.waiting
+        &self.pending
     }
 
     /// Returns the events that this node has delivered, for a member that was offline and observes
@@ -230,31 +230,33 @@ impl Outbox {
 
     fn build_offer(&mut self, now: Now) -> Vec<Notification> {
         let is_stuck = |oldest: &Notification| now.wall_ms.saturating_sub(oldest.at_ms) > STUCK_MS;
-        self.offers_newest = !self.offers_newest && self.waiting.front().is_some_and(is_stuck);
+        self.offers_newest = !self.offers_newest && self.pending.front().is_some_and(is_stuck);
         let skipped =
-            if self.offers_newest { self.waiting.len().saturating_sub(OFFER_MAX) } else { 0 };
-        self.waiting.iter().skip(skipped).take(OFFER_MAX).cloned().collect()
+            if self.offers_newest { self.pending.len().saturating_sub(OFFER_MAX) } else { 0 };
+        self.pending.iter().skip(skipped).take(OFFER_MAX).cloned().collect()
     }
 
-    fn begin_turn(&mut self, at: Duration) {
-        (self.next_offer, self.turn_ends) = (at, at + FAILOVER_TIMEOUT);
+    fn restart_failover_timer(&mut self, at: Duration) {
+        (self.next_offer, self.failover_at) = (at, at + FAILOVER_TIMEOUT);
     }
 
     fn record_delivered(&mut self, sent: &[EventId], is_own: bool, now: Now) {
         for id in sent.iter().take(SENT_MAX) {
             if !self.sent.contains_key(id) {
                 self.sent.insert(*id, is_own);
-                self.order.push_back(*id);
+                self.delivery_order.push_back(*id);
             }
         }
-        let before = self.waiting.len();
-        self.waiting.retain(|one| !is_delivered(&self.sent, one.id));
+        let before = self.pending.len();
+        self.pending.retain(|one| !is_delivered(&self.sent, one.id));
         self.accepted.retain(|(_, one)| !is_delivered(&self.sent, one.id));
-        if self.waiting.len() < before {
+        if self.pending.len() < before {
             // The current sender made progress, so restart its failover timeout.
-            self.begin_turn(now.mono + BATCH_DELAY);
+            self.restart_failover_timer(now.mono + BATCH_DELAY);
         }
-        for oldest in self.order.drain(..self.order.len().saturating_sub(SENT_MAX)) {
+        for oldest in
+            self.delivery_order.drain(..self.delivery_order.len().saturating_sub(SENT_MAX))
+        {
             self.sent.remove(&oldest);
         }
     }

@@ -92,14 +92,14 @@ pub struct Gotify {
 
 impl Gotify {
     /// Builds the HTTP request that delivers a message.
-    pub fn request(&self, letter: &NotificationMessage) -> WebRequest {
-        let priority = match letter.notification.severity {
+    pub fn request(&self, notification_message: &NotificationMessage) -> WebRequest {
+        let priority = match notification_message.notification.severity {
             Severity::Info => 1,
             Severity::Notice | Severity::Unknown => 3,
             Severity::Warning => 5,
             Severity::Error => 9,
         };
-        let body = json!({"title": letter.title(), "message": letter.text(), "priority": priority});
+        let body = json!({"title": notification_message.title(), "message": notification_message.body_text(), "priority": priority});
         let url = format!("{}/message", self.server.trim_end_matches('/'));
         let mut request = WebRequest::post(url, "application/json", body.to_string());
         request.headers.push(("x-gotify-key".to_owned(), self.token.clone()));
@@ -126,8 +126,11 @@ impl Webhook {
     /// # Errors
     /// A placeholder is invalid, or the request exceeds the size limit. The error never quotes a
     /// secret.
-    pub fn request(&self, letter: &NotificationMessage) -> Result<WebRequest, String> {
-        let (values, mut budget) = (letter.values(), EXPANDED_BYTES_MAX);
+    pub fn request(
+        &self,
+        notification_message: &NotificationMessage,
+    ) -> Result<WebRequest, String> {
+        let (values, mut budget) = (notification_message.template_values(), EXPANDED_BYTES_MAX);
         let mut filled = |text: &str| self.expand_template(text, &values, &mut budget);
         let body = match &self.body {
             Some(body) => filled(body)?,
@@ -202,13 +205,22 @@ pub struct NotificationMessage {
 impl NotificationMessage {
     /// Returns the subject and body of one mail for a batch of messages. The most severe one
     /// determines the subject.
-    pub fn mail(letters: &[Self]) -> (String, String) {
-        let most_severe = letters.iter().rev().max_by_key(|letter| letter.notification.severity);
+    pub fn mail(messages: &[Self]) -> (String, String) {
+        let most_severe = messages
+            .iter()
+            .rev()
+            .max_by_key(|notification_message| notification_message.notification.severity);
         let mut subject = most_severe.map(Self::title).unwrap_or_default();
-        if letters.len() > 1 {
-            subject += &format!(", and {} more", letters.len() - 1);
+        if messages.len() > 1 {
+            subject += &format!(", and {} more", messages.len() - 1);
         }
-        (subject, letters.iter().map(|letter| letter.text() + "\n\n").collect())
+        (
+            subject,
+            messages
+                .iter()
+                .map(|notification_message| notification_message.body_text() + "\n\n")
+                .collect(),
+        )
     }
 
     fn title(&self) -> String {
@@ -218,17 +230,22 @@ impl NotificationMessage {
         title.trim_end().to_owned()
     }
 
-    fn text(&self) -> String {
+    fn body_text(&self) -> String {
         let Notification { message, severity, .. } = &self.notification;
-        format!("{message}\n({}, seen by {} at {})", severity.as_str(), self.witness, self.time())
+        format!(
+            "{message}\n({}, seen by {} at {})",
+            severity.as_str(),
+            self.witness,
+            self.format_time()
+        )
     }
 
-    fn time(&self) -> String {
+    fn format_time(&self) -> String {
         let since = Duration::from_secs((self.notification.at_ms / 1000).min(RFC3339_MAX_S));
         humantime::format_rfc3339_seconds(UNIX_EPOCH + since).to_string()
     }
 
-    fn values(&self) -> Values {
+    fn template_values(&self) -> Values {
         let Notification { severity, kind, node, path, message, .. } = self.notification.clone();
         Values::from([
             ("datacenter", self.datacenter.clone()),
@@ -237,7 +254,7 @@ impl NotificationMessage {
             ("node", node),
             ("path", path),
             ("severity", severity.as_str().to_owned()),
-            ("time", self.time()),
+            ("time", self.format_time()),
             ("title", self.title()),
             ("witness", self.witness.clone()),
         ])

@@ -14,46 +14,46 @@ use crate::settings::deserialize_document;
 
 #[test]
 fn event_seen_by_all_is_sent_once_by_top_ranked_node() {
-    let mut sim = NotifySim::of(5);
+    let mut sim = NotifySim::with_nodes(5);
     for node in sim.ranked.clone() {
-        sim.observe(node, "down", "pve-9");
-        sim.run(1);
+        sim.observe_event(node, "down", "pve-9");
+        sim.run_for_seconds(1);
     }
-    sim.run(600);
-    assert_eq!(sim.got, [(sim.ranked[0], "down pve-9".to_owned())]);
+    sim.run_for_seconds(600);
+    assert_eq!(sim.deliveries, [(sim.ranked[0], "down pve-9".to_owned())]);
 }
 
 #[test]
 fn sender_fails_over_after_thirty_seconds() {
-    let mut sim = NotifySim::of(5);
+    let mut sim = NotifySim::with_nodes(5);
     sim.failing.insert(sim.ranked[0]);
     sim.observe_on_all("down", "pve-9");
-    sim.run(FAILOVER_TIMEOUT.as_secs());
-    assert_eq!(sim.got, []);
-    sim.run(2);
-    assert_eq!(sim.got, [(sim.ranked[1], "down pve-9".to_owned())]);
+    sim.run_for_seconds(FAILOVER_TIMEOUT.as_secs());
+    assert_eq!(sim.deliveries, []);
+    sim.run_for_seconds(2);
+    assert_eq!(sim.deliveries, [(sim.ranked[1], "down pve-9".to_owned())]);
 }
 
 #[test]
 fn recovered_target_gets_backlog_once_and_in_order() {
-    let mut sim = NotifySim::of(5);
+    let mut sim = NotifySim::with_nodes(5);
     sim.failing.extend(sim.ranked.clone());
     for n in 0..100 {
         sim.observe_on_all("down", &format!("n{n}"));
-        sim.run(6);
+        sim.run_for_seconds(6);
     }
     assert!(sim.attempts <= 62, "{} attempts", sim.attempts);
     sim.failing.clear();
-    sim.run(30);
+    sim.run_for_seconds(30);
     assert_eq!(sim.delivered(), (0..100).map(|n| format!("down n{n}")).collect::<Vec<_>>());
 }
 
 #[test]
 fn two_quick_down_events_are_both_sent() {
-    let mut sim = NotifySim::of(3);
+    let mut sim = NotifySim::with_nodes(3);
     for kind in ["down", "alive", "down"] {
         sim.observe_on_all(kind, "pve-9");
-        sim.run(3);
+        sim.run_for_seconds(3);
     }
     assert_eq!(sim.delivered(), ["down pve-9", "alive pve-9", "down pve-9"]);
 }
@@ -61,8 +61,8 @@ fn two_quick_down_events_are_both_sent() {
 #[test]
 fn isolated_node_withdraws_down_events_on_reconnect() {
     let mut outbox = Outbox::new(NodeId([1; 32]));
-    outbox.enqueue(event("down", "a"), at(0));
-    outbox.enqueue(event("down", "b"), at(0));
+    outbox.enqueue(event("down", "a"), time_at_second(0));
+    outbox.enqueue(event("down", "b"), time_at_second(0));
     assert!(!outbox.withdraw(&event("alive", "a")), "others could see that death, too");
     outbox.mark_isolated();
     assert!(outbox.withdraw(&event("alive", "a")));
@@ -72,21 +72,23 @@ fn isolated_node_withdraws_down_events_on_reconnect() {
 #[test]
 fn queue_is_bounded_by_count_and_age_and_counts_drops() {
     let mut outbox = Outbox::new(NodeId([1; 32]));
-    (0..WAITING_MAX + 7).for_each(|n| outbox.enqueue(event("down", &n.to_string()), at(0)));
+    (0..WAITING_MAX + 7)
+        .for_each(|n| outbox.enqueue(event("down", &n.to_string()), time_at_second(0)));
     assert_eq!((outbox.take_given_up(), outbox.waiting()[0].node.as_str()), (7, "7"));
-    assert_eq!(outbox.step(at(86_400), Vec::new), None);
+    assert_eq!(outbox.step(time_at_second(86_400), Vec::new), None);
     assert_eq!((outbox.take_given_up(), outbox.deadline()), (WAITING_MAX as u64, None));
 }
 
 #[test]
 fn rejected_notifications_do_not_block_new_ones() {
     let mut outbox = Outbox::new(NodeId([1; 32]));
-    (0..=OFFER_MAX).for_each(|n| outbox.enqueue(event("down", &n.to_string()), at(0)));
-    let last_offered =
-        [10, 1000, 1010].map(|second| match outbox.step(at(second), || vec![NodeId([2; 32])]) {
+    (0..=OFFER_MAX).for_each(|n| outbox.enqueue(event("down", &n.to_string()), time_at_second(0)));
+    let last_offered = [10, 1000, 1010].map(|second| {
+        match outbox.step(time_at_second(second), || vec![NodeId([2; 32])]) {
             Some(Step::Offer(_, mut offer)) => offer.pop().unwrap().node,
             other => panic!("{other:?}"),
-        });
+        }
+    });
     assert_eq!(last_offered, ["31", "32", "31"]);
 }
 
@@ -130,7 +132,7 @@ fn dispatch_encoding_matches_golden_file() {
 fn matcher_filters_by_severity_and_fields() {
     let matcher = |mut fields: Value| {
         (fields["type"], fields["target"]) = (json!("matcher"), json!(["ops"]));
-        document::<Matcher>(fields).checked()
+        parse_notify_document::<Matcher>(fields).checked()
     };
     let other = json!(["exact:node=db-1"]);
     for (fields, matches) in [
@@ -156,7 +158,7 @@ fn webhook_expands_placeholders_once_and_reports_errors() {
     let request = |body: &str| {
         let url = "https://h/{{secrets.key|urlencode}}";
         let fields = json!({"url": url, "method": "put", "body": body, "secret": {"key": "s/1"}});
-        document::<Webhook>(fields).request(&letter)
+        parse_notify_document::<Webhook>(fields).request(&letter)
     };
     let made = request("{\"a\": {\"text\": {{ node|tojson }}}}").unwrap();
     assert_eq!((made.method.as_str(), made.url.as_str()), ("PUT", "https://h/s%2F1"));
@@ -174,15 +176,15 @@ proptest! {
         losses in prop::collection::vec(any::<bool>(), 0..300),
         reaching in 0..5usize,
     ) {
-        let mut sim = NotifySim { losses, ..NotifySim::of(5) };
+        let mut sim = NotifySim { losses, ..NotifySim::with_nodes(5) };
         sim.failing.extend(sim.ranked.clone());
         sim.failing.remove(&sim.ranked[reaching]);
         for (n, (witness, pause)) in events.iter().enumerate() {
-            sim.observe(sim.ranked[*witness], "down", &n.to_string());
-            sim.run(*pause);
+            sim.observe_event(sim.ranked[*witness], "down", &n.to_string());
+            sim.run_for_seconds(*pause);
         }
         sim.losses.clear();
-        sim.run(400);
+        sim.run_for_seconds(400);
         prop_assert_eq!(BTreeSet::from_iter(sim.delivered()).len(), events.len());
         prop_assert!(sim.nodes.values().all(|(_, outbox)| outbox.deadline().is_none()));
     }
@@ -197,50 +199,51 @@ struct NotifySim {
     failing: BTreeSet<NodeId>,
     /// Which of the next messages are lost.
     losses: Vec<bool>,
-    got: Vec<(NodeId, String)>,
+    deliveries: Vec<(NodeId, String)>,
     attempts: usize,
     second: u64,
 }
 
 impl NotifySim {
-    fn of(count: u8) -> Self {
+    fn with_nodes(count: u8) -> Self {
         let ranked = rank_senders("ops", (0..count).map(|n| NodeId([n; 32])));
         let nodes = ranked.iter().map(|id| (*id, (Deduplicator::default(), Outbox::new(*id))));
         Self { nodes: nodes.collect(), ranked, ..Self::default() }
     }
 
-    fn observe(&mut self, node: NodeId, kind: &str, about: &str) {
-        let (now, (witness, outbox)) = (at(self.second), self.nodes.get_mut(&node).unwrap());
+    fn observe_event(&mut self, node: NodeId, kind: &str, about: &str) {
+        let (now, (witness, outbox)) =
+            (time_at_second(self.second), self.nodes.get_mut(&node).unwrap());
         let seen =
             witness.observe(kind, Some(about), &node.short(), &json!({"was": ""}), now.wall_ms);
         outbox.enqueue(seen.unwrap(), now);
     }
 
     fn observe_on_all(&mut self, kind: &str, about: &str) {
-        self.ranked.clone().into_iter().for_each(|node| self.observe(node, kind, about));
+        self.ranked.clone().into_iter().for_each(|node| self.observe_event(node, kind, about));
     }
 
     fn delivered(&self) -> Vec<String> {
-        self.got.iter().map(|(_, line)| line.clone()).collect()
+        self.deliveries.iter().map(|(_, line)| line.clone()).collect()
     }
 
-    fn run(&mut self, seconds: u64) {
+    fn run_for_seconds(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.second += 1;
-            let (now, ranked) = (at(self.second), self.ranked.clone());
+            let (now, ranked) = (time_at_second(self.second), self.ranked.clone());
             // All nodes choose their step before any message is delivered.
             let step =
                 |node: &NodeId| Some((*node, self.outbox(*node).step(now, || ranked.clone())?));
             for (node, step) in Vec::from_iter(ranked.iter().filter_map(step)) {
-                self.execute(node, step, now);
+                self.execute_step(node, step, now);
             }
         }
     }
 
-    fn execute(&mut self, node: NodeId, step: Step, now: Now) {
+    fn execute_step(&mut self, node: NodeId, step: Step, now: Now) {
         match step {
             Step::Offer(to, offered) => {
-                if !self.should_drop() {
+                if !self.should_drop_message() {
                     let known = self.outbox(to).accept_offer(node, offered, now);
                     self.send_ack(node, &known, now);
                 }
@@ -249,7 +252,7 @@ impl NotifySim {
                 self.attempts += 1;
                 batch.retain(|_| !self.failing.contains(&node));
                 let sent: Vec<_> = batch.iter().map(|(_, one)| one.id).collect();
-                self.got
+                self.deliveries
                     .extend(batch.iter().map(|(_, n)| (node, format!("{} {}", n.kind, n.node))));
                 self.outbox(node).on_send_result(&sent, now);
                 self.ranked.clone().into_iter().for_each(|other| self.send_ack(other, &sent, now));
@@ -258,12 +261,12 @@ impl NotifySim {
     }
 
     fn send_ack(&mut self, node: NodeId, sent: &[EventId], now: Now) {
-        if !self.should_drop() {
+        if !self.should_drop_message() {
             self.outbox(node).on_delivered(sent, now);
         }
     }
 
-    fn should_drop(&mut self) -> bool {
+    fn should_drop_message(&mut self) -> bool {
         self.losses.pop().unwrap_or(false)
     }
 
@@ -272,16 +275,16 @@ impl NotifySim {
     }
 }
 
-fn at(second: u64) -> Now {
+fn time_at_second(second: u64) -> Now {
     Now { mono: Duration::from_secs(second), wall_ms: 1_700_000_000_000 + second * 1000 }
 }
 
 fn event(kind: &str, node: &str) -> Notification {
     Deduplicator::default()
-        .observe(kind, Some(node), "why", &json!({"was": ""}), at(0).wall_ms)
+        .observe(kind, Some(node), "why", &json!({"was": ""}), time_at_second(0).wall_ms)
         .unwrap()
 }
 
-fn document<T: DeserializeOwned>(fields: Value) -> T {
+fn parse_notify_document<T: DeserializeOwned>(fields: Value) -> T {
     deserialize_document("notify/ops", serde_json::from_value(fields).unwrap()).unwrap()
 }

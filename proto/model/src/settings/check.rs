@@ -23,10 +23,11 @@ pub(super) struct KindDescription {
 
 /// Returns all schema violations of a document. References are checked separately, using
 /// [`super::references`].
-pub fn violations(path: &str, fields: &Fields) -> Vec<Violation> {
+pub fn section_violations(path: &str, fields: &Fields) -> Vec<Violation> {
     let Some(section) = Section::of(path) else { return Vec::new() };
     let mut faults = Vec::new();
-    let mut wrong = |place: &str, wrong| faults.push(Violation { place: place.to_owned(), wrong });
+    let mut wrong =
+        |field_path: &str, wrong| faults.push(Violation { place: field_path.to_owned(), wrong });
     match (section.id, section.id_in(path)) {
         (Some(form), Some(id)) if form.fits(id) => {}
         (None, None) => {}
@@ -70,10 +71,12 @@ pub fn new_violations(path: &str, before: &Fields, after: &Fields) -> Vec<Violat
     }
     let mut known = BTreeSet::new();
     if !before.is_empty() {
-        known.extend(violations(path, before));
+        known.extend(section_violations(path, before));
     }
-    let mut new: Vec<Violation> =
-        violations(path, after).into_iter().filter(|fault| !known.contains(fault)).collect();
+    let mut new: Vec<Violation> = section_violations(path, after)
+        .into_iter()
+        .filter(|fault| !known.contains(fault))
+        .collect();
     let Some(section) = Section::of(path).filter(|_| !before.is_empty()) else { return new };
     let of_type = before.get(TYPE).and_then(|name| section.of_type(name.as_str()?));
     let fixed = section.rules(of_type).filter(|rule| rule.fixed).map(|rule| rule.name);
@@ -95,11 +98,12 @@ pub fn new_violations(path: &str, before: &Fields, after: &Fields) -> Vec<Violat
 fn check_fields<'v>(
     rules: &[&'static Rule],
     fields: impl Iterator<Item = (&'v str, &'v Value)>,
-    below: &str,
+    parent_path: &str,
     faults: &mut Vec<Violation>,
 ) {
-    let place =
-        |name: &str| if below.is_empty() { name.to_owned() } else { format!("{below}.{name}") };
+    let field_path = |name: &str| {
+        if parent_path.is_empty() { name.to_owned() } else { format!("{parent_path}.{name}") }
+    };
     let mut missing: BTreeMap<&str, &Rule> =
         rules.iter().filter(|rule| rule.required).map(|rule| (rule.name, *rule)).collect();
     for (name, value) in fields {
@@ -109,28 +113,35 @@ fn check_fields<'v>(
             Some(rule) if rule.secret && is_sealed(value) => {}
             Some(rule) => {
                 let known = faults.len();
-                check(&rule.kind, value, &place(name), faults);
+                check_value(&rule.kind, value, &field_path(name), faults);
                 if rule.secret {
-                    faults[known..].iter_mut().for_each(Violation::redact);
+                    faults[known..].iter_mut().for_each(Violation::redact_value);
                 }
             }
             None => {
                 let near = closest_name(name, rules.iter().map(|rule| rule.name));
-                faults
-                    .push(Violation { place: place(name), wrong: ViolationKind::Unknown { near } });
+                faults.push(Violation {
+                    place: field_path(name),
+                    wrong: ViolationKind::Unknown { near },
+                });
             }
         }
     }
     for (name, rule) in missing {
         let KindDescription { expected, example } = describe_kind(&rule.kind);
         faults.push(Violation {
-            place: place(name),
+            place: field_path(name),
             wrong: ViolationKind::Missing { expected, example },
         });
     }
 }
 
-pub(super) fn check(kind: &'static Kind, value: &Value, place: &str, faults: &mut Vec<Violation>) {
+pub(super) fn check_value(
+    kind: &'static Kind,
+    value: &Value,
+    field_path: &str,
+    faults: &mut Vec<Violation>,
+) {
     let fits = match (kind, value) {
         (Kind::Text(form), Value::String(text)) => form.fits(text),
         (Kind::Choice(words), Value::String(text)) => words.contains(&text.as_str()),
@@ -142,22 +153,22 @@ pub(super) fn check(kind: &'static Kind, value: &Value, place: &str, faults: &mu
         (Kind::List(each), Value::Array(values)) => {
             let mut seen = BTreeSet::new();
             for (at, value) in values.iter().enumerate() {
-                check(each, value, &format!("{place}[{at}]"), faults);
+                check_value(each, value, &format!("{field_path}[{at}]"), faults);
                 if !seen.insert(value.to_string()) {
                     let wrong = ViolationKind::Twice { value: format_value(value) };
-                    faults.push(Violation { place: place.to_owned(), wrong });
+                    faults.push(Violation { place: field_path.to_owned(), wrong });
                 }
             }
             true
         }
         (Kind::Group(rules), Value::Object(fields)) => {
             let rules: Vec<&Rule> = rules.iter().collect();
-            check_fields(&rules, pairs(fields), place, faults);
+            check_fields(&rules, object_entries(fields), field_path, faults);
             true
         }
         (Kind::Named(each), Value::Object(fields)) => {
             for (name, value) in fields {
-                check(each, value, &format!("{place}.{name}"), faults);
+                check_value(each, value, &format!("{field_path}.{name}"), faults);
             }
             true
         }
@@ -165,7 +176,7 @@ pub(super) fn check(kind: &'static Kind, value: &Value, place: &str, faults: &mu
     };
     if !fits {
         faults.push(Violation {
-            place: place.to_owned(),
+            place: field_path.to_owned(),
             wrong: invalid_value(value, describe_kind(kind)),
         });
     }
@@ -173,7 +184,7 @@ pub(super) fn check(kind: &'static Kind, value: &Value, place: &str, faults: &mu
 
 /// Converts user input to `kind`: `a, b` becomes a list if a list is expected, and an integer or
 /// boolean becomes a string if a string is expected. Valid values are unchanged.
-pub(super) fn coerce(kind: &Kind, value: Value) -> Value {
+pub(super) fn coerce_to_kind(kind: &Kind, value: Value) -> Value {
     let is_text = |kind: &Kind| {
         matches!(kind, Kind::Text(_) | Kind::Choice(_) | Kind::Document(..) | Kind::Node)
     };
@@ -184,7 +195,7 @@ pub(super) fn coerce(kind: &Kind, value: Value) -> Value {
             parts.map(typed).collect()
         }
         (Kind::List(each), Value::Array(values)) => {
-            values.into_iter().map(|value| coerce(each, value)).collect()
+            values.into_iter().map(|value| coerce_to_kind(each, value)).collect()
         }
         // Parse a JSON string into a map. Values read from a file or prompt, and maps of secrets,
         // arrive as strings.
@@ -203,7 +214,7 @@ pub(super) fn coerce(kind: &Kind, value: Value) -> Value {
     }
 }
 
-fn pairs(fields: &Map<String, Value>) -> impl Iterator<Item = (&str, &Value)> {
+fn object_entries(fields: &Map<String, Value>) -> impl Iterator<Item = (&str, &Value)> {
     fields.iter().map(|(name, value)| (name.as_str(), value))
 }
 
@@ -270,7 +281,11 @@ fn parse_example(example: &str) -> Value {
 }
 
 /// Returns the closest known name, if its edit distance is at most two.
-fn closest_name(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'static str> {
-    let distance = known.map(|known| (levenshtein(name, known), known)).min()?;
+fn closest_name(
+    name: &str,
+    candidates: impl Iterator<Item = &'static str>,
+) -> Option<&'static str> {
+    let distance =
+        candidates.map(|candidates| (levenshtein(name, candidates), candidates)).min()?;
     (distance.0 <= 2 && distance.0 < name.chars().count()).then_some(distance.1)
 }

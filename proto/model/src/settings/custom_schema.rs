@@ -73,22 +73,22 @@ pub fn schema_violations(schema: &Value) -> Vec<Violation> {
     faults
 }
 
-fn check_schema(schema: &Value, place: &str, faults: &mut Vec<Violation>) {
-    let mut wrong = |place: &str, found: &Value, expected: &str, example: &str| {
+fn check_schema(schema: &Value, field_path: &str, faults: &mut Vec<Violation>) {
+    let mut wrong = |field_path: &str, found: &Value, expected: &str, example: &str| {
         let (found, expected, example) =
             (format_value(found), expected.to_owned(), example.to_owned());
         faults.push(Violation {
-            place: place.to_owned(),
+            place: field_path.to_owned(),
             wrong: ViolationKind::Value { found, expected, example },
         });
     };
     let Value::Object(keywords) = schema else {
-        return wrong(place, schema, "a JSON Schema", "{\"required\": [\"address\"]}");
+        return wrong(field_path, schema, "a JSON Schema", "{\"required\": [\"address\"]}");
     };
     let (mut below, is_type) =
         (Vec::new(), |name: &Value| TYPES.iter().any(|(one, ..)| name == one));
     for (keyword, value) in keywords {
-        let at = format!("{place}.{keyword}");
+        let at = format!("{field_path}.{keyword}");
         let is_count = value.is_u64();
         let (fits, expected, example) = match keyword.as_str() {
             "type" => {
@@ -133,8 +133,8 @@ fn check_schema(schema: &Value, place: &str, faults: &mut Vec<Violation>) {
             wrong(&at, value, expected, example);
         }
     }
-    for (place, schema) in below {
-        check_schema(schema, &place, faults);
+    for (field_path, schema) in below {
+        check_schema(schema, &field_path, faults);
     }
 }
 
@@ -148,18 +148,19 @@ pub fn custom_violations(schema: &Value, fields: &Fields) -> Vec<Violation> {
 }
 
 /// Returns whether the list of violations is complete rather than truncated.
-pub fn is_exhaustive(faults: &[Violation]) -> bool {
+pub fn is_violation_list_complete(faults: &[Violation]) -> bool {
     faults.len() < VIOLATIONS_MAX
 }
 
 fn check_object<'v>(
     schema: &Map<String, Value>,
     fields: impl Iterator<Item = (&'v str, &'v Value)> + Clone,
-    below: &str,
+    parent_path: &str,
     faults: &mut Vec<Violation>,
 ) {
-    let place =
-        |name: &str| if below.is_empty() { name.to_owned() } else { format!("{below}.{name}") };
+    let field_path = |name: &str| {
+        if parent_path.is_empty() { name.to_owned() } else { format!("{parent_path}.{name}") }
+    };
     let known = schema.get("properties").and_then(Value::as_object);
     let others = schema.get("additionalProperties").unwrap_or(&Value::Bool(true));
     let required = schema.get("required").and_then(Value::as_array);
@@ -169,11 +170,11 @@ fn check_object<'v>(
         missing.remove(name);
         match (known.and_then(|known| known.get(name)), others) {
             (Some(schema), _) | (None, schema @ Value::Object(_)) => {
-                check(schema, value, &place(name), faults);
+                check_value(schema, value, &field_path(name), faults);
             }
             (None, Value::Bool(false)) => {
                 faults.push(Violation {
-                    place: place(name),
+                    place: field_path(name),
                     wrong: ViolationKind::Unknown { near: None },
                 });
             }
@@ -187,18 +188,18 @@ fn check_object<'v>(
         let schema = known.and_then(|known| known.get(name)).unwrap_or(&Value::Null);
         let (expected, example) = describe_schema(schema);
         faults.push(Violation {
-            place: place(name),
+            place: field_path(name),
             wrong: ViolationKind::Missing { expected, example },
         });
     }
 }
 
-fn check(schema: &Value, value: &Value, place: &str, faults: &mut Vec<Violation>) {
+fn check_value(schema: &Value, value: &Value, field_path: &str, faults: &mut Vec<Violation>) {
     // An encrypted secret cannot be inspected; it was validated before encryption.
     let Some(schema) = schema.as_object().filter(|_| !is_sealed(value)) else { return };
     let mut wrong = |expected: String, example: String| {
         let wrong = ViolationKind::Value { found: format_value(value), expected, example };
-        faults.push(Violation { place: place.to_owned(), wrong });
+        faults.push(Violation { place: field_path.to_owned(), wrong });
     };
     let is_one = match schema.get("enum") {
         Some(Value::Array(all)) => all.iter().take(LISTED_MAX).any(|one| one == value),
@@ -241,11 +242,11 @@ fn check(schema: &Value, value: &Value, place: &str, faults: &mut Vec<Violation>
     match (value, schema.get("items")) {
         (Value::Object(fields), _) => {
             let fields = fields.iter().map(|(name, value)| (name.as_str(), value));
-            check_object(schema, fields, place, faults);
+            check_object(schema, fields, field_path, faults);
         }
         (Value::Array(all), Some(items)) => {
             for (at, value) in all.iter().enumerate() {
-                check(items, value, &format!("{place}[{at}]"), faults);
+                check_value(items, value, &format!("{field_path}[{at}]"), faults);
                 if faults.len() >= VIOLATIONS_MAX {
                     return;
                 }

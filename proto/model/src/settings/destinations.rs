@@ -124,14 +124,16 @@ mod tests {
         ("templates", ""),
     ];
 
-    fn rules(section: &'static Section) -> Vec<&'static Rule> {
+    fn all_field_rules(section: &'static Section) -> Vec<&'static Rule> {
         let of_types = section.types.iter().flat_map(|one| section.rules(Some(one)));
         of_types.chain(section.fields).collect()
     }
 
     #[test]
     fn every_section_with_a_secret_declares_its_destination_fields() {
-        for section in SECTIONS.iter().filter(|it| rules(it).iter().any(|rule| rule.secret)) {
+        for section in
+            SECTIONS.iter().filter(|it| all_field_rules(it).iter().any(|rule| rule.secret))
+        {
             assert!(section.destination_fields().is_some(), "{} declares none", section.name);
         }
     }
@@ -140,7 +142,7 @@ mod tests {
     fn every_field_beside_a_secret_is_classified() {
         for (name, destinations) in DESTINATIONS {
             let section = Section::of(name).unwrap();
-            let plain = rules(section).into_iter().filter(|rule| !rule.secret);
+            let plain = all_field_rules(section).into_iter().filter(|rule| !rule.secret);
             let plain: BTreeSet<&str> = plain.map(|rule| rule.name).collect();
             let (_, unguarded) = UNGUARDED.iter().find(|(other, _)| other == name).unwrap();
             let guarded = destinations.iter().copied().filter(|field| *field != TYPE);

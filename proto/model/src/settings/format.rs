@@ -14,12 +14,16 @@ pub struct Form {
     pub expected: &'static str,
     /// An example of a valid string.
     pub example: &'static str,
-    fits: fn(&str) -> bool,
+    validator: fn(&str) -> bool,
 }
 
 impl Form {
-    const fn new(expected: &'static str, example: &'static str, fits: fn(&str) -> bool) -> Self {
-        Self { expected, example, fits }
+    const fn new(
+        expected: &'static str,
+        example: &'static str,
+        validator: fn(&str) -> bool,
+    ) -> Self {
+        Self { expected, example, validator }
     }
 
     /// Returns whether the format allows multiple lines.
@@ -29,7 +33,7 @@ impl Form {
 
     /// Returns whether `text` is valid in this format.
     pub fn fits(&self, text: &str) -> bool {
-        (self.fits)(text)
+        (self.validator)(text)
     }
 }
 
@@ -90,7 +94,7 @@ pub(super) const SETTING: &Form =
     &Form::new("a document path or path prefix", "storage", |text| Path::setting(text).is_ok());
 
 pub(super) const HOST: &Form =
-    &Form::new("a host name or an IP address", "nas.example.org", is_host);
+    &Form::new("a host name or an IP address", "nas.example.org", is_host_name_or_ip);
 
 pub(super) const CERT_NAME: &Form = &Form::new(
     "a DNS name, in which {node} stands for the node's name, a wildcard, an IP address, or {address}",
@@ -153,7 +157,7 @@ pub(super) const URL: &Form = &Form::new(
 
 pub(super) const EMAIL: &Form = &Form::new("an e-mail address", "admin@example.org", |text| {
     let parts = text.rsplit_once('@');
-    parts.is_some_and(|(who, host)| !who.is_empty() && is_host(host))
+    parts.is_some_and(|(who, host)| !who.is_empty() && is_host_name_or_ip(host))
         && !text.contains(char::is_whitespace)
 });
 
@@ -259,7 +263,7 @@ static ALL: [&Form; 26] = [
     SECRET,
 ];
 
-fn is_host(text: &str) -> bool {
+fn is_host_name_or_ip(text: &str) -> bool {
     text.parse::<IpAddr>().is_ok() || text.parse::<HostName>().is_ok()
 }
 

@@ -20,10 +20,10 @@ pub struct Reference {
 /// Returns a document's references to other documents.
 pub fn references(path: &str, fields: &Fields) -> Vec<Reference> {
     let mut found = Vec::new();
-    visit(path, fields, &mut |kind, place, value| {
+    visit_document_values(path, fields, &mut |kind, field_path, value| {
         if let (Kind::Document(section, types), Some(id)) = (kind, value.as_str()) {
             found.push(Reference {
-                place: place.to_owned(),
+                place: field_path.to_owned(),
                 path: format!("{section}/{id}"),
                 types,
             });
@@ -35,9 +35,9 @@ pub fn references(path: &str, fields: &Fields) -> Vec<Reference> {
 /// Returns a document's references to nodes, as (location, node) pairs.
 pub fn nodes(path: &str, fields: &Fields) -> Vec<(String, String)> {
     let mut found = Vec::new();
-    visit(path, fields, &mut |kind, place, value| {
+    visit_document_values(path, fields, &mut |kind, field_path, value| {
         if let (Kind::Node, Some(node)) = (kind, value.as_str()) {
-            found.push((place.to_owned(), node.to_owned()));
+            found.push((field_path.to_owned(), node.to_owned()));
         }
     });
     found
@@ -88,7 +88,11 @@ fn map_node_names(kind: &Kind, value: &Value, name: &dyn Fn(&str) -> String) -> 
     }
 }
 
-fn visit(path: &str, fields: &Fields, visitor: &mut dyn FnMut(&'static Kind, &str, &Value)) {
+fn visit_document_values(
+    path: &str,
+    fields: &Fields,
+    visitor: &mut dyn FnMut(&'static Kind, &str, &Value),
+) {
     let Some(section) = Section::of(path) else { return };
     let of_type = fields.get(TYPE).and_then(|name| section.of_type(name.as_str()?));
     for rule in section.rules(of_type) {
@@ -100,26 +104,26 @@ fn visit(path: &str, fields: &Fields, visitor: &mut dyn FnMut(&'static Kind, &st
 
 fn visit_value(
     kind: &'static Kind,
-    place: &str,
+    field_path: &str,
     value: &Value,
     visitor: &mut dyn FnMut(&'static Kind, &str, &Value),
 ) {
-    visitor(kind, place, value);
+    visitor(kind, field_path, value);
     match (kind, value) {
         (Kind::List(each), Value::Array(values)) => {
             for (at, value) in values.iter().enumerate() {
-                visit_value(each, &format!("{place}[{at}]"), value, visitor);
+                visit_value(each, &format!("{field_path}[{at}]"), value, visitor);
             }
         }
         (Kind::Named(each), Value::Object(fields)) => {
             for (name, value) in fields {
-                visit_value(each, &format!("{place}.{name}"), value, visitor);
+                visit_value(each, &format!("{field_path}.{name}"), value, visitor);
             }
         }
         (Kind::Group(rules), Value::Object(fields)) => {
             for Rule { name, kind, .. } in rules.iter() {
                 if let Some(value) = fields.get(*name) {
-                    visit_value(kind, &format!("{place}.{name}"), value, visitor);
+                    visit_value(kind, &format!("{field_path}.{name}"), value, visitor);
                 }
             }
         }

@@ -11,11 +11,11 @@ use serde_json::Value;
 
 use super::{
     Kind, SCHEMA, Section, TYPE, Violation, custom_violations, map_node_refs, schemas_above,
-    violations,
+    section_violations,
 };
 
 /// Returns a field's value for display, with node ids replaced by current node names.
-pub fn for_readers(path: &Path, field: &Field, value: &Value, roster: &Roster) -> Value {
+pub fn display_value(path: &Path, field: &Field, value: &Value, roster: &Roster) -> Value {
     let name_of = |id: &str| match id.parse::<NodeId>() {
         // Show the name only if it still resolves to this node. A removed node's name can be
         // reused, and writing the value back would then refer to the wrong node.
@@ -36,7 +36,7 @@ pub fn for_readers(path: &Path, field: &Field, value: &Value, roster: &Roster) -
 pub fn last_valid_state(path: &Path, document: &Document) -> Option<BTreeMap<Field, Value>> {
     let (section, conflicts) = (Section::of(path.as_str())?, document.conflicts());
     let wrong = |fields: &BTreeMap<Field, Value>| {
-        violations(
+        section_violations(
             path.as_str(),
             &fields.iter().map(|(name, value)| (name.as_str(), value)).collect(),
         )
@@ -94,31 +94,35 @@ pub fn validate_by_custom_schema(
 
 /// Returns the effective fields of a document, as passed to programs on a node. Secrets stay
 /// encrypted. The result is empty if the document has no valid state.
-pub fn for_programs(path: &Path, document: &Document, roster: &Roster) -> BTreeMap<String, Value> {
+pub fn effective_fields(
+    path: &Path,
+    document: &Document,
+    roster: &Roster,
+) -> BTreeMap<String, Value> {
     let stored = || document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
     let fields = last_valid_state(path, document).unwrap_or_else(|| stored().collect());
     let named = |(field, value): (Field, Value)| {
-        let value = for_readers(path, &field, &value, roster);
+        let value = display_value(path, &field, &value, roster);
         (field.to_string(), value)
     };
     fields.into_iter().map(named).collect()
 }
 
 /// Returns the effective fields of a document for `node`, or `None` if the document is disabled or
-/// restricted to other nodes. See [`for_programs`].
-pub fn for_node(
+/// restricted to other nodes. See [`effective_fields`].
+pub fn effective_fields_for_node(
     path: &Path,
     document: &Document,
     roster: &Roster,
     node: &NodeId,
 ) -> Option<BTreeMap<String, Value>> {
-    let fields = for_programs(path, document, roster);
-    applies_to(&fields, roster, node).then_some(fields)
+    let fields = effective_fields(path, document, roster);
+    applies_to_node(&fields, roster, node).then_some(fields)
 }
 
 /// Returns whether a document with these fields is enabled, and either lists `node` or has no node
 /// list.
-pub fn applies_to(fields: &BTreeMap<String, Value>, roster: &Roster, node: &NodeId) -> bool {
+pub fn applies_to_node(fields: &BTreeMap<String, Value>, roster: &Roster, node: &NodeId) -> bool {
     let name = roster.name_of(node);
     let is_own = |named: &Value| {
         named.as_str().is_some_and(|named| named == name || named == node.to_string())

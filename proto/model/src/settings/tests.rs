@@ -12,7 +12,7 @@ fn fields_of(document: &Value) -> Fields<'_> {
 }
 
 fn violation_messages(path: &str, document: &Value) -> Vec<String> {
-    violations(path, &fields_of(document)).iter().map(Violation::to_string).collect()
+    section_violations(path, &fields_of(document)).iter().map(Violation::to_string).collect()
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn schema_table_is_consistent() {
                 section.name
             );
             for rule in rules {
-                check_rule(rule, section.name);
+                assert_rule_is_consistent(rule, section.name);
             }
         }
         assert!(json_schema(section)["title"].is_string());
@@ -213,7 +213,7 @@ fn schema_table_is_consistent() {
     assert!(names.is_sorted(), "{names:?}");
 }
 
-fn check_rule(rule: &'static Rule, section: &str) {
+fn assert_rule_is_consistent(rule: &'static Rule, section: &str) {
     let Help { english, chinese } = rule.help;
     assert!(
         !english.ends_with('.') && !chinese.ends_with('。') && !chinese.is_empty(),
@@ -223,7 +223,7 @@ fn check_rule(rule: &'static Rule, section: &str) {
     let typed = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| json!(text));
     let example = typed(&rule.kind.example());
     let mut wrong = Vec::new();
-    check::check(&rule.kind, &example, rule.name, &mut wrong);
+    check::check_value(&rule.kind, &example, rule.name, &mut wrong);
     assert!(
         wrong.is_empty() || rule.kind.example().contains('…'),
         "{section} {}: {wrong:?}",
@@ -233,7 +233,7 @@ fn check_rule(rule: &'static Rule, section: &str) {
         (rule.default, rule.kind)
     {
         let mut wrong = Vec::new();
-        check::check(&rule.kind, &typed(default), rule.name, &mut wrong);
+        check::check_value(&rule.kind, &typed(default), rule.name, &mut wrong);
         assert!(wrong.is_empty(), "{section} {}: {wrong:?}", rule.name);
     }
 }

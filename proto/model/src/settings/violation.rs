@@ -60,7 +60,7 @@ pub enum ViolationKind {
 
 impl Violation {
     /// Redacts the value, for a field that is a secret.
-    pub(super) fn redact(&mut self) {
+    pub(super) fn redact_value(&mut self) {
         if let ViolationKind::Value { found: value, .. }
         | ViolationKind::Twice { value }
         | ViolationKind::Fixed { value } = &mut self.wrong

@@ -39,7 +39,7 @@ pub(super) struct BroadcastQueue {
     retransmit: Vec<NodeId>,
     /// The members that the membership table is being sent to, each with the ring index at which
     /// the transfer continues.
-    feeds: Vec<(NodeId, RingIndex)>,
+    table_transfers: Vec<(NodeId, RingIndex)>,
     /// The members that a peer's table listed as down and that must prove they are alive. Each has
     /// the generation in question and the time at which the challenge began.
     challenged: BTreeMap<NodeId, (Generation, Duration)>,
@@ -52,20 +52,23 @@ pub(super) struct BroadcastQueue {
 }
 
 impl BroadcastQueue {
-    pub(super) fn queue(&mut self, seat: RingIndex, table: &mut Table) {
-        if !table.set_queued(seat, true) {
-            self.queued.push_back(seat);
+    pub(super) fn enqueue_member(&mut self, index: RingIndex, table: &mut Table) {
+        if !table.set_queued(index, true) {
+            self.queued.push_back(index);
         }
     }
 
     /// Drains the queue as node IDs, because the ring indexes are about to change.
-    pub(super) fn take_queued(&mut self, table: &mut Table) -> Vec<NodeId> {
-        self.take(usize::MAX, table).into_iter().map(|seat| table.id(seat)).collect()
+    pub(super) fn take_queued_nodes(&mut self, table: &mut Table) -> Vec<NodeId> {
+        self.take_queued_indexes(usize::MAX, table)
+            .into_iter()
+            .map(|index| table.node_id_at(index))
+            .collect()
     }
 
-    fn take(&mut self, count: usize, table: &mut Table) -> Vec<RingIndex> {
+    fn take_queued_indexes(&mut self, count: usize, table: &mut Table) -> Vec<RingIndex> {
         let taken: Vec<RingIndex> = self.queued.drain(..count.min(self.queued.len())).collect();
-        taken.iter().for_each(|seat| _ = table.set_queued(*seat, false));
+        taken.iter().for_each(|index| _ = table.set_queued(*index, false));
         if self.queued.is_empty() {
             self.queued.shrink_to(UPDATES_MAX);
         }
@@ -73,37 +76,39 @@ impl BroadcastQueue {
     }
 
     fn is_empty(&self) -> bool {
-        self.retransmit.is_empty() && !self.has_fresh()
+        self.retransmit.is_empty() && !self.has_new_gossip()
     }
 
     /// Returns whether anything other than a retransmission is waiting.
-    fn has_fresh(&self) -> bool {
-        !self.queued.is_empty() || !self.feeds.is_empty() || !self.unsent_challenges.is_empty()
+    fn has_new_gossip(&self) -> bool {
+        !self.queued.is_empty()
+            || !self.table_transfers.is_empty()
+            || !self.unsent_challenges.is_empty()
     }
 
     /// Returns whether gossip can be delayed for batching: the batch is not full, and only says
     /// that members were seen for the first time.
-    fn can_wait(&self) -> bool {
+    fn can_delay_gossip(&self) -> bool {
         let only_first_sightings = !self.is_urgent && self.retransmit.is_empty();
         let has_capacity = self.queued.len() < config::UPDATES_PER_ROUND;
         only_first_sightings
             && has_capacity
-            && self.feeds.is_empty()
+            && self.table_transfers.is_empty()
             && self.unsent_challenges.is_empty()
     }
 }
 
 impl Liveness {
     /// Queues an urgent update about a member or about this node.
-    pub(super) fn broadcast(&mut self, node: NodeId) {
+    pub(super) fn queue_urgent_update(&mut self, node: NodeId) {
         self.broadcasts.is_urgent = true;
-        self.queue(node);
+        self.queue_update(node);
     }
 
     /// Queues a member's current state for gossip.
-    pub(super) fn queue(&mut self, node: NodeId) {
-        if let Some(seat) = self.table.ring().index_of(&node) {
-            self.broadcasts.queue(seat, &mut self.table);
+    pub(super) fn queue_update(&mut self, node: NodeId) {
+        if let Some(index) = self.table.ring().index_of(&node) {
+            self.broadcasts.enqueue_member(index, &mut self.table);
         }
     }
 
@@ -111,7 +116,8 @@ impl Liveness {
     /// burst is batched.
     pub(super) fn schedule_gossip(&mut self) {
         if !self.broadcasts.is_empty() {
-            let gathers = self.overlay.active_view().is_partial && self.broadcasts.can_wait();
+            let gathers =
+                self.overlay.active_view().is_partial && self.broadcasts.can_delay_gossip();
             let pause =
                 if gathers { config::FIRST_SEEN_GOSSIP_INTERVAL } else { config::GOSSIP_INTERVAL };
             let deadline = self
@@ -122,141 +128,152 @@ impl Liveness {
         }
     }
 
-    pub(super) fn gossip(&mut self) {
-        if self.broadcasts.has_fresh() {
+    pub(super) fn send_gossip_round(&mut self) {
+        if self.broadcasts.has_new_gossip() {
             self.broadcasts.last_sent = Some(self.now);
         }
         self.gossip_updates();
         self.gossip_challenges();
-        for (node, from) in std::mem::take(&mut self.broadcasts.feeds) {
+        for (node, from) in std::mem::take(&mut self.broadcasts.table_transfers) {
             let end = self.table.len().min(from + config::UPDATES_PER_ROUND);
-            let claims: Vec<MemberUpdate> =
-                (from..end).filter_map(|seat| self.table.get(seat)).collect();
-            if self.is_active(&node) {
-                self.send_updates(&[node], &Message::Feed, &claims);
-                self.broadcasts.feeds.extend((end < self.table.len()).then_some((node, end)));
+            let updates: Vec<MemberUpdate> =
+                (from..end).filter_map(|index| self.table.current_update(index)).collect();
+            if self.is_alive_or_suspect(&node) {
+                self.send_updates(&[node], &Message::Feed, &updates);
+                self.broadcasts
+                    .table_transfers
+                    .extend((end < self.table.len()).then_some((node, end)));
             }
         }
     }
 
     fn gossip_updates(&mut self) {
-        let mut seats = self.broadcasts.take(config::UPDATES_PER_ROUND, &mut self.table);
-        let is_few = seats.len() <= UPDATES_MAX;
+        let mut indexes =
+            self.broadcasts.take_queued_indexes(config::UPDATES_PER_ROUND, &mut self.table);
+        let is_few = indexes.len() <= UPDATES_MAX;
         let is_retransmitted = is_few && self.broadcasts.is_urgent;
         let uses_high_fanout =
             is_few && (self.broadcasts.is_urgent || !self.broadcasts.retransmit.is_empty());
-        let has_verdict = seats.iter().any(|seat| self.table.state(*seat) == State::Down);
+        let has_down_update = indexes.iter().any(|index| self.table.state(*index) == State::Down);
         self.broadcasts.is_urgent &= !self.broadcasts.queued.is_empty();
-        let again =
-            seats.iter().filter(|_| is_retransmitted).map(|seat| self.table.id(*seat)).collect();
+        let again = indexes
+            .iter()
+            .filter(|_| is_retransmitted)
+            .map(|index| self.table.node_id_at(*index))
+            .collect();
         for node in std::mem::replace(&mut self.broadcasts.retransmit, again) {
-            seats.extend(self.table.ring().index_of(&node).filter(|seat| !seats.contains(seat)));
+            indexes
+                .extend(self.table.ring().index_of(&node).filter(|index| !indexes.contains(index)));
         }
-        let claim = |seat: RingIndex| match seat == self.table.me() {
+        let update = |index: RingIndex| match index == self.table.own_index() {
             true => Some(self.own_update()),
-            false => self.table.get(seat).filter(|claim| claim.state != State::Left),
+            false => self.table.current_update(index).filter(|update| update.state != State::Left),
         };
-        let claims: Vec<MemberUpdate> = seats.into_iter().filter_map(claim).collect();
+        let updates: Vec<MemberUpdate> = indexes.into_iter().filter_map(update).collect();
         let fanout = match uses_high_fanout {
-            true if has_verdict && self.table.len() > config::VERDICT_TO_ALL_BEYOND => {
+            true if has_down_update && self.table.len() > config::DOWN_UPDATE_TO_ALL_THRESHOLD => {
                 ACTIVE_VIEW_MAX
             }
             true => config::FANOUT_OF_FEW,
             false => config::FANOUT_OF_MANY,
         };
         let relays = self.overlay.active_view().gossip_targets(fanout, &mut self.rng);
-        self.send_updates(&relays, &Message::Gossip, &claims);
+        self.send_updates(&relays, &Message::Gossip, &updates);
     }
 
     fn gossip_challenges(&mut self) {
         let BroadcastQueue { unsent_challenges, challenged, .. } = &mut self.broadcasts;
         let nodes =
             unsent_challenges.drain(..unsent_challenges.len().min(config::UPDATES_PER_ROUND));
-        let down = |(life, _): &(Generation, _)| MemberUpdate {
-            generation: *life,
+        let down = |(generation, _): &(Generation, _)| MemberUpdate {
+            generation: *generation,
             incarnation: 0,
             state: State::Down,
         };
-        let claims: Vec<MemberUpdate> =
+        let updates: Vec<MemberUpdate> =
             nodes.filter_map(|node| challenged.get(&node).map(down)).collect();
-        if !claims.is_empty() {
+        if !updates.is_empty() {
             let relays =
                 self.overlay.active_view().gossip_targets(config::FANOUT_OF_MANY, &mut self.rng);
-            self.send_updates(&relays, &Message::Feed, &claims);
+            self.send_updates(&relays, &Message::Feed, &updates);
         }
     }
 
-    fn send_updates(&mut self, nodes: &[NodeId], message: &Message, claims: &[MemberUpdate]) {
+    fn send_updates(&mut self, nodes: &[NodeId], message: &Message, updates: &[MemberUpdate]) {
         for node in nodes {
-            for part in claims.chunks(UPDATES_MAX) {
-                self.send(*node, message.clone(), part.to_vec());
+            for part in updates.chunks(UPDATES_MAX) {
+                self.send_message(*node, message.clone(), part.to_vec());
             }
         }
     }
 
     /// Responds to a peer's [`Message::Announce`] with the member states that it requests.
-    pub(super) fn send_feed(&mut self, node: NodeId, request: FeedRequest) {
+    pub(super) fn send_member_states(&mut self, node: NodeId, request: FeedRequest) {
         let active =
-            |claim: &MemberUpdate| claim.state.is_active() && claim.generation.node != node;
-        let claims = match request {
+            |update: &MemberUpdate| update.state.is_active() && update.generation.node != node;
+        let updates = match request {
             FeedRequest::These(nodes) => {
                 nodes.iter().filter_map(|node| self.known_update(node)).filter(active).collect()
             }
             FeedRequest::All if self.start_table_transfer(node) => Vec::new(),
             FeedRequest::All | FeedRequest::Some => {
                 let from = self.rng.random_range(0..self.table.len());
-                let seats = [from].into_iter().chain(self.table.ring().around(from, Side::After));
-                let claims =
-                    seats.take(config::UPDATES_PER_ROUND).filter_map(|it| self.table.get(it));
-                claims.filter(active).take(UPDATES_MAX).collect()
+                let indexes = [from].into_iter().chain(self.table.ring().around(from, Side::After));
+                let updates = indexes
+                    .take(config::UPDATES_PER_ROUND)
+                    .filter_map(|it| self.table.current_update(it));
+                updates.filter(active).take(UPDATES_MAX).collect()
             }
         };
-        self.send(node, Message::Feed, claims);
+        self.send_message(node, Message::Feed, updates);
     }
 
     /// Starts sending the whole table to a member. Returns `false` if it received the table
     /// recently, or if too many transfers are running.
     fn start_table_transfer(&mut self, node: NodeId) -> bool {
-        let (now, feeds) = (self.now, &self.broadcasts.feeds);
+        let (now, feeds) = (self.now, &self.broadcasts.table_transfers);
         let has_capacity =
             feeds.len() < config::TABLES_MAX && feeds.iter().all(|(to, _)| *to != node);
-        let note = self.details_mut(node);
-        let begins =
-            has_capacity && note.table_sent.is_none_or(|fed| now >= fed + config::TABLE_COOLDOWN);
+        let details = self.details_mut(node);
+        let begins = has_capacity
+            && details.table_sent.is_none_or(|fed| now >= fed + config::TABLE_COOLDOWN);
         if begins {
-            note.table_sent = Some(now);
-            self.broadcasts.feeds.push((node, 0));
+            details.table_sent = Some(now);
+            self.broadcasts.table_transfers.push((node, 0));
         }
         begins
     }
 
     /// Handles a peer's table entry that lists a member as down, which might be stale. Gossips the
     /// entry so that the member can refute it, and starts a timer to probe the member otherwise.
-    pub(super) fn challenge(&mut self, life: Generation) {
-        let is_stale = self.known_update(&life.node).is_none_or(|known| known.generation > life);
-        let known = self.broadcasts.challenged.get(&life.node);
-        if is_stale || known.is_some_and(|(known, _)| *known >= life) {
+    pub(super) fn challenge_member(&mut self, generation: Generation) {
+        let is_stale =
+            self.known_update(&generation.node).is_none_or(|known| known.generation > generation);
+        let known = self.broadcasts.challenged.get(&generation.node);
+        if is_stale || known.is_some_and(|(known, _)| *known >= generation) {
             return;
         }
         if self.broadcasts.unsent_challenges.len() < self.table.len() {
-            self.broadcasts.unsent_challenges.push_back(life.node);
+            self.broadcasts.unsent_challenges.push_back(generation.node);
         }
-        self.broadcasts.challenged.insert(life.node, (life, self.now));
+        self.broadcasts.challenged.insert(generation.node, (generation, self.now));
         self.timers
             .set_no_later_than(self.now + config::CHALLENGE_TIMEOUT, LivenessTimer::Challenges);
     }
 
     /// Probes the members that a peer's table listed as down and that have not refuted this in
     /// time.
-    pub(super) fn check_challenges(&mut self) {
-        let timeout = config::CHALLENGE_TIMEOUT * self.timers.multiplier();
-        for (node, (life, since)) in std::mem::take(&mut self.broadcasts.challenged) {
-            let is_open = |known: MemberUpdate| known.state.is_active() && known.generation <= life;
+    pub(super) fn probe_unanswered_challenges(&mut self) {
+        let timeout = config::CHALLENGE_TIMEOUT * self.timers.health_multiplier();
+        for (node, (generation, since)) in std::mem::take(&mut self.broadcasts.challenged) {
+            let is_open =
+                |known: MemberUpdate| known.state.is_active() && known.generation <= generation;
             if !self.known_update(&node).is_some_and(is_open) {
                 continue;
             }
-            if self.now < since + timeout || self.timers.active_probes() >= config::CHECKS_MAX {
-                self.broadcasts.challenged.insert(node, (life, since));
+            if self.now < since + timeout || self.timers.active_probe_count() >= config::CHECKS_MAX
+            {
+                self.broadcasts.challenged.insert(node, (generation, since));
                 self.timers
                     .set_no_later_than(self.now + config::PROBE_TIMEOUT, LivenessTimer::Challenges);
             } else {

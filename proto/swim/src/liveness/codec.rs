@@ -264,7 +264,7 @@ mod tests {
         Generation { node: NodeId([byte; 32]), boot: 7, renewal: 1 }
     }
 
-    fn datagram(message: Message, updates: usize) -> Datagram {
+    fn sample_datagram(message: Message, updates: usize) -> Datagram {
         let update = MemberUpdate {
             generation: sample_generation(4),
             incarnation: 5,
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn parse_rejects_truncation_and_skips_extensions() {
-        let whole = datagram(Message::Ping(1), 1);
+        let whole = sample_datagram(Message::Ping(1), 1);
         let bytes = whole.encode();
         // A datagram that ends after the header is valid too.
         let bare = bytes.len() - COUNT_LEN - UPDATE_LEN;
@@ -289,7 +289,7 @@ mod tests {
             assert!(Datagram::parse(&bytes[..len]).is_err(), "{len} bytes");
         }
         assert_eq!(Datagram::parse(&[&bytes[..], b"colours"].concat()), Ok(whole));
-        assert!(datagram(Message::Gossip, UPDATES_MAX).encode().len() <= DATAGRAM_MAX);
+        assert!(sample_datagram(Message::Gossip, UPDATES_MAX).encode().len() <= DATAGRAM_MAX);
     }
 
     #[test]
@@ -314,7 +314,7 @@ mod tests {
             (Message::TurnUndead, 0, vec![9]),
         ] {
             let (datagram, bytes) = (
-                datagram(message, updates),
+                sample_datagram(message, updates),
                 [&header[..], &middle, &update.repeat(updates)].concat(),
             );
             assert_eq!(datagram.encode(), bytes);

@@ -73,7 +73,7 @@ pub(super) const REFUTATION_MIN: Duration = Duration::from_millis(70);
 
 /// After one peer reports a member as down, how long to wait for a second peer to confirm it before
 /// dialing the member to check. It equals two gossip rounds.
-pub(super) const SECOND_VERDICT: Duration = Duration::from_millis(100);
+pub(super) const SECOND_DOWN_REPORT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Cluster size above which the news that a member is down is gossiped to every connected peer
 /// instead of a few.
@@ -81,7 +81,7 @@ pub(super) const SECOND_VERDICT: Duration = Duration::from_millis(100);
 /// The news starts at the 16 nodes that were connected to the member, and every other node accepts
 /// it only from two different peers. The larger the cluster, the less often two of those 16 reach
 /// the same node (Janson et al., "Bootstrap percolation on the random graph", 2012).
-pub(super) const VERDICT_TO_ALL_BEYOND: usize = 400;
+pub(super) const DOWN_UPDATE_TO_ALL_THRESHOLD: usize = 400;
 
 /// Cluster size above which a second peer rarely confirms in time that a member is down. A node
 /// then waits only [`SECOND_VERDICT_RARE`] before probing the member, so that it has its own
@@ -91,8 +91,12 @@ const SECOND_VERDICT_RARE: Duration = Duration::from_millis(25);
 
 /// Returns how long to wait for a second peer to confirm that a member is down, in a cluster of
 /// this size.
-pub(super) fn second_verdict_timeout(members: usize) -> Duration {
-    if members > SECOND_VERDICT_RARE_BEYOND { SECOND_VERDICT_RARE } else { SECOND_VERDICT }
+pub(super) fn second_down_report_timeout(members: usize) -> Duration {
+    if members > SECOND_VERDICT_RARE_BEYOND {
+        SECOND_VERDICT_RARE
+    } else {
+        SECOND_DOWN_REPORT_TIMEOUT
+    }
 }
 
 /// Shortened timeouts for a member whose port refused a connection. They are safe because an
@@ -132,7 +136,7 @@ pub(super) const EVIDENCE_COOLDOWN: Duration = Duration::from_secs(10);
 
 /// Maximum number of times that a suspect's timeout is extended because the suspect has sent a
 /// packet, so that its refutation is probably on the way.
-pub(super) const REPRIEVES_MAX: u8 = 3;
+pub(super) const SUSPICION_EXTENSIONS_MAX: u8 = 3;
 
 /// How long to wait for the outcome of another member's suspicion before probing the suspect, as a
 /// multiple of the suspicion timeout. The margin allows for that member extending its timeout.
@@ -199,7 +203,7 @@ pub(super) fn unknown_timeout(members: usize) -> Duration {
 /// Returns the local health score to start with in a cluster of this size; timeouts are multiplied
 /// by the score plus 1. Large clusters start with longer timeouts, because all members might be
 /// starting at once and busy with handshakes.
-pub(super) fn health_at_start(members: usize) -> u32 {
+pub(super) fn initial_health_score(members: usize) -> u32 {
     u32::try_from(members.saturating_sub(UNKNOWN_TIMEOUT_MEMBERS) / MEMBERS_PER_HEALTH)
         .unwrap_or(u32::MAX)
 }

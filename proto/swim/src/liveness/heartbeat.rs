@@ -31,18 +31,18 @@ use crate::overlay::Side;
 #[derive(Debug, Default)]
 pub(super) struct HeartbeatMonitor {
     /// The member whose heartbeats are expected.
-    expected: Option<NodeId>,
+    expected_sender: Option<NodeId>,
     /// When the expected member's last heartbeat arrived. Cleared each time this node sends its own
     /// heartbeat.
     heartbeat_received: Option<Duration>,
     /// The token bucket for [`config::PHASE_SHIFT_LIMIT`].
-    shifts: Option<TokenBucket>,
+    phase_shift_limiter: Option<TokenBucket>,
     /// The members from which a response is awaited, each with its side of the ring and its
     /// remaining probes.
     awaited: BTreeMap<NodeId, (Side, u8)>,
     /// When this node last sent an extra heartbeat to a connected member that is not a ring
     /// neighbour.
-    visited: Duration,
+    last_extra_heartbeat: Duration,
     /// The hash of this node's replica.
     replica_hash: u32,
     /// The replica hashes of this node and of its ring predecessor, as of the predecessor's last
@@ -59,7 +59,7 @@ pub(super) struct HeartbeatMonitor {
 impl HeartbeatMonitor {
     /// Stops waiting for a response from a member. Returns the member's side of the ring if a
     /// response was awaited.
-    pub(super) fn forget(&mut self, node: NodeId) -> Option<Side> {
+    pub(super) fn stop_awaiting(&mut self, node: NodeId) -> Option<Side> {
         self.awaited.remove(&node).map(|(side, _)| side)
     }
 
@@ -91,9 +91,9 @@ impl Liveness {
     /// Reports that the transport acknowledged [`Outputs::beat`] from `node`, with this round-trip
     /// time.
     pub fn on_heartbeat_acked(&mut self, now: Now, node: NodeId, rtt: Duration) -> Outputs {
-        if self.begin_input(now) && self.is_active(&node) {
+        if self.begin_input(now) && self.is_alive_or_suspect(&node) {
             self.overlay.record_rtt(node, rtt);
-            self.timers.record_probe(node, true);
+            self.timers.record_probe_result(node, true);
             self.details_mut(node).last_heard = Some(self.now);
             self.on_sign_of_life(node);
         }
@@ -102,28 +102,31 @@ impl Liveness {
 
     /// Returns the ring neighbour that this node monitors on one side. During
     /// [`config::STARTUP_PERIOD`], a neighbour outside the active view is not monitored.
-    fn monitored(&self, side: Side) -> Option<NodeId> {
+    fn monitored_neighbour(&self, side: Side) -> Option<NodeId> {
         let is_starting = self.now < self.started + config::STARTUP_PERIOD
-            && self.table.count(State::Unknown) > 0;
+            && self.table.count_in_state(State::Unknown) > 0;
         self.overlay
-            .monitored(side)
+            .monitored_neighbour(side)
             .filter(|node| !is_starting || self.overlay.active_view().contains(node))
     }
 
     /// Returns whether this node is one of the two ring neighbours that monitor `node`.
-    pub(super) fn monitors(&self, node: NodeId) -> bool {
-        [Side::After, Side::Before].into_iter().any(|side| self.monitored(side) == Some(node))
+    pub(super) fn is_monitoring(&self, node: NodeId) -> bool {
+        [Side::After, Side::Before]
+            .into_iter()
+            .any(|side| self.monitored_neighbour(side) == Some(node))
     }
 
     /// Each member is monitored by its two ring neighbours. If this node is one of those for
     /// `node`, returns the other.
     pub(super) fn other_monitor(&self, node: NodeId) -> Option<NodeId> {
-        let side =
-            [Side::After, Side::Before].into_iter().find(|it| self.monitored(*it) == Some(node))?;
+        let side = [Side::After, Side::Before]
+            .into_iter()
+            .find(|it| self.monitored_neighbour(*it) == Some(node))?;
         let mut behind = self.table.ring().around(self.table.index_of(&node)?, side);
-        let seat =
-            behind.find(|it| *it == self.table.me() || self.table.state(*it) == State::Alive)?;
-        (seat != self.table.me()).then(|| self.table.id(seat))
+        let index = behind
+            .find(|it| *it == self.table.own_index() || self.table.state(*it) == State::Alive)?;
+        (index != self.table.own_index()).then(|| self.table.node_id_at(index))
     }
 
     /// Schedules the heartbeat timers, and resets them if the neighbours have changed.
@@ -135,14 +138,14 @@ impl Liveness {
                 LivenessTimer::Heartbeat,
             );
         }
-        let expected = self.monitored(Side::Before);
-        if std::mem::replace(&mut self.monitor.expected, expected) != expected {
-            self.expect_heartbeat();
+        let expected = self.monitored_neighbour(Side::Before);
+        if std::mem::replace(&mut self.monitor.expected_sender, expected) != expected {
+            self.reset_heartbeat_deadline();
         }
     }
 
-    fn expect_heartbeat(&mut self) {
-        match self.monitor.expected {
+    fn reset_heartbeat_deadline(&mut self) {
+        match self.monitor.expected_sender {
             Some(node) => {
                 let deadline = self.now
                     + config::HEARTBEAT_INTERVAL
@@ -156,72 +159,75 @@ impl Liveness {
     /// Sends the heartbeat, and periodically an extra one to another member of the active view.
     pub(super) fn send_heartbeat(&mut self) {
         if self.are_others_starting() {
-            self.timers.assume_slow(config::health_at_start(self.table.len()));
+            self.timers.raise_health_score(config::initial_health_score(self.table.len()));
         }
         if self.table.len() > 1 {
             let due = self.next_heartbeat_time();
             self.timers.set(due, LivenessTimer::Heartbeat);
         }
-        let (life, incarnation) = (self.generation, self.incarnation);
+        let (generation, incarnation) = (self.generation, self.incarnation);
         let heartbeat = Heartbeat {
-            generation: life,
+            generation,
             incarnation,
-            view: self.table.view_hash(&life),
+            view: self.table.view_hash(&generation),
             replica_hash: self.monitor.replica_hash,
         };
-        let Some(next) = self.monitored(Side::After) else { return };
+        let Some(next) = self.monitored_neighbour(Side::After) else { return };
         self.outputs.beat = Some((next, heartbeat.encode()));
         if self.await_response(next, Side::After) {
             self.set_direct_probe_timer(next);
         }
-        if self.now >= self.monitor.visited + config::VISIT_INTERVAL {
-            self.visit(&heartbeat);
+        if self.now >= self.monitor.last_extra_heartbeat + config::VISIT_INTERVAL {
+            self.send_extra_heartbeat(&heartbeat);
         }
     }
 
     /// Returns when the next heartbeat is due: after the usual interval, or sooner to get out of
     /// phase with the predecessor. See [`config::HEARTBEAT_OFFSET`].
     fn next_heartbeat_time(&mut self) -> Duration {
-        let in_step = |heard: &Duration| !config::HEARTBEAT_OFFSET.contains(&(self.now - *heard));
+        let in_step =
+            |received_at: &Duration| !config::HEARTBEAT_OFFSET.contains(&(self.now - *received_at));
         let shifts = self
             .monitor
-            .shifts
+            .phase_shift_limiter
             .get_or_insert(TokenBucket::full(config::PHASE_SHIFT_LIMIT, self.now));
         shifts.refill(config::PHASE_SHIFT_LIMIT, self.now);
-        let Some(heard) =
+        let Some(received_at) =
             self.monitor.heartbeat_received.take().filter(|it| in_step(it) && shifts.take())
         else {
             return self.now + config::HEARTBEAT_INTERVAL;
         };
         // Pick a random offset. With a fixed one, the successor would have to shift its heartbeat
         // too, and so on around the ring forever.
-        let due = heard + self.rng.random_range(config::HEARTBEAT_OFFSET);
+        let due = received_at + self.rng.random_range(config::HEARTBEAT_OFFSET);
         if due > self.now { due } else { self.now.max(due + config::HEARTBEAT_INTERVAL) }
     }
 
     /// Sends a heartbeat to the member of the active view that has been idle longest, so that the
     /// transport tests the path to it.
-    fn visit(&mut self, heartbeat: &Heartbeat) {
-        let watched = [Side::After, Side::Before].map(|side| self.overlay.monitored(side));
+    fn send_extra_heartbeat(&mut self, heartbeat: &Heartbeat) {
+        let watched =
+            [Side::After, Side::Before].map(|side| self.overlay.monitored_neighbour(side));
         let others =
             self.overlay.active_view().alive.iter().filter(|it| !watched.contains(&Some(**it)));
-        let spoken =
-            |node: &&NodeId| self.details.get(node).and_then(|it| it.last_heard.max(it.visited));
+        let spoken = |node: &&NodeId| {
+            self.details.get(node).and_then(|it| it.last_heard.max(it.last_extra_heartbeat))
+        };
         if let Some(node) = others.min_by_key(spoken).copied() {
-            self.details_mut(node).visited = Some(self.now);
+            self.details_mut(node).last_extra_heartbeat = Some(self.now);
             self.outputs.send.push((node, heartbeat.encode()));
         }
-        self.monitor.visited = self.now;
+        self.monitor.last_extra_heartbeat = self.now;
     }
 
     /// Handles a missed heartbeat from the predecessor.
     pub(super) fn on_missed_heartbeat(&mut self) {
-        self.monitor.expected = self.monitored(Side::Before);
-        self.expect_heartbeat();
+        self.monitor.expected_sender = self.monitored_neighbour(Side::Before);
+        self.reset_heartbeat_deadline();
         if let Some(node) =
-            self.monitor.expected.filter(|node| self.await_response(*node, Side::Before))
+            self.monitor.expected_sender.filter(|node| self.await_response(*node, Side::Before))
         {
-            self.probe_monitored(node);
+            self.probe_monitored_neighbour(node);
         }
     }
 
@@ -234,13 +240,13 @@ impl Liveness {
 
     /// Probes a silent member directly, or starts indirect probing once the direct probes are used
     /// up.
-    pub(super) fn probe_monitored(&mut self, node: NodeId) {
+    pub(super) fn probe_monitored_neighbour(&mut self, node: NodeId) {
         match self.monitor.awaited.get_mut(&node) {
             None => {}
             Some((_, 0)) => self.start_probing(node, Evidence::Missed),
-            Some((_, asks_left)) => {
-                *asks_left -= 1;
-                self.ping(node);
+            Some((_, probes_left)) => {
+                *probes_left -= 1;
+                self.send_direct_probe(node);
                 self.set_direct_probe_timer(node);
             }
         }
@@ -260,20 +266,21 @@ impl Liveness {
     /// Probes the next two members on `side`, after a monitored member there was suspected.
     pub(super) fn probe_next_neighbours(&mut self, side: Side) {
         let capacity = config::AWAITED_MAX.saturating_sub(self.monitor.awaited.len());
-        let seats = self.table.ring().around(self.table.me(), side);
-        let alive = seats.filter(|seat| self.table.state(*seat) == State::Alive);
-        let free =
-            alive.map(|it| self.table.id(it)).filter(|it| !self.monitor.awaited.contains_key(it));
+        let indexes = self.table.ring().around(self.table.own_index(), side);
+        let alive = indexes.filter(|index| self.table.state(*index) == State::Alive);
+        let free = alive
+            .map(|it| self.table.node_id_at(it))
+            .filter(|it| !self.monitor.awaited.contains_key(it));
         for node in free.take(capacity.min(2)).collect::<Vec<_>>() {
             self.await_response(node, side);
-            self.probe_monitored(node);
+            self.probe_monitored_neighbour(node);
         }
     }
 
     /// Records a sign of life from a member. Any datagram counts.
     pub(super) fn on_sign_of_life(&mut self, node: NodeId) {
-        if self.monitor.forget(node).is_some() {
-            self.timers.cancel_all(node, &[ProbeStep::ProbeMonitored]);
+        if self.monitor.stop_awaiting(node).is_some() {
+            self.timers.cancel_member_timers(node, &[ProbeStep::ProbeMonitored]);
             if self.details_mut(node).evidence == Some(Evidence::Missed) {
                 self.stop_probing(node);
             }
@@ -285,23 +292,23 @@ impl Liveness {
     pub(super) fn handle_heartbeat(&mut self, heartbeat: &Heartbeat) {
         let (node, hashes) =
             (heartbeat.generation.node, (self.monitor.replica_hash, heartbeat.replica_hash));
-        let is_expected = self.monitor.expected == Some(node);
+        let is_expected = self.monitor.expected_sender == Some(node);
         // Only a heartbeat predicts the next one. Other datagrams must not postpone the deadline.
         if is_expected {
             self.monitor.heartbeat_received = Some(self.now);
-            self.expect_heartbeat();
+            self.reset_heartbeat_deadline();
         }
         let lasts = !is_expected
             || std::mem::replace(&mut self.monitor.last_replica_hashes, hashes) == hashes;
         if hashes.0 != hashes.1 && lasts {
             self.outputs.differs = Some(node);
         }
-        if !is_expected || self.table.count(State::Unknown) > 0 {
+        if !is_expected || self.table.count_in_state(State::Unknown) > 0 {
             return;
         }
         if self.monitor.should_request_table(self.table.view_hash(&self.generation), heartbeat.view)
         {
-            self.send(node, Message::Announce(FeedRequest::All), Vec::new());
+            self.send_message(node, Message::Announce(FeedRequest::All), Vec::new());
         }
     }
 }
@@ -312,20 +319,26 @@ mod tests {
 
     /// Simulates 70 heartbeats and returns the numbers of those that trigger a table request.
     /// `views` gives the local and remote membership hash for each.
-    fn table_requests(views: impl Fn(u32) -> (u32, u32)) -> Vec<u32> {
-        let mut watch = HeartbeatMonitor::default();
+    fn heartbeats_that_request_table(views: impl Fn(u32) -> (u32, u32)) -> Vec<u32> {
+        let mut monitor = HeartbeatMonitor::default();
         (1..=70)
             .filter(|heartbeat| {
-                watch.should_request_table(views(*heartbeat).0, views(*heartbeat).1)
+                monitor.should_request_table(views(*heartbeat).0, views(*heartbeat).1)
             })
             .collect()
     }
 
     #[test]
     fn table_requests_back_off_and_ignore_changing_views() {
-        assert_eq!(table_requests(|heartbeat| (heartbeat, heartbeat)), [0; 0]);
-        assert_eq!(table_requests(|heartbeat| (heartbeat, heartbeat + 1)), [2, 4, 8, 16, 32, 64]);
-        assert_eq!(table_requests(|heartbeat| (heartbeat, 0)), [32, 64]);
-        assert_eq!(table_requests(|heartbeat| (heartbeat.min(60), 0)), [32, 61, 63, 64, 67]);
+        assert_eq!(heartbeats_that_request_table(|heartbeat| (heartbeat, heartbeat)), [0; 0]);
+        assert_eq!(
+            heartbeats_that_request_table(|heartbeat| (heartbeat, heartbeat + 1)),
+            [2, 4, 8, 16, 32, 64]
+        );
+        assert_eq!(heartbeats_that_request_table(|heartbeat| (heartbeat, 0)), [32, 64]);
+        assert_eq!(
+            heartbeats_that_request_table(|heartbeat| (heartbeat.min(60), 0)),
+            [32, 61, 63, 64, 67]
+        );
     }
 }

@@ -39,7 +39,7 @@ impl Generation {
     ///
     /// The limit on `boot` grows by one each millisecond. With a fixed limit, a malicious member
     /// could report a node's highest possible generation as down, and that node could never rejoin.
-    pub(super) fn is_credible(&self, wall_ms: u64) -> bool {
+    pub(super) fn is_plausible(&self, wall_ms: u64) -> bool {
         let boot_max = BOOT_MAX_IN_1970.saturating_add(wall_ms);
         self.boot != BOOT_UNKNOWN && self.boot <= boot_max && self.renewal < u32::MAX
     }
@@ -77,14 +77,14 @@ impl MemberUpdate {
 
     /// Returns whether this update takes precedence over the currently stored one (SWIM, section
     /// 4.2).
-    pub(super) fn overrides(&self, known: &Self) -> bool {
-        if self.generation != known.generation {
-            return self.generation > known.generation;
+    pub(super) fn overrides(&self, current: &Self) -> bool {
+        if self.generation != current.generation {
+            return self.generation > current.generation;
         }
-        match (known.state, self.state) {
+        match (current.state, self.state) {
             (State::Down | State::Left, _) => false,
             (_, State::Left) => true,
-            _ => (self.incarnation, self.state) > (known.incarnation, known.state),
+            _ => (self.incarnation, self.state) > (current.incarnation, current.state),
         }
     }
 }

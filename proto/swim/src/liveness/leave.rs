@@ -30,8 +30,8 @@ pub(super) struct LeaveMessage {
 }
 
 impl LeaveMessage {
-    pub(super) fn sign(life: Generation, key: &Keypair) -> Self {
-        Self { generation: life, signature: key.sign(Domain::Goodbye, &encode_generation(&life)) }
+    pub(super) fn sign(generation: Generation, key: &Keypair) -> Self {
+        Self { generation, signature: key.sign(Domain::Goodbye, &encode_generation(&generation)) }
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -41,12 +41,12 @@ impl LeaveMessage {
     /// Parses a leave message. Returns `None` for any other datagram.
     fn parse(datagram: &[u8]) -> Option<Self> {
         let (&LEAVE, rest) = datagram.split_first()? else { return None };
-        let (mut life, signature) = rest.split_last_chunk()?;
-        let read = take_generation(&mut life).ok()?;
-        life.is_empty().then_some(Self { generation: read, signature: *signature })
+        let (mut generation, signature) = rest.split_last_chunk()?;
+        let read = take_generation(&mut generation).ok()?;
+        generation.is_empty().then_some(Self { generation: read, signature: *signature })
     }
 
-    fn is_signed(&self) -> bool {
+    fn has_valid_signature(&self) -> bool {
         self.generation
             .node
             .verify(Domain::Goodbye, &encode_generation(&self.generation), &self.signature)
@@ -54,9 +54,9 @@ impl LeaveMessage {
     }
 }
 
-fn encode_generation(life: &Generation) -> Vec<u8> {
+fn encode_generation(generation: &Generation) -> Vec<u8> {
     let mut bytes = Vec::new();
-    put_generation(life, &mut bytes);
+    put_generation(generation, &mut bytes);
     bytes
 }
 
@@ -66,9 +66,13 @@ impl Liveness {
     pub fn leave(&mut self, now: Now, key: &Keypair) -> Outputs {
         if self.begin_input(now) {
             let message = LeaveMessage::sign(self.generation, key).encode();
-            let kept =
-                self.overlay.active_view().members.iter().filter(|node| self.is_active(node));
-            self.outputs.send = kept.map(|node| (*node, message.clone())).collect();
+            let recipients = self
+                .overlay
+                .active_view()
+                .members
+                .iter()
+                .filter(|node| self.is_alive_or_suspect(node));
+            self.outputs.send = recipients.map(|node| (*node, message.clone())).collect();
         }
         self.has_left = true;
         self.timers = Timers::default();
@@ -79,13 +83,13 @@ impl Liveness {
     /// Other members accept only the signed leave message, which is sent separately.
     pub fn on_peer_left(&mut self, now: Now, node: NodeId) -> Outputs {
         if self.begin_input(now)
-            && let Some(seat) = self.table.index_of(&node)
+            && let Some(index) = self.table.index_of(&node)
         {
-            match self.table.get(seat) {
-                Some(claim) => {
-                    _ = self.apply(claim.with_state(State::Left), Cause::ReportedBy(node))
+            match self.table.current_update(index) {
+                Some(update) => {
+                    _ = self.apply_update(update.with_state(State::Left), Cause::ReportedBy(node))
                 }
-                None => self.set_unseen_state(seat, State::Left, StateReason::Goodbye),
+                None => self.set_unseen_member_state(index, State::Left, StateReason::Goodbye),
             }
         }
         self.finish_input()
@@ -99,29 +103,32 @@ impl Liveness {
         datagram: &[u8],
     ) -> Result<(), LivenessError> {
         let leave = LeaveMessage::parse(datagram).ok_or(LivenessError::Malformed)?;
-        let life = leave.generation;
-        let seat = self.table.index_of(&life.node).filter(|_| life.is_credible(self.wall_ms));
-        let seat =
-            seat.filter(|_| self.table.index_of(&from).is_some()).ok_or(LivenessError::Stranger)?;
-        let known = self.table.get(seat).map(|claim| claim.generation);
-        let passed_on = self.details.get(&life.node).and_then(|note| note.forwarded_leave);
-        if known > Some(life) || passed_on >= Some(life) {
+        let generation = leave.generation;
+        let index =
+            self.table.index_of(&generation.node).filter(|_| generation.is_plausible(self.wall_ms));
+        let index = index
+            .filter(|_| self.table.index_of(&from).is_some())
+            .ok_or(LivenessError::Stranger)?;
+        let known = self.table.current_update(index).map(|update| update.generation);
+        let forwarded =
+            self.details.get(&generation.node).and_then(|details| details.forwarded_leave);
+        if known > Some(generation) || forwarded >= Some(generation) {
             return Ok(());
         }
         let now = self.now;
-        let allowed = self
+        let limiter = self
             .details_mut(from)
             .leave_limiter
             .get_or_insert(TokenBucket::full(LEAVE_RATE_LIMIT, now));
-        allowed.refill(LEAVE_RATE_LIMIT, now);
-        if !allowed.take() || !leave.is_signed() {
+        limiter.refill(LEAVE_RATE_LIMIT, now);
+        if !limiter.take() || !leave.has_valid_signature() {
             return Err(LivenessError::Unsigned);
         }
-        self.apply(
-            MemberUpdate { generation: life, incarnation: 0, state: State::Left },
+        self.apply_update(
+            MemberUpdate { generation, incarnation: 0, state: State::Left },
             Cause::ReportedBy(from),
         );
-        self.details_mut(life.node).forwarded_leave = Some(life);
+        self.details_mut(generation.node).forwarded_leave = Some(generation);
         self.overlay.refresh();
         let others = self
             .overlay
@@ -141,11 +148,12 @@ mod tests {
     #[test]
     fn wire_format_is_stable() {
         let key = Keypair::from_seed([1; 32]);
-        let life = Generation { node: key.node_id(), boot: 7, renewal: 1 };
-        let payload = [&life.node.as_bytes()[..], &[0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 1]].concat();
+        let generation = Generation { node: key.node_id(), boot: 7, renewal: 1 };
+        let payload =
+            [&generation.node.as_bytes()[..], &[0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 1]].concat();
         let signature = key.sign(Domain::Goodbye, &payload);
-        let leave = LeaveMessage::sign(life, &key).encode();
+        let leave = LeaveMessage::sign(generation, &key).encode();
         assert_eq!(leave, [&[2][..], &payload, &signature].concat());
-        assert!(LeaveMessage::parse(&leave).is_some_and(|leave| leave.is_signed()));
+        assert!(LeaveMessage::parse(&leave).is_some_and(|leave| leave.has_valid_signature()));
     }
 }

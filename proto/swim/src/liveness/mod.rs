@@ -132,7 +132,7 @@ impl Liveness {
     /// Creates the detector for node `me`. `boot` identifies this run of the agent: it must be
     /// non-zero and larger than in any earlier run. `active_view_max` limits the number of members
     /// to stay connected to; see [`crate::overlay`].
-    pub fn new(me: NodeId, boot: u64, kept_max: usize, rng: StdRng) -> Self {
+    pub fn new(me: NodeId, boot: u64, active_view_max: usize, rng: StdRng) -> Self {
         Self {
             generation: Generation { node: me, boot: boot.max(BOOT_UNKNOWN + 1), renewal: 0 },
             incarnation: 0,
@@ -143,7 +143,7 @@ impl Liveness {
             timers: Timers::default(),
             table: Table::new(me),
             details: BTreeMap::new(),
-            overlay: Overlay::new(me, kept_max),
+            overlay: Overlay::new(me, active_view_max),
             monitor: HeartbeatMonitor::default(),
             broadcasts: BroadcastQueue::default(),
             reconnect: ReconnectState::default(),
@@ -155,9 +155,9 @@ impl Liveness {
 
     /// Returns the status of every other member, ordered by ID.
     pub fn statuses(&self) -> impl Iterator<Item = (NodeId, MemberStatus)> {
-        self.table.others().map(|seat| {
-            let node = self.table.id(seat);
-            (node, self.table.status(seat, self.details.get(&node)))
+        self.table.other_indexes().map(|index| {
+            let node = self.table.node_id_at(index);
+            (node, self.table.status(index, self.details.get(&node)))
         })
     }
 
@@ -176,7 +176,7 @@ impl Liveness {
     /// Returns Lifeguard's local health multiplier, from 1 to 9: how much slower than normal this
     /// host is. Deferrable work should wait that many times longer.
     pub fn local_health_multiplier(&self) -> u32 {
-        self.timers.multiplier()
+        self.timers.health_multiplier()
     }
 
     /// Sets the cluster's members. This node is added to `ring` if it is missing.
@@ -184,17 +184,17 @@ impl Liveness {
         if self.begin_input(now) {
             if self.table.len() == 1 {
                 self.started = self.now;
-                self.timers.assume_slow(config::health_at_start(ring.ids().len()));
+                self.timers.raise_health_score(config::initial_health_score(ring.ids().len()));
             }
-            let queued = self.broadcasts.take_queued(&mut self.table);
+            let queued = self.broadcasts.take_queued_nodes(&mut self.table);
             for node in self.table.set_ring(ring, self.now) {
                 self.details.remove(&node);
-                self.timers.cancel_all(node, &ProbeStep::ALL);
-                self.timers.forget(node);
-                self.monitor.forget(node);
+                self.timers.cancel_member_timers(node, &ProbeStep::ALL);
+                self.timers.forget_member(node);
+                self.monitor.stop_awaiting(node);
             }
-            self.overlay.set_members(self.table.ring().clone(), |seat| self.table.presence(seat));
-            queued.into_iter().for_each(|node| self.queue(node));
+            self.overlay.set_members(self.table.ring().clone(), |index| self.table.presence(index));
+            queued.into_iter().for_each(|node| self.queue_update(node));
             self.apply_early_updates();
             self.start_discovery();
         }
@@ -206,8 +206,8 @@ impl Liveness {
     pub fn on_connected(&mut self, now: Now, node: NodeId, rtt: Duration) -> Outputs {
         if self.begin_input(now) && self.table.index_of(&node).is_some() {
             self.overlay.record_rtt(node, rtt);
-            self.details_mut(node).through = None;
-            if !self.is_active(&node) {
+            self.details_mut(node).relayed_by = None;
+            if !self.is_alive_or_suspect(&node) {
                 self.announce_to(node);
             }
         }
@@ -224,18 +224,20 @@ impl Liveness {
             match timer {
                 LivenessTimer::Heartbeat => self.send_heartbeat(),
                 LivenessTimer::HeartbeatDeadline => self.on_missed_heartbeat(),
-                LivenessTimer::Gossip => self.gossip(),
+                LivenessTimer::Gossip => self.send_gossip_round(),
                 LivenessTimer::Reconnect => self.run_reconnect(),
-                LivenessTimer::ExpireUnknown => self.expire_unknown(),
-                LivenessTimer::Challenges => self.check_challenges(),
+                LivenessTimer::ExpireUnknown => self.expire_unknown_members(),
+                LivenessTimer::Challenges => self.probe_unanswered_challenges(),
                 LivenessTimer::Member(node, ProbeStep::ProbeMonitored) => {
-                    self.probe_monitored(node)
+                    self.probe_monitored_neighbour(node)
                 }
                 LivenessTimer::Member(node, ProbeStep::RepeatProbe) => self.repeat_probe(node),
-                LivenessTimer::Member(node, ProbeStep::Suspect) => self.suspect(node),
+                LivenessTimer::Member(node, ProbeStep::Suspect) => self.suspect_member(node),
                 LivenessTimer::Member(node, ProbeStep::PingSuspect) => self.ping_suspect(node),
                 LivenessTimer::Member(node, ProbeStep::DeclareDown) => self.declare_down(node),
-                LivenessTimer::Member(node, ProbeStep::CheckVerdict) => self.check_verdict(node),
+                LivenessTimer::Member(node, ProbeStep::CheckVerdict) => {
+                    self.verify_down_report(node)
+                }
                 LivenessTimer::Member(node, ProbeStep::FallbackProbe) => {
                     self.run_fallback_probe(node)
                 }
@@ -271,7 +273,7 @@ impl Liveness {
     /// Returns the latest known state of another member, or `None` if this node has never heard of
     /// it running.
     fn known_update(&self, node: &NodeId) -> Option<MemberUpdate> {
-        self.table.get(self.table.index_of(node)?)
+        self.table.current_update(self.table.index_of(node)?)
     }
 
     fn own_update(&self) -> MemberUpdate {
@@ -282,17 +284,17 @@ impl Liveness {
         }
     }
 
-    fn is_active(&self, node: &NodeId) -> bool {
-        self.known_update(node).is_some_and(|claim| claim.state.is_active())
+    fn is_alive_or_suspect(&self, node: &NodeId) -> bool {
+        self.known_update(node).is_some_and(|update| update.state.is_active())
     }
 
-    fn send(&mut self, node: NodeId, message: Message, claims: Vec<MemberUpdate>) {
+    fn send_message(&mut self, node: NodeId, message: Message, updates: Vec<MemberUpdate>) {
         let dst =
-            self.known_update(&node).map_or(Generation::unknown(node), |claim| claim.generation);
+            self.known_update(&node).map_or(Generation::unknown(node), |update| update.generation);
         let (src, incarnation) = (self.generation, self.incarnation);
         self.outputs
             .send
-            .push((node, Datagram { src, incarnation, dst, message, updates: claims }.encode()));
+            .push((node, Datagram { src, incarnation, dst, message, updates }.encode()));
     }
 
     /// Sets a timer for a member. `base` is extended for a long round trip or a slow local host.
@@ -302,7 +304,7 @@ impl Liveness {
     }
 
     fn scaled_timeout(&self, base: Duration, node: &NodeId) -> Duration {
-        self.response_timeout(base, node) * self.timers.multiplier()
+        self.response_timeout(base, node) * self.timers.health_multiplier()
     }
 
     /// Returns `base`, or 1.5 round trips to the member if that is longer.

@@ -44,16 +44,16 @@ impl Liveness {
         Ok(self.finish_input())
     }
 
-    fn require_member(&self, life: &Generation) -> Result<(), LivenessError> {
+    fn require_member(&self, generation: &Generation) -> Result<(), LivenessError> {
         self.table
-            .index_of(&life.node)
-            .filter(|_| life.is_credible(self.wall_ms))
+            .index_of(&generation.node)
+            .filter(|_| generation.is_plausible(self.wall_ms))
             .map(drop)
             .ok_or(LivenessError::Stranger)
     }
 
     fn handle_message(&mut self, from: NodeId, datagram: Datagram) -> Result<(), LivenessError> {
-        let Datagram { src, incarnation, dst, message, updates: claims } = datagram;
+        let Datagram { src, incarnation, dst, message, updates } = datagram;
         if src.node != from || dst.node != self.generation.node {
             return Err(LivenessError::Misattributed);
         }
@@ -66,27 +66,27 @@ impl Liveness {
             self.table.index_of(&about.node).ok_or(LivenessError::Stranger)?;
         }
 
-        self.advance_past(&dst);
+        self.advance_generation_past(&dst);
         if message == Message::TurnUndead && dst == self.generation {
-            self.renew();
+            self.renew_generation();
         }
         if !self.accept_sender(src, incarnation, Some(&message)) {
             return Ok(());
         }
         if message == Message::Feed {
-            self.send_corrections(from, &claims);
+            self.send_corrections(from, &updates);
         }
-        for claim in claims {
-            self.handle_update(from, claim, message == Message::Feed);
+        for update in updates {
+            self.handle_update(from, update, message == Message::Feed);
         }
         // The peer addressed an outdated generation of this node, and might be about to declare it
         // down. Any response carries the current generation, so send an empty one if no other is
         // due.
         let answers_peer = matches!(message, Message::Ping(_) | Message::Announce(_));
         if dst != self.generation && !answers_peer && message != Message::Feed {
-            self.send(from, Message::Feed, Vec::new());
+            self.send_message(from, Message::Feed, Vec::new());
         }
-        self.respond(src, message);
+        self.respond_to_message(src, message);
         Ok(())
     }
 
@@ -95,31 +95,33 @@ impl Liveness {
     /// `false`.
     fn accept_sender(
         &mut self,
-        life: Generation,
+        generation: Generation,
         incarnation: Incarnation,
         message: Option<&Message>,
     ) -> bool {
-        let (node, now) = (life.node, self.now);
+        let (node, now) = (generation.node, self.now);
         // Note whether the peer had considered this node down, which these two messages indicate. A
         // restarted peer also sends `Announce`, but is recognized by its new generation.
         let missed_us = matches!(message, Some(Message::Announce(_) | Message::TurnUndead));
         let missed_us =
             missed_us && self.known_update(&node).is_some_and(|it| !it.state.is_active());
-        let note = self.details_mut(node);
-        (note.last_heard, note.through, note.attempts) = (Some(now), None, None);
-        note.missed_us |= missed_us;
-        self.apply(
-            MemberUpdate { generation: life, incarnation, state: State::Alive },
+        let details = self.details_mut(node);
+        (details.last_heard, details.relayed_by, details.attempts) = (Some(now), None, None);
+        details.considered_us_down |= missed_us;
+        self.apply_update(
+            MemberUpdate { generation, incarnation, state: State::Alive },
             Cause::ReportedBy(node),
         );
         match self.known_update(&node) {
             // The sender uses an older generation than the one known here, for example after a disk
             // rollback. A response addressed to the newer generation makes it advance past that. A
             // `Feed` gets no response, to avoid a loop.
-            Some(known) if known.generation > life && message == Some(&Message::Feed) => {}
-            Some(known) if known.generation > life => self.send(node, Message::Feed, Vec::new()),
+            Some(known) if known.generation > generation && message == Some(&Message::Feed) => {}
+            Some(known) if known.generation > generation => {
+                self.send_message(node, Message::Feed, Vec::new())
+            }
             Some(known) if !known.state.is_active() => {
-                self.send(node, Message::TurnUndead, Vec::new());
+                self.send_message(node, Message::TurnUndead, Vec::new());
             }
             _ => {
                 self.on_sign_of_life(node);
@@ -132,21 +134,21 @@ impl Liveness {
     /// Sends `peer` the members that it lists as alive but that are down according to this node.
     /// The peer normally repairs its table from its ring predecessor, which might have missed the
     /// same updates.
-    fn send_corrections(&mut self, peer: NodeId, claims: &[MemberUpdate]) {
-        let is_down = |claim: &MemberUpdate| {
+    fn send_corrections(&mut self, peer: NodeId, updates: &[MemberUpdate]) {
+        let is_down = |update: &MemberUpdate| {
             let known =
-                self.known_update(&claim.generation.node).filter(|_| claim.state.is_active());
-            known.filter(|known| known.generation >= claim.generation && !known.state.is_active())
+                self.known_update(&update.generation.node).filter(|_| update.state.is_active());
+            known.filter(|known| known.generation >= update.generation && !known.state.is_active())
         };
-        let down: Vec<MemberUpdate> = claims.iter().filter_map(is_down).collect();
+        let down: Vec<MemberUpdate> = updates.iter().filter_map(is_down).collect();
         if !down.is_empty() {
-            self.send(peer, Message::Feed, down);
+            self.send_message(peer, Message::Feed, down);
         }
     }
 
     /// Returns whether to forward a message from `from` to `to`. This is rate-limited unless `to`
     /// is in the active view, because it may need a handshake.
-    fn may_forward(&mut self, from: NodeId, to: NodeId) -> bool {
+    fn allow_forwarding(&mut self, from: NodeId, to: NodeId) -> bool {
         let now = self.now;
         self.overlay.active_view().contains(&to) || {
             let left = self
@@ -158,16 +160,16 @@ impl Liveness {
         }
     }
 
-    fn respond(&mut self, src: Generation, message: Message) {
+    fn respond_to_message(&mut self, src: Generation, message: Message) {
         if let Message::PingReq(target, REFUSED_PROBE) = &message {
             self.details_mut(target.node).refusal_reported = Some(self.now);
         }
         if let Message::PingReq(to, _) | Message::IndirectAck(to, _) = &message
-            && !self.may_forward(src.node, to.node)
+            && !self.allow_forwarding(src.node, to.node)
         {
             return;
         }
-        let mut send = |to: Generation, message| self.send(to.node, message, Vec::new());
+        let mut send = |to: Generation, message| self.send_message(to.node, message, Vec::new());
         match message {
             Message::Ping(number) => send(src, Message::Ack(number)),
             Message::PingReq(target, number) => send(target, Message::IndirectPing(src, number)),
@@ -180,14 +182,15 @@ impl Liveness {
             Message::Ack(_) => self.on_probe_ack(src.node),
             Message::ForwardedAck(target, _) => {
                 let now = self.now;
-                let note = self.details_mut(target.node);
-                if note.last_heard.is_none_or(|heard| heard + config::PROBE_TIMEOUT < now) {
-                    note.through = Some(src.node);
+                let details = self.details_mut(target.node);
+                if details.last_heard.is_none_or(|heard_at| heard_at + config::PROBE_TIMEOUT < now)
+                {
+                    details.relayed_by = Some(src.node);
                 }
-                note.attempts = None;
+                details.attempts = None;
                 self.on_probe_ack(target.node);
             }
-            Message::Announce(request) => self.send_feed(src.node, request),
+            Message::Announce(request) => self.send_member_states(src.node, request),
             Message::Feed | Message::Gossip | Message::TurnUndead => {}
         }
     }
@@ -198,32 +201,32 @@ impl Liveness {
     /// A report that a member is down is accepted only once the member has been suspect for about
     /// the suspicion timeout, so that it has had time to refute. If the report comes sooner, this
     /// node probes the member itself. So no single peer can get a responsive member declared down.
-    fn handle_update(&mut self, from: NodeId, claim: MemberUpdate, is_old: bool) {
-        let (node, cause) = (claim.generation.node, Cause::ReportedBy(from));
+    fn handle_update(&mut self, from: NodeId, update: MemberUpdate, is_old: bool) {
+        let (node, cause) = (update.generation.node, Cause::ReportedBy(from));
         if node == self.generation.node {
-            return self.refute(claim);
+            return self.handle_update_about_self(update);
         }
-        if !claim.generation.is_credible(self.wall_ms) {
+        if !update.generation.is_plausible(self.wall_ms) {
             return;
         }
-        let Some(seat) = self.table.index_of(&node) else {
-            return self.buffer_early_update(from, claim);
+        let Some(index) = self.table.index_of(&node) else {
+            return self.buffer_early_update(from, update);
         };
-        if claim.state.is_active() {
-            self.apply(claim, cause);
+        if update.state.is_active() {
+            self.apply_update(update, cause);
             return;
         }
-        let is_active = self.table.state(seat).is_active();
-        if is_old || claim.state == State::Left {
+        let is_active = self.table.state(index).is_active();
+        if is_old || update.state == State::Left {
             if is_active {
-                self.challenge(claim.generation);
+                self.challenge_member(update.generation);
             }
-        } else if !is_active || self.had_time_to_refute(from, seat, &claim) {
-            self.apply(claim, cause);
+        } else if !is_active || self.had_time_to_refute(from, index, &update) {
+            self.apply_update(update, cause);
         } else {
-            self.apply(claim.with_state(State::Suspect), cause);
-            if self.table.get(seat) == Some(claim.with_state(State::Suspect)) {
-                self.on_premature_verdict(from, node);
+            self.apply_update(update.with_state(State::Suspect), cause);
+            if self.table.current_update(index) == Some(update.with_state(State::Suspect)) {
+                self.on_unverified_down_report(from, node);
             }
         }
     }
@@ -231,26 +234,29 @@ impl Liveness {
     /// Buffers an update that a node is alive although it is not in the roster yet, because its
     /// admission might still be in transit. A later update about the node replaces or removes the
     /// buffered one.
-    fn buffer_early_update(&mut self, from: NodeId, claim: MemberUpdate) {
-        let is_of_node = |known: &MemberUpdate| known.generation.node == claim.generation.node;
-        self.early_updates.retain(|(heard, _, known)| {
-            self.now < *heard + config::EARLY_TTL && !(is_of_node(known) && claim.overrides(known))
+    fn buffer_early_update(&mut self, from: NodeId, update: MemberUpdate) {
+        let is_of_node = |known: &MemberUpdate| known.generation.node == update.generation.node;
+        self.early_updates.retain(|(heard_at, _, known)| {
+            self.now < *heard_at + config::EARLY_TTL
+                && !(is_of_node(known) && update.overrides(known))
         });
-        if claim.state == State::Alive
+        if update.state == State::Alive
             && !self.early_updates.iter().any(|(.., known)| is_of_node(known))
         {
             self.early_updates.truncate(config::EARLY_MAX - 1);
-            self.early_updates.push_front((self.now, from, claim));
+            self.early_updates.push_front((self.now, from, update));
         }
     }
 
     /// Applies the buffered updates about members that have since joined the roster.
     pub(super) fn apply_early_updates(&mut self) {
-        for (heard, from, claim) in std::mem::take(&mut self.early_updates) {
-            if self.table.index_of(&claim.generation.node).is_none() {
-                self.early_updates.push_back((heard, from, claim));
-            } else if self.now < heard + config::EARLY_TTL && self.table.index_of(&from).is_some() {
-                self.apply(claim, Cause::ReportedBy(from));
+        for (heard_at, from, update) in std::mem::take(&mut self.early_updates) {
+            if self.table.index_of(&update.generation.node).is_none() {
+                self.early_updates.push_back((heard_at, from, update));
+            } else if self.now < heard_at + config::EARLY_TTL
+                && self.table.index_of(&from).is_some()
+            {
+                self.apply_update(update, Cause::ReportedBy(from));
             }
         }
     }
@@ -260,18 +266,25 @@ impl Liveness {
     ///
     /// The required time is short if there is corroboration: the member's port refused this node
     /// too, or a different peer has already reported it as down and it has not responded recently.
-    fn had_time_to_refute(&self, from: NodeId, seat: RingIndex, verdict: &MemberUpdate) -> bool {
-        let node = verdict.generation.node;
-        let is_second = |note: &MemberDetails| {
-            note.first_down_reporter.is_some_and(|first| first != from)
-                && self.now >= note.trusted_until
+    fn had_time_to_refute(
+        &self,
+        from: NodeId,
+        index: RingIndex,
+        down_report: &MemberUpdate,
+    ) -> bool {
+        let node = down_report.generation.node;
+        let is_second = |details: &MemberDetails| {
+            details.first_down_reporter.is_some_and(|first| first != from)
+                && self.now >= details.trusted_until
         };
         let refutation_time = match self.details.get(&node) {
-            Some(note) if note.evidence == Some(Evidence::Refused) => config::REFUTATION_MIN,
-            Some(note) if is_second(note) => self.response_timeout(config::REFUTATION_MIN, &node),
+            Some(details) if details.evidence == Some(Evidence::Refused) => config::REFUTATION_MIN,
+            Some(details) if is_second(details) => {
+                self.response_timeout(config::REFUTATION_MIN, &node)
+            }
             _ => config::gossip_refutation_time(self.table.len()),
         };
-        self.table.get(seat) == Some(verdict.with_state(State::Suspect))
-            && self.now >= self.table.since(seat) + refutation_time
+        self.table.current_update(index) == Some(down_report.with_state(State::Suspect))
+            && self.now >= self.table.state_since(index) + refutation_time
     }
 }

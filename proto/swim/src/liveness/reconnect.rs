@@ -22,17 +22,17 @@ use crate::overlay::{DIALLED_WITHIN, RingIndex, Side, dials_first};
 pub(super) struct ReconnectState {
     /// Round-robin cursor: the last unseen member of the active view that was contacted. Each node
     /// starts after its own ID, so that different nodes contact different members.
-    last_kept: Option<NodeId>,
-    last_away: Option<NodeId>,
+    last_contacted_unseen: Option<NodeId>,
+    last_contacted_absent: Option<NodeId>,
     /// Round-robin cursor: the last unseen member that a peer was asked about by ID.
-    last_named: Option<NodeId>,
+    last_queried: Option<NodeId>,
     /// When absent members are contacted next.
     away_due: Duration,
     /// When a member last went away or came back.
     last_churn: Duration,
     /// How often a peer's membership table was requested since the roster changed, and the earliest
     /// time for the next request.
-    tables: (u32, Duration),
+    table_requests: (u32, Duration),
     /// The last time that a member of the startup roster was seen for the first time. A recent
     /// value means that other members are still starting.
     pub(super) last_first_seen: Option<Duration>,
@@ -50,8 +50,8 @@ impl ReconnectState {
 impl Liveness {
     /// Starts looking for unseen members after a roster change.
     pub(super) fn start_discovery(&mut self) {
-        if self.table.count(State::Unknown) > 0 {
-            self.reconnect.tables.0 = 0;
+        if self.table.count_in_state(State::Unknown) > 0 {
+            self.reconnect.table_requests.0 = 0;
             self.reconnect.away_due = self.reconnect.away_due.max(self.now + config::SEEK_AWAY);
             self.timers.set_no_later_than(self.now, LivenessTimer::Reconnect);
             self.timers.set_no_later_than(
@@ -64,11 +64,11 @@ impl Liveness {
     /// Returns whether other members appear to be starting too: some are unseen, and one appeared
     /// recently. Their hosts are then busy, so this node keeps its longer startup timeouts.
     pub(super) fn are_others_starting(&self) -> bool {
-        self.table.count(State::Unknown) > 0
+        self.table.count_in_state(State::Unknown) > 0
             && self
                 .reconnect
                 .last_first_seen
-                .is_some_and(|met| self.now < met + config::UNKNOWN_TIMEOUT)
+                .is_some_and(|seen_at| self.now < seen_at + config::UNKNOWN_TIMEOUT)
             && self.now < self.started + config::STARTUP_SLOWDOWN_MAX
     }
 
@@ -80,13 +80,14 @@ impl Liveness {
     }
 
     pub(super) fn schedule_reconnect(&mut self) {
-        if self.table.count(State::Unknown) > 0 {
-            let wait = config::SEEK_UNKNOWN * self.timers.multiplier();
+        if self.table.count_in_state(State::Unknown) > 0 {
+            let wait = config::SEEK_UNKNOWN * self.timers.health_multiplier();
             self.timers.set_no_later_than(self.now + wait, LivenessTimer::Reconnect);
             // Also wake up when the next table request is due, because the regular reconnect rounds
             // can be far apart on a slow host.
-            if self.reconnect.tables.1 > self.now {
-                self.timers.set_no_later_than(self.reconnect.tables.1, LivenessTimer::Reconnect);
+            if self.reconnect.table_requests.1 > self.now {
+                self.timers
+                    .set_no_later_than(self.reconnect.table_requests.1, LivenessTimer::Reconnect);
             }
         } else if self.absent_count() > 0 {
             self.timers
@@ -95,33 +96,35 @@ impl Liveness {
     }
 
     pub(super) fn run_reconnect(&mut self) {
-        if self.table.count(State::Unknown) > 0 {
-            self.contact_unseen();
-            self.query_unseen();
+        if self.table.count_in_state(State::Unknown) > 0 {
+            self.contact_unseen_members();
+            self.query_unseen_members();
         }
         if self.now >= self.reconnect.away_due {
-            let lately = self.now < self.reconnect.last_churn + config::LONG_AWAY;
-            let wait = if lately { config::SEEK_AWAY } else { config::SEEK_LONG_AWAY };
+            let has_recent_churn = self.now < self.reconnect.last_churn + config::LONG_AWAY;
+            let wait = if has_recent_churn { config::SEEK_AWAY } else { config::SEEK_LONG_AWAY };
             self.reconnect.away_due = self.now + wait;
-            self.contact_absent();
+            self.contact_absent_members();
         }
     }
 
     pub(super) fn announce_to(&mut self, node: NodeId) {
-        self.send(node, Message::Announce(FeedRequest::Some), Vec::new());
+        self.send_message(node, Message::Announce(FeedRequest::Some), Vec::new());
     }
 
     fn absent_count(&self) -> usize {
-        self.table.count(State::Down) + self.table.count(State::Left)
+        self.table.count_in_state(State::Down) + self.table.count_in_state(State::Left)
     }
 
     /// Contacts a few unseen members of the active view, in rotation.
-    fn contact_unseen(&mut self) {
-        let (kept, last) = (&self.overlay.active_view().members, self.reconnect.last_kept);
-        let turn = kept.partition_point(|node| *node <= last.unwrap_or(self.generation.node));
-        let unmet = kept[turn..].iter().chain(&kept[..turn]).filter(|it| self.should_contact(it));
-        for node in unmet.take(config::SEEK_FANOUT).copied().collect::<Vec<_>>() {
-            self.reconnect.last_kept = Some(node);
+    fn contact_unseen_members(&mut self) {
+        let (view, last) =
+            (&self.overlay.active_view().members, self.reconnect.last_contacted_unseen);
+        let start = view.partition_point(|node| *node <= last.unwrap_or(self.generation.node));
+        let unseen =
+            view[start..].iter().chain(&view[..start]).filter(|it| self.should_contact(it));
+        for node in unseen.take(config::SEEK_FANOUT).copied().collect::<Vec<_>>() {
+            self.reconnect.last_contacted_unseen = Some(node);
             self.announce_to(node);
         }
     }
@@ -130,50 +133,56 @@ impl Liveness {
     /// yet. In a large cluster, the node with the higher ID first waits for the other to dial, to
     /// avoid duplicate connections.
     fn should_contact(&self, node: &NodeId) -> bool {
-        let Some(seat) = self.table.index_of(node) else { return false };
+        let Some(index) = self.table.index_of(node) else { return false };
         let waits = self.overlay.active_view().is_partial
             && !dials_first(self.generation.node, *node)
-            && self.was_added_within(seat, DIALLED_WITHIN);
-        self.table.get(seat).is_none() && !waits
+            && self.was_added_within(index, DIALLED_WITHIN);
+        self.table.current_update(index).is_none() && !waits
     }
 
     /// Returns whether an unseen member joined the roster less than `time` ago, scaled by the local
     /// health multiplier.
-    fn was_added_within(&self, seat: RingIndex, time: Duration) -> bool {
-        self.now < self.table.since(seat) + time * self.timers.multiplier()
+    fn was_added_within(&self, index: RingIndex, time: Duration) -> bool {
+        self.now < self.table.state_since(index) + time * self.timers.health_multiplier()
     }
 
     /// Contacts a few down or departed members, in rotation. The rate is scaled so that each absent
     /// member is contacted by about [`config::SEEKERS`] nodes per round.
-    fn contact_absent(&mut self) {
-        let alive = self.table.count(State::Alive);
+    fn contact_absent_members(&mut self) {
+        let alive = self.table.count_in_state(State::Alive);
         // Wait before dialing unseen members outside the active view. On a slow host the first
         // handshakes take seconds, and more dials would only delay them.
-        let has_waited = self.now >= self.started + config::SEEK_AWAY * self.timers.multiplier();
-        let unmet = if alive == 0 && has_waited { self.table.count(State::Unknown) } else { 0 };
-        let share = ((self.absent_count() + unmet) * config::SEEKERS) as f64 / (alive + 1) as f64;
+        let has_waited =
+            self.now >= self.started + config::SEEK_AWAY * self.timers.health_multiplier();
+        let unseen =
+            if alive == 0 && has_waited { self.table.count_in_state(State::Unknown) } else { 0 };
+        let share = ((self.absent_count() + unseen) * config::SEEKERS) as f64 / (alive + 1) as f64;
         let count = ((share + self.rng.random::<f64>()) as usize).min(config::SEEK_FANOUT);
-        let is_sought = |seat: &RingIndex| match self.table.state(*seat) {
+        let is_sought = |index: &RingIndex| match self.table.state(*index) {
             State::Down | State::Left => true,
-            State::Unknown => unmet > 0,
+            State::Unknown => unseen > 0,
             State::Alive | State::Suspect => false,
         };
-        let seats = self.round_robin(self.reconnect.last_away).filter(is_sought);
-        for node in seats.take(count).map(|seat| self.table.id(seat)).collect::<Vec<_>>() {
-            self.reconnect.last_away = Some(node);
+        let indexes =
+            self.members_in_rotation(self.reconnect.last_contacted_absent).filter(is_sought);
+        for node in
+            indexes.take(count).map(|index| self.table.node_id_at(index)).collect::<Vec<_>>()
+        {
+            self.reconnect.last_contacted_absent = Some(node);
             self.announce_to(node);
         }
     }
 
     /// Queries a live member about the members that have not been seen yet.
-    fn query_unseen(&mut self) {
-        let kept = self.overlay.active_view();
-        let Some(node) = kept.alive.choose(&mut self.rng).copied().or(kept.next) else { return };
-        let ((asked, due), unknown) = (self.reconnect.tables, self.table.count(State::Unknown));
+    fn query_unseen_members(&mut self) {
+        let view = self.overlay.active_view();
+        let Some(node) = view.alive.choose(&mut self.rng).copied().or(view.next) else { return };
+        let ((requests, due), unknown) =
+            (self.reconnect.table_requests, self.table.count_in_state(State::Unknown));
         if unknown > UPDATES_MAX && self.now >= due {
-            self.reconnect.tables =
-                (asked + 1, self.now + config::TABLE_REQUEST_BACKOFF.wait(asked));
-            self.send(node, Message::Announce(FeedRequest::All), Vec::new());
+            self.reconnect.table_requests =
+                (requests + 1, self.now + config::TABLE_REQUEST_BACKOFF.wait(requests));
+            self.send_message(node, Message::Announce(FeedRequest::All), Vec::new());
         } else if unknown > UPDATES_MAX.max(self.table.len() / 2) {
             self.announce_to(node);
         } else {
@@ -184,38 +193,44 @@ impl Liveness {
     /// Asks `node` about specific unseen members, in rotation. Used once most members are known,
     /// when a random sample of its table would rarely contain the missing ones.
     fn query_unseen_by_id(&mut self, node: NodeId) {
-        let has_just_joined = |seat| {
-            self.table.since(seat) > self.started
-                && self.was_added_within(seat, config::NEW_MEMBER_QUERY_DELAY)
+        let has_just_joined = |index| {
+            self.table.state_since(index) > self.started
+                && self.was_added_within(index, config::NEW_MEMBER_QUERY_DELAY)
         };
-        let is_sought =
-            |seat: &RingIndex| self.table.state(*seat) == State::Unknown && !has_just_joined(*seat);
-        let seats = self.round_robin(self.reconnect.last_named).filter(is_sought);
-        let nodes =
-            Vec::from_iter(seats.take(config::QUERIED_BY_ID_MAX).map(|seat| self.table.id(seat)));
-        self.reconnect.last_named = nodes.last().copied();
+        let is_sought = |index: &RingIndex| {
+            self.table.state(*index) == State::Unknown && !has_just_joined(*index)
+        };
+        let indexes = self.members_in_rotation(self.reconnect.last_queried).filter(is_sought);
+        let nodes = Vec::from_iter(
+            indexes.take(config::QUERIED_BY_ID_MAX).map(|index| self.table.node_id_at(index)),
+        );
+        self.reconnect.last_queried = nodes.last().copied();
         for part in nodes.chunks(UPDATES_MAX) {
-            self.send(node, Message::Announce(FeedRequest::These(part.to_vec())), Vec::new());
+            self.send_message(
+                node,
+                Message::Announce(FeedRequest::These(part.to_vec())),
+                Vec::new(),
+            );
         }
     }
 
     /// Iterates once around the ring over all other members, starting after `last`.
-    fn round_robin(&self, last: Option<NodeId>) -> impl Iterator<Item = RingIndex> {
-        let me = self.table.me();
+    fn members_in_rotation(&self, last: Option<NodeId>) -> impl Iterator<Item = RingIndex> {
+        let me = self.table.own_index();
         let from = last.and_then(|node| self.table.index_of(&node)).unwrap_or(me);
-        self.table.ring().around(from, Side::After).chain([from]).filter(move |seat| *seat != me)
+        self.table.ring().around(from, Side::After).chain([from]).filter(move |index| *index != me)
     }
 
     fn unknown_members(&self) -> impl Iterator<Item = RingIndex> {
-        self.table.others().filter(|seat| self.table.state(*seat) == State::Unknown)
+        self.table.other_indexes().filter(|index| self.table.state(*index) == State::Unknown)
     }
 
     /// Declares down the members that were not seen within the timeout. The timeout is longer if
     /// this host is slow.
-    pub(super) fn expire_unknown(&mut self) {
-        let timeout = config::unknown_timeout(self.table.len()) * self.timers.multiplier();
-        for seat in self.unknown_members().collect::<Vec<_>>() {
-            let deadline = self.table.since(seat) + timeout;
+    pub(super) fn expire_unknown_members(&mut self) {
+        let timeout = config::unknown_timeout(self.table.len()) * self.timers.health_multiplier();
+        for index in self.unknown_members().collect::<Vec<_>>() {
+            let deadline = self.table.state_since(index) + timeout;
             if self.now < deadline {
                 // Check again within one heartbeat interval, because the timeout shrinks as this
                 // host's health recovers.
@@ -224,7 +239,7 @@ impl Liveness {
                     LivenessTimer::ExpireUnknown,
                 );
             } else {
-                self.set_unseen_state(seat, State::Down, StateReason::NeverHeard);
+                self.set_unseen_member_state(index, State::Down, StateReason::NeverHeard);
             }
         }
     }

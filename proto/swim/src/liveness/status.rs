@@ -119,7 +119,7 @@ pub enum StateReason {
 
 impl StateReason {
     /// Describes the reason for an operator. The callback returns the display name of a node.
-    pub fn describe(&self, name: impl Fn(&NodeId) -> String) -> String {
+    pub fn describe(&self, display_name: impl Fn(&NodeId) -> String) -> String {
         match self {
             Self::Taught => "newly in the roster".into(),
             Self::Met => "heard of for the first time".into(),
@@ -140,14 +140,20 @@ impl StateReason {
                     format!("back after {}: {how}", HumanDuration(*after))
                 }
             }
-            Self::NoAnswer { tried } => tried.describe(name),
+            Self::NoAnswer { tried } => tried.describe(display_name),
             Self::Told { by, silent: Some(silent) } => {
-                format!("found by {}; not heard from here for {}", name(by), HumanDuration(*silent))
+                format!(
+                    "found by {}; not heard from here for {}",
+                    display_name(by),
+                    HumanDuration(*silent)
+                )
             }
             Self::Told { by, silent: None } => {
-                format!("found by {}", name(by))
+                format!("found by {}", display_name(by))
             }
-            Self::Refused { tried } => format!("its port refused, and {}", tried.describe(name)),
+            Self::Refused { tried } => {
+                format!("its port refused, and {}", tried.describe(display_name))
+            }
             Self::Goodbye => "shut down gracefully".into(),
             Self::NeverHeard => "not heard from since this agent started".into(),
         }
@@ -161,14 +167,14 @@ impl fmt::Display for StateReason {
 }
 
 impl ProbeAttempts {
-    fn describe(&self, name: impl Fn(&NodeId) -> String) -> String {
+    fn describe(&self, display_name: impl Fn(&NodeId) -> String) -> String {
         let mut message = match self.probes {
             0 => "no answer".to_owned(),
             1 => format!("no answer to a probe over {}", HumanDuration(self.over)),
             probes => format!("no answer to {probes} probes over {}", HumanDuration(self.over)),
         };
         if !self.through.is_empty() {
-            let through: Vec<String> = self.through.iter().map(name).collect();
+            let through: Vec<String> = self.through.iter().map(display_name).collect();
             message += &format!(", nor through {}", through.join(", "));
         }
         message
@@ -215,7 +221,7 @@ mod tests {
 
     #[test]
     fn reasons_are_described_in_plain_text() {
-        let name = |node: &NodeId| format!("pve-{}", node.as_bytes()[0]);
+        let display_name = |node: &NodeId| format!("pve-{}", node.as_bytes()[0]);
         let node = |n| NodeId([n; 32]);
         let over = Duration::from_millis(2_140);
         let tried = ProbeAttempts { probes: 3, over, through: vec![node(1), node(4), node(5)] };
@@ -246,7 +252,7 @@ mod tests {
                 "back before it was missed: its agent restarted",
             ),
         ] {
-            assert_eq!(why.describe(name), message);
+            assert_eq!(why.describe(display_name), message);
         }
         let reported = StateReason::Told { by: node(0xab), silent: None };
         assert_eq!(reported.to_string(), "found by abababab");

@@ -52,24 +52,25 @@ impl Liveness {
     /// if this node was only relaying another member's probe. If each relay asked further relays,
     /// every node would end up dialing the dead member.
     fn should_probe_on_refusal(&self, node: NodeId) -> bool {
-        let kept = self.overlay.active_view();
-        let is_asked = self.details.get(&node).is_some_and(|note| note.attempts.is_some());
-        !kept.is_partial || kept.contains(&node) || self.monitors(node) || is_asked
+        let view = self.overlay.active_view();
+        let is_probing = self.details.get(&node).is_some_and(|details| details.attempts.is_some());
+        !view.is_partial || view.contains(&node) || self.is_monitoring(node) || is_probing
     }
 
     pub(super) fn start_probing(&mut self, node: NodeId, evidence: Evidence) {
-        let Some(claim) = self.known_update(&node).filter(|claim| claim.state.is_active()) else {
+        let Some(update) = self.known_update(&node).filter(|update| update.state.is_active())
+        else {
             return;
         };
         let now = self.now;
-        let note = self.details_mut(node);
+        let details = self.details_mut(node);
         // A missed heartbeat is confirmed by our own probe and cannot be forged, so the cooldown
         // does not apply.
-        let is_trusted = evidence != Evidence::Missed && now < note.trusted_until;
-        if is_trusted || note.evidence >= Some(evidence) {
+        let is_trusted = evidence != Evidence::Missed && now < details.trusted_until;
+        if is_trusted || details.evidence >= Some(evidence) {
             return;
         }
-        note.evidence = Some(evidence);
+        details.evidence = Some(evidence);
         self.probe_indirectly(node);
         self.repeat_probe(node);
         let probe_time = match evidence {
@@ -77,7 +78,7 @@ impl Liveness {
             Evidence::Unreachable => config::PROBE_TIMEOUT,
             Evidence::Refused => self.refusal_timeouts(node).probe,
         };
-        let probe_time = match (evidence, claim.state, self.rtt(&node)) {
+        let probe_time = match (evidence, update.state, self.rtt(&node)) {
             // No probing time is needed: the node that raised the suspicion has already probed the
             // member, and its port refuses this node too.
             (Evidence::Refused, State::Suspect, _) => Duration::ZERO,
@@ -89,19 +90,19 @@ impl Liveness {
 
     /// Returns the timeouts for a member whose port refused this node.
     fn refusal_timeouts(&self, node: NodeId) -> RefusalTimeouts {
-        let Some(note) = self.details.get(&node) else { return config::REFUSED_ONE };
-        let is_confirmed = note
+        let Some(details) = self.details.get(&node) else { return config::REFUSED_ONE };
+        let is_confirmed = details
             .refusal_reported
             .is_some_and(|reported_at| self.now < reported_at + config::REFUSAL_REPORT_TTL);
-        let helpers = note.attempts.iter().flat_map(|(_, tried)| &tried.through);
+        let helpers = details.attempts.iter().flat_map(|(_, tried)| &tried.through);
         let are_near = helpers.filter_map(|it| self.rtt(it)).all(|rtt| rtt <= config::HELPER_NEAR);
         if is_confirmed && are_near { config::REFUSED_TWO } else { config::REFUSED_ONE }
     }
 
     /// Handles a direct or forwarded response to a probe.
     pub(super) fn on_probe_ack(&mut self, node: NodeId) {
-        self.timers.record_probe(node, true);
-        self.monitor.forget(node);
+        self.timers.record_probe_result(node, true);
+        self.monitor.stop_awaiting(node);
         self.confirm_alive(node);
     }
 
@@ -109,31 +110,31 @@ impl Liveness {
     /// while.
     pub(super) fn confirm_alive(&mut self, node: NodeId) {
         let now = self.now;
-        let note = self.details_mut(node);
-        if note.evidence > Some(Evidence::Missed) {
-            note.trusted_until = now + config::EVIDENCE_COOLDOWN;
+        let details = self.details_mut(node);
+        if details.evidence > Some(Evidence::Missed) {
+            details.trusted_until = now + config::EVIDENCE_COOLDOWN;
         }
         self.stop_probing(node);
     }
 
     pub(super) fn stop_probing(&mut self, node: NodeId) {
-        let note = self.details_mut(node);
-        (note.evidence, note.refusal_reported) = (None, None);
-        self.timers.cancel_all(
+        let details = self.details_mut(node);
+        (details.evidence, details.refusal_reported) = (None, None);
+        self.timers.cancel_member_timers(
             node,
             &[ProbeStep::ProbeMonitored, ProbeStep::RepeatProbe, ProbeStep::Suspect],
         );
     }
 
     /// Sends a direct probe. A probe to a suspect includes the suspicion, so that it can refute.
-    pub(super) fn ping(&mut self, node: NodeId) {
-        let suspicion = self.known_update(&node).filter(|claim| claim.state == State::Suspect);
+    pub(super) fn send_direct_probe(&mut self, node: NodeId) {
+        let suspicion = self.known_update(&node).filter(|update| update.state == State::Suspect);
         self.attempts_mut(node).probes += 1;
-        self.send(node, Message::Ping(ANY_PROBE), suspicion.into_iter().collect());
+        self.send_message(node, Message::Ping(ANY_PROBE), suspicion.into_iter().collect());
     }
 
     pub(super) fn repeat_probe(&mut self, node: NodeId) {
-        self.ping(node);
+        self.send_direct_probe(node);
         self.set_member_timer(node, ProbeStep::RepeatProbe, config::PROBE_INTERVAL);
     }
 
@@ -142,10 +143,10 @@ impl Liveness {
     /// relay, that neighbour acts on being refused itself.
     fn probe_indirectly(&mut self, node: NodeId) {
         let Some(target) = self.known_update(&node) else { return };
-        let drawn =
+        let candidates =
             self.overlay.active_view().alive.sample(&mut self.rng, config::HELPERS + 1).copied();
         let mut helpers: Vec<NodeId> =
-            drawn.filter(|it| *it != node).take(config::HELPERS).collect();
+            candidates.filter(|it| *it != node).take(config::HELPERS).collect();
         let is_refused = self.details_mut(node).evidence == Some(Evidence::Refused);
         if is_refused && self.overlay.active_view().is_partial {
             helpers.extend(self.other_monitor(node).filter(|it| !helpers.contains(it)));
@@ -156,7 +157,7 @@ impl Liveness {
             if through.len() < config::HELPERS_NAMED_MAX && !through.contains(&helper) {
                 through.push(helper);
             }
-            self.send(helper, Message::PingReq(target.generation, number), Vec::new());
+            self.send_message(helper, Message::PingReq(target.generation, number), Vec::new());
         }
     }
 
@@ -166,18 +167,18 @@ impl Liveness {
     }
 
     /// Suspects a member that answered no probe, and notifies it.
-    pub(super) fn suspect(&mut self, node: NodeId) {
-        let (Some(claim), Some(evidence)) =
+    pub(super) fn suspect_member(&mut self, node: NodeId) {
+        let (Some(update), Some(evidence)) =
             (self.known_update(&node), self.details_mut(node).evidence)
         else {
             return;
         };
-        self.timers.cancel_all(node, &[ProbeStep::RepeatProbe]);
-        let side = self.monitor.forget(node);
+        self.timers.cancel_member_timers(node, &[ProbeStep::RepeatProbe]);
+        let side = self.monitor.stop_awaiting(node);
         if side.is_some() && evidence != Evidence::Refused {
-            self.timers.record_probe(node, false);
+            self.timers.record_probe_result(node, false);
         }
-        self.apply(claim.with_state(State::Suspect), Cause::Silence);
+        self.apply_update(update.with_state(State::Suspect), Cause::Silence);
         self.ping_suspect(node);
         self.probe_indirectly(node);
         match evidence {
@@ -201,22 +202,28 @@ impl Liveness {
     }
 
     pub(super) fn ping_suspect(&mut self, node: NodeId) {
-        self.ping(node);
+        self.send_direct_probe(node);
         self.set_member_timer(node, ProbeStep::PingSuspect, config::SUSPECT_PING_INTERVAL);
     }
 
     /// Declares a suspect down. If it has been heard from since it was suspected, waits longer
     /// instead, because its refutation is on the way.
     pub(super) fn declare_down(&mut self, node: NodeId) {
-        let Some(seat) = self.table.index_of(&node) else { return };
-        let (Some(claim), since) = (self.table.get(seat), self.table.since(seat)) else { return };
-        let note = self.details_mut(node);
-        if note.last_heard > Some(since) && note.reprieves < config::REPRIEVES_MAX {
-            note.reprieves += 1;
-            self.ping(node);
+        let Some(index) = self.table.index_of(&node) else { return };
+        let (Some(update), since) =
+            (self.table.current_update(index), self.table.state_since(index))
+        else {
+            return;
+        };
+        let details = self.details_mut(node);
+        if details.last_heard > Some(since)
+            && details.suspicion_extensions < config::SUSPICION_EXTENSIONS_MAX
+        {
+            details.suspicion_extensions += 1;
+            self.send_direct_probe(node);
             return self.set_suspicion_timer(node, config::PROBE_TIMEOUT);
         }
-        self.apply(claim.with_state(State::Down), Cause::Silence);
+        self.apply_update(update.with_state(State::Down), Cause::Silence);
     }
 
     /// Handles another member's suspicion of `node`.
@@ -224,15 +231,15 @@ impl Liveness {
     /// If this node is connected to the suspect, it probes it too. The suspect can then refute at
     /// once, or a refused port gives this node its own evidence. A ring neighbour of the suspect
     /// runs the full failure detection itself, in case the accuser is slow or fails.
-    pub(super) fn on_remote_suspicion(&mut self, node: NodeId, was_watched: bool) {
+    pub(super) fn on_remote_suspicion(&mut self, node: NodeId, was_monitored: bool) {
         // Full probing is limited to connected members and to a few at a time. Each suspicion moves
         // monitoring on to the next member, so a list of false suspicions could otherwise make this
         // node probe the whole ring.
         match self.overlay.active_view().contains(&node) {
-            true if was_watched && self.timers.active_probes() < config::CHECKS_MAX => {
+            true if was_monitored && self.timers.active_probe_count() < config::CHECKS_MAX => {
                 self.start_probing(node, Evidence::Missed);
             }
-            true => self.ping(node),
+            true => self.send_direct_probe(node),
             false => {}
         }
         self.schedule_fallback_probe(node);
@@ -241,24 +248,24 @@ impl Liveness {
     /// Handles a report from `from` that `node` is down, received before `node` has had time to
     /// refute it. This node verifies the report by probing. If that would need a new connection, it
     /// first waits for a second peer's report.
-    pub(super) fn on_premature_verdict(&mut self, from: NodeId, node: NodeId) {
+    pub(super) fn on_unverified_down_report(&mut self, from: NodeId, node: NodeId) {
         let is_partial = self.overlay.active_view().is_partial;
         if is_partial {
             self.details_mut(node).first_down_reporter.get_or_insert(from);
         }
         if is_partial && !self.overlay.active_view().contains(&node) {
-            let deadline = self.now + config::second_verdict_timeout(self.table.len());
+            let deadline = self.now + config::second_down_report_timeout(self.table.len());
             self.timers
                 .set_no_later_than(deadline, LivenessTimer::Member(node, ProbeStep::CheckVerdict));
         } else {
-            self.check_verdict(node);
+            self.verify_down_report(node);
         }
     }
 
     /// Probes a member that a peer reported as down before the member had time to refute it.
     /// Postpones the probe if too many are running.
-    pub(super) fn check_verdict(&mut self, node: NodeId) {
-        if self.timers.active_probes() < config::CHECKS_MAX {
+    pub(super) fn verify_down_report(&mut self, node: NodeId) {
+        if self.timers.active_probe_count() < config::CHECKS_MAX {
             self.start_probing(node, Evidence::Unreachable);
             if self.details_mut(node).evidence.is_some() {
                 // Use a shorter timeout than the full suspicion timeout, because the reporting peer
@@ -277,17 +284,17 @@ impl Liveness {
     /// announces the outcome, but it may stop or its update may be lost.
     fn schedule_fallback_probe(&mut self, node: NodeId) {
         let members = self.table.len();
-        let apart =
+        let jitter =
             config::FALLBACK_JITTER * members.min(config::FALLBACK_JITTER_MEMBERS_MAX) as u32;
         // The deadline is only an estimate of when the accuser should have decided. Being early is
         // harmless, because it only triggers a probe.
         let wait = config::suspicion_timeout(members) * config::VERDICT_BY_OTHERS;
-        let deadline = self.now + wait + apart.mul_f64(self.rng.random());
+        let deadline = self.now + wait + jitter.mul_f64(self.rng.random());
         self.timers.set(deadline, LivenessTimer::Member(node, ProbeStep::FallbackProbe));
     }
 
     pub(super) fn run_fallback_probe(&mut self, node: NodeId) {
-        if self.timers.active_probes() < config::CHECKS_MAX {
+        if self.timers.active_probe_count() < config::CHECKS_MAX {
             self.start_probing(node, Evidence::Missed);
             self.schedule_fallback_probe(node);
         } else {

@@ -37,11 +37,11 @@ pub(super) struct MemberDetails {
     /// When the member was last heard from directly.
     pub(super) last_heard: Option<Duration>,
     /// When this node last sent the member an extra heartbeat to test the connection.
-    pub(super) visited: Option<Duration>,
+    pub(super) last_extra_heartbeat: Option<Duration>,
     /// When this node last sent the member the whole membership table.
     pub(super) table_sent: Option<Duration>,
     /// The node that relays this member's responses while the direct path to it is broken.
-    pub(super) through: Option<NodeId>,
+    pub(super) relayed_by: Option<NodeId>,
     /// When the current series of unanswered probes began, and the probes sent so far.
     /// [`ProbeAttempts::over`] is not filled in.
     pub(super) attempts: Option<(Duration, ProbeAttempts)>,
@@ -58,9 +58,9 @@ pub(super) struct MemberDetails {
     pub(super) first_down_reporter: Option<NodeId>,
     /// Whether the member considered this node down during its own absence, which points to a
     /// network partition.
-    pub(super) missed_us: bool,
+    pub(super) considered_us_down: bool,
     /// How many times the member's suspicion timeout was extended.
-    pub(super) reprieves: u8,
+    pub(super) suspicion_extensions: u8,
     /// The generation in the member's last leave message that this node forwarded. It prevents
     /// forwarding the same message twice.
     pub(super) forwarded_leave: Option<Generation>,
@@ -80,26 +80,27 @@ pub(super) struct Table {
     counts: [usize; 5],
     /// An order-independent hash of the other members that are alive or suspect: the sum of the
     /// hashes of their generations.
-    view: u32,
+    view_hash_sum: u32,
 }
 
 impl Table {
     pub(super) fn new(me: NodeId) -> Self {
         let rows = vec![Row::unknown(Duration::ZERO)];
-        Self { ring: Ring::from_iter([me]), me: 0, rows, counts: [0; 5], view: 0 }
+        Self { ring: Ring::from_iter([me]), me: 0, rows, counts: [0; 5], view_hash_sum: 0 }
     }
 
     /// Replaces the member set. New members start as unknown. Returns the removed members.
     pub(super) fn set_ring(&mut self, ring: Ring, now: Duration) -> Vec<NodeId> {
-        let (ring, me) = ring.with_node(self.id(self.me));
+        let (ring, me) = ring.with_node(self.node_id_at(self.me));
         let row = |id| self.ring.index_of(id).map_or(Row::unknown(now), |index| self.rows[index]);
         let rows = ring.ids().iter().map(row).collect();
         let gone =
             self.ring.ids().iter().filter(|id| ring.index_of(id).is_none()).copied().collect();
-        *self = Self { ring, me, rows, counts: [0; 5], view: 0 };
-        for index in self.others() {
+        *self = Self { ring, me, rows, counts: [0; 5], view_hash_sum: 0 };
+        for index in self.other_indexes() {
             self.counts[self.state(index) as usize] += 1;
-            self.view = self.view.wrapping_add(self.view_contribution(index));
+            self.view_hash_sum =
+                self.view_hash_sum.wrapping_add(self.view_hash_contribution(index));
         }
         gone
     }
@@ -109,7 +110,7 @@ impl Table {
     }
 
     /// Returns this node's ring index.
-    pub(super) fn me(&self) -> RingIndex {
+    pub(super) fn own_index(&self) -> RingIndex {
         self.me
     }
 
@@ -118,7 +119,7 @@ impl Table {
         self.rows.len()
     }
 
-    pub(super) fn id(&self, index: RingIndex) -> NodeId {
+    pub(super) fn node_id_at(&self, index: RingIndex) -> NodeId {
         self.ring.ids()[index]
     }
 
@@ -128,11 +129,11 @@ impl Table {
     }
 
     /// Iterates over the ring indexes of the other members.
-    pub(super) fn others(&self) -> impl Iterator<Item = RingIndex> + use<> {
+    pub(super) fn other_indexes(&self) -> impl Iterator<Item = RingIndex> + use<> {
         (0..self.me).chain(self.me + 1..self.len())
     }
 
-    pub(super) fn count(&self, state: State) -> usize {
+    pub(super) fn count_in_state(&self, state: State) -> usize {
         self.counts[state as usize]
     }
 
@@ -140,7 +141,7 @@ impl Table {
         self.rows[index].state
     }
 
-    pub(super) fn since(&self, index: RingIndex) -> Duration {
+    pub(super) fn state_since(&self, index: RingIndex) -> Duration {
         Duration::from_micros(self.rows[index].since_us)
     }
 
@@ -154,22 +155,22 @@ impl Table {
 
     /// Returns a member's current state as an update, or `None` if this node has never heard of it
     /// running.
-    pub(super) fn get(&self, index: RingIndex) -> Option<MemberUpdate> {
+    pub(super) fn current_update(&self, index: RingIndex) -> Option<MemberUpdate> {
         let Row { boot, renewal, incarnation, state, .. } = self.rows[index];
-        let life = Generation { node: self.id(index), boot, renewal };
-        (boot != BOOT_UNKNOWN).then_some(MemberUpdate { generation: life, incarnation, state })
+        let generation = Generation { node: self.node_id_at(index), boot, renewal };
+        (boot != BOOT_UNKNOWN).then_some(MemberUpdate { generation, incarnation, state })
     }
 
     /// Stores an update in a member's row.
-    pub(super) fn put(&mut self, index: RingIndex, update: MemberUpdate) {
-        self.view = self.view.wrapping_sub(self.view_contribution(index));
+    pub(super) fn store_update(&mut self, index: RingIndex, update: MemberUpdate) {
+        self.view_hash_sum = self.view_hash_sum.wrapping_sub(self.view_hash_contribution(index));
         let row = &mut self.rows[index];
         self.counts[row.state as usize] -= 1;
         self.counts[update.state as usize] += 1;
         (row.boot, row.renewal) = (update.generation.boot, update.generation.renewal);
         (row.incarnation, row.state) = (update.incarnation, update.state);
         row.flags |= if update.state.is_active() { WAS_ALIVE } else { 0 };
-        self.view = self.view.wrapping_add(self.view_contribution(index));
+        self.view_hash_sum = self.view_hash_sum.wrapping_add(self.view_hash_contribution(index));
     }
 
     /// Records when a member entered its current state.
@@ -188,7 +189,7 @@ impl Table {
     /// Returns a hash of the members that are alive or suspect, which is equal on all nodes that
     /// agree on them. `own` is this node's generation, which is included.
     pub(super) fn view_hash(&self, own: &Generation) -> u32 {
-        self.view.wrapping_add(hash(own))
+        self.view_hash_sum.wrapping_add(generation_hash(own))
     }
 
     pub(super) fn status(&self, index: RingIndex, details: Option<&MemberDetails>) -> MemberStatus {
@@ -197,19 +198,19 @@ impl Table {
             if row.state == State::Unknown { StateReason::Taught } else { StateReason::Met };
         MemberStatus {
             state: row.state,
-            since: self.since(index),
+            since: self.state_since(index),
             why: details.and_then(|details| details.reason.clone()).unwrap_or(plain),
             boot: (row.boot != BOOT_UNKNOWN).then_some(row.boot),
             was_alive: row.flags & WAS_ALIVE != 0,
             heard: details.and_then(|details| details.last_heard),
-            through: details.and_then(|details| details.through),
+            through: details.and_then(|details| details.relayed_by),
         }
     }
 
-    fn view_contribution(&self, index: RingIndex) -> u32 {
-        self.get(index)
+    fn view_hash_contribution(&self, index: RingIndex) -> u32 {
+        self.current_update(index)
             .filter(|update| update.state.is_active())
-            .map_or(0, |it| hash(&it.generation))
+            .map_or(0, |it| generation_hash(&it.generation))
     }
 }
 
@@ -226,6 +227,7 @@ impl Row {
     }
 }
 
-fn hash(life: &Generation) -> u32 {
-    mix64(mix64(leading_bits(&life.node) ^ life.boot) ^ u64::from(life.renewal)) as u32
+fn generation_hash(generation: &Generation) -> u32 {
+    mix64(mix64(leading_bits(&generation.node) ^ generation.boot) ^ u64::from(generation.renewal))
+        as u32
 }

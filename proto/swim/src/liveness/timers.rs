@@ -75,7 +75,7 @@ pub(super) struct Timers {
     active_probes: usize,
     health: u32,
     /// The members that failed to answer a probe since the last answered one.
-    missed: BTreeSet<NodeId>,
+    silent_members: BTreeSet<NodeId>,
     probe_penalty: u32,
 }
 
@@ -104,7 +104,7 @@ impl Timers {
         }
     }
 
-    pub(super) fn cancel_all(&mut self, node: NodeId, steps: &[ProbeStep]) {
+    pub(super) fn cancel_member_timers(&mut self, node: NodeId, steps: &[ProbeStep]) {
         steps.iter().for_each(|step| self.cancel(LivenessTimer::Member(node, *step)));
     }
 
@@ -113,7 +113,7 @@ impl Timers {
     }
 
     /// Returns the number of members that are being probed but are not suspected yet.
-    pub(super) fn active_probes(&self) -> usize {
+    pub(super) fn active_probe_count(&self) -> usize {
         self.active_probes
     }
 
@@ -164,7 +164,7 @@ impl Timers {
 
     /// Raises the local health score to at least `health`; a higher score means a slower host and
     /// longer timeouts. The score drops again as heartbeats are sent on time.
-    pub(super) fn assume_slow(&mut self, health: u32) {
+    pub(super) fn raise_health_score(&mut self, health: u32) {
         self.health = self.health.max(health.min(HEALTH_WORST));
     }
 
@@ -174,17 +174,17 @@ impl Timers {
     /// isolated. So each further silent member lengthens the suspicion timeout, and each response
     /// shortens it. This is Lifeguard's penalty for failed probes. The probe rate is unaffected, so
     /// a truly isolated host finds out in bounded time.
-    pub(super) fn record_probe(&mut self, node: NodeId, answered: bool) {
+    pub(super) fn record_probe_result(&mut self, node: NodeId, answered: bool) {
         if answered {
-            self.missed.clear();
+            self.silent_members.clear();
             self.probe_penalty = self.probe_penalty.saturating_sub(1);
-        } else if self.missed.insert(node) && self.missed.len() > 1 {
+        } else if self.silent_members.insert(node) && self.silent_members.len() > 1 {
             self.probe_penalty = (self.probe_penalty + 1).min(PROBE_PENALTY_MAX);
         }
     }
 
-    pub(super) fn forget(&mut self, node: NodeId) {
-        self.missed.remove(&node);
+    pub(super) fn forget_member(&mut self, node: NodeId) {
+        self.silent_members.remove(&node);
     }
 
     /// Returns the factor for the suspicion timeout.
@@ -193,7 +193,7 @@ impl Timers {
     }
 
     /// Returns the local health multiplier, which scales all timeouts except the suspicion timeout.
-    pub(super) fn multiplier(&self) -> u32 {
+    pub(super) fn health_multiplier(&self) -> u32 {
         1 + self.health
     }
 }
@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(timers.pop_due(5_000 * MS), Some(LivenessTimer::Reconnect));
         assert_eq!(timers.pop_due(5_199 * MS), None);
         assert_eq!(timers.pop_due(5_200 * MS), Some(LivenessTimer::Gossip));
-        assert!(timers.multiplier() > 1);
+        assert!(timers.health_multiplier() > 1);
     }
 
     #[test]
@@ -221,18 +221,18 @@ mod tests {
         let mut timers = Timers::default();
         let id = |n: u8| NodeId([n; 32]);
         for _ in 0..5 {
-            timers.record_probe(id(1), false);
+            timers.record_probe_result(id(1), false);
         }
         assert_eq!(timers.suspicion_multiplier(), 1, "it may well be dead");
-        timers.record_probe(id(2), false);
+        timers.record_probe_result(id(2), false);
         assert_eq!(timers.suspicion_multiplier(), 2);
-        timers.record_probe(id(3), true);
+        timers.record_probe_result(id(3), true);
         assert_eq!(timers.suspicion_multiplier(), 1);
         for n in 0..100 {
-            timers.record_probe(id(n), false);
+            timers.record_probe_result(id(n), false);
         }
         assert_eq!(timers.suspicion_multiplier(), 1 + PROBE_PENALTY_MAX);
-        assert_eq!(timers.multiplier(), 1, "it goes on asking");
+        assert_eq!(timers.health_multiplier(), 1, "it goes on asking");
     }
 
     #[test]
@@ -243,11 +243,11 @@ mod tests {
             timers.detect_stall((n * 1_000 + 500) * MS);
             assert!(timers.pop_due((n * 1_000 + 500) * MS).is_some());
         }
-        assert_eq!(timers.multiplier(), 1 + HEALTH_WORST);
+        assert_eq!(timers.health_multiplier(), 1 + HEALTH_WORST);
         for n in 0..10 {
             timers.set(n * MS, LivenessTimer::Heartbeat);
             timers.pop_due(n * MS);
         }
-        assert_eq!(timers.multiplier(), 1);
+        assert_eq!(timers.health_multiplier(), 1);
     }
 }

@@ -113,7 +113,7 @@ pub struct Overlay {
     /// The nearest live successor and predecessor on the ring of IDs.
     monitored: [Option<RingIndex>; 2],
     /// Members that could not be dialed. The next members on their rings replace them.
-    unreached: BTreeSet<NodeId>,
+    undialable: BTreeSet<NodeId>,
     /// The measured round-trip time to each member that this node has been connected to.
     rtts: BTreeMap<NodeId, Duration>,
     view: ActiveView,
@@ -137,15 +137,15 @@ const SIDES: [Side; 2] = [Side::After, Side::Before];
 impl Overlay {
     /// Creates the overlay of a lone node. `view_max` limits the active view, and is raised to at
     /// least [`ACTIVE_VIEW_MIN`].
-    pub fn new(me: NodeId, kept_max: usize) -> Self {
+    pub fn new(me: NodeId, view_max: usize) -> Self {
         Self {
             ring: Ring::from_iter([me]),
             me: 0,
-            view_max: kept_max.max(ACTIVE_VIEW_MIN),
+            view_max: view_max.max(ACTIVE_VIEW_MIN),
             presences: vec![Presence::Away],
             neighbours: Vec::new(),
             monitored: [None; 2],
-            unreached: BTreeSet::new(),
+            undialable: BTreeSet::new(),
             rtts: BTreeMap::new(),
             view: ActiveView::default(),
             view_indexes: Vec::new(),
@@ -156,37 +156,38 @@ impl Overlay {
     /// Replaces the member set. `presence` gives the state for each ring index.
     pub fn set_members(&mut self, ring: Ring, presence: impl Fn(RingIndex) -> Presence) {
         (self.ring, self.me) = ring.with_node(self.ring.ids()[self.me]);
-        let of = |seat| if seat == self.me { Presence::Away } else { presence(seat) };
+        let of =
+            |ring_index| if ring_index == self.me { Presence::Away } else { presence(ring_index) };
         self.presences = (0..self.ring.ids().len()).map(of).collect();
-        self.unreached.retain(|node| self.ring.index_of(node).is_some());
+        self.undialable.retain(|node| self.ring.index_of(node).is_some());
         self.rtts.retain(|node, _| self.ring.index_of(node).is_some());
-        self.monitored = SIDES.map(|side| self.nearest_alive(side));
+        self.monitored = SIDES.map(|side| self.nearest_live_member(side));
         self.pending = PendingRefresh::Search;
         self.refresh();
     }
 
     /// Updates the presence of the member at this ring index, which must not be the local node's.
-    pub fn set_presence(&mut self, seat: RingIndex, presence: Presence) {
-        let before = std::mem::replace(&mut self.presences[seat], presence);
+    pub fn set_presence(&mut self, ring_index: RingIndex, presence: Presence) {
+        let before = std::mem::replace(&mut self.presences[ring_index], presence);
         for (index, side) in SIDES.into_iter().enumerate() {
-            let steps = |seat| self.ring.distance(self.me, seat, side);
+            let steps = |ring_index| self.ring.distance(self.me, ring_index, side);
             self.monitored[index] = match self.monitored[index] {
-                Some(watched) if watched == seat => self.nearest_alive(side),
-                Some(watched) if steps(watched) < steps(seat) => continue,
-                _ if presence == Presence::Alive => Some(seat),
+                Some(monitored) if monitored == ring_index => self.nearest_live_member(side),
+                Some(monitored) if steps(monitored) < steps(ring_index) => continue,
+                _ if presence == Presence::Alive => Some(ring_index),
                 _ => continue,
             };
             self.pending = self.pending.max(PendingRefresh::List);
         }
         if presence == Presence::Away {
-            self.unreached.remove(&self.ring.ids()[seat]);
+            self.undialable.remove(&self.ring.ids()[ring_index]);
         } else if before == Presence::Away {
-            self.consider_neighbour(seat);
+            self.consider_neighbour(ring_index);
         }
         // Check both the neighbours and the view, because a member that appeared since the last
         // rebuild can be a neighbour without being in the view yet.
-        let is_neighbour = self.neighbours.iter().any(|pair| pair.contains(&Some(seat)));
-        if is_neighbour || self.view_indexes.binary_search(&seat).is_ok() {
+        let is_neighbour = self.neighbours.iter().any(|pair| pair.contains(&Some(ring_index)));
+        if is_neighbour || self.view_indexes.binary_search(&ring_index).is_ok() {
             let due = if presence == Presence::Away {
                 PendingRefresh::Search
             } else {
@@ -198,9 +199,13 @@ impl Overlay {
 
     /// Records an established connection to a member and its round-trip time.
     pub fn record_rtt(&mut self, node: NodeId, rtt: Duration) {
-        let Some(seat) = self.ring.index_of(&node).filter(|seat| *seat != self.me) else { return };
-        if self.unreached.remove(&node) && self.presences[seat] != Presence::Away {
-            self.consider_neighbour(seat);
+        let Some(ring_index) =
+            self.ring.index_of(&node).filter(|ring_index| *ring_index != self.me)
+        else {
+            return;
+        };
+        if self.undialable.remove(&node) && self.presences[ring_index] != Presence::Away {
+            self.consider_neighbour(ring_index);
         }
         if self.rtts.insert(node, rtt).is_none() {
             self.pending = self.pending.max(PendingRefresh::List);
@@ -209,7 +214,7 @@ impl Overlay {
 
     /// Records that dialing a member failed.
     pub fn record_dial_failure(&mut self, node: NodeId) {
-        if self.view.is_partial && self.view.contains(&node) && self.unreached.insert(node) {
+        if self.view.is_partial && self.view.contains(&node) && self.undialable.insert(node) {
             self.pending = PendingRefresh::Search;
         }
     }
@@ -220,8 +225,9 @@ impl Overlay {
     }
 
     /// Returns the nearest live member on one side of the ring of IDs.
-    pub fn monitored(&self, side: Side) -> Option<NodeId> {
-        self.monitored[usize::from(side == Side::Before)].map(|seat| self.ring.ids()[seat])
+    pub fn monitored_neighbour(&self, side: Side) -> Option<NodeId> {
+        self.monitored[usize::from(side == Side::Before)]
+            .map(|ring_index| self.ring.ids()[ring_index])
     }
 
     /// Returns the active view as of the last [`Overlay::refresh`].
@@ -238,58 +244,62 @@ impl Overlay {
             PendingRefresh::Search => {
                 let rings = if is_partial { RINGS_MAX.min(self.view_max / 2) } else { 0 };
                 self.neighbours = vec![[None; 2]; rings];
-                for seat in 0..self.presences.len() {
-                    if self.presences[seat] != Presence::Away {
-                        self.consider_neighbour(seat);
+                for ring_index in 0..self.presences.len() {
+                    if self.presences[ring_index] != Presence::Away {
+                        self.consider_neighbour(ring_index);
                     }
                 }
                 self.pending = PendingRefresh::Nothing;
             }
         }
-        let is_there = |seat: &RingIndex| self.presences[*seat] != Presence::Away;
-        let mut seats: BTreeSet<RingIndex> = match is_partial {
+        let is_there = |ring_index: &RingIndex| self.presences[*ring_index] != Presence::Away;
+        let mut indexes: BTreeSet<RingIndex> = match is_partial {
             true => self.neighbours.iter().flatten().flatten().copied().collect(),
             false => (0..self.presences.len()).filter(is_there).collect(),
         };
-        seats.extend(self.nearby_members(&seats));
-        let id = |seat: &RingIndex| self.ring.ids()[*seat];
-        let is_alive = |seat: &&RingIndex| self.presences[**seat] == Presence::Alive;
+        indexes.extend(self.nearby_members(&indexes));
+        let id = |ring_index: &RingIndex| self.ring.ids()[*ring_index];
+        let is_alive = |ring_index: &&RingIndex| self.presences[**ring_index] == Presence::Alive;
         self.view = ActiveView {
             is_partial,
-            members: seats.iter().map(id).collect(),
-            alive: seats.iter().filter(is_alive).map(id).collect(),
-            next: self.monitored(Side::After),
+            members: indexes.iter().map(id).collect(),
+            alive: indexes.iter().filter(is_alive).map(id).collect(),
+            next: self.monitored_neighbour(Side::After),
         };
-        self.view_indexes = seats.into_iter().collect();
+        self.view_indexes = indexes.into_iter().collect();
     }
 
-    fn nearest_alive(&self, side: Side) -> Option<RingIndex> {
-        self.ring.around(self.me, side).find(|seat| self.presences[*seat] == Presence::Alive)
+    fn nearest_live_member(&self, side: Side) -> Option<RingIndex> {
+        self.ring
+            .around(self.me, side)
+            .find(|ring_index| self.presences[*ring_index] == Presence::Alive)
     }
 
     /// Makes a member the neighbour on each ring on which it is closer than the current one.
-    fn consider_neighbour(&mut self, seat: RingIndex) {
+    fn consider_neighbour(&mut self, ring_index: RingIndex) {
         self.pending = self.pending.max(PendingRefresh::List);
         // A member that could not be dialed is considered only for the first ring, the ring of IDs.
         // It must stay a neighbour there, because that ring decides who monitors it.
-        let is_unreached = self.unreached.contains(&self.ring.ids()[seat]);
+        let is_unreached = self.undialable.contains(&self.ring.ids()[ring_index]);
         let rings = if is_unreached { self.neighbours.len().min(1) } else { self.neighbours.len() };
         for ring in 0..rings {
-            let own = self.position(ring, self.me);
-            let ahead = |seat| self.position(ring, seat).wrapping_sub(own);
+            let own = self.position_on_ring(ring, self.me);
+            let ahead = |ring_index| self.position_on_ring(ring, ring_index).wrapping_sub(own);
             let [after, before] = self.neighbours[ring];
-            let after = after.filter(|after| ahead(*after) <= ahead(seat)).or(Some(seat));
-            let before = before.filter(|before| ahead(*before) >= ahead(seat)).or(Some(seat));
+            let after =
+                after.filter(|after| ahead(*after) <= ahead(ring_index)).or(Some(ring_index));
+            let before =
+                before.filter(|before| ahead(*before) >= ahead(ring_index)).or(Some(ring_index));
             self.neighbours[ring] = [after, before];
         }
     }
 
     /// Returns a member's position on one ring. All nodes compute the same value.
-    fn position(&self, ring: usize, seat: RingIndex) -> u64 {
+    fn position_on_ring(&self, ring: usize, ring_index: RingIndex) -> u64 {
         if ring == 0 {
-            return seat as u64;
+            return ring_index as u64;
         }
-        let id = leading_bits(&self.ring.ids()[seat]);
+        let id = leading_bits(&self.ring.ids()[ring_index]);
         let hash = mix64(id ^ mix64(ring as u64));
         let bits = circle_bits(self.ring.ids().len());
         let of_circle =
@@ -299,22 +309,24 @@ impl Overlay {
 
     /// Returns the members with a short round-trip time to add to the view, excluding those already
     /// selected.
-    fn nearby_members(&self, kept: &BTreeSet<RingIndex>) -> Vec<RingIndex> {
-        let rtt = |seat: &RingIndex| self.rtt(&self.ring.ids()[*seat]);
-        let mut usual: Vec<Duration> = kept.iter().filter_map(rtt).collect();
+    fn nearby_members(&self, selected: &BTreeSet<RingIndex>) -> Vec<RingIndex> {
+        let rtt = |ring_index: &RingIndex| self.rtt(&self.ring.ids()[*ring_index]);
+        let mut usual: Vec<Duration> = selected.iter().filter_map(rtt).collect();
         usual.sort_unstable();
         let Some(usual) = usual.get(usual.len() / 2) else { return Vec::new() };
         let is_near = |(node, rtt): &(&NodeId, &Duration)| {
             (**rtt * NEAR_FACTOR).max(**rtt + NEAR_MARGIN) <= *usual
-                && !self.unreached.contains(node)
+                && !self.undialable.contains(node)
         };
         let mut near: Vec<(Duration, RingIndex)> = (self.rtts.iter().filter(is_near))
             .filter_map(|(node, rtt)| Some((*rtt, self.ring.index_of(node)?)))
-            .filter(|(_, seat)| self.presences[*seat] == Presence::Alive && !kept.contains(seat))
+            .filter(|(_, ring_index)| {
+                self.presences[*ring_index] == Presence::Alive && !selected.contains(ring_index)
+            })
             .collect();
         near.sort_unstable();
-        let capacity = NEAR_MAX.min(self.view_max.saturating_sub(kept.len()));
-        near.into_iter().take(capacity).map(|(_, seat)| seat).collect()
+        let capacity = NEAR_MAX.min(self.view_max.saturating_sub(selected.len()));
+        near.into_iter().take(capacity).map(|(_, ring_index)| ring_index).collect()
     }
 }
 

@@ -29,7 +29,8 @@ pub struct Ring {
 impl FromIterator<NodeId> for Ring {
     fn from_iter<I: IntoIterator<Item = NodeId>>(members: I) -> Self {
         let ids: Arc<[NodeId]> = BTreeSet::from_iter(members).into_iter().collect();
-        let first_of = |part| ids.partition_point(|id| bucket_of(id, ids.len()) < part) as u32;
+        let first_of =
+            |bucket| ids.partition_point(|id| bucket_of_id(id, ids.len()) < bucket) as u32;
         Self { buckets: (0..=ids.len().max(1)).map(first_of).collect(), ids }
     }
 }
@@ -43,15 +44,15 @@ impl Ring {
     /// Returns a member's ring index. IDs are public keys and thus evenly distributed, so this
     /// takes constant time.
     pub fn index_of(&self, node: &NodeId) -> Option<RingIndex> {
-        let part = bucket_of(node, self.ids.len());
-        let (first, end) = (self.buckets[part] as usize, self.buckets[part + 1] as usize);
+        let bucket = bucket_of_id(node, self.ids.len());
+        let (first, end) = (self.buckets[bucket] as usize, self.buckets[bucket + 1] as usize);
         self.ids[first..end].binary_search(node).ok().map(|offset| first + offset)
     }
 
     /// Returns the ring with `node` added if necessary, and that node's index.
     pub fn with_node(self, node: NodeId) -> (Self, RingIndex) {
         match self.index_of(&node) {
-            Some(seat) => (self, seat),
+            Some(index) => (self, index),
             None => self.ids.iter().copied().chain([node]).collect::<Self>().with_node(node),
         }
     }
@@ -86,6 +87,6 @@ pub(crate) fn mix64(number: u64) -> u64 {
     number ^ (number >> 31)
 }
 
-fn bucket_of(node: &NodeId, parts: usize) -> usize {
-    ((u128::from(leading_bits(node)) * parts as u128) >> 64) as usize
+fn bucket_of_id(node: &NodeId, bucket_count: usize) -> usize {
+    ((u128::from(leading_bits(node)) * bucket_count as u128) >> 64) as usize
 }

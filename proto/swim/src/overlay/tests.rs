@@ -6,22 +6,25 @@ use super::*;
 
 const MS: Duration = Duration::from_millis(1);
 
-fn ring(members: usize, seed: u64) -> Ring {
+fn random_ring(members: usize, seed: u64) -> Ring {
     let mut rng = StdRng::seed_from_u64(seed);
     (0..members).map(|_| NodeId(rng.random())).collect()
 }
 
-fn overlay(ring: &Ring, me: RingIndex, kept_max: usize) -> Overlay {
-    let mut overlay = Overlay::new(ring.ids()[me], kept_max);
+fn overlay_with_all_alive(ring: &Ring, me: RingIndex, view_max: usize) -> Overlay {
+    let mut overlay = Overlay::new(ring.ids()[me], view_max);
     overlay.set_members(ring.clone(), |_| Presence::Alive);
     overlay
 }
 
 /// Returns each member's active view, by ring index.
-fn graph(ring: &Ring, presence: impl Fn(RingIndex, RingIndex) -> Presence) -> Vec<Vec<RingIndex>> {
+fn connection_graph(
+    ring: &Ring,
+    presence: impl Fn(RingIndex, RingIndex) -> Presence,
+) -> Vec<Vec<RingIndex>> {
     let kept = |me: RingIndex| {
         let mut overlay = Overlay::new(ring.ids()[me], ACTIVE_VIEW_MAX);
-        overlay.set_members(ring.clone(), |seat| presence(me, seat));
+        overlay.set_members(ring.clone(), |index| presence(me, index));
         overlay.view_indexes
     };
     (0..ring.ids().len()).map(kept).collect()
@@ -29,15 +32,15 @@ fn graph(ring: &Ring, presence: impl Fn(RingIndex, RingIndex) -> Presence) -> Ve
 
 /// Runs a breadth-first search from `from` over the members that `passes` accepts. Returns the
 /// number reached and the depth.
-fn reach(
+fn reachable_count_and_depth(
     graph: &[Vec<RingIndex>],
     from: RingIndex,
     passes: impl Fn(RingIndex) -> bool,
 ) -> (usize, usize) {
     let (mut reached, mut front, mut steps) = (BTreeSet::from([from]), vec![from], 0);
     loop {
-        let next = front.iter().flat_map(|seat| &graph[*seat]).copied();
-        front = next.filter(|seat| passes(*seat) && reached.insert(*seat)).collect();
+        let next = front.iter().flat_map(|index| &graph[*index]).copied();
+        front = next.filter(|index| passes(*index) && reached.insert(*index)).collect();
         if front.is_empty() {
             return (reached.len(), steps);
         }
@@ -47,59 +50,64 @@ fn reach(
 
 #[test]
 fn view_is_full_mesh_when_small_and_bounded_when_large() {
-    let few = overlay(&ring(ACTIVE_VIEW_MAX + 1, 1), 0, ACTIVE_VIEW_MAX);
+    let few = overlay_with_all_alive(&random_ring(ACTIVE_VIEW_MAX + 1, 1), 0, ACTIVE_VIEW_MAX);
     assert_eq!(
         (few.active_view().members.len(), few.active_view().is_partial),
         (ACTIVE_VIEW_MAX, false)
     );
     for members in [ACTIVE_VIEW_MAX + 2, 300, 1_000] {
-        let graph = graph(&ring(members, 1), |_, _| Presence::Alive);
+        let graph = connection_graph(&random_ring(members, 1), |_, _| Presence::Alive);
         for (me, kept) in graph.iter().enumerate() {
             assert!((8..=16).contains(&kept.len()), "{} of {members}", kept.len());
             assert!(kept.iter().all(|other| graph[*other].contains(&me)), "both ends agree");
             assert!(kept.contains(&((me + 1) % members)), "it keeps the one that it watches");
         }
-        let (reached, steps) = reach(&graph, 0, |_| true);
+        let (reached, steps) = reachable_count_and_depth(&graph, 0, |_| true);
         assert!(reached == members && steps <= 4, "{reached} of {members} in {steps} steps");
     }
 }
 
 #[test]
 fn overlay_stays_connected_if_a_third_fails_at_once() {
-    let graph = graph(&ring(1_000, 2), |_, _| Presence::Alive);
+    let graph = connection_graph(&random_ring(1_000, 2), |_, _| Presence::Alive);
     for seed in 0..200 {
         let mut rng = StdRng::seed_from_u64(seed);
-        let lives: Vec<bool> = (0..1_000).map(|seat| seat == 0 || rng.random_bool(0.7)).collect();
+        let lives: Vec<bool> = (0..1_000).map(|index| index == 0 || rng.random_bool(0.7)).collect();
         let survivors = lives.iter().filter(|lives| **lives).count();
-        assert_eq!(reach(&graph, 0, |seat| lives[seat]).0, survivors, "seed {seed}");
+        assert_eq!(
+            reachable_count_and_depth(&graph, 0, |index| lives[index]).0,
+            survivors,
+            "seed {seed}"
+        );
     }
 }
 
 #[test]
-fn circle_is_connected_on_its_own() {
-    let ring = ring(1_200, 3);
-    let graph = graph(&ring, |_, _| Presence::Alive);
+fn id_prefix_group_is_connected_on_its_own() {
+    let ring = random_ring(1_200, 3);
+    let graph = connection_graph(&ring, |_, _| Presence::Alive);
     let is_inside =
-        |seat: RingIndex| leading_bits(&ring.ids()[seat]) >> (64 - circle_bits(1_200)) == 0;
-    let (reached, steps) = reach(&graph, 0, is_inside);
-    assert_eq!(reached, (0..1_200).filter(|seat| is_inside(*seat)).count());
+        |index: RingIndex| leading_bits(&ring.ids()[index]) >> (64 - circle_bits(1_200)) == 0;
+    let (reached, steps) = reachable_count_and_depth(&graph, 0, is_inside);
+    assert_eq!(reached, (0..1_200).filter(|index| is_inside(*index)).count());
     assert!(steps <= 6, "{steps}");
 }
 
 #[test]
 fn new_member_changes_only_its_neighbours_views() {
-    let before = ring(300, 4);
+    let before = random_ring(300, 4);
     let (after, _) = before.clone().with_node(NodeId([7; 32]));
-    let kept =
-        |ring: &Ring, id| overlay(ring, ring.index_of(id).unwrap(), ACTIVE_VIEW_MAX).view.members;
+    let kept = |ring: &Ring, id| {
+        overlay_with_all_alive(ring, ring.index_of(id).unwrap(), ACTIVE_VIEW_MAX).view.members
+    };
     let moved = before.ids().iter().filter(|id| kept(&before, id) != kept(&after, id));
     assert!((8..=16).contains(&moved.count()));
 }
 
 #[test]
 fn undialable_member_is_replaced_until_reached() {
-    let ring = ring(300, 5);
-    let mut overlay = overlay(&ring, 0, ACTIVE_VIEW_MAX);
+    let ring = random_ring(300, 5);
+    let mut overlay = overlay_with_all_alive(&ring, 0, ACTIVE_VIEW_MAX);
     let before = overlay.active_view().clone();
     let (watched, random) = (before.next.unwrap(), before.members[5]);
     overlay.record_dial_failure(watched);
@@ -115,8 +123,8 @@ fn undialable_member_is_replaced_until_reached() {
 #[test]
 fn nearby_members_are_added_only_if_others_are_far() {
     for (usual, near) in [(40 * MS, NEAR_MAX), (MS, 0)] {
-        let ring = ring(300, 6);
-        let mut overlay = overlay(&ring, 0, ACTIVE_VIEW_MAX);
+        let ring = random_ring(300, 6);
+        let mut overlay = overlay_with_all_alive(&ring, 0, ACTIVE_VIEW_MAX);
         let before = overlay.active_view().clone();
         for node in ring.ids() {
             overlay.record_rtt(*node, if before.contains(node) { usual } else { MS / 10 });
@@ -157,30 +165,30 @@ proptest! {
             true => Presence::Alive,
             false => Presence::Away,
         };
-        let graph = graph(&ring(120, seed), seen);
+        let graph = connection_graph(&random_ring(120, seed), seen);
         for from in [0, 60] {
             let beside = sides.iter().filter(|side| **side == sides[from]).count();
-            prop_assert_eq!(reach(&graph, from, |_| true).0, beside);
+            prop_assert_eq!(reachable_count_and_depth(&graph, from, |_| true).0, beside);
         }
     }
 
     #[test]
     fn incremental_updates_match_a_full_rebuild(
-        kept_max in ACTIVE_VIEW_MIN..70,
+        view_max in ACTIVE_VIEW_MIN..70,
         changes in prop::collection::vec((1..60_usize, 0..3_usize, any::<bool>()), 0..200),
     ) {
-        let ring = ring(60, 7);
-        let mut stepwise = overlay(&ring, 0, kept_max);
-        for (seat, presence, settles) in changes {
-            stepwise.set_presence(seat, [Presence::Alive, Presence::Uncertain, Presence::Away][presence]);
-            if settles {
+        let ring = random_ring(60, 7);
+        let mut stepwise = overlay_with_all_alive(&ring, 0, view_max);
+        for (index, presence, should_refresh) in changes {
+            stepwise.set_presence(index, [Presence::Alive, Presence::Uncertain, Presence::Away][presence]);
+            if should_refresh {
                 stepwise.refresh();
             }
         }
         stepwise.refresh();
-        let mut rebuilt = Overlay::new(ring.ids()[0], kept_max);
-        rebuilt.set_members(ring, |seat| stepwise.presences[seat]);
-        prop_assert!(rebuilt.active_view().members.len() <= kept_max);
+        let mut rebuilt = Overlay::new(ring.ids()[0], view_max);
+        rebuilt.set_members(ring, |index| stepwise.presences[index]);
+        prop_assert!(rebuilt.active_view().members.len() <= view_max);
         prop_assert_eq!((stepwise.active_view(), stepwise.monitored), (rebuilt.active_view(), rebuilt.monitored));
     }
 
@@ -190,8 +198,8 @@ proptest! {
     ) {
         let ring: Ring = members.iter().map(|n| NodeId([*n; 32])).collect();
         for n in 0..=u8::MAX {
-            let seat = members.iter().position(|member| *member == n);
-            prop_assert_eq!(ring.index_of(&NodeId([n; 32])), seat);
+            let index = members.iter().position(|member| *member == n);
+            prop_assert_eq!(ring.index_of(&NodeId([n; 32])), index);
         }
     }
 }

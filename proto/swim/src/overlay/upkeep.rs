@@ -51,14 +51,14 @@ impl ActiveView {
     ///
     /// Only the node that dialed a connection closes it. If the other node still needs it, that
     /// node dials again, and the connection then stays open.
-    pub fn upkeep(&self, me: NodeId, held: &[OpenConnection]) -> Upkeep {
-        let connected: BTreeSet<NodeId> = held.iter().map(|held| held.node).collect();
+    pub fn upkeep(&self, me: NodeId, open: &[OpenConnection]) -> Upkeep {
+        let connected: BTreeSet<NodeId> = open.iter().map(|open| open.node).collect();
         let missing = self.members.iter().filter(|node| !connected.contains(node));
         let (dial, expect) = missing.partition(|node| dials_first(me, **node));
-        let is_unused = |held: &&OpenConnection| {
-            held.dialled && held.idle >= IDLE_TIMEOUT && !self.contains(&held.node)
+        let is_unused = |open: &&OpenConnection| {
+            open.dialled && open.idle >= IDLE_TIMEOUT && !self.contains(&open.node)
         };
-        let close = held.iter().filter(|_| self.is_partial).filter(is_unused);
-        Upkeep { dial, expect, close: close.map(|held| held.node).collect() }
+        let close = open.iter().filter(|_| self.is_partial).filter(is_unused);
+        Upkeep { dial, expect, close: close.map(|open| open.node).collect() }
     }
 }

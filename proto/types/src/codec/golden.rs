@@ -19,7 +19,7 @@ type DecodeCheck = dyn Fn(&[u8]);
 pub struct Sample {
     name: &'static str,
     bytes: Vec<u8>,
-    reads: Box<DecodeCheck>,
+    check_decoding: Box<DecodeCheck>,
 }
 
 impl Sample {
@@ -32,7 +32,7 @@ impl Sample {
     ) -> Self {
         let bytes = encode(&value);
         let reads = Box::new(move |bytes: &[u8]| assert_eq!(decode(bytes).unwrap(), value));
-        Self { name, bytes, reads }
+        Self { name, bytes, check_decoding: reads }
     }
 }
 
@@ -49,10 +49,10 @@ pub fn assert_golden(file: &str, samples: &[Sample]) {
         }
     }
     let (mut now, mut is_same) = (String::new(), golden.len() == samples.len());
-    for Sample { name, bytes, reads } in samples {
-        let kept = golden.get(name).map(|hex| HEXLOWER.decode(hex.as_bytes()).unwrap());
-        is_same &= kept.as_ref() == Some(bytes);
-        kept.iter().for_each(|kept| reads(kept));
+    for Sample { name, bytes, check_decoding: reads } in samples {
+        let stored = golden.get(name).map(|hex| HEXLOWER.decode(hex.as_bytes()).unwrap());
+        is_same &= stored.as_ref() == Some(bytes);
+        stored.iter().for_each(|stored| reads(stored));
         writeln!(now, "{name}").unwrap();
         bytes
             .chunks(LINE_BYTES)

@@ -41,9 +41,9 @@ pub struct Notice {
     /// How many times the problem has occurred since it began.
     pub times: u64,
     /// The message as last reported.
-    reported: String,
+    reported_message: String,
     grade: u8,
-    begun: Duration,
+    started_at: Duration,
     reminder: RepeatSchedule,
 }
 
@@ -90,7 +90,7 @@ impl ActiveNotices {
     ) -> Option<NoticeReport> {
         let Some(state) = state else {
             let ended = self.0.remove(&kind)?;
-            let lasted = now.mono.saturating_sub(ended.begun);
+            let lasted = now.mono.saturating_sub(ended.started_at);
             return Some(NoticeReport::Ends { times: ended.times, lasted });
         };
         let NoticeText { message, hint, grade } = state;
@@ -101,19 +101,19 @@ impl ActiveNotices {
                 None
             }
             Some(notice) => {
-                (notice.reported, notice.grade) = (message.clone(), grade);
+                (notice.reported_message, notice.grade) = (message.clone(), grade);
                 (notice.message, notice.hint) = (message, hint);
                 Some(begins)
             }
             None => {
                 let notice = Notice {
-                    reported: message.clone(),
+                    reported_message: message.clone(),
                     message,
                     hint,
                     since_ms: now.wall_ms,
                     times: 1,
                     grade,
-                    begun: now.mono,
+                    started_at: now.mono,
                     reminder: RepeatSchedule::first(now.mono),
                 };
                 self.0.insert(kind, notice);
@@ -130,16 +130,20 @@ impl ActiveNotices {
         state: NoticeText,
         now: Now,
     ) -> Option<NoticeReport> {
-        let stood = self.0.contains_key(&kind);
+        let was_active = self.0.contains_key(&kind);
         let report = self.set(kind, Some(state), now);
-        let Some(notice) = self.0.get_mut(&kind).filter(|_| stood) else { return report };
+        let Some(notice) = self.0.get_mut(&kind).filter(|_| was_active) else { return report };
         notice.times += 1;
         if report.is_some() || !notice.reminder.is_due(now.mono) {
             return report;
         }
         notice.reminder.record_repeat(now.mono);
         let (message, times) = (notice.message.clone(), notice.times);
-        Some(NoticeReport::Again { message, times, lasted: now.mono.saturating_sub(notice.begun) })
+        Some(NoticeReport::Again {
+            message,
+            times,
+            lasted: now.mono.saturating_sub(notice.started_at),
+        })
     }
 
     /// Removes the notices of these kinds without reporting their end, for when they no longer
@@ -157,7 +161,9 @@ impl ActiveNotices {
     /// not its current one, so that a number that keeps changing in the message causes no network
     /// traffic.
     pub fn to_shared(&self) -> Vec<SharedNotice> {
-        self.active().map(|(kind, notice)| SharedNotice::new(kind, &notice.reported)).collect()
+        self.active()
+            .map(|(kind, notice)| SharedNotice::new(kind, &notice.reported_message))
+            .collect()
     }
 }
 
@@ -167,23 +173,26 @@ mod tests {
 
     const DISK: NoticeKind = NoticeKind::Disk;
 
-    fn at(seconds: u64) -> Now {
+    fn at_secs(seconds: u64) -> Now {
         Now { mono: Duration::from_secs(seconds), wall_ms: 1000 * seconds }
     }
 
-    fn full(message: &str) -> NoticeText {
+    fn disk_full_text(message: &str) -> NoticeText {
         NoticeText::new(message, "free some space")
     }
 
-    fn begins(message: &str) -> Option<NoticeReport> {
+    fn begin_report(message: &str) -> Option<NoticeReport> {
         Some(NoticeReport::Begins { message: message.into(), hint: "free some space".into() })
     }
 
     #[test]
     fn start_and_end_are_reported_once() {
         let mut notices = ActiveNotices::default();
-        assert_eq!(notices.set(DISK, Some(full("full")), at(0)), begins("full"));
-        assert_eq!(notices.set(DISK, Some(full("fuller")), at(5)), None);
+        assert_eq!(
+            notices.set(DISK, Some(disk_full_text("full")), at_secs(0)),
+            begin_report("full")
+        );
+        assert_eq!(notices.set(DISK, Some(disk_full_text("fuller")), at_secs(5)), None);
         let shown: Vec<_> = notices.active().map(|(_, n)| (&*n.message, n.since_ms)).collect();
         assert_eq!(shown, [("fuller", 0)]);
         assert_eq!(
@@ -192,15 +201,18 @@ mod tests {
             "a figure that changes is no news"
         );
         let ends = NoticeReport::Ends { times: 1, lasted: Duration::from_secs(9) };
-        assert_eq!(notices.set(DISK, None, at(9)), Some(ends));
-        assert_eq!(notices.set(DISK, None, at(10)), None);
+        assert_eq!(notices.set(DISK, None, at_secs(9)), Some(ends));
+        assert_eq!(notices.set(DISK, None, at_secs(10)), None);
     }
 
     #[test]
     fn grade_change_is_reported_again() {
         let mut notices = ActiveNotices::default();
-        notices.set(DISK, Some(full("nearly full")), at(0));
-        assert_eq!(notices.set(DISK, Some(full("full").grade(1)), at(5)), begins("full"));
+        notices.set(DISK, Some(disk_full_text("nearly full")), at_secs(0));
+        assert_eq!(
+            notices.set(DISK, Some(disk_full_text("full").grade(1)), at_secs(5)),
+            begin_report("full")
+        );
         assert_eq!(notices.to_shared(), [SharedNotice::new(DISK, "full")]);
     }
 
@@ -210,9 +222,9 @@ mod tests {
         let mut notices = ActiveNotices::default();
         let day = 24 * 3600;
         let report: Vec<_> = (0..2 * day)
-            .filter_map(|n| notices.record_occurrence(DISK, full("full"), at(n / 2)))
+            .filter_map(|n| notices.record_occurrence(DISK, disk_full_text("full"), at_secs(n / 2)))
             .collect();
-        assert_eq!(report[0], begins("full").unwrap());
+        assert_eq!(report[0], begin_report("full").unwrap());
         let counts: Vec<_> = report[1..]
             .iter()
             .map(|report| match report {
@@ -229,12 +241,12 @@ mod tests {
     fn notices_are_ordered_by_severity_and_can_be_removed() {
         let mut notices = ActiveNotices::default();
         for kind in [NoticeKind::Clock, NoticeKind::Peers, NoticeKind::Name] {
-            notices.set(kind, Some(full("x")), at(0));
+            notices.set(kind, Some(disk_full_text("x")), at_secs(0));
         }
         let kinds: Vec<_> = notices.active().map(|(kind, _)| kind).collect();
         assert_eq!(kinds, [NoticeKind::Peers, NoticeKind::Clock, NoticeKind::Name]);
         let forgotten = notices.forget(&[NoticeKind::Peers, NoticeKind::Disk]);
         assert_eq!(forgotten, [NoticeKind::Peers]);
-        assert_eq!(notices.set(NoticeKind::Peers, None, at(1)), None);
+        assert_eq!(notices.set(NoticeKind::Peers, None, at_secs(1)), None);
     }
 }

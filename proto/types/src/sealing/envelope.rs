@@ -21,21 +21,31 @@ impl Envelope {
     /// Encrypts `text` so that only `nodes` can decrypt it, and only for the same document and
     /// field.
     pub fn seal(
-        place: SecretLocation,
+        location: SecretLocation,
         text: &str,
         nodes: impl IntoIterator<Item = (NodeId, SealingId)>,
         rng: &mut impl CryptoRng,
     ) -> Self {
         let key = EpochKey::random(rng);
-        let sealed = key.seal(place, &text.into(), rng);
-        let wrap = |(node, to)| Some((node, key.wrap(place.datacenter, &node, &to, rng)?));
+        let sealed = key.seal(location, &text.into(), rng);
+        let wrap =
+            |(node, to)| Some((node, key.wrap_for_node(location.datacenter, &node, &to, rng)?));
         Self { sealed, wraps: nodes.into_iter().filter_map(wrap).collect() }
     }
 
     /// Decrypts the string. Returns `None` if it was sealed for other nodes or another location.
-    pub fn open(&self, place: SecretLocation, me: &NodeId, own: &SealingKey) -> Option<String> {
-        let key =
-            own.unwrap(place.datacenter, me, &epoch_of(&self.sealed)?, self.wraps.get(me)?)?;
-        serde_json::from_value(key.open(place, &self.sealed)?).ok()
+    pub fn open(
+        &self,
+        location: SecretLocation,
+        me: &NodeId,
+        own_key: &SealingKey,
+    ) -> Option<String> {
+        let key = own_key.unwrap_epoch_key(
+            location.datacenter,
+            me,
+            &epoch_of(&self.sealed)?,
+            self.wraps.get(me)?,
+        )?;
+        serde_json::from_value(key.open(location, &self.sealed)?).ok()
     }
 }

@@ -66,7 +66,7 @@ impl SealingKey {
     /// Decrypts an epoch key (one generation of the cluster's encryption key) that was wrapped for
     /// this node. Returns `None` if it belongs to another epoch or was wrapped for another node.
     #[doc(hidden)]
-    pub fn unwrap(
+    pub fn unwrap_epoch_key(
         &self,
         datacenter: DataCenterId,
         me: &NodeId,
@@ -80,7 +80,7 @@ impl SealingKey {
             &OpModeR::Base,
             &self.private,
             &capsule,
-            &info(datacenter, me, epoch),
+            &hpke_info(datacenter, me, epoch),
             sealed,
             &[],
         );
@@ -99,7 +99,7 @@ impl fmt::Debug for SealingKey {
 impl EpochKey {
     /// Wraps this key for a node. Returns `None` if the node's published key is invalid.
     #[doc(hidden)]
-    pub fn wrap(
+    pub fn wrap_for_node(
         &self,
         datacenter: DataCenterId,
         node: &NodeId,
@@ -110,7 +110,7 @@ impl EpochKey {
         let (capsule, sealed) = hpke::single_shot_seal_with_rng::<Cipher, Kdf, X25519HkdfSha256>(
             &OpModeS::Base,
             &to,
-            &info(datacenter, node, &self.id()),
+            &hpke_info(datacenter, node, &self.id()),
             &*self.0,
             &[],
             rng,
@@ -121,7 +121,7 @@ impl EpochKey {
 }
 
 /// Returns the HPKE `info` string, which binds a wrapped key to its cluster, node and epoch.
-fn info(datacenter: DataCenterId, node: &NodeId, epoch: &EpochId) -> Vec<u8> {
+fn hpke_info(datacenter: DataCenterId, node: &NodeId, epoch: &EpochId) -> Vec<u8> {
     [b"peerage wrap 1", &datacenter.0[..], &node.0, epoch.to_string().as_bytes()].concat()
 }
 
@@ -129,15 +129,19 @@ fn info(datacenter: DataCenterId, node: &NodeId, epoch: &EpochId) -> Vec<u8> {
 #[derive(Debug)]
 pub struct Keyring {
     own: SealingKey,
-    opened: Mutex<BTreeMap<EpochId, EpochKey>>,
+    unwrapped_keys: Mutex<BTreeMap<EpochId, EpochKey>>,
     /// For each epoch, a wrapped key that this node has already decrypted successfully.
-    verified: Mutex<BTreeMap<EpochId, String>>,
+    verified_wraps: Mutex<BTreeMap<EpochId, String>>,
 }
 
 impl Keyring {
     /// Creates the keyring for a node's identity key.
     pub fn of(key: &Keypair) -> Self {
-        Self { own: SealingKey::of(key), opened: Mutex::default(), verified: Mutex::default() }
+        Self {
+            own: SealingKey::of(key),
+            unwrapped_keys: Mutex::default(),
+            verified_wraps: Mutex::default(),
+        }
     }
 
     /// Returns the node's sealing key.
@@ -148,11 +152,16 @@ impl Keyring {
     /// Returns whether this node can decrypt the wrapped key `wrap`. The callback attempts the
     /// decryption, and is skipped if the same key succeeded before.
     #[doc(hidden)]
-    pub fn is_valid_wrap(&self, epoch: &EpochId, wrap: &str, opens: impl FnOnce() -> bool) -> bool {
-        let sound = || self.verified.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_known = sound().get(epoch).is_some_and(|known| known == wrap);
-        if !is_known && opens() {
-            sound().insert(*epoch, wrap.to_owned());
+    pub fn is_valid_wrap(
+        &self,
+        epoch: &EpochId,
+        wrap: &str,
+        try_unwrap: impl FnOnce() -> bool,
+    ) -> bool {
+        let verified_wraps = || self.verified_wraps.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_known = verified_wraps().get(epoch).is_some_and(|cached| cached == wrap);
+        if !is_known && try_unwrap() {
+            verified_wraps().insert(*epoch, wrap.to_owned());
             return true;
         }
         is_known
@@ -165,9 +174,9 @@ impl Keyring {
         epoch: &EpochId,
         open: impl FnOnce() -> Option<EpochKey>,
     ) -> Option<EpochKey> {
-        let opened = || self.opened.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = opened().get(epoch).cloned();
-        known.or_else(|| {
+        let opened = || self.unwrapped_keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = opened().get(epoch).cloned();
+        cached.or_else(|| {
             let key = open()?;
             opened().insert(*epoch, key.clone());
             Some(key)

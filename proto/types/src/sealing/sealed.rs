@@ -86,7 +86,7 @@ impl EpochKey {
     }
 
     /// Encrypts `value`, binding it to its location.
-    pub fn seal(&self, place: SecretLocation, value: &Value, rng: &mut impl CryptoRng) -> Value {
+    pub fn seal(&self, location: SecretLocation, value: &Value, rng: &mut impl CryptoRng) -> Value {
         let mut text = Zeroizing::new(value.to_string().into_bytes());
         // Pad with spaces to hide the exact length; JSON parsers ignore trailing spaces.
         let length = text.len().next_multiple_of(PADDING_BLOCK_LEN);
@@ -94,7 +94,7 @@ impl EpochKey {
         let mut nonce = [0; NONCE_LEN];
         rng.fill_bytes(&mut nonce);
         let epoch = self.id();
-        let payload = Payload { msg: &text, aad: &place.associated_data(&epoch) };
+        let payload = Payload { msg: &text, aad: &location.associated_data(&epoch) };
         let sealed = self.cipher().encrypt(&XNonce::from(nonce), payload);
         let sealed = sealed.expect("a value is far shorter than what one nonce may seal");
         let bytes = BASE64URL_NOPAD.encode(&[&nonce[..], &sealed].concat());
@@ -102,11 +102,11 @@ impl EpochKey {
     }
 
     /// Decrypts a value. Returns `None` unless it was sealed with this key for this location.
-    pub fn open(&self, place: SecretLocation, value: &Value) -> Option<Value> {
-        let (epoch, bytes) = split_sealed(value)?;
+    pub fn open(&self, location: SecretLocation, value: &Value) -> Option<Value> {
+        let (epoch, bytes) = split_epoch_and_ciphertext(value)?;
         let bytes = BASE64URL_NOPAD.decode(bytes.as_bytes()).ok()?;
         let (nonce, sealed) = bytes.split_first_chunk::<NONCE_LEN>()?;
-        let payload = Payload { msg: sealed, aad: &place.associated_data(&epoch) };
+        let payload = Payload { msg: sealed, aad: &location.associated_data(&epoch) };
         let text = Zeroizing::new(self.cipher().decrypt(&XNonce::from(*nonce), payload).ok()?);
         serde_json::from_slice(&text).ok()
     }
@@ -124,15 +124,15 @@ impl fmt::Debug for EpochKey {
 
 /// Returns whether a JSON value has the form of a sealed (encrypted) value.
 pub fn is_sealed(value: &Value) -> bool {
-    split_sealed(value).is_some()
+    split_epoch_and_ciphertext(value).is_some()
 }
 
 /// Returns the ID of the key that `value` was encrypted with, or `None` if it is not encrypted.
 pub fn epoch_of(value: &Value) -> Option<EpochId> {
-    Some(split_sealed(value)?.0)
+    Some(split_epoch_and_ciphertext(value)?.0)
 }
 
-fn split_sealed(value: &Value) -> Option<(EpochId, &str)> {
+fn split_epoch_and_ciphertext(value: &Value) -> Option<(EpochId, &str)> {
     let object = value.as_object().filter(|object| object.len() == 1)?;
     let (epoch, bytes) = object.get(MARK)?.as_str()?.split_once('.')?;
     Some((epoch.parse().ok()?, bytes))

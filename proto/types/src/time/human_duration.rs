@@ -81,12 +81,12 @@ impl fmt::Display for HumanDuration {
         }
         let largest = UNITS.iter().position(|(unit, ..)| seconds >= *unit);
         let largest = largest.unwrap_or(UNITS.len() - 1);
-        let count = count(seconds, largest);
+        let count = whole_units(seconds, largest);
         write_unit(f, count, largest)?;
         // Years get no second unit: days are insignificant, and months vary in length.
         let next = Some(largest + 1).filter(|next| *next < UNITS.len() && largest > 0);
         let rest = seconds % UNITS[largest].0;
-        match next.map(|next| (next, self::count(rest, next))) {
+        match next.map(|next| (next, self::whole_units(rest, next))) {
             Some((next, more)) if count < COARSE_FROM && more > 0 => {
                 f.write_str(" ")?;
                 write_unit(f, more, next)
@@ -96,7 +96,7 @@ impl fmt::Display for HumanDuration {
     }
 }
 
-fn count(seconds: u64, unit: usize) -> u64 {
+fn whole_units(seconds: u64, unit: usize) -> u64 {
     seconds / UNITS[unit].0
 }
 
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn duration_displays_in_suitable_units() {
-        for (ms, words) in [
+        for (ms, expected) in [
             (0, "0 s"),
             (7, "7 ms"),
             (99, "99 ms"),
@@ -133,7 +133,7 @@ mod tests {
             (365 * 86_400_000, "1 year"),
             (1_795_721_663_500, "56 years"),
         ] {
-            assert_eq!(HumanDuration::ms(ms).to_string(), words, "{ms} ms");
+            assert_eq!(HumanDuration::ms(ms).to_string(), expected, "{ms} ms");
         }
         assert_eq!(HumanDuration(Duration::from_nanos(900)).to_string(), "0 s");
     }

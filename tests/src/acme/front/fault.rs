@@ -37,7 +37,9 @@ impl FaultGuard {
     /// Waits until a request triggers the fault, and returns the client's address.
     #[track_caller]
     pub fn wait_triggered(&self) -> IpAddr {
-        *eventually("a request triggers the fault", LATER, || self.0.victim.get().ok_or(&self.0))
+        *eventually("a request triggers the fault", LATER, || {
+            self.0.affected_client.get().ok_or(&self.0)
+        })
     }
 
     /// Ends the fault and forwards the requests and responses that it has delayed.
@@ -56,28 +58,33 @@ impl Drop for FaultGuard {
 pub(super) struct FaultRule {
     /// Limits the fault to requests for this ACME resource and these domain names. `None` matches
     /// all requests.
-    pub(super) only: Option<(AcmeResource, String)>,
+    pub(super) filter: Option<(AcmeResource, String)>,
     pub(super) fault: AcmeFault,
-    pub(super) victim: OnceLock<IpAddr>,
+    pub(super) affected_client: OnceLock<IpAddr>,
     /// Set when the fault ends: `true` to forward the delayed messages, `false` to discard them.
     is_released: OnceLock<bool>,
 }
 
 impl FaultRule {
-    pub(super) fn new(only: Option<(AcmeResource, String)>, fault: AcmeFault) -> Arc<Self> {
-        Arc::new(Self { only, fault, victim: OnceLock::new(), is_released: OnceLock::new() })
+    pub(super) fn new(filter: Option<(AcmeResource, String)>, fault: AcmeFault) -> Arc<Self> {
+        Arc::new(Self {
+            filter,
+            fault,
+            affected_client: OnceLock::new(),
+            is_released: OnceLock::new(),
+        })
     }
 
     pub(super) fn matches(&self, request: &LoggedRequest) -> bool {
         let is_match = |(call, names): &(AcmeResource, String)| {
             *call == request.call && *names == request.names
         };
-        self.is_released.get().is_none() && self.only.as_ref().is_none_or(is_match)
+        self.is_released.get().is_none() && self.filter.as_ref().is_none_or(is_match)
     }
 
     /// Triggers the fault, and returns whether the connection stays open.
-    pub(super) fn trigger(&self, victim: IpAddr) -> bool {
-        let _ = self.victim.set(victim);
+    pub(super) fn trigger(&self, client_address: IpAddr) -> bool {
+        let _ = self.affected_client.set(client_address);
         match self.fault {
             AcmeFault::DropRequest | AcmeFault::DropReply => false,
             AcmeFault::HoldRequest | AcmeFault::HoldReply => *self.is_released.wait(),

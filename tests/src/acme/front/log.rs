@@ -72,7 +72,7 @@ pub struct LoggedRequest {
 }
 
 impl LoggedRequest {
-    pub(super) fn of(request: &Message, from: IpAddr) -> Self {
+    pub(super) fn from_request(request: &Message, from: IpAddr) -> Self {
         let signed = request.json();
         let part = |name| {
             serde_json::from_slice::<Value>(&decode_base64url(&signed[name])).unwrap_or_default()
@@ -99,7 +99,7 @@ impl LoggedRequest {
     }
 
     /// Returns the public key in the CSR of a finalize request, as its SubjectPublicKeyInfo in hex.
-    pub fn key(&self) -> String {
+    pub fn csr_public_key(&self) -> String {
         let der = decode_base64url(&self.payload["csr"]);
         let (_, csr) = X509CertificationRequest::from_der(&der).expect("it holds a CSR");
         HEXLOWER.encode(csr.certification_request_info.subject_pki.raw)

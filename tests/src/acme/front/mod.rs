@@ -26,7 +26,7 @@ use super::pebble::Pebble;
 use super::tls::VerifiedClient;
 use crate::netlab::Namespace;
 use fault::FaultRule;
-use ledger::{Ledger, problem};
+use ledger::{Ledger, problem_response};
 
 /// Number of recent requests printed when a test fails.
 const SHOWN_MAX: usize = 30;
@@ -56,7 +56,7 @@ impl Front {
         thread::spawn(move || {
             while let Ok((stream, from)) = listener.accept() {
                 let proxy = proxy.clone();
-                thread::spawn(move || proxy.serve(stream, from.ip()));
+                thread::spawn(move || proxy.serve_connection(stream, from.ip()));
             }
         });
         front
@@ -80,30 +80,33 @@ impl Front {
 
     /// Makes the proxy suggest this renewal window (RFC 9773) for all certificates issued before
     /// the window starts. The times are in milliseconds since the Unix epoch.
-    pub fn suggest_window(&self, window: Range<u64>) {
+    pub fn suggest_renewal_window(&self, window: Range<u64>) {
         self.proxy.state().ledger.window = Some(window);
     }
 
     /// Returns all requests so far, oldest first.
-    pub fn log(&self) -> Vec<LoggedRequest> {
+    pub fn request_log(&self) -> Vec<LoggedRequest> {
         self.proxy.state().log.clone()
     }
 
     /// Returns the logged requests to one kind of ACME resource.
-    pub fn all(&self, call: AcmeResource) -> Vec<LoggedRequest> {
+    pub fn requests_to_resource(&self, call: AcmeResource) -> Vec<LoggedRequest> {
         self.proxy.state().log.iter().filter(|request| request.call == call).cloned().collect()
     }
 
     /// Returns the logged requests to one kind of ACME resource whose order is for the domains
     /// `names` (sorted and comma-separated).
-    pub fn requests(&self, call: AcmeResource, names: &str) -> Vec<LoggedRequest> {
-        self.all(call).into_iter().filter(|request| request.names == names).collect()
+    pub fn requests_for_names(&self, call: AcmeResource, names: &str) -> Vec<LoggedRequest> {
+        self.requests_to_resource(call)
+            .into_iter()
+            .filter(|request| request.names == names)
+            .collect()
     }
 
     /// Returns how many requests to one kind of ACME resource, for the domains `names`, the CA
     /// accepted.
-    pub fn accepted(&self, call: AcmeResource, names: &str) -> usize {
-        self.requests(call, names).iter().filter(|request| request.is_accepted).count()
+    pub fn accepted_count(&self, call: AcmeResource, names: &str) -> usize {
+        self.requests_for_names(call, names).iter().filter(|request| request.is_accepted).count()
     }
 }
 
@@ -113,7 +116,7 @@ impl Drop for Front {
         let _ = shutdown(&self.listener, Shutdown::Both);
         if thread::panicking() {
             eprintln!("--- the last requests to the CA:");
-            for it in self.log().iter().rev().take(SHOWN_MAX).rev() {
+            for it in self.request_log().iter().rev().take(SHOWN_MAX).rev() {
                 eprintln!("{} {} {:?} {}: {}", it.at_ms, it.from, it.call, it.names, it.status);
             }
         }
@@ -140,15 +143,16 @@ impl Proxy {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn serve(&self, stream: TcpStream, from: IpAddr) -> io::Result<()> {
+    fn serve_connection(&self, stream: TcpStream, from: IpAddr) -> io::Result<()> {
         stream.set_nodelay(true)?;
         let tls = ServerConnection::new(self.tls.clone()).map_err(io::Error::other)?;
         let mut client = StreamOwned::new(tls, stream);
         let mut pebble =
             VerifiedClient::connect(&self.host, Pebble::PORT, "localhost", &self.certificate)?;
         loop {
-            let request = Message::read(&mut client, true)?;
-            let (number, rule) = self.state().admit(LoggedRequest::of(&request, from));
+            let request = Message::read_from(&mut client, true)?;
+            let (log_index, rule) =
+                self.state().log_and_match_fault(LoggedRequest::from_request(&request, from));
             let fault = rule.as_ref().map(|rule| rule.fault);
             let survives = || rule.as_ref().is_none_or(|rule| rule.trigger(from));
             let is_early = matches!(fault, Some(AcmeFault::DropRequest | AcmeFault::HoldRequest));
@@ -157,26 +161,29 @@ impl Proxy {
             }
             let mut reply = match fault.and_then(error_response) {
                 Some(refusal) => refusal,
-                None => self.state().reply(number, &request, &mut pebble)?,
+                None => self.state().respond_to_request(log_index, &request, &mut pebble)?,
             };
-            self.state().log[number].status = reply.status();
+            self.state().log[log_index].status = reply.status();
             if !survives() {
                 return Ok(());
             }
             if request.is_head() {
                 reply.body.clear();
             }
-            reply.write(&mut client)?;
+            reply.write_to(&mut client)?;
         }
     }
 }
 
 impl State {
     /// Logs a request. Returns its index in the log, and the matching fault rule.
-    fn admit(&mut self, mut request: LoggedRequest) -> (usize, Option<Arc<FaultRule>>) {
-        request.names = self.ledger.names_at(&request.url).unwrap_or(request.names);
+    fn log_and_match_fault(
+        &mut self,
+        mut request: LoggedRequest,
+    ) -> (usize, Option<Arc<FaultRule>>) {
+        request.names = self.ledger.order_names_for_url(&request.url).unwrap_or(request.names);
         let caught = self.rules.iter().position(|rule| rule.matches(&request));
-        let rule = caught.map(|at| match self.rules[at].only {
+        let rule = caught.map(|at| match self.rules[at].filter {
             Some(_) => self.rules.remove(at),
             None => self.rules[at].clone(),
         });
@@ -187,15 +194,15 @@ impl State {
     /// Returns the response to a request, either emulated or from pebble. Pebble is called while
     /// the state is locked, so that of two identical concurrent orders the second can reuse the
     /// first.
-    fn reply(
+    fn respond_to_request(
         &mut self,
-        number: usize,
+        log_index: usize,
         request: &Message,
         pebble: &mut VerifiedClient,
     ) -> io::Result<Message> {
-        let logged = &mut self.log[number];
-        if let Some(reply) = self.ledger.intercept(logged) {
-            let fresh = pebble.send(&Message::request("HEAD", "/nonce-plz", ""))?;
+        let logged = &mut self.log[log_index];
+        if let Some(reply) = self.ledger.emulated_response(logged) {
+            let fresh = pebble.send(&Message::new_request("HEAD", "/nonce-plz", ""))?;
             return Ok(
                 reply.with_header("replay-nonce", fresh.header("replay-nonce").unwrap_or_default())
             );
@@ -203,7 +210,7 @@ impl State {
         let mut reply = pebble.send(request)?;
         logged.is_accepted = reply.status() < 300;
         if logged.is_accepted {
-            self.ledger.amend(logged, &mut reply);
+            self.ledger.record_and_amend_response(logged, &mut reply);
         }
         Ok(reply)
     }
@@ -212,10 +219,14 @@ impl State {
 fn error_response(fault: AcmeFault) -> Option<Message> {
     let (reply, seconds) = match fault {
         AcmeFault::RateLimit(seconds) => {
-            (problem(429, "rateLimited", Front::RATE_LIMITED), seconds)
+            (problem_response(429, "rateLimited", Front::RATE_LIMITED), seconds)
         }
-        AcmeFault::Overload(seconds) => (problem(503, "serverInternal", "the CA is busy"), seconds),
-        AcmeFault::Html => return Some(Message::reply(502, "text/html", "<h1>Bad Gateway</h1>")),
+        AcmeFault::Overload(seconds) => {
+            (problem_response(503, "serverInternal", "the CA is busy"), seconds)
+        }
+        AcmeFault::Html => {
+            return Some(Message::new_response(502, "text/html", "<h1>Bad Gateway</h1>"));
+        }
         _ => return None,
     };
     Some(reply.with_header("retry-after", &seconds.to_string()))

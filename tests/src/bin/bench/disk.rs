@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use peerage_tests::agent::die_with_parent;
+use peerage_tests::agent::kill_on_parent_exit;
 use peerage_tests::process::written_bytes;
 use peerage_tests::{Agent, Fleet};
 use rustix::process::{Pid, Signal, kill_process};
@@ -21,37 +21,37 @@ const PAUSE: Duration = Duration::from_millis(150);
 const ATTACH: Duration = Duration::from_secs(2);
 
 /// Makes sequential writes on the first node, and reports bytes written and fsyncs per write.
-pub(crate) fn measure_isolated_writes(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_isolated_writes(fleet: &Fleet, record_result: &mut impl FnMut(&str, String)) {
     let agent = &fleet[0];
-    write(agent);
+    make_isolated_writes(agent);
     let before = written_bytes(agent.pid());
-    write(agent);
+    make_isolated_writes(agent);
     let bytes = (written_bytes(agent.pid()) - before) / f64::from(WRITES);
-    cell("one isolated write: written to disk", format!("{bytes:.0} B"));
+    record_result("one isolated write: written to disk", format!("{bytes:.0} B"));
     let syncs = count_syncs(agent).map_or("not measured (no strace)".to_owned(), |syncs| {
         format!("{:.1}", f64::from(syncs) / f64::from(WRITES))
     });
-    cell("one isolated write: fsyncs", syncs);
+    record_result("one isolated write: fsyncs", syncs);
 }
 
-fn write(agent: &Agent) {
+fn make_isolated_writes(agent: &Agent) {
     for i in 0..WRITES {
-        agent.set("bench/isolated", json!({"i": i, "value": "x".repeat(256)}));
+        agent.set_fields("bench/isolated", json!({"i": i, "value": "x".repeat(256)}));
         thread::sleep(PAUSE);
     }
 }
 
 /// Counts the agent's sync system calls during the writes. Returns `None` without strace.
 fn count_syncs(agent: &Agent) -> Option<u32> {
-    let trace = agent.file("syncs");
+    let trace = agent.temp_file_path("syncs");
     let mut command = Command::new("strace");
     command.args(["-f", "-qq", "-e", "trace=fsync,fdatasync,sync_file_range,msync", "-o"]);
     command.arg(&trace).args(["-p", &agent.pid().to_string()]);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    die_with_parent(&mut command);
+    kill_on_parent_exit(&mut command);
     let mut tracer = command.spawn().ok()?;
     thread::sleep(ATTACH);
-    write(agent);
+    make_isolated_writes(agent);
     let pid = i32::try_from(tracer.id()).ok().and_then(Pid::from_raw)?;
     kill_process(pid, Signal::INT).ok()?;
     tracer.wait().ok()?;

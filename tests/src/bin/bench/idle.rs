@@ -3,7 +3,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_tests::process::{anon_rss_bytes, cpu_seconds, rss_bytes, wake_ups, written_bytes};
+use peerage_tests::process::{
+    anon_rss_bytes, cpu_seconds, rss_bytes, voluntary_context_switches, written_bytes,
+};
 use peerage_tests::stats::quantile;
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
@@ -30,12 +32,12 @@ struct ResourceCounters {
 }
 
 impl ResourceCounters {
-    fn read(agent: &Agent) -> Self {
+    fn sample(agent: &Agent) -> Self {
         let traffic = agent.status()["traffic"].clone();
         let sum = traffic["bytes_in"].as_f64().zip(traffic["bytes_out"].as_f64());
         Self {
             cpu_seconds: cpu_seconds(agent.pid()),
-            wake_ups: wake_ups(agent.pid()),
+            wake_ups: voluntary_context_switches(agent.pid()),
             written_bytes: written_bytes(agent.pid()),
             traffic_bytes: sum.map(|(bytes_in, bytes_out)| bytes_in + bytes_out),
         }
@@ -44,17 +46,21 @@ impl ResourceCounters {
 
 /// Measures the CPU, memory, network and disk use of idle agents, by sampling their counters before
 /// and after a period without activity.
-pub(crate) fn measure_idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_idle(
+    fleet: &Fleet,
+    runs: usize,
+    record_result: &mut impl FnMut(&str, String),
+) {
     thread::sleep(SETTLE);
     let (mut cpu, mut rss, mut disk, mut traffic) = (vec![], vec![], vec![], vec![]);
     let mut woken = Vec::new();
     for _ in 0..runs {
-        let before: Vec<_> = fleet.iter().map(ResourceCounters::read).collect();
+        let before: Vec<_> = fleet.iter().map(ResourceCounters::sample).collect();
         let started = Instant::now();
         thread::sleep(WINDOW);
         let seconds = started.elapsed().as_secs_f64();
         for (agent, before) in fleet.iter().zip(before) {
-            let after = ResourceCounters::read(agent);
+            let after = ResourceCounters::sample(agent);
             cpu.push((after.cpu_seconds - before.cpu_seconds) / seconds * 100.0);
             disk.push((after.written_bytes - before.written_bytes) / seconds * 60.0);
             woken.push((after.wake_ups - before.wake_ups) / seconds);
@@ -67,46 +73,64 @@ pub(crate) fn measure_idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&st
     // Use the mean over all agents, because the kernel counts CPU time in ticks that are too coarse
     // for one idle agent.
     let mean = cpu.iter().sum::<f64>() / cpu.len() as f64;
-    cell("idle, per agent: CPU (mean)", format!("{mean:.2} %"));
-    cell("idle, per agent: memory (RSS)", megabytes(quantile(&rss, 0.5)));
-    cell("idle, per agent: of that in no file", median_memory(fleet, anon_rss_bytes));
-    cell("idle, per agent: wake-ups", format!("{:.1}/s", quantile(&woken, 0.5)));
+    record_result("idle, per agent: CPU (mean)", format!("{mean:.2} %"));
+    record_result("idle, per agent: memory (RSS)", format_megabytes(quantile(&rss, 0.5)));
+    record_result(
+        "idle, per agent: of that in no file",
+        format_median_memory(fleet, anon_rss_bytes),
+    );
+    record_result("idle, per agent: wake-ups", format!("{:.1}/s", quantile(&woken, 0.5)));
     let rate = match traffic.is_empty() {
         true => "not reported".to_owned(),
         false => format!("{:.0} B/s", quantile(&traffic, 0.5)),
     };
-    cell("idle, per agent: network, in and out", rate);
-    cell("idle, per agent: written to disk (most)", format!("{:.0} B/min", quantile(&disk, 1.0)));
+    record_result("idle, per agent: network, in and out", rate);
+    record_result(
+        "idle, per agent: written to disk (most)",
+        format!("{:.0} B/min", quantile(&disk, 1.0)),
+    );
 }
 
 /// Measures the memory of idle agents with the web UI turned off.
-pub(crate) fn measure_without_web(nodes: usize, cell: &mut impl FnMut(&str, String)) {
-    let agent = |i| Agent::named(&format!("pve-{i}")).env("PEERAGE_WEB", "off");
-    let fleet = Fleet::create_from((1..=nodes).map(agent).collect());
+pub(crate) fn measure_memory_without_web_ui(
+    nodes: usize,
+    record_result: &mut impl FnMut(&str, String),
+) {
+    let agent = |i| Agent::new(&format!("pve-{i}")).env("PEERAGE_WEB", "off");
+    let fleet = Fleet::create_from_agents((1..=nodes).map(agent).collect());
     thread::sleep(SETTLE);
     assert!(fleet[0].status()["web"]["port"].is_null(), "the web is off");
-    cell("idle with the web off, per agent: memory (RSS)", median_memory(&fleet, rss_bytes));
-    cell(
+    record_result(
+        "idle with the web off, per agent: memory (RSS)",
+        format_median_memory(&fleet, rss_bytes),
+    );
+    record_result(
         "idle with the web off, per agent: of that in no file",
-        median_memory(&fleet, anon_rss_bytes),
+        format_median_memory(&fleet, anon_rss_bytes),
     );
 }
 
 /// Formats the median of a memory metric over all agents.
-fn median_memory(fleet: &Fleet, of: fn(u32) -> f64) -> String {
-    megabytes(quantile(&Vec::from_iter(fleet.iter().map(|agent| of(agent.pid()))), 0.5))
+fn format_median_memory(fleet: &Fleet, metric: fn(u32) -> f64) -> String {
+    format_megabytes(quantile(&Vec::from_iter(fleet.iter().map(|agent| metric(agent.pid()))), 0.5))
 }
 
 /// Writes documents, then measures the agents' memory.
-pub(crate) fn measure_with_documents(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_memory_with_documents(
+    fleet: &Fleet,
+    record_result: &mut impl FnMut(&str, String),
+) {
     for i in 0..DOCUMENTS {
         let agent = &fleet[i % fleet.len()];
-        agent.set(&format!("bench/doc-{i:04}"), json!({"text": "x".repeat(DOCUMENT_BYTES)}));
+        agent.set_fields(&format!("bench/doc-{i:04}"), json!({"text": "x".repeat(DOCUMENT_BYTES)}));
     }
     fleet.wait_converged();
-    cell("memory (RSS) with 1,000 documents of 1 KB", median_memory(fleet, rss_bytes));
+    record_result(
+        "memory (RSS) with 1,000 documents of 1 KB",
+        format_median_memory(fleet, rss_bytes),
+    );
 }
 
-fn megabytes(bytes: f64) -> String {
+fn format_megabytes(bytes: f64) -> String {
     format!("{:.1} MB", bytes / 1e6)
 }

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use peerage_tests::fleet::wait_for_quiet;
+use peerage_tests::fleet::sleep_until_gossip_settles;
 use peerage_tests::stats::format_median_range;
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
-use crate::{median_ms, time_until_all};
+use crate::{format_median_ms, time_until_all_satisfy};
 
 /// Number of times per run that two nodes are killed in turn. Several samples are needed, because
 /// detection time depends on when the next heartbeat is due.
@@ -18,44 +18,59 @@ const KILLS_PER_RUN: usize = 5;
 pub(crate) fn measure_join(
     nodes: usize,
     runs: usize,
-    cell: &mut impl FnMut(&str, String),
+    record_result: &mut impl FnMut(&str, String),
 ) -> Fleet {
-    let (mut at_once, mut last_one, mut kept) = (Vec::new(), Vec::new(), None);
+    let (mut at_once, mut last_one, mut last_fleet) = (Vec::new(), Vec::new(), None);
     for _ in 0..runs {
-        drop(kept.take());
-        let mut fleet = Fleet::start(nodes);
-        let last = fleet.take(nodes - 1);
-        fleet[0].create("bench");
-        let token = fleet[0].invite(json!({"uses": "any"}));
+        drop(last_fleet.take());
+        let mut fleet = Fleet::start_standalone(nodes);
+        let last = fleet.take_agent(nodes - 1);
+        fleet[0].create_cluster("bench");
+        let token = fleet[0].create_join_token(json!({"uses": "any"}));
         let started = Instant::now();
         fleet.join_all(&token);
-        at_once.push(time_until_all(&all_agents(&fleet), started, sees_alive(nodes - 1)));
+        at_once.push(time_until_all_satisfy(
+            &all_agents(&fleet),
+            started,
+            alive_count_predicate(nodes - 1),
+        ));
 
         let started = Instant::now();
         last.join(&token).expect("the last one joins");
         fleet.push(last);
-        last_one.push(time_until_all(&all_agents(&fleet), started, sees_alive(nodes)));
-        kept = Some(fleet);
+        last_one.push(time_until_all_satisfy(
+            &all_agents(&fleet),
+            started,
+            alive_count_predicate(nodes),
+        ));
+        last_fleet = Some(fleet);
     }
-    cell("one node joins, until all see all", median_ms(&last_one));
-    cell("all but one join the founder at once, until all see all", median_ms(&at_once));
-    kept.expect("there was a run")
+    record_result("one node joins, until all see all", format_median_ms(&last_one));
+    record_result(
+        "all but one join the founder at once, until all see all",
+        format_median_ms(&at_once),
+    );
+    last_fleet.expect("there was a run")
 }
 
 /// Measures how long a cluster takes to re-form after all its agents are killed and restarted.
 pub(crate) fn measure_cold_start(
     fleet: &mut Fleet,
     runs: usize,
-    cell: &mut impl FnMut(&str, String),
+    record_result: &mut impl FnMut(&str, String),
 ) {
     let mut measured = Vec::new();
     for _ in 0..runs {
         fleet.iter_mut().for_each(Agent::kill);
         let started = Instant::now();
         fleet.iter_mut().for_each(Agent::spawn);
-        measured.push(time_until_all(&all_agents(fleet), started, sees_alive(fleet.len())));
+        measured.push(time_until_all_satisfy(
+            &all_agents(fleet),
+            started,
+            alive_count_predicate(fleet.len()),
+        ));
     }
-    cell("cold start of all, until all see all", median_ms(&measured));
+    record_result("cold start of all, until all see all", format_median_ms(&measured));
 }
 
 /// Measures how long it takes to detect a killed node: first in an idle cluster, then while the
@@ -63,18 +78,18 @@ pub(crate) fn measure_cold_start(
 pub(crate) fn measure_failure_detection(
     fleet: &mut Fleet,
     runs: usize,
-    cell: &mut impl FnMut(&str, String),
+    record_result: &mut impl FnMut(&str, String),
 ) {
     let (mut at_rest, mut during_gossip) = (Vec::new(), Vec::new());
     for pair in 0..runs * KILLS_PER_RUN {
-        wait_for_quiet();
+        sleep_until_gossip_settles();
         at_rest.push(kill_and_restart(fleet, pair * 2 % fleet.len()));
         during_gossip.push(kill_and_restart(fleet, (pair * 2 + 1) % fleet.len()));
     }
     for (when, measured) in [("at rest", at_rest), ("while news flow", during_gossip)] {
         let measured = Vec::from_iter(measured.iter().map(Duration::as_secs_f64));
         let row = format!("kill -9 {when}, until all survivors say down");
-        cell(&row, format_median_range(&measured, "s"));
+        record_result(&row, format_median_range(&measured, "s"));
     }
 }
 
@@ -84,9 +99,10 @@ fn kill_and_restart(fleet: &mut Fleet, victim: usize) -> Duration {
     fleet[victim].kill();
     let mut survivors = all_agents(fleet);
     survivors.remove(victim);
-    let took = time_until_all(&survivors, started, |agent| count_members(agent, "down") == 1);
+    let took =
+        time_until_all_satisfy(&survivors, started, |agent| count_members(agent, "down") == 1);
     fleet[victim].restart();
-    time_until_all(&all_agents(fleet), Instant::now(), sees_alive(fleet.len()));
+    time_until_all_satisfy(&all_agents(fleet), Instant::now(), alive_count_predicate(fleet.len()));
     took
 }
 
@@ -94,7 +110,7 @@ fn all_agents(fleet: &Fleet) -> Vec<&Agent> {
     fleet.iter().collect()
 }
 
-fn sees_alive(nodes: usize) -> impl Fn(&Agent) -> bool {
+fn alive_count_predicate(nodes: usize) -> impl Fn(&Agent) -> bool {
     move |agent| count_members(agent, "alive") == nodes as u64
 }
 

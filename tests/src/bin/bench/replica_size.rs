@@ -38,7 +38,7 @@ type StoredChange = Arc<[u8]>;
 
 /// Measures a replica's memory use and load time with large documents, with many tiny documents,
 /// and with one document that has very many fields.
-pub(crate) fn measure_replica_size(cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_replica_size(record_result: &mut impl FnMut(&str, String)) {
     let text = |n: usize| (format!("vm/{n}"), "text".to_owned(), json!("x".repeat(LARGE_BYTES)));
     let tiny = |n: usize| (format!("vm/{n}"), "node".to_owned(), json!(n));
     let large = build_changes(0, COMMIT, (0..LARGE).map(text));
@@ -49,10 +49,10 @@ pub(crate) fn measure_replica_size(cell: &mut impl FnMut(&str, String)) {
         [("10,000 documents of 1 kB", large), ("146,000 documents of one number", tiny)].map(
             |(what, changes)| {
                 let before = rss_bytes(std::process::id());
-                let (replica, took) = timed_load(&changes);
+                let (replica, duration) = load_replica_timed(&changes);
                 let grown = rss_bytes(std::process::id()) - before;
-                cell(&format!("{what}: memory"), format!("{:.0} MB", grown / 1e6));
-                cell(&format!("{what}: read from disk"), format_seconds(took));
+                record_result(&format!("{what}: memory"), format!("{:.0} MB", grown / 1e6));
+                record_result(&format!("{what}: read from disk"), format_seconds(duration));
                 (replica, changes)
             },
         );
@@ -60,16 +60,16 @@ pub(crate) fn measure_replica_size(cell: &mut impl FnMut(&str, String)) {
     let field = |n: usize| ("one".to_owned(), format!("field-{n}"), json!(n));
     let part = |w: usize| build_changes(w, 1, (w..FIELDS).step_by(WRITERS).map(field));
     let changes: Vec<StoredChange> = (0..WRITERS).flat_map(part).collect();
-    let (_, took) = timed_load(&changes);
-    cell("one document of 20,000 fields: read from disk", format_seconds(took));
+    let (_, duration) = load_replica_timed(&changes);
+    record_result("one document of 20,000 fields: read from disk", format_seconds(duration));
     let mut replica = empty_replica(WRITERS);
     let changes: Vec<_> = changes.into_iter().map(decode_change).collect();
     let started = Instant::now();
     for change in changes {
-        let outputs = replica.merge(change, false, now());
+        let outputs = replica.merge(change, false, fixed_time());
         replica.committed(&outputs.commit);
     }
-    cell("one document of 20,000 fields: merged", format_seconds(started.elapsed()));
+    record_result("one document of 20,000 fields: merged", format_seconds(started.elapsed()));
 }
 
 /// Returns the encoded changes with which one writer sets `fields`, in commits of
@@ -77,7 +77,7 @@ pub(crate) fn measure_replica_size(cell: &mut impl FnMut(&str, String)) {
 /// later cannot reuse the memory freed here.
 fn build_changes(
     writer: usize,
-    together: usize,
+    edits_per_commit: usize,
     fields: impl Iterator<Item = (String, String, Value)> + Send + 'static,
 ) -> Vec<StoredChange> {
     let edit = |(path, field, value): (String, String, Value)| {
@@ -89,10 +89,11 @@ fn build_changes(
         let mut stored = Vec::new();
         let mut edits = fields.map(edit).peekable();
         while edits.peek().is_some() {
-            let edits = edits.by_ref().take(together).collect();
+            let edits = edits.by_ref().take(edits_per_commit).collect();
             let actor = Actor { who: "root".into(), via: "socket".into() };
-            let (_, outputs) =
-                replica.write_all(edits, actor, 1, now()).expect("the quota is not exceeded");
+            let (_, outputs) = replica
+                .write_all(edits, actor, 1, fixed_time())
+                .expect("the quota is not exceeded");
             replica.committed(&outputs.commit);
             stored.extend(outputs.commit.ops.into_iter().filter_map(|op| match op {
                 StoreOp::Put(change) => Some(change.bytes()),
@@ -104,7 +105,7 @@ fn build_changes(
     thread::spawn(write).join().expect("it writes within all bounds")
 }
 
-fn timed_load(changes: &[StoredChange]) -> (Replica, Duration) {
+fn load_replica_timed(changes: &[StoredChange]) -> (Replica, Duration) {
     let started = Instant::now();
     let changes = changes.iter().cloned().map(decode_change);
     let key = Keypair::from_seed([9; 32]);
@@ -116,7 +117,7 @@ fn timed_load(changes: &[StoredChange]) -> (Replica, Duration) {
         changes,
         seen,
         GcWatermark::default(),
-        now(),
+        fixed_time(),
     );
     (black_box(replica), started.elapsed())
 }
@@ -130,10 +131,10 @@ fn empty_replica(writer: usize) -> Replica {
     Replica::new(DATACENTER, Keypair::from_seed([seed; 32]), Limits::default())
 }
 
-fn now() -> Now {
+fn fixed_time() -> Now {
     Now { mono: Duration::ZERO, wall_ms: 1_700_000_000_000 }
 }
 
-fn format_seconds(took: Duration) -> String {
-    format!("{:.2} s", took.as_secs_f64())
+fn format_seconds(duration: Duration) -> String {
+    format!("{:.2} s", duration.as_secs_f64())
 }

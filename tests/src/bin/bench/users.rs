@@ -9,7 +9,7 @@ use peerage_tests::stats::quantile;
 use peerage_tests::users::{User, has_unread_data};
 use serde_json::json;
 
-use super::{STATE_TIMEOUT, median_ms};
+use super::{STATE_TIMEOUT, format_median_ms};
 
 /// Number of local users, each holding `IDLE_CONNECTIONS` idle connections.
 const USERS: u32 = 5;
@@ -21,31 +21,32 @@ const DOCUMENTS: usize = 22;
 const DOCUMENT_BYTES: usize = 900_000;
 
 /// Measures the effect of idle connections and of unread responses on a single-node cluster.
-pub(crate) fn measure_local_users(runs: usize, cell: &mut impl FnMut(&str, String)) {
-    let Some(other) = User::nth(USERS) else {
+pub(crate) fn measure_local_users(runs: usize, record_result: &mut impl FnMut(&str, String)) {
+    let Some(other_user) = User::nth(USERS) else {
         return eprintln!("  not measured: only root can be other users of the host");
     };
     let agent = Agent::start("pve-1");
     User::allow_all_users(&agent);
-    agent.create("north");
-    measure_idle_connections(&agent, other, runs, cell);
+    agent.create_cluster("north");
+    measure_idle_connections(&agent, other_user, runs, record_result);
     for n in 0..DOCUMENTS {
-        agent.set(&format!("logs/{n:02}"), json!({ "text": "x".repeat(DOCUMENT_BYTES) }));
+        agent.set_fields(&format!("logs/{n:02}"), json!({ "text": "x".repeat(DOCUMENT_BYTES) }));
     }
-    for (name, user) in [("a user", other), ("root", User::ROOT)] {
-        measure_unread_responses(&agent, name, user, runs, cell);
+    for (name, user) in [("a user", other_user), ("root", User::ROOT)] {
+        measure_unread_responses(&agent, name, user, runs, record_result);
     }
 }
 
 fn measure_idle_connections(
     agent: &Agent,
-    other: User,
+    other_user: User,
     runs: usize,
-    cell: &mut impl FnMut(&str, String),
+    record_result: &mut impl FnMut(&str, String),
 ) {
     let users = (0..USERS).filter_map(User::nth);
-    let _idle: Vec<_> = users.map(|user| user.open_idle(agent, IDLE_CONNECTIONS)).collect();
-    for (name, user) in [("root", User::ROOT), ("another user", other)] {
+    let _idle: Vec<_> =
+        users.map(|user| user.open_idle_connections(agent, IDLE_CONNECTIONS)).collect();
+    for (name, user) in [("root", User::ROOT), ("another user", other_user)] {
         let answered = (0..runs).map(|_| {
             let began = Instant::now();
             let answer = user.get(agent, "status").expect("it is taken in");
@@ -53,9 +54,9 @@ fn measure_idle_connections(
             began.elapsed()
         });
         let answered: Vec<_> = answered.collect();
-        cell(
+        record_result(
             &format!("5 users hold 128 idle connections each: {name} is answered"),
-            median_ms(&answered),
+            format_median_ms(&answered),
         );
     }
 }
@@ -65,7 +66,7 @@ fn measure_unread_responses(
     name: &str,
     user: User,
     runs: usize,
-    cell: &mut impl FnMut(&str, String),
+    record_result: &mut impl FnMut(&str, String),
 ) {
     let (mut grown, mut slowest) = (Vec::new(), Vec::new());
     for _ in 0..runs {
@@ -87,6 +88,6 @@ fn measure_unread_responses(
         slowest.push(worst);
     }
     let row = |what: &str| format!("60 answers of 20 MB that {name} does not read: {what}");
-    cell(&row("memory"), format!("+{:.0} MB", quantile(&grown, 1.0) / 1e6));
-    cell(&row("others are answered (worst)"), median_ms(&slowest));
+    record_result(&row("memory"), format!("+{:.0} MB", quantile(&grown, 1.0) / 1e6));
+    record_result(&row("others are answered (worst)"), format_median_ms(&slowest));
 }

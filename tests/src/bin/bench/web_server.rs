@@ -11,7 +11,7 @@ use peerage_tests::process::rss_bytes;
 use peerage_tests::stats::quantile;
 use peerage_tests::{Agent, Fleet};
 
-use super::median_and_p99_ms;
+use super::format_median_and_p99_ms;
 
 /// Time to wait after an agent has started before its memory use is read.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -27,30 +27,30 @@ const ADDRESSES: usize = 10;
 const USERS: u8 = 4;
 
 /// Runs the web server benchmarks, each on a fresh cluster.
-pub(crate) fn measure_web_server(runs: usize, cell: &mut impl FnMut(&str, String)) {
-    measure_listener_memory(runs, cell);
-    measure_forwarding(cell);
-    measure_event_streams(runs, cell);
-    measure_sign_in_load(cell);
+pub(crate) fn measure_web_server(runs: usize, record_result: &mut impl FnMut(&str, String)) {
+    measure_listener_memory(runs, record_result);
+    measure_forwarding(record_result);
+    measure_event_streams(runs, record_result);
+    measure_sign_in_load(record_result);
 }
 
 /// Compares the memory of an idle agent with and without the web listener.
-fn measure_listener_memory(runs: usize, cell: &mut impl FnMut(&str, String)) {
+fn measure_listener_memory(runs: usize, record_result: &mut impl FnMut(&str, String)) {
     let idle = |web: &[&str]| {
-        let mut agent = Agent::named("pve-1").args(web);
+        let mut agent = Agent::new("pve-1").args(web);
         agent.restart();
-        agent.create("north");
+        agent.create_cluster("north");
         thread::sleep(SETTLE_TIME);
         rss_bytes(agent.pid())
     };
     let more: Vec<f64> = (0..runs).map(|_| idle(&[]) - idle(&["--web", "off"])).collect();
     let (least, median, most) = (quantile(&more, 0.0), quantile(&more, 0.5), quantile(&more, 1.0));
     let figure = format!("{:+.2} MB ({:+.2} to {:+.2})", median / 1e6, least / 1e6, most / 1e6);
-    cell("listening for browsers: memory of an idle agent", figure);
+    record_result("listening for browsers: memory of an idle agent", figure);
 }
 
 /// Compares a request forwarded through another node with the same request made directly.
-fn measure_forwarding(cell: &mut impl FnMut(&str, String)) {
+fn measure_forwarding(record_result: &mut impl FnMut(&str, String)) {
     let fleet = Fleet::create(2);
     let open = |agent: &Agent| Connection::open(&agent.socket()).expect("the agent answers");
     let (mut here, mut there) = (open(&fleet[1]), open(&fleet[0]));
@@ -67,15 +67,15 @@ fn measure_forwarding(cell: &mut impl FnMut(&str, String)) {
         .collect();
     let (direct, through): (Vec<_>, Vec<_>) = both.into_iter().unzip();
     for (row, times) in [("asked directly", &direct), ("asked through another node", &through)] {
-        cell(&format!("status, {row}"), median_and_p99_ms(times));
+        record_result(&format!("status, {row}"), format_median_and_p99_ms(times));
     }
 }
 
-fn measure_event_streams(runs: usize, cell: &mut impl FnMut(&str, String)) {
+fn measure_event_streams(runs: usize, record_result: &mut impl FnMut(&str, String)) {
     let grown = (0..runs.min(3)).map(|_| {
         let agent = Agent::start("pve-1");
-        agent.create("north");
-        let token = auditor_auth_header(&agent);
+        agent.create_cluster("north");
+        let token = create_auditor_auth_header(&agent);
         // Open one stream before measuring, so that allocations shared by all streams are not
         // counted.
         let first = connect_https(&agent, Ipv4Addr::LOCALHOST).expect("it is taken in");
@@ -88,7 +88,7 @@ fn measure_event_streams(runs: usize, cell: &mut impl FnMut(&str, String)) {
                 open_stream(stream, "/api/v1/events", &token, "id: ").expect("it follows")
             })
             .collect();
-        agent.cli(&["settings", "set", "a", "x=1"]).assert_exit(0);
+        agent.run_cli(&["settings", "set", "a", "x=1"]).assert_exit(0);
         thread::sleep(Duration::from_secs(1));
         let grown = rss_bytes(agent.pid()) - before;
         drop(open);
@@ -96,25 +96,28 @@ fn measure_event_streams(runs: usize, cell: &mut impl FnMut(&str, String)) {
     });
     let grown: Vec<f64> = grown.collect();
     let figure = format!("{:+.0} MB", quantile(&grown, 1.0) / 1e6);
-    cell("500 open event streams over HTTPS: memory (worst)", figure);
+    record_result("500 open event streams over HTTPS: memory (worst)", figure);
 }
 
 /// Creates a read-only API token and returns its Authorization header.
-pub(crate) fn auditor_auth_header(agent: &Agent) -> String {
-    agent.cli(&["user", "add", "ada"]).assert_exit(0);
+pub(crate) fn create_auditor_auth_header(agent: &Agent) -> String {
+    agent.run_cli(&["user", "add", "ada"]).assert_exit(0);
     agent
-        .cli(&["grant", "add", "--to", "user:ada", "--role", "Auditor", "--path", "/"])
+        .run_cli(&["grant", "add", "--to", "user:ada", "--role", "Auditor", "--path", "/"])
         .assert_exit(0);
-    let made = agent.cli(&["token", "create", "t", "--user", "ada"]).assert_exit(0);
+    let made = agent.run_cli(&["token", "create", "t", "--user", "ada"]).assert_exit(0);
     format!("Authorization: Bearer {}", made.stdout.trim())
 }
 
 /// Compares request latency with and without concurrent password sign-ins.
-fn measure_sign_in_load(cell: &mut impl FnMut(&str, String)) {
+fn measure_sign_in_load(record_result: &mut impl FnMut(&str, String)) {
     let agent = Agent::start("pve-1");
-    agent.create("north");
+    agent.create_cluster("north");
     agent
-        .cli_with_stdin(&["user", "add", "ada", "--password-stdin"], "violet tram under cheese\n")
+        .run_cli_with_stdin(
+            &["user", "add", "ada", "--password-stdin"],
+            "violet tram under cheese\n",
+        )
         .assert_exit(0);
     let others = || {
         let mut connection = Connection::open(&agent.socket()).expect("the agent answers");
@@ -126,10 +129,10 @@ fn measure_sign_in_load(cell: &mut impl FnMut(&str, String)) {
         };
         (0..REQUESTS).map(ask).collect::<Vec<_>>()
     };
-    let report = |row: &str, times: &[Duration], cell: &mut dyn FnMut(&str, String)| {
-        cell(&format!("status, {row}"), median_and_p99_ms(times));
+    let report = |row: &str, times: &[Duration], record_result: &mut dyn FnMut(&str, String)| {
+        record_result(&format!("status, {row}"), format_median_and_p99_ms(times));
     };
-    report("nobody signs in", &others(), cell);
+    report("nobody signs in", &others(), record_result);
     let (done, signed_in) = (AtomicBool::new(false), std::sync::atomic::AtomicUsize::new(0));
     thread::scope(|scope| {
         for n in 0..USERS {
@@ -145,8 +148,8 @@ fn measure_sign_in_load(cell: &mut impl FnMut(&str, String)) {
         let times = others();
         let each_second = signed_in.load(Ordering::Relaxed) as f64 / began.elapsed().as_secs_f64();
         done.store(true, Ordering::Relaxed);
-        report(&format!("{USERS} people sign in all the time"), &times, cell);
-        cell("sign-ins by password meanwhile", format!("{each_second:.0}/s"));
+        report(&format!("{USERS} people sign in all the time"), &times, record_result);
+        record_result("sign-ins by password meanwhile", format!("{each_second:.0}/s"));
     });
 }
 

@@ -10,7 +10,7 @@ use peerage_tests::stats::{format_median_range, quantile};
 use peerage_tests::{Agent, Fleet, binary};
 use serde_json::json;
 
-use crate::{median_ms, time_until_all};
+use crate::{format_median_ms, time_until_all_satisfy};
 
 /// Number of single writes to time.
 const SINGLE_WRITES: usize = 200;
@@ -47,10 +47,10 @@ const IMPORTED_BYTES: usize = 1000;
 const DOCUMENTS_PER_WRITER: u64 = 64;
 
 /// Writes on each node in turn, and measures the time until the write is visible on all nodes.
-pub(crate) fn measure_single_writes(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_single_writes(fleet: &Fleet, record_result: &mut impl FnMut(&str, String)) {
     let (sender, seen) = mpsc::channel();
     let mut watches: Vec<_> =
-        fleet.iter().map(|agent| agent.events("watch?prefix=bench/")).collect();
+        fleet.iter().map(|agent| agent.open_event_stream("watch?prefix=bench/")).collect();
     let (mut acknowledged, mut everywhere) = (Vec::new(), Vec::new());
     thread::scope(|scope| {
         for watch in &mut watches {
@@ -83,15 +83,22 @@ pub(crate) fn measure_single_writes(fleet: &Fleet, cell: &mut impl FnMut(&str, S
             everywhere.push(last - started);
         }
     });
-    cell("one 256 B write, on its node's disk, p50", median_ms(&acknowledged));
-    cell("one 256 B write, readable on all, p50", median_ms(&everywhere));
+    record_result("one 256 B write, on its node's disk, p50", format_median_ms(&acknowledged));
+    record_result("one 256 B write, readable on all, p50", format_median_ms(&everywhere));
     let p99 = quantile(&everywhere, 0.99).as_secs_f64() * 1000.0;
-    cell("one 256 B write, readable on all, p99", format!("{p99:.1} ms"));
+    record_result("one 256 B write, readable on all, p99", format!("{p99:.1} ms"));
 }
 
 /// Measures write throughput on all nodes, including the time to converge.
-pub(crate) fn measure_sustained(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
-    cell("sustained writes, all converged", format!("{:.0}/s", median_rate(fleet, runs)));
+pub(crate) fn measure_sustained_writes(
+    fleet: &Fleet,
+    runs: usize,
+    record_result: &mut impl FnMut(&str, String),
+) {
+    record_result(
+        "sustained writes, all converged",
+        format!("{:.0}/s", median_write_rate(fleet, runs)),
+    );
 }
 
 /// Measures how a slow member affects the write throughput of the other nodes, relative to a
@@ -99,14 +106,14 @@ pub(crate) fn measure_sustained(fleet: &Fleet, runs: usize, cell: &mut impl FnMu
 pub(crate) fn compare_with_slow_member(
     fleet: &Fleet,
     runs: usize,
-    cell: &mut impl FnMut(&str, String),
+    record_result: &mut impl FnMut(&str, String),
 ) {
     let (slow, others) = (&fleet[0], Vec::from_iter(&fleet[1..]));
     let mut ratios = Vec::new();
     for run in 0..runs {
-        let usual = write_rate(&others, &format!("usual/{run}"));
+        let usual = measure_write_rate(&others, &format!("usual/{run}"));
         let beside = thread::scope(|scope| {
-            let writing = scope.spawn(|| write_rate(&others, &format!("slow/{run}")));
+            let writing = scope.spawn(|| measure_write_rate(&others, &format!("slow/{run}")));
             while !writing.is_finished() {
                 slow.pause();
                 thread::sleep(SLOW_STOPPED);
@@ -118,7 +125,10 @@ pub(crate) fn compare_with_slow_member(
         fleet.wait_converged();
         ratios.push(beside / usual);
     }
-    cell("sustained writes beside a slow member, against none", format_median_range(&ratios, ""));
+    record_result(
+        "sustained writes beside a slow member, against none",
+        format_median_range(&ratios, ""),
+    );
 }
 
 /// Compares the write throughput of a cluster with the total of the same number of single-node
@@ -126,19 +136,20 @@ pub(crate) fn compare_with_slow_member(
 pub(crate) fn compare_with_unreplicated(
     nodes: usize,
     runs: usize,
-    cell: &mut impl FnMut(&str, String),
+    record_result: &mut impl FnMut(&str, String),
 ) {
-    let (joined, lone) = (Fleet::create(nodes), Fleet::start(nodes));
-    lone.iter().for_each(|agent| agent.create("lone"));
+    let (joined, lone) = (Fleet::create(nodes), Fleet::start_standalone(nodes));
+    lone.iter().for_each(|agent| agent.create_cluster("lone"));
     let (joined, lone) = (Vec::from_iter(joined.iter()), Vec::from_iter(lone.iter()));
     let mut ratios = Vec::new();
     for run in 0..runs {
         let (path, started) = (format!("bench/{run}"), Instant::now());
-        let alone = write_on_all(&lone, &path, started) as f64 / started.elapsed().as_secs_f64();
+        let alone = run_writers_on_all_agents(&lone, &path, started) as f64
+            / started.elapsed().as_secs_f64();
         eprintln!("  {alone:.0} writes in a second on lone agents");
-        ratios.push(write_rate(&joined, &path) / alone);
+        ratios.push(measure_write_rate(&joined, &path) / alone);
     }
-    cell(
+    record_result(
         "sustained writes, against agents that replicate nothing",
         format_median_range(&ratios, ""),
     );
@@ -149,43 +160,46 @@ pub(crate) fn compare_with_unreplicated(
 pub(crate) fn compare_with_old_version(
     nodes: usize,
     runs: usize,
-    cell: &mut impl FnMut(&str, String),
+    record_result: &mut impl FnMut(&str, String),
 ) {
-    let Some(older) = binary::old() else {
+    let Some(older) = binary::old_version_binary() else {
         return eprintln!("  not measured: PEERAGE_OLD_BIN is not set");
     };
     let rate_of = |program: &Path| {
-        let agent = |i| Agent::named(&format!("pve-{i}")).with_binary(program);
-        let fleet = Fleet::create_from((1..=nodes).map(agent).collect());
-        median_rate(&fleet, SERIES)
+        let agent = |i| Agent::new(&format!("pve-{i}")).with_binary(program);
+        let fleet = Fleet::create_from_agents((1..=nodes).map(agent).collect());
+        median_write_rate(&fleet, SERIES)
     };
     let ratio = |_| {
         let before = rate_of(&older);
-        rate_of(binary::peerage()) / before
+        rate_of(binary::peerage_binary()) / before
     };
     let ratios = Vec::from_iter((0..runs).map(ratio));
-    cell("sustained writes, against the older version", format_median_range(&ratios, ""));
+    record_result("sustained writes, against the older version", format_median_range(&ratios, ""));
 }
 
 /// Returns the median write throughput of the cluster, in writes per second, over `runs` runs. Each
 /// run writes new documents.
-fn median_rate(fleet: &Fleet, runs: usize) -> f64 {
+fn median_write_rate(fleet: &Fleet, runs: usize) -> f64 {
     let agents: Vec<_> = fleet.iter().collect();
-    let rates: Vec<_> = (0..runs).map(|run| write_rate(&agents, &format!("bench/{run}"))).collect();
+    let rates: Vec<_> =
+        (0..runs).map(|run| measure_write_rate(&agents, &format!("bench/{run}"))).collect();
     quantile(&rates, 0.5)
 }
 
 /// Returns the writes per second that `agents` sustain under `path`, including the time to
 /// converge.
-fn write_rate(agents: &[&Agent], path: &str) -> f64 {
+fn measure_write_rate(agents: &[&Agent], path: &str) -> f64 {
     let started = Instant::now();
-    let written = write_on_all(agents, path, started);
+    let written = run_writers_on_all_agents(agents, path, started);
     let writing = started.elapsed();
     let mut took = writing;
     // Repeat until all settings digests are equal in one pass. The first agent's digest is fetched
     // for each comparison, because it can still change.
-    while agents.iter().any(|agent| agent.digest() != agents[0].digest()) {
-        took = time_until_all(agents, started, |agent| agent.digest() == agents[0].digest());
+    while agents.iter().any(|agent| agent.settings_digest() != agents[0].settings_digest()) {
+        took = time_until_all_satisfy(agents, started, |agent| {
+            agent.settings_digest() == agents[0].settings_digest()
+        });
     }
     eprintln!("  {written} writes in {writing:.2?}, the same everywhere after {took:.2?}");
     written as f64 / took.as_secs_f64()
@@ -193,7 +207,11 @@ fn write_rate(agents: &[&Agent], path: &str) -> f64 {
 
 /// Imports many documents in one request, and measures the rate until they are on that node's disk
 /// and on all nodes.
-pub(crate) fn measure_import(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_import(
+    fleet: &Fleet,
+    runs: usize,
+    record_result: &mut impl FnMut(&str, String),
+) {
     let (mut here, mut everywhere) = (Vec::new(), Vec::new());
     let agents: Vec<_> = fleet.iter().collect();
     for run in 0..runs {
@@ -208,18 +226,18 @@ pub(crate) fn measure_import(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&
         let took = started.elapsed();
         assert_eq!(answer.status, 200, "{answer:?}");
         here.push(IMPORTED as f64 / took.as_secs_f64());
-        let same = |agent: &Agent| agent.digest() == agents[0].digest();
-        let all = time_until_all(&agents, started, same);
+        let same = |agent: &Agent| agent.settings_digest() == agents[0].settings_digest();
+        let all = time_until_all_satisfy(&agents, started, same);
         eprintln!("  {IMPORTED} documents in {took:.2?}, on all after {all:.2?}");
         everywhere.push(IMPORTED as f64 / all.as_secs_f64());
     }
-    cell("import of 10,000 documents of 1 kB", format!("{:.0}/s", quantile(&here, 0.5)));
-    cell("the same, on all", format!("{:.0}/s", quantile(&everywhere, 0.5)));
+    record_result("import of 10,000 documents of 1 kB", format!("{:.0}/s", quantile(&here, 0.5)));
+    record_result("the same, on all", format!("{:.0}/s", quantile(&everywhere, 0.5)));
 }
 
 /// Runs concurrent writers spread over the agents, and returns the total number of acknowledged
 /// writes.
-fn write_on_all(agents: &[&Agent], path: &str, started: Instant) -> u64 {
+fn run_writers_on_all_agents(agents: &[&Agent], path: &str, started: Instant) -> u64 {
     thread::scope(|scope| {
         let writer = |w: usize| {
             let socket = agents[w % agents.len()].socket();

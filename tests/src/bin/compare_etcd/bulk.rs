@@ -7,8 +7,8 @@ use peerage_tests::process::anon_rss_bytes;
 use tokio::task::JoinSet;
 
 use crate::side::{
-    Client, StoreUnderTest, node_fingerprint, until_converged, until_converged_except,
-    wait_next_poll,
+    Client, StoreUnderTest, node_fingerprint, sleep_until_next_poll, time_until_converged,
+    time_until_converged_except,
 };
 
 /// Number of documents, each of `DOCUMENT_BYTES` bytes.
@@ -23,21 +23,25 @@ const BATCH_SIZE: usize = 128;
 const IMPORTERS: usize = 16;
 
 /// Returns the documents for a run. Their values differ between runs.
-fn documents(run: usize) -> Vec<(String, String)> {
+fn generate_documents(run: usize) -> Vec<(String, String)> {
     let text = format!("{run}{}", "x".repeat(DOCUMENT_BYTES - 1));
     (0..DOCUMENTS).map(|i| (format!("bench/{i}"), text.clone())).collect()
 }
 
 /// Writes the documents in batches, through all nodes except `stopped_node`.
-async fn import(side: &impl StoreUnderTest, away: Option<usize>, documents: Vec<(String, String)>) {
+async fn import_documents(
+    store: &impl StoreUnderTest,
+    stopped_node: Option<usize>,
+    documents: Vec<(String, String)>,
+) {
     let mut shares = vec![Vec::new(); IMPORTERS];
     for (number, document) in documents.into_iter().enumerate() {
         shares[number / BATCH_SIZE % IMPORTERS].push(document);
     }
-    let running = (0..side.nodes()).filter(|node| Some(*node) != away).cycle();
+    let running = (0..store.node_count()).filter(|node| Some(*node) != stopped_node).cycle();
     let mut importers = JoinSet::new();
     for (node, mut share) in running.zip(shares) {
-        let mut client = side.client(node).await.expect("it answers");
+        let mut client = store.connect_client(node).await.expect("it answers");
         importers.spawn_local(async move {
             while !share.is_empty() {
                 client.write_many(share.drain(..share.len().min(BATCH_SIZE)).collect()).await;
@@ -48,43 +52,55 @@ async fn import(side: &impl StoreUnderTest, away: Option<usize>, documents: Vec<
 }
 
 /// Measures an import as one atomic request, which only peerage supports.
-pub(crate) async fn measure_atomic_import(side: impl StoreUnderTest, figures: &mut BenchResults) {
-    let (all, mut client) = (documents(0), side.client(0).await.expect("it answers"));
+pub(crate) async fn measure_atomic_import(store: impl StoreUnderTest, results: &mut BenchResults) {
+    let (all, mut client) =
+        (generate_documents(0), store.connect_client(0).await.expect("it answers"));
     let started = Instant::now();
     client.write_many(all).await;
-    let rate = vec![DOCUMENTS as f64 / until_converged(&side, started).await.as_secs_f64()];
-    figures.add("import of the same as one commit, until all hold them", Unit::PerSecond, rate);
+    let rate = vec![DOCUMENTS as f64 / time_until_converged(&store, started).await.as_secs_f64()];
+    results.add_samples(
+        "import of the same as one commit, until all hold them",
+        Unit::PerSecond,
+        rate,
+    );
 }
 
 /// Measures a batched import, a restart with the data, and catching up on missed writes.
-pub(crate) async fn measure_bulk(mut side: impl StoreUnderTest, figures: &mut BenchResults) {
-    let first = documents(0);
+pub(crate) async fn measure_import_and_restart(
+    mut store: impl StoreUnderTest,
+    results: &mut BenchResults,
+) {
+    let first = generate_documents(0);
     let started = Instant::now();
-    import(&side, None, first).await;
-    let rate = vec![DOCUMENTS as f64 / until_converged(&side, started).await.as_secs_f64()];
+    import_documents(&store, None, first).await;
+    let rate = vec![DOCUMENTS as f64 / time_until_converged(&store, started).await.as_secs_f64()];
 
-    let victim = side.victim().await;
-    let held = node_fingerprint(&side, victim).await;
-    side.kill(victim);
+    let victim = store.node_to_kill().await;
+    let held = node_fingerprint(&store, victim).await;
+    store.kill_node(victim);
     let started = Instant::now();
-    side.start(victim);
-    while node_fingerprint(&side, victim).await != held {
-        wait_next_poll(started).await;
+    store.start_node(victim);
+    while node_fingerprint(&store, victim).await != held {
+        sleep_until_next_poll(started).await;
     }
     let start = vec![started.elapsed().as_secs_f64()];
-    until_converged(&side, started).await;
-    let memory = vec![anon_rss_bytes(side.pid(victim))];
+    time_until_converged(&store, started).await;
+    let memory = vec![anon_rss_bytes(store.pid(victim))];
 
-    side.kill(victim);
-    import(&side, Some(victim), documents(1)).await;
-    until_converged_except(&side, Some(victim), Instant::now()).await;
+    store.kill_node(victim);
+    import_documents(&store, Some(victim), generate_documents(1)).await;
+    time_until_converged_except(&store, Some(victim), Instant::now()).await;
     let started = Instant::now();
-    side.start(victim);
-    let missed = vec![until_converged(&side, started).await.as_secs_f64()];
-    figures.add("import of 10,000 documents of 1 kB, until all hold them", Unit::PerSecond, rate);
-    figures.add("start of a node that holds them, until it answers", Unit::Seconds, start);
-    figures.add("its memory then, without what is in files", Unit::Bytes, memory);
-    figures.add(
+    store.start_node(victim);
+    let missed = vec![time_until_converged(&store, started).await.as_secs_f64()];
+    results.add_samples(
+        "import of 10,000 documents of 1 kB, until all hold them",
+        Unit::PerSecond,
+        rate,
+    );
+    results.add_samples("start of a node that holds them, until it answers", Unit::Seconds, start);
+    results.add_samples("its memory then, without what is in files", Unit::Bytes, memory);
+    results.add_samples(
         "start of a node that missed 10,000 writes, until it holds them",
         Unit::Seconds,
         missed,

@@ -22,7 +22,7 @@ pub(crate) enum Connection {
 
 impl Connection {
     /// Opens an HTTP/1.1 connection to a Unix socket.
-    pub(crate) async fn unix(socket: &Path) -> io::Result<Self> {
+    pub(crate) async fn connect_unix(socket: &Path) -> io::Result<Self> {
         let stream = TokioIo::new(UnixStream::connect(socket).await?);
         let (sender, driver) = http1::handshake(stream).await.map_err(io::Error::other)?;
         tokio::spawn(driver);
@@ -30,7 +30,7 @@ impl Connection {
     }
 
     /// Opens an HTTP/2 connection to a local port.
-    pub(crate) async fn tcp(port: u16) -> io::Result<Self> {
+    pub(crate) async fn connect_tcp(port: u16) -> io::Result<Self> {
         let stream = TcpStream::connect(("127.0.0.1", port)).await?;
         stream.set_nodelay(true)?;
         let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
@@ -74,7 +74,7 @@ pub(crate) struct WatchStream {
 
 impl WatchStream {
     /// Returns the sequence numbers in the next watch message, or `None` at the end of the stream.
-    pub(crate) async fn next(&mut self) -> Option<Vec<u64>> {
+    pub(crate) async fn next_numbers(&mut self) -> Option<Vec<u64>> {
         loop {
             if let Some(numbers) = (self.parse)(&mut self.pending) {
                 return Some(numbers);

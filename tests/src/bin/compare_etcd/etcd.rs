@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming};
-use peerage_tests::agent::die_with_parent;
+use peerage_tests::agent::kill_on_parent_exit;
 use peerage_tests::wait::{LATER, eventually};
 use prost::Message;
 use tempfile::TempDir;
@@ -30,7 +30,7 @@ struct Member {
 }
 
 /// Returns the first line of `etcd --version`.
-pub(crate) fn version() -> io::Result<String> {
+pub(crate) fn etcd_version() -> io::Result<String> {
     let output = Command::new("etcd").arg("--version").output()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     Ok(text.lines().next().unwrap_or_default().replace("Version: ", ""))
@@ -45,7 +45,7 @@ impl Etcd {
         let folder = tempfile::Builder::new().prefix("beside-etcd-").tempdir();
         let folder = folder.expect("a temporary folder can be made");
         let mut etcd = Self { members: (0..nodes).map(member).collect(), folder };
-        (0..nodes).for_each(|node| etcd.start(node));
+        (0..nodes).for_each(|node| etcd.start_node(node));
         for node in 0..nodes {
             eventually("a member is ready", LATER, || etcd.check_health(node));
         }
@@ -65,17 +65,17 @@ impl Etcd {
 impl StoreUnderTest for Etcd {
     type Client = EtcdClient;
 
-    fn nodes(&self) -> usize {
+    fn node_count(&self) -> usize {
         self.members.len()
     }
 
-    async fn client(&self, node: usize) -> io::Result<EtcdClient> {
-        Connection::tcp(self.members[node].client_port).await.map(EtcdClient)
+    async fn connect_client(&self, node: usize) -> io::Result<EtcdClient> {
+        Connection::connect_tcp(self.members[node].client_port).await.map(EtcdClient)
     }
 
-    async fn victim(&self) -> usize {
-        for node in 0..self.nodes() {
-            let mut client = self.client(node).await.expect("it answers");
+    async fn node_to_kill(&self) -> usize {
+        for node in 0..self.node_count() {
+            let mut client = self.connect_client(node).await.expect("it answers");
             let status: Status = client.call("Maintenance/Status", &()).await.expect("it answers");
             if status.header.is_some_and(|header| header.member != status.leader) {
                 return node;
@@ -84,14 +84,14 @@ impl StoreUnderTest for Etcd {
         panic!("of several members one leads")
     }
 
-    fn kill(&mut self, node: usize) {
+    fn kill_node(&mut self, node: usize) {
         if let Some(mut child) = self.members[node].child.take() {
             child.kill().expect("a child can be killed");
             child.wait().expect("a child can be waited for");
         }
     }
 
-    fn start(&mut self, node: usize) {
+    fn start_node(&mut self, node: usize) {
         let named = |(node, member): (usize, &Member)| {
             format!("etcd-{node}=http://127.0.0.1:{}", member.peer_port)
         };
@@ -112,7 +112,7 @@ impl StoreUnderTest for Etcd {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log.expect("a log can be opened"));
-        die_with_parent(&mut command);
+        kill_on_parent_exit(&mut command);
         self.members[node].child = Some(command.spawn().expect("etcd starts"));
     }
 
@@ -123,7 +123,7 @@ impl StoreUnderTest for Etcd {
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        (0..self.members.len()).for_each(|node| self.kill(node));
+        (0..self.members.len()).for_each(|node| self.kill_node(node));
     }
 }
 
@@ -137,17 +137,17 @@ impl EtcdClient {
         method: &str,
         message: &impl Message,
     ) -> io::Result<A> {
-        let body = self.send(method, message).await?.into_body().collect().await;
+        let body = self.send_grpc_request(method, message).await?.into_body().collect().await;
         let body = body.map_err(io::Error::other)?;
         let status = body.trailers().and_then(|trailers| trailers.get("grpc-status")).cloned();
         let mut bytes = body.to_bytes().to_vec();
-        match take_message(&mut bytes) {
+        match take_grpc_message(&mut bytes) {
             Some(answer) if status.is_some_and(|status| status == "0") => Ok(answer),
             _ => Err(io::Error::other(format!("{method} failed"))),
         }
     }
 
-    async fn send(
+    async fn send_grpc_request(
         &mut self,
         method: &str,
         message: &impl Message,
@@ -177,7 +177,7 @@ impl Client for EtcdClient {
         self.call::<EtcdResponse>("KV/Txn", &transaction).await.expect("it writes");
     }
 
-    async fn write_on_all(&mut self, _key: &str, _value: &str) -> bool {
+    async fn write_and_wait_for_all(&mut self, _key: &str, _value: &str) -> bool {
         false
     }
 
@@ -190,7 +190,7 @@ impl Client for EtcdClient {
 
     async fn watch(mut self, key: &str) -> WatchStream {
         let create = Some(Range { key: key.as_bytes().to_vec(), local: false });
-        let answer = self.send("Watch/Watch", &WatchRequest { create }).await;
+        let answer = self.send_grpc_request("Watch/Watch", &WatchRequest { create }).await;
         let body = answer.expect("the watch starts").into_body();
         WatchStream { _connection: self.0, body, pending: Vec::new(), parse: parse_watch_message }
     }
@@ -199,14 +199,14 @@ impl Client for EtcdClient {
 /// Removes the next watch message from the buffer, and returns the sequence numbers that it reports
 /// as written.
 fn parse_watch_message(pending: &mut Vec<u8>) -> Option<Vec<u64>> {
-    let response: EtcdWatchResponse = take_message(pending)?;
+    let response: EtcdWatchResponse = take_grpc_message(pending)?;
     let pairs = response.events.into_iter().filter_map(|event| event.pair);
     let numbers = pairs.filter_map(|pair| String::from_utf8(pair.value).ok()?.parse().ok());
     Some(numbers.collect())
 }
 
 /// Removes the first complete gRPC message from the buffer and decodes it.
-fn take_message<M: Message + Default>(pending: &mut Vec<u8>) -> Option<M> {
+fn take_grpc_message<M: Message + Default>(pending: &mut Vec<u8>) -> Option<M> {
     let length = pending.get(1..5)?.try_into().map(u32::from_be_bytes).ok()? as usize;
     let message = M::decode(pending.get(5..5 + length)?).expect("etcd sends what it says");
     pending.drain(..5 + length);

@@ -26,21 +26,21 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const KEY: &str = "bench/one";
 
 /// Returns `number` padded to 256 bytes.
-fn value(number: u64) -> String {
+fn padded_value(number: u64) -> String {
     format!("{number:0256}")
 }
 
 /// Measures the latency of single writes, sent to each node in turn.
-pub(crate) async fn measure_latency(side: &impl StoreUnderTest, figures: &mut BenchResults) {
+pub(crate) async fn measure_latency(store: &impl StoreUnderTest, results: &mut BenchResults) {
     let (sender, mut seen) = mpsc::unbounded_channel();
     let mut watches = JoinSet::new();
     let mut clients = Vec::new();
-    for node in 0..side.nodes() {
-        let client = side.client(node).await.expect("it answers");
+    for node in 0..store.node_count() {
+        let client = store.connect_client(node).await.expect("it answers");
         let mut watch = client.watch(KEY).await;
         let sender = sender.clone();
         watches.spawn_local(async move {
-            while let Some(numbers) = watch.next().await {
+            while let Some(numbers) = watch.next_numbers().await {
                 let now = Instant::now();
                 for number in numbers {
                     // A send error is ignored, because the receiver is dropped when the measurement
@@ -49,7 +49,7 @@ pub(crate) async fn measure_latency(side: &impl StoreUnderTest, figures: &mut Be
                 }
             }
         });
-        clients.push(side.client(node).await.expect("it answers"));
+        clients.push(store.connect_client(node).await.expect("it answers"));
     }
     let (mut acknowledged, mut shown, mut on_all) = (Vec::new(), Vec::new(), Vec::new());
     for number in 0..WARMUP_WRITES + 2 * WRITES {
@@ -59,13 +59,13 @@ pub(crate) async fn measure_latency(side: &impl StoreUnderTest, figures: &mut Be
         let started = Instant::now();
         let by_all = number >= WARMUP_WRITES + WRITES;
         if !by_all {
-            client.write(KEY, &value(number)).await;
-        } else if !client.write_on_all(KEY, &value(number)).await {
+            client.write(KEY, &padded_value(number)).await;
+        } else if !client.write_and_wait_for_all(KEY, &padded_value(number)).await {
             break;
         }
         let took = started.elapsed();
         let mut last = started;
-        let mut missing = side.nodes();
+        let mut missing = store.node_count();
         while missing > 0 {
             let next = timeout(WRITE_TIMEOUT, seen.recv()).await.expect("all see it in time");
             let (seen, at) = next.expect("the watches go on");
@@ -90,8 +90,12 @@ pub(crate) async fn measure_latency(side: &impl StoreUnderTest, figures: &mut Be
     ];
     for (row, times) in rows {
         if !times.is_empty() {
-            figures.add(&format!("{row}, p50"), Unit::Seconds, vec![quantile(&times, 0.5)]);
-            figures.add(&format!("{row}, p99"), Unit::Seconds, vec![quantile(&times, 0.99)]);
+            results.add_samples(&format!("{row}, p50"), Unit::Seconds, vec![quantile(&times, 0.5)]);
+            results.add_samples(
+                &format!("{row}, p99"),
+                Unit::Seconds,
+                vec![quantile(&times, 0.99)],
+            );
         }
     }
 }

@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use std::thread;
 
 use clap::Parser;
-use peerage_tests::arguments::at_least;
+use peerage_tests::arguments::min_integer_parser;
 use peerage_tests::comparison::{BenchResults, Comparison, OURS};
 use tokio::runtime;
 use tokio::task::LocalSet;
@@ -32,19 +32,19 @@ const ROWS: [&str; 3] = ["one", "sustained", "many"];
 #[derive(Debug, Parser)]
 struct EtcdBenchArgs {
     /// Cluster sizes to measure, at least three nodes each
-    #[arg(long, value_delimiter = ',', default_value = "3,10", value_parser = at_least(3))]
+    #[arg(long, value_delimiter = ',', default_value = "3,10", value_parser = min_integer_parser(3))]
     nodes: Vec<usize>,
     /// The benchmark groups to run
     #[arg(long, value_delimiter = ',', default_values = ROWS, value_parser = ROWS)]
     rows: Vec<String>,
     /// Number of runs for each measurement
-    #[arg(long, default_value = "5", value_parser = at_least(1))]
+    #[arg(long, default_value = "5", value_parser = min_integer_parser(1))]
     runs: usize,
 }
 
 fn main() -> ExitCode {
-    let plan = EtcdBenchArgs::parse();
-    let etcd = match etcd::version() {
+    let args = EtcdBenchArgs::parse();
+    let etcd = match etcd::etcd_version() {
         Ok(version) => version,
         Err(error) => {
             eprintln!("etcd does not run (Debian package etcd-server): {error}");
@@ -54,15 +54,15 @@ fn main() -> ExitCode {
     let runtime = runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime can be made");
     let mut comparison = Comparison::against("etcd");
-    for &nodes in &plan.nodes {
-        let [ours, theirs] = LocalSet::new().block_on(&runtime, measure(nodes, &plan));
-        comparison.add(OURS, nodes, ours);
-        comparison.add("etcd", nodes, theirs);
+    for &nodes in &args.nodes {
+        let [ours, theirs] = LocalSet::new().block_on(&runtime, measure_both_systems(nodes, &args));
+        comparison.add_results(OURS, nodes, ours);
+        comparison.add_results("etcd", nodes, theirs);
     }
     println!("{comparison}");
     println!(
         "Medians of {} runs, least and most in brackets. {etcd}; {} cores.",
-        plan.runs,
+        args.runs,
         thread::available_parallelism().map_or(1, usize::from)
     );
     ExitCode::SUCCESS
@@ -71,13 +71,13 @@ fn main() -> ExitCode {
 /// Runs the selected benchmarks for peerage and etcd at one cluster size, each group on a fresh
 /// cluster. The two systems alternate after each run, because the speed of a shared machine varies
 /// from minute to minute.
-async fn measure(nodes: usize, plan: &EtcdBenchArgs) -> [BenchResults; 2] {
+async fn measure_both_systems(nodes: usize, args: &EtcdBenchArgs) -> [BenchResults; 2] {
     let [mut ours, mut theirs] =
         [OURS, "etcd"].map(|side| BenchResults::new(format!("{side} at {nodes}")));
-    for row in &plan.rows {
+    for row in &args.rows {
         match row.as_str() {
             "one" => {
-                for _ in 0..plan.runs {
+                for _ in 0..args.runs {
                     latency::measure_latency(&Peerage::start_cluster(nodes), &mut ours).await;
                     latency::measure_latency(&Etcd::start_cluster(nodes), &mut theirs).await;
                 }
@@ -85,16 +85,17 @@ async fn measure(nodes: usize, plan: &EtcdBenchArgs) -> [BenchResults; 2] {
             "sustained" => {
                 let (peerage, etcd) = (Peerage::start_cluster(nodes), Etcd::start_cluster(nodes));
                 for connections in sustained::CONNECTIONS {
-                    for run in 0..plan.runs {
+                    for run in 0..args.runs {
                         sustained::measure_throughput(&peerage, connections, run, &mut ours).await;
                         sustained::measure_throughput(&etcd, connections, run, &mut theirs).await;
                     }
                 }
             }
             _ => {
-                for _ in 0..plan.runs {
-                    bulk::measure_bulk(Peerage::start_cluster(nodes), &mut ours).await;
-                    bulk::measure_bulk(Etcd::start_cluster(nodes), &mut theirs).await;
+                for _ in 0..args.runs {
+                    bulk::measure_import_and_restart(Peerage::start_cluster(nodes), &mut ours)
+                        .await;
+                    bulk::measure_import_and_restart(Etcd::start_cluster(nodes), &mut theirs).await;
                     bulk::measure_atomic_import(Peerage::start_cluster(nodes), &mut ours).await;
                 }
             }

@@ -30,23 +30,23 @@ impl Peerage {
 impl StoreUnderTest for Peerage {
     type Client = PeerageClient;
 
-    fn nodes(&self) -> usize {
+    fn node_count(&self) -> usize {
         self.0.len()
     }
 
-    async fn client(&self, node: usize) -> io::Result<PeerageClient> {
-        Connection::unix(&self.0[node].socket()).await.map(PeerageClient)
+    async fn connect_client(&self, node: usize) -> io::Result<PeerageClient> {
+        Connection::connect_unix(&self.0[node].socket()).await.map(PeerageClient)
     }
 
-    async fn victim(&self) -> usize {
-        self.nodes() - 1
+    async fn node_to_kill(&self) -> usize {
+        self.node_count() - 1
     }
 
-    fn kill(&mut self, node: usize) {
+    fn kill_node(&mut self, node: usize) {
         self.0[node].kill();
     }
 
-    fn start(&mut self, node: usize) {
+    fn start_node(&mut self, node: usize) {
         self.0[node].spawn();
     }
 
@@ -60,7 +60,7 @@ pub(crate) struct PeerageClient(Connection);
 
 impl PeerageClient {
     async fn call(&mut self, method: Method, path: &str, body: Vec<u8>) -> io::Result<Value> {
-        let response = self.0.send(request(method, path, body)).await?;
+        let response = self.0.send(build_request(method, path, body)).await?;
         let status = response.status();
         let body = response.into_body().collect().await.map_err(io::Error::other)?.to_bytes();
         if !status.is_success() {
@@ -69,7 +69,7 @@ impl PeerageClient {
         Ok(serde_json::from_slice(&body)?)
     }
 
-    async fn set(&mut self, key: &str, value: &str, query: &str) {
+    async fn set_value(&mut self, key: &str, value: &str, query: &str) {
         let body = json!({"set": {FIELD: value}});
         let path = format!("settings/{key}{query}");
         self.call(Method::PATCH, &path, body.to_string().into()).await.expect("it writes");
@@ -78,7 +78,7 @@ impl PeerageClient {
 
 impl Client for PeerageClient {
     async fn write(&mut self, key: &str, value: &str) {
-        self.set(key, value, "").await;
+        self.set_value(key, value, "").await;
     }
 
     async fn write_many(&mut self, documents: Vec<(String, String)>) {
@@ -95,8 +95,8 @@ impl Client for PeerageClient {
         self.call(Method::POST, "apply", body).await.expect("it writes");
     }
 
-    async fn write_on_all(&mut self, key: &str, value: &str) -> bool {
-        self.set(key, value, "?wait=all").await;
+    async fn write_and_wait_for_all(&mut self, key: &str, value: &str) -> bool {
+        self.set_value(key, value, "?wait=all").await;
         true
     }
 
@@ -106,13 +106,13 @@ impl Client for PeerageClient {
     }
 
     async fn watch(mut self, key: &str) -> WatchStream {
-        let request = request(Method::GET, &format!("watch?prefix={key}"), Vec::new());
+        let request = build_request(Method::GET, &format!("watch?prefix={key}"), Vec::new());
         let body = self.0.send(request).await.expect("the watch starts").into_body();
         WatchStream { _connection: self.0, body, pending: Vec::new(), parse: parse_watch_event }
     }
 }
 
-fn request(method: Method, path: &str, body: Vec<u8>) -> Request<Full<Bytes>> {
+fn build_request(method: Method, path: &str, body: Vec<u8>) -> Request<Full<Bytes>> {
     let request = Request::builder().method(method).uri(format!("/api/v1/{path}"));
     let request = request.header("Host", "peerage").header("Content-Type", "application/json");
     request.body(Full::from(body)).expect("it is a request")

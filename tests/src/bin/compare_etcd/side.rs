@@ -19,19 +19,19 @@ pub(crate) trait StoreUnderTest {
     type Client: Client + 'static;
 
     /// Returns the number of nodes.
-    fn nodes(&self) -> usize;
+    fn node_count(&self) -> usize;
 
     /// Opens a client connection to a node.
-    async fn client(&self, node: usize) -> io::Result<Self::Client>;
+    async fn connect_client(&self, node: usize) -> io::Result<Self::Client>;
 
     /// Returns a node that can be killed without stalling the others.
-    async fn victim(&self) -> usize;
+    async fn node_to_kill(&self) -> usize;
 
     /// Kills a node.
-    fn kill(&mut self, node: usize);
+    fn kill_node(&mut self, node: usize);
 
     /// Restarts a node with its data, without waiting for it to respond.
-    fn start(&mut self, node: usize);
+    fn start_node(&mut self, node: usize);
 
     /// Returns the process ID of a node.
     fn pid(&self, node: usize) -> u32;
@@ -47,7 +47,7 @@ pub(crate) trait Client {
 
     /// Writes a value and waits until all nodes have acknowledged it. Returns `false` if the system
     /// does not support that.
-    async fn write_on_all(&mut self, key: &str, value: &str) -> bool;
+    async fn write_and_wait_for_all(&mut self, key: &str, value: &str) -> bool;
 
     /// Returns a fingerprint that is equal on nodes with the same data.
     async fn fingerprint(&mut self) -> io::Result<String>;
@@ -57,8 +57,8 @@ pub(crate) trait Client {
 }
 
 /// Returns the fingerprint of a node's data, or `None` if the node does not respond.
-pub(crate) async fn node_fingerprint(side: &impl StoreUnderTest, node: usize) -> Option<String> {
-    side.client(node).await.ok()?.fingerprint().await.ok()
+pub(crate) async fn node_fingerprint(store: &impl StoreUnderTest, node: usize) -> Option<String> {
+    store.connect_client(node).await.ok()?.fingerprint().await.ok()
 }
 
 /// Waits until all nodes except `stopped_node` hold the same data, and returns the time since
@@ -66,17 +66,17 @@ pub(crate) async fn node_fingerprint(side: &impl StoreUnderTest, node: usize) ->
 ///
 /// # Panics
 /// On timeout.
-pub(crate) async fn until_converged_except(
-    side: &impl StoreUnderTest,
-    away: Option<usize>,
+pub(crate) async fn time_until_converged_except(
+    store: &impl StoreUnderTest,
+    stopped_node: Option<usize>,
     started: Instant,
 ) -> Duration {
     let mut clients = Vec::new();
-    for node in (0..side.nodes()).filter(|node| Some(*node) != away) {
+    for node in (0..store.node_count()).filter(|node| Some(*node) != stopped_node) {
         let client = loop {
-            match side.client(node).await {
+            match store.connect_client(node).await {
                 Ok(client) => break client,
-                Err(_) => wait_next_poll(started).await,
+                Err(_) => sleep_until_next_poll(started).await,
             }
         };
         clients.push(client);
@@ -89,7 +89,7 @@ pub(crate) async fn until_converged_except(
         if states[0].is_some() && states.iter().all(|state| *state == states[0]) {
             return started.elapsed();
         }
-        wait_next_poll(started).await;
+        sleep_until_next_poll(started).await;
     }
 }
 
@@ -97,15 +97,18 @@ pub(crate) async fn until_converged_except(
 ///
 /// # Panics
 /// On timeout.
-pub(crate) async fn until_converged(side: &impl StoreUnderTest, started: Instant) -> Duration {
-    until_converged_except(side, None, started).await
+pub(crate) async fn time_until_converged(
+    store: &impl StoreUnderTest,
+    started: Instant,
+) -> Duration {
+    time_until_converged_except(store, None, started).await
 }
 
 /// Sleeps until the next poll.
 ///
 /// # Panics
 /// If the timeout has elapsed since `started`.
-pub(crate) async fn wait_next_poll(started: Instant) {
+pub(crate) async fn sleep_until_next_poll(started: Instant) {
     assert!(started.elapsed() < STATE_TIMEOUT, "the nodes never got there");
     sleep(POLL_INTERVAL).await;
 }

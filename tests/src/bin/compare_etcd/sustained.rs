@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use peerage_tests::comparison::{BenchResults, Unit};
 use tokio::task::JoinSet;
 
-use crate::side::{Client, StoreUnderTest, until_converged};
+use crate::side::{Client, StoreUnderTest, time_until_converged};
 
 /// Numbers of concurrent connections to measure, spread over the nodes.
 pub(crate) const CONNECTIONS: [usize; 2] = [16, 192];
@@ -18,14 +18,15 @@ const KEYS: u64 = 64;
 
 /// Measures write throughput, including the time to converge.
 pub(crate) async fn measure_throughput(
-    side: &impl StoreUnderTest,
+    store: &impl StoreUnderTest,
     connections: usize,
     run: usize,
-    figures: &mut BenchResults,
+    results: &mut BenchResults,
 ) {
     let mut clients = Vec::new();
     for connection in 0..connections {
-        clients.push(side.client(connection % side.nodes()).await.expect("it answers"));
+        clients
+            .push(store.connect_client(connection % store.node_count()).await.expect("it answers"));
     }
     let started = Instant::now();
     let mut writers = JoinSet::new();
@@ -41,7 +42,7 @@ pub(crate) async fn measure_throughput(
         });
     }
     let written: u64 = writers.join_all().await.into_iter().sum();
-    let took = until_converged(side, started).await;
+    let took = time_until_converged(store, started).await;
     let row = format!("sustained 256 B writes over {connections} connections, until all hold them");
-    figures.add(&row, Unit::PerSecond, vec![written as f64 / took.as_secs_f64()]);
+    results.add_samples(&row, Unit::PerSecond, vec![written as f64 / took.as_secs_f64()]);
 }

@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Parser;
-use peerage_tests::arguments::at_least;
+use peerage_tests::arguments::min_integer_parser;
 use peerage_tests::stats::format_median_range;
 
 /// The benchmark groups that `--rows` can select.
@@ -26,25 +26,25 @@ struct LegoBenchArgs {
     #[arg(long, value_delimiter = ',', default_values = ROWS, value_parser = ROWS)]
     rows: Vec<String>,
     /// Number of orders and renewals to measure
-    #[arg(long, default_value = "9", value_parser = at_least(1))]
+    #[arg(long, default_value = "9", value_parser = min_integer_parser(1))]
     runs: usize,
     /// Number of certificates in the idle cluster
-    #[arg(long, default_value = "1000", value_parser = at_least(1))]
+    #[arg(long, default_value = "1000", value_parser = min_integer_parser(1))]
     certificates: usize,
     /// Duration of the idle measurement, in seconds
-    #[arg(long, default_value = "60", value_parser = at_least(1))]
+    #[arg(long, default_value = "60", value_parser = min_integer_parser(1))]
     idle_seconds: usize,
 }
 
 fn main() -> ExitCode {
-    let plan = LegoBenchArgs::parse();
-    let idle = Duration::from_secs(plan.idle_seconds as u64);
+    let args = LegoBenchArgs::parse();
+    let idle = Duration::from_secs(args.idle_seconds as u64);
     println!("| | median (least to most) |\n|---|---:|");
-    for row in &plan.rows {
+    for row in &args.rows {
         let measured = match row.as_str() {
-            "order" => order::measure_orders(plan.runs),
-            "mesh" => costs::measure_renewal_traffic(plan.runs, idle),
-            "idle" => costs::measure_idle(plan.certificates, idle),
+            "order" => order::measure_orders(args.runs),
+            "mesh" => costs::measure_renewal_traffic(args.runs, idle),
+            "idle" => costs::measure_idle_cost(args.certificates, idle),
             _ => Some(outage::survivable_outage_rows()),
         };
         let Some(measured) = measured else { return ExitCode::FAILURE };
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     }
     println!(
         "\n{} runs; {} cores.",
-        plan.runs,
+        args.runs,
         thread::available_parallelism().map_or(1, usize::from)
     );
     ExitCode::SUCCESS

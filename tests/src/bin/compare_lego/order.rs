@@ -25,8 +25,8 @@ const CLIENTS: [(&str, OrderCommandFn); 3] =
 /// of a shared machine varies from minute to minute.
 pub(crate) fn measure_orders(runs: usize) -> Option<Vec<Row>> {
     require_programs(&["lego", "certbot"]);
-    let site = AcmeSite::of(3)?;
-    let directory = site.register_directly("direct");
+    let site = AcmeSite::with_nodes(3)?;
+    let directory = site.register_account_without_proxy("direct");
     let mut rows = CLIENTS.map(|(name, _)| Row {
         name: format!("an order by {name}"),
         unit: "s",
@@ -52,12 +52,12 @@ fn peerage_command(site: &AcmeSite, _: &str, name: &str) -> Command {
 fn lego_command(site: &AcmeSite, directory: &str, name: &str) -> Command {
     let mut command = Command::new("lego");
     command.args(["--server", directory, "--accept-tos", "--email", "ada@example.test", "--http"]);
-    command.args(["--domains", name, "--path"]).arg(site.file(0, "lego")).arg("run");
+    command.args(["--domains", name, "--path"]).arg(site.node_file_path(0, "lego")).arg("run");
     command.env("LEGO_CA_CERTIFICATES", site.pebble.certificate_file()).env("NO_PROXY", "*");
-    site.lab.host(0).enter(&mut command);
+    site.lab.host(0).enter_on_spawn(&mut command);
     command
 }
 
 fn certbot_command(site: &AcmeSite, directory: &str, name: &str) -> Command {
-    site.certbot(directory, &site.file(0, "certbot"), name)
+    site.certbot_command(directory, &site.node_file_path(0, "certbot"), name)
 }

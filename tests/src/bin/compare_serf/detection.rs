@@ -4,9 +4,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::Lab;
-use peerage_tests::fleet::wait_for_quiet;
+use peerage_tests::fleet::sleep_until_gossip_settles;
 
-use crate::side::{MembershipUnderTest, others, until_member_count, victims, wait_all_live};
+use crate::side::{
+    MembershipUnderTest, hosts_except, hosts_to_disrupt, time_until_member_count, wait_all_live,
+};
 use peerage_tests::comparison::{BenchResults, Unit};
 
 /// Time for which a host's network link stays cut. The benchmark does not wait until the isolated
@@ -15,67 +17,67 @@ const LINK_CUT_DURATION: Duration = Duration::from_secs(30);
 
 /// Measures how soon the other agents notice a graceful leave. A different agent leaves in each
 /// run.
-pub(crate) fn measure_leave(
-    side: &mut impl MembershipUnderTest,
+pub(crate) fn measure_leave_detection(
+    system: &mut impl MembershipUnderTest,
     runs: usize,
-    figures: &mut BenchResults,
+    results: &mut BenchResults,
 ) {
-    let hosts = side.hosts();
+    let hosts = system.host_count();
     let mut measured = Vec::new();
-    for victim in victims(hosts, runs) {
+    for victim in hosts_to_disrupt(hosts, runs) {
         let started = Instant::now();
-        side.stop(victim);
-        let took = until_member_count(side, others(hosts, victim), hosts - 1, started);
+        system.request_stop(victim);
+        let took = time_until_member_count(system, hosts_except(hosts, victim), hosts - 1, started);
         measured.push(took.as_secs_f64());
-        side.wait_for_exit(victim);
-        side.start(victim);
-        wait_all_live(side);
+        system.wait_for_exit(victim);
+        system.restart_agent(victim);
+        wait_all_live(system);
     }
-    figures.add("a graceful leave, until all others know", Unit::Seconds, measured);
+    results.add_samples("a graceful leave, until all others know", Unit::Seconds, measured);
 }
 
 /// Measures how soon the other agents in an idle cluster notice a killed agent. A different agent
 /// is killed in each run.
-pub(crate) fn measure_kill(
-    side: &mut impl MembershipUnderTest,
+pub(crate) fn measure_kill_detection(
+    system: &mut impl MembershipUnderTest,
     runs: usize,
-    figures: &mut BenchResults,
+    results: &mut BenchResults,
 ) {
-    let hosts = side.hosts();
+    let hosts = system.host_count();
     let mut measured = Vec::new();
-    for victim in victims(hosts, runs) {
-        wait_for_quiet();
+    for victim in hosts_to_disrupt(hosts, runs) {
+        sleep_until_gossip_settles();
         let started = Instant::now();
-        side.kill(victim);
-        let took = until_member_count(side, others(hosts, victim), hosts - 1, started);
+        system.kill_agent(victim);
+        let took = time_until_member_count(system, hosts_except(hosts, victim), hosts - 1, started);
         measured.push(took.as_secs_f64());
-        side.start(victim);
-        wait_all_live(side);
+        system.restart_agent(victim);
+        wait_all_live(system);
     }
-    figures.add("kill -9 at rest, until all survivors say down", Unit::Seconds, measured);
+    results.add_samples("kill -9 at rest, until all survivors say down", Unit::Seconds, measured);
 }
 
 /// Cuts one host's network link, and measures how soon the others notice and how soon the cluster
 /// recovers once the link is restored. Each run uses a different host.
 pub(crate) fn measure_link_cut(
-    side: &mut impl MembershipUnderTest,
+    system: &mut impl MembershipUnderTest,
     lab: &Lab,
     runs: usize,
-    figures: &mut BenchResults,
+    results: &mut BenchResults,
 ) {
-    let hosts = side.hosts();
+    let hosts = system.host_count();
     let (mut down, mut back) = (Vec::new(), Vec::new());
-    for victim in victims(hosts, runs) {
+    for victim in hosts_to_disrupt(hosts, runs) {
         let started = Instant::now();
         lab.cut_link(victim, 0);
-        let took = until_member_count(side, others(hosts, victim), hosts - 1, started);
+        let took = time_until_member_count(system, hosts_except(hosts, victim), hosts - 1, started);
         down.push(took.as_secs_f64());
         thread::sleep(LINK_CUT_DURATION.saturating_sub(started.elapsed()));
         let started = Instant::now();
         lab.restore_link(victim, 0);
-        back.push(until_member_count(side, 0..hosts, hosts, started).as_secs_f64());
+        back.push(time_until_member_count(system, 0..hosts, hosts, started).as_secs_f64());
     }
-    figures.add("cable pulled, until all survivors say down", Unit::Seconds, down);
+    results.add_samples("cable pulled, until all survivors say down", Unit::Seconds, down);
     let row = format!("cable put back after {} s, until all see all", LINK_CUT_DURATION.as_secs());
-    figures.add(&row, Unit::Seconds, back);
+    results.add_samples(&row, Unit::Seconds, back);
 }

@@ -19,13 +19,13 @@ const WINDOW: Duration = Duration::from_secs(30);
 /// Measures the CPU, memory and network use of idle agents, by sampling the kernel's counters
 /// before and after a period without activity.
 pub(crate) fn measure_idle(
-    side: &mut impl MembershipUnderTest,
+    system: &mut impl MembershipUnderTest,
     runs: usize,
-    figures: &mut BenchResults,
+    results: &mut BenchResults,
 ) {
-    wait_all_live(side);
+    wait_all_live(system);
     thread::sleep(SETTLE);
-    let pids: Vec<_> = (0..side.hosts()).map(|host| side.pid(host)).collect();
+    let pids: Vec<_> = (0..system.host_count()).map(|host| system.pid(host)).collect();
     let (mut cpu, mut rss, mut traffic, mut packets) = (vec![], vec![], vec![], vec![]);
     let mut own = Vec::new();
     for _ in 0..runs {
@@ -43,9 +43,9 @@ pub(crate) fn measure_idle(
         rss.push(read(rss_bytes) / pids.len() as f64);
         own.push(read(anon_rss_bytes) / pids.len() as f64);
     }
-    figures.add("idle, per agent: CPU", Unit::Percent, cpu);
-    figures.add("idle, per agent: memory (RSS)", Unit::Bytes, rss);
-    figures.add("idle, per agent: memory that is in no file", Unit::Bytes, own);
-    figures.add("idle, per agent: network, in and out", Unit::BytesPerSecond, traffic);
-    figures.add("idle, per agent: packets, in and out", Unit::PacketsPerSecond, packets);
+    results.add_samples("idle, per agent: CPU", Unit::Percent, cpu);
+    results.add_samples("idle, per agent: memory (RSS)", Unit::Bytes, rss);
+    results.add_samples("idle, per agent: memory that is in no file", Unit::Bytes, own);
+    results.add_samples("idle, per agent: network, in and out", Unit::BytesPerSecond, traffic);
+    results.add_samples("idle, per agent: packets, in and out", Unit::PacketsPerSecond, packets);
 }

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use peerage_tests::Lab;
 use peerage_tests::netlab::NetworkFault;
-use peerage_tests::process::signal;
+use peerage_tests::process::send_signal;
 use rustix::process::Signal;
 
-use crate::side::{MembershipUnderTest, victims, wait_all_live};
+use crate::side::{MembershipUnderTest, hosts_to_disrupt, wait_all_live};
 use peerage_tests::comparison::{BenchResults, Unit};
 
 /// Time for which an agent is frozen with SIGSTOP.
@@ -26,41 +26,41 @@ const READ_EVERY: Duration = Duration::from_secs(5);
 
 /// Counts how often a live agent is wrongly declared down while agents are briefly frozen, one at a
 /// time.
-pub(crate) fn measure_freezes(side: &mut impl MembershipUnderTest, figures: &mut BenchResults) {
-    wait_all_live(side);
-    let before = side.down_count();
-    for victim in victims(side.hosts(), FREEZES) {
-        signal(side.pid(victim), Signal::STOP);
+pub(crate) fn measure_freezes(system: &mut impl MembershipUnderTest, results: &mut BenchResults) {
+    wait_all_live(system);
+    let before = system.down_report_count();
+    for victim in hosts_to_disrupt(system.host_count(), FREEZES) {
+        send_signal(system.pid(victim), Signal::STOP);
         thread::sleep(FREEZE);
-        signal(side.pid(victim), Signal::CONT);
+        send_signal(system.pid(victim), Signal::CONT);
         thread::sleep(DRAIN_TIME);
     }
-    let downs = side.down_count() - before;
-    wait_all_live(side);
+    let downs = system.down_report_count() - before;
+    wait_all_live(system);
     let row = format!("false downs: {FREEZES} agents frozen for 1 s each, in turn");
-    figures.add(&row, Unit::Count, vec![downs as f64]);
+    results.add_samples(&row, Unit::Count, vec![downs as f64]);
 }
 
 /// Counts how often a live agent is wrongly declared down while `percent` of all packets are
 /// dropped.
 pub(crate) fn measure_packet_loss(
-    side: &mut impl MembershipUnderTest,
+    system: &mut impl MembershipUnderTest,
     lab: &mut Lab,
     percent: u8,
     duration: Duration,
-    figures: &mut BenchResults,
+    results: &mut BenchResults,
 ) {
-    wait_all_live(side);
-    let before = side.down_count();
+    wait_all_live(system);
+    let before = system.down_report_count();
     lab.inject(NetworkFault::Loss(percent));
     let started = Instant::now();
     let mut downs = 0;
     while started.elapsed() < duration {
         thread::sleep(READ_EVERY.min(duration.saturating_sub(started.elapsed())));
-        downs = side.down_count() - before;
+        downs = system.down_report_count() - before;
     }
     lab.heal();
-    wait_all_live(side);
+    wait_all_live(system);
     let row = format!("false downs: {percent} % of all packets lost for {} s", duration.as_secs());
-    figures.add(&row, Unit::Count, vec![downs as f64]);
+    results.add_samples(&row, Unit::Count, vec![downs as f64]);
 }

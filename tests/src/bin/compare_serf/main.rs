@@ -20,7 +20,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Parser;
-use peerage_tests::arguments::at_least;
+use peerage_tests::arguments::min_integer_parser;
 use peerage_tests::comparison::{BenchResults, Comparison};
 use peerage_tests::netlab::Families;
 use peerage_tests::{Lab, Layout};
@@ -36,13 +36,13 @@ const ROWS: [&str; 8] = ["join", "cold", "message", "idle", "goodbye", "kill", "
 #[derive(Debug, Parser)]
 struct SerfBenchArgs {
     /// Cluster sizes to measure, at least three nodes each
-    #[arg(long, value_delimiter = ',', default_value = "10,32,64", value_parser = at_least(3))]
+    #[arg(long, value_delimiter = ',', default_value = "10,32,64", value_parser = min_integer_parser(3))]
     nodes: Vec<usize>,
     /// The benchmark groups to run
     #[arg(long, value_delimiter = ',', default_values = ROWS, value_parser = ROWS)]
     rows: Vec<String>,
     /// Number of runs for each measurement
-    #[arg(long, default_value = "5", value_parser = at_least(1))]
+    #[arg(long, default_value = "5", value_parser = min_integer_parser(1))]
     runs: usize,
     /// Duration of each packet-loss test, in seconds
     #[arg(long, default_value = "300")]
@@ -50,8 +50,8 @@ struct SerfBenchArgs {
 }
 
 fn main() -> ExitCode {
-    let plan = SerfBenchArgs::parse();
-    let serf = match serf::version() {
+    let args = SerfBenchArgs::parse();
+    let serf = match serf::serf_version() {
         Ok(version) => version,
         Err(error) => {
             eprintln!("serf does not run (Debian package serf): {error}");
@@ -59,11 +59,11 @@ fn main() -> ExitCode {
         }
     };
     let mut comparison = Comparison::against("Serf");
-    for &nodes in &plan.nodes {
+    for &nodes in &args.nodes {
         for which in ["peerage", "Serf"] {
             // Build new network namespaces for each system, so that the runs do not affect each
             // other.
-            let layout = Layout::of(nodes).families(Families::V4);
+            let layout = Layout::with_hosts(nodes).families(Families::V4);
             let mut lab = match Lab::build(layout) {
                 Ok(lab) => lab,
                 Err(error) => {
@@ -71,54 +71,58 @@ fn main() -> ExitCode {
                     return ExitCode::FAILURE;
                 }
             };
-            let figures = match which {
-                "peerage" => measure(&mut Peerage::new(&lab), &mut lab, &plan),
-                _ => measure(&mut Serf::new(&lab), &mut lab, &plan),
+            let results = match which {
+                "peerage" => measure_system(&mut Peerage::new(&lab), &mut lab, &args),
+                _ => measure_system(&mut Serf::new(&lab), &mut lab, &args),
             };
-            comparison.add(which, nodes, figures);
+            comparison.add_results(which, nodes, results);
         }
     }
     println!("{comparison}");
     println!(
         "Medians of {} runs, least and most in brackets. Serf is {serf}; {} cores.",
-        plan.runs,
+        args.runs,
         thread::available_parallelism().map_or(1, usize::from)
     );
     ExitCode::SUCCESS
 }
 
 /// Runs the selected benchmarks for one system at one cluster size.
-fn measure(
-    side: &mut impl MembershipUnderTest,
+fn measure_system(
+    system: &mut impl MembershipUnderTest,
     lab: &mut Lab,
-    plan: &SerfBenchArgs,
+    args: &SerfBenchArgs,
 ) -> BenchResults {
-    let wants = |row: &str| plan.rows.iter().any(|wanted| wanted == row);
-    let mut figures = BenchResults::new(format!("{} at {}", side.name(), lab.hosts()));
-    discovery::form_cluster(side, if wants("join") { plan.runs } else { 0 }, &mut figures);
+    let wants = |row: &str| args.rows.iter().any(|wanted| wanted == row);
+    let mut results = BenchResults::new(format!("{} at {}", system.name(), lab.host_count()));
+    discovery::form_cluster_and_measure_join(
+        system,
+        if wants("join") { args.runs } else { 0 },
+        &mut results,
+    );
     if wants("cold") {
-        discovery::measure_cold_start(side, plan.runs, &mut figures);
+        discovery::measure_cold_start(system, args.runs, &mut results);
     }
     if wants("message") {
-        messages::measure_broadcast(side, &mut figures);
+        messages::measure_broadcast(system, &mut results);
     }
     if wants("idle") {
-        idle::measure_idle(side, plan.runs, &mut figures);
+        idle::measure_idle(system, args.runs, &mut results);
     }
     if wants("goodbye") {
-        detection::measure_leave(side, plan.runs, &mut figures);
+        detection::measure_leave_detection(system, args.runs, &mut results);
     }
     if wants("kill") {
-        detection::measure_kill(side, plan.runs, &mut figures);
+        detection::measure_kill_detection(system, args.runs, &mut results);
     }
     if wants("cable") {
-        detection::measure_link_cut(side, lab, plan.runs, &mut figures);
+        detection::measure_link_cut(system, lab, args.runs, &mut results);
     }
     if wants("loss") {
-        losses::measure_freezes(side, &mut figures);
-        let duration = Duration::from_secs(plan.loss_seconds);
-        losses::measure_packet_loss(side, lab, 10, duration, &mut figures);
-        losses::measure_packet_loss(side, lab, 25, duration, &mut figures);
+        losses::measure_freezes(system, &mut results);
+        let duration = Duration::from_secs(args.loss_seconds);
+        losses::measure_packet_loss(system, lab, 10, duration, &mut results);
+        losses::measure_packet_loss(system, lab, 25, duration, &mut results);
     }
-    figures
+    results
 }

@@ -26,17 +26,17 @@ const LOST_AFTER: Duration = Duration::from_secs(10);
 const SILENT_AFTER: Duration = Duration::from_secs(3 * LOST_AFTER.as_secs());
 
 /// Measures the time from just before sending a message until the last agent has delivered it.
-pub(crate) fn measure_broadcast(side: &mut impl MembershipUnderTest, figures: &mut BenchResults) {
-    wait_all_live(side);
-    let hosts = side.hosts();
-    let (sender, seen) = mpsc::channel();
-    let mut inboxes: Vec<_> = (0..hosts).map(|host| side.inbox(host)).collect();
+pub(crate) fn measure_broadcast(system: &mut impl MembershipUnderTest, results: &mut BenchResults) {
+    wait_all_live(system);
+    let hosts = system.host_count();
+    let (sender, arrivals) = mpsc::channel();
+    let mut inboxes: Vec<_> = (0..hosts).map(|host| system.subscribe_to_messages(host)).collect();
     let (mut took, mut lost) = (Vec::new(), 0);
     thread::scope(|scope| {
         for inbox in &mut inboxes {
             let sender = sender.clone();
             scope.spawn(move || {
-                while let Some(number) = inbox.next(SILENT_AFTER) {
+                while let Some(number) = inbox.next_message_number(SILENT_AFTER) {
                     // Stop after the last message, or when the measurement has ended and dropped
                     // the receiver.
                     if sender.send((number, Instant::now())).is_err() || number + 1 == MESSAGES {
@@ -48,24 +48,28 @@ pub(crate) fn measure_broadcast(side: &mut impl MembershipUnderTest, figures: &m
         for number in 0..MESSAGES {
             thread::sleep(PAUSE);
             let started = Instant::now();
-            side.send(number as usize % hosts, number);
-            match last_arrival(&seen, number, hosts, started) {
+            system.broadcast_message(number as usize % hosts, number);
+            match wait_for_last_arrival(&arrivals, number, hosts, started) {
                 Some(last) => took.push((last - started).as_secs_f64()),
                 None => lost += 1,
             }
         }
     });
-    assert!(!took.is_empty(), "{}: not one message arrived on all", side.name());
+    assert!(!took.is_empty(), "{}: not one message arrived on all", system.name());
     let p99 = quantile(&took, 0.99);
-    figures.add("a 256 B message to all, median", Unit::Seconds, vec![quantile(&took, 0.5)]);
-    figures.add("a 256 B message to all, 99th percentile", Unit::Seconds, vec![p99]);
+    results.add_samples(
+        "a 256 B message to all, median",
+        Unit::Seconds,
+        vec![quantile(&took, 0.5)],
+    );
+    results.add_samples("a 256 B message to all, 99th percentile", Unit::Seconds, vec![p99]);
     let row = format!("messages of {MESSAGES} that did not reach all within 10 s");
-    figures.add(&row, Unit::Count, vec![f64::from(lost)]);
+    results.add_samples(&row, Unit::Count, vec![f64::from(lost)]);
 }
 
 /// Returns when the last host received message `number`, or `None` if any host missed the deadline.
-fn last_arrival(
-    seen: &mpsc::Receiver<(u64, Instant)>,
+fn wait_for_last_arrival(
+    arrivals: &mpsc::Receiver<(u64, Instant)>,
     number: u64,
     hosts: usize,
     started: Instant,
@@ -74,7 +78,7 @@ fn last_arrival(
     let mut missing = hosts;
     while missing > 0 {
         let left = LOST_AFTER.saturating_sub(started.elapsed());
-        let (message, at) = seen.recv_timeout(left).ok()?;
+        let (message, at) = arrivals.recv_timeout(left).ok()?;
         if message == number {
             last = last.max(at);
             missing -= 1;

@@ -19,24 +19,24 @@ pub(crate) struct Peerage {
     /// The open API connection to each host's agent, or `None` if it has to be opened again.
     connections: Vec<Option<Connection>>,
     /// Number of agents created so far, used for unique names.
-    created: usize,
+    created_count: usize,
     /// The join token.
     token: String,
     /// The member state changes that the agents have reported. Collection begins with the first
-    /// `down_count` call and is reset when an agent starts.
-    verdicts: Option<StateReports>,
+    /// `down_report_count` call and is reset when an agent starts.
+    state_reports: Option<StateReports>,
 }
 
 impl Peerage {
     pub(crate) fn new(lab: &Lab) -> Self {
-        let networks: Vec<_> = (0..lab.hosts()).map(|host| lab.host(host).clone()).collect();
+        let networks: Vec<_> = (0..lab.host_count()).map(|host| lab.host(host).clone()).collect();
         Self {
-            agents: (0..lab.hosts()).map(|host| lab.agent(host)).collect(),
+            agents: (0..lab.host_count()).map(|host| lab.new_agent(host)).collect(),
             connections: networks.iter().map(|_| None).collect(),
             networks,
-            created: 0,
+            created_count: 0,
             token: String::new(),
-            verdicts: None,
+            state_reports: None,
         }
     }
 
@@ -64,19 +64,19 @@ impl MembershipUnderTest for Peerage {
         "peerage"
     }
 
-    fn hosts(&self) -> usize {
+    fn host_count(&self) -> usize {
         self.agents.len()
     }
 
-    fn start_fresh(&mut self, host: usize) {
-        self.created += 1;
+    fn start_new_agent(&mut self, host: usize) {
+        self.created_count += 1;
         self.connections[host] = None;
         self.agents[host] =
-            Agent::named(&format!("pve-{}", self.created)).in_network(&self.networks[host]);
+            Agent::new(&format!("pve-{}", self.created_count)).in_network(&self.networks[host]);
         self.agents[host].restart();
         if host == 0 {
-            self.agents[0].create("bench");
-            self.token = self.agents[0].invite(json!({"uses": "any"}));
+            self.agents[0].create_cluster("bench");
+            self.token = self.agents[0].create_join_token(json!({"uses": "any"}));
         }
     }
 
@@ -85,20 +85,20 @@ impl MembershipUnderTest for Peerage {
     }
 
     fn leave(&mut self, host: usize) {
-        self.agents[host].cli(&["leave"]).assert_exit(0);
+        self.agents[host].run_cli(&["leave"]).assert_exit(0);
     }
 
-    fn start(&mut self, host: usize) {
+    fn restart_agent(&mut self, host: usize) {
         self.connections[host] = None;
-        self.verdicts = None;
+        self.state_reports = None;
         self.agents[host].spawn();
     }
 
-    fn kill(&mut self, host: usize) {
+    fn kill_agent(&mut self, host: usize) {
         self.agents[host].kill();
     }
 
-    fn stop(&mut self, host: usize) {
+    fn request_stop(&mut self, host: usize) {
         self.agents[host].request_stop();
     }
 
@@ -110,27 +110,28 @@ impl MembershipUnderTest for Peerage {
         self.agents[host].pid()
     }
 
-    fn live_members(&mut self, host: usize) -> Option<usize> {
+    fn live_member_count(&mut self, host: usize) -> Option<usize> {
         let status = self.request(host, "GET", "status", None)?;
         let count = |state: &str| status["members"][state].as_u64().unwrap_or(0);
         usize::try_from(count("alive") + count("suspect")).ok()
     }
 
-    fn down_count(&mut self) -> usize {
+    fn down_report_count(&mut self) -> usize {
         let agents = &self.agents;
-        let verdicts = self.verdicts.get_or_insert_with(|| StateReports::from_now(agents));
-        verdicts.read(agents);
-        verdicts.of_kind("down").len()
+        let state_reports =
+            self.state_reports.get_or_insert_with(|| StateReports::from_now(agents));
+        state_reports.read_new_events(agents);
+        state_reports.of_kind("down").len()
     }
 
-    fn send(&mut self, host: usize, number: u64) {
+    fn broadcast_message(&mut self, host: usize, number: u64) {
         let body = json!({"set": {"number": number, "value": "x".repeat(MESSAGE_BYTES)}});
         let sent = self.request(host, "PATCH", "settings/bench/message", Some(&body));
         sent.expect("an agent takes a write");
     }
 
-    fn inbox(&mut self, host: usize) -> Box<dyn Inbox> {
-        Box::new(WatchInbox(self.agents[host].events("watch?prefix=bench/message")))
+    fn subscribe_to_messages(&mut self, host: usize) -> Box<dyn Inbox> {
+        Box::new(WatchInbox(self.agents[host].open_event_stream("watch?prefix=bench/message")))
     }
 }
 
@@ -138,7 +139,7 @@ impl MembershipUnderTest for Peerage {
 struct WatchInbox(Events);
 
 impl Inbox for WatchInbox {
-    fn next(&mut self, timeout: Duration) -> Option<u64> {
+    fn next_message_number(&mut self, timeout: Duration) -> Option<u64> {
         self.0.next(timeout)?.data["set"]["number"].as_u64()
     }
 }

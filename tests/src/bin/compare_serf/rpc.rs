@@ -24,7 +24,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Rpc {
     requests: TcpStream,
     responses: rmp_serde::Deserializer<ReadReader<BufReader<TcpStream>>>,
-    next: u64,
+    sequence_number: u64,
 }
 
 #[derive(Serialize)]
@@ -86,7 +86,7 @@ impl Rpc {
         requests.set_nodelay(true)?;
         requests.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         let answers = rmp_serde::Deserializer::new(BufReader::new(requests.try_clone()?));
-        let mut rpc = Self { requests, responses: answers, next: 0 };
+        let mut rpc = Self { requests, responses: answers, sequence_number: 0 };
         rpc.call("handshake", &Handshake { version: VERSION })?;
         Ok(rpc)
     }
@@ -94,23 +94,23 @@ impl Rpc {
     /// Makes the agent join the cluster of the Serf agent at `address`.
     pub(crate) fn join(&mut self, address: &str) -> io::Result<()> {
         self.call("join", &Join { existing: [address], replay: false })?;
-        self.read::<IgnoredAny>().map(drop)
+        self.read_message::<IgnoredAny>().map(drop)
     }
 
     /// Returns the number of members that have neither failed nor left.
-    pub(crate) fn live_members(&mut self) -> io::Result<usize> {
+    pub(crate) fn live_member_count(&mut self) -> io::Result<usize> {
         self.write_header("stats")?;
         self.read_header()?;
-        let stats: Stats = self.read()?;
+        let stats: Stats = self.read_message()?;
         let count = |name: &str| stats.serf.get(name).and_then(|text| text.parse::<usize>().ok());
         let [members, failed, left] = ["members", "failed", "left"].map(count);
         let gone = failed.zip(left).map(|(failed, left)| failed + left);
         let present = members.zip(gone).map(|(members, gone)| members.saturating_sub(gone));
-        present.ok_or_else(|| malformed("statistics without the members"))
+        present.ok_or_else(|| malformed_error("statistics without the members"))
     }
 
     /// Broadcasts a user event immediately, without coalescing.
-    pub(crate) fn send(&mut self, name: &str, payload: &str) -> io::Result<()> {
+    pub(crate) fn broadcast_event(&mut self, name: &str, payload: &str) -> io::Result<()> {
         self.call("event", &UserEvent { name, payload, coalesce: false })
     }
 
@@ -129,39 +129,39 @@ impl Rpc {
     pub(crate) fn next_event(&mut self, timeout: Duration) -> io::Result<String> {
         self.requests.set_read_timeout(Some(timeout))?;
         self.read_header()?;
-        Ok(self.read::<SerfEvent>()?.name)
+        Ok(self.read_message::<SerfEvent>()?.name)
     }
 
     fn call(&mut self, command: &str, body: &impl Serialize) -> io::Result<()> {
         self.write_header(command)?;
-        self.write(body)?;
+        self.write_message(body)?;
         self.read_header()
     }
 
     fn write_header(&mut self, command: &str) -> io::Result<()> {
-        self.next += 1;
-        self.write(&Request { command, seq: self.next })
+        self.sequence_number += 1;
+        self.write_message(&Request { command, seq: self.sequence_number })
     }
 
-    fn write(&mut self, what: &impl Serialize) -> io::Result<()> {
+    fn write_message(&mut self, what: &impl Serialize) -> io::Result<()> {
         let bytes = rmp_serde::to_vec_named(what).map_err(io::Error::other)?;
         self.requests.write_all(&bytes)
     }
 
     /// Reads a response header and returns its error, if any.
     fn read_header(&mut self) -> io::Result<()> {
-        let SerfResponseHeader { error } = self.read()?;
+        let SerfResponseHeader { error } = self.read_message()?;
         if error.is_empty() { Ok(()) } else { Err(io::Error::other(error)) }
     }
 
-    fn read<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+    fn read_message<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         T::deserialize(&mut self.responses).map_err(|error| match error {
             Error::InvalidMarkerRead(error) | Error::InvalidDataRead(error) => error,
-            other => malformed(&other.to_string()),
+            other => malformed_error(&other.to_string()),
         })
     }
 }
 
-fn malformed(what: &str) -> io::Error {
+fn malformed_error(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("not Serf's RPC: {what}"))
 }

@@ -10,9 +10,9 @@ use std::thread;
 use std::time::Duration;
 
 use peerage_tests::Lab;
-use peerage_tests::agent::{die_with_parent, wait_with_timeout};
+use peerage_tests::agent::{kill_on_parent_exit, wait_with_timeout};
 use peerage_tests::netlab::Namespace;
-use peerage_tests::process::signal;
+use peerage_tests::process::send_signal;
 use peerage_tests::wait::{SOON, eventually};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -35,7 +35,7 @@ pub(crate) struct Serf {
     hosts: Vec<Host>,
     /// The directory for the agents' snapshots and logs.
     folder: TempDir,
-    created: usize,
+    created_count: usize,
 }
 
 struct Host {
@@ -48,7 +48,7 @@ struct Host {
 }
 
 /// Returns the first line of `serf version`.
-pub(crate) fn version() -> io::Result<String> {
+pub(crate) fn serf_version() -> io::Result<String> {
     let output = Command::new("serf").arg("version").output()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     Ok(text.lines().next().unwrap_or_default().to_owned())
@@ -65,16 +65,17 @@ impl Serf {
         };
         let folder = tempfile::Builder::new().prefix("beside-serf-").tempdir();
         Self {
-            hosts: (0..lab.hosts()).map(host).collect(),
+            hosts: (0..lab.host_count()).map(host).collect(),
             folder: folder.expect("a temporary folder can be made"),
-            created: 0,
+            created_count: 0,
         }
     }
 
     /// Starts the agent on `host`. It keeps trying to join the agent on one of `seed_hosts`.
-    fn spawn(&mut self, host: usize, known: &[usize]) {
-        let known = known.iter().map(|&other| format!("-retry-join={}", self.hosts[other].address));
-        let known: Vec<_> = known.collect();
+    fn spawn_agent(&mut self, host: usize, seed_hosts: &[usize]) {
+        let seed_hosts =
+            seed_hosts.iter().map(|&other| format!("-retry-join={}", self.hosts[other].address));
+        let seed_hosts: Vec<_> = seed_hosts.collect();
         let Host { network, address, name, .. } = &self.hosts[host];
         let log = File::options().create(true).append(true).open(self.log_path(host));
         let log = log.expect("a log can be opened");
@@ -84,12 +85,12 @@ impl Serf {
             .arg(format!("-node={name}"))
             .arg(format!("-bind={address}"))
             .arg(format!("-snapshot={}", self.folder.path().join(name).display()))
-            .args(known)
+            .args(seed_hosts)
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a file clones"))
             .stderr(log);
-        network.enter(&mut command);
-        die_with_parent(&mut command);
+        network.enter_on_spawn(&mut command);
+        kill_on_parent_exit(&mut command);
         self.hosts[host].child = Some(command.spawn().expect("serf starts"));
         self.hosts[host].rpc = None;
     }
@@ -99,7 +100,7 @@ impl Serf {
     }
 
     /// Returns the RPC connection to a host's agent, waiting until it accepts one.
-    fn rpc(&mut self, host: usize) -> &mut Rpc {
+    fn rpc_connection(&mut self, host: usize) -> &mut Rpc {
         let Host { network, rpc, name, .. } = &mut self.hosts[host];
         rpc.get_or_insert_with(|| {
             eventually(&format!("{name} answers"), SOON, || Rpc::open(network))
@@ -112,34 +113,35 @@ impl MembershipUnderTest for Serf {
         "Serf"
     }
 
-    fn hosts(&self) -> usize {
+    fn host_count(&self) -> usize {
         self.hosts.len()
     }
 
-    fn start_fresh(&mut self, host: usize) {
-        self.kill(host);
-        self.created += 1;
-        self.hosts[host].name = format!("pve-{}", self.created);
-        self.spawn(host, &[]);
-        self.rpc(host);
+    fn start_new_agent(&mut self, host: usize) {
+        self.kill_agent(host);
+        self.created_count += 1;
+        self.hosts[host].name = format!("pve-{}", self.created_count);
+        self.spawn_agent(host, &[]);
+        self.rpc_connection(host);
     }
 
     fn join(&mut self, host: usize) {
         let first = self.hosts[0].address.to_string();
-        self.rpc(host).join(&first).expect("an agent joins");
+        self.rpc_connection(host).join(&first).expect("an agent joins");
     }
 
     fn leave(&mut self, host: usize) {
-        self.rpc(host).leave().expect("an agent leaves");
+        self.rpc_connection(host).leave().expect("an agent leaves");
         self.wait_for_exit(host);
     }
 
-    fn start(&mut self, host: usize) {
-        let known: Vec<_> = (0..self.hosts.len()).filter(|other| *other != host).take(2).collect();
-        self.spawn(host, &known);
+    fn restart_agent(&mut self, host: usize) {
+        let seed_hosts: Vec<_> =
+            (0..self.hosts.len()).filter(|other| *other != host).take(2).collect();
+        self.spawn_agent(host, &seed_hosts);
     }
 
-    fn kill(&mut self, host: usize) {
+    fn kill_agent(&mut self, host: usize) {
         self.hosts[host].rpc = None;
         if let Some(mut child) = self.hosts[host].child.take() {
             child.kill().expect("a child can be killed");
@@ -147,9 +149,9 @@ impl MembershipUnderTest for Serf {
         }
     }
 
-    fn stop(&mut self, host: usize) {
+    fn request_stop(&mut self, host: usize) {
         // SIGINT makes Serf leave gracefully.
-        signal(self.pid(host), Signal::INT);
+        send_signal(self.pid(host), Signal::INT);
     }
 
     fn wait_for_exit(&mut self, host: usize) {
@@ -165,18 +167,18 @@ impl MembershipUnderTest for Serf {
         self.hosts[host].child.as_ref().expect("the agent runs").id()
     }
 
-    fn live_members(&mut self, host: usize) -> Option<usize> {
+    fn live_member_count(&mut self, host: usize) -> Option<usize> {
         let Host { network, rpc, .. } = &mut self.hosts[host];
-        let mut asked = match rpc.take() {
+        let mut connection = match rpc.take() {
             Some(rpc) => rpc,
             None => Rpc::open(network).ok()?,
         };
-        let present = asked.live_members().ok()?;
-        *rpc = Some(asked);
+        let present = connection.live_member_count().ok()?;
+        *rpc = Some(connection);
         Some(present)
     }
 
-    fn down_count(&mut self) -> usize {
+    fn down_report_count(&mut self) -> usize {
         let logs = (0..self.hosts.len()).map(|host| {
             let log = fs::read(self.log_path(host)).unwrap_or_default();
             String::from_utf8_lossy(&log).matches(FAILED).count()
@@ -184,12 +186,14 @@ impl MembershipUnderTest for Serf {
         logs.sum()
     }
 
-    fn send(&mut self, host: usize, number: u64) {
+    fn broadcast_message(&mut self, host: usize, number: u64) {
         let payload = "x".repeat(MESSAGE_BYTES);
-        self.rpc(host).send(&format!("{EVENT}{number}"), &payload).expect("an agent sends");
+        self.rpc_connection(host)
+            .broadcast_event(&format!("{EVENT}{number}"), &payload)
+            .expect("an agent sends");
     }
 
-    fn inbox(&mut self, host: usize) -> Box<dyn Inbox> {
+    fn subscribe_to_messages(&mut self, host: usize) -> Box<dyn Inbox> {
         let mut rpc = Rpc::open(&self.hosts[host].network).expect("an agent answers");
         rpc.follow_events().expect("the subscription starts");
         Box::new(UserEventInbox(rpc))
@@ -219,7 +223,7 @@ impl Drop for Serf {
 struct UserEventInbox(Rpc);
 
 impl Inbox for UserEventInbox {
-    fn next(&mut self, timeout: Duration) -> Option<u64> {
+    fn next_message_number(&mut self, timeout: Duration) -> Option<u64> {
         self.0.next_event(timeout).ok()?.strip_prefix(EVENT)?.parse().ok()
     }
 }

@@ -14,23 +14,23 @@ mod years;
 use std::time::Duration;
 
 use clap::Parser;
-use peerage_tests::arguments::at_least;
+use peerage_tests::arguments::min_integer_parser;
 
 /// Benchmark large clusters.
 #[derive(Debug, Parser)]
 #[command(arg_required_else_help = true)]
 struct ScaleBenchArgs {
     /// Cluster sizes to measure with real processes
-    #[arg(long, value_delimiter = ',', value_parser = at_least(2))]
+    #[arg(long, value_delimiter = ',', value_parser = min_integer_parser(2))]
     nodes: Vec<usize>,
     /// Cluster sizes to measure on a simulated network
-    #[arg(long, value_delimiter = ',', value_parser = at_least(2))]
+    #[arg(long, value_delimiter = ',', value_parser = min_integer_parser(2))]
     simulated: Vec<usize>,
     /// Number of years to simulate with twenty nodes
     #[arg(long, default_value_t = 0)]
     years: usize,
     /// Number of processes that join concurrently
-    #[arg(long, default_value_t = 4, value_parser = at_least(1))]
+    #[arg(long, default_value_t = 4, value_parser = min_integer_parser(1))]
     at_once: usize,
     /// Duration of the idle measurement, in seconds
     #[arg(long, default_value_t = 60)]
@@ -38,18 +38,18 @@ struct ScaleBenchArgs {
 }
 
 fn main() {
-    let plan = ScaleBenchArgs::parse();
+    let args = ScaleBenchArgs::parse();
     if cfg!(debug_assertions) {
         eprintln!("This is a debug build: its results say nothing about a release build.");
     }
-    if !plan.simulated.is_empty() {
-        println!("{}", simulated::measure(&plan.simulated));
+    if !args.simulated.is_empty() {
+        println!("{}", simulated::measure_simulated_clusters(&args.simulated));
     }
-    if plan.years > 0 {
-        println!("{}", years::measure(plan.years));
+    if args.years > 0 {
+        println!("{}", years::measure_state_growth(args.years));
     }
-    if !plan.nodes.is_empty() {
-        let window = Duration::from_secs(plan.window);
-        println!("{}", processes::measure(&plan.nodes, plan.at_once, window));
+    if !args.nodes.is_empty() {
+        let window = Duration::from_secs(args.window);
+        println!("{}", processes::measure_process_clusters(&args.nodes, args.at_once, window));
     }
 }

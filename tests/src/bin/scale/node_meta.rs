@@ -51,13 +51,19 @@ impl Net {
 }
 
 /// Measures the cost and speed of node metadata gossip in a simulated cluster of `size` nodes.
-pub(crate) fn measure(size: usize, cell: &mut dyn FnMut(&str, String, Option<f64>)) {
+pub(crate) fn measure_metadata_gossip(
+    size: usize,
+    record_result: &mut dyn FnMut(&str, String, Option<f64>),
+) {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().start_paused(true).build().expect("a runtime can be made");
-    runtime.block_on(run(size, cell));
+    runtime.block_on(simulate_metadata_gossip(size, record_result));
 }
 
-async fn run(size: usize, cell: &mut dyn FnMut(&str, String, Option<f64>)) {
+async fn simulate_metadata_gossip(
+    size: usize,
+    record_result: &mut dyn FnMut(&str, String, Option<f64>),
+) {
     let mut rng = StdRng::seed_from_u64(1);
     let keys: Vec<Keypair> = (0..size).map(|_| Keypair::from_seed(rng.random())).collect();
     let members: BTreeSet<NodeId> = keys.iter().map(Keypair::node_id).collect();
@@ -79,7 +85,7 @@ async fn run(size: usize, cell: &mut dyn FnMut(&str, String, Option<f64>)) {
         };
         let (net, key) = (net.clone(), key.clone());
         let send = move |to: NodeId, bytes: bytes::Bytes| net.deliver(me, to, bytes);
-        let vitals = NodeMetaHandle::spawn(
+        let node_meta = NodeMetaHandle::spawn(
             key,
             1,
             DataCenterId([1; 16]),
@@ -88,7 +94,7 @@ async fn run(size: usize, cell: &mut dyn FnMut(&str, String, Option<f64>)) {
             inbox,
             send,
         );
-        (me, vitals)
+        (me, node_meta)
     };
     let nodes: Vec<(NodeId, NodeMetaHandle)> = keys.iter().map(start).collect();
     tokio::time::sleep(SETTLE).await;
@@ -102,30 +108,46 @@ async fn run(size: usize, cell: &mut dyn FnMut(&str, String, Option<f64>)) {
     let per_node = |total: f64| total / size as f64 / WINDOW.as_secs_f64();
     let [messages, bytes] = [0, 1].map(|at| per_node(after[at] - before[at]));
     let cpu = per_node(cpu_after - cpu_before) * 1e6;
-    cell(
+    record_result(
         "idle: node metadata messages per node and second",
         format!("{messages:.2}"),
         Some(messages),
     );
-    cell("idle: node metadata bytes per node and second", format!("{bytes:.0}"), Some(bytes));
-    cell("idle: CPU of node metadata, µs per node and second", format!("{cpu:.0}"), Some(cpu));
-    let circle = nodes[0].1.subset_size();
-    cell("node metadata: other members in a node's peer subset", circle.to_string(), None);
+    record_result(
+        "idle: node metadata bytes per node and second",
+        format!("{bytes:.0}"),
+        Some(bytes),
+    );
+    record_result(
+        "idle: CPU of node metadata, µs per node and second",
+        format!("{cpu:.0}"),
+        Some(cpu),
+    );
+    let subset_size = nodes[0].1.subset_size();
+    record_result(
+        "node metadata: other members in a node's peer subset",
+        subset_size.to_string(),
+        None,
+    );
     let longest = net.longest.load(Ordering::Relaxed) as f64;
-    cell("node metadata: longest message, bytes", format!("{longest:.0}"), Some(longest));
+    record_result("node metadata: longest message, bytes", format!("{longest:.0}"), Some(longest));
 
-    let (origin, vitals) = &nodes[0];
+    let (origin, node_meta) = &nodes[0];
     let updated_at = tokio::time::Instant::now();
-    vitals.update(|own| own.cpus = Some(77));
+    node_meta.update(|own| own.cpus = Some(77));
     let knows = |all: &peerage::membership::node_meta::AllNodeMeta| {
         all.get(origin).is_some_and(|vital| vital.vitals.cpus == Some(77))
     };
     let mut knowing = 0;
-    while knowing < circle && updated_at.elapsed() < SPREAD_TIMEOUT {
+    while knowing < subset_size && updated_at.elapsed() < SPREAD_TIMEOUT {
         tokio::time::sleep(Duration::from_millis(500)).await;
-        knowing = nodes.iter().filter(|(_, vitals)| knows(&vitals.all().borrow())).count();
+        knowing = nodes.iter().filter(|(_, node_meta)| knows(&node_meta.all().borrow())).count();
     }
     let took = updated_at.elapsed().as_secs_f64();
-    let figure = if knowing < circle { "never".to_owned() } else { format!("{took:.1} s") };
-    cell("node metadata: a change, until the whole peer subset has it", figure, Some(took));
+    let figure = if knowing < subset_size { "never".to_owned() } else { format!("{took:.1} s") };
+    record_result(
+        "node metadata: a change, until the whole peer subset has it",
+        figure,
+        Some(took),
+    );
 }

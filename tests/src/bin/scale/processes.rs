@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use peerage_tests::fleet::wait_for_quiet;
+use peerage_tests::fleet::sleep_until_gossip_settles;
 use peerage_tests::process::{anon_rss_bytes, cpu_seconds, rss_bytes};
 use peerage_tests::stats::{format_median_range, quantile};
 use peerage_tests::table::Table;
@@ -33,30 +33,37 @@ const SETTLE: Duration = Duration::from_secs(20);
 
 /// Benchmarks a cluster of real agents at each of these sizes. `at_once` agents join at a time, and
 /// the idle cost is measured over `window`.
-pub(crate) fn measure(sizes: &[usize], at_once: usize, window: Duration) -> Table {
+pub(crate) fn measure_process_clusters(sizes: &[usize], at_once: usize, window: Duration) -> Table {
     let mut table = Table::new(sizes);
     for &size in sizes {
-        let mut cell = |row: &str, figure: String| {
+        let mut record_result = |row: &str, figure: String| {
             eprintln!("N = {size}: {row}: {figure}");
-            table.set(row, size, figure);
+            table.set_cell(row, size, figure);
         };
-        let mut fleet = measure_join(size, at_once, &mut cell);
-        measure_cold_start(&mut fleet, &mut cell);
-        measure_idle(&fleet, window, &mut cell);
-        measure_write(&fleet, &mut cell);
-        measure_kills(&mut fleet, &mut cell);
+        let mut fleet = measure_join(size, at_once, &mut record_result);
+        measure_cold_start(&mut fleet, &mut record_result);
+        measure_idle(&fleet, window, &mut record_result);
+        measure_write_propagation(&fleet, &mut record_result);
+        measure_failure_detection(&mut fleet, &mut record_result);
         let logged =
             count_log_lines(&fleet, |line| line.contains(" WARN ") || line.contains("ERROR "));
-        cell("warnings and errors in all logs, from first start to last", logged.to_string());
+        record_result(
+            "warnings and errors in all logs, from first start to last",
+            logged.to_string(),
+        );
     }
     table
 }
 
 /// Creates a cluster and measures joining the other agents, `at_once` at a time.
-fn measure_join(size: usize, at_once: usize, cell: &mut impl FnMut(&str, String)) -> Fleet {
-    let fleet = Fleet::start(size);
-    fleet[0].create("scale");
-    let token = fleet[0].invite(json!({"uses": "any"}));
+fn measure_join(
+    size: usize,
+    at_once: usize,
+    record_result: &mut impl FnMut(&str, String),
+) -> Fleet {
+    let fleet = Fleet::start_standalone(size);
+    fleet[0].create_cluster("scale");
+    let token = fleet[0].create_join_token(json!({"uses": "any"}));
     let started = Instant::now();
     let joiners = Mutex::new(fleet[1..].iter());
     thread::scope(|scope| {
@@ -74,8 +81,8 @@ fn measure_join(size: usize, at_once: usize, cell: &mut impl FnMut(&str, String)
             });
         }
     });
-    until_all_see_all(&fleet, started);
-    cell(
+    wait_until_all_see_all_alive(&fleet, started);
+    record_result(
         &format!("all join, {at_once} at a time, until all see all"),
         format_seconds(started.elapsed()),
     );
@@ -83,102 +90,112 @@ fn measure_join(size: usize, at_once: usize, cell: &mut impl FnMut(&str, String)
 }
 
 /// Measures a restart of all agents after killing them.
-fn measure_cold_start(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
+fn measure_cold_start(fleet: &mut Fleet, record_result: &mut impl FnMut(&str, String)) {
     // Pause all agents before killing them. Killing them all takes a moment, during which the
     // survivors would start to detect failures.
     fleet.iter().for_each(Agent::pause);
     fleet.iter_mut().for_each(Agent::kill);
-    let before = count_log_lines(fleet, is_down_line);
+    let before = count_log_lines(fleet, is_member_down_log_line);
     let started = Instant::now();
     fleet.iter_mut().for_each(Agent::spawn);
-    cell("cold start: all processes are started", format_seconds(started.elapsed()));
-    let half = until_all_see_all(fleet, started);
-    cell("cold start: half of all agents see all", format_seconds(half));
-    cell("cold start: all see all", format_seconds(started.elapsed()));
+    record_result("cold start: all processes are started", format_seconds(started.elapsed()));
+    let half = wait_until_all_see_all_alive(fleet, started);
+    record_result("cold start: half of all agents see all", format_seconds(half));
+    record_result("cold start: all see all", format_seconds(started.elapsed()));
     let used = fleet.iter().map(|agent| cpu_seconds(agent.pid())).sum::<f64>();
     let used = used / fleet.len() as f64 * 1e3;
-    cell("cold start: CPU per agent until then", format!("{used:.0} ms"));
-    let down = count_log_lines(fleet, is_down_line) - before;
-    cell("cold start: members called down meanwhile", down.to_string());
+    record_result("cold start: CPU per agent until then", format!("{used:.0} ms"));
+    let down = count_log_lines(fleet, is_member_down_log_line) - before;
+    record_result("cold start: members called down meanwhile", down.to_string());
 }
 
 /// Measures the resource use of an idle cluster, and counts how often a live member is wrongly
 /// declared down.
-fn measure_idle(fleet: &Fleet, window: Duration, cell: &mut impl FnMut(&str, String)) {
+fn measure_idle(fleet: &Fleet, window: Duration, record_result: &mut impl FnMut(&str, String)) {
     thread::sleep(SETTLE);
     let cpu = || fleet.iter().map(|agent| cpu_seconds(agent.pid())).sum::<f64>();
     let traffic = || fleet.iter().map(bytes_out).sum::<f64>();
-    let down = count_log_lines(fleet, is_down_line);
+    let down = count_log_lines(fleet, is_member_down_log_line);
     let bytes_before = traffic();
     let (cpu_before, started) = (cpu(), Instant::now());
     thread::sleep(window);
-    let (took, cores) = (started.elapsed().as_secs_f64(), cores());
+    let (took, cores) = (started.elapsed().as_secs_f64(), cpu_core_count());
     let used = (cpu() - cpu_before) / took;
     let sent = (traffic() - bytes_before) / took / fleet.len() as f64;
-    let down = count_log_lines(fleet, is_down_line) - down;
+    let down = count_log_lines(fleet, is_member_down_log_line) - down;
     let rss: Vec<_> = fleet.iter().map(|agent| rss_bytes(agent.pid())).collect();
-    cell("idle: CPU per agent", format!("{:.2} %", used / fleet.len() as f64 * 100.0));
-    cell("idle: CPU left on the machine", format!("{:.0} %", (1.0 - used / cores) * 100.0));
-    cell("idle: sent per agent", format!("{:.1} kB/s", sent / 1e3));
-    cell("idle: memory per agent (RSS)", format!("{:.1} MB", quantile(&rss, 0.5) / 1e6));
+    record_result("idle: CPU per agent", format!("{:.2} %", used / fleet.len() as f64 * 100.0));
+    record_result(
+        "idle: CPU left on the machine",
+        format!("{:.0} %", (1.0 - used / cores) * 100.0),
+    );
+    record_result("idle: sent per agent", format!("{:.1} kB/s", sent / 1e3));
+    record_result("idle: memory per agent (RSS)", format!("{:.1} MB", quantile(&rss, 0.5) / 1e6));
     let own: Vec<_> = fleet.iter().map(|agent| anon_rss_bytes(agent.pid())).collect();
-    cell("idle: of that in no file", format!("{:.1} MB", quantile(&own, 0.5) / 1e6));
-    cell("idle: members called down, none of which was", down.to_string());
+    record_result("idle: of that in no file", format!("{:.1} MB", quantile(&own, 0.5) / 1e6));
+    record_result("idle: members called down, none of which was", down.to_string());
 }
 
 /// Measures how long one write takes to reach all nodes.
-fn measure_write(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
+fn measure_write_propagation(fleet: &Fleet, record_result: &mut impl FnMut(&str, String)) {
     let started = Instant::now();
-    fleet[fleet.len() / 2].set("scale/one", json!({ "value": "x".repeat(256) }));
-    let digest = fleet[fleet.len() / 2].digest();
-    until_all(fleet, started, |agent| agent.digest() == digest);
-    cell("one 256 B write, until all hold it", format_seconds(started.elapsed()));
+    fleet[fleet.len() / 2].set_fields("scale/one", json!({ "value": "x".repeat(256) }));
+    let digest = fleet[fleet.len() / 2].settings_digest();
+    wait_until_all_satisfy(fleet, started, |agent| agent.settings_digest() == digest);
+    record_result("one 256 B write, until all hold it", format_seconds(started.elapsed()));
 }
 
 /// Kills agents one at a time. Measures how soon all others detect each failure, and how soon they
 /// see the agent again after a restart.
-fn measure_kills(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
+fn measure_failure_detection(fleet: &mut Fleet, record_result: &mut impl FnMut(&str, String)) {
     let (mut down, mut back) = (Vec::new(), Vec::new());
     for _ in 0..KILLS {
-        wait_for_quiet();
-        let mut victim = fleet.take(1);
-        let (started, killed) = (Instant::now(), SystemTime::now());
+        sleep_until_gossip_settles();
+        let mut victim = fleet.take_agent(1);
+        let (started, killed_at) = (Instant::now(), SystemTime::now());
         victim.kill();
-        until_all(fleet, started, |agent| count_members(agent, "down") == 1);
+        wait_until_all_satisfy(fleet, started, |agent| count_members(agent, "down") == 1);
         // Take the detection times from the agents' logs, because polling all agents takes longer
         // than the detection itself.
-        let logged = fleet.iter().map(|agent| logged_down_after(agent, victim.name(), killed));
+        let logged =
+            fleet.iter().map(|agent| time_until_logged_down(agent, victim.name(), killed_at));
         down.push(logged.max().expect("another agent runs"));
         victim.spawn();
         let started = Instant::now();
         fleet.push(victim);
-        until_all_see_all(fleet, started);
+        wait_until_all_see_all_alive(fleet, started);
         back.push(started.elapsed());
     }
     let down = Vec::from_iter(down.iter().map(Duration::as_secs_f64));
-    cell("kill -9 at rest, until all others say down", format_median_range(&down, "s"));
-    cell("it starts again, until all see all", format_seconds(quantile(&back, 0.5)));
+    record_result("kill -9 at rest, until all others say down", format_median_range(&down, "s"));
+    record_result("it starts again, until all see all", format_seconds(quantile(&back, 0.5)));
 }
 
 /// Returns how long after `killed` the agent logged that member `name` is down.
-fn logged_down_after(agent: &Agent, name: &str, killed: SystemTime) -> Duration {
+fn time_until_logged_down(agent: &Agent, name: &str, killed_at: SystemTime) -> Duration {
     let words = format!(" {name} down: ");
     eventually(&format!("{} logs that {name} is down", agent.name()), SOON, || {
         let log = whole_log(agent);
         let line = log.lines().rfind(|line| line.contains(&words));
         let time = line.and_then(|line| humantime::parse_rfc3339(line.split(' ').next()?).ok());
-        time.and_then(|time| time.duration_since(killed).ok()).ok_or_else(|| agent.log())
+        time.and_then(|time| time.duration_since(killed_at).ok()).ok_or_else(|| agent.log_tail())
     })
 }
 
 /// Waits until every agent sees all members alive. Returns the time at which half of them did.
-fn until_all_see_all(fleet: &Fleet, started: Instant) -> Duration {
-    until_all(fleet, started, |agent| count_members(agent, "alive") == fleet.len() as u64)
+fn wait_until_all_see_all_alive(fleet: &Fleet, started: Instant) -> Duration {
+    wait_until_all_satisfy(fleet, started, |agent| {
+        count_members(agent, "alive") == fleet.len() as u64
+    })
 }
 
 /// Waits until every agent has satisfied the predicate, and returns the time from `started` until
 /// half of them had. An agent that has satisfied it is not polled again.
-fn until_all(fleet: &Fleet, started: Instant, predicate: impl Fn(&Agent) -> bool) -> Duration {
+fn wait_until_all_satisfy(
+    fleet: &Fleet,
+    started: Instant,
+    predicate: impl Fn(&Agent) -> bool,
+) -> Duration {
     let mut waiting: Vec<&Agent> = fleet.iter().collect();
     let (size, mut half, begun) = (waiting.len(), None, Instant::now());
     while !waiting.is_empty() {
@@ -188,7 +205,7 @@ fn until_all(fleet: &Fleet, started: Instant, predicate: impl Fn(&Agent) -> bool
                 "{} of {size} never got there; {}: {}",
                 waiting.len(),
                 agent.name(),
-                agent.log()
+                agent.log_tail()
             );
         }
         let mut found = size - waiting.len();
@@ -214,20 +231,20 @@ fn bytes_out(agent: &Agent) -> f64 {
     agent.status()["traffic"]["bytes_out"].as_f64().unwrap_or(f64::NAN)
 }
 
-fn is_down_line(line: &str) -> bool {
+fn is_member_down_log_line(line: &str) -> bool {
     line.contains(" down: ")
 }
 
 /// Counts the matching lines in all agents' logs.
-fn count_log_lines(fleet: &Fleet, like: impl Fn(&str) -> bool) -> usize {
-    fleet.iter().map(|agent| whole_log(agent).lines().filter(|line| like(line)).count()).sum()
+fn count_log_lines(fleet: &Fleet, predicate: impl Fn(&str) -> bool) -> usize {
+    fleet.iter().map(|agent| whole_log(agent).lines().filter(|line| predicate(line)).count()).sum()
 }
 
 fn whole_log(agent: &Agent) -> String {
-    fs::read_to_string(agent.file("agent.log")).unwrap_or_default()
+    fs::read_to_string(agent.temp_file_path("agent.log")).unwrap_or_default()
 }
 
-fn cores() -> f64 {
+fn cpu_core_count() -> f64 {
     thread::available_parallelism().map_or(1.0, |cores| cores.get() as f64)
 }
 

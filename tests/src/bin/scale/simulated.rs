@@ -50,20 +50,20 @@ impl Costs {
 }
 
 /// Measures clusters of these sizes, and returns a table with the growth of each cost.
-pub(crate) fn measure(sizes: &[usize]) -> String {
+pub(crate) fn measure_simulated_clusters(sizes: &[usize]) -> String {
     let (mut table, mut costs) = (Table::new(sizes), Costs::default());
     for &size in sizes {
-        let mut cell = |row: &str, figure: String, cost: Option<f64>| {
+        let mut record_result = |row: &str, figure: String, cost: Option<f64>| {
             eprintln!("N = {size}: {row}: {figure}");
-            table.set(row, size, figure);
+            table.set_cell(row, size, figure);
             if let Some(cost) = cost {
                 costs.record(row, size, cost);
             }
         };
-        measure_liveness(size, &mut cell);
-        measure_writes(size, &mut cell);
+        measure_liveness(size, &mut record_result);
+        measure_writes(size, &mut record_result);
         if size <= NODE_META_SIZE_MAX {
-            node_meta::measure(size, &mut cell);
+            node_meta::measure_metadata_gossip(size, &mut record_result);
         }
     }
     let exponents = costs.0.iter().filter_map(|(row, measured)| {
@@ -75,47 +75,63 @@ pub(crate) fn measure(sizes: &[usize]) -> String {
 
 type CellWriter<'a> = dyn FnMut(&str, String, Option<f64>) + 'a;
 
-fn measure_liveness(size: usize, cell: &mut CellWriter<'_>) {
+fn measure_liveness(size: usize, record_result: &mut CellWriter<'_>) {
     let memory_before = rss_bytes(std::process::id());
-    let mut crowd = SwimSim::new(size, LOSS, 1);
+    let mut simulation = SwimSim::new(size, LOSS, 1);
     let used = || cpu_seconds(std::process::id());
     let before = used();
-    match crowd.until_all_see(size - 1, STATE_TIMEOUT) {
-        Some(took) => {
-            cell("cold start within a second, until all see all", format_seconds(took), None)
+    match simulation.run_until_all_see_alive(size - 1, STATE_TIMEOUT) {
+        Some(took) => record_result(
+            "cold start within a second, until all see all",
+            format_seconds(took),
+            None,
+        ),
+        None => {
+            record_result("cold start within a second, until all see all", "never".into(), None)
         }
-        None => cell("cold start within a second, until all see all", "never".into(), None),
     }
     let cpu = (used() - before) * 1e3 / size as f64;
-    cell("cold start: CPU of the detector, ms per node", format!("{cpu:.2}"), Some(cpu));
+    record_result("cold start: CPU of the detector, ms per node", format!("{cpu:.2}"), Some(cpu));
     let memory = (rss_bytes(std::process::id()) - memory_before).max(0.0) / 1e3 / size as f64;
-    cell("memory of the detector, kB per node", format!("{memory:.0}"), None);
-    let kept = crowd.active_view_max() as f64;
-    cell("kept connections, most", format!("{kept}"), Some(kept));
-    crowd.advance(SETTLE);
-    let (before, used_before) = (crowd.sent(), used());
-    crowd.advance(WINDOW);
+    record_result("memory of the detector, kB per node", format!("{memory:.0}"), None);
+    let kept = simulation.active_view_max() as f64;
+    record_result("kept connections, most", format!("{kept}"), Some(kept));
+    simulation.advance(SETTLE);
+    let (before, used_before) = (simulation.sent_traffic(), used());
+    simulation.advance(WINDOW);
     let per_node = |count: u64| count as f64 / size as f64 / WINDOW.as_secs_f64();
-    let datagrams = per_node(crowd.sent().datagrams - before.datagrams);
-    let bytes = per_node(crowd.sent().bytes - before.bytes);
+    let datagrams = per_node(simulation.sent_traffic().datagrams - before.datagrams);
+    let bytes = per_node(simulation.sent_traffic().bytes - before.bytes);
     let cpu = (used() - used_before) * 1e6 / size as f64 / WINDOW.as_secs_f64();
-    cell(
+    record_result(
         "idle: liveness datagrams per node and second",
         format!("{datagrams:.2}"),
         Some(datagrams),
     );
-    cell("idle: liveness bytes per node and second", format!("{bytes:.0}"), Some(bytes));
-    cell("idle: CPU of the detector, µs per node and second", format!("{cpu:.0}"), Some(cpu));
-    let downs = crowd.false_downs();
-    measure_failures(&mut crowd, size, cell);
-    cell("called down, though up", (crowd.false_downs().max(downs)).to_string(), None);
+    record_result("idle: liveness bytes per node and second", format!("{bytes:.0}"), Some(bytes));
+    record_result(
+        "idle: CPU of the detector, µs per node and second",
+        format!("{cpu:.0}"),
+        Some(cpu),
+    );
+    let downs = simulation.false_downs();
+    measure_failure_detection(&mut simulation, size, record_result);
+    record_result(
+        "called down, though up",
+        (simulation.false_downs().max(downs)).to_string(),
+        None,
+    );
 }
 
 /// Measures failure detection: first for dead hosts, which stop responding, then for dead agent
 /// processes, whose ports refuse packets. The victims are spread around the heartbeat ring.
 /// Adjacent victims would be monitored by the same node and always die at the same point in its
 /// heartbeat interval, which would bias the result.
-fn measure_failures(crowd: &mut SwimSim, size: usize, cell: &mut CellWriter<'_>) {
+fn measure_failure_detection(
+    simulation: &mut SwimSim,
+    size: usize,
+    record_result: &mut CellWriter<'_>,
+) {
     let (mut dead, mut dialling, each) = (0, 0, KILLED.min(size.div_ceil(4)));
     for (row, refuses) in [("a host dies", false), ("an agent is killed", true)] {
         let mut detected = Vec::new();
@@ -123,40 +139,51 @@ fn measure_failures(crowd: &mut SwimSim, size: usize, cell: &mut CellWriter<'_>)
             dead += 1;
             let victim = dead * size / (2 * each + 1);
             if refuses {
-                crowd.kill_agent(victim)
+                simulation.kill_agent(victim)
             } else {
-                crowd.kill(victim)
+                simulation.kill_host(victim)
             }
-            detected
-                .push(crowd.until_all_see(size - 1 - dead, STATE_TIMEOUT).unwrap_or(STATE_TIMEOUT));
-            dialling = dialling.max(crowd.refused_count());
-            crowd.advance(SETTLE / 4);
+            detected.push(
+                simulation
+                    .run_until_all_see_alive(size - 1 - dead, STATE_TIMEOUT)
+                    .unwrap_or(STATE_TIMEOUT),
+            );
+            dialling = dialling.max(simulation.refused_count());
+            simulation.advance(SETTLE / 4);
         }
         let (median, worst) = (quantile(&detected, 0.5), quantile(&detected, 1.0));
-        cell(
+        record_result(
             &format!("{row}, until all know: median"),
             format_seconds(median),
             Some(median.as_secs_f64()),
         );
-        cell(&format!("{row}, until all know: worst"), format_seconds(worst), None);
+        record_result(&format!("{row}, until all know: worst"), format_seconds(worst), None);
     }
-    cell("an agent is killed: nodes that try it until then, most", dialling.to_string(), None);
+    record_result(
+        "an agent is killed: nodes that try it until then, most",
+        dialling.to_string(),
+        None,
+    );
 }
 
-fn measure_writes(size: usize, cell: &mut CellWriter<'_>) {
+fn measure_writes(size: usize, record_result: &mut CellWriter<'_>) {
     let write = |loss| Vec::from_iter((0..WRITES).map(|seed| simulate_write(size, loss, seed)));
     let worst = |spreads: &[SpreadResult]| {
         format_seconds(spreads.iter().map(|spread| spread.all_within).max().unwrap_or_default())
     };
     let spreads = write(Loss::Packets(LOSS));
-    cell("a write: on all nodes, worst", worst(&spreads), None);
+    record_result("a write: on all nodes, worst", worst(&spreads), None);
     let frames: Vec<_> = spreads.iter().map(|s| s.frames as f64 / size as f64).collect();
     let frames = quantile(&frames, 0.5);
-    cell("a write: frames per node", format!("{frames:.1}"), Some(frames));
+    record_result("a write: frames per node", format!("{frames:.1}"), Some(frames));
     let spreads = write(Loss::Frames(LOSS));
     let missed = spreads.iter().map(|spread| size - spread.pushed_to).max().unwrap_or(0);
-    cell("a write while connections break: nodes that the push missed", missed.to_string(), None);
-    cell("a write while connections break: on all nodes, worst", worst(&spreads), None);
+    record_result(
+        "a write while connections break: nodes that the push missed",
+        missed.to_string(),
+        None,
+    );
+    record_result("a write while connections break: on all nodes, worst", worst(&spreads), None);
 }
 
 fn format_seconds(time: Duration) -> String {

@@ -9,7 +9,7 @@ const NODES: usize = 20;
 
 /// Simulates `years` years. Returns a table of the state on selected days of the first year and at
 /// the end of each year.
-pub(crate) fn measure(years: usize) -> String {
+pub(crate) fn measure_state_growth(years: usize) -> String {
     let mut table =
         "| day | changes | journal, compacted | writers in the vector | closed writers | a session \
          where nothing differs | the largest change since |\n|---:|---:|---:|---:|---:|---:|---:|\n"

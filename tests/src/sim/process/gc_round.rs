@@ -14,14 +14,14 @@ use crate::sim::network::Body;
 /// A GC proposal that is waiting for the other members' responses.
 #[derive(Debug)]
 pub(super) struct PendingGcRound {
-    cut: GcProposal,
+    proposal: GcProposal,
     /// The members that have not agreed yet.
-    awaited: BTreeSet<NodeId>,
+    pending_members: BTreeSet<NodeId>,
     /// The members that have agreed, with their signatures.
-    consents: Vec<(NodeId, GcAck)>,
+    acks: Vec<(NodeId, GcAck)>,
     /// Writers that a member has reported as still active, and that this round must therefore not
     /// close.
-    writing: BTreeSet<Writer>,
+    active_writers: BTreeSet<Writer>,
 }
 
 impl Process {
@@ -34,25 +34,36 @@ impl Process {
         effects
     }
 
-    fn start_gc_round(&mut self, writing: BTreeSet<Writer>, now: Now, effects: &mut Vec<Effect>) {
+    fn start_gc_round(
+        &mut self,
+        active_writers: BTreeSet<Writer>,
+        now: Now,
+        effects: &mut Vec<Effect>,
+    ) {
         self.gc_round = None;
         let members = self.membership();
         let (replica, before) = (self.replica(), self.replica().durable_vector());
-        let Some(cut) = replica.propose_gc(&members, before, &writing, true, now) else { return };
+        let Some(cut) = replica.propose_gc(&members, before, &active_writers, true, now) else {
+            return;
+        };
         let Ok(own) = self.pipeline.ack_gc(&cut) else { return };
         let me = self.replica().node_id();
         let open: BTreeSet<NodeId> = members.current.iter().copied().filter(|n| *n != me).collect();
         for member in &open {
-            let question = GcRequest::Agree(cut.clone());
-            self.send(*member, Body::GcRequest(question), effects);
+            let request = GcRequest::Agree(cut.clone());
+            self.send_message(*member, Body::GcRequest(request), effects);
         }
-        self.gc_round =
-            Some(PendingGcRound { cut, awaited: open, consents: vec![(me, own)], writing });
+        self.gc_round = Some(PendingGcRound {
+            proposal: cut,
+            pending_members: open,
+            acks: vec![(me, own)],
+            active_writers,
+        });
         self.try_complete_gc_round();
     }
 
-    pub(super) fn handle_gc_request(&mut self, from: NodeId, question: GcRequest) {
-        let (cut, answer) = match question {
+    pub(super) fn handle_gc_request(&mut self, from: NodeId, request: GcRequest) {
+        let (cut, response) = match request {
             GcRequest::Agree(cut) => {
                 let is_same = cut.members == self.membership().fingerprint();
                 let agreed =
@@ -69,34 +80,35 @@ impl Process {
         };
         self.pipeline.reply_after_commit(DeferredAction::Send {
             to: from,
-            body: Body::GcResponse(cut.id(), answer),
+            body: Body::GcResponse(cut.id(), response),
         });
     }
 
     pub(super) fn handle_gc_response(
         &mut self,
         from: NodeId,
-        cut: u64,
-        answer: GcResponse,
+        round_id: u64,
+        response: GcResponse,
         now: Now,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(round) = self.gc_round.as_mut().filter(|round| round.cut.id() == cut) else {
+        let Some(round) = self.gc_round.as_mut().filter(|round| round.proposal.id() == round_id)
+        else {
             return;
         };
-        match answer {
+        match response {
             GcResponse::Yes => {}
             GcResponse::Agreed(consent) => {
-                round.awaited.remove(&from);
-                round.consents.push((from, consent));
+                round.pending_members.remove(&from);
+                round.acks.push((from, consent));
                 if self.bug == Some(InjectedBug::CollectsWithoutAllAcks) {
-                    round.awaited.clear();
+                    round.pending_members.clear();
                 }
                 self.try_complete_gc_round();
             }
-            GcResponse::No(GcRejection::Writes(writer)) if round.writing.insert(writer) => {
-                let writing = std::mem::take(&mut round.writing);
-                self.start_gc_round(writing, now, effects);
+            GcResponse::No(GcRejection::Writes(writer)) if round.active_writers.insert(writer) => {
+                let active_writers = std::mem::take(&mut round.active_writers);
+                self.start_gc_round(active_writers, now, effects);
             }
             GcResponse::No(_) => self.gc_round = None,
         }
@@ -104,18 +116,22 @@ impl Process {
 
     /// Applies the GC certificate once all members have agreed.
     fn try_complete_gc_round(&mut self) {
-        let complete = self.gc_round.take_if(|round| round.awaited.is_empty());
-        if let Some(PendingGcRound { cut, consents, .. }) = complete {
+        let complete = self.gc_round.take_if(|round| round.pending_members.is_empty());
+        if let Some(PendingGcRound { proposal: cut, acks: consents, .. }) = complete {
             let agreed = GcCertificate { cut, consents };
             if self.pipeline.apply_gc(&agreed) {
-                self.pipeline.reply_after_commit(DeferredAction::Agreed(agreed));
+                self.pipeline.reply_after_commit(DeferredAction::BroadcastCertificate(agreed));
             }
         }
     }
 
-    pub(super) fn broadcast_certificate(&self, agreed: &GcCertificate, effects: &mut Vec<Effect>) {
+    pub(super) fn broadcast_certificate(
+        &self,
+        certificate: &GcCertificate,
+        effects: &mut Vec<Effect>,
+    ) {
         for peer in self.peers() {
-            self.send(peer, Body::GcRequest(GcRequest::Add(agreed.clone())), effects);
+            self.send_message(peer, Body::GcRequest(GcRequest::Add(certificate.clone())), effects);
         }
     }
 

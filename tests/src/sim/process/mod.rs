@@ -75,12 +75,12 @@ enum DeferredAction {
         session: u64,
     },
     /// A GC certificate is stored and can be broadcast.
-    Agreed(GcCertificate),
+    BroadcastCertificate(GcCertificate),
     /// The peer's GC certificates are stored, so the sync session can restart with a new summary.
     Reopen {
         session: u64,
     },
-    Greet {
+    SyncWithNewcomer {
         newcomer: NodeId,
         session: u64,
     },
@@ -164,7 +164,7 @@ impl Process {
     }
 
     /// Returns whether this node knows that it was removed, and so no longer communicates.
-    pub fn is_parked(&self) -> bool {
+    pub fn knows_it_was_removed(&self) -> bool {
         let me = self.roster.member(&self.replica().node_id());
         me.is_some_and(|m| matches!(m.standing, MembershipState::Removed(_)))
     }
@@ -183,7 +183,7 @@ impl Process {
     pub fn peers(&self) -> Vec<NodeId> {
         let me = self.replica().node_id();
         let others = self.roster.current().map(|m| m.id).filter(|id| *id != me);
-        if self.joined && !self.is_parked() { others.collect() } else { Vec::new() }
+        if self.joined && !self.knows_it_was_removed() { others.collect() } else { Vec::new() }
     }
 
     /// Writes `edits` as one commit, to be acknowledged once stored, and returns the changes. An
@@ -192,7 +192,7 @@ impl Process {
     ///
     /// # Errors
     /// Those of [`Replica::write_all`].
-    pub fn write(
+    pub fn write_edits(
         &mut self,
         edits: Vec<(Path, Edit)>,
         now: Now,
@@ -209,7 +209,7 @@ impl Process {
         let changes: Vec<_> = written.into_iter().filter_map(|written| written.change).collect();
         let mut effects = Vec::new();
         match self.bug {
-            Some(InjectedBug::PushesBeforeCommit) => self.push(&changes, &mut effects),
+            Some(InjectedBug::PushesBeforeCommit) => self.push_to_peers(&changes, &mut effects),
             Some(InjectedBug::AcknowledgesBeforeCommit) => {
                 effects.extend(dots.iter().copied().map(Effect::Acknowledge));
             }
@@ -232,21 +232,21 @@ impl Process {
     fn simulate_read(&mut self, paths: &[Path], effects: &mut Vec<Effect>) {
         let me = self.replica().node_id();
         let documents = paths.iter().filter_map(|path| self.replica().document(path));
-        let shown = documents.flat_map(|document| document.fields()).map(|(_, _, c)| c.dot);
-        let shown: Vec<Dot> = shown.filter(|dot| dot.writer.node == me).collect();
+        let visible_dots = documents.flat_map(|document| document.fields()).map(|(_, _, c)| c.dot);
+        let visible_dots: Vec<Dot> = visible_dots.filter(|dot| dot.writer.node == me).collect();
         if self.bug == Some(InjectedBug::ShowsBeforeCommit) {
-            effects.push(Effect::Show(shown));
-        } else if let Some(DeferredAction::Show(shown)) =
-            self.pipeline.gate_read_reply(DeferredAction::Show(shown))
+            effects.push(Effect::Show(visible_dots));
+        } else if let Some(DeferredAction::Show(visible_dots)) =
+            self.pipeline.release_or_hold_read_reply(DeferredAction::Show(visible_dots))
         {
-            effects.push(Effect::Show(shown));
+            effects.push(Effect::Show(visible_dots));
         }
     }
 
     /// Opens a sync session with a newly admitted node as soon as its admission is stored.
-    pub fn greet(&mut self, newcomer: NodeId, session: u64, now: Now) -> Vec<Effect> {
+    pub fn sync_with_newcomer(&mut self, newcomer: NodeId, session: u64, now: Now) -> Vec<Effect> {
         let mut effects = Vec::new();
-        self.pipeline.reply_after_commit(DeferredAction::Greet { newcomer, session });
+        self.pipeline.reply_after_commit(DeferredAction::SyncWithNewcomer { newcomer, session });
         self.drive_pipeline(now, &mut effects);
         effects
     }
@@ -303,18 +303,18 @@ impl Process {
         now: Now,
         effects: &mut Vec<Effect>,
     ) {
-        let PostCommit { news, push, replies, anew: is_reloaded, .. } = post_commit;
-        self.check_atomic_publish(&news);
+        let PostCommit { news: changes, push, replies, anew: is_reloaded, .. } = post_commit;
+        self.check_atomic_publish(&changes);
         if is_reloaded {
             self.roster = Roster::of(self.replica());
         }
-        let records = news.iter().map(|change| &change.path).filter(|path| path.is_reserved());
+        let records = changes.iter().map(|change| &change.path).filter(|path| path.is_reserved());
         let records: BTreeSet<&Path> = records.collect();
         if !records.is_empty() {
             self.roster = self.roster.with_changes(self.replica(), records);
         }
         if self.bug != Some(InjectedBug::PushesBeforeCommit) {
-            self.push(&push, effects);
+            self.push_to_peers(&push, effects);
         }
         for action in replies {
             match action {
@@ -331,14 +331,16 @@ impl Process {
                     self.joined = true;
                     effects.extend([Effect::Resynced, Effect::Joined]);
                 }
-                DeferredAction::Agreed(agreed) => self.broadcast_certificate(&agreed, effects),
-                DeferredAction::Reopen { session } => self.reopen(session, effects),
-                DeferredAction::Greet { newcomer, session } => {
+                DeferredAction::BroadcastCertificate(agreed) => {
+                    self.broadcast_certificate(&agreed, effects)
+                }
+                DeferredAction::Reopen { session } => self.reopen_session(session, effects),
+                DeferredAction::SyncWithNewcomer { newcomer, session } => {
                     self.start_session(newcomer, session, effects)
                 }
-                DeferredAction::Send { to, body } => self.send(to, body, effects),
-                DeferredAction::Authenticate { from, vouched, body } => {
-                    self.authenticate(from, vouched, body, now, effects);
+                DeferredAction::Send { to, body } => self.send_message(to, body, effects),
+                DeferredAction::Authenticate { from, vouched: admissions, body } => {
+                    self.authenticate_sender(from, admissions, body, now, effects);
                 }
             }
         }
@@ -346,42 +348,42 @@ impl Process {
 
     /// Checks that the changes of one commit are published atomically: once one is published, so
     /// are all of that commit's changes that are stored here.
-    fn check_atomic_publish(&mut self, news: &[SignedChange]) {
-        self.published.extend(news.iter().map(|change| change.dot));
+    fn check_atomic_publish(&mut self, changes: &[SignedChange]) {
+        self.published.extend(changes.iter().map(|change| change.dot));
         if self.bug.is_some() {
             // Skip this assertion if a bug is injected, so that the invariant checks get to report
             // the bug.
             return;
         }
         let replica = self.pipeline.replica();
-        for change in news.iter().filter(|change| !self.proofs.contains(&change.dot)) {
+        for change in changes.iter().filter(|change| !self.proofs.contains(&change.dot)) {
             let Some(commit) = change.commit else { continue };
             let writer = change.dot.writer;
-            let kept = (commit.first..=commit.last).map(|seq| Dot { writer, seq });
-            let mut kept = kept.filter(|dot| replica.change(dot).is_some());
+            let stored_dots = (commit.first..=commit.last).map(|seq| Dot { writer, seq });
+            let mut stored_dots = stored_dots.filter(|dot| replica.change(dot).is_some());
             let last = Dot { writer, seq: commit.last };
             assert!(replica.knows(&last), "{change:?} is published before its commit is complete");
             assert!(
-                kept.all(|dot| self.published.contains(&dot)),
+                stored_dots.all(|dot| self.published.contains(&dot)),
                 "{change:?} is published without the rest of its commit"
             );
         }
     }
 
-    fn push(&self, changes: &[SignedChange], effects: &mut Vec<Effect>) {
+    fn push_to_peers(&self, changes: &[SignedChange], effects: &mut Vec<Effect>) {
         let floor = self.replica().stored_gc_watermark().version().id;
         for change in changes {
             for peer in self.peers() {
-                self.send(peer, Body::Push(change.clone(), floor), effects);
+                self.send_message(peer, Body::Push(change.clone(), floor), effects);
             }
         }
     }
 
-    fn send(&self, to: NodeId, body: Body, effects: &mut Vec<Effect>) {
-        if !self.is_parked() {
+    fn send_message(&self, to: NodeId, body: Body, effects: &mut Vec<Effect>) {
+        if !self.knows_it_was_removed() {
             let me = self.replica().node_id();
-            let vouched = roster::admission_chain(self.replica(), &me, ADMISSION_CHAIN_MAX);
-            effects.push(Effect::Send { to, vouched, body });
+            let admissions = roster::admission_chain(self.replica(), &me, ADMISSION_CHAIN_MAX);
+            effects.push(Effect::Send { to, vouched: admissions, body });
         }
     }
 }

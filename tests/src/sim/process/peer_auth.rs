@@ -13,15 +13,15 @@ use crate::sim::network::Body;
 impl Process {
     /// Handles a message from the network. The sender is already authenticated, as it would be by
     /// QUIC.
-    pub fn receive(
+    pub fn receive_message(
         &mut self,
         from: NodeId,
-        vouched: Vec<SignedChange>,
+        admissions: Vec<SignedChange>,
         body: Body,
         now: Now,
     ) -> Vec<Effect> {
         let mut effects = Vec::new();
-        self.authenticate(from, vouched, body, now, &mut effects);
+        self.authenticate_sender(from, admissions, body, now, &mut effects);
         self.drive_pipeline(now, &mut effects);
         effects
     }
@@ -29,35 +29,35 @@ impl Process {
     /// Checks the sender's membership, then handles its message. If the sender is unknown, the
     /// admission records that it attached are merged first, one at a time and only if a trusted
     /// node wrote them.
-    pub(super) fn authenticate(
+    pub(super) fn authenticate_sender(
         &mut self,
         from: NodeId,
-        vouched: Vec<SignedChange>,
+        admissions: Vec<SignedChange>,
         body: Body,
         now: Now,
         effects: &mut Vec<Effect>,
     ) {
-        if self.is_parked() {
+        if self.knows_it_was_removed() {
             return;
         }
-        let mut vouched = vouched.into_iter();
+        let mut admissions = admissions.into_iter();
         if self.roster.member(&from).is_none()
-            && let Some(change) = vouched.find(|change| self.trusts(change.dot.writer.node))
+            && let Some(change) = admissions.find(|change| self.trusts(change.dot.writer.node))
         {
             let change = verify_change(&change);
             self.proofs.insert(change.dot);
             self.pipeline.merge_proof([change], false, now);
-            let vouched = vouched.collect();
+            let admissions = admissions.collect();
             return self.pipeline.reply_after_commit(DeferredAction::Authenticate {
                 from,
-                vouched,
+                vouched: admissions,
                 body,
             });
         }
-        self.dispatch(from, body, now, effects);
+        self.dispatch_message(from, body, now, effects);
     }
 
-    fn dispatch(&mut self, from: NodeId, body: Body, now: Now, effects: &mut Vec<Effect>) {
+    fn dispatch_message(&mut self, from: NodeId, body: Body, now: Now, effects: &mut Vec<Effect>) {
         let standing = self.roster.member(&from).map(|m| &m.standing);
         match standing {
             Some(MembershipState::Removed(_))
@@ -66,7 +66,7 @@ impl Process {
                 // Do not answer a removal notice with another one. Two nodes that removed each
                 // other would otherwise exchange notices forever.
                 if !matches!(body, Body::Refusal(_)) {
-                    self.refuse(from);
+                    self.send_removal_notice(from);
                 }
                 return;
             }
@@ -78,17 +78,17 @@ impl Process {
         match body {
             Body::Push(change, floor) => {
                 if self.replica().gc_watermark().descends_from(floor) {
-                    self.merge([change], now);
+                    self.merge_changes([change], now);
                 }
             }
-            Body::Refusal(change) => self.merge([change], now),
+            Body::Refusal(change) => self.merge_changes([change], now),
             Body::GcRequest(question) => self.handle_gc_request(from, question),
             Body::GcResponse(cut, answer) => {
                 self.handle_gc_response(from, cut, answer, now, effects)
             }
             Body::Part { session, from_run, to_run, index, part } => {
-                let place = PartHeader { from, session, from_run, to_run, index };
-                self.handle_part(place, part, now, effects);
+                let header = PartHeader { from, session, from_run, to_run, index };
+                self.handle_part(header, part, now, effects);
             }
         }
     }
@@ -101,7 +101,7 @@ impl Process {
     }
 
     /// Sends a removed node the change that removed it, once that is stored here.
-    fn refuse(&mut self, to: NodeId) {
+    fn send_removal_notice(&mut self, to: NodeId) {
         let document = self.replica().document(&roster::member_path(&to));
         let removal = document.and_then(|d| d.fields().find(|(f, _, _)| f.as_str() == "removed"));
         if let Some((_, _, change)) = removal {
@@ -110,7 +110,11 @@ impl Process {
         }
     }
 
-    pub(super) fn merge(&mut self, changes: impl IntoIterator<Item = SignedChange>, now: Now) {
+    pub(super) fn merge_changes(
+        &mut self,
+        changes: impl IntoIterator<Item = SignedChange>,
+        now: Now,
+    ) {
         let changes = changes.into_iter().map(|change| verify_change(&change));
         // A change that arrives before its dependencies is buffered until they do.
         self.pipeline.merge(changes, false, now);
@@ -118,6 +122,6 @@ impl Process {
 }
 
 /// Verifies a received change. Simulated hosts never forge, so a failure is a bug.
-fn verify_change(sent: &SignedChange) -> SignedChange {
-    SignedChange::verify(sent.bytes()).expect("what a host sends is signed by its writer")
+fn verify_change(change: &SignedChange) -> SignedChange {
+    SignedChange::verify(change.bytes()).expect("what a host sends is signed by its writer")
 }

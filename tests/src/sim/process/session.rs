@@ -26,15 +26,15 @@ pub(super) struct SimSyncSession {
     /// Identifies the peer's agent process across restarts. `None` until the peer responds.
     peer_run: Option<u64>,
     /// The sequence number of the next expected part.
-    next: usize,
+    next_receive_index: usize,
     /// The sequence number of the next part to send.
-    sent: usize,
+    next_send_index: usize,
     /// The GC watermark that this side last announced.
     watermark: GcVersion,
     /// Whether the peer's latest GC certificates have arrived. The next field is true from then
     /// until this side has applied them and sent a new summary.
     has_certificates: bool,
-    reopens: bool,
+    is_reopening: bool,
     /// The peer's second summary, buffered if it arrives before this side has sent its own second
     /// summary.
     peer_summary: Option<SyncSummary>,
@@ -70,11 +70,11 @@ impl Process {
         let stream = SimSyncSession {
             peer,
             peer_run,
-            next: 0,
-            sent: 0,
+            next_receive_index: 0,
+            next_send_index: 0,
             watermark: GcVersion::default(),
             has_certificates: false,
-            reopens: false,
+            is_reopening: false,
             peer_summary: None,
             snapshot: None,
             ended: false,
@@ -98,15 +98,15 @@ impl Process {
         );
     }
 
-    pub(super) fn reopen(&mut self, session: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn reopen_session(&mut self, session: u64, effects: &mut Vec<Effect>) {
         let Some(stream) = self.sessions.get_mut(&session).filter(|stream| !stream.ended) else {
             return;
         };
-        stream.reopens = false;
-        let theirs = stream.peer_summary.take();
+        stream.is_reopening = false;
+        let peer_summary = stream.peer_summary.take();
         self.send_summary(session, effects);
-        if let Some(theirs) = theirs {
-            self.handle_summary(session, &theirs, effects);
+        if let Some(peer_summary) = peer_summary {
+            self.handle_summary(session, &peer_summary, effects);
         }
     }
 
@@ -126,63 +126,75 @@ impl Process {
         let is_its = stream.peer == from
             && *stream.peer_run.get_or_insert(from_run) == from_run
             && to_run.is_none_or(|run| run == self.run);
-        if !is_its || stream.ended || index < stream.next {
+        if !is_its || stream.ended || index < stream.next_receive_index {
             return;
         }
-        if index > stream.next && self.bug != Some(InjectedBug::AcceptsTruncatedSessions) {
+        if index > stream.next_receive_index
+            && self.bug != Some(InjectedBug::AcceptsTruncatedSessions)
+        {
             stream.ended = true;
             return;
         }
-        stream.next = index + 1;
+        stream.next_receive_index = index + 1;
         match part {
             Part::Open(have) => {
                 if answers {
                     self.send_summary(session, effects);
                 }
-                match self.sessions.get_mut(&session).filter(|stream| stream.reopens) {
+                match self.sessions.get_mut(&session).filter(|stream| stream.is_reopening) {
                     Some(stream) => stream.peer_summary = Some(have),
                     None => self.handle_summary(session, &have, effects),
                 }
             }
-            Part::GcCertificates(cuts) => self.apply_certificates(session, &cuts),
+            Part::GcCertificates(certificates) => self.apply_certificates(session, &certificates),
             Part::Changes(changes) => match &mut stream.snapshot {
-                Some(holdings) => holdings.changes.extend(changes),
+                Some(snapshot) => snapshot.changes.extend(changes),
                 None => {
-                    self.merge(changes, now);
+                    self.merge_changes(changes, now);
                     self.pipeline.reply_after_commit(DeferredAction::Merged { session });
                 }
             },
             Part::Watermark(floor) => {
-                if let Some(holdings) = &mut stream.snapshot {
-                    holdings.floor = floor;
+                if let Some(snapshot) = &mut stream.snapshot {
+                    snapshot.floor = floor;
                 }
             }
-            Part::End(seen) => {
+            Part::End(proven_vector) => {
                 stream.ended = true;
                 match stream.snapshot.take() {
-                    Some(holdings) => {
-                        let ProvenVector { vector, tallies } = seen;
-                        self.resync(session, ReplicaSnapshot { vector, tallies, ..holdings }, now);
+                    Some(snapshot) => {
+                        let ProvenVector { vector, tallies } = proven_vector;
+                        self.resync_from_snapshot(
+                            session,
+                            ReplicaSnapshot { vector, tallies, ..snapshot },
+                            now,
+                        );
                     }
-                    None => {
-                        self.pipeline.reply_after_commit(DeferredAction::Absorb { session, seen })
-                    }
+                    None => self.pipeline.reply_after_commit(DeferredAction::Absorb {
+                        session,
+                        seen: proven_vector,
+                    }),
                 }
             }
         }
     }
 
     /// Continues the session after receiving the peer's summary.
-    fn handle_summary(&mut self, session: u64, theirs: &SyncSummary, effects: &mut Vec<Effect>) {
+    fn handle_summary(
+        &mut self,
+        session: u64,
+        peer_summary: &SyncSummary,
+        effects: &mut Vec<Effect>,
+    ) {
         let mark = self.replica().stored_gc_watermark().version();
         let Some(stream) = self.sessions.get_mut(&session) else { return };
         let order = match self.bug {
             Some(InjectedBug::IgnoresWatermarks) => Ordering::Equal,
-            _ => stream.watermark.cmp(&theirs.floor),
+            _ => stream.watermark.cmp(&peer_summary.floor),
         };
         if order != Ordering::Equal && !stream.has_certificates {
-            let cuts = self.replica().stored_gc_watermark().recent_rounds().to_vec();
-            return self.send_part(session, Part::GcCertificates(cuts), effects);
+            let certificates = self.replica().stored_gc_watermark().recent_rounds().to_vec();
+            return self.send_part(session, Part::GcCertificates(certificates), effects);
         }
         if stream.watermark != mark && self.bug != Some(InjectedBug::IgnoresWatermarks) {
             // A GC round completed meanwhile. Leave the sync to the next session.
@@ -191,8 +203,8 @@ impl Process {
         }
         match order {
             Ordering::Equal => {
-                let (changes, seen) = self.replica().delta(&theirs.vector);
-                self.send_all(session, &changes, seen, effects);
+                let (changes, proven_vector) = self.replica().delta(&peer_summary.vector);
+                self.send_changes_and_end(session, &changes, proven_vector, effects);
             }
             Ordering::Less => {
                 stream.snapshot = Some(ReplicaSnapshot::default());
@@ -201,33 +213,40 @@ impl Process {
             Ordering::Greater => {
                 let ReplicaSnapshot { changes, vector, tallies, floor } = self.replica().snapshot();
                 self.send_part(session, Part::Watermark(floor), effects);
-                self.send_all(session, &changes, ProvenVector { vector, tallies }, effects);
+                self.send_changes_and_end(
+                    session,
+                    &changes,
+                    ProvenVector { vector, tallies },
+                    effects,
+                );
             }
         }
     }
 
     /// Applies the peer's latest GC certificates as far as possible, then reopens the session.
-    fn apply_certificates(&mut self, session: u64, cuts: &[GcCertificate]) {
+    fn apply_certificates(&mut self, session: u64, certificates: &[GcCertificate]) {
         if let Some(stream) = self.sessions.get_mut(&session) {
-            (stream.has_certificates, stream.reopens) = (true, true);
+            (stream.has_certificates, stream.is_reopening) = (true, true);
         }
-        for cut in cuts {
+        for cut in certificates {
             self.pipeline.apply_gc(cut);
         }
         self.pipeline.reply_after_commit(DeferredAction::Reopen { session });
     }
 
-    fn resync(&mut self, session: u64, holdings: ReplicaSnapshot, now: Now) {
+    fn resync_from_snapshot(&mut self, session: u64, snapshot: ReplicaSnapshot, now: Now) {
         assert!(
-            holdings.is_complete(),
+            snapshot.is_complete(),
             "no host of a simulated world leaves out a value that shows"
         );
         if self.bug == Some(InjectedBug::ResyncsByMerging) {
-            self.pipeline.merge(holdings.changes, false, now);
-            let seen = ProvenVector { vector: holdings.vector, tallies: holdings.tallies };
-            return self.pipeline.reply_after_commit(DeferredAction::Absorb { session, seen });
+            self.pipeline.merge(snapshot.changes, false, now);
+            let proven_vector = ProvenVector { vector: snapshot.vector, tallies: snapshot.tallies };
+            return self
+                .pipeline
+                .reply_after_commit(DeferredAction::Absorb { session, seen: proven_vector });
         }
-        self.pipeline.request_resync(holdings, now, DeferredAction::Resynced { session });
+        self.pipeline.request_resync(snapshot, now, DeferredAction::Resynced { session });
     }
 
     /// Marks a sync session as ended, so that its remaining messages are ignored.
@@ -237,26 +256,26 @@ impl Process {
         }
     }
 
-    fn send_all(
+    fn send_changes_and_end(
         &mut self,
         session: u64,
         changes: &[SignedChange],
-        seen: ProvenVector,
+        proven_vector: ProvenVector,
         effects: &mut Vec<Effect>,
     ) {
         let parts = changes.chunks(CHANGES_PER_PART).map(|chunk| Part::Changes(chunk.to_vec()));
-        for part in parts.chain([Part::End(seen)]) {
+        for part in parts.chain([Part::End(proven_vector)]) {
             self.send_part(session, part, effects);
         }
     }
 
     fn send_part(&mut self, session: u64, part: Part, effects: &mut Vec<Effect>) {
         if let Some(stream) = self.sessions.get_mut(&session) {
-            let (from_run, to_run, index) = (self.run, stream.peer_run, stream.sent);
-            stream.sent += 1;
+            let (from_run, to_run, index) = (self.run, stream.peer_run, stream.next_send_index);
+            stream.next_send_index += 1;
             let peer = stream.peer;
             let body = Body::Part { session, from_run, to_run, index, part };
-            self.send(peer, body, effects);
+            self.send_message(peer, body, effects);
         }
     }
 }

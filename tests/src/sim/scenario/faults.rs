@@ -77,7 +77,7 @@ impl Simulation {
         let host = &mut self.hosts[id.0];
         match fault {
             SimFault::Partition => {
-                let what = partition(&mut self.rng, &mut self.network, &self.hosts);
+                let what = partition_randomly(&mut self.rng, &mut self.network, &self.hosts);
                 self.log_event(format_args!("{what}"));
             }
             SimFault::Heal => {
@@ -85,22 +85,22 @@ impl Simulation {
                 self.log_event(format_args!("the network is whole"));
             }
             SimFault::Clock => {
-                host.skew_ms = clock_error_ms(&mut self.rng);
+                host.skew_ms = random_clock_skew_ms(&mut self.rng);
                 let skew_ms = host.skew_ms;
                 self.log_event(format_args!("the clock of {id} is {skew_ms} ms ahead"));
             }
             SimFault::DiskFails => host.disk_fails = true,
-            SimFault::Snapshot if host.member().is_some() => {
+            SimFault::Snapshot if host.member_process().is_some() => {
                 host.snapshots.push(host.disk.clone());
                 self.log_event(format_args!("a snapshot of {id} is taken"));
             }
-            SimFault::Crash => self.crash(id),
+            SimFault::Crash => self.crash_agent(id),
             SimFault::RollBack
                 if self.budget.roll_backs > 0 && host.state == HostState::Present =>
             {
                 if let Some(image) = self.rng.pick(&host.snapshots).cloned() {
                     self.budget.roll_backs -= 1;
-                    self.crash(id);
+                    self.crash_agent(id);
                     self.log_event(format_args!("the disk of {id} is rolled back"));
                     self.hosts[id.0].roll_back(image);
                 }
@@ -119,16 +119,16 @@ impl Simulation {
     fn has_two_other_members(&self, id: HostId) -> bool {
         let others = self.host_ids().filter(|other| *other != id);
         self.hosts[id.0].state == HostState::Present
-            && others.filter(|other| self.hosts[other.0].member().is_some()).count() >= 2
+            && others.filter(|other| self.hosts[other.0].member_process().is_some()).count() >= 2
     }
 
     /// Kills the agent and schedules its restart. A commit in flight is stored either completely or
     /// not at all.
-    fn crash(&mut self, id: HostId) {
+    fn crash_agent(&mut self, id: HostId) {
         let Some(process) = self.hosts[id.0].process.take() else { return };
         let stored = self.rng.chance(50);
         if let Some(commit) = process.pending_commit().filter(|_| stored) {
-            self.hosts[id.0].disk.apply(&commit.ops);
+            self.hosts[id.0].disk.apply_commit(&commit.ops);
         }
         let after_ms = self.rng.between(5, 300);
         self.log_event(format_args!(
@@ -140,15 +140,15 @@ impl Simulation {
 
 /// Partitions random hosts from the others, and returns a description. A third of the partitions
 /// are one-way: the isolated hosts still receive.
-fn partition(rng: &mut SimRng, network: &mut Network, hosts: &[Host]) -> String {
+fn partition_randomly(rng: &mut SimRng, network: &mut Network, hosts: &[Host]) -> String {
     let (left, right): (Vec<HostId>, Vec<HostId>) =
         (0..hosts.len()).map(HostId).partition(|_| rng.chance(40));
     let one_way = rng.chance(33);
     for a in &left {
         for b in &right {
-            network.cut(*a, *b);
+            network.cut_link(*a, *b);
             if !one_way {
-                network.cut(*b, *a);
+                network.cut_link(*b, *a);
             }
         }
     }
@@ -159,7 +159,7 @@ fn partition(rng: &mut SimRng, network: &mut Network, hosts: &[Host]) -> String 
 
 /// Returns a random clock offset in milliseconds: zero, or up to a second, minutes or hours in
 /// either direction.
-fn clock_error_ms(rng: &mut SimRng) -> i64 {
+fn random_clock_skew_ms(rng: &mut SimRng) -> i64 {
     let most = *rng.pick(&[0, 900, 150_000, 3 * 3_600_000]).expect("there are four");
     let error = i64::try_from(rng.between(0, most)).expect("hours fit");
     if rng.chance(50) { error } else { -error }

@@ -7,7 +7,7 @@ use peerage_proto::roster::{MembershipState, is_same_name};
 
 use super::{Simulation, operators};
 use crate::sim::host::HostState;
-use crate::sim::invariant::{Invariant, InvariantViolation, ensure};
+use crate::sim::invariant::{Invariant, InvariantViolation, ensure_invariant};
 use crate::sim::network::HostId;
 use crate::sim::process::Process;
 use crate::sim::reference::VisibleDocument;
@@ -16,13 +16,13 @@ use crate::sim::reference::VisibleDocument;
 ///
 /// # Errors
 /// The first invariant that is violated.
-pub(super) fn check(world: &Simulation) -> Result<(), InvariantViolation> {
-    let members = largest_member_group(world);
-    let known = check_replicated(world, &members)?;
+pub(super) fn check_final_invariants(sim: &Simulation) -> Result<(), InvariantViolation> {
+    let members = largest_member_group(sim);
+    let known_dots = check_replicated(sim, &members)?;
     for (id, process) in &members {
-        check_removals(world, *id, process)?;
+        check_removals(sim, *id, process)?;
         check_unique_names(*id, process)?;
-        check_matches_reference(world, *id, process, &known)?;
+        check_matches_reference(sim, *id, process, &known_dots)?;
         check_history_evicted(*id, process)?;
     }
     Ok(())
@@ -33,10 +33,10 @@ pub(super) fn check(world: &Simulation) -> Result<(), InvariantViolation> {
 /// This excludes removed nodes. It also excludes a node whose admission never reached the other
 /// members, either because the only disk that held the admission was lost, or because the admitting
 /// node had itself been removed.
-fn largest_member_group(world: &Simulation) -> Vec<(HostId, &Process)> {
-    let running = world.host_ids().filter_map(|id| Some((id, world.hosts[id.0].member()?)));
+fn largest_member_group(sim: &Simulation) -> Vec<(HostId, &Process)> {
+    let running = sim.host_ids().filter_map(|id| Some((id, sim.hosts[id.0].member_process()?)));
     let mut rest: Vec<(HostId, &Process)> = running.collect();
-    let knows = |a: &Process, b: HostId| a.roster().is_current(&world.hosts[b.0].node_id());
+    let knows = |a: &Process, b: HostId| a.roster().is_current(&sim.hosts[b.0].node_id());
     let mut largest: Vec<(HostId, &Process)> = Vec::new();
     while let Some(first) = rest.pop() {
         let mut group = vec![first];
@@ -59,50 +59,51 @@ fn largest_member_group(world: &Simulation) -> Vec<(HostId, &Process)> {
 
 /// Checks that every member has each change that any member has, and returns those changes.
 fn check_replicated(
-    world: &Simulation,
+    sim: &Simulation,
     members: &[(HostId, &Process)],
 ) -> Result<BTreeSet<Dot>, InvariantViolation> {
-    let mut known = BTreeSet::new();
-    for (dot, entry) in world.ledger.entries() {
+    let mut known_dots = BTreeSet::new();
+    for (dot, entry) in sim.ledger.entries() {
         let (holding, mut lacking): (Vec<HostId>, Vec<HostId>) =
-            members.iter().map(|(id, _)| *id).partition(|id| world.hosts[id.0].disk.contains(dot));
-        lacking.retain(|id| !world.hosts[id.0].disk.has_closed(dot));
+            members.iter().map(|(id, _)| *id).partition(|id| sim.hosts[id.0].disk.contains(dot));
+        lacking.retain(|id| !sim.hosts[id.0].disk.is_writer_closed(dot));
         if holding.is_empty() {
             continue;
         }
-        known.insert(*dot);
-        let promise = match world.hosts[entry.writer.0].state {
+        known_dots.insert(*dot);
+        let promise = match sim.hosts[entry.writer.0].state {
             HostState::Destroyed => Invariant::Equality,
             _ => Invariant::AcknowledgedMeansKept,
         };
-        ensure(promise, lacking.is_empty(), || {
+        ensure_invariant(promise, lacking.is_empty(), || {
             let names =
                 |ids: &[HostId]| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
             format!("{:?} is on {}, not on {}", entry.change, names(&holding), names(&lacking))
         })?;
     }
-    Ok(known)
+    Ok(known_dots)
 }
 
 fn check_matches_reference(
-    world: &Simulation,
+    sim: &Simulation,
     id: HostId,
     process: &Process,
-    known: &BTreeSet<Dot>,
+    known_dots: &BTreeSet<Dot>,
 ) -> Result<(), InvariantViolation> {
-    let host = &world.hosts[id.0];
-    let stored = host.stored_replica(world.time_ms, world.limits.clone());
-    let paths: BTreeSet<&Path> = world.ledger.entries().map(|(_, e)| &e.change.path).collect();
+    let host = &sim.hosts[id.0];
+    let stored = host.stored_replica(sim.time_ms, sim.limits.clone());
+    let paths: BTreeSet<&Path> = sim.ledger.entries().map(|(_, e)| &e.change.path).collect();
     for path in paths {
-        let expected = VisibleDocument::by_definition(&world.ledger, known, path);
-        let shown =
-            |replica: &Replica| replica.document(path).map(VisibleDocument::of).unwrap_or_default();
+        let expected = VisibleDocument::from_reference_model(&sim.ledger, known_dots, path);
+        let shown = |replica: &Replica| {
+            replica.document(path).map(VisibleDocument::from_document).unwrap_or_default()
+        };
         let found = shown(process.replica());
-        ensure(Invariant::AlwaysWritable, found == expected, || {
+        ensure_invariant(Invariant::AlwaysWritable, found == expected, || {
             format!("{id} shows {path} as\n  {found:?}\nand what was written is\n  {expected:?}")
         })?;
         let found = shown(&stored);
-        ensure(Invariant::AcknowledgedMeansKept, found == expected, || {
+        ensure_invariant(Invariant::AcknowledgedMeansKept, found == expected, || {
             format!("started again, {id} shows {path} as\n  {found:?}\nnot as\n  {expected:?}")
         })?;
     }
@@ -115,7 +116,7 @@ fn check_matches_reference(
 fn check_history_evicted(id: HostId, process: &Process) -> Result<(), InvariantViolation> {
     let replica = process.replica();
     let (counted, found) = (replica.count(), replica.documents("").count());
-    ensure(Invariant::AlwaysWritable, counted == found, || {
+    ensure_invariant(Invariant::AlwaysWritable, counted == found, || {
         format!("{id} counts {counted} settings, and shows {found}")
     })?;
     let room = replica.usage();
@@ -124,9 +125,11 @@ fn check_history_evicted(id: HostId, process: &Process) -> Result<(), InvariantV
     let is_seen =
         |dot: &Dot| replica.vector().covers(dot) || replica.gc_watermark().has_closed(&dot.writer);
     let kept = history.filter(|(change, _)| is_seen(&change.dot)).count();
-    ensure(Invariant::AlwaysWritable, kept == 0 || room.settings.total() <= room.limit, || {
-        format!("{id} keeps {kept} history changes beyond its quota: {room:?}")
-    })
+    ensure_invariant(
+        Invariant::AlwaysWritable,
+        kept == 0 || room.settings.total() <= room.limit,
+        || format!("{id} keeps {kept} history changes beyond its quota: {room:?}"),
+    )
 }
 
 /// Returns a lower and an upper bound on the bytes of live changes in `replica`, computed by brute
@@ -155,27 +158,27 @@ pub(super) fn live_bytes_bounds(replica: &Replica) -> (usize, usize) {
 /// on its disk, and no removed node that could have learned of its removal from it still acts as a
 /// member.
 fn check_removals(
-    world: &Simulation,
+    sim: &Simulation,
     id: HostId,
     process: &Process,
 ) -> Result<(), InvariantViolation> {
     let removed =
         process.roster().all().filter(|m| matches!(m.standing, MembershipState::Removed(_)));
     let removed: BTreeSet<_> = removed.map(|m| m.id).collect();
-    let own = world.hosts[id.0].node_id();
-    for host in world.host_ids().filter(|h| removed.contains(&world.hosts[h.0].node_id())) {
-        let goes_on = world.hosts[host.0].member().is_some_and(|p| p.peers().contains(&own));
-        ensure(Invariant::RemovedStaysRemoved, !goes_on, || {
+    let own = sim.hosts[id.0].node_id();
+    for host in sim.host_ids().filter(|h| removed.contains(&sim.hosts[h.0].node_id())) {
+        let goes_on = sim.hosts[host.0].member_process().is_some_and(|p| p.peers().contains(&own));
+        ensure_invariant(Invariant::RemovedStaysRemoved, !goes_on, || {
             format!("{id} knows that {host} was removed, and {host} goes on as a member")
         })?;
     }
-    for (dot, entry) in world.ledger.entries() {
+    for (dot, entry) in sim.ledger.entries() {
         let removal = entry.change.path.as_str().starts_with("@member/")
             && entry.change.set.contains_key("removed");
-        if removal && world.hosts[id.0].disk.contains(dot) {
+        if removal && sim.hosts[id.0].disk.contains(dot) {
             let node = entry.change.path.as_str().trim_start_matches("@member/").parse().ok();
             let out = node.is_some_and(|node| removed.contains(&node));
-            ensure(Invariant::RemovedStaysRemoved, out, || {
+            ensure_invariant(Invariant::RemovedStaysRemoved, out, || {
                 format!("{id} holds {:?}, and its roster does not", entry.change)
             })?;
         }
@@ -186,15 +189,19 @@ fn check_removals(
 fn check_unique_names(id: HostId, process: &Process) -> Result<(), InvariantViolation> {
     let mut taken = BTreeSet::new();
     for member in process.roster().current() {
-        ensure(Invariant::NamesAreUnique, taken.insert(member.name.to_ascii_lowercase()), || {
-            format!("{id} shows two members as {}", member.name)
-        })?;
+        ensure_invariant(
+            Invariant::NamesAreUnique,
+            taken.insert(member.name.to_ascii_lowercase()),
+            || format!("{id} shows two members as {}", member.name),
+        )?;
         let mut claims =
             process.roster().current().filter(|m| is_same_name(&m.given_name, &member.given_name));
         let earlier = claims.any(|m| (m.claim, m.id) < (member.claim, member.id));
-        ensure(Invariant::NamesAreUnique, earlier != (member.name == member.given_name), || {
-            format!("{id} shows {} as {}", member.given_name, member.name)
-        })?;
+        ensure_invariant(
+            Invariant::NamesAreUnique,
+            earlier != (member.name == member.given_name),
+            || format!("{id} shows {} as {}", member.given_name, member.name),
+        )?;
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use peerage_proto::replica::Limits;
 use self::faults::FaultBudget;
 use super::host::{Host, HostState};
 use super::injected_bugs::InjectedBug;
-use super::invariant::{Invariant, InvariantViolation, ensure};
+use super::invariant::{Invariant, InvariantViolation, ensure_invariant};
 use super::ledger::Ledger;
 use super::log::EventLog;
 use super::network::{HostId, Message, Network};
@@ -89,7 +89,7 @@ pub struct Simulation {
 impl Simulation {
     /// Runs the simulation for a seed: creates and grows a cluster, injects faults, heals them, and
     /// checks that nothing was lost.
-    pub fn run(seed: u64, bug: Option<InjectedBug>) -> SimOutcome {
+    pub fn run_with_seed(seed: u64, bug: Option<InjectedBug>) -> SimOutcome {
         let mut rng = SimRng::new(seed);
         let members = rng.between(5, 7) as usize;
         let mut world = Self {
@@ -116,7 +116,7 @@ impl Simulation {
         self.create_cluster()?;
         for newcomer in 1..members {
             let seed = HostId(self.rng.below(newcomer as u64) as usize);
-            self.admit(seed, HostId(newcomer))?;
+            self.admit_host(seed, HostId(newcomer))?;
             self.run_until_idle()?;
         }
         self.network = Network::random_faulty(&mut self.rng);
@@ -125,14 +125,14 @@ impl Simulation {
         }
         self.run_until_idle()?;
         self.heal_and_converge()?;
-        final_checks::check(self)?;
+        final_checks::check_final_invariants(self)?;
         // Garbage collection must not change the visible state.
         for id in self.host_ids() {
             self.propose_gc(id)?;
             self.run_until_idle()?;
         }
         self.heal_and_converge()?;
-        final_checks::check(self)
+        final_checks::check_final_invariants(self)
     }
 
     /// Makes a node propose a GC round.
@@ -148,10 +148,10 @@ impl Simulation {
     fn create_cluster(&mut self) -> Result<(), InvariantViolation> {
         let founder = HostId(0);
         self.hosts[founder.0].disk.joined = true;
-        self.start(founder);
+        self.start_agent(founder);
         let id = self.hosts[0].node_id();
         let founding = operators::founding_edits(&mut self.rng, id);
-        self.write(founder, founding.into())?;
+        self.write_on_host(founder, founding.into())?;
         self.run_until_idle()
     }
 
@@ -162,7 +162,9 @@ impl Simulation {
             self.time_ms = time_ms;
             self.handle_event(event)?;
         }
-        ensure(Invariant::AlwaysWritable, false, || "the simulation never becomes idle".into())
+        ensure_invariant(Invariant::AlwaysWritable, false, || {
+            "the simulation never becomes idle".into()
+        })
     }
 
     /// Clears all faults, then runs sync rounds until nothing changes.
@@ -172,12 +174,13 @@ impl Simulation {
         for id in self.host_ids() {
             self.hosts[id.0].disk_fails = false;
             if self.hosts[id.0].state == HostState::Present && self.hosts[id.0].process.is_none() {
-                self.start(id);
+                self.start_agent(id);
             }
         }
         let mut before = Vec::new();
         for _ in 0..ROUNDS_MAX {
-            let state: Vec<_> = self.running().map(|p| (p.digest(), p.is_parked())).collect();
+            let state: Vec<_> =
+                self.running_processes().map(|p| (p.digest(), p.knows_it_was_removed())).collect();
             if state == before {
                 return Ok(());
             }
@@ -187,10 +190,10 @@ impl Simulation {
                 self.run_until_idle()?;
             }
         }
-        ensure(Invariant::AlwaysWritable, false, || "the members never agree".into())
+        ensure_invariant(Invariant::AlwaysWritable, false, || "the members never agree".into())
     }
 
-    fn running(&self) -> impl Iterator<Item = &Process> {
+    fn running_processes(&self) -> impl Iterator<Item = &Process> {
         self.hosts.iter().filter_map(|host| host.process.as_ref())
     }
 
@@ -207,10 +210,10 @@ impl Simulation {
     fn diverged_pairs(&self) -> Vec<(HostId, HostId)> {
         let mut pairs = Vec::new();
         for a in self.host_ids() {
-            let Some(from) = self.hosts[a.0].member() else { continue };
+            let Some(from) = self.hosts[a.0].member_process() else { continue };
             for b in from.peers().into_iter().filter_map(|node| self.host_of(node)) {
                 let to = self.hosts[b.0].process.as_ref();
-                if to.is_some_and(|to| !to.is_parked() && to.digest() != from.digest()) {
+                if to.is_some_and(|to| !to.knows_it_was_removed() && to.digest() != from.digest()) {
                     pairs.push((a, b));
                 }
             }
@@ -220,17 +223,17 @@ impl Simulation {
 
     fn handle_event(&mut self, event: Event) -> Result<(), InvariantViolation> {
         match event {
-            Event::Arrive(message) => self.deliver(message),
+            Event::Arrive(message) => self.deliver_message(message),
             Event::Stored { host, run } => self.finish_commit(host, run),
             Event::Start(id) => {
                 let host = &self.hosts[id.0];
                 if host.process.is_none() && host.state == HostState::Present {
-                    self.start(id);
+                    self.start_agent(id);
                 }
                 self.hosts[id.0].check_nothing_lost()
             }
             Event::Stop { host, run } => {
-                if self.run_of(host) == Some(run) {
+                if self.current_run_number(host) == Some(run) {
                     self.log_event(format_args!("{host} has left"));
                     self.hosts[host.0].process = None;
                     self.hosts[host.0].state = HostState::Left;
@@ -239,7 +242,7 @@ impl Simulation {
             }
             Event::Operate => {
                 self.reschedule(5, 45, Event::Operate);
-                self.operate()
+                self.run_random_operator_action()
             }
             Event::Fault => {
                 self.reschedule(40, 160, Event::Fault);
@@ -261,7 +264,7 @@ impl Simulation {
         }
     }
 
-    fn run_of(&self, host: HostId) -> Option<u64> {
+    fn current_run_number(&self, host: HostId) -> Option<u64> {
         self.hosts[host.0].process.as_ref().map(|p| p.run)
     }
 
@@ -283,21 +286,21 @@ impl Simulation {
         self.log.record(self.time_ms, event);
     }
 
-    fn incarnation(&mut self, id: HostId) -> u64 {
+    fn pick_incarnation(&mut self, id: HostId) -> u64 {
         match self.bug {
             Some(InjectedBug::ReusesIncarnation) => id.0 as u64,
             _ => self.rng.next_u64(),
         }
     }
 
-    fn start(&mut self, id: HostId) {
-        let incarnation = self.incarnation(id);
+    fn start_agent(&mut self, id: HostId) {
+        let incarnation = self.pick_incarnation(id);
         self.log_event(format_args!("{id} starts as incarnation {incarnation:016x}"));
         let (limits, bug) = (self.limits.clone(), self.bug);
-        self.hosts[id.0].start(self.time_ms, incarnation, limits, bug);
+        self.hosts[id.0].start_agent(self.time_ms, incarnation, limits, bug);
     }
 
-    fn deliver(&mut self, message: Message) -> Result<(), InvariantViolation> {
+    fn deliver_message(&mut self, message: Message) -> Result<(), InvariantViolation> {
         let from = self.hosts[message.from.0].node_id();
         let host = &mut self.hosts[message.to.0];
         let now = host.now(self.time_ms);
@@ -307,7 +310,7 @@ impl Simulation {
             return Ok(());
         }
         let text = message.to_string();
-        let effects = process.receive(from, message.vouched, message.body, now);
+        let effects = process.receive_message(from, message.vouched, message.body, now);
         self.log_event(format_args!("{text}"));
         self.apply_effects(message.to, effects)
     }
@@ -315,14 +318,14 @@ impl Simulation {
     /// Writes a host's pending commit to its disk. If a disk failure was injected, the agent
     /// instead reloads from disk and the pending writes fail.
     fn finish_commit(&mut self, id: HostId, run: u64) -> Result<(), InvariantViolation> {
-        if self.run_of(id) != Some(run) {
+        if self.current_run_number(id) != Some(run) {
             return Ok(());
         }
         let lies = self.bug == Some(InjectedBug::DiskLies) && self.rng.chance(5);
         let host = &mut self.hosts[id.0];
         let now = host.now(self.time_ms);
         if std::mem::take(&mut host.disk_fails) {
-            let (incarnation, limits) = (self.incarnation(id), self.limits.clone());
+            let (incarnation, limits) = (self.pick_incarnation(id), self.limits.clone());
             self.log_event(format_args!(
                 "{id} cannot store, and is incarnation {incarnation:016x}"
             ));
@@ -331,7 +334,7 @@ impl Simulation {
         }
         let Some(process) = &mut host.process else { return Ok(()) };
         let ops = process.pending_commit().map_or(&[][..], |commit| &commit.ops);
-        host.disk.apply(&ops[..ops.len() - usize::from(lies && !ops.is_empty())]);
+        host.disk.apply_commit(&ops[..ops.len() - usize::from(lies && !ops.is_empty())]);
         let steps = ops.len();
         let effects = process.on_stored(now);
         self.log_event(format_args!("{id} has stored {steps} steps"));
@@ -356,7 +359,7 @@ impl Simulation {
                     }
                 }
                 Effect::Store => {
-                    let run = self.run_of(id).expect("only a running process asks");
+                    let run = self.current_run_number(id).expect("only a running process asks");
                     let slow = if self.rng.chance(10) { 10 } else { 1 };
                     let after_ms = self.rng.between(1, STORE_MS_MAX) * slow;
                     self.schedule(after_ms, Event::Stored { host: id, run });

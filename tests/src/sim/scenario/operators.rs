@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::{Event, LEAVING_MS, Simulation, final_checks};
 use crate::sim::host::{EPOCH_MS, HostState};
-use crate::sim::invariant::{Invariant, InvariantViolation, ensure};
+use crate::sim::invariant::{Invariant, InvariantViolation, ensure_invariant};
 use crate::sim::network::HostId;
 use crate::sim::rng::SimRng;
 
@@ -28,7 +28,7 @@ const NAMES: [&str; 11] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "A", "B"
 impl Simulation {
     /// Writes `edits` as one commit on host `id`, and checks the result. A rejection is acceptable
     /// only if the content or the quota causes it, since an isolated node must still accept writes.
-    pub(super) fn write(
+    pub(super) fn write_on_host(
         &mut self,
         id: HostId,
         edits: Vec<(Path, Edit)>,
@@ -38,9 +38,10 @@ impl Simulation {
         let Some(process) = host.process.as_mut().filter(|process| !process.is_resyncing()) else {
             return Ok(());
         };
-        let knew = |path: &Path| (path.clone(), self.ledger.known_to(process.replica(), path));
+        let knew =
+            |path: &Path| (path.clone(), self.ledger.changes_known_to(process.replica(), path));
         let mut knew: BTreeMap<_, _> = edits.iter().map(|(path, _)| knew(path)).collect();
-        match process.write(edits.clone(), now) {
+        match process.write_edits(edits.clone(), now) {
             Ok((written, effects)) => {
                 for change in written {
                     let (set, unset) = (change.set.keys().collect::<Vec<_>>(), &change.unset);
@@ -53,7 +54,7 @@ impl Simulation {
                     let number = change.dot;
                     let knew = knew.remove(&change.path).unwrap_or_default();
                     let earlier = self.ledger.record(change, id, knew);
-                    ensure(Invariant::DotsAreUnique, earlier.is_none(), || {
+                    ensure_invariant(Invariant::DotsAreUnique, earlier.is_none(), || {
                         format!("{number:?} is given twice, first to {earlier:?}")
                     })?;
                 }
@@ -63,44 +64,51 @@ impl Simulation {
             // An invalid edit of a member record is expected to be rejected, so this is not a
             // violation.
             Err(WriteError::Unfit { path, .. }) if path.is_reserved() => Ok(()),
-            Err(WriteError::Full(full)) => {
-                self.log.record(self.time_ms, format_args!("{id} is full: {full}"));
-                check_quota_rejection(process.replica(), &full, &edits)
+            Err(WriteError::Full(quota_error)) => {
+                self.log.record(self.time_ms, format_args!("{id} is full: {quota_error}"));
+                check_quota_rejection(process.replica(), &quota_error, &edits)
             }
-            Err(error) => ensure(Invariant::AlwaysWritable, false, || format!("{id}: {error}")),
+            Err(error) => {
+                ensure_invariant(Invariant::AlwaysWritable, false, || format!("{id}: {error}"))
+            }
         }
     }
 
     /// Makes one node admit another, which starts with an empty disk and waits for the first sync.
-    pub(super) fn admit(&mut self, by: HostId, newcomer: HostId) -> Result<(), InvariantViolation> {
+    pub(super) fn admit_host(
+        &mut self,
+        admitter: HostId,
+        newcomer: HostId,
+    ) -> Result<(), InvariantViolation> {
         if self.hosts[newcomer.0].process.is_none() {
-            self.start(newcomer);
+            self.start_agent(newcomer);
         }
-        self.log_event(format_args!("{by} admits {newcomer}"));
+        self.log_event(format_args!("{admitter} admits {newcomer}"));
         let id = self.hosts[newcomer.0].node_id();
-        let now = self.hosts[by.0].now(self.time_ms);
-        let member = self.hosts[by.0].member().filter(|process| !process.is_resyncing());
+        let now = self.hosts[admitter.0].now(self.time_ms);
+        let member =
+            self.hosts[admitter.0].member_process().filter(|process| !process.is_resyncing());
         let Some(process) = member else { return Ok(()) };
         let (path, edit) = admission_edit(&mut self.rng, &process.pending_roster(), id, now);
-        self.write(by, vec![(path, edit)])?;
+        self.write_on_host(admitter, vec![(path, edit)])?;
         self.sessions += 1;
         let session = self.sessions;
-        let Some(process) = &mut self.hosts[by.0].process else { return Ok(()) };
-        let effects = process.greet(id, session, now);
-        self.apply_effects(by, effects)
+        let Some(process) = &mut self.hosts[admitter.0].process else { return Ok(()) };
+        let effects = process.sync_with_newcomer(id, session, now);
+        self.apply_effects(admitter, effects)
     }
 
     /// Performs a random operator action on a running member.
-    pub(super) fn operate(&mut self) -> Result<(), InvariantViolation> {
+    pub(super) fn run_random_operator_action(&mut self) -> Result<(), InvariantViolation> {
         let able: Vec<HostId> =
-            self.host_ids().filter(|id| self.hosts[id.0].member().is_some()).collect();
+            self.host_ids().filter(|id| self.hosts[id.0].member_process().is_some()).collect();
         let Some(&any) = self.rng.pick(&able) else { return Ok(()) };
         let here = match self.last_operated {
             Some(id) if able.contains(&id) && self.rng.chance(40) => id,
             _ => any,
         };
         self.last_operated = Some(here);
-        let Some(process) = self.hosts[here.0].member() else { return Ok(()) };
+        let Some(process) = self.hosts[here.0].member_process() else { return Ok(()) };
         let (own, now) = (self.hosts[here.0].node_id(), self.hosts[here.0].now(self.time_ms));
         let other = HostId(self.rng.below(self.hosts.len() as u64) as usize);
         let node = self.hosts[other.0].node_id();
@@ -123,7 +131,7 @@ impl Simulation {
             (OperatorAction::Admit, None | Some(MembershipState::Removed(_)))
                 if self.hosts[other.0].state == HostState::Present =>
             {
-                return self.admit(here, other);
+                return self.admit_host(here, other);
             }
             (OperatorAction::Leave, _) if self.budget.leavings > 0 => {
                 self.budget.leavings -= 1;
@@ -134,10 +142,10 @@ impl Simulation {
             }
             _ => {
                 let edits = random_edits(&mut self.rng, process.replica());
-                return self.write(here, edits);
+                return self.write_on_host(here, edits);
             }
         };
-        self.write(here, vec![(path, edit)])
+        self.write_on_host(here, vec![(path, edit)])
     }
 }
 
@@ -145,15 +153,15 @@ impl Simulation {
 /// leave no space for it. History must not cause a rejection, because it can be evicted.
 fn check_quota_rejection(
     replica: &Replica,
-    full: &QuotaExceeded,
+    quota_error: &QuotaExceeded,
     edits: &[(Path, Edit)],
 ) -> Result<(), InvariantViolation> {
     let (shows, stands) = final_checks::live_bytes_bounds(replica);
-    let counted = shows <= full.live && full.live <= stands;
-    let is_over_quota = full.live + full.more > full.limit;
+    let counted = shows <= quota_error.live && quota_error.live <= stands;
+    let is_over_quota = quota_error.live + quota_error.more > quota_error.limit;
     let adds = edits.iter().any(|(path, edit)| !path.is_reserved() && !edit.set.is_empty());
-    ensure(Invariant::AlwaysWritable, counted && is_over_quota && adds, || {
-        format!("{edits:?} is refused where {shows} bytes show and {stands} stand: {full}")
+    ensure_invariant(Invariant::AlwaysWritable, counted && is_over_quota && adds, || {
+        format!("{edits:?} is refused where {shows} bytes show and {stands} stand: {quota_error}")
     })
 }
 
@@ -173,7 +181,7 @@ fn check_read_your_write(
     let holds = change.set.iter().all(|(field, value)| shown(field) == Some(value))
         && change.unset.iter().all(|field| shown(field).is_none())
         && !(change.remove && replica.document(&change.path).is_some_and(Document::exists));
-    ensure(Invariant::AlwaysWritable, holds, || {
+    ensure_invariant(Invariant::AlwaysWritable, holds, || {
         format!("{change:?} does not show where it was written")
     })
 }
@@ -252,7 +260,7 @@ fn random_revert(rng: &mut SimRng, replica: &Replica, path: &Path) -> Edit {
 }
 
 /// Returns a name that no current member in `roster` has.
-fn free_name(rng: &mut SimRng, roster: &Roster) -> NodeName {
+fn random_unused_name(rng: &mut SimRng, roster: &Roster) -> NodeName {
     let free: Vec<&str> =
         NAMES.into_iter().filter(|name| roster.holder_of(name).is_none()).collect();
     let name = rng.pick(&free).copied().unwrap_or("z");
@@ -271,7 +279,7 @@ pub(super) fn founding_edits(rng: &mut SimRng, founder: NodeId) -> [(Path, Edit)
 
 /// Returns the edit that admits a node.
 fn admission_edit(rng: &mut SimRng, roster: &Roster, id: NodeId, now: Now) -> (Path, Edit) {
-    let name = free_name(rng, roster);
+    let name = random_unused_name(rng, roster);
     let address = SocketAddr::from((Ipv4Addr::new(192, 0, 2, id.0[0]), 4747));
     let edit = roster.admission(&id, &name, &[address.into()], None, now.wall_ms);
     (roster::member_path(&id), edit)
@@ -279,7 +287,7 @@ fn admission_edit(rng: &mut SimRng, roster: &Roster, id: NodeId, now: Now) -> (P
 
 /// Returns an edit that renames a member.
 fn rename_edit(rng: &mut SimRng, roster: &Roster, id: NodeId) -> (Path, Edit) {
-    (roster::member_path(&id), Roster::rename_edit(&free_name(rng, roster)))
+    (roster::member_path(&id), Roster::rename_edit(&random_unused_name(rng, roster)))
 }
 
 /// Returns an edit that would restore a removed member if removals were ordinary writes.

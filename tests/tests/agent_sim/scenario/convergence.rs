@@ -7,7 +7,7 @@ use peerage_proto::api::invites::Uses;
 use peerage_proto::liveness::State;
 use peerage_proto::notice::NoticeKind;
 use peerage_proto::roster::MembershipState;
-use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure};
+use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure_invariant};
 
 use super::AgentSimulation;
 use super::faults::HostLifecycle;
@@ -38,7 +38,7 @@ impl AgentSimulation<'_> {
             // Pending joins need a token from a host that is still a member. A host that looks like
             // a member might have been removed without knowing it yet, so request a new token
             // whenever the issuer drops out.
-            let members = self.members();
+            let members = self.member_hosts();
             if invites.is_none_or(|host| !members.contains(&host)) {
                 invites = members.first().copied();
                 if let Some(host) = invites {
@@ -49,29 +49,31 @@ impl AgentSimulation<'_> {
             self.retry_joins();
             self.start_due_agents();
             let now_ms = self.now_ms();
-            let Some(unrest) = self.divergence() else {
+            let Some(unrest) = self.divergence_reason() else {
                 let since_ms = *since_ms.get_or_insert(now_ms);
                 if now_ms - since_ms >= STABLE_MS {
-                    self.rest_ms = since_ms - begun_ms;
-                    let rest_ms = self.rest_ms;
+                    self.convergence_ms = since_ms - begun_ms;
+                    let rest_ms = self.convergence_ms;
                     self.log_event(format_args!("all is at rest after {rest_ms} ms"));
                     return Ok(());
                 }
                 continue;
             };
             since_ms = None;
-            ensure(Invariant::AlwaysWritable, now_ms - begun_ms <= CONVERGENCE_MAX_MS, || {
-                format!("{CONVERGENCE_MAX_MS} ms after the last fault {unrest}")
-            })?;
+            ensure_invariant(
+                Invariant::AlwaysWritable,
+                now_ms - begun_ms <= CONVERGENCE_MAX_MS,
+                || format!("{CONVERGENCE_MAX_MS} ms after the last fault {unrest}"),
+            )?;
         }
     }
 
     /// Returns why the cluster has not converged, or `None` if it has.
-    fn divergence(&self) -> Option<String> {
+    fn divergence_reason(&self) -> Option<String> {
         if let Some((number, pending)) = self.pending.first_key_value() {
             return Some(format!("h{} has not answered {number} yet", pending.host));
         }
-        let members = self.members();
+        let members = self.member_hosts();
         let Some(first) = members.first().and_then(|host| self.membership(*host)) else {
             return Some("there is no member left".into());
         };
@@ -80,7 +82,7 @@ impl AgentSimulation<'_> {
         for host in 0..self.hosts.len() {
             let id = self.hosts[host].id();
             let belongs = roster.is_current(&id);
-            if self.states[host].fate == HostLifecycle::Destroyed {
+            if self.states[host].lifecycle == HostLifecycle::Destroyed {
                 continue;
             }
             if !self.states[host].is_running {
@@ -117,7 +119,7 @@ impl AgentSimulation<'_> {
                 if other == host || !roster.is_current(&id) {
                     continue;
                 }
-                let wanted = match self.states[other].fate {
+                let wanted = match self.states[other].lifecycle {
                     HostLifecycle::Destroyed => State::Down,
                     HostLifecycle::Present | HostLifecycle::Left => State::Alive,
                 };
@@ -132,9 +134,9 @@ impl AgentSimulation<'_> {
 
     /// Checks the members' settings against the acknowledged writes.
     pub(super) fn check_acknowledged_writes(&mut self) -> Result<(), InvariantViolation> {
-        let members = self.members();
+        let members = self.member_hosts();
         let mut histories: BTreeSet<String> =
-            self.ledger.writes.iter().map(|kept| kept.path.clone()).collect();
+            self.ledger.writes.iter().map(|write| write.path.clone()).collect();
         histories.retain(|path| SHARED.contains(&path.as_str()) || path.starts_with("own/"));
         let mut views: Vec<(usize, SimSettingsView)> = Vec::new();
         for host in members {
@@ -151,11 +153,11 @@ impl AgentSimulation<'_> {
             let looked = self.send_and_wait(*host, ask)?;
             let Some(Ok(SimReply::Settings(seen))) = looked else {
                 let found = || format!("h{host} does not show its settings: {looked:?}");
-                return ensure(Invariant::AlwaysWritable, false, found);
+                return ensure_invariant(Invariant::AlwaysWritable, false, found);
             };
             *view = *seen;
         }
-        if let Some(hostile) = self.hostile {
+        if let Some(hostile) = self.compromised_host {
             // Ignore the compromised host's history entries. If it signed two changes with the same
             // ID, members can differ in which one they kept.
             let mark = format!("-{}", self.hosts[hostile].id().short());
@@ -164,30 +166,41 @@ impl AgentSimulation<'_> {
         }
         let Some(((first, view), others)) = views.split_first() else { return Ok(()) };
         for (host, other) in others {
-            ensure(Invariant::AlwaysWritable, view == other, || {
-                format!("h{first} and h{host} show different settings: {}", view.difference(other))
+            ensure_invariant(Invariant::AlwaysWritable, view == other, || {
+                format!(
+                    "h{first} and h{host} show different settings: {}",
+                    view.describe_difference(other)
+                )
             })?;
         }
-        let shown: BTreeSet<&String> = view
+        let visible_stamps: BTreeSet<&String> = view
             .histories
             .iter()
             .flat_map(|(_, entries)| entries.iter().map(|entry| &entry.stamp))
             .collect();
-        for kept in self.ledger.writes.iter().filter(|kept| Some(kept.host) != self.hostile) {
-            let everywhere = kept.on >= kept.of && kept.of > 2;
-            let required = everywhere || !self.may_be_lost(kept.host, kept.at_ms);
-            ensure(
+        for write in
+            self.ledger.writes.iter().filter(|write| Some(write.host) != self.compromised_host)
+        {
+            let everywhere = write.replicated_count >= write.member_count && write.member_count > 2;
+            let required = everywhere || !self.is_loss_acceptable(write.host, write.at_ms);
+            ensure_invariant(
                 Invariant::AcknowledgedMeansKept,
-                !required || shown.contains(&kept.stamp),
-                || format!("{kept:?} was acknowledged and is nowhere"),
+                !required || visible_stamps.contains(&write.stamp),
+                || format!("{write:?} was acknowledged and is nowhere"),
             )?;
-            let plain = kept.path.starts_with("own/");
-            let document = view.documents.iter().find(|document| document.path == kept.path);
-            let value = document.and_then(|document| document.fields.get(&kept.field));
-            let shows = value.and_then(serde_json::Value::as_u64) == Some(kept.value);
-            ensure(Invariant::AcknowledgedMeansKept, !required || !plain || shows, || {
-                format!("{kept:?} was acknowledged, nobody wrote over it, and it shows {value:?}")
-            })?;
+            let plain = write.path.starts_with("own/");
+            let document = view.documents.iter().find(|document| document.path == write.path);
+            let value = document.and_then(|document| document.fields.get(&write.field));
+            let shows = value.and_then(serde_json::Value::as_u64) == Some(write.value);
+            ensure_invariant(
+                Invariant::AcknowledgedMeansKept,
+                !required || !plain || shows,
+                || {
+                    format!(
+                        "{write:?} was acknowledged, nobody wrote over it, and it shows {value:?}"
+                    )
+                },
+            )?;
         }
         self.check_removals()
     }
@@ -195,20 +208,21 @@ impl AgentSimulation<'_> {
     /// Checks that every removed node is marked as removed in the roster and no longer runs as a
     /// member.
     fn check_removals(&self) -> Result<(), InvariantViolation> {
-        let Some(first) = self.members().first().and_then(|host| self.membership(*host)) else {
+        let Some(first) = self.member_hosts().first().and_then(|host| self.membership(*host))
+        else {
             return Ok(());
         };
         let roster = first.roster();
         for removal in &self.ledger.removals {
             let standing = roster.member(&removal.node).map(|member| &member.standing);
             let out = matches!(standing, Some(MembershipState::Removed(_)));
-            let required = !self.may_be_lost(removal.by, removal.at_ms);
-            ensure(Invariant::RemovedStaysRemoved, out || !required, || {
+            let required = !self.is_loss_acceptable(removal.by, removal.at_ms);
+            ensure_invariant(Invariant::RemovedStaysRemoved, out || !required, || {
                 format!("{removal:?} was acknowledged, and its standing is {standing:?}")
             })?;
             let host = self.hosts.iter().position(|host| host.id() == removal.node);
             let back = host.filter(|host| out && self.membership(*host).is_some());
-            ensure(Invariant::RemovedStaysRemoved, back.is_none(), || {
+            ensure_invariant(Invariant::RemovedStaysRemoved, back.is_none(), || {
                 format!("h{back:?} is removed, and goes on as a member")
             })?;
         }
@@ -217,9 +231,9 @@ impl AgentSimulation<'_> {
 
     /// Returns whether it is acceptable that data stored by `host` at `at_ms` is gone. That is so
     /// if its disk was lost or rolled back, or if it is no longer a member.
-    fn may_be_lost(&self, host: usize, at_ms: u64) -> bool {
+    fn is_loss_acceptable(&self, host: usize, at_ms: u64) -> bool {
         let id = self.hosts[host].id();
-        let first = self.members().first().and_then(|host| self.membership(*host));
+        let first = self.member_hosts().first().and_then(|host| self.membership(*host));
         let belongs = first.is_some_and(|membership| membership.roster().is_current(&id));
         !belongs || self.ledger.may_have_lost(host, at_ms)
     }
@@ -228,7 +242,8 @@ impl AgentSimulation<'_> {
     /// minutes, so the check is repeated once if a GC round ran during it.
     pub(super) fn check_quiescence(&mut self) -> Result<(), InvariantViolation> {
         let agreements = |world: &Self| {
-            let members = world.members().into_iter().filter_map(|host| world.membership(host));
+            let members =
+                world.member_hosts().into_iter().filter_map(|host| world.membership(host));
             members.map(|member| member.replica.progress().borrow().cuts).max()
         };
         let before = agreements(self);
@@ -244,7 +259,7 @@ impl AgentSimulation<'_> {
     /// Checks that no disk is written and no member changes state.
     fn check_idle(&mut self) -> Result<(), InvariantViolation> {
         let commits = |world: &Self| -> Vec<u64> {
-            world.hosts.iter().map(|host| host.disk.commits()).collect()
+            world.hosts.iter().map(|host| host.disk.commit_count()).collect()
         };
         let before = commits(self);
         let end_ms = self.now_ms() + QUIET_MS;
@@ -252,19 +267,19 @@ impl AgentSimulation<'_> {
             self.step()?;
             if self.bug == Some(AgentSimBug::WritesWhileIdle) && self.now_ms().is_multiple_of(5_000)
             {
-                let chatterer = self.members()[0];
-                self.write(chatterer, Wait::Local);
+                let chatterer = self.member_hosts()[0];
+                self.write_unique_value(chatterer, Wait::Local);
                 continue;
             }
             let after = commits(self);
-            ensure(Invariant::Quiet, before == after, || {
+            ensure_invariant(Invariant::Quiet, before == after, || {
                 format!(
                     "the hosts are idle, and their disks were at {before:?} and are at {after:?}"
                 )
             })?;
             let unrest =
-                self.divergence().filter(|_| self.bug != Some(AgentSimBug::WritesWhileIdle));
-            ensure(Invariant::Quiet, unrest.is_none(), || {
+                self.divergence_reason().filter(|_| self.bug != Some(AgentSimBug::WritesWhileIdle));
+            ensure_invariant(Invariant::Quiet, unrest.is_none(), || {
                 format!("all was at rest, nothing happened, and {}", unrest.unwrap_or_default())
             })?;
         }
@@ -274,14 +289,14 @@ impl AgentSimulation<'_> {
     /// Checks that all members can still write and replicate, and that removed and uninvited nodes
     /// cannot join.
     pub(super) fn check_admission(&mut self) -> Result<(), InvariantViolation> {
-        for host in self.members() {
-            self.write(host, Wait::Local);
+        for host in self.member_hosts() {
+            self.write_unique_value(host, Wait::Local);
         }
-        let member = self.members()[0];
+        let member = self.member_hosts()[0];
         let made = self.send_and_wait(member, SimCommand::Invite { uses: Uses::default() })?;
         let Some(Ok(SimReply::Invited { token, id })) = made else {
             let found = || format!("h{member} does not invite: {made:?}");
-            return ensure(Invariant::AlwaysWritable, false, found);
+            return ensure_invariant(Invariant::AlwaysWritable, false, found);
         };
         let removed: Vec<usize> = (0..self.hosts.len())
             .filter(|host| {
@@ -298,16 +313,18 @@ impl AgentSimulation<'_> {
                 let name = "again".to_owned();
                 let ask = SimCommand::Join { token: token.clone(), name };
                 let joined = self.send_and_wait(host, ask)?;
-                ensure(Invariant::RemovedStaysRemoved, !matches!(joined, Some(Ok(_))), || {
-                    format!("h{host} was removed, and joined again: {joined:?}")
-                })?;
+                ensure_invariant(
+                    Invariant::RemovedStaysRemoved,
+                    !matches!(joined, Some(Ok(_))),
+                    || format!("h{host} was removed, and joined again: {joined:?}"),
+                )?;
             }
         }
         self.send_and_wait(member, SimCommand::Revoke { invite: id })?;
         let uninvited = self.hosts.len() - 1;
         let ask = SimCommand::Join { token, name: "stranger".into() };
         let joined = self.send_and_wait(uninvited, ask)?;
-        ensure(Invariant::OnlyInvitedNodes, matches!(joined, Some(Err(_))), || {
+        ensure_invariant(Invariant::OnlyInvitedNodes, matches!(joined, Some(Err(_))), || {
             format!("an invitation was revoked, and h{uninvited} came in by it: {joined:?}")
         })?;
         self.wait_for_convergence()?;

@@ -64,13 +64,13 @@ impl SimFaultBudget {
 
     /// Uses up one of the allowed member losses (a leave, removal or destruction). Returns `false`
     /// if none is left.
-    pub(super) fn spend_member(&mut self) -> bool {
+    pub(super) fn try_spend_member_loss(&mut self) -> bool {
         let left = self.members.checked_sub(1);
         self.members = left.unwrap_or(0);
         left.is_some()
     }
 
-    pub(super) fn disk_failed(&self, host: usize) -> bool {
+    pub(super) fn has_disk_failed(&self, host: usize) -> bool {
         self.disks_failed.contains(&host)
     }
 }
@@ -110,16 +110,16 @@ impl AgentSimulation<'_> {
         let runs = self.states[host].is_running;
         match fault {
             AgentSimFault::NetworkConditions => self.randomize_network(),
-            AgentSimFault::Partition => self.partition(false),
-            AgentSimFault::PartitionOneWay => self.partition(true),
+            AgentSimFault::Partition => self.partition_hosts(false),
+            AgentSimFault::PartitionOneWay => self.partition_hosts(true),
             AgentSimFault::Heal => self.heal_partitions(),
-            AgentSimFault::Freeze => self.freeze(host),
+            AgentSimFault::Freeze => self.freeze_host(host),
             AgentSimFault::Crash if runs => {
-                self.crash(host)?;
+                self.crash_agent(host)?;
                 self.schedule_restart(host);
             }
             AgentSimFault::Stop if runs => drop(self.send_command(host, SimCommand::Stop)),
-            AgentSimFault::Snapshot if self.members().contains(&host) => {
+            AgentSimFault::Snapshot if self.member_hosts().contains(&host) => {
                 let taken_ms = self.now_ms();
                 let disk = self.hosts[host].disk.snapshot();
                 self.states[host].snapshot = Some(Snapshot { taken_ms, disk });
@@ -128,13 +128,13 @@ impl AgentSimulation<'_> {
             AgentSimFault::RollBack if runs && self.budget.roll_backs > 0 => {
                 let Some(snapshot) = self.states[host].snapshot.take() else { return Ok(()) };
                 self.budget.roll_backs -= 1;
-                self.crash(host)?;
+                self.crash_agent(host)?;
                 let now_ms = self.now_ms();
                 self.log_event(format_args!("h{host} is as it was at {} ms", snapshot.taken_ms));
                 self.hosts[host].disk.roll_back(&snapshot.disk);
                 self.ledger.record_rollback(host, snapshot.taken_ms, now_ms);
-                self.states[host].fate = HostLifecycle::Present;
-                self.states[host].seen.reset();
+                self.states[host].lifecycle = HostLifecycle::Present;
+                self.states[host].observations.reset();
                 self.schedule_restart(host);
             }
             AgentSimFault::DiskFails if runs => {
@@ -143,13 +143,13 @@ impl AgentSimulation<'_> {
                 self.budget.disks_failed.insert(host);
             }
             AgentSimFault::Destroy
-                if self.members().contains(&host)
-                    && self.is_not_the_last(host)
-                    && self.budget.spend_member() =>
+                if self.member_hosts().contains(&host)
+                    && self.has_other_remaining_member(host)
+                    && self.budget.try_spend_member_loss() =>
             {
-                self.crash(host)?;
+                self.crash_agent(host)?;
                 self.log_event(format_args!("h{host} is destroyed"));
-                self.states[host].fate = HostLifecycle::Destroyed;
+                self.states[host].lifecycle = HostLifecycle::Destroyed;
                 self.states[host].token = None;
                 self.ledger.record_destruction(host);
             }
@@ -175,12 +175,12 @@ impl AgentSimulation<'_> {
     /// Creates a random partition, usually in both directions.
     pub(super) fn partition_randomly(&mut self) {
         let one_way = self.rng.chance(30);
-        self.partition(one_way);
+        self.partition_hosts(one_way);
     }
 
     /// Partitions a random subset of hosts from the others. With `one_way`, the subset still
     /// receives packets.
-    fn partition(&mut self, one_way: bool) {
+    fn partition_hosts(&mut self, one_way: bool) {
         let rng = &mut self.rng;
         let (left, right): (Vec<usize>, Vec<usize>) =
             (0..self.hosts.len()).partition(|_| rng.chance(40));
@@ -208,7 +208,7 @@ impl AgentSimulation<'_> {
     }
 
     /// Holds all packets to and from a host for a while, as if it were frozen.
-    fn freeze(&mut self, host: usize) {
+    fn freeze_host(&mut self, host: usize) {
         let for_ms = self.rng.between(200, 5_000);
         self.log_event(format_args!("h{host} is frozen for {for_ms} ms"));
         for other in (0..self.hosts.len()).filter(|other| *other != host) {
@@ -232,15 +232,15 @@ impl AgentSimulation<'_> {
 
     /// Partitions the hosts for long enough that their in-memory state about each other can expire.
     pub(super) fn run_long_partition(&mut self) -> Result<(), InvariantViolation> {
-        self.partition(false);
+        self.partition_hosts(false);
         let end_ms = self.now_ms() + self.rng.between(LONG_PARTITION_MS.0, LONG_PARTITION_MS.1);
         while self.now_ms() < end_ms {
             self.step()?;
             self.start_due_agents();
             if self.now_ms().is_multiple_of(LONG_PARTITION_WRITE_INTERVAL_MS) {
-                let members = self.members();
+                let members = self.member_hosts();
                 if let Some(host) = self.rng.pick(&members).copied() {
-                    self.write(host, Wait::Local);
+                    self.write_unique_value(host, Wait::Local);
                 }
             }
         }
@@ -248,18 +248,18 @@ impl AgentSimulation<'_> {
     }
 
     /// Kills a host's agent and checks its disk.
-    fn crash(&mut self, host: usize) -> Result<(), InvariantViolation> {
+    fn crash_agent(&mut self, host: usize) -> Result<(), InvariantViolation> {
         self.log_event(format_args!("h{host} is killed"));
         self.sim.crash(self.hosts[host].ip());
         self.on_agent_stopped(host);
         self.hosts[host].disk.crash();
-        self.check_disk(host)
+        self.check_acked_writes_on_disk(host)
     }
 
     /// Records that a host's agent has stopped, and schedules its restart.
     pub(super) fn on_agent_stopped(&mut self, host: usize) {
         self.states[host].is_running = false;
-        self.hosts[host].clear();
+        self.hosts[host].clear_agent_handles();
         self.pending.retain(|_, pending| pending.host != host);
         if !self.budget.starts_ms.iter().any(|(_, due)| *due == host) {
             self.schedule_restart(host);
@@ -279,12 +279,12 @@ impl AgentSimulation<'_> {
         let (due, rest): (Vec<_>, Vec<_>) = starts.into_iter().partition(|(at, _)| *at <= now_ms);
         self.budget.starts_ms = rest;
         for (_, host) in due {
-            self.start(host);
+            self.start_agent(host);
         }
     }
 
-    fn start(&mut self, host: usize) {
-        if self.states[host].is_running || self.states[host].fate == HostLifecycle::Destroyed {
+    fn start_agent(&mut self, host: usize) {
+        if self.states[host].is_running || self.states[host].lifecycle == HostLifecycle::Destroyed {
             return;
         }
         if self.rng.chance(20) {
@@ -299,13 +299,13 @@ impl AgentSimulation<'_> {
     }
 
     /// Ends all faults.
-    pub(super) fn heal(&mut self) {
+    pub(super) fn end_all_faults(&mut self) {
         self.log_event(format_args!("all faults end"));
         self.medium.set_fault_rates(0, 0);
         self.sim.set_max_message_latency(LATENCY_CALM);
         self.heal_partitions();
         if self.bug == Some(AgentSimBug::NeverHeals)
-            && let Some(cut) = self.members().first().copied()
+            && let Some(cut) = self.member_hosts().first().copied()
         {
             for other in (0..self.hosts.len()).filter(|other| *other != cut) {
                 self.sim.partition(self.hosts[cut].ip(), self.hosts[other].ip());
@@ -313,6 +313,6 @@ impl AgentSimulation<'_> {
         }
         self.budget.starts_ms.clear();
         self.budget.releases_ms.clear();
-        (0..self.hosts.len()).for_each(|host| self.start(host));
+        (0..self.hosts.len()).for_each(|host| self.start_agent(host));
     }
 }

@@ -8,7 +8,7 @@ use peerage::membership::Membership;
 use peerage_proto::id::NodeId;
 use peerage_proto::replica::SignedChange;
 use peerage_proto::roster::{MembershipState, Roster};
-use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure};
+use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure_invariant};
 
 use super::AgentSimulation;
 use crate::host::SimCommand;
@@ -37,15 +37,15 @@ impl HostObservations {
 impl AgentSimulation<'_> {
     /// Checks the invariants on every running member.
     pub(super) fn check_invariants(&mut self) -> Result<(), InvariantViolation> {
-        for host in self.members() {
+        for host in self.member_hosts() {
             if let Some(membership) = self.membership(host) {
-                self.check_member(host, &membership)?;
+                self.check_member_invariants(host, &membership)?;
             }
         }
         self.check_command_timeouts()
     }
 
-    fn check_member(
+    fn check_member_invariants(
         &mut self,
         host: usize,
         membership: &Membership,
@@ -57,9 +57,9 @@ impl AgentSimulation<'_> {
             let standing = roster.member(id).map(|member| &member.standing);
             matches!(standing, Some(MembershipState::Removed(_)))
         };
-        let seen = &mut self.states[host].seen;
+        let seen = &mut self.states[host].observations;
         let back = seen.removed.iter().find(|id| !removed(id));
-        ensure(Invariant::RemovedStaysRemoved, back.is_none(), || {
+        ensure_invariant(Invariant::RemovedStaysRemoved, back.is_none(), || {
             format!("h{host} knew that {back:?} is removed, and no longer does")
         })?;
         let all: Vec<NodeId> = roster.all().map(|member| member.id).collect();
@@ -69,12 +69,14 @@ impl AgentSimulation<'_> {
         seen.connected_ms.retain(|id, _| connected.contains(id));
         for id in connected {
             let since_ms = *seen.connected_ms.entry(id).or_insert(now_ms);
-            ensure(Invariant::RemovedStaysRemoved, now_ms - since_ms <= DISCONNECT_MAX_MS, || {
-                format!("h{host} goes on talking with {id:?}, which it knows to be removed")
-            })?;
+            ensure_invariant(
+                Invariant::RemovedStaysRemoved,
+                now_ms - since_ms <= DISCONNECT_MAX_MS,
+                || format!("h{host} goes on talking with {id:?}, which it knows to be removed"),
+            )?;
         }
         let uninvited = all.iter().find(|id| !self.ledger.invited.contains(id));
-        ensure(Invariant::OnlyInvitedNodes, uninvited.is_none(), || {
+        ensure_invariant(Invariant::OnlyInvitedNodes, uninvited.is_none(), || {
             format!("h{host} has {uninvited:?} in its roster, whom nobody invited")
         })
     }
@@ -82,7 +84,7 @@ impl AgentSimulation<'_> {
     /// Checks that no pending command has exceeded the time limit for its kind.
     fn check_command_timeouts(&self) -> Result<(), InvariantViolation> {
         for (number, pending) in &self.pending {
-            let waited_ms = self.now_ms() - pending.asked_ms;
+            let waited_ms = self.now_ms() - pending.sent_ms;
             let bound_ms = match pending.command {
                 SimCommand::Join { .. } => 180_000,
                 // A rename gets a longer limit because it waits for any join in progress, which in
@@ -93,7 +95,7 @@ impl AgentSimulation<'_> {
             };
             let Some(_) = waited_ms.checked_sub(bound_ms) else { continue };
             let host = pending.host;
-            ensure(Invariant::RequestsComplete, false, || {
+            ensure_invariant(Invariant::RequestsComplete, false, || {
                 format!(
                     "h{host} has not answered {number} in {waited_ms} ms: {:?}",
                     pending.command
@@ -104,7 +106,7 @@ impl AgentSimulation<'_> {
     }
 
     /// Checks that all writes acknowledged by the host's agent are on its disk.
-    pub(super) fn check_disk(&self, host: usize) -> Result<(), InvariantViolation> {
+    pub(super) fn check_acked_writes_on_disk(&self, host: usize) -> Result<(), InvariantViolation> {
         let image = self.hosts[host].disk.stored_state();
         if !image.meta.contains_key("datacenter") {
             return Ok(());
@@ -112,11 +114,13 @@ impl AgentSimulation<'_> {
         let changes =
             image.changes.iter().filter_map(|b| SignedChange::decode_trusted(b.clone()).ok());
         let stored: BTreeSet<String> = changes.map(|change| change.stamp().to_string()).collect();
-        let kept = self.ledger.writes.iter().filter(|kept| kept.host == host);
-        for kept in kept.filter(|kept| !self.ledger.may_have_lost(host, kept.at_ms)) {
-            ensure(Invariant::AcknowledgedMeansKept, stored.contains(&kept.stamp), || {
-                format!("h{host} acknowledged {kept:?}, and it is not on its disk")
-            })?;
+        let write = self.ledger.writes.iter().filter(|write| write.host == host);
+        for write in write.filter(|write| !self.ledger.may_have_lost(host, write.at_ms)) {
+            ensure_invariant(
+                Invariant::AcknowledgedMeansKept,
+                stored.contains(&write.stamp),
+                || format!("h{host} acknowledged {write:?}, and it is not on its disk"),
+            )?;
         }
         Ok(())
     }
@@ -131,7 +135,7 @@ impl AgentSimulation<'_> {
 fn check_unique_names(host: usize, roster: &Roster) -> Result<(), InvariantViolation> {
     let mut shown = BTreeSet::new();
     let twice = roster.current().find(|member| !shown.insert(&member.name));
-    ensure(Invariant::NamesAreUnique, twice.is_none(), || {
+    ensure_invariant(Invariant::NamesAreUnique, twice.is_none(), || {
         format!("h{host} shows two members as {:?}", twice.map(|member| &member.name))
     })?;
     let mut earliest = BTreeMap::new();
@@ -143,7 +147,7 @@ fn check_unique_names(host: usize, roster: &Roster) -> Result<(), InvariantViola
         }
     }
     let wrong = earliest.iter().find(|(given, (_, _, shown))| *given != shown);
-    ensure(Invariant::NamesAreUnique, wrong.is_none(), || {
+    ensure_invariant(Invariant::NamesAreUnique, wrong.is_none(), || {
         format!("h{host} does not leave a name to the earliest claim: {wrong:?}")
     })
 }

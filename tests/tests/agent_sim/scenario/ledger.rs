@@ -16,8 +16,8 @@ pub(super) struct AckedSimWrite {
     pub(super) at_ms: u64,
     /// Number of nodes that had stored the write when it was acknowledged. The next field is the
     /// total number of nodes.
-    pub(super) on: u32,
-    pub(super) of: u32,
+    pub(super) replicated_count: u32,
+    pub(super) member_count: u32,
 }
 
 /// An acknowledged removal.

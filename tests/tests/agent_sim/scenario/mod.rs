@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use peerage::api::ApiResult;
 use peerage_proto::overlay::{ACTIVE_VIEW_MAX, ACTIVE_VIEW_MIN};
-use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure};
+use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure_invariant};
 use peerage_tests::sim::log::EventLog;
 use peerage_tests::sim::rng::SimRng;
 use turmoil::Sim;
@@ -76,13 +76,13 @@ pub(crate) struct Outcome {
     /// Number of packets sent.
     pub(crate) packets: u64,
     /// Simulated duration of the run.
-    pub(crate) lasted_ms: u64,
+    pub(crate) duration_ms: u64,
     /// Time from the end of the faults until convergence.
-    pub(crate) rest_ms: u64,
+    pub(crate) convergence_ms: u64,
     /// Number of acknowledged writes.
     pub(crate) acknowledged: usize,
     /// The invariant violation that ended the run, if any.
-    pub(crate) broken: Option<InvariantViolation>,
+    pub(crate) violation: Option<InvariantViolation>,
 }
 
 /// A command that awaits its response.
@@ -90,19 +90,19 @@ pub(crate) struct Outcome {
 struct PendingSimCommand {
     host: usize,
     command: SimCommand,
-    asked_ms: u64,
+    sent_ms: u64,
 }
 
 /// The simulation driver's state for one host.
 #[derive(Debug)]
 struct SimHostState {
     is_running: bool,
-    fate: HostLifecycle,
+    lifecycle: HostLifecycle,
     /// The join token, while this host is trying to join. The host retries until it is admitted or
     /// permanently refused.
     token: Option<String>,
     snapshot: Option<Snapshot>,
-    seen: HostObservations,
+    observations: HostObservations,
 }
 
 pub(crate) struct AgentSimulation<'a> {
@@ -120,9 +120,9 @@ pub(crate) struct AgentSimulation<'a> {
     /// The join tokens that members have issued so far.
     tokens: Vec<String>,
     checked_ms: u64,
-    rest_ms: u64,
+    convergence_ms: u64,
     /// The compromised host, if the run has one.
-    hostile: Option<usize>,
+    compromised_host: Option<usize>,
     /// Separate random generator for attacks, so that they do not affect the run's other random
     /// choices.
     attack_rng: SimRng,
@@ -133,9 +133,9 @@ pub(crate) struct AgentSimulation<'a> {
 impl AgentSimulation<'_> {
     /// Runs the simulation for `seed`. An agent that leaves the cluster archives its data in the
     /// directory `backups`. Nothing else touches the real file system.
-    pub(crate) fn run(seed: u64, bug: Option<AgentSimBug>, backups: &Path) -> Outcome {
+    pub(crate) fn run_with_seed(seed: u64, bug: Option<AgentSimBug>, backups: &Path) -> Outcome {
         let mut rng = SimRng::new(seed);
-        let is_sparse = is_sparse();
+        let is_sparse = is_sparse_mode();
         let members = rng.between(if is_sparse { HOSTS.1 } else { HOSTS.0 }, HOSTS.1) as usize;
         let medium = SimMedium::new(SimRng::new(rng.next_u64()));
         let mut sim = turmoil::Builder::new()
@@ -185,8 +185,8 @@ impl AgentSimulation<'_> {
             writes: 0,
             tokens: Vec::new(),
             checked_ms: 0,
-            rest_ms: 0,
-            hostile: None,
+            convergence_ms: 0,
+            compromised_host: None,
             attack_rng: SimRng::new(!seed),
             log: EventLog::new(),
             bug,
@@ -196,10 +196,10 @@ impl AgentSimulation<'_> {
         Outcome {
             digest: digest ^ world.log.digest().rotate_left(1),
             packets,
-            lasted_ms: world.now_ms(),
-            rest_ms: world.rest_ms,
+            duration_ms: world.now_ms(),
+            convergence_ms: world.convergence_ms,
             acknowledged: world.ledger.writes.len(),
-            broken,
+            violation: broken,
             log: world.log,
         }
     }
@@ -210,21 +210,21 @@ impl AgentSimulation<'_> {
         self.log_event(format_args!("{early} hosts come in at once, {late} later, and one never"));
         while self.hosts.iter().any(|host| host.node().is_none()) {
             self.step()?;
-            ensure(Invariant::AlwaysWritable, self.now_ms() < START_MAX_MS, || {
+            ensure_invariant(Invariant::AlwaysWritable, self.now_ms() < START_MAX_MS, || {
                 "not all agents start".into()
             })?;
         }
         self.create_cluster()?;
         self.randomize_network();
-        self.join_storm(early)?;
+        self.join_concurrently(early)?;
         if early >= HOSTS_MIN_FOR_ATTACKER && self.attack_rng.chance(HOSTILE_PERCENT) {
-            self.hostile = Some(self.attack_rng.between(1, early as u64 - 1) as usize);
+            self.compromised_host = Some(self.attack_rng.between(1, early as u64 - 1) as usize);
         }
         self.run_fault_phase(early..members)?;
         if self.rng.chance(LONG_PARTITION_PERCENT) {
             self.run_long_partition()?;
         }
-        self.heal();
+        self.end_all_faults();
         self.remove_compromised_host()?;
         self.wait_for_convergence()?;
         self.check_acknowledged_writes()?;
@@ -235,8 +235,8 @@ impl AgentSimulation<'_> {
     /// Advances the network and all agents by one step.
     fn step(&mut self) -> Result<(), InvariantViolation> {
         let stepped = self.sim.step().map(drop).map_err(|error| error.to_string());
-        let failure = stepped.err().or_else(panics::first);
-        ensure(Invariant::AlwaysWritable, failure.is_none(), || {
+        let failure = stepped.err().or_else(panics::first_panic);
+        ensure_invariant(Invariant::AlwaysWritable, failure.is_none(), || {
             format!("an agent failed: {}", failure.unwrap_or_default())
         })?;
         for host in 0..self.hosts.len() {
@@ -247,9 +247,11 @@ impl AgentSimulation<'_> {
                 // The agent exited with an error. Treat this like a crash, and schedule a restart.
                 self.log_event(format_args!("the agent of h{host} gives up: {cause}"));
                 self.on_agent_stopped(host);
-                ensure(Invariant::AlwaysWritable, self.budget.disk_failed(host), || {
-                    format!("the agent of h{host} gave up: {cause}")
-                })?;
+                ensure_invariant(
+                    Invariant::AlwaysWritable,
+                    self.budget.has_disk_failed(host),
+                    || format!("the agent of h{host} gave up: {cause}"),
+                )?;
             }
         }
         if self.now_ms() >= self.checked_ms + CHECK_INTERVAL_MS {
@@ -274,9 +276,9 @@ impl AgentSimulation<'_> {
     fn send_and_wait(
         &mut self,
         host: usize,
-        ask: SimCommand,
+        command: SimCommand,
     ) -> Result<Option<ApiResult<SimReply>>, InvariantViolation> {
-        let number = self.send_command(host, ask);
+        let number = self.send_command(host, command);
         self.wait_for_reply(number)
     }
 
@@ -293,21 +295,21 @@ impl SimHostState {
     fn new() -> Self {
         Self {
             is_running: true,
-            fate: HostLifecycle::Present,
+            lifecycle: HostLifecycle::Present,
             token: None,
             snapshot: None,
-            seen: HostObservations::default(),
+            observations: HostObservations::default(),
         }
     }
 }
 
 /// Returns a random clock offset of at most `most_ms` in either direction.
-fn random_skew(rng: &mut SimRng, most_ms: i64) -> i64 {
-    rng.between(0, 2 * most_ms as u64) as i64 - most_ms
+fn random_skew(rng: &mut SimRng, max_ms: i64) -> i64 {
+    rng.between(0, 2 * max_ms as u64) as i64 - max_ms
 }
 
 /// Returns whether `PEERAGE_SPARSE` is set, which makes every run use seven hosts that are not
 /// fully connected.
-pub(crate) fn is_sparse() -> bool {
+pub(crate) fn is_sparse_mode() -> bool {
     std::env::var_os("PEERAGE_SPARSE").is_some()
 }

@@ -7,7 +7,7 @@ use peerage::api::ApiResult;
 use peerage_proto::api::invites::Uses;
 use peerage_proto::api::{ErrorCode, Wait};
 use peerage_proto::roster::Roster;
-use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure};
+use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure_invariant};
 
 use super::faults::HostLifecycle;
 use super::ledger::{AckedSimRemoval, AckedSimWrite};
@@ -55,23 +55,25 @@ impl AgentSimulation<'_> {
     pub(super) fn create_cluster(&mut self) -> Result<(), InvariantViolation> {
         self.ledger.invited.insert(self.hosts[0].id());
         let founded = self.send_and_wait(0, SimCommand::Create)?;
-        ensure(Invariant::AlwaysWritable, matches!(founded, Some(Ok(_))), || {
+        ensure_invariant(Invariant::AlwaysWritable, matches!(founded, Some(Ok(_))), || {
             format!("h0 could not found a Data Center: {founded:?}")
         })?;
         self.send_and_wait(0, SimCommand::Invite { uses: Uses::Any })?;
-        ensure(Invariant::AlwaysWritable, !self.tokens.is_empty(), || "h0 could not invite".into())
+        ensure_invariant(Invariant::AlwaysWritable, !self.tokens.is_empty(), || {
+            "h0 could not invite".into()
+        })
     }
 
     /// Joins the first `members` hosts concurrently.
-    pub(super) fn join_storm(&mut self, members: usize) -> Result<(), InvariantViolation> {
+    pub(super) fn join_concurrently(&mut self, members: usize) -> Result<(), InvariantViolation> {
         let begun_ms = self.now_ms();
         for host in 1..members {
-            self.join(host, self.tokens[0].clone());
+            self.start_join(host, self.tokens[0].clone());
         }
         while (1..members).any(|host| self.states[host].token.is_some()) {
             self.step()?;
             self.retry_joins();
-            ensure(
+            ensure_invariant(
                 Invariant::AlwaysWritable,
                 self.now_ms() < begun_ms + JOIN_STORM_MAX_MS,
                 || {
@@ -86,11 +88,11 @@ impl AgentSimulation<'_> {
     }
 
     /// Starts a join on `host`.
-    fn join(&mut self, host: usize, token: String) {
+    fn start_join(&mut self, host: usize, token: String) {
         self.ledger.invited.insert(self.hosts[host].id());
         // Reset the observations of this host. If it was a member before, it discarded its roster
         // on leaving, and the roster that it gets now can lack removals that it once knew.
-        self.states[host].seen.reset();
+        self.states[host].observations.reset();
         self.states[host].token = Some(token.clone());
         let is_contested = self.rng.chance(15);
         let name = if is_contested { CONTESTED_NAME.to_owned() } else { self.hosts[host].name() };
@@ -116,7 +118,7 @@ impl AgentSimulation<'_> {
     /// Runs the operator workload while injecting faults. The `late` hosts join during this phase.
     pub(super) fn run_fault_phase(
         &mut self,
-        mut late: Range<usize>,
+        mut late_joiners: Range<usize>,
     ) -> Result<(), InvariantViolation> {
         let end_ms = self.now_ms() + self.rng.between(FAULT_PHASE_MS.0, FAULT_PHASE_MS.1);
         let mut work_ms = 0;
@@ -129,8 +131,8 @@ impl AgentSimulation<'_> {
             self.release_due_packets();
             if self.now_ms() >= work_ms {
                 work_ms = self.now_ms() + self.rng.between(WORK_EVERY_MS.0, WORK_EVERY_MS.1);
-                self.run_operator_action(&mut late);
-                self.attack();
+                self.run_operator_action(&mut late_joiners);
+                self.run_random_attack();
             }
             if self.now_ms() >= fault_ms {
                 fault_ms = self.now_ms() + self.rng.between(300, 3_000);
@@ -147,8 +149,11 @@ impl AgentSimulation<'_> {
     }
 
     /// Runs a random attack from the compromised host, if there is one.
-    fn attack(&mut self) {
-        let Some(host) = self.hostile.filter(|host| self.members().contains(host)) else { return };
+    fn run_random_attack(&mut self) {
+        let Some(host) = self.compromised_host.filter(|host| self.member_hosts().contains(host))
+        else {
+            return;
+        };
         if self.attack_rng.chance(ATTACK_PERCENT) {
             let attack = *self.attack_rng.pick(&Attack::ALL).expect("there are some");
             let path = self.attack_rng.pick(&SHARED).expect("there are some").to_string();
@@ -159,15 +164,15 @@ impl AgentSimulation<'_> {
 
     /// Removes the compromised host through an honest member.
     pub(super) fn remove_compromised_host(&mut self) -> Result<(), InvariantViolation> {
-        let Some(hostile) = self.hostile else { return Ok(()) };
+        let Some(hostile) = self.compromised_host else { return Ok(()) };
         let node = self.hosts[hostile].id().to_string();
-        let members = self.members();
+        let members = self.member_hosts();
         let honest = members.iter().copied().find(|host| *host != hostile);
         let Some(honest) = honest.filter(|_| members.contains(&hostile)) else { return Ok(()) };
         self.send_and_wait(honest, SimCommand::Remove { node }).map(drop)
     }
 
-    fn run_operator_action(&mut self, late: &mut Range<usize>) {
+    fn run_operator_action(&mut self, late_joiners: &mut Range<usize>) {
         let action = self.rng.pick_weighted(&[
             (60, SimOperatorAction::Write),
             (10, SimOperatorAction::WriteEverywhere),
@@ -178,20 +183,20 @@ impl AgentSimulation<'_> {
             (2, SimOperatorAction::Leave),
             (6, SimOperatorAction::Status),
         ]);
-        let members = self.members();
+        let members = self.member_hosts();
         let Some(host) = self.rng.pick(&members).copied() else { return };
         match action {
-            SimOperatorAction::Write => self.write(host, Wait::Local),
-            SimOperatorAction::WriteEverywhere => self.write(host, Wait::All),
+            SimOperatorAction::Write => self.write_unique_value(host, Wait::Local),
+            SimOperatorAction::WriteEverywhere => self.write_unique_value(host, Wait::All),
             SimOperatorAction::Invite => {
                 let uses = if self.rng.chance(40) { Uses::default() } else { Uses::Any };
                 self.send_command(host, SimCommand::Invite { uses });
             }
             SimOperatorAction::Admit => {
                 let token = self.rng.pick(&self.tokens).cloned();
-                let newcomer = late.next().or_else(|| self.take_departed_host());
+                let newcomer = late_joiners.next().or_else(|| self.take_departed_host());
                 if let (Some(newcomer), Some(token)) = (newcomer, token) {
-                    self.join(newcomer, token);
+                    self.start_join(newcomer, token);
                 }
             }
             SimOperatorAction::Rename => {
@@ -208,16 +213,16 @@ impl AgentSimulation<'_> {
             SimOperatorAction::Remove => {
                 let others: Vec<_> = members.into_iter().filter(|other| *other != host).collect();
                 if let Some(other) = self.rng.pick(&others).copied()
-                    && self.is_not_the_last(other)
-                    && self.may_remove(other)
-                    && self.budget.spend_member()
+                    && self.has_other_remaining_member(other)
+                    && self.is_safe_to_remove(other)
+                    && self.budget.try_spend_member_loss()
                 {
                     let node = self.hosts[other].id().to_string();
                     self.send_command(host, SimCommand::Remove { node });
                 }
             }
             SimOperatorAction::Leave => {
-                if self.is_not_the_last(host) && self.budget.spend_member() {
+                if self.has_other_remaining_member(host) && self.budget.try_spend_member_loss() {
                     self.send_command(host, SimCommand::Leave);
                 }
             }
@@ -226,7 +231,7 @@ impl AgentSimulation<'_> {
     }
 
     /// Returns whether another member would remain without `host`.
-    pub(super) fn is_not_the_last(&self, host: usize) -> bool {
+    pub(super) fn has_other_remaining_member(&self, host: usize) -> bool {
         let goes = |other: &usize| {
             let id = self.hosts[*other].id().to_string();
             let is_asked = |pending: &PendingSimCommand| match &pending.command {
@@ -236,7 +241,7 @@ impl AgentSimulation<'_> {
             };
             self.is_removed(*other) || self.pending.values().any(is_asked)
         };
-        self.members().iter().any(|other| *other != host && !goes(other))
+        self.member_hosts().iter().any(|other| *other != host && !goes(other))
     }
 
     /// Returns whether `host` can be removed now without splitting the cluster for good.
@@ -245,13 +250,13 @@ impl AgentSimulation<'_> {
     /// both resolves this consistently. But a host that only one of the two admitted would then
     /// know no other member, and could only recover by an identity reset, which the simulation does
     /// not support.
-    fn may_remove(&self, host: usize) -> bool {
+    fn is_safe_to_remove(&self, host: usize) -> bool {
         let is_about_to = self
             .pending
             .values()
             .any(|p| p.host == host && matches!(p.command, SimCommand::Remove { .. }));
         let did = self.ledger.removals.iter().any(|removal| removal.by == host);
-        let members = self.members();
+        let members = self.member_hosts();
         let knows_all = |member: &usize| {
             let membership = self.membership(*member);
             let knows =
@@ -271,9 +276,9 @@ impl AgentSimulation<'_> {
     /// recorded as possibly lost, because it archived its data on leaving.
     fn take_departed_host(&mut self) -> Option<usize> {
         let left =
-            |life: &SimHostState| life.is_running && matches!(life.fate, HostLifecycle::Left);
+            |life: &SimHostState| life.is_running && matches!(life.lifecycle, HostLifecycle::Left);
         let host = self.states.iter().position(left)?;
-        self.states[host].fate = HostLifecycle::Present;
+        self.states[host].lifecycle = HostLifecycle::Present;
         // Extend the lost interval into the future, because a write made before the host left can
         // still be acknowledged later.
         self.ledger.record_rollback(host, 0, self.now_ms() + WAIT_MAX_MS);
@@ -283,14 +288,16 @@ impl AgentSimulation<'_> {
     /// Makes each host that its peers reject leave and then rejoin with a token from one of those
     /// peers, as the agent's notice advises. Records that the host's earlier writes might be lost.
     pub(super) fn rejoin_rejected_hosts(&mut self) {
-        for host in self.members() {
-            let contested =
-                self.membership(host).map(|m| m.objections.persistent()).unwrap_or_default();
+        for host in self.member_hosts() {
+            let contested = self
+                .membership(host)
+                .map(|m| m.objections.persistent_rejections())
+                .unwrap_or_default();
             let reported = contested.iter().find(|reported| reported.message.contains("is void"));
             let busy = self.pending.values().any(|p| p.host == host);
             let Some(reported) = reported.filter(|_| !busy) else { continue };
             let is_meant = |other: &usize| reported.by.contains(&self.hosts[*other].id());
-            let Some(helper) = self.members().into_iter().find(is_meant) else { continue };
+            let Some(helper) = self.member_hosts().into_iter().find(is_meant) else { continue };
             self.log_event(format_args!("h{host} is rejected: {}", reported.message));
             self.send_command(helper, SimCommand::Invite { uses: Uses::Any });
             self.send_command(host, SimCommand::Leave);
@@ -300,7 +307,7 @@ impl AgentSimulation<'_> {
     }
 
     /// Returns the indices of the hosts whose agent is running and belongs to the cluster.
-    pub(super) fn members(&self) -> Vec<usize> {
+    pub(super) fn member_hosts(&self) -> Vec<usize> {
         let is_member = |host: &usize| {
             self.states[*host].is_running
                 && self.hosts[*host].node().is_some_and(|node| node.membership().is_some())
@@ -309,7 +316,7 @@ impl AgentSimulation<'_> {
     }
 
     /// Writes a unique value, with equal probability to the host's own document or to a shared one.
-    pub(super) fn write(&mut self, host: usize, wait: Wait) {
+    pub(super) fn write_unique_value(&mut self, host: usize, wait: Wait) {
         self.writes += 1;
         let value = self.writes;
         let (path, field) = if self.rng.chance(50) {
@@ -323,16 +330,16 @@ impl AgentSimulation<'_> {
 
     /// Sends a command to a host's agent and returns its number. Sends nothing if no agent is
     /// running.
-    pub(super) fn send_command(&mut self, host: usize, ask: SimCommand) -> u64 {
+    pub(super) fn send_command(&mut self, host: usize, command: SimCommand) -> u64 {
         self.command_count += 1;
         let number = self.command_count;
-        if self.hosts[host].send_command((number, ask.clone())) {
+        if self.hosts[host].send_command((number, command.clone())) {
             self.log_event(format_args!(
                 "{number}: h{host} is asked to {}",
-                describe_command(&ask)
+                describe_command(&command)
             ));
             let asked_ms = self.now_ms();
-            self.pending.insert(number, PendingSimCommand { host, command: ask, asked_ms });
+            self.pending.insert(number, PendingSimCommand { host, command, sent_ms: asked_ms });
         }
         number
     }
@@ -342,15 +349,16 @@ impl AgentSimulation<'_> {
         &mut self,
         host: usize,
         number: u64,
-        answer: ApiResult<SimReply>,
+        reply: ApiResult<SimReply>,
     ) -> Result<(), InvariantViolation> {
-        let Some(PendingSimCommand { command: ask, asked_ms, .. }) = self.pending.remove(&number)
+        let Some(PendingSimCommand { command, sent_ms: asked_ms, .. }) =
+            self.pending.remove(&number)
         else {
             return Ok(());
         };
         let at_ms = self.now_ms();
         let took_ms = at_ms - asked_ms;
-        match &answer {
+        match &reply {
             Ok(SimReply::Invited { .. } | SimReply::Settings(_)) => {
                 self.log_event(format_args!("{number}: h{host} did, after {took_ms} ms"));
             }
@@ -366,7 +374,7 @@ impl AgentSimulation<'_> {
                 self.log_event(format_args!("{number}: h{host} refuses: {error} ({took_ms} ms)"));
             }
         }
-        match (ask, &answer) {
+        match (command, &reply) {
             (
                 SimCommand::Set { path, field, value, .. },
                 Ok(SimReply::Written { stamp, on, of }),
@@ -379,15 +387,15 @@ impl AgentSimulation<'_> {
                     value,
                     stamp,
                     at_ms,
-                    on,
-                    of,
+                    replicated_count: on,
+                    member_count: of,
                 });
             }
             (SimCommand::Set { .. }, Err(error)) => {
                 // A write is allowed to fail only if the node is leaving or its disk is full.
                 let may = matches!(error.code, ErrorCode::Busy | ErrorCode::Refused)
-                    || (error.code == ErrorCode::Failed && self.budget.disk_failed(host));
-                ensure(Invariant::AlwaysWritable, may, || {
+                    || (error.code == ErrorCode::Failed && self.budget.has_disk_failed(host));
+                ensure_invariant(Invariant::AlwaysWritable, may, || {
                     format!("h{host} does not write: {error}")
                 })?;
             }
@@ -401,18 +409,18 @@ impl AgentSimulation<'_> {
             }
             (SimCommand::Join { name: asked, .. }, Ok(SimReply::Joined { name })) => {
                 self.states[host].token = None;
-                self.states[host].fate = HostLifecycle::Present;
+                self.states[host].lifecycle = HostLifecycle::Present;
                 // The host can end up with a name other than the requested one: if an earlier join
                 // succeeded but its response was lost, the host keeps the name that it already has.
                 let own =
                     [&asked, CONTESTED_NAME, &self.hosts[host].name()].contains(&name.as_str());
                 let own = own || name.starts_with(RENAMED);
-                ensure(Invariant::NamesAreUnique, own || name.contains('~'), || {
+                ensure_invariant(Invariant::NamesAreUnique, own || name.contains('~'), || {
                     format!("h{host} joined as {asked}, and is called {name}")
                 })?;
             }
             (SimCommand::Join { .. }, Err(error)) if error.code == ErrorCode::BadRequest => {
-                ensure(Invariant::AlwaysWritable, false, || {
+                ensure_invariant(Invariant::AlwaysWritable, false, || {
                     format!("a good token is bad: {error}")
                 })?;
             }
@@ -421,22 +429,24 @@ impl AgentSimulation<'_> {
             (SimCommand::Join { .. }, Err(_)) if self.is_removed(host) => {
                 self.states[host].token = None
             }
-            (SimCommand::Leave, Ok(_)) => self.states[host].fate = HostLifecycle::Left,
+            (SimCommand::Leave, Ok(_)) => self.states[host].lifecycle = HostLifecycle::Left,
             (SimCommand::Stop, _) => self.on_agent_stopped(host),
             _ => {}
         }
-        if let Err(error) = &answer {
-            ensure(Invariant::RequestsComplete, error.code != ErrorCode::Internal, || {
-                format!("h{host} failed at an order: {error}")
-            })?;
+        if let Err(error) = &reply {
+            ensure_invariant(
+                Invariant::RequestsComplete,
+                error.code != ErrorCode::Internal,
+                || format!("h{host} failed at an order: {error}"),
+            )?;
         }
-        self.replies.insert(number, answer);
+        self.replies.insert(number, reply);
         Ok(())
     }
 }
 
-fn describe_command(ask: &SimCommand) -> String {
-    match ask {
+fn describe_command(command: &SimCommand) -> String {
+    match command {
         SimCommand::Join { name, .. } => format!("join as {name}"),
         SimCommand::Set { path, field, value, wait } => {
             format!("set {path} {field}={value} on {wait}")

@@ -11,16 +11,16 @@ use peerage_tests::process::rss_bytes;
 use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 
-use super::{guests, names, run, tree_branch, wait_for_guest};
+use super::{guest_names, list_guests, run_cli_line, tree_branch, wait_for_guest};
 
 fn standalone_agent(dockerd: &Dockerd) -> Agent {
-    let mut agent = dockerd.agent("pve-1");
+    let mut agent = dockerd.create_agent("pve-1");
     agent.restart();
     agent
 }
 
 #[track_caller]
-fn wait_for_health(agent: &Agent, health: &str) -> Value {
+fn wait_for_engine_health(agent: &Agent, health: &str) -> Value {
     let engine = || tree_branch(agent, "pve-1")["engines"][0].clone();
     until(&format!("the engine is {health}"), LATER, engine, |engine| engine["health"] == health)
 }
@@ -33,9 +33,10 @@ fn lower_api_version_is_negotiated() {
         let dockerd = Dockerd::with_api_versions(versions, &["web"]);
         let agent = standalone_agent(&dockerd);
         wait_for_guest(&agent, "web", |web| web["state"] == "running");
-        dockerd.set_state("web", "paused");
+        dockerd.set_container_state("web", "paused");
         wait_for_guest(&agent, "web", |web| web["state"] == "paused");
-        let last = dockerd.requests().into_iter().rfind(|path| path.contains("containers/json"));
+        let last =
+            dockerd.requested_paths().into_iter().rfind(|path| path.contains("containers/json"));
         assert_eq!(last, Some(format!("{prefix}/containers/json?all=1")), "{versions:?}");
     }
 }
@@ -43,11 +44,11 @@ fn lower_api_version_is_negotiated() {
 #[test]
 fn unknown_state_is_listed_and_names_are_sanitized() {
     let dockerd = Dockerd::with_containers(&["web", "a\u{1b}[2J/b"]);
-    dockerd.set_state("web", "hibernating");
+    dockerd.set_container_state("web", "hibernating");
     let agent = standalone_agent(&dockerd);
     let web = wait_for_guest(&agent, "web", Value::is_object);
     assert_eq!((&web["state"], &web["engine_state"]), (&json!("unknown"), &json!("hibernating")));
-    assert_eq!(names(&guests(&agent, "")), ["_a[2J_b", "web"]);
+    assert_eq!(guest_names(&list_guests(&agent, "")), ["_a[2J_b", "web"]);
 }
 
 #[test]
@@ -55,12 +56,13 @@ fn only_the_changed_container_is_inspected_again() {
     let all: Vec<String> = (0..500).map(|number| format!("c{number}")).collect();
     let dockerd = Dockerd::with_containers(&all.iter().map(String::as_str).collect::<Vec<_>>());
     let agent = standalone_agent(&dockerd);
-    let dated = || guests(&agent, "").iter().filter(|guest| guest["since"].is_string()).count();
+    let dated =
+        || list_guests(&agent, "").iter().filter(|guest| guest["since"].is_string()).count();
     until("all are inspected", LATER, dated, |count| *count == 500);
-    let inspections = || dockerd.requests().iter().filter(|path| path.len() > 64).count();
+    let inspections = || dockerd.requested_paths().iter().filter(|path| path.len() > 64).count();
     let before = inspections();
 
-    dockerd.set_state("c7", "exited");
+    dockerd.set_container_state("c7", "exited");
 
     wait_for_guest(&agent, "c7", |guest| guest["engine_state"] == "exited (0)");
     assert_eq!((before, inspections()), (500, 501));
@@ -74,7 +76,7 @@ fn dead_container_shows_as_stopped_despite_a_stale_list() {
         wait_for_guest(&agent, "web", |web| web["since"].is_string());
 
         dockerd.set_mode(mode);
-        dockerd.set_state("web", "exited");
+        dockerd.set_container_state("web", "exited");
 
         wait_for_guest(&agent, "web", |web| web["engine_state"] == "exited (0)");
     }
@@ -86,12 +88,12 @@ fn oversized_or_invalid_list_keeps_the_last_known_guests() {
     let agent = standalone_agent(&dockerd);
     wait_for_guest(&agent, "web", |web| web["state"] == "running");
     let before = rss_bytes(agent.pid());
-    for (mode, words) in
+    for (mode, expected) in
         [(DockerdMode::Flood, "larger than 16 MiB"), (DockerdMode::InvalidJson, "cannot be parsed")]
     {
         dockerd.set_mode(mode);
-        let engine = wait_for_health(&agent, "failed");
-        assert!(engine["message"].as_str().unwrap().contains(words), "{engine}");
+        let engine = wait_for_engine_health(&agent, "failed");
+        assert!(engine["message"].as_str().unwrap().contains(expected), "{engine}");
         wait_for_guest(&agent, "web", |web| web["state"] == "running" && web["age_s"].is_number());
         assert!(rss_bytes(agent.pid()) - before < 60e6);
 
@@ -107,7 +109,7 @@ fn truncated_event_stream_triggers_a_full_list() {
     wait_for_guest(&agent, "web", |web| web["state"] == "running");
     dockerd.set_mode(DockerdMode::CutEvents);
     for state in ["paused", "running", "paused"] {
-        dockerd.set_state("web", state);
+        dockerd.set_container_state("web", state);
         wait_for_guest(&agent, "web", |web| web["state"] == state && web["age_s"].is_null());
     }
 }
@@ -115,22 +117,22 @@ fn truncated_event_stream_triggers_a_full_list() {
 #[test]
 fn hung_engine_is_reported_blocks_no_other_and_recovers() {
     let (docker, podman) = (Dockerd::with_containers(&["web"]), Dockerd::with_containers(&["db"]));
-    let mut agent = Agent::named("pve-1")
-        .config(&engines_config(&[("docker", docker.socket()), ("podman", podman.socket())]));
+    let mut agent = Agent::new("pve-1")
+        .with_config(&engines_config(&[("docker", docker.socket()), ("podman", podman.socket())]));
     agent.restart();
     wait_for_guest(&agent, "web", Value::is_object);
 
     docker.set_mode(DockerdMode::Hung);
-    docker.set_state("web", "exited");
+    docker.set_container_state("web", "exited");
 
-    wait_for_health(&agent, "hung");
-    run(&agent, "guest pause pve-1/db").assert_exit(0);
-    let listed = run(&agent, "guests").assert_exit(0);
+    wait_for_engine_health(&agent, "hung");
+    run_cli_line(&agent, "guest pause pve-1/db").assert_exit(0);
+    let listed = run_cli_line(&agent, "guests").assert_exit(0);
     assert!(
         listed.stdout.contains("running (running, ") && listed.stdout.contains("paused"),
         "{listed:?}"
     );
-    listed.assert_stderr(&["docker on pve-1 (hung): it does not answer"]);
+    listed.assert_stderr_contains(&["docker on pve-1 (hung): it does not answer"]);
     assert!(agent.status().to_string().contains("docker (hung)"));
     docker.set_mode(DockerdMode::Healthy);
     wait_for_guest(&agent, "web", |web| web["state"] == "stopped" && web["age_s"].is_null());
@@ -158,22 +160,23 @@ fn ambiguous_guest_name_is_refused_with_both_full_names() {
     let (dockerd, lxc) = (Dockerd::with_containers(&["web"]), tempfile::tempdir().unwrap());
     fs::create_dir(lxc.path().join("web")).unwrap();
     fs::write(lxc.path().join("web/config"), "lxc.net.0.hwaddr = 00:16:3E:00:00:07\n").unwrap();
-    let mut agent = Agent::named("pve-1")
-        .config(&engines_config(&[("docker", dockerd.socket()), ("lxc", lxc.path().into())]));
+    let mut agent = Agent::new("pve-1")
+        .with_config(&engines_config(&[("docker", dockerd.socket()), ("lxc", lxc.path().into())]));
     agent.restart();
-    until("both are listed", LATER, || guests(&agent, "").len(), |count| *count == 2);
+    until("both are listed", LATER, || list_guests(&agent, "").len(), |count| *count == 2);
 
-    run(&agent, "guest stop pve-1/web")
+    run_cli_line(&agent, "guest stop pve-1/web")
         .assert_exit(2)
-        .assert_stderr(&["pve-1/docker:web or pve-1/lxc:web"]);
+        .assert_stderr_contains(&["pve-1/docker:web or pve-1/lxc:web"]);
 
-    assert_eq!(dockerd.actions(), [""; 0]);
+    assert_eq!(dockerd.requested_actions(), [""; 0]);
     assert_eq!(
-        run(&agent, "guest show pve-1/lxc:web --json").assert_exit(0).json()["state"],
+        run_cli_line(&agent, "guest show pve-1/lxc:web --json").assert_exit(0).json()["state"],
         "stopped"
     );
     assert_eq!(
-        run(&agent, "who-has 00-16-3e-00-00-07 --json").assert_exit(0).json()[0]["guest"]["engine"],
+        run_cli_line(&agent, "who-has 00-16-3e-00-00-07 --json").assert_exit(0).json()[0]["guest"]
+            ["engine"],
         "lxc"
     );
 }
@@ -201,7 +204,7 @@ fn pve_engine_lists_only_the_guests_of_this_host() {
     write("nodes/a/lxc/101.conf", "hostname: dns\nonboot: 1\n");
     write("ha/resources.cfg", "vm: 100\n\tstate started\n");
     symlink("nodes/a", pve.path().join("local")).unwrap();
-    let mut agent = Agent::named("pve-1").config(&engines_config(&[("pve", pve.path().into())]));
+    let mut agent = Agent::new("pve-1").with_config(&engines_config(&[("pve", pve.path().into())]));
     agent.restart();
 
     wait_for_guest(&agent, "mail", Value::is_object);
@@ -217,7 +220,7 @@ fn pve_engine_lists_only_the_guests_of_this_host() {
         ])
     };
     assert_eq!(
-        guests(&agent, "").iter().map(summary).collect::<Value>(),
+        list_guests(&agent, "").iter().map(summary).collect::<Value>(),
         json!([
             ["101", "container", "stopped", [], [], "autostart"],
             ["100", "vm", "running", ["bc:24:11:00:00:01"], ["mx", "prod"], "ha"],
@@ -229,10 +232,14 @@ fn pve_engine_lists_only_the_guests_of_this_host() {
 
 #[test]
 fn unknown_engine_or_invalid_path_in_config_is_reported() {
-    for (config, words) in [
+    for (config, expected) in [
         ("[guests]\ndokker = 'off'", "there are: docker"),
         ("[guests]\ndocker = 'on'", "begins with /"),
     ] {
-        Agent::named("pve-1").config(config).run_to_end().assert_exit(2).assert_stderr(&[words]);
+        Agent::new("pve-1")
+            .with_config(config)
+            .run_until_exit()
+            .assert_exit(2)
+            .assert_stderr_contains(&[expected]);
     }
 }

@@ -7,34 +7,34 @@ use peerage_tests::servers::{Protocol, RecordingServer};
 use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 
-use super::{fleet_with_containers, run, wait_for_guest};
+use super::{fleet_with_containers, run_cli_line, wait_for_guest};
 
-fn phase(agent: &Agent) -> Value {
+fn maintenance_phase(agent: &Agent) -> Value {
     agent.members()[1]["maintenance"]["phase"].clone()
 }
 
 #[test]
-fn drain_stops_newest_first_and_resume_starts_only_those() {
+fn drain_stops_newest_guest_first_and_resume_restarts_them() {
     let (mut fleet, dockerd) = fleet_with_containers(&["db", "web", "old"]);
-    dockerd.set_state("old", "exited");
+    dockerd.set_container_state("old", "exited");
     dockerd.create_container("task", json!({"com.docker.swarm.service.name": "jobs"}));
     wait_for_guest(&fleet[1], "task", |task| task["since"].is_string());
 
-    let plan = run(&fleet[0], "node drain pve-2 --dry-run --json").assert_exit(0).json();
+    let plan = run_cli_line(&fleet[0], "node drain pve-2 --dry-run --json").assert_exit(0).json();
     let steps =
         plan["steps"].as_array().unwrap().iter().map(|step| json!([step["name"], step["outcome"]]));
     assert_eq!(
         steps.collect::<Value>(),
         json!([["web", "planned"], ["db", "planned"], ["task", "left"]])
     );
-    assert_eq!((phase(&fleet[1]), dockerd.actions().len()), (Value::Null, 0));
+    assert_eq!((maintenance_phase(&fleet[1]), dockerd.requested_actions().len()), (Value::Null, 0));
 
-    run(&fleet[0], "node drain pve-2 --reason disks")
+    run_cli_line(&fleet[0], "node drain pve-2 --reason disks")
         .assert_exit(0)
-        .assert_stderr(&["about to stop 2 guests", "(drained)"]);
-    until("all know", LATER, || phase(&fleet[0]), |phase| phase == "drained");
+        .assert_stderr_contains(&["about to stop 2 guests", "(drained)"]);
+    until("all know", LATER, || maintenance_phase(&fleet[0]), |phase| phase == "drained");
     assert!(
-        run(&fleet[0], "members state:maintenance")
+        run_cli_line(&fleet[0], "members state:maintenance")
             .assert_exit(0)
             .stdout
             .contains("in maintenance (drained)")
@@ -42,44 +42,56 @@ fn drain_stops_newest_first_and_resume_starts_only_those() {
     fleet[1].kill();
     fleet[1].restart();
     fleet.wait_all_alive();
-    run(&fleet[0], "node resume pve-2").assert_exit(0).assert_stderr(&["not in maintenance"]);
+    run_cli_line(&fleet[0], "node resume pve-2")
+        .assert_exit(0)
+        .assert_stderr_contains(&["not in maintenance"]);
 
-    assert_eq!(dockerd.actions(), ["stop web", "stop db", "start db", "start web"]);
-    until("all know", LATER, || phase(&fleet[0]), Value::is_null);
+    assert_eq!(dockerd.requested_actions(), ["stop web", "stop db", "start db", "start web"]);
+    until("all know", LATER, || maintenance_phase(&fleet[0]), Value::is_null);
 }
 
 #[test]
 fn drain_interrupted_by_a_crash_is_reported_and_resumable() {
     let (mut fleet, dockerd) = fleet_with_containers(&["a", "b", "c"]);
-    dockerd.hold("b", true);
-    run(&fleet[0], "node drain pve-2 --detach").assert_exit(0);
-    until("it has come to b", LATER, || dockerd.actions(), |all| *all == ["stop c", "stop b"]);
+    dockerd.set_actions_blocked("b", true);
+    run_cli_line(&fleet[0], "node drain pve-2 --detach").assert_exit(0);
+    until(
+        "it has come to b",
+        LATER,
+        || dockerd.requested_actions(),
+        |all| *all == ["stop c", "stop b"],
+    );
 
     fleet[1].kill();
-    dockerd.hold("b", false);
+    dockerd.set_actions_blocked("b", false);
     fleet[1].restart();
 
-    until("it is reported", LATER, || phase(&fleet[0]), |phase| phase == "incomplete");
+    until("it is reported", LATER, || maintenance_phase(&fleet[0]), |phase| phase == "incomplete");
     wait_for_guest(&fleet[1], "b", |b| b["state"] == "stopped");
-    run(&fleet[1], "node drain pve-2").assert_exit(0);
-    run(&fleet[1], "node resume pve-2").assert_exit(0);
-    assert_eq!(dockerd.actions(), ["stop c", "stop b", "stop a", "start a", "start b", "start c"]);
+    run_cli_line(&fleet[1], "node drain pve-2").assert_exit(0);
+    run_cli_line(&fleet[1], "node resume pve-2").assert_exit(0);
+    assert_eq!(
+        dockerd.requested_actions(),
+        ["stop c", "stop b", "stop a", "start a", "start b", "start c"]
+    );
 }
 
 #[test]
 fn resume_interrupts_a_drain_after_the_current_guest() {
     let (fleet, dockerd) = fleet_with_containers(&["a", "b"]);
-    dockerd.hold("b", true);
+    dockerd.set_actions_blocked("b", true);
     thread::scope(|scope| {
-        let draining = scope.spawn(|| run(&fleet[0], "node drain pve-2"));
-        until("it has begun", LATER, || dockerd.actions(), |all| *all == ["stop b"]);
-        run(&fleet[0], "node drain pve-2").assert_exit(4).assert_stderr(&["is being drained"]);
-        run(&fleet[0], "node resume pve-2 --detach").assert_exit(0);
-        dockerd.hold("b", false);
+        let draining = scope.spawn(|| run_cli_line(&fleet[0], "node drain pve-2"));
+        until("it has begun", LATER, || dockerd.requested_actions(), |all| *all == ["stop b"]);
+        run_cli_line(&fleet[0], "node drain pve-2")
+            .assert_exit(4)
+            .assert_stderr_contains(&["is being drained"]);
+        run_cli_line(&fleet[0], "node resume pve-2 --detach").assert_exit(0);
+        dockerd.set_actions_blocked("b", false);
         assert!(draining.join().unwrap().assert_exit(1).stdout.contains("interrupted by a resume"));
     });
-    until("it has ended", LATER, || phase(&fleet[1]), Value::is_null);
-    assert_eq!(dockerd.actions(), ["stop b", "start b"]);
+    until("it has ended", LATER, || maintenance_phase(&fleet[1]), Value::is_null);
+    assert_eq!(dockerd.requested_actions(), ["stop b", "start b"]);
 }
 
 #[test]
@@ -87,32 +99,32 @@ fn drain_is_incomplete_if_one_guest_fails_to_stop() {
     let (fleet, dockerd) = fleet_with_containers(&["a"]);
     dockerd.create_container("b", json!({"refuses": "device or resource busy"}));
     wait_for_guest(&fleet[1], "b", |b| b["since"].is_string());
-    let drained = run(&fleet[0], "node drain pve-2").assert_exit(1);
+    let drained = run_cli_line(&fleet[0], "node drain pve-2").assert_exit(1);
     assert!(drained.stdout.contains("device or resource busy"), "{drained:?}");
     assert_eq!(
-        (phase(&fleet[1]), dockerd.actions()),
+        (maintenance_phase(&fleet[1]), dockerd.requested_actions()),
         (json!("incomplete"), vec!["stop b".into(), "stop a".into()])
     );
-    run(&fleet[0], "node resume pve-2").assert_exit(0);
+    run_cli_line(&fleet[0], "node resume pve-2").assert_exit(0);
 }
 
 #[test]
 fn node_going_down_in_maintenance_raises_no_alert() {
     let (mut fleet, _dockerd) = fleet_with_containers(&[]);
     let hook = RecordingServer::start(Protocol::Http);
-    fleet[0].set("notify/hook", json!({"type": "webhook", "method": "post", "url": format!("http://localhost:{}/", hook.port)}));
-    fleet[0].set("notify/all", json!({"type": "matcher", "target": ["hook"]}));
-    until("it is in force", LATER, || fleet[0].why_not_in_use("notify/all"), Value::is_null);
-    run(&fleet[0], "node drain pve-2 --mark-only").assert_exit(0);
+    fleet[0].set_fields("notify/hook", json!({"type": "webhook", "method": "post", "url": format!("http://localhost:{}/", hook.port)}));
+    fleet[0].set_fields("notify/all", json!({"type": "matcher", "target": ["hook"]}));
+    until("it is in force", LATER, || fleet[0].reason_not_applied("notify/all"), Value::is_null);
+    run_cli_line(&fleet[0], "node drain pve-2 --mark-only").assert_exit(0);
 
     fleet[1].kill();
-    until("it is down", LATER, || fleet[0].state_of("pve-2"), |state| state == "down");
+    until("it is down", LATER, || fleet[0].member_state("pve-2"), |state| state == "down");
 
     // Make a later write and wait for its notification. Notifications are delivered in order, so an
     // alert about the down node would have arrived by then.
-    fleet[0].set("app/after", json!({"n": 1}));
+    fleet[0].set_fields("app/after", json!({"n": 1}));
     hook.wait_for(&["app/after"]);
-    assert_eq!(hook.count(r#""kind":"down""#), 0);
+    assert_eq!(hook.count_occurrences(r#""kind":"down""#), 0);
     assert!(
         fleet[0]
             .client()
@@ -122,7 +134,9 @@ fn node_going_down_in_maintenance_raises_no_alert() {
             .unwrap()
             .contains("\npeerage_members_failed 0\n")
     );
-    run(&fleet[0], "node resume pve-2").assert_exit(5).assert_stderr(&["--mark-only"]);
-    run(&fleet[0], "node resume pve-2 --mark-only").assert_exit(0);
-    assert_eq!(phase(&fleet[0]), Value::Null);
+    run_cli_line(&fleet[0], "node resume pve-2")
+        .assert_exit(5)
+        .assert_stderr_contains(&["--mark-only"]);
+    run_cli_line(&fleet[0], "node resume pve-2 --mark-only").assert_exit(0);
+    assert_eq!(maintenance_phase(&fleet[0]), Value::Null);
 }

@@ -16,29 +16,29 @@ use serde_json::Value;
 /// `pve-1` lists them.
 fn fleet_with_containers(names: &[&str]) -> (Fleet, Dockerd) {
     let dockerd = Dockerd::with_containers(names);
-    let fleet = Fleet::create_from(vec![Agent::named("pve-1"), dockerd.agent("pve-2")]);
+    let fleet = Fleet::create_from_agents(vec![Agent::new("pve-1"), dockerd.create_agent("pve-2")]);
     until(
         "all are listed",
         LATER,
-        || guests(&fleet[0], "").iter().filter(|guest| guest["since"].is_string()).count(),
+        || list_guests(&fleet[0], "").iter().filter(|guest| guest["since"].is_string()).count(),
         |count| *count == names.len(),
     );
     (fleet, dockerd)
 }
 
-fn guests(agent: &Agent, target: &str) -> Vec<Value> {
+fn list_guests(agent: &Agent, target: &str) -> Vec<Value> {
     let listed = agent.client().get(&format!("guests?target={}", target.replace(' ', "+")));
     listed.expect("it lists").as_array().cloned().unwrap_or_default()
 }
 
-fn names(guests: &[Value]) -> Vec<&str> {
+fn guest_names(guests: &[Value]) -> Vec<&str> {
     guests.iter().filter_map(|guest| guest["name"].as_str()).collect()
 }
 
 /// Waits until a guest, as listed by `agent`, satisfies the predicate.
 #[track_caller]
 fn wait_for_guest(agent: &Agent, name: &str, predicate: impl Fn(&Value) -> bool) -> Value {
-    let look = || guests(agent, &format!("name:{name}")).pop().unwrap_or_default();
+    let look = || list_guests(agent, &format!("name:{name}")).pop().unwrap_or_default();
     until(&format!("{} shows {name} so", agent.name()), LATER, look, predicate)
 }
 
@@ -48,6 +48,6 @@ fn tree_branch(agent: &Agent, node: &str) -> Value {
 }
 
 /// Runs a CLI command line, split at spaces.
-fn run(agent: &Agent, line: &str) -> peerage_tests::ProcessOutput {
-    agent.cli(&line.split(' ').collect::<Vec<_>>())
+fn run_cli_line(agent: &Agent, line: &str) -> peerage_tests::ProcessOutput {
+    agent.run_cli(&line.split(' ').collect::<Vec<_>>())
 }

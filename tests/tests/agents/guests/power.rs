@@ -9,14 +9,14 @@ use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-use super::{fleet_with_containers, guests, names, run, wait_for_guest};
+use super::{fleet_with_containers, guest_names, list_guests, run_cli_line, wait_for_guest};
 
 #[track_caller]
 fn wait_for_action(dockerd: &Dockerd, action: &str) {
     until(
         "the engine is asked",
         LATER,
-        || dockerd.actions(),
+        || dockerd.requested_actions(),
         |all| all.iter().any(|one| one == action),
     );
 }
@@ -32,8 +32,9 @@ fn remote_power_actions_work_and_emit_events() {
         ("start", "running"),
         ("kill", "stopped"),
     ] {
-        let powered =
-            run(&fleet[0], &format!("guest {action} pve-2/web --json")).assert_exit(0).json();
+        let powered = run_cli_line(&fleet[0], &format!("guest {action} pve-2/web --json"))
+            .assert_exit(0)
+            .json();
         assert_eq!(
             (&powered["state"], &powered["changed"]),
             (&json!(state), &json!(true)),
@@ -41,18 +42,20 @@ fn remote_power_actions_work_and_emit_events() {
         );
     }
     assert_eq!(
-        run(&fleet[0], "guest stop pve-2/web --json").assert_exit(0).json()["changed"],
+        run_cli_line(&fleet[0], "guest stop pve-2/web --json").assert_exit(0).json()["changed"],
         false
     );
-    run(&fleet[0], "guest pause pve-2/web").assert_exit(4).assert_stderr(&["it is stopped"]);
-    run(&fleet[0], "guest stop pve-2/db").assert_exit(3);
-    run(&fleet[0], "guest stop pve-9/web").assert_exit(3);
+    run_cli_line(&fleet[0], "guest pause pve-2/web")
+        .assert_exit(4)
+        .assert_stderr_contains(&["it is stopped"]);
+    run_cli_line(&fleet[0], "guest stop pve-2/db").assert_exit(3);
+    run_cli_line(&fleet[0], "guest stop pve-9/web").assert_exit(3);
     assert_eq!(
-        dockerd.actions(),
+        dockerd.requested_actions(),
         ["pause web", "unpause web", "restart web", "stop web", "start web", "kill web"]
     );
 
-    let events = run(&fleet[1], "events --json").assert_exit(0).stdout;
+    let events = run_cli_line(&fleet[1], "events --json").assert_exit(0).stdout;
     let events = events.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let steps: Vec<Value> = events.filter(|event| event["kind"] == "guest-power").take(3).collect();
     assert_eq!(
@@ -64,7 +67,10 @@ fn remote_power_actions_work_and_emit_events() {
         "{steps:?}"
     );
     assert!(
-        run(&fleet[0], "guest show pve-2/web").assert_exit(0).stdout.contains("asks to kill it")
+        run_cli_line(&fleet[0], "guest show pve-2/web")
+            .assert_exit(0)
+            .stdout
+            .contains("asks to kill it")
     );
 }
 
@@ -75,19 +81,21 @@ fn remote_power_actions_work_and_emit_events() {
 fn guest_list_reflects_an_action_as_soon_as_it_returns() {
     let (docker, podman) = (Dockerd::with_containers(&["web"]), Dockerd::with_containers(&["db"]));
     let engines = engines_config(&[("docker", docker.socket()), ("podman", podman.socket())]);
-    let fleet =
-        Fleet::create_from(vec![Agent::named("pve-1"), Agent::named("pve-2").config(&engines)]);
+    let fleet = Fleet::create_from_agents(vec![
+        Agent::new("pve-1"),
+        Agent::new("pve-2").with_config(&engines),
+    ]);
     wait_for_guest(&fleet[0], "web", Value::is_object);
     wait_for_guest(&fleet[0], "db", Value::is_object);
 
     for lead_ms in [10, 20, 30] {
         for (action, state) in [("pause", "paused"), ("resume", "running")] {
-            podman.set_state("db", state);
+            podman.set_container_state("db", state);
             thread::sleep(Duration::from_millis(lead_ms));
             let order = json!({"action": action});
             fleet[0].client().post("guests/pve-2/docker/web/power", &order).unwrap();
 
-            assert_eq!(guests(&fleet[0], "name:web")[0]["state"], state);
+            assert_eq!(list_guests(&fleet[0], "name:web")[0]["state"], state);
         }
     }
 }
@@ -100,27 +108,27 @@ fn engine_errors_are_passed_on_and_hung_actions_time_out() {
         json!({"refuses": "driver failed programming external connectivity"}),
     );
     wait_for_guest(&fleet[0], "db", Value::is_object);
-    run(&fleet[0], "guest restart pve-2/db")
+    run_cli_line(&fleet[0], "guest restart pve-2/db")
         .assert_exit(1)
-        .assert_stderr(&["docker says: driver failed programming"]);
-    dockerd.hold("web", true);
-    run(&fleet[0], "guest stop pve-2/web --timeout 1s")
+        .assert_stderr_contains(&["docker says: driver failed programming"]);
+    dockerd.set_actions_blocked("web", true);
+    run_cli_line(&fleet[0], "guest stop pve-2/web --timeout 1s")
         .assert_exit(1)
-        .assert_stderr(&["docker has not answered"]);
-    assert!(dockerd.requests().iter().any(|path| path.ends_with("/stop?t=1")));
+        .assert_stderr_contains(&["docker has not answered"]);
+    assert!(dockerd.requested_paths().iter().any(|path| path.ends_with("/stop?t=1")));
 }
 
 #[test]
 fn restart_with_a_lost_response_runs_once() {
     let (fleet, dockerd) = fleet_with_containers(&["web"]);
-    dockerd.hold("web", true);
+    dockerd.set_actions_blocked("web", true);
     thread::scope(|scope| {
-        let asking =
-            scope.spawn(|| run(&fleet[0], "guest restart pve-2/web --operation once --json"));
+        let asking = scope
+            .spawn(|| run_cli_line(&fleet[0], "guest restart pve-2/web --operation once --json"));
         wait_for_action(&dockerd, "restart web");
         fleet[1].pause();
-        until("it is missed", LATER, || fleet[0].state_of("pve-2"), |state| state == "down");
-        dockerd.hold("web", false);
+        until("it is missed", LATER, || fleet[0].member_state("pve-2"), |state| state == "down");
+        dockerd.set_actions_blocked("web", false);
         fleet[1].resume();
         // Whether the first command still gets its response depends on how soon the two nodes
         // reconnect.
@@ -129,41 +137,43 @@ fn restart_with_a_lost_response_runs_once() {
     fleet.wait_all_alive();
     wait_for_guest(&fleet[0], "web", |web| web["age_s"].is_null());
 
-    let again =
-        run(&fleet[0], "guest restart pve-2/web --operation once --json").assert_exit(0).json();
+    let again = run_cli_line(&fleet[0], "guest restart pve-2/web --operation once --json")
+        .assert_exit(0)
+        .json();
 
     assert_eq!(
-        (&again["changed"], dockerd.actions()),
+        (&again["changed"], dockerd.requested_actions()),
         (&json!(true), vec!["restart web".to_owned()])
     );
-    run(&fleet[0], "guest stop pve-2/web --operation once")
+    run_cli_line(&fleet[0], "guest stop pve-2/web --operation once")
         .assert_exit(2)
-        .assert_stderr(&["was to restart"]);
+        .assert_stderr_contains(&["was to restart"]);
 }
 
 #[test]
 fn restart_is_not_repeated_after_an_agent_crash() {
     let (mut fleet, dockerd) = fleet_with_containers(&["web"]);
-    run(&fleet[0], "guest restart pve-2/web --operation once").assert_exit(0);
+    run_cli_line(&fleet[0], "guest restart pve-2/web --operation once").assert_exit(0);
     fleet[1].kill();
     fleet[1].restart();
     wait_for_guest(&fleet[1], "web", Value::is_object);
-    run(&fleet[1], "guest restart pve-2/web --operation once")
+    run_cli_line(&fleet[1], "guest restart pve-2/web --operation once")
         .assert_exit(1)
-        .assert_stderr(&["is not repeated"]);
-    assert_eq!(dockerd.actions(), ["restart web"]);
+        .assert_stderr_contains(&["is not repeated"]);
+    assert_eq!(dockerd.requested_actions(), ["restart web"]);
 }
 
 #[test]
 fn per_guest_permission_limits_visibility_and_actions() {
     let (fleet, dockerd) = fleet_with_containers(&["web", "secret-db"]);
-    run(&fleet[0], "user add ada").assert_exit(0);
-    run(
+    run_cli_line(&fleet[0], "user add ada").assert_exit(0);
+    run_cli_line(
         &fleet[0],
         "grant add --to user:ada --role GuestOperator --path /nodes/pve-2/guests/docker/web",
     )
     .assert_exit(0);
-    let token = run(&fleet[0], "token create t --user ada --scope all").assert_exit(0).stdout;
+    let token =
+        run_cli_line(&fleet[0], "token create t --user ada --scope all").assert_exit(0).stdout;
     fleet.wait_converged();
     // Recreate the container. The permission must still apply, because it refers to the name and
     // not to the container ID.
@@ -192,49 +202,63 @@ fn per_guest_permission_limits_visibility_and_actions() {
     ] {
         assert_eq!(ask(line, body).0, status, "{line}");
     }
-    assert_eq!(dockerd.actions(), ["stop web"]);
+    assert_eq!(dockerd.requested_actions(), ["stop web"]);
 }
 
 #[test]
 fn tags_select_guests_and_nodes_for_lists_and_actions() {
     let (fleet, dockerd) = fleet_with_containers(&["web-1", "web-2", "db"]);
-    run(&fleet[0], "guest tag name:web-* --add prod,edge").assert_exit(0);
-    run(&fleet[0], "guest tag pve-2/web-2 --remove edge").assert_exit(0);
-    run(&fleet[0], "guest tag pve-2/db --add Prod")
+    run_cli_line(&fleet[0], "guest tag name:web-* --add prod,edge").assert_exit(0);
+    run_cli_line(&fleet[0], "guest tag pve-2/web-2 --remove edge").assert_exit(0);
+    run_cli_line(&fleet[0], "guest tag pve-2/db --add Prod")
         .assert_exit(2)
-        .assert_stderr(&["is not a valid tag"]);
-    run(&fleet[0], "node tag pve-2 --add rack.1").assert_exit(0);
+        .assert_stderr_contains(&["is not a valid tag"]);
+    run_cli_line(&fleet[0], "node tag pve-2 --add rack.1").assert_exit(0);
     fleet.wait_converged();
-    assert_eq!(names(&guests(&fleet[1], "tag:edge node-tag:rack.1")), ["web-1"]);
+    assert_eq!(guest_names(&list_guests(&fleet[1], "tag:edge node-tag:rack.1")), ["web-1"]);
     assert_eq!(
-        names(
-            run(&fleet[1], "members tag:rack.1 --json").assert_exit(0).json().as_array().unwrap()
+        guest_names(
+            run_cli_line(&fleet[1], "members tag:rack.1 --json")
+                .assert_exit(0)
+                .json()
+                .as_array()
+                .unwrap()
         ),
         ["pve-2"]
     );
     assert_eq!(
-        run(&fleet[0], "inventory --ansible").assert_exit(0).json()["peerage_tag_rack_1"]["hosts"],
+        run_cli_line(&fleet[0], "inventory --ansible").assert_exit(0).json()["peerage_tag_rack_1"]
+            ["hosts"],
         json!(["pve-2"])
     );
 
-    dockerd.set_state("web-2", "exited");
+    dockerd.set_container_state("web-2", "exited");
     wait_for_guest(&fleet[0], "web-2", |web| web["state"] == "stopped");
-    run(&fleet[0], "guest stop web").assert_exit(2).assert_stderr(&["neither names"]);
-    run(&fleet[0], "guest stop tag:prod stat:running").assert_exit(2).assert_stderr(&["no key"]);
+    run_cli_line(&fleet[0], "guest stop web")
+        .assert_exit(2)
+        .assert_stderr_contains(&["neither names"]);
+    run_cli_line(&fleet[0], "guest stop tag:prod stat:running")
+        .assert_exit(2)
+        .assert_stderr_contains(&["no key"]);
     assert!(
-        run(&fleet[0], "guest kill tag:prod --dry-run").assert_exit(0).stdout.contains("web-1")
+        run_cli_line(&fleet[0], "guest kill tag:prod --dry-run")
+            .assert_exit(0)
+            .stdout
+            .contains("web-1")
     );
-    run(&fleet[0], "guest stop tag:prod state:running").assert_exit(0);
-    assert_eq!(dockerd.actions(), ["stop web-1"]);
+    run_cli_line(&fleet[0], "guest stop tag:prod state:running").assert_exit(0);
+    assert_eq!(dockerd.requested_actions(), ["stop web-1"]);
 }
 
 #[test]
 fn registered_tag_requires_data_center_permission() {
     let (fleet, _dockerd) = fleet_with_containers(&["web"]);
-    fleet[0].set("options", json!({"registered-tags": ["backup"]}));
-    run(&fleet[0], "user add ada").assert_exit(0);
-    run(&fleet[0], "grant add --to user:ada --role Operator --path /nodes/pve-2").assert_exit(0);
-    let token = run(&fleet[0], "token create t --user ada --scope all").assert_exit(0).stdout;
+    fleet[0].set_fields("options", json!({"registered-tags": ["backup"]}));
+    run_cli_line(&fleet[0], "user add ada").assert_exit(0);
+    run_cli_line(&fleet[0], "grant add --to user:ada --role Operator --path /nodes/pve-2")
+        .assert_exit(0);
+    let token =
+        run_cli_line(&fleet[0], "token create t --user ada --scope all").assert_exit(0).stdout;
     let give = |tag: &str| {
         let body = json!({"add": [tag]}).to_string();
         request_with_token(

@@ -11,19 +11,21 @@ use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-use super::{fleet_with_containers, guests, names, run, tree_branch, wait_for_guest};
+use super::{
+    fleet_with_containers, guest_names, list_guests, run_cli_line, tree_branch, wait_for_guest,
+};
 
 #[test]
-fn tree_list_and_who_has_show_remote_guests() {
+fn tree_guests_and_who_has_commands_show_remote_guests() {
     let (fleet, dockerd) = fleet_with_containers(&["web", "db"]);
     dockerd.create_container(
         "app",
         json!({"com.docker.compose.project": "shop", "PODMAN_SYSTEMD_UNIT": "wrong.service"}),
     );
-    dockerd.set_state("db", "exited");
+    dockerd.set_container_state("db", "exited");
     wait_for_guest(&fleet[0], "db", |db| db["state"] == "stopped");
 
-    let tree = run(&fleet[0], "tree").assert_exit(0).stdout;
+    let tree = run_cli_line(&fleet[0], "tree").assert_exit(0).stdout;
 
     let expected = "\
 north: 2 nodes, 3 guests
@@ -34,23 +36,27 @@ north: 2 nodes, 3 guests
    └─ web  docker container  running
 ";
     assert_eq!(tree, expected);
-    let running = run(&fleet[0], "guests --on pve-2 --engine docker --state running --json")
-        .assert_exit(0)
-        .json();
-    assert_eq!(names(running.as_array().unwrap()), ["app", "web"]);
+    let running =
+        run_cli_line(&fleet[0], "guests --on pve-2 --engine docker --state running --json")
+            .assert_exit(0)
+            .json();
+    assert_eq!(guest_names(running.as_array().unwrap()), ["app", "web"]);
     assert_eq!(running[0]["managed_by"], json!({"kind": "compose", "name": "shop"}));
     for what in ["172.17.0.1", "02:42:AC:11:00:01", "w?b"] {
         assert_eq!(
-            run(&fleet[0], &format!("who-has {what} --json")).assert_exit(0).json()[0]["guest"]["name"],
+            run_cli_line(&fleet[0], &format!("who-has {what} --json")).assert_exit(0).json()[0]["guest"]
+                ["name"],
             "web"
         );
     }
     assert_eq!(
-        run(&fleet[0], "who-has pve-2 --json").assert_exit(0).json()[0]["guest"],
+        run_cli_line(&fleet[0], "who-has pve-2 --json").assert_exit(0).json()[0]["guest"],
         Value::Null
     );
-    run(&fleet[0], "who-has 192.0.2.77").assert_exit(3);
-    run(&fleet[0], "guests --state up").assert_exit(2).assert_stderr(&["running"]);
+    run_cli_line(&fleet[0], "who-has 192.0.2.77").assert_exit(3);
+    run_cli_line(&fleet[0], "guests --state up")
+        .assert_exit(2)
+        .assert_stderr_contains(&["running"]);
     let summary = || fleet[0].members()[1]["guests"].clone();
     until("the node metadata has the counts", LATER, summary, |it| {
         it["containers"] == 3 && it["running"] == 2
@@ -60,7 +66,7 @@ north: 2 nodes, 3 guests
 #[test]
 fn remote_watcher_receives_each_change() {
     let (fleet, dockerd) = fleet_with_containers(&["web"]);
-    let mut changes = fleet[0].events("guest-changes?target=state:running");
+    let mut changes = fleet[0].open_event_stream("guest-changes?target=state:running");
     let mut command = fleet[0].cli_command(&["guests", "--watch", "--json"]);
     let mut watching = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut lists = BufReader::new(watching.stdout.take().unwrap()).lines();
@@ -73,7 +79,7 @@ fn remote_watcher_receives_each_change() {
     assert!(lists.next().unwrap().unwrap().contains(r#""state":"running""#));
     assert_eq!(next()["gone"], false);
 
-    dockerd.set_state("web", "paused");
+    dockerd.set_container_state("web", "paused");
 
     assert_eq!(next()["gone"], true);
     assert!(lists.next().unwrap().unwrap().contains(r#""state":"paused""#));
@@ -84,25 +90,28 @@ fn remote_watcher_receives_each_change() {
 #[test]
 fn guests_without_a_live_replica_are_reported_as_unknown() {
     let (mut fleet, _dockerd) = fleet_with_containers(&["web"]);
-    fleet.kill(&[0, 1]);
+    fleet.kill_agents(&[0, 1]);
     let _ = fs::remove_dir_all(fleet[0].data().join("guests"));
     fleet[0].restart();
 
     assert_eq!(
-        (&tree_branch(&fleet[0], "pve-2")["known"], guests(&fleet[0], "").len()),
+        (&tree_branch(&fleet[0], "pve-2")["known"], list_guests(&fleet[0], "").len()),
         (&json!(false), 0)
     );
-    run(&fleet[0], "tree").assert_exit(0).assert_stderr(&["the guests of pve-2 are not known"]);
+    run_cli_line(&fleet[0], "tree")
+        .assert_exit(0)
+        .assert_stderr_contains(&["the guests of pve-2 are not known"]);
 }
 
 #[test]
 fn stopping_node_sends_its_last_change_to_its_replicas() {
     let dockerd = Dockerd::with_containers(&["web"]);
-    let mut fleet = Fleet::create_from(vec![Agent::named("pve-1"), dockerd.agent("pve-2")]);
+    let mut fleet =
+        Fleet::create_from_agents(vec![Agent::new("pve-1"), dockerd.create_agent("pve-2")]);
     // Change the state often enough to hit the rate limit on inventory replication. The last change
     // then reaches the other node only if it is sent at shutdown.
     for state in ["paused", "running", "paused", "running", "paused", "running", "dead"] {
-        dockerd.set_state("web", state);
+        dockerd.set_container_state("web", state);
         let own = || tree_branch(&fleet[1], "pve-2")["guests"][0]["engine_state"].clone();
         until("it is listed", LATER, own, |own| own == state);
     }
@@ -133,9 +142,10 @@ mod system {
     #[test]
     fn dead_nodes_inventory_is_served_and_re_replicated() {
         let dockerd = Dockerd::with_containers(&["web"]);
-        let others = (2..=7).map(|number| Agent::named(&format!("pve-{number}")));
-        let mut fleet =
-            Fleet::create_from([dockerd.agent("pve-1")].into_iter().chain(others).collect());
+        let others = (2..=7).map(|number| Agent::new(&format!("pve-{number}")));
+        let mut fleet = Fleet::create_from_agents(
+            [dockerd.create_agent("pve-1")].into_iter().chain(others).collect(),
+        );
         let ids: Vec<NodeId> = fleet
             .iter()
             .map(|it| it.status()["node"]["id"].as_str().unwrap().parse().unwrap())
@@ -164,24 +174,24 @@ mod system {
 
         // Kill the node that runs the guest. No node has queried its guests, so only the nodes that
         // store a replica of its inventory know them.
-        fleet.kill(&[0]);
+        fleet.kill_agents(&[0]);
         wait_for_guest(&fleet[first[0]], "web", is_old);
-        fleet.kill(&first[..2]);
+        fleet.kill_agents(&first[..2]);
         keep(&fleet, &next[..2]);
-        fleet.kill(&first[2..]);
+        fleet.kill_agents(&first[2..]);
         keep(&fleet, next);
         wait_for_guest(&fleet[next[2]], "web", is_old);
-        run(&fleet[next[2]], "guest stop pve-1/web")
+        run_cli_line(&fleet[next[2]], "guest stop pve-1/web")
             .assert_exit(5)
-            .assert_stderr(&["pve-1 does not answer"]);
+            .assert_stderr_contains(&["pve-1 does not answer"]);
 
         // Kill and restart the nodes that store a replica, to check that they keep the inventory on
         // disk.
-        fleet.kill(next);
+        fleet.kill_agents(next);
         next.iter().for_each(|at| fleet[*at].restart());
         wait_for_guest(&fleet[next[0]], "web", is_old);
 
-        dockerd.set_state("web", "paused");
+        dockerd.set_container_state("web", "paused");
         fleet[0].restart();
         wait_for_guest(&fleet[next[0]], "web", |web| {
             web["state"] == "paused" && web["age_s"].is_null()

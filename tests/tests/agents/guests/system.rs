@@ -14,45 +14,45 @@ fn web_ui_tracks_and_controls_guests() {
     let (fleet, dockerd) = fleet_with_containers(
         &[&["db", "web"][..], &many.iter().map(String::as_str).collect::<Vec<_>>()].concat(),
     );
-    let browser = Browser::signed_in(&fleet[0]);
+    let browser = Browser::start_signed_in(&fleet[0]);
     dockerd.create_container("web", json!({"pid": std::process::id().to_string()}));
     check_list_paging_and_filter(&browser);
     check_live_updates_across_dockerd_restart(&browser, &dockerd);
     check_bulk_stop_with_preview(&browser, &dockerd);
     check_start_and_tag(&browser);
-    many.iter().for_each(|name| dockerd.set_state(name, "exited"));
+    many.iter().for_each(|name| dockerd.set_container_state(name, "exited"));
     check_drain_and_resume(&browser, &dockerd);
     browser.assert_no_errors();
 }
 
 /// Saves a screenshot of the page and checks its accessibility.
-fn check_page(browser: &Browser, name: &str) {
-    browser.screenshot(name);
+fn screenshot_and_check_accessibility(browser: &Browser, name: &str) {
+    browser.save_screenshot(name);
     assert_eq!(browser.accessibility_violations(), [""; 0], "{name}");
 }
 
 fn check_list_paging_and_filter(browser: &Browser) {
-    browser.open("/guests");
+    browser.open_page("/guests");
     browser.wait_for_text("[role=status]", "122");
-    assert_eq!(browser.count("main tbody tr"), 100);
+    assert_eq!(browser.count_elements("main tbody tr"), 100);
     browser.click("a[rel=next]");
     browser.wait_for_text(".foot", "101 to 122 of 122");
-    browser.fill("main input[name=q]", "name:db,web state:running\n");
+    browser.fill_input("main input[name=q]", "name:db,web state:running\n");
     browser.wait_for_text("[role=status]", "2 of 122");
-    assert!(browser.path().starts_with("/guests?q=name"), "{}", browser.path());
+    assert!(browser.current_path().starts_with("/guests?q=name"), "{}", browser.current_path());
 }
 
 fn check_live_updates_across_dockerd_restart(browser: &Browser, dockerd: &Dockerd) {
-    browser.open("/guests?q=name:db,web");
+    browser.open_page("/guests?q=name:db,web");
     dockerd.stop();
     browser.wait_for_text("#troubles", "docker on pve-2 (absent)");
     browser.wait_for_text("main tbody", "db unknown");
-    check_page(browser, "guests");
-    dockerd.set_state("db", "paused");
+    screenshot_and_check_accessibility(browser, "guests");
+    dockerd.set_container_state("db", "paused");
     dockerd.start();
     browser.wait_for_text("main tbody", "db paused");
-    assert_eq!(browser.count("#troubles"), 0);
-    dockerd.set_state("db", "running");
+    assert_eq!(browser.count_elements("#troubles"), 0);
+    dockerd.set_container_state("db", "running");
     browser.wait_for_text("main tbody", "db running");
 }
 
@@ -61,11 +61,11 @@ fn check_bulk_stop_with_preview(browser: &Browser, dockerd: &Dockerd) {
     browser.wait_for_text("[data-count=guest]", "2");
     browser.click("button[value=stop]");
     browser.wait_for_text("h1", "Shutdown 2 guests");
-    check_page(browser, "guests-preview");
-    assert_eq!(dockerd.actions(), [""; 0]);
+    screenshot_and_check_accessibility(browser, "guests-preview");
+    assert_eq!(dockerd.requested_actions(), [""; 0]);
     browser.click("button[value=stop]");
     browser.wait_for_text("#outcomes", "pve-2/docker:web done");
-    assert_eq!(dockerd.actions().len(), 2);
+    assert_eq!(dockerd.requested_actions().len(), 2);
 }
 
 fn check_start_and_tag(browser: &Browser) {
@@ -78,39 +78,39 @@ fn check_start_and_tag(browser: &Browser) {
         browser.run_script("return document.querySelector('#load polyline')?.points.length ?? 0")
     };
     until("its load is a chart", LATER, points, |points| points.as_u64() > Some(0));
-    browser.fill("#tags", "prod edge\n");
+    browser.fill_input("#tags", "prod edge\n");
     until(
         "the tags are kept",
         LATER,
-        || browser.count("[name=was][value='edge prod']"),
+        || browser.count_elements("[name=was][value='edge prod']"),
         |count| *count == 1,
     );
     for look in [DisplayMode::Chinese, DisplayMode::Phone, DisplayMode::Plain] {
-        let path = browser.path();
+        let path = browser.current_path();
         browser.set_display_mode(look);
-        browser.open(&path);
-        check_page(browser, "guest");
+        browser.open_page(&path);
+        screenshot_and_check_accessibility(browser, "guest");
     }
 }
 
 fn check_drain_and_resume(browser: &Browser, dockerd: &Dockerd) {
-    browser.open("/guests?q=state:running");
+    browser.open_page("/guests?q=state:running");
     browser.wait_for_text("[role=status]", "1 of 122");
-    browser.open("/nodes/pve-2");
+    browser.open_page("/nodes/pve-2");
     browser.wait_for_text("#branches", "job-000");
     browser.click("#drain");
     browser.wait_for_text("#plan", "web docker");
-    check_page(browser, "drain");
-    browser.fill("#reason", "new disks\n");
+    screenshot_and_check_accessibility(browser, "drain");
+    browser.fill_input("#reason", "new disks\n");
     browser.wait_for_text("#maintenance", "In maintenance: pve-2. Its guests are stopped.");
-    check_page(browser, "node-in-maintenance");
+    screenshot_and_check_accessibility(browser, "node-in-maintenance");
     browser.click("#resume");
     browser.click("#plan button");
     until(
         "the banner goes",
         LATER,
-        || (browser.count("#guests"), browser.count("#maintenance")),
+        || (browser.count_elements("#guests"), browser.count_elements("#maintenance")),
         |it| *it == (1, 0),
     );
-    assert_eq!(dockerd.actions()[3..], ["stop web", "start web"]);
+    assert_eq!(dockerd.requested_actions()[3..], ["stop web", "start web"]);
 }

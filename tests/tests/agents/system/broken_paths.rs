@@ -35,8 +35,8 @@ fn one_way_path_is_relayed_in_both_directions() {
 /// Injects a network fault and asserts that the given pairs use a relay until it is healed.
 #[track_caller]
 fn assert_relayed(nodes: usize, fault: NetworkFault, pair: &[(usize, usize)]) {
-    let Some(mut lab) = Lab::build_or_skip(Layout::of(nodes)) else { return };
-    let fleet = Fleet::create_in(&lab);
+    let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(nodes)) else { return };
+    let fleet = Fleet::create_in_lab(&lab);
     let mut verdicts = StateReports::from_now(&fleet);
 
     lab.inject(fault);
@@ -45,7 +45,7 @@ fn assert_relayed(nodes: usize, fault: NetworkFault, pair: &[(usize, usize)]) {
     for &(from, to) in pair {
         let what = format!("{} reaches {} through another", name(from), name(to));
         let member = eventually(&what, LATER, || {
-            let member = member(&fleet[from], &name(to));
+            let member = member_row(&fleet[from], &name(to));
             let path = member["path"].as_str().unwrap_or_default();
             if path.starts_with("via pve-") && member["state"] == "alive" {
                 Ok(member)
@@ -60,9 +60,9 @@ fn assert_relayed(nodes: usize, fault: NetworkFault, pair: &[(usize, usize)]) {
     for round in 0.. {
         for &(from, to) in pair {
             let path = format!("round/{round}/{from}");
-            fleet[from].set(&path, json!({ "round": round }));
+            fleet[from].set_fields(&path, json!({ "round": round }));
             eventually(&format!("{} reads {path}", name(to)), RELAY_LATENCY_MAX, || {
-                let found = fleet[to].fields(&path);
+                let found = fleet[to].document_fields(&path);
                 if found["round"] == round { Ok(()) } else { Err(found) }
             });
         }
@@ -78,7 +78,7 @@ fn assert_relayed(nodes: usize, fault: NetworkFault, pair: &[(usize, usize)]) {
     for &(from, to) in pair {
         let what = format!("{} reaches {} directly again", name(from), name(to));
         eventually(&what, LATER, || {
-            let member = member(&fleet[from], &name(to));
+            let member = member_row(&fleet[from], &name(to));
             if member["path"] == "direct" { Ok(()) } else { Err(member) }
         });
     }
@@ -87,7 +87,7 @@ fn assert_relayed(nodes: usize, fault: NetworkFault, pair: &[(usize, usize)]) {
 }
 
 /// Returns the agent's member list entry for `name`.
-fn member(agent: &Agent, name: &str) -> Value {
+fn member_row(agent: &Agent, name: &str) -> Value {
     let members = agent.members();
     members.into_iter().find(|member| member["name"] == name).unwrap_or_default()
 }

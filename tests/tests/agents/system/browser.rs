@@ -57,15 +57,15 @@ const PASSWORD: &str = "violet tram under cheese";
 #[test]
 fn ui_creates_and_joins_cluster() {
     let (first, second) = (Agent::start("pve-1"), Agent::start("pve-2"));
-    let mut browser = Browser::signed_in(&first);
-    browser.screenshot("start-plain");
+    let mut browser = Browser::start_signed_in(&first);
+    browser.save_screenshot("start-plain");
     browser.type_into("#name", "Harbour Lab");
     browser.click("form[action='/create'] button");
     browser.wait_for_text("h1", "Harbour Lab");
     browser.click(".head .btn.primary");
     browser.click("form[action='/join-information'] button");
     let token = browser.wait_for_text("#string", "peerage1-");
-    browser.screenshot("join-information-made-plain");
+    browser.save_screenshot("join-information-made-plain");
     browser.assert_no_errors();
 
     browser.sign_in(&second);
@@ -77,41 +77,46 @@ fn ui_creates_and_joins_cluster() {
     ));
     browser.wait_for_text("h1", "Join Harbour Lab");
     browser.wait_for_text(".checks", "The seed reaches this node");
-    assert_eq!(browser.count(".checks .pass"), 6, "{:?}", browser.text(".checks"));
-    browser.screenshot("join-plain");
-    browser.fill("#name", "pve-9");
+    assert_eq!(browser.count_elements(".checks .pass"), 6, "{:?}", browser.element_text(".checks"));
+    browser.save_screenshot("join-plain");
+    browser.fill_input("#name", "pve-9");
     browser.click("button[name='join']");
     browser.wait_for_text("h1", "Harbour Lab");
     browser.wait_for_text(".tree", "pve-9");
     browser.wait_for_text_within(LATER, ".count", "2 alive");
     browser.assert_no_errors();
-    until("the first node knows the second", SOON, || first.state_of("pve-9"), |s| s == "alive");
+    until(
+        "the first node knows the second",
+        SOON,
+        || first.member_state("pve-9"),
+        |s| s == "alive",
+    );
 }
 
 #[test]
 fn ui_shows_failed_join_checks_before_joining() {
     let (first, second) = (Agent::start("pve-1"), Agent::start("pve-1"));
-    first.create("Harbour Lab");
-    let token = first.invite(json!({}));
-    let browser = Browser::signed_in(&second);
+    first.create_cluster("Harbour Lab");
+    let token = first.create_join_token(json!({}));
+    let browser = Browser::start_signed_in(&second);
     browser.type_into("#token", &token);
     browser.click("form[action='/join'] button");
     let failing = browser.wait_for_text(".checks .failing", "The name is available");
     assert!(failing.contains("is taken by"), "{failing}");
-    browser.fill("#name", "pve-2");
+    browser.fill_input("#name", "pve-2");
     browser.click(".foot .btn:not(.primary)");
     browser.wait_for_text(".checks", "The seed reaches this node");
-    until("all checks pass", SOON, || browser.count(".checks .pass"), |count| *count == 6);
+    until("all checks pass", SOON, || browser.count_elements(".checks .pass"), |count| *count == 6);
     assert_eq!(first.members().len(), 1, "nobody has joined");
-    browser.screenshot("join-checked-plain");
+    browser.save_screenshot("join-checked-plain");
 }
 
 /// Starts a cluster with content for every page.
 fn populated_cluster() -> Fleet {
     let fleet = Fleet::create(3);
-    fleet[0].set("storages/nas1", json!({"server": "192.0.2.90", "options": {"vers": 4}}));
-    fleet[1].set("storages/nas1", json!({"server": "192.0.2.91"}));
-    fleet[0].set("dns", json!({"servers": ["192.0.2.1", "192.0.2.2"], "note": HOSTILE}));
+    fleet[0].set_fields("storages/nas1", json!({"server": "192.0.2.90", "options": {"vers": 4}}));
+    fleet[1].set_fields("storages/nas1", json!({"server": "192.0.2.91"}));
+    fleet[0].set_fields("dns", json!({"servers": ["192.0.2.1", "192.0.2.2"], "note": HOSTILE}));
     for words in [
         "group add ops",
         "user add ada --comment reader",
@@ -119,11 +124,13 @@ fn populated_cluster() -> Fleet {
         "token create ci --user ada",
         "invite --uses any",
     ] {
-        fleet[0].cli(&words.split(' ').collect::<Vec<_>>()).assert_exit(0);
+        fleet[0].run_cli(&words.split(' ').collect::<Vec<_>>()).assert_exit(0);
     }
-    fleet[0].cli(&["user", "set", "ada", "--comment", HOSTILE]).assert_exit(0);
+    fleet[0].run_cli(&["user", "set", "ada", "--comment", HOSTILE]).assert_exit(0);
     let hostile = ["--role", "Auditor", "--path", "/settings", "--reason", HOSTILE];
-    fleet[0].cli(&[&["grant", "add", "--to", "user:ada"][..], &hostile].concat()).assert_exit(0);
+    fleet[0]
+        .run_cli(&[&["grant", "add", "--to", "user:ada"][..], &hostile].concat())
+        .assert_exit(0);
     fleet.wait_converged();
     fleet
 }
@@ -136,19 +143,19 @@ fn pages_are_accessible_in_every_display_mode() {
         "cert add db db.internal --ca internal shape=shared folder=/etc/ssl/db --no-wait",
         "acme plugin add http standalone",
     ] {
-        fleet[0].cli(&words.split(' ').collect::<Vec<_>>()).assert_exit(0);
+        fleet[0].run_cli(&words.split(' ').collect::<Vec<_>>()).assert_exit(0);
     }
-    let browser = Browser::signed_in(&fleet[0]);
+    let browser = Browser::start_signed_in(&fleet[0]);
     let is_full = std::env::var_os("PEERAGE_FULL").is_some();
     let mut faults = Vec::new();
-    for look in DisplayMode::ALL {
-        browser.set_display_mode(look);
-        let pages = if is_full || look == DisplayMode::Plain { &PAGES[..] } else { &PAGES[..6] };
+    for mode in DisplayMode::ALL {
+        browser.set_display_mode(mode);
+        let pages = if is_full || mode == DisplayMode::Plain { &PAGES[..] } else { &PAGES[..6] };
         for (name, path) in pages {
-            browser.open(path);
-            browser.screenshot(&format!("{name}-{}", look.as_str()));
-            let found = page_problems(&browser, look).into_iter();
-            faults.extend(found.map(|fault| format!("{name}, {}: {fault}", look.as_str())));
+            browser.open_page(path);
+            browser.save_screenshot(&format!("{name}-{}", mode.as_str()));
+            let found = page_problems(&browser, mode).into_iter();
+            faults.extend(found.map(|fault| format!("{name}, {}: {fault}", mode.as_str())));
         }
     }
     assert!(faults.is_empty(), "{faults:#?}");
@@ -157,7 +164,7 @@ fn pages_are_accessible_in_every_display_mode() {
 
 /// Returns the XSS, layout and accessibility problems of the current page in the given display
 /// mode.
-fn page_problems(browser: &Browser, look: DisplayMode) -> Vec<String> {
+fn page_problems(browser: &Browser, mode: DisplayMode) -> Vec<String> {
     let mut faults = Vec::new();
     if browser.run_script("return document.title") == "owned" {
         faults.push("a name was taken for a script".to_owned());
@@ -169,8 +176,9 @@ fn page_problems(browser: &Browser, look: DisplayMode) -> Vec<String> {
         faults.push(format!("it scrolls sideways by {widths} pixels"));
     }
     // Skip the remaining checks when JavaScript is disabled, because they run scripts in the page.
-    if look != DisplayMode::NoScript {
-        faults.extend(Some(small_targets(browser)).filter(|targets| !targets.is_empty()));
+    if mode != DisplayMode::NoScript {
+        faults
+            .extend(Some(undersized_click_targets(browser)).filter(|targets| !targets.is_empty()));
         faults.extend(browser.accessibility_violations());
     }
     faults
@@ -178,7 +186,7 @@ fn page_problems(browser: &Browser, look: DisplayMode) -> Vec<String> {
 
 /// Returns the click targets smaller than 24 pixels (WCAG 2.2, success criterion 2.5.8), except
 /// inline links.
-fn small_targets(browser: &Browser) -> String {
+fn undersized_click_targets(browser: &Browser) -> String {
     let found = browser.run_script(
         "return [...document.querySelectorAll('button, summary, select, input:not([type=hidden])')]
             .filter((target) => target.checkVisibility() && !target.closest('label'))
@@ -195,8 +203,8 @@ fn small_targets(browser: &Browser) -> String {
 #[test]
 fn live_updates_preserve_pending_input() {
     let fleet = populated_cluster();
-    let browser = Browser::signed_in(&fleet[0]);
-    browser.open("/settings/storages/nas1");
+    let browser = Browser::start_signed_in(&fleet[0]);
+    browser.open_page("/settings/storages/nas1");
     browser.type_into("[id='field-server']", "-half");
     let nodes = || browser.run_script("return document.querySelectorAll('*').length").as_u64();
     let before = nodes();
@@ -204,7 +212,7 @@ fn live_updates_preserve_pending_input() {
     for round in 0..10 {
         let value = format!("round-{round}");
         let begun = Instant::now();
-        fleet[1].set("storages/nas1", json!({ "share": value }));
+        fleet[1].set_fields("storages/nas1", json!({ "share": value }));
         let shown = || {
             let script = "return document.getElementById('field-share')?.value ?? ''";
             browser.run_script(script).as_str().unwrap_or_default().to_owned()
@@ -220,8 +228,8 @@ fn live_updates_preserve_pending_input() {
 
     // Change two fields from another node. The one whose input equals the stored value must take
     // the new value. The one with unsaved input must show a warning instead.
-    browser.fill("[id='field-share']", "round-9");
-    fleet[1].set("storages/nas1", json!({"server": "192.0.2.55", "share": "theirs"}));
+    browser.fill_input("[id='field-share']", "round-9");
+    fleet[1].set_fields("storages/nas1", json!({"server": "192.0.2.55", "share": "theirs"}));
     browser.wait_for_text(".overtaken", "This field was changed");
     let value = || browser.run_script("return document.getElementById('field-share').value");
     until("the untouched field follows", SOON, value, |value| value == "theirs");
@@ -235,29 +243,38 @@ fn live_updates_preserve_pending_input() {
 #[test]
 fn ui_previews_and_undoes_a_change() {
     let fleet = populated_cluster();
-    let browser = Browser::signed_in(&fleet[0]);
-    browser.open("/settings/storages/nas1");
-    browser.fill("[id='field-server']", "192.0.2.7");
+    let browser = Browser::start_signed_in(&fleet[0]);
+    browser.open_page("/settings/storages/nas1");
+    browser.fill_input("[id='field-server']", "192.0.2.7");
     browser.click(".foot .btn.primary");
     let diff = browser.wait_for_text(".diff", "192.0.2.7");
     assert!(diff.contains("192.0.2.91") && !diff.contains("options"), "{diff}");
-    assert_eq!(fleet[0].fields("storages/nas1")["server"], "192.0.2.91", "nothing is written yet");
+    assert_eq!(
+        fleet[0].document_fields("storages/nas1")["server"],
+        "192.0.2.91",
+        "nothing is written yet"
+    );
     // A concurrent change to another field must not be lost.
-    fleet[1].set("storages/nas1", json!({"share": "media"}));
-    until("it is here", SOON, || fleet[0].fields("storages/nas1"), |f| f["share"] == "media");
+    fleet[1].set_fields("storages/nas1", json!({"share": "media"}));
+    until(
+        "it is here",
+        SOON,
+        || fleet[0].document_fields("storages/nas1"),
+        |f| f["share"] == "media",
+    );
     browser.click("button[name='seen']");
     browser.wait_for_text(".receipt", "is saved");
-    assert_eq!(fleet[0].fields("storages/nas1")["server"], "192.0.2.7");
-    browser.screenshot("saved-plain");
+    assert_eq!(fleet[0].document_fields("storages/nas1")["server"], "192.0.2.7");
+    browser.save_screenshot("saved-plain");
     browser.click(".receipt button");
     browser.wait_for_text(".receipt", "is undone");
-    let server = || fleet[2].fields("storages/nas1")["server"].clone();
+    let server = || fleet[2].document_fields("storages/nas1")["server"].clone();
     until("it is undone", SOON, server, |server| server == "192.0.2.91");
 
     // Repeat without JavaScript.
     browser.set_display_mode(DisplayMode::NoScript);
-    browser.open("/settings/storages/nas1");
-    browser.fill("[id='field-server']", "192.0.2.8");
+    browser.open_page("/settings/storages/nas1");
+    browser.fill_input("[id='field-server']", "192.0.2.8");
     browser.click(".foot .btn.primary");
     browser.wait_for_text(".diff", "192.0.2.8");
     browser.click("button[name='seen']");
@@ -277,22 +294,24 @@ fn ui_reports_lost_node_and_reconnects() {
     // Sign in with a password, because such a session survives an agent restart. A session from a
     // sign-in link does not.
     let mut browser = Browser::start();
-    fleet[0].cli_with_stdin(&["user", "add", "ada", "--password-stdin"], PASSWORD).assert_exit(0);
     fleet[0]
-        .cli(&["grant", "add", "--to", "user:ada", "--role", "Auditor", "--path", "/"])
+        .run_cli_with_stdin(&["user", "add", "ada", "--password-stdin"], PASSWORD)
         .assert_exit(0);
-    browser.sign_in_as(&fleet[0], "ada", PASSWORD);
+    fleet[0]
+        .run_cli(&["grant", "add", "--to", "user:ada", "--role", "Auditor", "--path", "/"])
+        .assert_exit(0);
+    browser.sign_in_with_password(&fleet[0], "ada", PASSWORD);
     browser.wait_for_text("#live", "live");
     fleet[0].pause();
     browser.wait_for_text_within(LATER, ".banner", "pve-1 is not responding");
     browser.wait_for_text(".banner", "Continue on pve-2");
-    browser.screenshot("lost-plain");
+    browser.save_screenshot("lost-plain");
     fleet[0].resume();
     browser.wait_for_text_within(LATER, "#live", "live");
     fleet[0].kill();
     browser.wait_for_text_within(LATER, ".banner", "pve-1 is not responding");
     fleet[0].restart();
-    fleet[1].set("dns", json!({"servers": 3}));
+    fleet[1].set_fields("dns", json!({"servers": 3}));
     browser.wait_for_text_within(LATER, "#live", "live");
     // Discard the expected console errors about broken connections.
     drop(browser.console_errors());
@@ -300,15 +319,15 @@ fn ui_reports_lost_node_and_reconnects() {
 }
 
 #[test]
-fn ui_measures_unconnected_pairs_on_click() {
-    let fleet = Fleet::sparse(10);
-    let browser = Browser::signed_in(&fleet[0]);
-    browser.open("/reachability");
+fn ui_measures_latency_of_unconnected_nodes_on_click() {
+    let fleet = Fleet::create_sparsely_connected(10);
+    let browser = Browser::start_signed_in(&fleet[0]);
+    browser.open_page("/reachability");
     browser.wait_for_text("main", "not measured");
     let button = "a[href*='measure=true']";
     browser.click(button);
-    until("every pair is measured", LATER, || browser.count(button), |left| *left == 0);
-    assert!(browser.count("main td") >= 90, "the map is still there");
+    until("every pair is measured", LATER, || browser.count_elements(button), |left| *left == 0);
+    assert!(browser.count_elements("main td") >= 90, "the map is still there");
     browser.assert_no_errors();
 }
 
@@ -316,14 +335,19 @@ fn ui_measures_unconnected_pairs_on_click() {
 fn read_only_user_has_no_buttons_and_is_signed_out() {
     let fleet = populated_cluster();
     fleet[0]
-        .cli_with_stdin(&["user", "passwd", "ada", "--password-stdin"], PASSWORD)
+        .run_cli_with_stdin(&["user", "passwd", "ada", "--password-stdin"], PASSWORD)
         .assert_exit(0);
     let mut browser = Browser::start();
-    browser.sign_in_as(&fleet[0], "ada", PASSWORD);
+    browser.sign_in_with_password(&fleet[0], "ada", PASSWORD);
     for path in ["/nodes", "/nodes/pve-2", "/settings/storages/nas1", "/conflicts"] {
-        browser.open(path);
+        browser.open_page(path);
         let buttons = "main form[method=post] button";
-        assert_eq!(browser.count(buttons), 0, "{path}: {:?}", browser.text(buttons));
+        assert_eq!(
+            browser.count_elements(buttons),
+            0,
+            "{path}: {:?}",
+            browser.element_text(buttons)
+        );
     }
     let refused = browser.run_script(
         "return fetch('/api/v1/settings/dns', {method: 'PATCH', body: '{\"set\": {\"x\": 1}}'})
@@ -332,9 +356,9 @@ fn read_only_user_has_no_buttons_and_is_signed_out() {
     assert_eq!(refused, 403);
     drop(browser.console_errors());
     // Disable the user while the page is open.
-    browser.open("/settings");
+    browser.open_page("/settings");
     browser.wait_for_text("main", "storages/nas1");
-    fleet[1].cli(&["user", "disable", "ada"]).assert_exit(0);
+    fleet[1].run_cli(&["user", "disable", "ada"]).assert_exit(0);
     browser.wait_for_text_within(LATER, ".banner", "You are no longer signed in");
     browser.sign_in(&fleet[0]);
 }
@@ -342,25 +366,30 @@ fn read_only_user_has_no_buttons_and_is_signed_out() {
 #[test]
 fn impersonation_is_read_only() {
     let fleet = populated_cluster();
-    let browser = Browser::signed_in(&fleet[0]);
-    browser.open("/permissions?user=ada&right=settings.modify&path=/settings/storages");
+    let browser = Browser::start_signed_in(&fleet[0]);
+    browser.open_page("/permissions?user=ada&right=settings.modify&path=/settings/storages");
     browser.wait_for_text(".notice", "No.");
     browser.click("form[action='/impersonate'] button");
     browser.wait_for_text(".banner", "as ada, in read-only mode");
-    browser.open("/settings/storages/nas1");
-    assert_eq!(browser.count("main form.panel button"), 0);
-    browser.screenshot("as-ada-plain");
+    browser.open_page("/settings/storages/nas1");
+    assert_eq!(browser.count_elements("main form.panel button"), 0);
+    browser.save_screenshot("as-ada-plain");
     browser.click(".banner button");
     // Wait for the form submission to complete, because navigating away earlier would cancel it.
-    until("the banner is gone", SOON, || browser.count(".banner"), |banners| *banners == 0);
-    browser.open("/settings/storages/nas1");
-    assert!(browser.count("main form.panel button") > 0);
+    until(
+        "the banner is gone",
+        SOON,
+        || browser.count_elements(".banner"),
+        |banners| *banners == 0,
+    );
+    browser.open_page("/settings/storages/nas1");
+    assert!(browser.count_elements("main form.panel button") > 0);
 }
 
 #[test]
 fn ui_is_keyboard_navigable() {
     let fleet = Fleet::create(2);
-    let browser = Browser::signed_in(&fleet[0]);
+    let browser = Browser::start_signed_in(&fleet[0]);
     let focused = || {
         let script = "const at = document.activeElement; return at.textContent.trim() || at.name";
         browser.run_script(script).as_str().unwrap_or_default().to_owned()
@@ -388,60 +417,60 @@ fn ui_is_keyboard_navigable() {
 #[test]
 fn ui_resolves_conflict() {
     let mut fleet = Fleet::create(2);
-    fleet[0].set("storages/nas1", json!({"server": "192.0.2.90", "share": "media"}));
+    fleet[0].set_fields("storages/nas1", json!({"server": "192.0.2.90", "share": "media"}));
     fleet.wait_converged();
     // Each node writes while the other is stopped.
     fleet[1].stop();
-    fleet[0].set("storages/nas1", json!({"server": "192.0.2.91"}));
+    fleet[0].set_fields("storages/nas1", json!({"server": "192.0.2.91"}));
     fleet[0].stop();
     fleet[1].restart();
-    fleet[1].set("storages/nas1", json!({"server": "192.0.2.92"}));
+    fleet[1].set_fields("storages/nas1", json!({"server": "192.0.2.92"}));
     fleet[0].restart();
-    let browser = Browser::signed_in(&fleet[0]);
+    let browser = Browser::start_signed_in(&fleet[0]);
     browser.wait_for_text_within(LATER, ".tabs .n", "1");
-    browser.open("/settings/storages/nas1");
+    browser.open_page("/settings/storages/nas1");
     browser.wait_for_text(".field .conflict", "in conflict");
-    browser.open("/conflicts");
+    browser.open_page("/conflicts");
     browser.wait_for_text(".sides", "192.0.2.91");
     browser.wait_for_text(".sides", "192.0.2.92");
-    browser.screenshot("conflict-plain");
+    browser.save_screenshot("conflict-plain");
     browser.click(".foot .btn.primary");
     browser.wait_for_text("[role=alert]", "Nothing is chosen");
-    assert_eq!(browser.count(".sides"), 1, "nothing is chosen for anybody");
+    assert_eq!(browser.count_elements(".sides"), 1, "nothing is chosen for anybody");
     // Typing into the field for a third value also selects that option.
-    browser.fill(".neither .mono", "192.0.2.93");
+    browser.fill_input(".neither .mono", "192.0.2.93");
     browser.click(".foot .btn.primary");
     browser.wait_for_text("main", "There are no conflicts");
-    let server = || fleet[1].fields("storages/nas1")["server"].clone();
+    let server = || fleet[1].document_fields("storages/nas1")["server"].clone();
     until("the new value is everywhere", SOON, server, |server| server == "192.0.2.93");
 }
 
 #[test]
-fn restricted_editor_lands_on_own_documents() {
+fn restricted_editor_starts_on_the_documents_they_can_edit() {
     let agent = Agent::start("pve-1");
-    agent.create("Harbour Lab");
-    agent.set("storages/nas1", json!({"server": "192.0.2.90"}));
-    agent.cli_with_stdin(&["user", "add", "ada", "--password-stdin"], PASSWORD).assert_exit(0);
+    agent.create_cluster("Harbour Lab");
+    agent.set_fields("storages/nas1", json!({"server": "192.0.2.90"}));
+    agent.run_cli_with_stdin(&["user", "add", "ada", "--password-stdin"], PASSWORD).assert_exit(0);
     let grant = "grant add --to user:ada --role SettingsEditor --path /settings/storages";
-    agent.cli(&grant.split(' ').collect::<Vec<_>>()).assert_exit(0);
+    agent.run_cli(&grant.split(' ').collect::<Vec<_>>()).assert_exit(0);
     let mut browser = Browser::start();
-    browser.sign_in_as(&agent, "ada", PASSWORD);
+    browser.sign_in_with_password(&agent, "ada", PASSWORD);
     browser.wait_for_text(".rows", "storages/nas1");
-    assert_eq!(browser.text(".tabs").as_deref(), Some("Settings Conflicts Permissions"));
+    assert_eq!(browser.element_text(".tabs").as_deref(), Some("Settings Conflicts Permissions"));
     browser.click(".rows a");
-    browser.fill("[id='field-server']", "192.0.2.7");
+    browser.fill_input("[id='field-server']", "192.0.2.7");
     browser.click(".foot .btn.primary");
     browser.click("button[name='seen']");
     browser.wait_for_text(".receipt", "is saved");
-    assert_eq!(agent.fields("storages/nas1")["server"], "192.0.2.7");
+    assert_eq!(agent.document_fields("storages/nas1")["server"], "192.0.2.7");
 }
 
 #[test]
 fn browser_trusts_all_nodes_during_ca_rotation() {
     let fleet = Fleet::create(3);
     let newest_root_after = |args: &[&str]| {
-        let ca = fleet[0].cli(&[&["ca", "--json"], args].concat()).assert_exit(0).json();
-        let pages = || fleet[0].cli(&["cert", "show", "pages", "--json"]).assert_exit(0).json();
+        let ca = fleet[0].run_cli(&[&["ca", "--json"], args].concat()).assert_exit(0).json();
+        let pages = || fleet[0].run_cli(&["cert", "show", "pages", "--json"]).assert_exit(0).json();
         until("all nodes serve it", LATER, pages, |pages| pages["state"] == "valid");
         let pem = ca["pem"].as_str().unwrap();
         pem[pem.rfind("-----BEGIN").unwrap()..].to_owned()
@@ -450,7 +479,7 @@ fn browser_trusts_all_nodes_during_ca_rotation() {
     let expect = |roots: &[&str], warning: Option<&str>| {
         let mut browser = Browser::with_roots(roots);
         for agent in fleet.iter() {
-            assert_eq!(browser.warning_at(agent).as_deref(), warning, "{}", agent.name());
+            assert_eq!(browser.sign_in_page_error(agent).as_deref(), warning, "{}", agent.name());
             if warning.is_none() {
                 browser.sign_in(agent);
             }
@@ -472,29 +501,29 @@ fn browser_trusts_all_nodes_during_ca_rotation() {
 #[test]
 fn ui_creates_uses_and_rotates_ca() {
     let fleet = Fleet::create(2);
-    let browser = Browser::signed_in(&fleet[0]);
-    browser.open("/ca");
+    let browser = Browser::start_signed_in(&fleet[0]);
+    browser.open_page("/ca");
     browser.type_into("#permit", "lab.example.org");
     browser.click(".foot .btn.primary");
     browser.wait_for_text(".kv", "lab.example.org");
-    browser.open("/edit-cert?type=internal");
+    browser.open_page("/edit-cert?type=internal");
     browser.type_into("#name", "db");
     browser.type_into("#field-names", "{node}.lab.example.org");
     browser.click(".foot .btn.primary");
     browser.wait_for_text(".plan", "2 of 2");
-    fleet[0].cli(&["cert", "show", "db"]).assert_exit(3);
+    fleet[0].run_cli(&["cert", "show", "db"]).assert_exit(3);
     browser.click("button[value='seen']");
     browser.wait_for_text("#served", "2 of 2 nodes");
     browser.click("a[href='/edit-cert?name=db']");
-    browser.fill("#field-names", "db.lab.example.org");
+    browser.fill_input("#field-names", "db.lab.example.org");
     browser.click(".foot .btn.primary");
     browser.click("button[value='seen']");
     browser.wait_for_text(".kv", "db.lab.example.org");
 
-    browser.open("/ca");
+    browser.open_page("/ca");
     browser.click("button[value='rotate']");
     browser.wait_for_text(".notice", "not finished");
-    let ca = || fleet[0].cli(&["ca", "show", "--json"]).assert_exit(0).json();
+    let ca = || fleet[0].run_cli(&["ca", "show", "--json"]).assert_exit(0).json();
     until("no node is behind", LATER, ca, |ca| ca["behind"] == json!([]));
     browser.click("a[href='/ca/finish']");
     browser.click("button.danger");
@@ -502,12 +531,13 @@ fn ui_creates_uses_and_rotates_ca() {
 }
 
 #[test]
-fn ui_registers_account_orders_and_revokes() {
-    let Some(site) = AcmeSite::of(2) else { return };
-    let (agent, directory, roots) = (&site.fleet[0], site.directory(), &site.pebble.certificate);
+fn ui_registers_acme_account_and_orders_and_revokes_a_cert() {
+    let Some(site) = AcmeSite::with_nodes(2) else { return };
+    let (agent, directory, roots) =
+        (&site.fleet[0], site.directory_url(), &site.pebble.certificate);
     site.lab.host(0).run_inside(|| {
-        let browser = Browser::signed_in(agent);
-        browser.open("/acme/accounts");
+        let browser = Browser::start_signed_in(agent);
+        browser.open_page("/acme/accounts");
         browser.type_into("#name", "by-page");
         browser.type_into("#directory", &directory);
         browser.click("#register summary");
@@ -516,30 +546,30 @@ fn ui_registers_account_orders_and_revokes() {
         browser.click("#terms input");
         browser.click("#register .btn.primary");
         browser.wait_for_text_within(LATER, "[data-key='by-page']", "Agreed by");
-        browser.screenshot("acme-registered-plain");
-        agent.set("acme/accounts/by-page", json!({"limits": "letsencrypt"}));
+        browser.save_screenshot("acme-registered-plain");
+        agent.set_fields("acme/accounts/by-page", json!({"limits": "letsencrypt"}));
 
-        browser.open("/acme/plugins");
+        browser.open_page("/acme/plugins");
         browser.type_into("[name='domain']", "shop.example.test\u{e007}");
         browser.wait_for_text_within(LATER, ".notice", "usual can validate shop.example.test");
 
-        browser.open("/edit-cert");
+        browser.open_page("/edit-cert");
         browser.type_into("#name", "shop");
         browser.type_into("#field-names", "shop.example.test");
         browser.click("#field-shape [value='shared']");
         browser.click(".foot .btn.primary");
         browser.wait_for_text("main", "New certificates per domain example.test");
-        browser.screenshot("cert-plan-plain");
+        browser.save_screenshot("cert-plan-plain");
         browser.click("button[value='seen']");
         browser.wait_for_text_within(LATER, "#served", "2 of 2 nodes");
         browser.wait_for_text("#findings", "pve-2");
-        browser.screenshot("cert-ordered-plain");
+        browser.save_screenshot("cert-ordered-plain");
 
         let revoked = browser.wait_for_text("#serial", "");
         browser.click("a[href$='/revoke']");
         browser.click("button.danger");
         let is_new = |serial: &Option<String>| serial.as_ref().is_some_and(|new| *new != revoked);
-        until("another one replaces it", LATER, || browser.text("#serial"), is_new);
+        until("another one replaces it", LATER, || browser.element_text("#serial"), is_new);
         browser.assert_no_errors();
     });
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use peerage_tests::freeze::Freezes;
 use peerage_tests::netlab::NetworkFault;
-use peerage_tests::soak::duration;
+use peerage_tests::soak::soak_duration;
 use peerage_tests::wait::{LATER, SOON};
 use peerage_tests::{Fleet, Lab, Layout, StateReports};
 
@@ -23,8 +23,8 @@ const READ_EVERY: Duration = Duration::from_secs(5);
 
 #[test]
 fn unplugged_host_is_down_until_reconnected() {
-    let Some(lab) = Lab::build_or_skip(Layout::of(NODES)) else { return };
-    let mut fleet = Fleet::create_in(&lab);
+    let Some(lab) = Lab::build_or_skip(Layout::with_hosts(NODES)) else { return };
+    let mut fleet = Fleet::create_in_lab(&lab);
     let boot_of_it = |fleet: &Fleet| {
         let members = fleet[0].members();
         members.iter().find(|member| member["name"] == "pve-4").map(|it| it["boot"].clone())
@@ -34,13 +34,13 @@ fn unplugged_host_is_down_until_reconnected() {
 
     let started = Instant::now();
     lab.cut_link(3, 0);
-    let away = fleet.take(3);
-    let mut verdicts = StateReports::from_now(&fleet);
-    fleet.wait_for_state("pve-4", &["down"], LATER);
+    let away = fleet.take_agent(3);
+    let mut reports = StateReports::from_now(&fleet);
+    fleet.wait_for_member_state("pve-4", &["down"], LATER);
     eprintln!("a pulled cable was seen by all after {:?}", started.elapsed());
-    verdicts.read(&fleet);
-    let others = verdicts.of_kind("down").into_iter().filter(|verdict| verdict.subject != "pve-4");
-    assert_eq!(others.count(), 0, "{verdicts:#?}");
+    reports.read_new_events(&fleet);
+    let others = reports.of_kind("down").into_iter().filter(|verdict| verdict.subject != "pve-4");
+    assert_eq!(others.count(), 0, "{reports:#?}");
 
     lab.restore_link(3, 0);
     fleet.push(away);
@@ -51,32 +51,32 @@ fn unplugged_host_is_down_until_reconnected() {
 
 #[test]
 fn leave_message_arrives_before_failure_detection() {
-    let Some(lab) = Lab::build_or_skip(Layout::of(NODES)) else { return };
-    let mut fleet = Fleet::create_in(&lab);
-    let mut leaver = fleet.take(6);
-    let mut verdicts = StateReports::from_now(&fleet);
+    let Some(lab) = Lab::build_or_skip(Layout::with_hosts(NODES)) else { return };
+    let mut fleet = Fleet::create_in_lab(&lab);
+    let mut leaver = fleet.take_agent(6);
+    let mut reports = StateReports::from_now(&fleet);
     let started = Instant::now();
     assert!(leaver.stop().success());
-    fleet.wait_for_state("pve-7", &["down", "left"], SOON);
+    fleet.wait_for_member_state("pve-7", &["down", "left"], SOON);
     eprintln!("a leave message was received by all after {:?}", started.elapsed());
-    verdicts.assert_none_down(&fleet);
-    assert_eq!(verdicts.of_kind("stopped").len(), NODES - 1, "{verdicts:#?}");
+    reports.assert_none_down(&fleet);
+    assert_eq!(reports.of_kind("stopped").len(), NODES - 1, "{reports:#?}");
 }
 
 #[test]
 fn one_second_freeze_causes_no_false_positive() {
-    let Some(lab) = Lab::build_or_skip(Layout::of(NODES)) else { return };
-    let fleet = Fleet::create_in(&lab);
+    let Some(lab) = Lab::build_or_skip(Layout::with_hosts(NODES)) else { return };
+    let fleet = Fleet::create_in_lab(&lab);
     let mut freezes = Freezes::new(2, FREEZE_MAX);
     while freezes.remaining() > 0 {
         let frozen = &fleet[[2, 8][freezes.remaining() - 1]];
-        let mut verdicts = StateReports::from_now(&fleet);
-        let is_short = freezes.run(|| frozen.pause(), || frozen.resume());
+        let mut reports = StateReports::from_now(&fleet);
+        let is_short = freezes.freeze_and_thaw(|| frozen.pause(), || frozen.resume());
         // Wait before checking, because the resumed node could mistake its own pause for a failure
         // of its peers and declare them down.
         thread::sleep(SETTLE_TIME);
         if is_short {
-            verdicts.assert_none_down(&fleet);
+            reports.assert_none_down(&fleet);
         }
     }
     fleet.wait_all_alive();
@@ -94,19 +94,19 @@ fn no_false_positive_at_25_percent_loss() {
 
 #[track_caller]
 fn assert_no_false_positive_under_loss(percent: u8) {
-    let Some(mut lab) = Lab::build_or_skip(Layout::of(NODES)) else { return };
-    let fleet = Fleet::create_in(&lab);
-    let mut verdicts = StateReports::from_now(&fleet);
+    let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(NODES)) else { return };
+    let fleet = Fleet::create_in_lab(&lab);
+    let mut reports = StateReports::from_now(&fleet);
 
     lab.inject(NetworkFault::Loss(percent));
-    let lasts = duration(Duration::from_secs(30), Duration::from_secs(300));
+    let lasts = soak_duration(Duration::from_secs(30), Duration::from_secs(300));
     let started = Instant::now();
     while started.elapsed() < lasts {
         thread::sleep(READ_EVERY.min(lasts.saturating_sub(started.elapsed())));
-        verdicts.assert_none_down(&fleet);
+        reports.assert_none_down(&fleet);
     }
 
-    let suspected = verdicts.of_kind("suspect").len();
+    let suspected = reports.of_kind("suspect").len();
     eprintln!("{percent} % lost over {lasts:?}: nobody down, {suspected} times somebody suspect");
     lab.heal();
     fleet.wait_all_alive();

@@ -16,12 +16,14 @@ const PACKETS: usize = 2_000;
 
 #[test]
 fn hosts_reach_each_other_on_every_network_and_in_both_families() {
-    let Some(lab) = Lab::build_or_skip(Layout::of(3).networks(2)) else { return };
+    let Some(lab) = Lab::build_or_skip(Layout::with_hosts(3).networks(2)) else { return };
     assert_eq!(lab.addresses(2).len(), 4);
     for to in lab.addresses(2) {
         assert!(is_reachable(&lab, 0, to), "{to}");
     }
-    let Some(lab) = Lab::build_or_skip(Layout::of(2).families(Families::V6)) else { return };
+    let Some(lab) = Lab::build_or_skip(Layout::with_hosts(2).families(Families::V6)) else {
+        return;
+    };
     assert!(lab.addresses(1).iter().all(IpAddr::is_ipv6));
     assert!(is_reachable(&lab, 0, lab.addresses(1)[0]));
 }
@@ -29,8 +31,8 @@ fn hosts_reach_each_other_on_every_network_and_in_both_families() {
 /// Large labs use static neighbour entries, which must be updated when a host is renumbered.
 #[test]
 fn large_lab_stays_connected_after_renumbering() {
-    let Some(mut lab) = Lab::build_or_skip(Layout::of(48)) else { return };
-    for host in 0..lab.hosts() {
+    let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(48)) else { return };
+    for host in 0..lab.host_count() {
         for to in lab.addresses((host + 5) % 48) {
             assert!(is_reachable(&lab, host, to), "{to}");
         }
@@ -44,7 +46,7 @@ fn large_lab_stays_connected_after_renumbering() {
 
 #[test]
 fn partition_blocks_traffic_until_healed() {
-    let Some(mut lab) = Lab::build_or_skip(Layout::of(4)) else { return };
+    let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(4)) else { return };
     lab.partition(&[&[0, 1], &[2], &[3]]);
     let reached = |lab: &Lab, from, to: usize| {
         lab.addresses(to).into_iter().filter(|to| is_reachable(lab, from, *to)).count()
@@ -60,7 +62,7 @@ fn partition_blocks_traffic_until_healed() {
 
 #[test]
 fn one_way_and_pair_faults_affect_only_their_path() {
-    let Some(mut lab) = Lab::build_or_skip(Layout::of(3)) else { return };
+    let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(3)) else { return };
     lab.inject(NetworkFault::OneWay { from: 0, to: 1 });
     for (to, back) in lab.addresses(1).into_iter().zip(lab.addresses(0)) {
         assert!(!is_reachable(&lab, 0, to), "{to}");
@@ -76,7 +78,7 @@ fn one_way_and_pair_faults_affect_only_their_path() {
 
 #[test]
 fn packet_loss_matches_configured_rate() {
-    let Some(mut lab) = Lab::build_or_skip(Layout::of(3)) else { return };
+    let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(3)) else { return };
     let arrive = |lab: &Lab, to| count_arrivals(lab, 0, lab.addresses(to)[0], PACKETS).unwrap();
     assert_eq!(arrive(&lab, 1), PACKETS);
     lab.inject(NetworkFault::LossAt(1, 25));
@@ -91,7 +93,7 @@ fn packet_loss_matches_configured_rate() {
 
 #[test]
 fn link_cut_restore_and_renumbering_work() {
-    let Some(mut lab) = Lab::build_or_skip(Layout::of(2).networks(2)) else { return };
+    let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(2).networks(2)) else { return };
     let [first, .., second] = lab.addresses(1)[..] else { panic!("it has four") };
     lab.cut_link(1, 0);
     assert!(!is_reachable(&lab, 0, first));
@@ -127,7 +129,7 @@ fn is_reachable(lab: &Lab, from: usize, to: IpAddr) -> bool {
 /// Sends `packets` packets from host `from` to `to`, and returns how many arrive.
 fn count_arrivals(lab: &Lab, from: usize, to: IpAddr, packets: usize) -> io::Result<usize> {
     let anywhere = if to.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" };
-    let owner = (0..lab.hosts()).find(|host| lab.addresses(*host).contains(&to));
+    let owner = (0..lab.host_count()).find(|host| lab.addresses(*host).contains(&to));
     // If no host has the address, nothing is delivered, so any receiving socket will do.
     let inbox = lab.host(owner.unwrap_or(from)).run_inside(|| UdpSocket::bind(anywhere))?;
     inbox.set_read_timeout(Some(RECEIVE_TIMEOUT))?;

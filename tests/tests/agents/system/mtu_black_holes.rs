@@ -26,23 +26,23 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(20);
 
 #[test]
 fn black_hole_is_reported_and_member_stays_alive() {
-    let Some(lab) = Lab::build_or_skip(Layout::of(3)) else { return };
-    let fleet = Fleet::create_in(&lab);
-    let mut verdicts = StateReports::from_now(&fleet);
+    let Some(lab) = Lab::build_or_skip(Layout::with_hosts(3)) else { return };
+    let fleet = Fleet::create_in_lab(&lab);
+    let mut reports = StateReports::from_now(&fleet);
 
     lab.set_path_mtu(1, 0, NARROW_BYTES);
     let big = large_document(200_000);
-    fleet[0].set("a/big", big.clone());
+    fleet[0].set_fields("a/big", big.clone());
 
     let row = wait_for_black_hole(&fleet[0], "pve-2");
     let message = row["message"].as_str().unwrap();
     assert!(message.contains("see to the MTU of the way there"), "{row}");
-    assert_ne!(fleet[1].fields("a/big"), big);
+    assert_ne!(fleet[1].document_fields("a/big"), big);
     // The problem is also reported on other nodes, and to a client that waits for a write.
     let reported = until(
         "pve-3 shows it",
         LATER,
-        || member(&fleet[2], "pve-1"),
+        || member_row(&fleet[2], "pve-1"),
         |row| {
             row["notices"]
                 .as_array()
@@ -54,18 +54,18 @@ fn black_hole_is_reported_and_member_stays_alive() {
     assert!(notices.as_array().unwrap().iter().any(|one| one["kind"] == "bulk"), "{notices}");
     // A small write and its acknowledgement get through.
     fleet[0]
-        .cli(&["settings", "set", "a/b", "x=1", "--wait", "all", "--timeout", "20s"])
+        .run_cli(&["settings", "set", "a/b", "x=1", "--wait", "all", "--timeout", "20s"])
         .assert_exit(0);
     let large = format!("x={}", "y".repeat(2_000));
     let waited =
-        fleet[0].cli(&["settings", "set", "a/c", &large, "--wait", "all", "--timeout", "1s"]);
-    waited
-        .assert_exit(6)
-        .assert_stderr(&["pve-2 is reached, but nothing larger than a small packet arrives there"]);
+        fleet[0].run_cli(&["settings", "set", "a/c", &large, "--wait", "all", "--timeout", "1s"]);
+    waited.assert_exit(6).assert_stderr_contains(&[
+        "pve-2 is reached, but nothing larger than a small packet arrives there",
+    ]);
     let lag = fleet[0].client().get("lag").unwrap();
     let lag = lag.as_array().unwrap().iter().find(|lag| lag["name"] == "pve-2").unwrap();
     assert!(lag["message"].as_str().unwrap().contains("nothing larger"), "{lag}");
-    verdicts.assert_none_down(&fleet);
+    reports.assert_none_down(&fleet);
 
     lab.set_path_mtu(1, 0, USUAL_BYTES);
 
@@ -75,20 +75,20 @@ fn black_hole_is_reported_and_member_stays_alive() {
         let standing = || agent.status()["notices"].clone();
         until("it is over", LATER, standing, |notices| *notices == json!([]));
     }
-    assert_eq!(member(&fleet[0], "pve-2")["stalled_s"], Value::Null);
-    verdicts.assert_none_down(&fleet);
-    let reported = verdicts.of_kind("bulk");
+    assert_eq!(member_row(&fleet[0], "pve-2")["stalled_s"], Value::Null);
+    reports.assert_none_down(&fleet);
+    let reported = reports.of_kind("bulk");
     let of_first: Vec<_> = reported.iter().filter(|one| one.reporter == "pve-1").collect();
     assert_eq!(of_first.len(), 2, "one notice begins and ends: {reported:#?}");
 }
 
 #[test]
-fn message_includes_mtu_known_to_kernel() {
-    let Some(lab) = Lab::build_or_skip(Layout::of(2)) else { return };
-    let fleet = Fleet::create_in(&lab);
+fn black_hole_message_includes_the_interface_mtu() {
+    let Some(lab) = Lab::build_or_skip(Layout::with_hosts(2)) else { return };
+    let fleet = Fleet::create_in_lab(&lab);
 
     lab.set_interface_mtu(0, 0, NARROW_BYTES);
-    fleet[0].set("a/big", large_document(200_000));
+    fleet[0].set_fields("a/big", large_document(200_000));
 
     let row = wait_for_black_hole(&fleet[0], "pve-2");
     let message = row["message"].as_str().unwrap();
@@ -97,38 +97,38 @@ fn message_includes_mtu_known_to_kernel() {
 
 #[test]
 fn black_hole_fails_over_to_other_link() {
-    let Some(lab) = Lab::build_or_skip(Layout::of(3).networks(2)) else { return };
-    let fleet = Fleet::create_in(&lab);
-    let mut verdicts = StateReports::from_now(&fleet);
+    let Some(lab) = Lab::build_or_skip(Layout::with_hosts(3).networks(2)) else { return };
+    let fleet = Fleet::create_in_lab(&lab);
+    let mut reports = StateReports::from_now(&fleet);
 
     lab.set_path_mtu(1, 0, NARROW_BYTES);
     let big = large_document(200_000);
-    fleet[0].set("a/big", big.clone());
+    fleet[0].set_fields("a/big", big.clone());
 
     fleet.wait_for_fields("a/big", &big);
     // The third node may have relayed the document, so check the link itself.
     eventually("it is reached by the wider path", DETECTION_TIMEOUT, || {
-        let row = member(&fleet[0], "pve-2");
+        let row = member_row(&fleet[0], "pve-2");
         let link = row["link"].as_str().unwrap_or_default();
         match link.contains("10.78.") || link.contains("fd77:1:") {
             true => Ok(()),
             false => Err(row),
         }
     });
-    verdicts.assert_none_down(&fleet);
+    reports.assert_none_down(&fleet);
 }
 
 /// Packet loss that is independent of size must not be mistaken for a black hole.
 #[test]
 fn packet_loss_is_not_reported_as_black_hole() {
-    let Some(mut lab) = Lab::build_or_skip(Layout::of(3)) else { return };
-    let fleet = Fleet::create_in(&lab);
-    let mut verdicts = StateReports::from_now(&fleet);
+    let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(3)) else { return };
+    let fleet = Fleet::create_in_lab(&lab);
+    let mut reports = StateReports::from_now(&fleet);
 
     lab.inject(NetworkFault::Loss(25));
     let start = Instant::now();
     for round in 0.. {
-        fleet[round % 3].set(&format!("a/{round}"), large_document(100_000));
+        fleet[round % 3].set_fields(&format!("a/{round}"), large_document(100_000));
         thread::sleep(Duration::from_millis(500));
         if start.elapsed() > OBSERVATION_TIME {
             break;
@@ -137,8 +137,8 @@ fn packet_loss_is_not_reported_as_black_hole() {
     lab.heal();
 
     fleet.wait_converged();
-    verdicts.read(&fleet);
-    assert!(verdicts.of_kind("bulk").is_empty(), "{:#?}", verdicts.of_kind("bulk"));
+    reports.read_new_events(&fleet);
+    assert!(reports.of_kind("bulk").is_empty(), "{:#?}", reports.of_kind("bulk"));
 }
 
 fn large_document(bytes: usize) -> Value {
@@ -149,7 +149,7 @@ fn large_document(bytes: usize) -> Value {
 #[track_caller]
 fn wait_for_black_hole(agent: &Agent, name: &str) -> Value {
     let row = eventually("it is shown", DETECTION_TIMEOUT, || {
-        let row = member(agent, name);
+        let row = member_row(agent, name);
         match row["stalled_s"].is_number() {
             true => Ok(row),
             false => Err(row),
@@ -164,7 +164,7 @@ fn wait_for_black_hole(agent: &Agent, name: &str) -> Value {
 }
 
 /// Returns the agent's member list entry for `name`.
-fn member(agent: &Agent, name: &str) -> Value {
+fn member_row(agent: &Agent, name: &str) -> Value {
     let members = agent.members();
     members.into_iter().find(|member| member["name"] == name).unwrap_or_default()
 }

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use peerage_tests::soak::duration;
+use peerage_tests::soak::soak_duration;
 use peerage_tests::wait::{LATER, eventually};
 use peerage_tests::{Agent, Fleet, Lab, Layout};
 use serde_json::{Value, json};
@@ -27,33 +27,33 @@ fn three_way_partition_heals() {
 /// soak mode, the partition lasts longer than every connection timeout.
 #[test]
 fn long_partition_heals_without_original_seed() {
-    let Some(mut lab) = Lab::build_or_skip(Layout::of(6)) else { return };
-    let mut fleet = Fleet::create_in(&lab);
+    let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(6)) else { return };
+    let mut fleet = Fleet::create_in_lab(&lab);
     lab.partition(&[&[0, 1, 2], &[3, 4, 5]]);
     wait_for_partition(&fleet, &[&[0, 1, 2], &[3, 4, 5]]);
     // Destroy the first node, both its process and its disk.
-    fleet.kill(&[0]);
-    drop(fleet.take(0));
+    fleet.kill_agents(&[0]);
+    drop(fleet.take_agent(0));
     let sides: [&[usize]; 2] = [&[0, 1], &[2, 3, 4]];
     wait_for_partition(&fleet, &sides);
     // This node reaches too few members to know which side failed, so the removal needs `--force`.
     // Only part of the message is checked, because it varies with whether the node considers itself
     // isolated.
     fleet[0]
-        .cli(&["remove", "pve-1"])
+        .run_cli(&["remove", "pve-1"])
         .assert_exit(4)
-        .assert_stderr(&["this node reaches", "--force"]);
-    fleet[0].cli(&["remove", "pve-1", "--force"]).assert_exit(0);
-    fleet[0].set("split/one", json!({"by": "pve-2"}));
-    fleet[4].set("split/other", json!({"by": "pve-6"}));
+        .assert_stderr_contains(&["this node reaches", "--force"]);
+    fleet[0].run_cli(&["remove", "pve-1", "--force"]).assert_exit(0);
+    fleet[0].set_fields("split/one", json!({"by": "pve-2"}));
+    fleet[4].set_fields("split/other", json!({"by": "pve-6"}));
 
-    thread::sleep(duration(Duration::from_secs(20), Duration::from_secs(200)));
+    thread::sleep(soak_duration(Duration::from_secs(20), Duration::from_secs(200)));
     lab.heal();
 
     fleet.wait_all_alive();
     fleet.wait_for_fields("split/one", &json!({"by": "pve-2"}));
     fleet.wait_for_fields("split/other", &json!({"by": "pve-6"}));
-    fleet.wait_for_state("pve-1", &["removed"], LATER);
+    fleet.wait_for_member_state("pve-1", &["removed"], LATER);
     fleet.wait_converged();
 }
 
@@ -61,9 +61,9 @@ fn long_partition_heals_without_original_seed() {
 #[track_caller]
 fn partition_and_heal(sides: &[&[usize]]) {
     let nodes = sides.iter().map(|side| side.len()).sum();
-    let Some(mut lab) = Lab::build_or_skip(Layout::of(nodes)) else { return };
-    let fleet = Fleet::create_in(&lab);
-    fleet[0].set("split/both", json!({"before": true}));
+    let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(nodes)) else { return };
+    let fleet = Fleet::create_in_lab(&lab);
+    fleet[0].set_fields("split/both", json!({"before": true}));
     fleet.wait_for_fields("split/both", &json!({"before": true}));
 
     lab.partition(sides);
@@ -71,9 +71,9 @@ fn partition_and_heal(sides: &[&[usize]]) {
     let mut both = json!({"before": true});
     for (at, side) in sides.iter().enumerate() {
         let writer = &fleet[side[side.len() - 1]];
-        writer.set(&format!("split/{at}"), json!({"side": at}));
+        writer.set_fields(&format!("split/{at}"), json!({"side": at}));
         // Each side writes a different field of a shared document.
-        writer.set("split/both", json!({format!("side-{at}"): at}));
+        writer.set_fields("split/both", json!({format!("side-{at}"): at}));
         both[format!("side-{at}")] = json!(at);
         for &node in *side {
             wait_for_fields(&fleet[node], &format!("split/{at}"), &json!({"side": at}));
@@ -81,7 +81,7 @@ fn partition_and_heal(sides: &[&[usize]]) {
         let elsewhere = sides.iter().filter(|other| *other != side).flat_map(|side| side.iter());
         for &node in elsewhere {
             assert_eq!(
-                fleet[node].fields(&format!("split/{at}")),
+                fleet[node].document_fields(&format!("split/{at}")),
                 Value::Null,
                 "{node} is cut off"
             );
@@ -114,7 +114,7 @@ fn wait_for_partition(fleet: &[Agent], sides: &[&[usize]]) {
 #[track_caller]
 fn wait_for_fields(agent: &Agent, path: &str, fields: &Value) {
     eventually(&format!("{} reads {path}", agent.name()), LATER, || {
-        let found = agent.fields(path);
+        let found = agent.document_fields(path);
         if found == *fields { Ok(()) } else { Err(found) }
     });
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use peerage_tests::fleet::DATA_CENTER;
 use peerage_tests::wait::{LATER, SOON, until};
-use peerage_tests::{Agent, Client, Fleet, StateReports, binary, fail_missing};
+use peerage_tests::{Agent, Client, Fleet, StateReports, binary, fail_missing_dependency};
 use serde_json::{Value, json};
 
 /// Number of nodes in the rolling upgrade.
@@ -41,10 +41,10 @@ fn old_nodes_join_new_cluster() {
 #[test]
 fn rolling_upgrade_under_load_loses_nothing() {
     let old = old_binary();
-    let agents = (1..=NODES).map(|n| Agent::named(&format!("pve-{n}")).with_binary(&old));
-    let mut fleet = Fleet::create_from(agents.collect());
-    let old_version = fleet[0].cli(&["--version"]).stdout;
-    let mut verdicts = StateReports::from_now(&fleet);
+    let agents = (1..=NODES).map(|n| Agent::new(&format!("pve-{n}")).with_binary(&old));
+    let mut fleet = Fleet::create_from_agents(agents.collect());
+    let old_version = fleet[0].run_cli(&["--version"]).stdout;
+    let mut reports = StateReports::from_now(&fleet);
     let writers: Vec<_> = fleet.iter().map(|agent| Writer::new(agent.client())).collect();
     let (is_over, writers) = (AtomicBool::new(false), &writers);
 
@@ -54,21 +54,21 @@ fn rolling_upgrade_under_load_loses_nothing() {
             let is_over = &is_over;
             scope.spawn(move || {
                 while !is_over.load(Ordering::Acquire) {
-                    writer.write(n);
+                    writer.write_next_document(n);
                     thread::sleep(WRITE_INTERVAL);
                 }
             });
         }
         for n in 0..NODES {
             wait_for_all_writers(writers);
-            let held = writers[n].lock();
-            verdicts.read(&fleet);
+            let held = writers[n].lock_counter();
+            reports.read_new_events(&fleet);
             assert!(fleet[n].stop().success());
             let others: Vec<_> = (0..NODES).filter(|other| *other != n).collect();
             others.iter().for_each(|other| writers[*other].wait_for_progress());
             fleet[n].upgrade();
             fleet[n].restart();
-            verdicts.on_restart(n);
+            reports.on_restart(n);
             drop(held);
             fleet.wait_all_alive();
         }
@@ -76,9 +76,9 @@ fn rolling_upgrade_under_load_loses_nothing() {
     });
 
     fleet.wait_converged();
-    verdicts.assert_none_down(&fleet);
-    assert_eq!(verdicts.of_kind("stopped").len(), NODES * (NODES - 1), "{verdicts:#?}");
-    let written: Vec<u64> = writers.iter().map(|writer| *writer.lock()).collect();
+    reports.assert_none_down(&fleet);
+    assert_eq!(reports.of_kind("stopped").len(), NODES * (NODES - 1), "{reports:#?}");
+    let written: Vec<u64> = writers.iter().map(|writer| *writer.lock_counter()).collect();
     for agent in fleet.iter() {
         let documents = agent.documents();
         let paths = documents.as_array().into_iter().flatten();
@@ -96,53 +96,57 @@ fn rolling_upgrade_under_load_loses_nothing() {
 }
 
 fn old_binary() -> PathBuf {
-    binary::old().unwrap_or_else(|| fail_missing("PEERAGE_OLD_BIN, the path that .ci/old prints"))
+    binary::old_version_binary()
+        .unwrap_or_else(|| fail_missing_dependency("PEERAGE_OLD_BIN, the path that .ci/old prints"))
 }
 
 /// Forms a cluster in which the first agent has a different version from the other two, and checks
 /// that all shared operations work.
 fn assert_interoperate(agents: [Agent; 3]) {
-    let mut fleet = Fleet::start_from(agents.into());
-    fleet[0].create(DATA_CENTER);
+    let mut fleet = Fleet::start_standalone_from(agents.into());
+    fleet[0].create_cluster(DATA_CENTER);
     // Join the third node through the second, which has the same version. It thus receives the
     // other version's data indirectly.
     for (seed, joiner) in [(0, 1), (1, 2)] {
-        let token = fleet[seed].invite(json!({}));
-        fleet[joiner].cli(&["join", &token]).assert_exit(0);
+        let token = fleet[seed].create_join_token(json!({}));
+        fleet[joiner].run_cli(&["join", &token]).assert_exit(0);
     }
     fleet.wait_all_alive();
 
     for n in 0..3 {
-        fleet[n].set("shared", json!({ format!("by-{n}"): n }));
-        fleet[n].set(&format!("own/{n}"), json!({ "text": "é", "list": [1, null, 1.5, {"a": n}] }));
+        fleet[n].set_fields("shared", json!({ format!("by-{n}"): n }));
+        fleet[n].set_fields(
+            &format!("own/{n}"),
+            json!({ "text": "é", "list": [1, null, 1.5, {"a": n}] }),
+        );
     }
     fleet.wait_for_fields("shared", &json!({"by-0": 0, "by-1": 1, "by-2": 2}));
     fleet.wait_converged();
     let wait = ["settings", "set", "shared", "by-0=7", "--wait", "all"];
-    fleet[0].cli(&wait).assert_exit(0);
-    fleet[1].cli(&["settings", "unset", "own/0"]).assert_exit(0);
+    fleet[0].run_cli(&wait).assert_exit(0);
+    fleet[1].run_cli(&["settings", "unset", "own/0"]).assert_exit(0);
     fleet.wait_for_fields("own/0", &Value::Null);
     assert_same_history(&fleet, "shared", 4);
 
     for (by, n) in [(0, 1), (1, 0)] {
         let (old, new) = (format!("pve-{}", n + 1), format!("db-{}", n + 1));
-        fleet[by].cli(&["rename", &old, &new]).assert_exit(0);
-        fleet.wait_for_state(&new, &["alive"], LATER);
+        fleet[by].run_cli(&["rename", &old, &new]).assert_exit(0);
+        fleet.wait_for_member_state(&new, &["alive"], LATER);
     }
-    let elsewhere = fleet[0].cli(&["--node", "db-2", "status", "--json"]).assert_exit(0).json();
+    let elsewhere = fleet[0].run_cli(&["--node", "db-2", "status", "--json"]).assert_exit(0).json();
     assert_eq!(elsewhere["node"]["name"], "db-2");
-    let elsewhere = fleet[1].cli(&["--node", "db-1", "status", "--json"]).assert_exit(0).json();
+    let elsewhere = fleet[1].run_cli(&["--node", "db-1", "status", "--json"]).assert_exit(0).json();
     assert_eq!(elsewhere["node"]["name"], "db-1");
 
-    fleet[0].cli(&["remove", "pve-3"]).assert_exit(0);
-    let removed = fleet.take(2);
+    fleet[0].run_cli(&["remove", "pve-3"]).assert_exit(0);
+    let removed = fleet.take_agent(2);
     let state = || removed.client().get("status").unwrap_or_default()["node"]["state"].clone();
     until("it hears of its end", LATER, state, |state| state == "removed");
-    fleet.wait_for_state("pve-3", &["removed"], SOON);
-    fleet[1].cli(&["leave"]).assert_exit(0);
-    let left = fleet.take(1);
+    fleet.wait_for_member_state("pve-3", &["removed"], SOON);
+    fleet[1].run_cli(&["leave"]).assert_exit(0);
+    let left = fleet.take_agent(1);
     assert_eq!(left.status()["datacenter"], Value::Null);
-    fleet.wait_for_state("db-2", &["left"], SOON);
+    fleet.wait_for_member_state("db-2", &["left"], SOON);
 }
 
 /// Asserts that all nodes show the same history of `path`, with `changes` entries.
@@ -157,39 +161,44 @@ fn assert_same_history(fleet: &Fleet, path: &str, changes: usize) {
 }
 
 fn three_agents() -> [Agent; 3] {
-    ["pve-1", "pve-2", "pve-3"].map(Agent::named)
+    ["pve-1", "pve-2", "pve-3"].map(Agent::new)
 }
 
 /// Writes to one node, and counts what that node acknowledged.
 struct Writer {
     client: Client,
-    written: Mutex<u64>,
+    write_count: Mutex<u64>,
 }
 
 impl Writer {
     fn new(client: Client) -> Self {
-        Self { client, written: Mutex::new(0) }
+        Self { client, write_count: Mutex::new(0) }
     }
 
     /// Writes a new document.
-    fn write(&self, n: usize) {
-        let mut written = self.lock();
+    fn write_next_document(&self, node_index: usize) {
+        let mut written = self.lock_counter();
         let i = *written + 1;
         let set = json!({ "set": { "i": i } });
-        let path = format!("settings/by/{n}/{i}");
+        let path = format!("settings/by/{node_index}/{i}");
         self.client.patch(&path, &set).expect("a node that runs takes writes");
         *written = i;
     }
 
     /// Locks the write counter, which pauses writes to this node.
-    fn lock(&self) -> MutexGuard<'_, u64> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_counter(&self) -> MutexGuard<'_, u64> {
+        self.write_count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits for [`WRITES`] more writes.
     fn wait_for_progress(&self) {
-        let before = *self.lock();
-        until("writes go on", LATER, || *self.lock(), |written| *written >= before + WRITES);
+        let before = *self.lock_counter();
+        until(
+            "writes go on",
+            LATER,
+            || *self.lock_counter(),
+            |written| *written >= before + WRITES,
+        );
     }
 }
 

@@ -10,7 +10,7 @@ fn state_stays_bounded_over_10000_restarts() {
     let mut years = LongTermSim::new(3, 1);
     let mut held = Vec::new();
     for round in 0..10_000 {
-        years.restart(1);
+        years.restart_agent(1);
         years.write_field(1, round);
         if round % 10 == 9 {
             years.run_gc_round();
@@ -23,7 +23,7 @@ fn state_stays_bounded_over_10000_restarts() {
     assert!(years.is_converged());
     for one in &held {
         assert!(one.largest_change <= 2_000, "{one:?}");
-        assert!(one.writers <= 2 * years.members(), "{one:?}");
+        assert!(one.writers <= 2 * years.member_count(), "{one:?}");
         assert!(one.bytes <= held[0].bytes + 500, "{one:?} after {:?}", held[0]);
     }
 }
@@ -43,7 +43,7 @@ fn state_stays_bounded_over_a_year() {
     assert!(years.is_converged());
     let (_, last) = held[held.len() - 1];
     let (_, early) = held[2];
-    assert!(last.writers <= 2 * years.members(), "{last:?}");
+    assert!(last.writers <= 2 * years.member_count(), "{last:?}");
     assert!(last.session <= early.session * 12 / 10, "{last:?} after {early:?}");
     assert!(last.bytes <= early.bytes * 13 / 10, "{last:?} after {early:?}");
 }

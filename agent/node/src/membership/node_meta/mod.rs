@@ -115,7 +115,7 @@ pub type AllNodeMeta = Arc<BTreeMap<NodeId, NodeMetaEntry>>;
 pub struct NodeMetaHandle {
     own: watch::Sender<NodeMeta>,
     all: watch::Receiver<AllNodeMeta>,
-    circle: watch::Receiver<usize>,
+    subset_size: watch::Receiver<usize>,
     /// Keeps the task running: the channel closes when the last handle is dropped. Sending on it
     /// stops the task at once.
     alive: mpsc::Sender<()>,
@@ -129,12 +129,12 @@ impl NodeMetaHandle {
         boot: u64,
         datacenter: DataCenterId,
         own: NodeMeta,
-        (members, kept): (watch::Receiver<BTreeSet<NodeId>>, watch::Receiver<ActiveView>),
+        (members, view_rx): (watch::Receiver<BTreeSet<NodeId>>, watch::Receiver<ActiveView>),
         inbox: mpsc::Receiver<ReceivedMessage>,
         messages: impl NodeMetaTransport,
     ) -> Self {
         let me = key.node_id();
-        let book = NodeMetaTable::new(key, datacenter, boot, &own);
+        let table = NodeMetaTable::new(key, datacenter, boot, &own);
         let output = (own.clone(), Instant::now());
         let (own, own_rx) = watch::channel(own);
         let (all_tx, all) = watch::channel(AllNodeMeta::default());
@@ -142,26 +142,26 @@ impl NodeMetaHandle {
         let (alive, handles) = mpsc::channel(1);
         let mut task = NodeMetaTask {
             me,
-            table: book,
+            table,
             started: Instant::now(),
-            messages,
+            transport: messages,
             members,
             own: own_rx,
             rate_limits: BTreeMap::new(),
             subset: Vec::new(),
             all: all_tx,
-            sizes: circle_tx,
+            subset_size_tx: circle_tx,
             shared_bits: 0,
             rounds: 0,
             last_silent: None,
-            active_view: kept,
+            active_view: view_rx,
             last_signed: output,
             fast_rounds_left: 0,
             recent_partners: Vec::new(),
         };
         task.update_members();
         tokio::spawn(task.run(inbox, handles));
-        Self { own, all, circle, alive }
+        Self { own, all, subset_size: circle, alive }
     }
 
     /// Updates this node's metadata. Nothing is sent if it is unchanged.
@@ -186,12 +186,12 @@ impl NodeMetaHandle {
     /// Returns the number of members with which this node exchanges metadata: all of them, unless
     /// there are more than [`peer_subset::CIRCLE_MAX`].
     pub fn subset_size(&self) -> usize {
-        *self.circle.borrow()
+        *self.subset_size.borrow()
     }
 
     /// Returns a watch channel of [`Self::subset_size`].
     pub fn watch_subset_size(&self) -> watch::Receiver<usize> {
-        self.circle.clone()
+        self.subset_size.clone()
     }
 
     /// Ends the task, even if other handles exist.
@@ -211,7 +211,7 @@ struct NodeMetaTask<M> {
     me: NodeId,
     table: NodeMetaTable,
     started: Instant,
-    messages: M,
+    transport: M,
     members: watch::Receiver<BTreeSet<NodeId>>,
     own: watch::Receiver<NodeMeta>,
     /// Token buckets for the accepted senders: this node's peer subset, and nodes whose subset may
@@ -221,7 +221,7 @@ struct NodeMetaTask<M> {
     /// stores.
     subset: Vec<NodeId>,
     all: watch::Sender<AllNodeMeta>,
-    sizes: watch::Sender<usize>,
+    subset_size_tx: watch::Sender<usize>,
     /// The number of leading bits that all ids in the subset share.
     shared_bits: u32,
     /// The number of exchanges started.
@@ -246,7 +246,7 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
     ) {
         // `next_exchange` is the time of the next exchange, and `next_publish` the time to publish
         // received updates, if there are any.
-        let (mut turn, mut look) = (Instant::now(), None);
+        let (mut next_exchange, mut next_publish) = (Instant::now(), None);
         loop {
             tokio::select! {
                 _ = handles.recv() => return,
@@ -259,26 +259,26 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
                             self.fast_rounds_left = FAST_ROUNDS;
                         }
                         let soon = peer_subset::exchange_interval(self.table.entries()) / PUBLISHES_PER_INTERVAL;
-                        look.get_or_insert_with(|| Instant::now() + soon);
+                        next_publish.get_or_insert_with(|| Instant::now() + soon);
                     }
                 }
-                () = tokio::time::sleep_until(look.unwrap_or(turn)), if look.is_some() => {
-                    look = None;
-                    self.publish();
+                () = tokio::time::sleep_until(next_publish.unwrap_or(next_exchange)), if next_publish.is_some() => {
+                    next_publish = None;
+                    self.publish_metadata();
                 }
-                () = tokio::time::sleep_until(turn) => {
-                    look = None;
-                    self.publish();
+                () = tokio::time::sleep_until(next_exchange) => {
+                    next_publish = None;
+                    self.publish_metadata();
                     self.start_exchange();
                     let lively = peer_subset::exchange_interval(self.table.entries());
                     let pause = if self.fast_rounds_left > 0 { lively } else { QUIET_PAUSE.max(3 * lively) };
                     // Add jitter, so that nodes that started together do not send in lockstep.
-                    turn = Instant::now() + pause.mul_f64(rand::random_range(0.75..1.25));
+                    next_exchange = Instant::now() + pause.mul_f64(rand::random_range(0.75..1.25));
                 }
             }
             let pause = peer_subset::exchange_interval(self.table.entries());
-            if self.fast_rounds_left > 0 && turn > Instant::now() + pause.mul_f64(1.25) {
-                turn = Instant::now() + pause.mul_f64(rand::random_range(0.1..0.5));
+            if self.fast_rounds_left > 0 && next_exchange > Instant::now() + pause.mul_f64(1.25) {
+                next_exchange = Instant::now() + pause.mul_f64(rand::random_range(0.1..0.5));
             }
         }
     }
@@ -290,20 +290,20 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
     /// Recomputes the peer subset from the roster.
     fn update_members(&mut self) {
         let members = self.members.borrow_and_update().clone();
-        self.shared_bits = peer_subset::shared_bits(members.len(), self.shared_bits);
+        self.shared_bits = peer_subset::shared_prefix_bits(members.len(), self.shared_bits);
         let circle = peer_subset::subset_of(self.me, &members, self.shared_bits);
-        let acquainted = peer_subset::accepted_sender_bits(self.shared_bits);
-        let acquainted = peer_subset::subset_of(self.me, &members, acquainted);
+        let accepted_senders = peer_subset::accepted_sender_bits(self.shared_bits);
+        let accepted_senders = peer_subset::subset_of(self.me, &members, accepted_senders);
         let now = self.now();
-        self.rate_limits.retain(|node, _| acquainted.contains(node));
-        for node in acquainted {
+        self.rate_limits.retain(|node, _| accepted_senders.contains(node));
+        for node in accepted_senders {
             self.rate_limits
                 .entry(node)
                 .or_insert_with(|| TokenBucket::full(MESSAGE_RATE_LIMIT, now));
         }
         self.table.set_members(&circle);
         self.fast_rounds_left = FAST_ROUNDS;
-        self.sizes.send_replace(circle.len());
+        self.subset_size_tx.send_replace(circle.len());
         self.subset = circle.into_iter().collect();
     }
 
@@ -318,7 +318,7 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         match self.table.handle_message(now, from, &bytes) {
             Ok(MetaExchangeOutcome { answer, news }) => {
                 if let Some(answer) = answer {
-                    self.messages.send_message(from, answer.into());
+                    self.transport.send_message(from, answer.into());
                 }
                 news
             }
@@ -326,8 +326,8 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
                 tracing::debug!(%from, %newer, "node metadata of a peer was skipped");
                 false
             }
-            Err(unfit) => {
-                tracing::warn!(%from, %unfit, "node metadata of a peer was rejected");
+            Err(error) => {
+                tracing::warn!(%from, %error, "node metadata of a peer was rejected");
                 false
             }
         }
@@ -336,7 +336,7 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
     /// Signs this node's current metadata.
     fn sign_own(&mut self) {
         self.last_signed = (self.own.borrow().clone(), Instant::now());
-        self.table.set_own(&self.last_signed.0);
+        self.table.set_own_metadata(&self.last_signed.0);
     }
 
     /// Signs an urgent update, subject to the rate limit for large clusters.
@@ -362,11 +362,11 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
             self.table.renew();
             self.sign_own();
         }
-        if !self.messages.has_time() {
+        if !self.transport.has_time() {
             return;
         }
         if let Some(node) = self.next_partner() {
-            self.messages.send_message(node, self.table.digest_message().into());
+            self.transport.send_message(node, self.table.digest_message().into());
             self.recent_partners.insert(0, node);
             self.recent_partners.truncate(FAST_ROUNDS as usize - 1);
         }
@@ -375,29 +375,29 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
 
     /// Returns the candidates for an exchange: the subset's live members in the active view, or
     /// else the whole subset.
-    fn partners(&self) -> Vec<NodeId> {
-        let kept = self.active_view.borrow();
-        let inside = kept.alive.iter().filter(|node| self.subset.binary_search(node).is_ok());
+    fn exchange_candidates(&self) -> Vec<NodeId> {
+        let view = self.active_view.borrow();
+        let inside = view.alive.iter().filter(|node| self.subset.binary_search(node).is_ok());
         let partners: Vec<NodeId> = inside.copied().collect();
-        let waits_for_kept = kept.is_partial && kept.alive.is_empty();
+        let waits_for_kept = view.is_partial && view.alive.is_empty();
         if partners.is_empty() && !waits_for_kept { self.subset.clone() } else { partners }
     }
 
     /// Picks the peer for the next exchange, normally a random member that was heard from recently.
     /// Every [`SILENT_TURN`] rounds it picks a member that was not.
     fn next_partner(&mut self) -> Option<NodeId> {
-        let partners = self.partners();
+        let partners = self.exchange_candidates();
         let next = self.active_view.borrow().next.filter(|next| partners.contains(next));
         if self.fast_rounds_left == 1 && next.is_some() {
             return next;
         }
         let silent_since = self.now().saturating_sub(SILENT_AFTER);
-        let lately = |node: &NodeId| self.table.last_seen(node) > Some(silent_since);
+        let is_recent = |node: &NodeId| self.table.last_seen(node) > Some(silent_since);
         let (mut fresh, silent): (Vec<NodeId>, Vec<NodeId>) =
-            partners.iter().partition(|n| lately(n));
-        let spoken =
+            partners.iter().partition(|n| is_recent(n));
+        let recent =
             &self.recent_partners[..self.recent_partners.len().min(fresh.len().saturating_sub(1))];
-        fresh.retain(|node| !spoken.contains(node));
+        fresh.retain(|node| !recent.contains(node));
         if !fresh.is_empty() && (silent.is_empty() || !self.rounds.is_multiple_of(SILENT_TURN)) {
             return fresh.choose(&mut rand::rng()).copied();
         }
@@ -407,7 +407,7 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
     }
 
     /// Expires old records and publishes the rest.
-    fn publish(&mut self) {
+    fn publish_metadata(&mut self) {
         let (now, then) = (self.now(), Instant::now());
         self.table.evict_stale(now);
         let vital = |(node, vitals, heard): (NodeId, &Arc<NodeMeta>, Duration)| {

@@ -32,16 +32,16 @@ pub fn exchange_interval(entries: usize) -> Duration {
 /// Returns how many leading id bits the members of a gossip subset share, given the member count
 /// and the value in use, `current_bits`. Uses hysteresis, so that a count near a threshold does not
 /// cause flapping.
-pub(super) fn shared_bits(members: usize, now: u32) -> u32 {
+pub(super) fn shared_prefix_bits(members: usize, current_bits: u32) -> u32 {
     // Ids are public keys and so uniformly distributed, which makes the subsets about equal in
     // size.
     let grown = circle_bits(members);
     let shrunk = circle_bits(members + members / 4);
-    if grown > now || shrunk < now { grown } else { now }
+    if grown > current_bits || shrunk < current_bits { grown } else { current_bits }
 }
 
 /// Returns how many leading id bits a sender must share with this node to be accepted. It is one
-/// less than `shared_bits`, because hysteresis can leave some nodes with a subset twice as large.
+/// less than `shared_prefix_bits`, because hysteresis can leave some nodes with a subset twice as large.
 pub(super) fn accepted_sender_bits(shared_bits: u32) -> u32 {
     shared_bits.saturating_sub(1)
 }
@@ -85,8 +85,8 @@ mod tests {
                 NodeId(id)
             })
             .collect();
-        assert_eq!(shared_bits(CIRCLE_MAX, 0), 0);
-        let bits = shared_bits(members.len(), 0);
+        assert_eq!(shared_prefix_bits(CIRCLE_MAX, 0), 0);
+        let bits = shared_prefix_bits(members.len(), 0);
         assert_eq!(bits, 2);
         let mut covered = 0;
         for me in &members {
@@ -103,10 +103,10 @@ mod tests {
 
     #[test]
     fn subset_size_has_hysteresis() {
-        let over = shared_bits(CIRCLE_MAX + 1, 0);
+        let over = shared_prefix_bits(CIRCLE_MAX + 1, 0);
         assert_eq!(over, 1);
-        assert_eq!(shared_bits(CIRCLE_MAX, over), 1);
-        assert_eq!(shared_bits(CIRCLE_MAX * 3 / 4, over), 0);
-        assert_eq!(shared_bits(0, 3), 0);
+        assert_eq!(shared_prefix_bits(CIRCLE_MAX, over), 1);
+        assert_eq!(shared_prefix_bits(CIRCLE_MAX * 3 / 4, over), 0);
+        assert_eq!(shared_prefix_bits(0, 3), 0);
     }
 }

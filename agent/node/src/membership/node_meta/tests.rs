@@ -13,7 +13,7 @@ use super::*;
 struct Net {
     inboxes: StdMutex<BTreeMap<NodeId, mpsc::Sender<ReceivedMessage>>>,
     /// The nodes on one side of a partition.
-    cut: StdMutex<BTreeSet<NodeId>>,
+    partitioned: StdMutex<BTreeSet<NodeId>>,
     messages: AtomicU64,
     bytes: AtomicU64,
     longest: AtomicU64,
@@ -21,7 +21,7 @@ struct Net {
 
 impl Net {
     fn deliver(&self, from: NodeId, to: NodeId, bytes: Bytes) {
-        let cut = self.cut.lock().unwrap();
+        let cut = self.partitioned.lock().unwrap();
         self.messages.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         self.longest.fetch_max(bytes.len() as u64, Ordering::Relaxed);
@@ -39,12 +39,12 @@ struct Node {
     members: watch::Sender<BTreeSet<NodeId>>,
 }
 
-fn id(node: u8) -> NodeId {
+fn test_node_id(node: u8) -> NodeId {
     node_id(node.into())
 }
 
-fn start(net: &Arc<Net>, node: u32, boot: u64, members: &BTreeSet<NodeId>) -> Node {
-    let (key, id) = (key(node), node_id(node));
+fn start_node(net: &Arc<Net>, node: u32, boot: u64, members: &BTreeSet<NodeId>) -> Node {
+    let (key, id) = (test_keypair(node), node_id(node));
     let (inbox_tx, inbox) = mpsc::channel(INBOX_LEN);
     net.inboxes.lock().unwrap().insert(id, inbox_tx);
     let (members_tx, members) = watch::channel(members.clone());
@@ -56,10 +56,10 @@ fn start(net: &Arc<Net>, node: u32, boot: u64, members: &BTreeSet<NodeId>) -> No
     Node { id, node_meta: vitals, members: members_tx }
 }
 
-fn fleet(of: u8) -> (Arc<Net>, Vec<Node>) {
+fn start_cluster(node_count: u8) -> (Arc<Net>, Vec<Node>) {
     let net = Arc::new(Net::default());
-    let members = (0..of).map(id).collect();
-    let nodes = (0..of).map(|node| start(&net, node.into(), 1, &members)).collect();
+    let members = (0..node_count).map(test_node_id).collect();
+    let nodes = (0..node_count).map(|node| start_node(&net, node.into(), 1, &members)).collect();
     (net, nodes)
 }
 
@@ -67,9 +67,9 @@ fn fleet(of: u8) -> (Arc<Net>, Vec<Node>) {
 async fn wait_for_meta(
     node: &Node,
     about: NodeId,
-    holds: impl Fn(&NodeMetaEntry) -> bool,
+    predicate: impl Fn(&NodeMetaEntry) -> bool,
 ) -> NodeMetaEntry {
-    wait_for_meta_within(node, about, Duration::from_secs(20), holds).await
+    wait_for_meta_within(node, about, Duration::from_secs(20), predicate).await
 }
 
 /// Like [`wait_for_meta`], with the timeout `bound`.
@@ -77,15 +77,15 @@ async fn wait_for_meta_within(
     node: &Node,
     about: NodeId,
     bound: Duration,
-    holds: impl Fn(&NodeMetaEntry) -> bool,
+    predicate: impl Fn(&NodeMetaEntry) -> bool,
 ) -> NodeMetaEntry {
     let mut all = node.node_meta.all();
-    let seen = all.wait_for(|all| all.get(&about).is_some_and(&holds));
+    let seen = all.wait_for(|all| all.get(&about).is_some_and(&predicate));
     let seen = tokio::time::timeout(bound, seen).await;
     seen.expect("in time").expect("the task runs")[&about].clone()
 }
 
-async fn wait_all_known(nodes: &[Node]) {
+async fn wait_for_all_metadata(nodes: &[Node]) {
     for node in nodes {
         for other in nodes.iter().filter(|other| other.id != node.id) {
             wait_for_meta(node, other.id, |vital| vital.vitals.name.is_some()).await;
@@ -95,102 +95,104 @@ async fn wait_all_known(nodes: &[Node]) {
 
 #[tokio::test(start_paused = true)]
 async fn update_reaches_all_nodes() {
-    let (_net, nodes) = fleet(5);
-    wait_all_known(&nodes).await;
+    let (_net, nodes) = start_cluster(5);
+    wait_for_all_metadata(&nodes).await;
     nodes[0].node_meta.update(|own| own.load1 = Some(1.5));
     for node in &nodes[1..] {
-        let vital = wait_for_meta(node, id(0), |vital| vital.vitals.load1 == Some(1.5)).await;
+        let vital =
+            wait_for_meta(node, test_node_id(0), |vital| vital.vitals.load1 == Some(1.5)).await;
         assert_eq!(vital.vitals.boot, Some(1));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_nodes_record_ages_until_it_restarts() {
-    let (net, mut nodes) = fleet(3);
-    wait_all_known(&nodes).await;
-    let members = (0..3).map(id).collect();
+async fn record_of_silent_node_ages_until_restart() {
+    let (net, mut nodes) = start_cluster(3);
+    wait_for_all_metadata(&nodes).await;
+    let members = (0..3).map(test_node_id).collect();
     drop(nodes.remove(0));
-    net.inboxes.lock().unwrap().remove(&id(0));
+    net.inboxes.lock().unwrap().remove(&test_node_id(0));
     tokio::time::sleep(Duration::from_secs(600)).await;
     // The last update may have arrived through the third node, a few exchanges later.
-    let age = nodes[0].node_meta.all().borrow()[&id(0)].age();
+    let age = nodes[0].node_meta.all().borrow()[&test_node_id(0)].age();
     assert!(age > Duration::from_secs(540), "{age:?}");
-    assert!(nodes[0].node_meta.all().borrow()[&id(2)].age() < RENEWAL + 3 * QUIET_PAUSE);
-    let again = start(&net, 0, 2, &members);
-    wait_for_meta(&nodes[0], id(0), |vital| vital.vitals.boot == Some(2)).await;
+    assert!(nodes[0].node_meta.all().borrow()[&test_node_id(2)].age() < RENEWAL + 3 * QUIET_PAUSE);
+    let again = start_node(&net, 0, 2, &members);
+    wait_for_meta(&nodes[0], test_node_id(0), |vital| vital.vitals.boot == Some(2)).await;
     drop(again);
 }
 
 #[tokio::test(start_paused = true)]
 async fn partition_heals_after_records_have_expired() {
-    let (net, nodes) = fleet(4);
-    wait_all_known(&nodes).await;
-    net.cut.lock().unwrap().extend([id(0), id(1)]);
+    let (net, nodes) = start_cluster(4);
+    wait_for_all_metadata(&nodes).await;
+    net.partitioned.lock().unwrap().extend([test_node_id(0), test_node_id(1)]);
     tokio::time::sleep(Duration::from_secs(3_600)).await;
-    assert!(!nodes[0].node_meta.all().borrow().contains_key(&id(2)));
-    net.cut.lock().unwrap().clear();
+    assert!(!nodes[0].node_meta.all().borrow().contains_key(&test_node_id(2)));
+    net.partitioned.lock().unwrap().clear();
     nodes[0].node_meta.update(|own| own.digest = Some(vec![1]));
     let has_digest = |vital: &NodeMetaEntry| vital.vitals.digest == Some(vec![1]);
-    wait_for_meta_within(&nodes[3], id(0), 2 * QUIET_PAUSE, has_digest).await;
-    wait_all_known(&nodes).await;
+    wait_for_meta_within(&nodes[3], test_node_id(0), 2 * QUIET_PAUSE, has_digest).await;
+    wait_for_all_metadata(&nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn garbage_and_unknown_senders_are_ignored() {
-    let (net, nodes) = fleet(2);
-    wait_all_known(&nodes).await;
-    let inbox = net.inboxes.lock().unwrap()[&id(0)].clone();
+    let (net, nodes) = start_cluster(2);
+    wait_for_all_metadata(&nodes).await;
+    let inbox = net.inboxes.lock().unwrap()[&test_node_id(0)].clone();
     for bytes in [&b""[..], b"noise", &[0x53, 0xb0, 0, 2, 2, 255, 255]] {
         inbox
-            .send(ReceivedMessage { from: id(1), bytes: Bytes::copy_from_slice(bytes) })
+            .send(ReceivedMessage { from: test_node_id(1), bytes: Bytes::copy_from_slice(bytes) })
             .await
             .unwrap();
     }
-    let ask = table_of(99).digest_message().into();
-    inbox.send(ReceivedMessage { from: id(99), bytes: ask }).await.unwrap();
+    let ask = metadata_table_for_node(99).digest_message().into();
+    inbox.send(ReceivedMessage { from: test_node_id(99), bytes: ask }).await.unwrap();
     nodes[1].node_meta.update(|own| own.load1 = Some(4.5));
-    wait_for_meta(&nodes[0], id(1), |vital| vital.vitals.load1 == Some(4.5)).await;
+    wait_for_meta(&nodes[0], test_node_id(1), |vital| vital.vitals.load1 == Some(4.5)).await;
 }
 
 /// A flooding member is rate-limited and does not block the others.
 #[tokio::test(start_paused = true)]
 async fn flooding_member_is_rate_limited() {
-    let (net, nodes) = fleet(3);
-    wait_all_known(&nodes).await;
-    let inbox = net.inboxes.lock().unwrap()[&id(0)].clone();
+    let (net, nodes) = start_cluster(3);
+    wait_for_all_metadata(&nodes).await;
+    let inbox = net.inboxes.lock().unwrap()[&test_node_id(0)].clone();
     let before = net.messages.load(Ordering::Relaxed);
-    let bytes = Bytes::from(table_of(1).digest_message());
+    let bytes = Bytes::from(metadata_table_for_node(1).digest_message());
     for _ in 0..10_000 {
-        inbox.send(ReceivedMessage { from: id(1), bytes: bytes.clone() }).await.unwrap();
+        inbox.send(ReceivedMessage { from: test_node_id(1), bytes: bytes.clone() }).await.unwrap();
     }
     let answers = net.messages.load(Ordering::Relaxed) - before;
     assert!(answers < 4 * MESSAGE_RATE_LIMIT.burst as u64, "{answers}");
     nodes[2].node_meta.update(|own| own.load1 = Some(4.5));
-    wait_for_meta(&nodes[0], id(2), |vital| vital.vitals.load1 == Some(4.5)).await;
+    wait_for_meta(&nodes[0], test_node_id(2), |vital| vital.vitals.load1 == Some(4.5)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn records_follow_roster_changes() {
-    let (net, nodes) = fleet(3);
-    wait_all_known(&nodes).await;
-    let now: BTreeSet<NodeId> = [id(0), id(1), id(7)].into();
+    let (net, nodes) = start_cluster(3);
+    wait_for_all_metadata(&nodes).await;
+    let now: BTreeSet<NodeId> = [test_node_id(0), test_node_id(1), test_node_id(7)].into();
     for node in &nodes[..2] {
         node.members.send_replace(now.clone());
     }
-    let new = start(&net, 7, 1, &now);
-    wait_for_meta(&nodes[0], id(7), |vital| vital.vitals.boot == Some(1)).await;
-    wait_for_meta(&new, id(1), |vital| vital.vitals.boot == Some(1)).await;
+    let new = start_node(&net, 7, 1, &now);
+    wait_for_meta(&nodes[0], test_node_id(7), |vital| vital.vitals.boot == Some(1)).await;
+    wait_for_meta(&new, test_node_id(1), |vital| vital.vitals.boot == Some(1)).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert!(!nodes[0].node_meta.all().borrow().contains_key(&id(2)));
+    assert!(!nodes[0].node_meta.all().borrow().contains_key(&test_node_id(2)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn large_cluster_gossips_within_subsets() {
     let many: BTreeSet<NodeId> = (0..1_500).map(node_id).collect();
     let net = Arc::new(Net::default());
-    let live: Vec<Node> = (0..40).map(|n| start(&net, n, 1, &many)).collect();
-    let of_circle =
-        |node: &Node| peer_subset::subset_of(node.id, &many, peer_subset::shared_bits(1_500, 0));
+    let live: Vec<Node> = (0..40).map(|n| start_node(&net, n, 1, &many)).collect();
+    let of_circle = |node: &Node| {
+        peer_subset::subset_of(node.id, &many, peer_subset::shared_prefix_bits(1_500, 0))
+    };
     for node in &live {
         let circle = of_circle(node);
         assert_eq!(node.node_meta.subset_size(), circle.len());
@@ -220,28 +222,31 @@ async fn node_responds_to_peers_with_a_wider_subset() {
     let more: BTreeSet<NodeId> = (0..400).map(node_id).collect();
     let now: BTreeSet<NodeId> = (0..350).map(node_id).collect();
     let net = Arc::new(Net::default());
-    let node = start(&net, 0, 1, &more);
+    let node = start_node(&net, 0, 1, &more);
     let circle = peer_subset::subset_of(node.id, &now, 1);
     node.members.send_replace(now.clone());
-    let mut sizes = node.node_meta.circle.clone();
+    let mut sizes = node.node_meta.subset_size.clone();
     sizes.wait_for(|size| *size == circle.len()).await.expect("the task runs");
     assert!(circle.len() < 250, "{}", circle.len());
     let within_it = *circle.first().expect("it has a circle");
     let outside = *now.iter().find(|n| **n != node.id && !circle.contains(n)).expect("half are");
 
-    for asker in [within_it, outside] {
+    for requester in [within_it, outside] {
         let (answers, mut inbox) = mpsc::channel(INBOX_LEN);
-        net.inboxes.lock().unwrap().insert(asker, answers);
-        let number = (0..400).find(|n| node_id(*n) == asker).expect("it is a member");
-        let mut asks = table_of(number);
-        asks.set_members(&now);
+        net.inboxes.lock().unwrap().insert(requester, answers);
+        let number = (0..400).find(|n| node_id(*n) == requester).expect("it is a member");
+        let mut requester_table = metadata_table_for_node(number);
+        requester_table.set_members(&now);
         let to = net.inboxes.lock().unwrap()[&node.id].clone();
-        to.send(ReceivedMessage { from: asker, bytes: asks.digest_message().into() })
-            .await
-            .unwrap();
+        to.send(ReceivedMessage {
+            from: requester,
+            bytes: requester_table.digest_message().into(),
+        })
+        .await
+        .unwrap();
         let answered = async {
             // Skip the node's own requests, which contain no updates.
-            while !asks
+            while !requester_table
                 .handle_message(
                     RETENTION,
                     node.id,
@@ -260,7 +265,7 @@ async fn an_idle_node_among_hundreds_sends_few_bytes() {
     for of in [96, 192] {
         let net = Arc::new(Net::default());
         let members = (0..of).map(node_id).collect();
-        let nodes: Vec<Node> = (0..of).map(|n| start(&net, n, 1, &members)).collect();
+        let nodes: Vec<Node> = (0..of).map(|n| start_node(&net, n, 1, &members)).collect();
         tokio::time::sleep(Duration::from_secs(40)).await;
         for node in &nodes {
             assert_eq!(node.node_meta.all().borrow().len(), nodes.len() - 1);
@@ -275,8 +280,8 @@ async fn an_idle_node_among_hundreds_sends_few_bytes() {
 
 #[tokio::test(start_paused = true)]
 async fn idle_cluster_sends_few_messages() {
-    let (net, nodes) = fleet(32);
-    wait_all_known(&nodes).await;
+    let (net, nodes) = start_cluster(32);
+    wait_for_all_metadata(&nodes).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
     net.messages.store(0, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(60)).await;
@@ -286,31 +291,31 @@ async fn idle_cluster_sends_few_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn load_spreads_slowly_and_a_name_immediately() {
-    let (_net, nodes) = fleet(5);
+async fn load_spreads_slowly_but_rename_spreads_at_once() {
+    let (_net, nodes) = start_cluster(5);
     nodes[0].node_meta.update(|own| own.load1 = Some(1.0));
     tokio::time::sleep(2 * QUIET_PAUSE).await;
     nodes[0].node_meta.update(|own| own.load1 = Some(2.0));
-    wait_for_meta_within(&nodes[1], id(0), 6 * QUIET_PAUSE, |vital| {
+    wait_for_meta_within(&nodes[1], test_node_id(0), 6 * QUIET_PAUSE, |vital| {
         vital.vitals.load1 == Some(2.0)
     })
     .await;
     nodes[0].node_meta.update(|own| own.name = Some("new".into()));
     let is_new = |vital: &NodeMetaEntry| vital.vitals.name.as_deref() == Some("new");
-    wait_for_meta_within(&nodes[1], id(0), Duration::from_secs(10), is_new).await;
+    wait_for_meta_within(&nodes[1], test_node_id(0), Duration::from_secs(10), is_new).await;
 }
 
-fn key(n: u32) -> Keypair {
+fn test_keypair(n: u32) -> Keypair {
     let mut seed = [0; 32];
     seed[..4].copy_from_slice(&n.to_be_bytes());
     Keypair::from_seed(seed)
 }
 
 fn node_id(n: u32) -> NodeId {
-    key(n).node_id()
+    test_keypair(n).node_id()
 }
 
 /// Returns a metadata table for node number `n`.
-fn table_of(n: u32) -> NodeMetaTable {
-    NodeMetaTable::new(key(n), DataCenterId([1; 16]), 1, &NodeMeta::default())
+fn metadata_table_for_node(n: u32) -> NodeMetaTable {
+    NodeMetaTable::new(test_keypair(n), DataCenterId([1; 16]), 1, &NodeMeta::default())
 }

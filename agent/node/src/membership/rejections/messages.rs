@@ -19,12 +19,12 @@ pub struct RejectionReport {
 /// Formats a rejection for the operator. `by` must not be empty.
 pub(super) fn describe_rejection(
     roster: &Roster,
-    grounds: MembershipRejectionReason,
+    reason: MembershipRejectionReason,
     by: &[NodeId],
 ) -> RejectionReport {
     let names: Vec<_> = by.iter().map(|id| roster.name_of(id)).collect();
     let (who, does) = (names.join(", "), if by.len() == 1 { "does" } else { "do" });
-    match grounds {
+    match reason {
         MembershipRejectionReason::AdmittedBy(admitter) => {
             let name = roster.name_of(&admitter);
             let ended = match roster.member(&admitter).map(|member| &member.standing) {

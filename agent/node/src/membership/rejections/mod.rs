@@ -50,16 +50,16 @@ impl MembershipRejections {
         members: Members,
         mesh: Mesh,
         notices: Notices,
-        vitals: NodeMetaHandle,
+        node_meta: NodeMetaHandle,
         tasks: Tasks,
     ) -> Self {
-        Self { table: Arc::default(), members, mesh, notices, node_meta: vitals, tasks }
+        Self { table: Arc::default(), members, mesh, notices, node_meta, tasks }
     }
 
     /// Records that a dialled node does not consider this node a member.
-    pub(crate) fn record(&self, by: NodeId, grounds: MembershipRejectionReason) {
-        if self.table.record(by, grounds) {
-            self.tasks.spawn(self.clone().redial(by));
+    pub(crate) fn record_rejection(&self, by: NodeId, reason: MembershipRejectionReason) {
+        if self.table.record_rejection(by, reason) {
+            self.tasks.spawn(self.clone().redial_until_accepted(by));
         }
     }
 
@@ -69,15 +69,15 @@ impl MembershipRejections {
     }
 
     /// Returns a report for each rejection that has lasted long enough to be shown to the operator.
-    pub fn persistent(&self) -> Vec<RejectionReport> {
+    pub fn persistent_rejections(&self) -> Vec<RejectionReport> {
         let roster = self.members.roster();
-        let standing = self.table.reported();
-        standing.iter().map(|(grounds, by)| describe_rejection(&roster, *grounds, by)).collect()
+        let standing = self.table.reported_rejections();
+        standing.iter().map(|(reason, by)| describe_rejection(&roster, *reason, by)).collect()
     }
 
     /// Returns why `node` rejects this node's membership, if it does.
-    pub fn of(&self, node: &NodeId) -> Option<&'static str> {
-        self.table.reported_reason(node).map(|grounds| match grounds {
+    pub fn rejection_reason(&self, node: &NodeId) -> Option<&'static str> {
+        self.table.reported_reason(node).map(|reason| match reason {
             MembershipRejectionReason::AdmittedBy(_) => {
                 "it does not take this node in (see status)"
             }
@@ -88,13 +88,13 @@ impl MembershipRejections {
     }
 
     /// Redials a rejecting node until it accepts this node or its rejection is no longer relevant.
-    async fn redial(self, by: NodeId) {
-        for asked in 0.. {
-            sleep(REDIAL_BACKOFF.wait(asked)).await;
+    async fn redial_until_accepted(self, by: NodeId) {
+        for attempt in 0.. {
+            sleep(REDIAL_BACKOFF.wait(attempt)).await;
             let is_member = self.members.roster().is_current(&by);
-            let grounds = self.table.reason(&by);
+            let reason = self.table.reason(&by);
             let matters =
-                is_member == matches!(grounds, Some(MembershipRejectionReason::AdmittedBy(_)));
+                is_member == matches!(reason, Some(MembershipRejectionReason::AdmittedBy(_)));
             // Keep retrying if the node is unreachable. If it rejects this node again, the
             // handshake code records that.
             let is_over = !matters
@@ -107,18 +107,18 @@ impl MembershipRejections {
                 };
             if is_over {
                 self.table.remove(&by);
-                return self.publish();
+                return self.publish_rejections();
             }
-            if self.table.take_unreported(&by).is_some() {
-                self.publish();
+            if self.table.mark_reported_if_persistent(&by).is_some() {
+                self.publish_rejections();
             }
         }
     }
 
     /// Updates the notice about rejections. Also lists the nodes that consider this one removed in
     /// its metadata, so that the other members on this side dial them too.
-    fn publish(&self) {
-        let contested = self.persistent();
+    fn publish_rejections(&self) {
+        let contested = self.persistent_rejections();
         // The grade is the number of distinct reasons, so each reason is announced once, however
         // many nodes report it later.
         let grade = u8::try_from(contested.len()).unwrap_or(u8::MAX);
@@ -127,7 +127,7 @@ impl MembershipRejections {
         };
         let state = NoticeText::new(all(|c| &c.message), all(|c| &c.hint)).grade(grade);
         self.notices.set(NoticeKind::Contested, (grade > 0).then_some(state));
-        let mut objectors = self.table.mutually_removed();
+        let mut objectors = self.table.mutually_removed_nodes();
         objectors.truncate(OBJECTORS_MAX);
         self.node_meta.update(|own| own.objectors = objectors);
     }

@@ -47,24 +47,23 @@ impl RejectionEntry {
 
 impl RejectionTable {
     /// Records a rejection. Returns whether a new entry was added.
-    pub(super) fn record(&self, by: NodeId, grounds: MembershipRejectionReason) -> bool {
+    pub(super) fn record_rejection(&self, by: NodeId, reason: MembershipRejectionReason) -> bool {
         let now = Instant::now();
         let mut objections = self.lock();
         if let Some(objection) = objections.get_mut(&by) {
-            (objection.reason, objection.last) = (grounds, now);
+            (objection.reason, objection.last) = (reason, now);
             return false;
         }
         let has_capacity = objections.len() < REJECTIONS_MAX;
         if has_capacity {
-            let objection =
-                RejectionEntry { reason: grounds, since: now, last: now, is_reported: false };
+            let objection = RejectionEntry { reason, since: now, last: now, is_reported: false };
             objections.insert(by, objection);
         }
         has_capacity
     }
 
     /// Returns the nodes with reported rejections, grouped by reason.
-    pub(super) fn reported(&self) -> BTreeMap<MembershipRejectionReason, Vec<NodeId>> {
+    pub(super) fn reported_rejections(&self) -> BTreeMap<MembershipRejectionReason, Vec<NodeId>> {
         let mut standing: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (by, objection) in self.lock().iter().filter(|(_, objection)| objection.is_reported) {
             standing.entry(objection.reason).or_default().push(*by);
@@ -73,7 +72,7 @@ impl RejectionTable {
     }
 
     /// Returns the nodes that were removed here and are reported to have removed this node in turn.
-    pub(super) fn mutually_removed(&self) -> Vec<NodeId> {
+    pub(super) fn mutually_removed_nodes(&self) -> Vec<NodeId> {
         let objections = self.lock();
         let of_both = |o: &&RejectionEntry| {
             o.is_reported && matches!(o.reason, MembershipRejectionReason::PutOutBoth { .. })
@@ -101,7 +100,10 @@ impl RejectionTable {
     }
 
     /// Marks a persistent, unreported rejection as reported and returns its reason.
-    pub(super) fn take_unreported(&self, by: &NodeId) -> Option<MembershipRejectionReason> {
+    pub(super) fn mark_reported_if_persistent(
+        &self,
+        by: &NodeId,
+    ) -> Option<MembershipRejectionReason> {
         let mut objections = self.lock();
         let objection = objections.get_mut(by).filter(|o| o.is_persistent() && !o.is_reported)?;
         objection.is_reported = true;
@@ -122,7 +124,7 @@ mod tests {
     const ADMITTED: MembershipRejectionReason =
         MembershipRejectionReason::AdmittedBy(NodeId([9; 32]));
 
-    fn node(n: u8) -> NodeId {
+    fn test_node_id(n: u8) -> NodeId {
         NodeId([n; 32])
     }
 
@@ -131,20 +133,21 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_persistent_rejections_are_reported_once() {
         let table = RejectionTable::default();
-        assert!(table.record(node(1), ADMITTED));
+        assert!(table.record_rejection(test_node_id(1), ADMITTED));
         sleep(REPORT_AFTER).await;
-        assert_eq!(table.take_unreported(&node(1)), None);
-        assert!(!table.record(node(1), ADMITTED), "it is known already");
-        assert!(table.reported().is_empty());
-        assert_eq!(table.take_unreported(&node(1)), Some(ADMITTED));
-        assert_eq!(table.take_unreported(&node(1)), None);
-        assert_eq!(table.reported(), [(ADMITTED, vec![node(1)])].into());
+        assert_eq!(table.mark_reported_if_persistent(&test_node_id(1)), None);
+        assert!(!table.record_rejection(test_node_id(1), ADMITTED), "it is known already");
+        assert!(table.reported_rejections().is_empty());
+        assert_eq!(table.mark_reported_if_persistent(&test_node_id(1)), Some(ADMITTED));
+        assert_eq!(table.mark_reported_if_persistent(&test_node_id(1)), None);
+        assert_eq!(table.reported_rejections(), [(ADMITTED, vec![test_node_id(1)])].into());
     }
 
     #[test]
     fn table_size_is_bounded() {
         let table = RejectionTable::default();
-        let kept = (0..u8::MAX).filter(|n| table.record(node(*n), ADMITTED)).count();
+        let kept =
+            (0..u8::MAX).filter(|n| table.record_rejection(test_node_id(*n), ADMITTED)).count();
         assert_eq!((kept, table.lock().len()), (REJECTIONS_MAX, REJECTIONS_MAX));
     }
 }

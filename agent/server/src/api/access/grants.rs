@@ -9,8 +9,10 @@ use peerage_model::access::{
 };
 use peerage_types::id::GrantId;
 
-use super::write::{AccessTxContext, check_length, expiry_ms, not_found, write};
-use crate::api::failure::resolve_error;
+use super::write::{
+    AccessTxContext, check_length, commit_access_edits, expiry_ms, not_found_error,
+};
+use crate::api::failure::resolve_error_to_api;
 use crate::api::settings::parse_trial_duration;
 use crate::api::{Agent, ApiResult, List, Serve};
 
@@ -54,7 +56,7 @@ fn grant_to_api(grant: &Grant, policy: &Policy) -> api::Grant {
 
 /// Parses a grantee such as `user:NAME` or `local:root@NODE`.
 fn parse_grantee(text: &str, access: &Access, roster: &Roster) -> ApiResult<Grantee> {
-    let wrong = || {
+    let invalid_grantee = || {
         let message =
             format!("{:?} is not a valid grantee", text.chars().take(80).collect::<String>());
         ApiError::new(ErrorCode::BadRequest, message).hint(
@@ -62,31 +64,34 @@ fn parse_grantee(text: &str, access: &Access, roster: &Roster) -> ApiResult<Gran
              @NODE for one node",
         )
     };
-    let (kind, name) = text.split_once(':').ok_or_else(wrong)?;
+    let (kind, name) = text.split_once(':').ok_or_else(invalid_grantee)?;
     match kind {
         "user" => access
             .account_named(name)
             .map(|a| Grantee::User(a.id))
-            .ok_or_else(|| not_found(kind, name)),
+            .ok_or_else(|| not_found_error(kind, name)),
         "group" => access
             .group_named(name)
             .map(|g| Grantee::Group(g.id))
-            .ok_or_else(|| not_found(kind, name)),
+            .ok_or_else(|| not_found_error(kind, name)),
         "token" => access
             .token_named(name)
             .map(|t| Grantee::Token(t.id))
-            .ok_or_else(|| not_found(kind, name)),
+            .ok_or_else(|| not_found_error(kind, name)),
         "local" => {
             let (rank, node) = match name.split_once('@') {
                 Some((rank, node)) => {
-                    (rank, Some(roster.resolve(node).map_err(|e| resolve_error(&e))?.id))
+                    (rank, Some(roster.resolve(node).map_err(|e| resolve_error_to_api(&e))?.id))
                 }
                 None => (name, None),
             };
-            let rank = Rank::ALL.into_iter().find(|one| one.as_str() == rank).ok_or_else(wrong)?;
+            let rank = Rank::ALL
+                .into_iter()
+                .find(|one| one.as_str() == rank)
+                .ok_or_else(invalid_grantee)?;
             Ok(Grantee::Local(rank, node))
         }
-        _ => Err(wrong()),
+        _ => Err(invalid_grantee()),
     }
 }
 
@@ -99,25 +104,25 @@ impl Serve<AddGrant> for Agent {
                 .hint("give a longer time, or none for a grant without an end"));
         }
         let id = GrantId(rand::random());
-        let decide = move |sight: &AccessTxContext<'_>, request| {
+        let decide = move |tx: &AccessTxContext<'_>, request| {
             let AddGrant { to, role, path, propagate, until, reason, forbid } = request;
-            let (access, roster) = (sight.access, &sight.policy.roster);
+            let (access, roster) = (tx.access, &tx.policy.roster);
             let place = access
                 .parse_resource_path(&path, roster)
                 .map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))?;
-            let role = access.role_named(&role).ok_or_else(|| not_found("role", &role))?;
+            let role = access.role_named(&role).ok_or_else(|| not_found_error("role", &role))?;
             let grant = Grant {
                 id: Some(id),
                 propagate,
                 forbid,
-                until_ms: until.and_then(|span| expiry_ms(span, sight.touch.at_ms)),
+                until_ms: until.and_then(|span| expiry_ms(span, tx.audit_stamp.at_ms)),
                 reason: reason.filter(|reason| !reason.is_empty()),
                 ..Grant::new(parse_grantee(&to, access, roster)?, role, place)
             };
             let is_same = |other: &&Grant| {
                 let parts =
                     |grant: &Grant| (grant.to, grant.propagate, grant.forbid, grant.until_ms);
-                !other.is_suspended_at(sight.touch.at_ms)
+                !other.is_suspended_at(tx.audit_stamp.at_ms)
                     && parts(other) == parts(&grant)
                     && (&other.role, &other.place) == (&grant.role, &grant.place)
             };
@@ -127,22 +132,23 @@ impl Serve<AddGrant> for Agent {
                     ApiError::new(ErrorCode::Refused, message).hint("nothing is to be done")
                 );
             }
-            Ok(((), vec![(Subject::Grant(id).path(), grant.create_edit(sight.touch))]))
+            Ok(((), vec![(Subject::Grant(id).path(), grant.create_edit(tx.audit_stamp))]))
         };
-        let ((), policy) = write(self, caller, request, decide).await?;
+        let ((), policy) = commit_access_edits(self, caller, request, decide).await?;
         let grant = policy.access.grant_named(&id.to_string());
         grant
             .map(|grant| grant_to_api(grant, &policy))
-            .ok_or_else(|| not_found("grant", &id.short()))
+            .ok_or_else(|| not_found_error("grant", &id.short()))
     }
 }
 
 impl Serve<RemoveGrant> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveGrant) -> ApiResult<api::Grant> {
-        let lasts = request.try_for.map(parse_trial_duration).transpose()?;
-        let decide = move |sight: &AccessTxContext<'_>, request: RemoveGrant| {
-            let (touch, policy) = (sight.touch, sight.policy);
-            let until_ms = lasts.map(|lasts| touch.at_ms + lasts.as_millis() as u64);
+        let trial_duration = request.try_for.map(parse_trial_duration).transpose()?;
+        let decide = move |tx: &AccessTxContext<'_>, request: RemoveGrant| {
+            let (touch, policy) = (tx.audit_stamp, tx.policy);
+            let until_ms = trial_duration
+                .map(|trial_duration| touch.at_ms + trial_duration.as_millis() as u64);
             let ending = match until_ms {
                 Some(until_ms) => Grant::suspend_edit(touch, until_ms),
                 None => Grant::revoke_edit(touch),
@@ -157,23 +163,23 @@ impl Serve<RemoveGrant> for Agent {
                          without that one",
                     ));
                 }
-                let mut defaults = sight.access.defaults_of(policy.me);
+                let mut defaults = tx.access.defaults_of(policy.me);
                 let is_it = |grant: &&Grant| matches!(grant.to, Grantee::Local(one, _) if one.as_str() == rank);
                 let default =
-                    defaults.find(is_it).ok_or_else(|| not_found("grant", &request.id))?;
+                    defaults.find(is_it).ok_or_else(|| not_found_error("grant", &request.id))?;
                 let mut edit = default.create_edit(touch);
                 edit.set.extend(ending.set);
                 let path = Subject::Grant(GrantId(rand::random())).path();
                 return Ok((grant_to_api(default, policy), vec![(path, edit)]));
             }
-            let grant = sight.access.grant_named(&request.id);
-            let grant = grant.ok_or_else(|| not_found("grant", &request.id))?;
+            let grant = tx.access.grant_named(&request.id);
+            let grant = grant.ok_or_else(|| not_found_error("grant", &request.id))?;
             let path = grant.id.map(|id| Subject::Grant(id).path());
-            let path = path.ok_or_else(|| not_found("grant", &request.id))?;
+            let path = path.ok_or_else(|| not_found_error("grant", &request.id))?;
             let removed =
                 api::Grant { rests_until: until_ms.map(rfc3339), ..grant_to_api(grant, policy) };
             Ok((removed, vec![(path, ending)]))
         };
-        Ok(write(self, caller, request, decide).await?.0)
+        Ok(commit_access_edits(self, caller, request, decide).await?.0)
     }
 }

@@ -14,8 +14,8 @@ use peerage_types::id::{GroupId, RoleId};
 use peerage_types::time::Hlc;
 
 use super::write::{
-    AccessTxContext, check_length, check_no_deny_rules, groups_to_quit, not_found, removal_edits,
-    resolve_groups, validate_new_name, write,
+    AccessTxContext, check_length, check_no_deny_rules, commit_access_edits, not_found_error,
+    removal_edits, resolve_groups, resolve_groups_to_leave, validate_new_name,
 };
 use crate::api::{Agent, ApiResult, List, Serve};
 
@@ -42,60 +42,61 @@ fn group_to_api(group: &Group, access: &Access) -> api::Group {
     }
 }
 
-fn updated_group((id, policy): (GroupId, Policy)) -> ApiResult<api::Group> {
+fn updated_group_to_api((id, policy): (GroupId, Policy)) -> ApiResult<api::Group> {
     let access = &policy.access;
     let group = access.group_named(&id.to_string());
-    group.map(|group| group_to_api(group, access)).ok_or_else(|| not_found("group", &id.short()))
+    group
+        .map(|group| group_to_api(group, access))
+        .ok_or_else(|| not_found_error("group", &id.short()))
 }
 
 impl Serve<AddGroup> for Agent {
     async fn serve(&self, caller: &Caller, request: AddGroup) -> ApiResult<api::Group> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
         let id = GroupId(rand::random());
-        let decide = move |sight: &AccessTxContext<'_>, request| {
+        let decide = move |tx: &AccessTxContext<'_>, request| {
             let AddGroup { name, comment, groups: into } = request;
-            let taken = sight.access.groups().map(|group| group.name.shown.as_str());
+            let taken = tx.access.groups().map(|group| group.name.shown.as_str());
             let name = Some(validate_new_name(&name, "group", taken)?);
-            let enters = resolve_groups(sight.access, &into)?;
+            let enters = resolve_groups(tx.access, &into)?;
             let update = AccountUpdate { name, comment, enters, ..AccountUpdate::default() };
-            let edits = vec![(Subject::Group(id).path(), update.create_edit(sight.touch))];
-            check_nesting(sight, id, &edits)?;
+            let edits = vec![(Subject::Group(id).path(), update.create_edit(tx.audit_stamp))];
+            check_nesting(tx, id, &edits)?;
             Ok((id, edits))
         };
-        updated_group(write(self, caller, request, decide).await?)
+        updated_group_to_api(commit_access_edits(self, caller, request, decide).await?)
     }
 }
 
 impl Serve<SetGroup> for Agent {
     async fn serve(&self, caller: &Caller, request: SetGroup) -> ApiResult<api::Group> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
-        let decide = |sight: &AccessTxContext<'_>, request| {
+        let decide = |tx: &AccessTxContext<'_>, request| {
             let SetGroup { group, name, comment, join, quit } = request;
             let group =
-                sight.access.group_named(&group).ok_or_else(|| not_found("group", &group))?;
+                tx.access.group_named(&group).ok_or_else(|| not_found_error("group", &group))?;
             let id = group.id;
-            let others = sight.access.groups().filter(|other| other.id != id);
+            let others = tx.access.groups().filter(|other| other.id != id);
             let others = others.map(|other| other.name.shown.as_str());
             let name = name.map(|name| validate_new_name(&name, "group", others)).transpose()?;
-            let enters = resolve_groups(sight.access, &join)?;
-            let quits = groups_to_quit(sight.access, &group.groups, &quit)?;
+            let enters = resolve_groups(tx.access, &join)?;
+            let quits = resolve_groups_to_leave(tx.access, &group.groups, &quit)?;
             let enters_any = !enters.is_empty();
             let update = AccountUpdate { name, comment, enters, quits, ..AccountUpdate::default() };
             let subject = Subject::Group(id);
-            let edits =
-                vec![(subject.path(), Access::update_edit(sight.replica, subject, &update))];
+            let edits = vec![(subject.path(), Access::update_edit(tx.replica, subject, &update))];
             if enters_any {
-                check_nesting(sight, id, &edits)?;
+                check_nesting(tx, id, &edits)?;
             }
             Ok((id, edits))
         };
-        updated_group(write(self, caller, request, decide).await?)
+        updated_group_to_api(commit_access_edits(self, caller, request, decide).await?)
     }
 }
 
 /// Checks that the edits neither make the group contain itself nor nest it too deeply.
-fn check_nesting(sight: &AccessTxContext<'_>, id: GroupId, edits: &Edits) -> ApiResult<()> {
-    let after = sight.access.with_edits(sight.replica, edits, Hlc::at(sight.touch.at_ms));
+fn check_nesting(tx: &AccessTxContext<'_>, id: GroupId, edits: &Edits) -> ApiResult<()> {
+    let after = tx.access.with_edits(tx.replica, edits, Hlc::at(tx.audit_stamp.at_ms));
     if after.nesting_of_group(id) <= NESTING_MAX {
         return Ok(());
     }
@@ -109,14 +110,15 @@ fn check_nesting(sight: &AccessTxContext<'_>, id: GroupId, edits: &Edits) -> Api
 
 impl Serve<RemoveGroup> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveGroup) -> ApiResult<Gone> {
-        let decide = |sight: &AccessTxContext<'_>, request: RemoveGroup| {
+        let decide = |tx: &AccessTxContext<'_>, request: RemoveGroup| {
             let name = &request.group;
-            let group = sight.access.group_named(name).ok_or_else(|| not_found("group", name))?;
-            let (ended, edits) = removal_edits(sight, Subject::Group(group.id))?;
+            let group =
+                tx.access.group_named(name).ok_or_else(|| not_found_error("group", name))?;
+            let (ended, edits) = removal_edits(tx, Subject::Group(group.id))?;
             let (name, id) = (group.name.shown.clone(), group.id.to_string());
             Ok((Gone { name, id, ended }, edits))
         };
-        Ok(write(self, caller, request, decide).await?.0)
+        Ok(commit_access_edits(self, caller, request, decide).await?.0)
     }
 }
 
@@ -150,9 +152,9 @@ fn verb_names(verbs: Verbs) -> Vec<String> {
     verbs.iter().map(|verb| verb.to_string()).collect()
 }
 
-fn parse_verbs(words: &[String]) -> ApiResult<Verbs> {
+fn parse_verbs(verb_strings: &[String]) -> ApiResult<Verbs> {
     let verbs: Result<Verbs, ParseVerbError> =
-        words.iter().map(|word| word.parse::<Verb>()).collect();
+        verb_strings.iter().map(|word| word.parse::<Verb>()).collect();
     match verbs {
         Ok(verbs) if verbs.count() > 0 => Ok(verbs),
         Ok(_) => Err(ApiError::new(ErrorCode::BadRequest, "a role needs at least one privilege")
@@ -161,16 +163,16 @@ fn parse_verbs(words: &[String]) -> ApiResult<Verbs> {
     }
 }
 
-fn updated_role((id, policy): (RoleId, Policy)) -> ApiResult<api::Role> {
+fn updated_role_to_api((id, policy): (RoleId, Policy)) -> ApiResult<api::Role> {
     let role = policy.access.custom_roles().find(|role| role.id == id);
-    role.map(role_to_api).ok_or_else(|| not_found("role", &id.short()))
+    role.map(role_to_api).ok_or_else(|| not_found_error("role", &id.short()))
 }
 
 fn role_names<'a>(
     access: &'a Access,
-    but: Option<RoleId>,
+    excluded: Option<RoleId>,
 ) -> impl Iterator<Item = &'a str> + use<'a> {
-    let own = access.custom_roles().filter(move |role| Some(role.id) != but);
+    let own = access.custom_roles().filter(move |role| Some(role.id) != excluded);
     let own = own.map(|role| role.name.shown.as_str());
     BuiltIn::ALL.into_iter().map(|role| -> &str { role.name() }).chain(own)
 }
@@ -179,28 +181,29 @@ impl Serve<AddRole> for Agent {
     async fn serve(&self, caller: &Caller, request: AddRole) -> ApiResult<api::Role> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
         let (id, verbs) = (RoleId(rand::random()), parse_verbs(&request.rights)?);
-        let decide = move |sight: &AccessTxContext<'_>, AddRole { name, comment, .. }| {
-            let name = validate_new_name(&name, "role", role_names(sight.access, None))?;
+        let decide = move |tx: &AccessTxContext<'_>, AddRole { name, comment, .. }| {
+            let name = validate_new_name(&name, "role", role_names(tx.access, None))?;
             let edit = CustomRole::update_edit(None, Some(&name), comment.as_deref(), Some(verbs));
-            let edit = sight.touch.stamp_creation(edit);
+            let edit = tx.audit_stamp.stamp_creation(edit);
             Ok((id, vec![(Subject::Role(id).path(), edit)]))
         };
-        updated_role(write(self, caller, request, decide).await?)
+        updated_role_to_api(commit_access_edits(self, caller, request, decide).await?)
     }
 }
 
 /// Looks up a custom role by name. Built-in roles are rejected.
 fn find_custom_role<'a>(access: &'a Access, name: &str) -> ApiResult<&'a CustomRole> {
     match access.role_named(name) {
-        Some(RoleRef::Own(id)) => {
-            access.custom_roles().find(|role| role.id == id).ok_or_else(|| not_found("role", name))
-        }
+        Some(RoleRef::Own(id)) => access
+            .custom_roles()
+            .find(|role| role.id == id)
+            .ok_or_else(|| not_found_error("role", name)),
         Some(RoleRef::BuiltIn(role)) => {
             let message = format!("the role {} is built in, and stays as it is", role.name());
             Err(ApiError::new(ErrorCode::Refused, message)
                 .hint("`peerage role add NAME RIGHT...` makes one of your own"))
         }
-        None => Err(not_found("role", name)),
+        None => Err(not_found_error("role", name)),
     }
 }
 
@@ -208,29 +211,29 @@ impl Serve<SetRole> for Agent {
     async fn serve(&self, caller: &Caller, request: SetRole) -> ApiResult<api::Role> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
         let verbs = request.rights.as_deref().map(parse_verbs).transpose()?;
-        let decide = move |sight: &AccessTxContext<'_>, SetRole { role, name, comment, .. }| {
-            let role = find_custom_role(sight.access, &role)?;
-            let taken = role_names(sight.access, Some(role.id));
+        let decide = move |tx: &AccessTxContext<'_>, SetRole { role, name, comment, .. }| {
+            let role = find_custom_role(tx.access, &role)?;
+            let taken = role_names(tx.access, Some(role.id));
             let name = name.map(|name| validate_new_name(&name, "role", taken)).transpose()?;
             if verbs.is_some_and(|verbs| role.maybe.iter().any(|verb| !verbs.has(verb))) {
-                check_no_deny_rules(sight, Subject::Role(role.id))?;
+                check_no_deny_rules(tx, Subject::Role(role.id))?;
             }
             let edit =
                 CustomRole::update_edit(Some(role), name.as_deref(), comment.as_deref(), verbs);
             Ok((role.id, vec![(Subject::Role(role.id).path(), edit)]))
         };
-        updated_role(write(self, caller, request, decide).await?)
+        updated_role_to_api(commit_access_edits(self, caller, request, decide).await?)
     }
 }
 
 impl Serve<RemoveRole> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveRole) -> ApiResult<Gone> {
-        let decide = |sight: &AccessTxContext<'_>, request: RemoveRole| {
-            let role = find_custom_role(sight.access, &request.role)?;
-            let (ended, edits) = removal_edits(sight, Subject::Role(role.id))?;
+        let decide = |tx: &AccessTxContext<'_>, request: RemoveRole| {
+            let role = find_custom_role(tx.access, &request.role)?;
+            let (ended, edits) = removal_edits(tx, Subject::Role(role.id))?;
             let (name, id) = (role.name.shown.clone(), role.id.to_string());
             Ok((Gone { name, id, ended }, edits))
         };
-        Ok(write(self, caller, request, decide).await?.0)
+        Ok(commit_access_edits(self, caller, request, decide).await?.0)
     }
 }

@@ -17,7 +17,9 @@ use peerage_types::id::{SessionId, UserId};
 use tracing::warn;
 
 use super::users::{recovery_codes_left, sign_out_update, user_edit};
-use super::write::{AccessTxContext, not_found, write, write_unchecked};
+use super::write::{
+    AccessTxContext, commit_access_edits, commit_access_edits_unchecked, not_found_error,
+};
 use crate::api::members::host_in_url;
 use crate::api::{Agent, ApiResult, List, Serve, WebStatus};
 
@@ -102,7 +104,7 @@ enum SessionOwner {
 }
 
 impl SessionOwner {
-    fn of(caller: &Caller) -> Self {
+    fn from_caller(caller: &Caller) -> Self {
         match (caller, caller.user()) {
             (_, Some(user)) => Self::User(user.id),
             (Caller::Process(process), None) => Self::Local(process.uid),
@@ -110,8 +112,8 @@ impl SessionOwner {
         }
     }
 
-    fn owns(&self, seen: &SessionRecord) -> bool {
-        match (self, &seen.ticket.bearer) {
+    fn owns_session(&self, record: &SessionRecord) -> bool {
+        match (self, &record.ticket.bearer) {
             (Self::User(wanted), Bearer::User { id, .. }) => wanted == id,
             (Self::Local(wanted), Bearer::Local { uid, .. }) => wanted == uid,
             _ => false,
@@ -122,7 +124,7 @@ impl SessionOwner {
 impl Agent {
     /// Lists the sessions of `user`, or of the caller, from all nodes that respond, most recently
     /// used first.
-    async fn sessions_of(
+    async fn list_user_sessions(
         &self,
         caller: &Caller,
         user: Option<&str>,
@@ -131,13 +133,15 @@ impl Agent {
         let wanted = match user {
             Some(name) => {
                 let account = policy.access.account_named(name);
-                SessionOwner::User(account.ok_or_else(|| not_found("user", name))?.id)
+                SessionOwner::User(account.ok_or_else(|| not_found_error("user", name))?.id)
             }
-            None => SessionOwner::of(caller),
+            None => SessionOwner::from_caller(caller),
         };
         let (node, current) = (self.node.name(), caller.session());
-        let seen = self.sign_in.sessions().into_iter().filter(|seen| wanted.owns(seen));
-        let mut sessions: Vec<_> = seen.map(|seen| session_to_api(&seen, &node, current)).collect();
+        let record =
+            self.sign_in.sessions().into_iter().filter(|record| wanted.owns_session(record));
+        let mut sessions: Vec<_> =
+            record.map(|record| session_to_api(&record, &node, current)).collect();
         if let SessionOwner::User(id) = &wanted {
             let path = format!("access/sessions?user={id}");
             let listed = self.list_from_members(caller, &path, |_| true).await;
@@ -151,30 +155,31 @@ impl Agent {
     }
 }
 
-fn session_to_api(seen: &SessionRecord, node: &str, current: Option<SessionId>) -> api::Session {
-    let times = seen.ticket.times;
+fn session_to_api(record: &SessionRecord, node: &str, current: Option<SessionId>) -> api::Session {
+    let times = record.ticket.times;
     api::Session {
-        id: seen.ticket.session.to_string(),
-        name: seen.name.clone(),
-        current: current == Some(seen.ticket.session),
+        id: record.ticket.session.to_string(),
+        name: record.name.clone(),
+        current: current == Some(record.ticket.session),
         begun: rfc3339(times.begun_ms),
-        used: rfc3339(seen.used_ms),
+        used: rfc3339(record.used_ms),
         ends: rfc3339(times.ends_ms()),
-        address: Some(seen.from.address.to_string()),
-        browser: seen.from.browser.clone(),
+        address: Some(record.from.address.to_string()),
+        browser: record.from.browser.clone(),
         node: node.to_owned(),
     }
 }
 
 impl Serve<ListSessions> for Agent {
     async fn serve(&self, caller: &Caller, request: ListSessions) -> ApiResult<List<api::Session>> {
-        Ok(List::from_vec(self.sessions_of(caller, request.user.as_deref()).await?.1))
+        Ok(List::from_vec(self.list_user_sessions(caller, request.user.as_deref()).await?.1))
     }
 }
 
 impl Serve<EndSession> for Agent {
     async fn serve(&self, caller: &Caller, request: EndSession) -> ApiResult<api::Session> {
-        let (whose, mut sessions) = self.sessions_of(caller, request.user.as_deref()).await?;
+        let (whose, mut sessions) =
+            self.list_user_sessions(caller, request.user.as_deref()).await?;
         sessions.retain(|session| request.id.len() >= 8 && session.id.starts_with(&request.id));
         let session = match (sessions.pop(), sessions.pop()) {
             (Some(session), None) => session,
@@ -192,8 +197,8 @@ impl Serve<EndSession> for Agent {
             // Refer to the user by ID from here on, in case the name is reassigned.
             let named = request.user.map(|_| user.to_string());
             let request = EndSession { user: named, ..request };
-            write(self, caller, request, move |sight, _| {
-                Ok(((), vec![end_session_edit(sight, user, id)]))
+            commit_access_edits(self, caller, request, move |tx, _| {
+                Ok(((), vec![end_session_edit(tx, user, id)]))
             })
             .await?;
         }
@@ -203,13 +208,13 @@ impl Serve<EndSession> for Agent {
 }
 
 /// Returns the edit that ends a session on all nodes.
-fn end_session_edit(sight: &AccessTxContext<'_>, user: UserId, session: SessionId) -> (Path, Edit) {
+fn end_session_edit(tx: &AccessTxContext<'_>, user: UserId, session: SessionId) -> (Path, Edit) {
     // The session expires by this time at the latest.
-    let ends_ms = sight.touch.at_ms.saturating_add(SESSION_LIFETIME_MAX.as_millis() as u64);
-    match sight.access.revoke_session_edit(session, ends_ms, sight.touch.at_ms) {
+    let ends_ms = tx.audit_stamp.at_ms.saturating_add(SESSION_LIFETIME_MAX.as_millis() as u64);
+    match tx.access.revoke_session_edit(session, ends_ms, tx.audit_stamp.at_ms) {
         Some(edit) => (Subject::Ended.path(), edit),
         // The list of ended sessions is full, so end all sessions of the user instead.
-        None => user_edit(sight, user, &sign_out_update()),
+        None => user_edit(tx, user, &sign_out_update()),
     }
 }
 
@@ -221,11 +226,10 @@ impl Agent {
         self.sign_in.end_session(session);
         // Only the sessions of cluster users need a replicated revocation. A Unix user's session is
         // valid only on this node.
-        let SessionOwner::User(user) = SessionOwner::of(caller) else { return };
-        let end = move |sight: &AccessTxContext<'_>| {
-            Ok(((), vec![end_session_edit(sight, user, session)]))
-        };
-        if let Err(error) = write_unchecked(self, caller, end).await {
+        let SessionOwner::User(user) = SessionOwner::from_caller(caller) else { return };
+        let end =
+            move |tx: &AccessTxContext<'_>| Ok(((), vec![end_session_edit(tx, user, session)]));
+        if let Err(error) = commit_access_edits_unchecked(self, caller, end).await {
             warn!(%error, "only this node knows that a session was ended");
         }
     }

@@ -7,7 +7,9 @@ use peerage_host::clock::rfc3339;
 use peerage_model::access::{Access, ApiToken, Caller, Policy, SCOPES_MAX, Scope, Subject, Token};
 use peerage_types::id::TokenId;
 
-use super::write::{AccessTxContext, expiry_ms, find_user, not_found, validate_new_name, write};
+use super::write::{
+    AccessTxContext, commit_access_edits, expiry_ms, find_user, not_found_error, validate_new_name,
+};
 use crate::api::{Agent, ApiResult, List, Serve};
 
 /// Default lifetime of a token, in seconds.
@@ -45,17 +47,17 @@ fn parse_scope(text: &str, access: &Access, roster: &Roster) -> ApiResult<Scope>
         "secrets" => return Ok(Scope::Secrets),
         _ => {}
     }
-    let wrong = |message: String| {
+    let bad_request = |message: String| {
         ApiError::new(ErrorCode::BadRequest, message).hint(
             "write read, secrets, all, or ROLE@PATH, such as SettingsEditor@/settings/storage",
         )
     };
     // Split at "@/", because a role name may contain '@'.
-    let at = text.find("@/").ok_or_else(|| wrong(format!("{text:?} is no scope")))?;
+    let at = text.find("@/").ok_or_else(|| bad_request(format!("{text:?} is no scope")))?;
     let (role, path) = (&text[..at], &text[at + 1..]);
-    let role = access.role_named(role).ok_or_else(|| not_found("role", role))?;
+    let role = access.role_named(role).ok_or_else(|| not_found_error("role", role))?;
     let place =
-        access.parse_resource_path(path, roster).map_err(|error| wrong(error.to_string()))?;
+        access.parse_resource_path(path, roster).map_err(|error| bad_request(error.to_string()))?;
     Ok(Scope::Role(role, place))
 }
 
@@ -68,9 +70,9 @@ impl Serve<CreateToken> for Agent {
         self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let token = ApiToken::new(TokenId(rand::random()), rand::random());
         let (id, text) = (token.id, token.text());
-        let decide = move |sight: &AccessTxContext<'_>, request| {
+        let decide = move |tx: &AccessTxContext<'_>, request| {
             let CreateToken { name, user, scopes, ttl, .. } = request;
-            let (access, roster) = (sight.access, &sight.policy.roster);
+            let (access, roster) = (tx.access, &tx.policy.roster);
             let user = find_user(access, &user)?.id;
             let taken = access.tokens().map(|token| token.name.shown.as_str());
             let name = validate_new_name(&name, "token", taken)?;
@@ -81,25 +83,29 @@ impl Serve<CreateToken> for Agent {
                     .map(|text| parse_scope(text, access, roster))
                     .collect::<ApiResult<_>>()?,
             };
-            let expires_ms =
-                expiry_ms(ttl.unwrap_or_else(|| Span::seconds(DEFAULT_TTL_S)), sight.touch.at_ms);
-            let edit = Token::create_edit(&name, user, &token, &scopes, expires_ms, sight.touch);
+            let expires_ms = expiry_ms(
+                ttl.unwrap_or_else(|| Span::seconds(DEFAULT_TTL_S)),
+                tx.audit_stamp.at_ms,
+            );
+            let edit = Token::create_edit(&name, user, &token, &scopes, expires_ms, tx.audit_stamp);
             Ok(((), vec![(Subject::Token(id).path(), edit)]))
         };
-        let ((), policy) = write(self, caller, request, decide).await?;
-        let made = policy.access.token(&id).ok_or_else(|| not_found("token", &id.short()))?;
-        Ok(CreatedToken { token: text, about: token_to_api(made, &policy) })
+        let ((), policy) = commit_access_edits(self, caller, request, decide).await?;
+        let created =
+            policy.access.token(&id).ok_or_else(|| not_found_error("token", &id.short()))?;
+        Ok(CreatedToken { token: text, about: token_to_api(created, &policy) })
     }
 }
 
 impl Serve<RevokeToken> for Agent {
     async fn serve(&self, caller: &Caller, request: RevokeToken) -> ApiResult<api::Token> {
-        let decide = |sight: &AccessTxContext<'_>, request: RevokeToken| {
+        let decide = |tx: &AccessTxContext<'_>, request: RevokeToken| {
             let name = &request.token;
-            let token = sight.access.token_named(name).ok_or_else(|| not_found("token", name))?;
-            let edit = Token::revoke_edit(sight.touch);
-            Ok((token_to_api(token, sight.policy), vec![(Subject::Token(token.id).path(), edit)]))
+            let token =
+                tx.access.token_named(name).ok_or_else(|| not_found_error("token", name))?;
+            let edit = Token::revoke_edit(tx.audit_stamp);
+            Ok((token_to_api(token, tx.policy), vec![(Subject::Token(token.id).path(), edit)]))
         };
-        Ok(write(self, caller, request, decide).await?.0)
+        Ok(commit_access_edits(self, caller, request, decide).await?.0)
     }
 }

@@ -10,7 +10,7 @@ use peerage_services::access::SignInError;
 use serde_json::json;
 
 use super::users::{is_own_session, sign_out_update, user_edit};
-use super::write::{AccessTxContext, find_user, write};
+use super::write::{AccessTxContext, commit_access_edits, find_user};
 use crate::api::{Agent, ApiResult, Serve};
 
 impl Serve<SetTotp> for Agent {
@@ -48,14 +48,14 @@ impl Agent {
         mut request: SetTotp,
         key: &str,
     ) -> ApiResult<TotpStatus> {
-        let wrong = |message: &str| ApiError::new(ErrorCode::BadRequest, message);
+        let bad_request = |message: &str| ApiError::new(ErrorCode::BadRequest, message);
         let key = TotpKey::read(key).ok_or_else(|| {
-            wrong("this is not a valid TOTP key")
+            bad_request("this is not a valid TOTP key")
                 .hint("send the request without a key first to generate one")
         })?;
         let code = request.code.take().unwrap_or_default();
-        let shown = key.verify(&code, self.node.now().wall_ms).ok_or_else(|| {
-            wrong("this is not the code that the app shows now").hint(
+        let verified_code = key.verify(&code, self.node.now().wall_ms).ok_or_else(|| {
+            bad_request("this is not the code that the app shows now").hint(
                 "type the newest one; if it is refused again, compare the clocks of the device and \
                  of this host",
             )
@@ -65,22 +65,27 @@ impl Agent {
         let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let recovery: Vec<String> =
             (0..RECOVERY_CODES).map(|_| recovery_code(rand::random())).collect();
-        let (given, asking) = (recovery.clone(), caller.clone());
-        let decide = move |sight: &AccessTxContext<'_>, request: SetTotp| {
-            let account = find_user(sight.access, &request.user)?;
-            check_can_enable_totp(&asking, account)?;
+        let (recovery_codes, requester) = (recovery.clone(), caller.clone());
+        let decide = move |tx: &AccessTxContext<'_>, request: SetTotp| {
+            let account = find_user(tx.access, &request.user)?;
+            check_can_enable_totp(&requester, account)?;
             let path = Subject::User(account.id).path();
-            let mut sealer = Sealer::new(sight.replica, &sight.policy.roster);
+            let mut sealer = Sealer::new(tx.replica, &tx.policy.roster);
             let (field, text) = (TotpState::key_field(), json!(key.text()));
             let key = sealer.seal(&path, &field, &text, &mut rand::rng());
-            let mut edit =
-                TotpState::enroll_edit(account.codes.as_ref(), &account.id, key, &shown, &given);
+            let mut edit = TotpState::enroll_edit(
+                account.codes.as_ref(),
+                &account.id,
+                key,
+                &verified_code,
+                &recovery_codes,
+            );
             // End existing sessions: one that was opened with the password alone may be an
             // attacker's.
-            edit.set.extend(user_edit(sight, account.id, &sign_out_update()).1.set);
+            edit.set.extend(user_edit(tx, account.id, &sign_out_update()).1.set);
             Ok(((), [(path, edit)].into_iter().chain(sealer.into_new_epoch()).collect()))
         };
-        write(self, caller, request, decide).await?;
+        commit_access_edits(self, caller, request, decide).await?;
         Ok(TotpStatus { name, in_force: true, key: None, url: None, recovery })
     }
 
@@ -99,15 +104,15 @@ impl Agent {
                 why => ApiError::new(ErrorCode::Busy, why.to_string()),
             })?;
         }
-        let decide = |sight: &AccessTxContext<'_>, request: SetTotp| {
-            let account = find_user(sight.access, &request.user)?;
+        let decide = |tx: &AccessTxContext<'_>, request: SetTotp| {
+            let account = find_user(tx.access, &request.user)?;
             let codes = account.codes.as_ref().ok_or_else(|| {
                 let message = format!("TOTP is already disabled for {}", account.name.shown);
                 ApiError::new(ErrorCode::Refused, message)
             })?;
             Ok(((), vec![(Subject::User(account.id).path(), codes.disable_edit())]))
         };
-        write(self, caller, request, decide).await?;
+        commit_access_edits(self, caller, request, decide).await?;
         Ok(TotpStatus { name, in_force: false, key: None, url: None, recovery: Vec::new() })
     }
 }

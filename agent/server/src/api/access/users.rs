@@ -18,8 +18,8 @@ use peerage_types::id::{NodeId, SessionId, UserId};
 
 use super::tokens;
 use super::write::{
-    AccessTxContext, bad_name, check_length, expiry_ms, find_user, groups_to_quit, not_found,
-    removal_edits, resolve_groups, validate_new_name, write,
+    AccessTxContext, bad_name_error, check_length, commit_access_edits, expiry_ms, find_user,
+    not_found_error, removal_edits, resolve_groups, resolve_groups_to_leave, validate_new_name,
 };
 use crate::api::{Agent, ApiResult, List, Serve};
 
@@ -53,9 +53,9 @@ pub(super) fn recovery_codes_left(account: &Account) -> Option<u32> {
 }
 
 /// Returns the user's API representation after a write.
-fn updated_user((id, policy): (UserId, Policy)) -> ApiResult<api::User> {
+fn updated_user_to_api((id, policy): (UserId, Policy)) -> ApiResult<api::User> {
     let account = policy.access.account(&id);
-    let account = account.ok_or_else(|| not_found("user", &policy.access.name_of(&id)))?;
+    let account = account.ok_or_else(|| not_found_error("user", &policy.access.name_of(&id)))?;
     Ok(user_to_api(account, &policy.access))
 }
 
@@ -67,8 +67,8 @@ fn new_session_generation() -> String {
 
 /// Returns the user names that are taken. `root` is reserved, because the history would not
 /// distinguish it from a host's root user.
-fn taken_names(access: &Access, but: Option<UserId>) -> impl Iterator<Item = &str> {
-    let others = access.accounts().filter(move |account| Some(account.id) != but);
+fn taken_user_names(access: &Access, excluded: Option<UserId>) -> impl Iterator<Item = &str> {
+    let others = access.accounts().filter(move |account| Some(account.id) != excluded);
     others.map(|account| account.name.shown.as_str()).chain(["root"])
 }
 
@@ -88,28 +88,28 @@ impl Serve<AddUser> for Agent {
     async fn serve(&self, caller: &Caller, mut request: AddUser) -> ApiResult<api::User> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
         check_length("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)?;
-        access_name(&request.name).map_err(|error| bad_name(&error))?;
+        access_name(&request.name).map_err(|error| bad_name_error(&error))?;
         let password = match request.password.take() {
             Some(password) => Some(self.hash_new_password(password, &request.name).await?),
             None => None,
         };
         let id = UserId(rand::random());
-        let decide = move |sight: &AccessTxContext<'_>, request| {
+        let decide = move |tx: &AccessTxContext<'_>, request| {
             let AddUser { name, comment, mail, expires, groups: into, .. } = request;
-            let name = validate_new_name(&name, "user", taken_names(sight.access, None))?;
+            let name = validate_new_name(&name, "user", taken_user_names(tx.access, None))?;
             let update = AccountUpdate {
                 name: Some(name),
                 comment,
                 mail,
-                expires_ms: expires.map(|span| expiry_ms(span, sight.touch.at_ms)),
+                expires_ms: expires.map(|span| expiry_ms(span, tx.audit_stamp.at_ms)),
                 password,
                 generation: Some(new_session_generation()),
-                enters: resolve_groups(sight.access, &into)?,
+                enters: resolve_groups(tx.access, &into)?,
                 ..AccountUpdate::default()
             };
-            Ok((id, vec![(Subject::User(id).path(), update.create_edit(sight.touch))]))
+            Ok((id, vec![(Subject::User(id).path(), update.create_edit(tx.audit_stamp))]))
         };
-        updated_user(write(self, caller, request, decide).await?)
+        updated_user_to_api(commit_access_edits(self, caller, request, decide).await?)
     }
 }
 
@@ -117,43 +117,43 @@ impl Serve<SetUser> for Agent {
     async fn serve(&self, caller: &Caller, request: SetUser) -> ApiResult<api::User> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
         check_length("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)?;
-        let decide = |sight: &AccessTxContext<'_>, request| {
+        let decide = |tx: &AccessTxContext<'_>, request| {
             let SetUser { user, name, comment, mail, expires, enabled, join, quit } = request;
-            let account = find_user(sight.access, &user)?;
+            let account = find_user(tx.access, &user)?;
             let id = account.id;
-            let taken = taken_names(sight.access, Some(id));
+            let taken = taken_user_names(tx.access, Some(id));
             let name = name.map(|name| validate_new_name(&name, "user", taken)).transpose()?;
             // Re-enabling or renewing an account must not revive its old sessions. Sessions are
             // therefore ended on enabling as well as on disabling, which also covers accounts that
             // expired or that version 0.1 disabled.
-            let is_renewed = expires.is_some() && account.has_expired(sight.touch.at_ms);
+            let is_renewed = expires.is_some() && account.has_expired(tx.audit_stamp.at_ms);
             let ends_sessions = is_renewed || enabled == Some(account.disabled);
             let update = AccountUpdate {
                 name,
                 comment,
                 mail,
-                expires_ms: expires.map(|span| expiry_ms(span, sight.touch.at_ms)),
+                expires_ms: expires.map(|span| expiry_ms(span, tx.audit_stamp.at_ms)),
                 enabled,
                 generation: ends_sessions.then(new_session_generation),
-                enters: resolve_groups(sight.access, &join)?,
-                quits: groups_to_quit(sight.access, &account.groups, &quit)?,
+                enters: resolve_groups(tx.access, &join)?,
+                quits: resolve_groups_to_leave(tx.access, &account.groups, &quit)?,
                 ..AccountUpdate::default()
             };
-            Ok((id, vec![user_edit(sight, id, &update)]))
+            Ok((id, vec![user_edit(tx, id, &update)]))
         };
-        updated_user(write(self, caller, request, decide).await?)
+        updated_user_to_api(commit_access_edits(self, caller, request, decide).await?)
     }
 }
 
 impl Serve<RemoveUser> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveUser) -> ApiResult<Gone> {
-        let decide = |sight: &AccessTxContext<'_>, request: RemoveUser| {
-            let account = find_user(sight.access, &request.user)?;
-            let (ended, edits) = removal_edits(sight, Subject::User(account.id))?;
+        let decide = |tx: &AccessTxContext<'_>, request: RemoveUser| {
+            let account = find_user(tx.access, &request.user)?;
+            let (ended, edits) = removal_edits(tx, Subject::User(account.id))?;
             let (name, id) = (account.name.shown.clone(), account.id.to_string());
             Ok((Gone { name, id, ended }, edits))
         };
-        Ok(write(self, caller, request, decide).await?.0)
+        Ok(commit_access_edits(self, caller, request, decide).await?.0)
     }
 }
 
@@ -174,28 +174,31 @@ impl Serve<ChangePassword> for Agent {
         let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let hash = self.hash_new_password(mem::take(&mut request.password), &name).await?;
         let revokes = request.revoke_tokens;
-        let decide = move |sight: &AccessTxContext<'_>, request: ChangePassword| {
-            let id = find_user(sight.access, &request.user)?.id;
+        let decide = move |tx: &AccessTxContext<'_>, request: ChangePassword| {
+            let id = find_user(tx.access, &request.user)?.id;
             let mut edits = vec![user_edit(
-                sight,
+                tx,
                 id,
                 &AccountUpdate { password: Some(hash), ..sign_out_update() },
             )];
             let mut listed = Vec::new();
-            let own = sight.access.tokens().filter(|token| token.user == id);
-            for token in own.filter(|token| token.is_valid_at(sight.touch.at_ms)) {
-                listed.push(tokens::token_to_api(token, sight.policy));
+            let own = tx.access.tokens().filter(|token| token.user == id);
+            for token in own.filter(|token| token.is_valid_at(tx.audit_stamp.at_ms)) {
+                listed.push(tokens::token_to_api(token, tx.policy));
                 if revokes {
-                    edits.push((Subject::Token(token.id).path(), Token::revoke_edit(sight.touch)));
+                    edits.push((
+                        Subject::Token(token.id).path(),
+                        Token::revoke_edit(tx.audit_stamp),
+                    ));
                 }
             }
             listed.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(((id, listed), edits))
         };
-        let ((id, listed), policy) = write(self, caller, request, decide).await?;
+        let ((id, listed), policy) = commit_access_edits(self, caller, request, decide).await?;
         let (tokens, revoked_tokens) =
             if revokes { (Vec::new(), listed) } else { (listed, Vec::new()) };
-        Ok(PasswordChanged { user: updated_user((id, policy))?, tokens, revoked_tokens })
+        Ok(PasswordChanged { user: updated_user_to_api((id, policy))?, tokens, revoked_tokens })
     }
 }
 
@@ -242,22 +245,22 @@ pub(super) fn sign_out_update() -> AccountUpdate {
 
 /// Returns the edit that applies an update to a user's record.
 pub(super) fn user_edit(
-    sight: &AccessTxContext<'_>,
+    tx: &AccessTxContext<'_>,
     user: UserId,
     update: &AccountUpdate,
 ) -> (Path, Edit) {
     let subject = Subject::User(user);
-    (subject.path(), Access::update_edit(sight.replica, subject, update))
+    (subject.path(), Access::update_edit(tx.replica, subject, update))
 }
 
 impl Serve<SignOut> for Agent {
     async fn serve(&self, caller: &Caller, request: SignOut) -> ApiResult<SignedOut> {
-        let decide = |sight: &AccessTxContext<'_>, request: SignOut| {
-            let account = find_user(sight.access, &request.user)?;
+        let decide = |tx: &AccessTxContext<'_>, request: SignOut| {
+            let account = find_user(tx.access, &request.user)?;
             let name = account.name.shown.clone();
-            Ok((SignedOut { name }, vec![user_edit(sight, account.id, &sign_out_update())]))
+            Ok((SignedOut { name }, vec![user_edit(tx, account.id, &sign_out_update())]))
         };
-        Ok(write(self, caller, request, decide).await?.0)
+        Ok(commit_access_edits(self, caller, request, decide).await?.0)
     }
 }
 
@@ -265,10 +268,10 @@ impl Serve<CanUser> for Agent {
     async fn serve(&self, _: &Caller, request: CanUser) -> ApiResult<Verdict> {
         let policy = self.sign_in.rights().policy();
         let account = find_user(&policy.access, &request.user)?;
-        let wrong = |message: String| ApiError::new(ErrorCode::BadRequest, message);
-        let verb: Verb = request.right.parse().map_err(|e| wrong(format!("{e}")))?;
+        let bad_request = |message: String| ApiError::new(ErrorCode::BadRequest, message);
+        let verb: Verb = request.right.parse().map_err(|e| bad_request(format!("{e}")))?;
         let place = policy.access.parse_resource_path(&request.path, &policy.roster);
-        place.map_err(|error| wrong(error.to_string()))?;
+        place.map_err(|error| bad_request(error.to_string()))?;
         let by = AuthMethod::Session { id: SessionId([0; 16]), signer: NodeId([0; 32]) };
         let user = User { id: account.id, name: account.name.shown.clone(), by };
         let caller = Caller::User(user);

@@ -13,7 +13,7 @@ use peerage_node::replica::Edits;
 use peerage_types::id::GroupId;
 use peerage_types::time::Hlc;
 
-use crate::api::failure::{require_membership, transaction_error};
+use crate::api::failure::{require_membership, transaction_error_to_api};
 use crate::api::{Agent, ApiResult, authorize_operation};
 
 /// The state that an access-control transaction reads.
@@ -21,29 +21,29 @@ pub(super) struct AccessTxContext<'a> {
     pub(super) replica: &'a Replica,
     pub(super) access: &'a Access,
     pub(super) policy: &'a Policy,
-    pub(super) touch: &'a AuditStamp,
+    pub(super) audit_stamp: &'a AuditStamp,
 }
 
 /// Commits the edits that `decide` returns. Returns its result and the policy after the write.
 ///
 /// Privileges are checked again inside the transaction, because they, or the names in the request,
 /// may have changed since the request arrived.
-pub(super) async fn write<O: Operation, T: Send + 'static>(
+pub(super) async fn commit_access_edits<O: Operation, T: Send + 'static>(
     agent: &Agent,
     caller: &Caller,
     request: O,
     decide: impl FnOnce(&AccessTxContext<'_>, O) -> ApiResult<(T, Edits)> + Send + 'static,
 ) -> ApiResult<(T, Policy)> {
-    let asking = caller.clone();
-    let checked = move |sight: &AccessTxContext<'_>| {
-        authorize_operation(sight.policy, &asking, &request)?;
-        decide(sight, request)
+    let requester = caller.clone();
+    let checked = move |tx: &AccessTxContext<'_>| {
+        authorize_operation(tx.policy, &requester, &request)?;
+        decide(tx, request)
     };
-    write_unchecked(agent, caller, checked).await
+    commit_access_edits_unchecked(agent, caller, checked).await
 }
 
 /// Commits the edits that `decide` returns, without checking the caller's privileges.
-pub(super) async fn write_unchecked<T: Send + 'static>(
+pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
     agent: &Agent,
     caller: &Caller,
     decide: impl FnOnce(&AccessTxContext<'_>) -> ApiResult<(T, Edits)> + Send + 'static,
@@ -61,15 +61,15 @@ pub(super) async fn write_unchecked<T: Send + 'static>(
     let transacted = membership.replica.transact(actor, false, move |replica, views| {
         let (roster, access) = (views.roster.clone(), views.access.clone());
         let now = Policy { roster, access: access.clone(), ..policy };
-        let sight = AccessTxContext { replica, access: &access, policy: &now, touch: &touch };
-        let (answer, edits) = decide(&sight)?;
+        let tx = AccessTxContext { replica, access: &access, policy: &now, audit_stamp: &touch };
+        let (answer, edits) = decide(&tx)?;
         if !may_lock_out {
             let after = access.with_edits(replica, &edits, Hlc::at(now.now_ms));
             check_no_lockout(&now, &Policy { access: Arc::new(after), ..now.clone() })?;
         }
         Ok((answer, edits))
     });
-    let (answer, _) = transacted.await.map_err(transaction_error)?;
+    let (answer, _) = transacted.await.map_err(transaction_error_to_api)?;
     Ok((answer, agent.sign_in.rights().policy()))
 }
 
@@ -83,36 +83,36 @@ fn check_no_lockout(now: &Policy, after: &Policy) -> ApiResult<()> {
     Err(ApiError::new(ErrorCode::Refused, message).hint(hint))
 }
 
-pub(super) fn bad_name(error: &BadName) -> ApiError {
+pub(super) fn bad_name_error(error: &BadName) -> ApiError {
     ApiError::new(ErrorCode::BadRequest, error.to_string())
 }
 
 /// Validates a new name and checks that it is not in `taken`.
 pub(super) fn validate_new_name<'a>(
     text: &str,
-    what: &str,
+    label: &str,
     mut taken: impl Iterator<Item = &'a str>,
 ) -> ApiResult<String> {
-    let name = access_name(text).map_err(|error| bad_name(&error))?;
+    let name = access_name(text).map_err(|error| bad_name_error(&error))?;
     if taken.any(|other| same_name(other, &name)) {
-        let message = format!("there is a {what} named {name} already");
+        let message = format!("there is a {label} named {name} already");
         return Err(ApiError::new(ErrorCode::Refused, message).hint("choose another name"));
     }
     Ok(name)
 }
 
 /// Returns the error for an unknown name.
-pub(super) fn not_found(what: &str, name: &str) -> ApiError {
+pub(super) fn not_found_error(label: &str, name: &str) -> ApiError {
     let name: String = name.chars().take(80).collect();
-    let message = format!("there is no {what} {name:?}");
-    ApiError::new(ErrorCode::NotFound, message).hint(format!("`peerage {what} list` shows them"))
+    let message = format!("there is no {label} {name:?}");
+    ApiError::new(ErrorCode::NotFound, message).hint(format!("`peerage {label} list` shows them"))
 }
 
 /// Checks that `text` has at most `chars_max` characters.
-pub(super) fn check_length(what: &str, text: Option<&str>, chars_max: usize) -> ApiResult<()> {
+pub(super) fn check_length(label: &str, text: Option<&str>, chars_max: usize) -> ApiResult<()> {
     match text.map(|text| text.chars().count()) {
         Some(length) if length > chars_max => {
-            let message = format!("{what} has {length} characters; {chars_max} are the most");
+            let message = format!("{label} has {length} characters; {chars_max} are the most");
             Err(ApiError::new(ErrorCode::TooLarge, message))
         }
         _ => Ok(()),
@@ -121,27 +121,28 @@ pub(super) fn check_length(what: &str, text: Option<&str>, chars_max: usize) -> 
 
 /// Resolves group names to IDs.
 pub(super) fn resolve_groups(access: &Access, names: &[String]) -> ApiResult<Vec<GroupId>> {
-    let group = |name: &String| access.group_named(name).ok_or_else(|| not_found("group", name));
+    let group =
+        |name: &String| access.group_named(name).ok_or_else(|| not_found_error("group", name));
     names.iter().map(|name| Ok(group(name)?.id)).collect()
 }
 
 /// Resolves the names of the groups to leave to IDs. Only the current groups, given in `of`, are
 /// searched.
-pub(super) fn groups_to_quit(
+pub(super) fn resolve_groups_to_leave(
     access: &Access,
     of: &Groups,
     names: &[String],
 ) -> ApiResult<Vec<GroupId>> {
     let group =
-        |name: &String| access.group_among(of, name).ok_or_else(|| not_found("group", name));
+        |name: &String| access.group_among(of, name).ok_or_else(|| not_found_error("group", name));
     names.iter().map(group).collect()
 }
 
 /// Checks that no deny rule depends on this group or role, since removing it would silently lift
 /// the rule.
-pub(super) fn check_no_deny_rules(sight: &AccessTxContext<'_>, subject: Subject) -> ApiResult<()> {
-    let Some(forbid) = sight.access.deny_rules_of(subject).next() else { return Ok(()) };
-    let description = forbid.describe(sight.access, &sight.policy.roster);
+pub(super) fn check_no_deny_rules(tx: &AccessTxContext<'_>, subject: Subject) -> ApiResult<()> {
+    let Some(forbid) = tx.access.deny_rules_of(subject).next() else { return Ok(()) };
+    let description = forbid.describe(tx.access, &tx.policy.roster);
     let id = forbid.id.map(|id| id.short()).unwrap_or_default();
     let message = format!("a deny rule depends on it and must be removed first: {description}");
     let hint = format!("if that is meant: `peerage grant remove {id}`");
@@ -150,12 +151,9 @@ pub(super) fn check_no_deny_rules(sight: &AccessTxContext<'_>, subject: Subject)
 
 /// Returns the edits that remove a user, group or role, preceded by the number of dependent records
 /// that are removed with it.
-pub(super) fn removal_edits(
-    sight: &AccessTxContext<'_>,
-    subject: Subject,
-) -> ApiResult<(u32, Edits)> {
-    check_no_deny_rules(sight, subject)?;
-    let edits = sight.access.remove_edits(sight.replica, subject, sight.touch);
+pub(super) fn removal_edits(tx: &AccessTxContext<'_>, subject: Subject) -> ApiResult<(u32, Edits)> {
+    check_no_deny_rules(tx, subject)?;
+    let edits = tx.access.remove_edits(tx.replica, subject, tx.audit_stamp);
     Ok((u32::try_from(edits.len() - 1).unwrap_or(u32::MAX), edits))
 }
 
@@ -167,5 +165,5 @@ pub(super) fn expiry_ms(span: Span, now_ms: u64) -> Option<u64> {
 
 /// Looks up the user that a request names.
 pub(super) fn find_user<'a>(access: &'a Access, name: &str) -> ApiResult<&'a Account> {
-    access.account_named(name).ok_or_else(|| not_found("user", name))
+    access.account_named(name).ok_or_else(|| not_found_error("user", name))
 }

@@ -12,9 +12,11 @@ use peerage_services::acme::{AccountKey, Client, ExternalAccountBinding};
 use peerage_services::certs::{OrderError, x509};
 use serde_json::{Value, json};
 
-use super::documents::{bad_request, edit_of, failed, not_found, path_of, refused};
+use super::documents::{
+    bad_request, document_path, failed_error, json_to_edit, not_found_error, refused_error,
+};
 use crate::api::agent::run_to_completion;
-use crate::api::failure::{require_membership, write_error};
+use crate::api::failure::{require_membership, write_error_to_api};
 use crate::api::{Agent, ApiResult, List, Serve};
 
 /// Error hint for when the account key has been stored but the CA has not responded.
@@ -23,8 +25,8 @@ const RETRY_HINT: &str = "the nodes keep retrying: `peerage acme account list` s
 impl Serve<ListAccounts> for Agent {
     async fn serve(&self, caller: &Caller, _: ListAccounts) -> ApiResult<List<AcmeAccount>> {
         let mut all = Vec::new();
-        if let Some(office) = self.certs.context() {
-            for name in office.fleet().catalog.accounts.keys() {
+        if let Some(context) = self.certs.context() {
+            for name in context.fleet().catalog.accounts.keys() {
                 all.extend(self.account_to_api(caller, name).await.ok());
             }
         }
@@ -44,10 +46,10 @@ impl Serve<GetAccount> for Agent {
 
 impl Serve<AddAccount> for Agent {
     async fn serve(&self, caller: &Caller, request: AddAccount) -> ApiResult<AcmeAccount> {
-        let (office, name) = (self.cert_context()?, request.name.clone());
-        path_of(ACCOUNTS, &name)?;
+        let (context, name) = (self.cert_context()?, request.name.clone());
+        document_path(ACCOUNTS, &name)?;
         let before = self.acme_account(&name).ok();
-        let directory = directory_of(&request, before.as_ref())?;
+        let directory = resolve_directory_url(&request, before.as_ref())?;
         let before = before.unwrap_or_default();
         match (&request.eab_kid, &request.eab_hmac_key) {
             (Some(id), Some(key)) => {
@@ -56,18 +58,19 @@ impl Serve<AddAccount> for Agent {
             (None, None) => {}
             _ => return Err(bad_request("an external account binding takes a key id and a key")),
         }
-        let key = x509::generate(KeyType::P256).map_err(failed)?;
-        let session = office.outside.session(request.ca.as_deref().or(before.ca.as_deref()));
+        let key = x509::generate(KeyType::P256).map_err(failed_error)?;
+        let session = context.outside.session(request.ca.as_deref().or(before.ca.as_deref()));
         let client =
-            Client::open(session, &directory, AccountKey::read(&key).map_err(failed)?).await;
-        let meta = client.map_err(|error| failed(format!("{directory}: {error}")))?.directory.meta;
+            Client::open(session, &directory, AccountKey::read(&key).map_err(failed_error)?).await;
+        let meta =
+            client.map_err(|error| failed_error(format!("{directory}: {error}")))?.directory.meta;
         if let (Some(terms), false, None) = (&meta.terms_of_service, request.agree, &before.terms) {
             let message = format!("the CA wants you to agree to its terms: {terms}");
             return Err(ApiError::new(ErrorCode::NeedsForce, message)
                 .hint("read them, and say --agree-tos"));
         }
         if meta.external_account_required && request.eab_kid.is_none() && before.eab_kid.is_none() {
-            return Err(refused(
+            return Err(refused_error(
                 "this CA takes accounts only with an external account binding (EAB)",
             )
             .hint("get a key id and a key from the CA, and give --eab-kid and --eab-hmac-key"));
@@ -76,7 +79,7 @@ impl Serve<AddAccount> for Agent {
         // If the terms of service have no HTTP URL (the pebble test CA uses a `data:` URL), record
         // the URL of the ACME directory instead.
         let place = |url: String| if url.starts_with("http") { url } else { directory.clone() };
-        let mut edit = edit_of(json!({
+        let mut edit = json_to_edit(json!({
             "directory": directory,
             "ca": request.ca,
             "contact": Some(request.contact).filter(|contact| is_new && !contact.is_empty()),
@@ -85,7 +88,7 @@ impl Serve<AddAccount> for Agent {
             "eab-hmac-key": request.eab_hmac_key.filter(|_| is_new),
             "key": key,
         }))?;
-        let path = path_of(ACCOUNTS, &name)?;
+        let path = document_path(ACCOUNTS, &name)?;
         let first_key_stays = move |replica: &Replica, _: &_| {
             edit.unset.clear();
             if replica.document(&path).is_some_and(|document| document.value("key").is_some()) {
@@ -93,23 +96,27 @@ impl Serve<AddAccount> for Agent {
             }
             Ok(vec![(path, edit)])
         };
-        self.store(caller, first_key_stays).await?;
-        match office.reconcile_account(&name).await {
+        self.commit_cert_edits(caller, first_key_stays).await?;
+        match context.reconcile_account(&name).await {
             Ok(()) => self.account_to_api(caller, &name).await,
             Err(OrderError::Ca(error)) if !error.is_transient() && before.directory.is_empty() => {
-                self.drop_document(caller, ACCOUNTS, name).await?;
-                Err(failed(error))
+                self.remove_document(caller, ACCOUNTS, name).await?;
+                Err(failed_error(error))
             }
-            Err(error) => Err(failed(error).hint(RETRY_HINT)),
+            Err(error) => Err(failed_error(error).hint(RETRY_HINT)),
         }
     }
 }
 
 /// Returns the ACME directory URL for a request, resolving the names of well-known CAs.
-fn directory_of(request: &AddAccount, before: Option<&Account>) -> ApiResult<String> {
-    let given = request.directory.as_deref().or(before.map(|account| account.directory.as_str()));
-    let given = given.unwrap_or(DIRECTORIES[0].0);
-    let url = DIRECTORIES.iter().find(|(name, _)| *name == given).map_or(given, |(_, url)| url);
+fn resolve_directory_url(request: &AddAccount, before: Option<&Account>) -> ApiResult<String> {
+    let name_or_url =
+        request.directory.as_deref().or(before.map(|account| account.directory.as_str()));
+    let name_or_url = name_or_url.unwrap_or(DIRECTORIES[0].0);
+    let url = DIRECTORIES
+        .iter()
+        .find(|(name, _)| *name == name_or_url)
+        .map_or(name_or_url, |(_, url)| url);
     if !url.starts_with("https://") {
         let known = DIRECTORIES.map(|(name, _)| name).join(", ");
         return Err(bad_request(format!(
@@ -117,7 +124,7 @@ fn directory_of(request: &AddAccount, before: Option<&Account>) -> ApiResult<Str
         )));
     }
     if before.is_some_and(|account| account.directory != url || account.deactivated) {
-        return Err(refused(format!(
+        return Err(refused_error(format!(
             "the account {} is deactivated or of another CA",
             request.name
         ))
@@ -130,11 +137,11 @@ impl Serve<UpdateAccount> for Agent {
     async fn serve(&self, caller: &Caller, request: UpdateAccount) -> ApiResult<AcmeAccount> {
         let UpdateAccount { name, contact } = request;
         let (mut client, agent, caller) =
-            (self.acme_client(&name).await?, self.clone(), caller.clone());
+            (self.open_acme_client(&name).await?, self.clone(), caller.clone());
         run_to_completion(async move {
-            client.set_contact(&contact).await.map_err(failed)?;
+            client.set_contact(&contact).await.map_err(failed_error)?;
             let contact = Some(contact).filter(|contact| !contact.is_empty());
-            agent.amend_account(&caller, &name, json!({"contact": contact})).await
+            agent.update_account_fields(&caller, &name, json!({"contact": contact})).await
         })
         .await
     }
@@ -142,34 +149,35 @@ impl Serve<UpdateAccount> for Agent {
 
 impl Serve<RolloverAccount> for Agent {
     async fn serve(&self, caller: &Caller, request: RolloverAccount) -> ApiResult<AcmeAccount> {
-        let (office, name) = (self.cert_context()?, request.name);
+        let (context, name) = (self.cert_context()?, request.name);
         if self.acme_account(&name)?.next_key.is_none() {
-            let fleet = office.fleet();
+            let fleet = context.fleet();
             if 2 * fleet.present().count() < fleet.roster.count() {
-                return Err(refused(
+                return Err(refused_error(
                     "most members are out of reach, and would be left with a dead key",
                 )
                 .hint("wait for them, or remove those that are gone"));
             }
-            let offered = self.acme_client(&name).await?.directory.key_change;
-            offered.ok_or_else(|| refused("this CA changes no keys: add another account"))?;
-            let key = x509::generate(KeyType::P256).map_err(failed)?;
-            let (path, edit) = (path_of(ACCOUNTS, &name)?, edit_of(json!({"next-key": key}))?);
+            let offered = self.open_acme_client(&name).await?.directory.key_change;
+            offered.ok_or_else(|| refused_error("this CA changes no keys: add another account"))?;
+            let key = x509::generate(KeyType::P256).map_err(failed_error)?;
+            let (path, edit) =
+                (document_path(ACCOUNTS, &name)?, json_to_edit(json!({"next-key": key}))?);
             // If a concurrent request has already stored a replacement key, keep that one: the CA
             // might already have accepted it.
             let unless_begun = move |replica: &Replica, _: &_| {
                 let begun = replica.document(&path).and_then(|document| document.value("next-key"));
                 Ok(begun.is_none().then_some((path, edit)).into_iter().collect())
             };
-            self.store(caller, unless_begun).await?;
+            self.commit_cert_edits(caller, unless_begun).await?;
         }
         let old = self.acme_account(&name)?.key;
-        let settled = office.reconcile_account(&name).await;
+        let settled = context.reconcile_account(&name).await;
         let now = self.acme_account(&name)?;
         match settled {
-            Err(error) if now.next_key.is_some() => Err(failed(error).hint(RETRY_HINT)),
-            Err(error) => Err(failed(error).hint("the account keeps its key")),
-            Ok(()) if now.key == old => Err(failed("the CA did not take the new key")),
+            Err(error) if now.next_key.is_some() => Err(failed_error(error).hint(RETRY_HINT)),
+            Err(error) => Err(failed_error(error).hint("the account keeps its key")),
+            Ok(()) if now.key == old => Err(failed_error("the CA did not take the new key")),
             Ok(()) => self.account_to_api(caller, &name).await,
         }
     }
@@ -179,10 +187,10 @@ impl Serve<DeactivateAccount> for Agent {
     async fn serve(&self, caller: &Caller, request: DeactivateAccount) -> ApiResult<AcmeAccount> {
         let name = request.name;
         let (mut client, agent, caller) =
-            (self.acme_client(&name).await?, self.clone(), caller.clone());
+            (self.open_acme_client(&name).await?, self.clone(), caller.clone());
         run_to_completion(async move {
-            client.deactivate().await.map_err(failed)?;
-            agent.amend_account(&caller, &name, json!({"deactivated": true})).await
+            client.deactivate().await.map_err(failed_error)?;
+            agent.update_account_fields(&caller, &name, json!({"deactivated": true})).await
         })
         .await
     }
@@ -190,61 +198,64 @@ impl Serve<DeactivateAccount> for Agent {
 
 impl Serve<RemoveAccount> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveAccount) -> ApiResult<Dropped> {
-        self.drop_document(caller, ACCOUNTS, request.name).await
+        self.remove_document(caller, ACCOUNTS, request.name).await
     }
 }
 
 impl Agent {
     fn acme_account(&self, name: &str) -> ApiResult<Account> {
         let catalog = self.cert_context()?.fleet().catalog;
-        catalog.accounts.get(name).ok_or_else(|| not_found(ACCOUNTS, name))?;
-        catalog.account(name).cloned().map_err(refused)
+        catalog.accounts.get(name).ok_or_else(|| not_found_error(ACCOUNTS, name))?;
+        catalog.account(name).cloned().map_err(refused_error)
     }
 
     /// Opens an ACME client for an account, which must be valid.
-    async fn acme_client(&self, name: &str) -> ApiResult<Client> {
-        match state(&self.acme_account(name)?) {
-            AccountState::Valid => self.cert_context()?.client(name).await.map_err(failed),
-            AccountState::Deactivated => Err(refused(format!("the account {name} is deactivated"))),
-            _ => {
-                Err(refused(format!("the CA has not confirmed the key of {name} yet"))
-                    .hint(RETRY_HINT))
+    async fn open_acme_client(&self, name: &str) -> ApiResult<Client> {
+        match account_state(&self.acme_account(name)?) {
+            AccountState::Valid => self.cert_context()?.client(name).await.map_err(failed_error),
+            AccountState::Deactivated => {
+                Err(refused_error(format!("the account {name} is deactivated")))
             }
+            _ => Err(refused_error(format!("the CA has not confirmed the key of {name} yet"))
+                .hint(RETRY_HINT)),
         }
     }
 
-    async fn amend_account(
+    async fn update_account_fields(
         &self,
         caller: &Caller,
         name: &str,
         fields: Value,
     ) -> ApiResult<AcmeAccount> {
-        let edits = vec![(path_of(ACCOUNTS, name)?, edit_of(fields)?)];
-        self.store(caller, |_, _| Ok(edits)).await?;
+        let edits = vec![(document_path(ACCOUNTS, name)?, json_to_edit(fields)?)];
+        self.commit_cert_edits(caller, |_, _| Ok(edits)).await?;
         self.account_to_api(caller, name).await
     }
 
     async fn account_to_api(&self, caller: &Caller, name: &str) -> ApiResult<AcmeAccount> {
-        let (office, account) = (self.cert_context()?, self.acme_account(name)?);
-        let (catalog, path) = (office.fleet().catalog, path_of(ACCOUNTS, name)?);
+        let (context, account) = (self.cert_context()?, self.acme_account(name)?);
+        let (catalog, path) = (context.fleet().catalog, document_path(ACCOUNTS, name)?);
         // The signed change that wrote `tos_url` records who agreed to the terms.
         let agreement = move |replica: &Replica| {
             let mut fields = replica.document(&path)?.fields();
             let (.., change) = fields.find(|(field, ..)| field.as_str() == "tos_url")?;
             Some((change.actor.who.clone(), change.stamp().at.wall_ms()))
         };
-        let agreement =
-            require_membership(&self.node)?.replica.read(agreement).await.map_err(write_error)?;
+        let agreement = require_membership(&self.node)?
+            .replica
+            .read(agreement)
+            .await
+            .map_err(write_error_to_api)?;
         let (agreed_by, agreed_ms) = agreement.unzip();
-        let key = office.account_key(name, &account).await;
-        let sight = self.visibility(caller);
+        let key = context.account_key(name, &account).await;
+        let visibility = self.visibility_filter(caller);
         let uses = |cert: &String| {
             catalog.spec(cert).is_ok_and(|it| it.account() == Some(name))
-                && sight.can_read_cert(cert)
+                && visibility.can_read_cert(cert)
         };
         Ok(AcmeAccount {
             name: name.to_owned(),
-            state: state(&account),
+            state: account_state(&account),
             thumbprint: key.ok().map(|key| key.thumbprint()),
             directory: account.directory,
             url: account.url,
@@ -258,7 +269,7 @@ impl Agent {
     }
 }
 
-fn state(account: &Account) -> AccountState {
+fn account_state(account: &Account) -> AccountState {
     match account {
         Account { deactivated: true, .. } => AccountState::Deactivated,
         Account { next_key: Some(_), .. } => AccountState::RollingOver,

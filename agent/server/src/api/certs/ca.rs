@@ -14,8 +14,8 @@ use peerage_services::certs::ca::Root;
 use peerage_services::certs::x509;
 use serde_json::{Value, json};
 
-use super::documents::{bad_request, edit_of, failed, path_of, refused};
-use crate::api::failure::{require_membership, write_error};
+use super::documents::{bad_request, document_path, failed_error, json_to_edit, refused_error};
+use crate::api::failure::{require_membership, write_error_to_api};
 use crate::api::{Agent, ApiResult, Serve};
 
 /// Name of the certificate for the web UI.
@@ -24,13 +24,14 @@ const WEB_UI_CERT: &str = "pages";
 impl Serve<GetCa> for Agent {
     async fn serve(&self, _: &Caller, _: GetCa) -> ApiResult<Ca> {
         let fleet = self.cert_context()?.fleet();
-        let authority = authority(&fleet)?;
-        let secrets = self.exposed_roots().await?;
+        let authority = require_internal_ca(&fleet)?;
+        let secrets = self.exposed_root_keys().await?;
         let gone = secrets.iter().flat_map(|secret| &secret.to);
         let known_to: BTreeSet<_> = gone.map(|node| fleet.roster.name_of(node)).collect();
-        let roots = x509::certificates(&authority.roots()).map_err(failed)?;
+        let roots = x509::certificates(&authority.roots()).map_err(failed_error)?;
         let roots = roots.iter().zip(["key", "next-key"]).map(|(der, key)| {
-            let (root, fingerprint) = (x509::leaf(der).map_err(failed)?, x509::fingerprint(der));
+            let (root, fingerprint) =
+                (x509::leaf(der).map_err(failed_error)?, x509::fingerprint(der));
             let exposed = secrets.iter().any(|secret| secret.field.as_str() == key);
             Ok(CaRoot { name: root.issuer, fingerprint, until_ms: root.until_ms, exposed })
         });
@@ -52,7 +53,7 @@ impl Serve<InitCa> for Agent {
     ) -> ApiResult<Ca> {
         let fleet = self.cert_context()?.fleet();
         if fleet.catalog.ca.is_some() {
-            return Err(refused("the Data Center has a CA already")
+            return Err(refused_error("the Data Center has a CA already")
                 .hint("`peerage ca show` shows it, and `peerage ca rotate` gives it a new root"));
         }
         if unconstrained && !permit.is_empty() {
@@ -61,26 +62,26 @@ impl Serve<InitCa> for Agent {
             ));
         }
         let permitted = (!unconstrained).then(|| Authority::constraints(&permit, &fleet.roster));
-        let root = new_root(&fleet, permitted.as_deref())?;
-        let certificate = root.certificate().map_err(failed)?;
-        let mut more = Edits::new();
+        let root = generate_root_ca(&fleet, permitted.as_deref())?;
+        let certificate = root.certificate().map_err(failed_error)?;
+        let mut extra = Edits::new();
         if !fleet.catalog.specs.contains_key(WEB_UI_CERT) {
             let is_domain = |it: &&String| !it.contains('/') && it.parse::<IpAddr>().is_err();
             let below = permit.iter().filter(is_domain).map(|domain| format!("{{node}}.{domain}"));
             let usual = ["{node}", "{node}.internal", "{address}", "localhost"].map(str::to_owned);
             let names: BTreeSet<_> = usual.into_iter().chain(below).collect();
             let pages = json!({"type": "internal", "names": names, "web": true});
-            more.push((path_of(CERTS, WEB_UI_CERT)?, edit_of(pages)?));
+            extra.push((document_path(CERTS, WEB_UI_CERT)?, json_to_edit(pages)?));
         }
         let fields = json!({"certificate": certificate, "key": root.key(), "permitted": permitted});
-        self.store_ca(caller, None, fields, more).await
+        self.store_ca(caller, None, fields, extra).await
     }
 }
 
 impl Serve<RotateCa> for Agent {
     async fn serve(&self, caller: &Caller, request: RotateCa) -> ApiResult<Ca> {
         let fleet = self.cert_context()?.fleet();
-        let authority = authority(&fleet)?;
+        let authority = require_internal_ca(&fleet)?;
         let fields = match request.finish {
             true if !request.permit.is_empty() => {
                 return Err(bad_request(
@@ -105,32 +106,32 @@ impl Agent {
         // Refuse to restart a rotation unless the new root's key is exposed: some clients might
         // already trust only the new root.
         if authority.next_key.is_some() && !self.is_next_root_exposed().await? {
-            return Err(refused("a rotation is under way").hint(
+            return Err(refused_error("a rotation is under way").hint(
                 "`peerage ca rotate --finish` ends it, once all clients trust the new root",
             ));
         }
         if authority.permitted.is_empty() && !permit.is_empty() {
             return Err(bad_request("this CA has no constraints, and permits all names already"));
         }
-        let wished =
+        let requested =
             [authority.permitted.clone(), authority.next_permitted.clone(), permit].concat();
-        let permitted = (!wished.is_empty()).then(|| {
+        let permitted = (!requested.is_empty()).then(|| {
             // Do not add domains from members' addresses to the CA's name constraints, because a
             // compromised member can advertise any domain.
-            let known = Authority::constraints(&wished, &Default::default());
-            let mut all = Authority::constraints(&wished, &fleet.roster);
+            let known = Authority::constraints(&requested, &Default::default());
+            let mut all = Authority::constraints(&requested, &fleet.roster);
             all.retain(|it| known.contains(it) || it.contains('/') || !it.contains('.'));
             all
         });
-        let root = new_root(fleet, permitted.as_deref())?;
+        let root = generate_root_ca(fleet, permitted.as_deref())?;
         let old_key =
             self.cert_context()?.decrypt_secret(AUTHORITY, "key", Some(&authority.key)).await;
-        let cross = root.cross_signed(&authority.certificate, &old_key.map_err(failed)?);
+        let cross = root.cross_signed(&authority.certificate, &old_key.map_err(failed_error)?);
         Ok(json!({
-            "next-certificate": root.certificate().map_err(failed)?,
+            "next-certificate": root.certificate().map_err(failed_error)?,
             "next-key": root.key(),
             "next-permitted": permitted,
-            "cross-certificate": cross.map_err(failed)?,
+            "cross-certificate": cross.map_err(failed_error)?,
         }))
     }
 
@@ -142,16 +143,19 @@ impl Agent {
         force: bool,
     ) -> ApiResult<Value> {
         if authority.next_key.is_none() {
-            return Err(refused("no rotation is under way").hint("`peerage ca rotate` begins one"));
+            return Err(
+                refused_error("no rotation is under way").hint("`peerage ca rotate` begins one")
+            );
         }
         if self.is_next_root_exposed().await? {
-            return Err(refused("a node that is gone knows the key of the new root, too")
+            return Err(refused_error("a node that is gone knows the key of the new root, too")
                 .hint("`peerage ca rotate` makes another one"));
         }
-        if let ([first, more @ ..], false) = (lagging_nodes(fleet).as_slice(), force) {
-            let more =
-                if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
-            let message = format!("certificates of the old root are still in use on {first}{more}");
+        if let ([first, extra @ ..], false) = (lagging_nodes(fleet).as_slice(), force) {
+            let extra =
+                if extra.is_empty() { String::new() } else { format!(" and {} more", extra.len()) };
+            let message =
+                format!("certificates of the old root are still in use on {first}{extra}");
             return Err(ApiError::new(ErrorCode::NeedsForce, message)
                 .hint("wait for these nodes, or say --force"));
         }
@@ -161,7 +165,7 @@ impl Agent {
             .await;
         Ok(json!({
             "certificate": authority.next_certificate,
-            "key": key.map_err(failed)?,
+            "key": key.map_err(failed_error)?,
             "permitted": Some(&authority.next_permitted).filter(|all| !all.is_empty()),
             "next-certificate": null,
             "next-key": null,
@@ -175,26 +179,28 @@ impl Agent {
     async fn store_ca(
         &self,
         caller: &Caller,
-        seen: Option<&Authority>,
+        expected: Option<&Authority>,
         fields: Value,
         mut edits: Edits,
     ) -> ApiResult<Ca> {
-        let (path, seen) = (path_of(AUTHORITY, "")?, seen.map(Authority::generation));
-        edits.insert(0, (path.clone(), edit_of(fields)?));
-        let stored = self.store(caller, move |replica, _| {
+        let (path, expected) = (document_path(AUTHORITY, "")?, expected.map(Authority::generation));
+        edits.insert(0, (path.clone(), json_to_edit(fields)?));
+        let stored = self.commit_cert_edits(caller, move |replica, _| {
             let now = Catalog::default().with_changes(replica, [&path].into_iter());
-            let is_same = now.authority().ok().map(Authority::generation) == seen;
-            is_same.then_some(edits).ok_or_else(|| refused("somebody has just changed the CA"))
+            let is_same = now.authority().ok().map(Authority::generation) == expected;
+            is_same
+                .then_some(edits)
+                .ok_or_else(|| refused_error("somebody has just changed the CA"))
         });
         stored.await?;
         self.serve(caller, GetCa {}).await
     }
 
     async fn is_next_root_exposed(&self) -> ApiResult<bool> {
-        Ok(self.exposed_roots().await?.iter().any(|secret| secret.field.as_str() == "next-key"))
+        Ok(self.exposed_root_keys().await?.iter().any(|secret| secret.field.as_str() == "next-key"))
     }
 
-    async fn exposed_roots(&self) -> ApiResult<Vec<SecretExposure>> {
+    async fn exposed_root_keys(&self) -> ApiResult<Vec<SecretExposure>> {
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
         let all = membership
@@ -202,25 +208,27 @@ impl Agent {
             .read(move |replica: &Replica| exposed_secrets(replica, &roster))
             .await;
         Ok(all
-            .map_err(write_error)?
+            .map_err(write_error_to_api)?
             .into_iter()
             .filter(|it| it.path.as_str() == AUTHORITY)
             .collect())
     }
 }
 
-fn authority(fleet: &Fleet) -> ApiResult<&Authority> {
+fn require_internal_ca(fleet: &Fleet) -> ApiResult<&Authority> {
     fleet.catalog.authority().map_err(|why| ApiError::new(ErrorCode::NotFound, why))
 }
 
-fn new_root(fleet: &Fleet, permitted: Option<&[String]>) -> ApiResult<Root> {
+fn generate_root_ca(fleet: &Fleet, permitted: Option<&[String]>) -> ApiResult<Root> {
     let permitted = permitted.unwrap_or_default();
-    let faults =
-        peerage_model::settings::violations(AUTHORITY, &[("permitted", &json!(permitted))].into());
+    let faults = peerage_model::settings::section_violations(
+        AUTHORITY,
+        &[("permitted", &json!(permitted))].into(),
+    );
     if let Some(fault) = faults.iter().find(|fault| fault.place.starts_with("permitted[")) {
         return Err(bad_request(fault.to_string()));
     }
-    Root::new(&fleet.roster.datacenter_name, permitted, fleet.now_ms).map_err(failed)
+    Root::new(&fleet.roster.datacenter_name, permitted, fleet.now_ms).map_err(failed_error)
 }
 
 /// Returns the names of the nodes that have not yet deployed all their certificates from the newest

@@ -13,7 +13,9 @@ use peerage_model::settings::{Section, TYPE};
 use peerage_node::replica::{Edits, Views};
 use peerage_services::certs::CertContext;
 
-use crate::api::failure::{bad_name, require_membership, standalone_error, write_error};
+use crate::api::failure::{
+    bad_name_error, require_membership, standalone_error, write_error_to_api,
+};
 use crate::api::validation::prepare_edits;
 use crate::api::write_options::{RevertScope, WriteOptions};
 use crate::api::{Agent, ApiResult, VisibilityFilter, commit, settings};
@@ -25,68 +27,77 @@ impl Agent {
     }
 
     /// Returns the documents below `prefix` without their secrets, keyed by the last path segment.
-    pub(super) async fn documents(&self, prefix: String) -> ApiResult<BTreeMap<String, Fields>> {
+    pub(super) async fn documents_without_secrets(
+        &self,
+        prefix: String,
+    ) -> ApiResult<BTreeMap<String, Fields>> {
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
         let look = move |replica: &Replica| {
             let shown = replica.documents(&prefix).filter_map(|(path, document)| {
                 let mut fields =
-                    settings::fields_of(&settings::snapshot_document(document), &roster);
+                    settings::snapshot_to_fields(&settings::snapshot_document(document), &roster);
                 fields.retain(|_, value| !is_sealed(value));
                 Some((Section::of(path.as_str())?.id_in(path.as_str())?.to_owned(), fields))
             });
             shown.collect()
         };
-        membership.replica.read(look).await.map_err(write_error)
+        membership.replica.read(look).await.map_err(write_error_to_api)
     }
 
     /// Validates the edits that `decide` returns against the settings schema and writes them as one
     /// commit.
-    pub(super) async fn store(
+    pub(super) async fn commit_cert_edits(
         &self,
         caller: &Caller,
         decide: impl FnOnce(&Replica, &Views) -> ApiResult<Edits> + Send + 'static,
     ) -> ApiResult<()> {
-        let decide = move |replica: &Replica, views: &Views, sight: &VisibilityFilter| {
+        let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
             // Relax validation so that the `type` field of a certificate or plugin, which is
             // normally immutable, can be changed.
             let options =
-                WriteOptions { revert: RevertScope::OneField, ..WriteOptions::new(sight) };
+                WriteOptions { revert: RevertScope::OneField, ..WriteOptions::new(visibility) };
             prepare_edits(replica, decide(replica, views)?, options)
         };
-        commit::transact(&self.node, &self.visibility(caller), Wait::Local, None, decide)
-            .await
-            .map(drop)
+        commit::commit_and_wait(
+            &self.node,
+            &self.visibility_filter(caller),
+            Wait::Local,
+            None,
+            decide,
+        )
+        .await
+        .map(drop)
     }
 
     /// Removes a document that nothing refers to.
-    pub(super) async fn drop_document(
+    pub(super) async fn remove_document(
         &self,
         caller: &Caller,
         root: &str,
         name: String,
     ) -> ApiResult<Dropped> {
-        let (path, missing) = (path_of(root, &name)?, not_found(root, &name));
+        let (path, missing) = (document_path(root, &name)?, not_found_error(root, &name));
         let removal = move |replica: &Replica, _: &Views| {
             replica.document(&path).filter(|document| document.exists()).ok_or(missing)?;
             Ok(vec![(path, Edit { remove: true, ..Edit::default() })])
         };
-        self.store(caller, removal).await?;
+        self.commit_cert_edits(caller, removal).await?;
         Ok(Dropped { name })
     }
 }
 
 /// Validates `name` and returns the path of that document in the section `root`.
-pub(super) fn path_of(root: &str, name: &str) -> ApiResult<Path> {
+pub(super) fn document_path(root: &str, name: &str) -> ApiResult<Path> {
     if let Some(form) = Section::of(root).and_then(|section| section.id).filter(|it| !it.fits(name))
     {
         return Err(bad_request(format!("{name:.80} cannot be its name: give {}", form.expected)));
     }
-    Path::setting(&format!("{root}{name}")).map_err(|error| bad_name(&error))
+    Path::setting(&format!("{root}{name}")).map_err(|error| bad_name_error(&error))
 }
 
 /// Converts a JSON object to an edit. Members that are `null` are unset.
-pub(super) fn edit_of(object: serde_json::Value) -> ApiResult<Edit> {
+pub(super) fn json_to_edit(object: serde_json::Value) -> ApiResult<Edit> {
     let fields: Fields = serde_json::from_value(object).unwrap_or_default();
     let (unset, set): (BTreeMap<_, _>, _) =
         settings::parse_fields(fields)?.into_iter().partition(|(_, value)| value.is_null());
@@ -101,7 +112,7 @@ pub(super) fn build_edit(
     set: Fields,
     unset: &[String],
 ) -> ApiResult<Edit> {
-    let unset = unset.iter().map(|name| Field::named(name).map_err(|error| bad_name(&error)));
+    let unset = unset.iter().map(|name| Field::named(name).map_err(|error| bad_name_error(&error)));
     let (set, unset) = (settings::parse_fields(set)?, unset.collect::<ApiResult<_>>()?);
     let mut edit = Edit { set, unset, ..Edit::default() };
     if let (Some(section), Some(document)) = (Section::of(path.as_str()), replica.document(path))
@@ -116,7 +127,7 @@ pub(super) fn build_edit(
     Ok(edit)
 }
 
-pub(super) fn not_found(root: &str, name: &str) -> ApiError {
+pub(super) fn not_found_error(root: &str, name: &str) -> ApiError {
     let command = root.trim_end_matches("s/").replace('/', " ");
     ApiError::new(ErrorCode::NotFound, format!("there is no {root}{name:.80}"))
         .hint(format!("`peerage {command} list` shows what there is"))
@@ -126,10 +137,10 @@ pub(super) fn bad_request(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::BadRequest, message.into())
 }
 
-pub(super) fn refused(message: impl Into<String>) -> ApiError {
+pub(super) fn refused_error(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::Refused, message.into())
 }
 
-pub(super) fn failed(message: impl Into<String>) -> ApiError {
+pub(super) fn failed_error(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::Failed, message.into())
 }

@@ -10,7 +10,7 @@ use peerage_model::certs::{CERTS, Catalog, Fleet, Issuer, Spec};
 use peerage_model::settings::{self, TYPE, deserialize_document};
 use serde_json::Value;
 
-use super::documents::{bad_request, build_edit, path_of, refused};
+use super::documents::{bad_request, build_edit, document_path, refused_error};
 use crate::api::{ApiResult, authorize, validation};
 
 /// An edit, and the certificate spec that results from it.
@@ -35,16 +35,17 @@ impl Draft {
         (mut set, unset): (Fields, &[String]),
         purpose: Purpose,
     ) -> ApiResult<Self> {
-        let (path, catalog) = (path_of(CERTS, name)?, &fleet.catalog);
+        let (path, catalog) = (document_path(CERTS, name)?, &fleet.catalog);
         let document = replica.document(&path);
         let stored = |field: &str| document.and_then(|document| document.value(field));
         if stored(TYPE).is_none() || set.contains_key("account") {
             set.entry(TYPE.to_owned()).or_insert("acme".into());
         }
         let is_acme = set.get(TYPE).or(stored(TYPE)).is_some_and(|name| name == "acme");
-        for (field, only) in
-            [("account", sole_name(&catalog.accounts)), ("plugin", sole_name(&catalog.plugins))]
-        {
+        for (field, only) in [
+            ("account", name_if_only_entry(&catalog.accounts)),
+            ("plugin", name_if_only_entry(&catalog.plugins)),
+        ] {
             if is_acme && set.get(field).or(stored(field)).is_none() {
                 let named = only.or((purpose == Purpose::Plan).then(|| "new-account".into()));
                 let named = named.ok_or_else(|| {
@@ -61,9 +62,9 @@ impl Draft {
             build_edit(replica, &path, set, unset)?,
             &fleet.roster,
         );
-        let after = validation::fields_after(document, &edit);
+        let after = validation::fields_after_edit(document, &edit);
         let (before, now) = (
-            document.map(validation::fields_of).unwrap_or_default(),
+            document.map(validation::document_fields).unwrap_or_default(),
             validation::borrow_fields(&after),
         );
         let mut faults = settings::new_violations(path.as_str(), &before, &now);
@@ -75,14 +76,16 @@ impl Draft {
         let spec = deserialize_document(path.as_str(), after).map_err(bad_request)?;
         let draft = Self { edit: (path, edit), spec };
         if purpose == Purpose::Write {
-            draft.check(fleet, name).map_err(|why| refused(format!("{CERTS}{name}: {why}")))?;
+            draft
+                .validate_spec(fleet, name)
+                .map_err(|why| refused_error(format!("{CERTS}{name}: {why}")))?;
         }
         Ok(draft)
     }
 
     /// Rejects changes that affect the hosts (files, reload commands, web UI), unless the caller
     /// has the privilege to modify all certificates.
-    pub(super) fn authorize(
+    pub(super) fn authorize_host_effects(
         self,
         before: Option<&Spec>,
         policy: &Policy,
@@ -103,7 +106,7 @@ impl Draft {
 
     /// Rejects a spec that no node could order, or whose directory overlaps that of another
     /// certificate.
-    fn check(&self, fleet: &Fleet, name: &str) -> Result<(), String> {
+    fn validate_spec(&self, fleet: &Fleet, name: &str) -> Result<(), String> {
         let (spec, roster) = (&self.spec, &fleet.roster);
         if spec.disable {
             return Ok(());
@@ -130,6 +133,6 @@ impl Draft {
     }
 }
 
-fn sole_name<T>(all: &BTreeMap<Arc<str>, T>) -> Option<Value> {
+fn name_if_only_entry<T>(all: &BTreeMap<Arc<str>, T>) -> Option<Value> {
     all.keys().next().filter(|_| all.len() == 1).map(|name| Value::from(&**name))
 }

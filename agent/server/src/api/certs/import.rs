@@ -9,20 +9,23 @@ use peerage_services::certs::KeyAndChain;
 use peerage_services::certs::x509::Chain;
 use serde_json::json;
 
-use super::documents::{bad_request, failed, refused};
+use super::documents::{bad_request, failed_error, refused_error};
 use super::draft::{Draft, Purpose};
-use crate::api::failure::{require_membership, write_error};
+use crate::api::failure::{require_membership, write_error_to_api};
 use crate::api::{Agent, ApiResult, Serve};
 
 impl Serve<ImportCert> for Agent {
     async fn serve(&self, caller: &Caller, request: ImportCert) -> ApiResult<Cert> {
         let ImportCert { name, mut fields, chain, key } = request;
-        let (office, membership) = (self.cert_context()?, require_membership(&self.node)?);
+        let (context, membership) = (self.cert_context()?, require_membership(&self.node)?);
         let Chain { leaf, key_type, pem } = Chain::checked(&chain, &key).map_err(bad_request)?;
-        let fleet = office.fleet();
+        let fleet = context.fleet();
         if leaf.until_ms <= fleet.now_ms {
-            return Err(refused(format!("the certificate expired at {}", rfc3339(leaf.until_ms)))
-                .hint("`peerage cert add` orders a new one"));
+            return Err(refused_error(format!(
+                "the certificate expired at {}",
+                rfc3339(leaf.until_ms)
+            ))
+            .hint("`peerage cert add` orders a new one"));
         }
         if !fleet.catalog.specs.contains_key(name.as_str()) {
             let of_type = if fields.contains_key("account") { "acme" } else { "manual" };
@@ -41,30 +44,33 @@ impl Serve<ImportCert> for Agent {
         let drafted = membership.replica.read(move |replica| {
             (Draft::new(replica, &fleet, &name, (fields, &[]), Purpose::Write), fleet, name)
         });
-        let (draft, fleet, name) = drafted.await.map_err(write_error)?;
+        let (draft, fleet, name) = drafted.await.map_err(write_error_to_api)?;
         let (before, policy) = (fleet.catalog.spec(&name).ok(), self.sign_in.rights().policy());
-        let Draft { edit, spec } = draft?.authorize(before, &policy, caller)?;
+        let Draft { edit, spec } = draft?.authorize_host_effects(before, &policy, caller)?;
         let slot = Slot { name, node: (spec.shape != Shape::Shared).then_some(fleet.me) };
         let case = fleet.case_with(&slot, &spec).filter(|case| case.nodes.contains(&fleet.me));
         let case = case.ok_or_else(|| {
-            refused(format!("the certificate {} is not for this node", slot.name))
+            refused_error(format!("the certificate {} is not for this node", slot.name))
                 .hint("import it on one of its nodes, or under another name")
         })?;
         if let Some(missing) = case.names.iter().flatten().find(|name| !leaf.names.contains(name)) {
-            return Err(refused(format!(
+            return Err(refused_error(format!(
                 "{} must be valid for {missing}, and this one is not",
                 slot.name
             ))
             .hint("give its names as names=, or import it under another name"));
         }
         let what = format!("was imported by {}: serial {}", caller.actor().who, leaf.serial);
-        let (key, material) =
-            office.vault.store(&case, KeyAndChain { key, chain: pem }).await.map_err(failed)?;
+        let (key, material) = context
+            .vault
+            .store_key_and_chain(&case, KeyAndChain { key, chain: pem })
+            .await
+            .map_err(failed_error)?;
         let issued =
             case.issued_entry(leaf, Key { kind: None, ..key }, Source::Imported, fleet.now_ms);
         let edits = vec![edit, slot.edit([Entry::Issued(issued.into(), material)])];
-        self.store(caller, |_, _| Ok(edits)).await?;
-        office.emit_event(&slot.name, &what);
+        self.commit_cert_edits(caller, |_, _| Ok(edits)).await?;
+        context.emit_event(&slot.name, &what);
         self.cert_to_api(&slot.name).await
     }
 }

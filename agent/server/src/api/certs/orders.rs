@@ -12,9 +12,9 @@ use peerage_model::certs::{
 };
 use tokio::time::timeout;
 
-use super::documents::{bad_request, failed, not_found, refused};
+use super::documents::{bad_request, failed_error, not_found_error, refused_error};
 use super::draft::{Draft, Purpose};
-use crate::api::failure::{require_membership, resolve_error, write_error};
+use crate::api::failure::{require_membership, resolve_error_to_api, write_error_to_api};
 use crate::api::{Agent, ApiResult, List, Serve};
 
 /// Maximum number of nodes in a plan.
@@ -25,8 +25,9 @@ const REVOKE_TIMEOUT: Duration = Duration::from_secs(70);
 
 impl Serve<ListCerts> for Agent {
     async fn serve(&self, _: &Caller, _: ListCerts) -> ApiResult<List<Cert>> {
-        let Some(office) = self.certs.context() else { return Ok(List::from_vec(Vec::new())) };
-        let (documents, fleet) = (self.documents(CERTS.to_owned()).await?, office.fleet());
+        let Some(context) = self.certs.context() else { return Ok(List::from_vec(Vec::new())) };
+        let (documents, fleet) =
+            (self.documents_without_secrets(CERTS.to_owned()).await?, context.fleet());
         let holds = fleet.blocked_orders();
         let known = documents.into_iter().filter(|(name, _)| is_in_catalog(&fleet, name));
         let shown = known.map(|(name, fields)| {
@@ -54,9 +55,11 @@ impl Serve<SetCert> for Agent {
     ) -> ApiResult<Cert> {
         let (fleet, own) = (self.cert_context()?.fleet(), name.clone());
         let (policy, by) = (self.sign_in.rights().policy(), caller.clone());
-        let stored = self.store(caller, move |replica, _| {
+        let stored = self.commit_cert_edits(caller, move |replica, _| {
             let draft = Draft::new(replica, &fleet, &own, (fields, &unset), Purpose::Write)?;
-            Ok(vec![draft.authorize(fleet.catalog.spec(&own).ok(), &policy, &by)?.edit])
+            Ok(vec![
+                draft.authorize_host_effects(fleet.catalog.spec(&own).ok(), &policy, &by)?.edit,
+            ])
         });
         stored.await?;
         self.cert_to_api(&name).await
@@ -79,10 +82,10 @@ impl Serve<PlanCert> for Agent {
         let drafted = membership.replica.read(move |replica| {
             (Draft::new(replica, &fleet, &name, (fields, &unset), Purpose::Plan), fleet, name)
         });
-        let (draft, fleet, name) = drafted.await.map_err(write_error)?;
+        let (draft, fleet, name) = drafted.await.map_err(write_error_to_api)?;
         let spec = draft?.spec;
         let plan = tokio::task::spawn_blocking(move || fleet.plan(&name, &spec, count)).await;
-        plan.map_err(|error| failed(error.to_string()))?.map_err(refused)
+        plan.map_err(|error| failed_error(error.to_string()))?.map_err(refused_error)
     }
 }
 
@@ -92,15 +95,15 @@ impl Serve<OrderCert> for Agent {
         caller: &Caller,
         OrderCert { name, renew, on }: OrderCert,
     ) -> ApiResult<Cert> {
-        let office = self.cert_context()?;
-        let fleet = office.fleet();
-        let (spec, slots) = find_slots(&fleet, &name, on.as_deref())?;
+        let context = self.cert_context()?;
+        let fleet = context.fleet();
+        let (spec, slots) = find_spec_and_slots(&fleet, &name, on.as_deref())?;
         if spec.disable {
-            return Err(refused(format!("the certificate {name} is disabled"))
+            return Err(refused_error(format!("the certificate {name} is disabled"))
                 .hint(format!("`peerage cert add {name} disable=false` turns it on")));
         }
         if renew && spec.issuer == Issuer::Manual {
-            return Err(refused(format!("the certificate {name} has no CA that renews it"))
+            return Err(refused_error(format!("the certificate {name} has no CA that renews it"))
                 .hint(format!("import a new one, or run `peerage cert add {name} --ca ACCOUNT`")));
         }
         // Use a timestamp after all earlier requests, which may come from a node whose clock is
@@ -113,9 +116,9 @@ impl Serve<OrderCert> for Agent {
         let slot =
             Slot { name: name.clone(), node: on.and(slots.first()).and_then(|slot| slot.node) };
         let edit = slot.edit([if renew { Entry::Renew(at_ms) } else { Entry::Retry(at_ms) }]);
-        self.store(caller, |_, _| Ok(vec![edit])).await?;
+        self.commit_cert_edits(caller, |_, _| Ok(vec![edit])).await?;
         if renew {
-            office
+            context
                 .emit_event(&name, &format!("is renewed at the request of {}", caller.actor().who));
         }
         self.cert_to_api(&name).await
@@ -128,9 +131,9 @@ impl Serve<RevokeCert> for Agent {
         caller: &Caller,
         RevokeCert { name, reason, on }: RevokeCert,
     ) -> ApiResult<Cert> {
-        let office = self.cert_context()?;
-        let fleet = office.fleet();
-        let (spec, slots) = find_slots(&fleet, &name, on.as_deref())?;
+        let context = self.cert_context()?;
+        let fleet = context.fleet();
+        let (spec, slots) = find_spec_and_slots(&fleet, &name, on.as_deref())?;
         let revocable = slots.into_iter().filter_map(|slot| {
             let issued = fleet.catalog.record(&slot).issued.as_ref()?;
             let has_ca = match issued.source {
@@ -144,33 +147,36 @@ impl Serve<RevokeCert> for Agent {
                 Revocation { serial, reason: reason as u8, outcome: Outcome::Asked },
             ))
         });
-        let asked: Vec<_> = revocable.collect();
-        if asked.is_empty() {
-            return Err(refused(format!(
+        let revocations: Vec<_> = revocable.collect();
+        if revocations.is_empty() {
+            return Err(refused_error(format!(
                 "{name} has no certificate that an ACME account can revoke"
             ))
             .hint("the Data Center's CA revokes nothing: renew, or run `peerage ca rotate`"));
         }
-        let edits =
-            asked.iter().map(|(slot, it)| slot.edit([Entry::Revocation(it.clone())])).collect();
-        self.store(caller, |_, _| Ok(edits)).await?;
-        office.emit_event(
+        let edits = revocations
+            .iter()
+            .map(|(slot, it)| slot.edit([Entry::Revocation(it.clone())]))
+            .collect();
+        self.commit_cert_edits(caller, |_, _| Ok(edits)).await?;
+        context.emit_event(
             &name,
             &format!("is to be revoked at the request of {}", caller.actor().who),
         );
         let outcomes = |fleet: &Fleet| -> Vec<_> {
-            let all =
-                asked.iter().filter_map(|(slot, _)| fleet.catalog.record(slot).revocation.clone());
+            let all = revocations
+                .iter()
+                .filter_map(|(slot, _)| fleet.catalog.record(slot).revocation.clone());
             all.map(|revocation| revocation.outcome).collect()
         };
-        let answered = office.wait_until(|fleet| !outcomes(fleet).contains(&Outcome::Asked));
+        let answered = context.wait_for_state(|fleet| !outcomes(fleet).contains(&Outcome::Asked));
         timeout(REVOKE_TIMEOUT, answered).await.map_err(|_| {
-            failed(format!("{name} is not revoked yet"))
+            failed_error(format!("{name} is not revoked yet"))
                 .hint("its node goes on trying while this certificate is in force")
         })?;
-        for outcome in outcomes(&office.fleet()) {
+        for outcome in outcomes(&context.fleet()) {
             if let Outcome::Failed(why) = outcome {
-                return Err(failed(format!("{name} was not revoked: {why}")));
+                return Err(failed_error(format!("{name} was not revoked: {why}")));
             }
         }
         self.cert_to_api(&name).await
@@ -179,20 +185,20 @@ impl Serve<RevokeCert> for Agent {
 
 impl Serve<RemoveCert> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveCert) -> ApiResult<Dropped> {
-        self.drop_document(caller, CERTS, request.name).await
+        self.remove_document(caller, CERTS, request.name).await
     }
 }
 
 impl Agent {
     pub(super) async fn cert_to_api(&self, name: &str) -> ApiResult<Cert> {
-        let fields = self.documents(format!("{CERTS}{name}")).await?.remove(name);
+        let fields = self.documents_without_secrets(format!("{CERTS}{name}")).await?.remove(name);
         let fleet = self.cert_context()?.fleet();
         let fields = fields.filter(|_| is_in_catalog(&fleet, name));
         Ok(Cert::of(
             &fleet,
             &fleet.blocked_orders(),
             name,
-            fields.ok_or_else(|| not_found(CERTS, name))?,
+            fields.ok_or_else(|| not_found_error(CERTS, name))?,
         ))
     }
 }
@@ -206,17 +212,17 @@ fn is_in_catalog(fleet: &Fleet, name: &str) -> bool {
 
 /// Returns a certificate's spec and its slots. A slot identifies one issued copy, either shared or
 /// for one node. If `on` names a node, only that node's slot is returned.
-fn find_slots<'f>(
+fn find_spec_and_slots<'f>(
     fleet: &'f Fleet,
     name: &str,
     on: Option<&str>,
 ) -> ApiResult<(&'f Spec, Vec<Slot>)> {
-    fleet.catalog.specs.get(name).ok_or_else(|| not_found(CERTS, name))?;
-    let spec = fleet.catalog.spec(name).map_err(refused)?;
+    fleet.catalog.specs.get(name).ok_or_else(|| not_found_error(CERTS, name))?;
+    let spec = fleet.catalog.spec(name).map_err(refused_error)?;
     let Some(on) = on else { return Ok((spec, Catalog::slots(name, spec, &fleet.roster))) };
-    let member = fleet.roster.resolve(on).map_err(|error| resolve_error(&error))?;
+    let member = fleet.roster.resolve(on).map_err(|error| resolve_error_to_api(&error))?;
     if spec.shape == Shape::Shared || !spec.is_for(member, &fleet.roster) {
-        return Err(refused(format!("{} has no certificate {name} of its own", member.name)));
+        return Err(refused_error(format!("{} has no certificate {name} of its own", member.name)));
     }
     Ok((spec, vec![Slot { name: name.to_owned(), node: Some(member.id) }]))
 }

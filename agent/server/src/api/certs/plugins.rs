@@ -11,7 +11,9 @@ use peerage_model::certs::{Challenge, Issuer, PLUGINS, Plugin};
 use peerage_services::challenges::Claim;
 use peerage_types::address::HostName;
 
-use super::documents::{bad_request, build_edit, failed, not_found, path_of, refused};
+use super::documents::{
+    bad_request, build_edit, document_path, failed_error, not_found_error, refused_error,
+};
 use crate::api::agent::run_to_completion;
 use crate::api::{Agent, ApiResult, List, Serve};
 
@@ -22,8 +24,11 @@ const HTTP_SECONDS_MAX: u64 = 3;
 
 impl Serve<ListPlugins> for Agent {
     async fn serve(&self, caller: &Caller, _: ListPlugins) -> ApiResult<List<AcmePlugin>> {
-        let all =
-            if self.certs.context().is_some() { self.plugins(caller).await? } else { Vec::new() };
+        let all = if self.certs.context().is_some() {
+            self.list_acme_plugins(caller).await?
+        } else {
+            Vec::new()
+        };
         Ok(List::from_vec(all))
     }
 }
@@ -31,13 +36,14 @@ impl Serve<ListPlugins> for Agent {
 impl Serve<SetPlugin> for Agent {
     async fn serve(&self, caller: &Caller, request: SetPlugin) -> ApiResult<AcmePlugin> {
         let SetPlugin { name, fields, unset } = request;
-        let path = path_of(PLUGINS, &name)?;
-        let stored = self.store(caller, move |replica, _| {
+        let path = document_path(PLUGINS, &name)?;
+        let stored = self.commit_cert_edits(caller, move |replica, _| {
             Ok(vec![(path.clone(), build_edit(replica, &path, fields, &unset)?)])
         });
         stored.await?;
-        let shown = self.plugins(caller).await?.into_iter().find(|plugin| plugin.name == name);
-        shown.ok_or_else(|| not_found(PLUGINS, &name))
+        let shown =
+            self.list_acme_plugins(caller).await?.into_iter().find(|plugin| plugin.name == name);
+        shown.ok_or_else(|| not_found_error(PLUGINS, &name))
     }
 }
 
@@ -47,11 +53,11 @@ impl Serve<TestPlugin> for Agent {
         _: &Caller,
         TestPlugin { name, domain }: TestPlugin,
     ) -> ApiResult<PluginTest> {
-        let (office, domain) =
+        let (context, domain) =
             (self.cert_context()?, domain.trim_end_matches('.').to_ascii_lowercase());
-        let catalog = office.fleet().catalog;
-        catalog.plugins.get(name.as_str()).ok_or_else(|| not_found(PLUGINS, &name))?;
-        let plugin = catalog.plugin(&name).map_err(refused)?;
+        let catalog = context.fleet().catalog;
+        catalog.plugins.get(name.as_str()).ok_or_else(|| not_found_error(PLUGINS, &name))?;
+        let plugin = catalog.plugin(&name).map_err(refused_error)?;
         let host = domain.strip_prefix("*.").filter(|_| plugin.is_dns()).unwrap_or(&domain);
         if host.parse::<std::net::IpAddr>().is_err() {
             host.parse::<HostName>()
@@ -70,10 +76,10 @@ impl Serve<TestPlugin> for Agent {
             caa_identities: Vec::new(),
         };
         run_to_completion(async move {
-            let proof = office.prover.open(claim).await.map_err(failed)?;
+            let proof = context.prover.open(claim).await.map_err(failed_error)?;
             let findings = match proof.publish(&challenges).await {
                 Ok(()) => Ok(proof.check(&challenges, check_timeout).await),
-                Err(why) => Err(failed(why)),
+                Err(why) => Err(failed_error(why)),
             };
             proof.withdraw(&challenges).await;
             proof.close().await;
@@ -86,20 +92,20 @@ impl Serve<TestPlugin> for Agent {
 
 impl Serve<RemovePlugin> for Agent {
     async fn serve(&self, caller: &Caller, request: RemovePlugin) -> ApiResult<Dropped> {
-        self.drop_document(caller, PLUGINS, request.name).await
+        self.remove_document(caller, PLUGINS, request.name).await
     }
 }
 
 impl Agent {
-    async fn plugins(&self, caller: &Caller) -> ApiResult<Vec<AcmePlugin>> {
-        let documents = self.documents(PLUGINS.to_owned()).await?;
+    async fn list_acme_plugins(&self, caller: &Caller) -> ApiResult<Vec<AcmePlugin>> {
+        let documents = self.documents_without_secrets(PLUGINS.to_owned()).await?;
         let catalog = self.cert_context()?.fleet().catalog;
-        let sight = self.visibility(caller);
+        let visibility = self.visibility_filter(caller);
         let shown = documents.into_iter().map(|(name, fields)| {
             let uses = |cert: &String| {
                 let issuer = catalog.spec(cert).map(|spec| &spec.issuer);
                 matches!(issuer, Ok(Issuer::Acme { plugin, .. }) if *plugin == name)
-                    && sight.can_read_cert(cert)
+                    && visibility.can_read_cert(cert)
             };
             let certs = catalog.specs.keys().map(ToString::to_string).filter(uses).collect();
             let challenge = catalog.plugin(&name).map_or("", Plugin::challenge_type).to_owned();

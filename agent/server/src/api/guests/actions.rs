@@ -67,7 +67,10 @@ impl Serve<TagNode> for Agent {
     ) -> ApiResult<Tagged> {
         let id = self.resolve_node_id(&node)?;
         self.update_tags(caller, id, None, add, remove).await?;
-        Ok(Tagged { name: self.name_of(&id), tags: self.marks().tags_of_node(&id).to_vec() })
+        Ok(Tagged {
+            name: self.node_name(&id),
+            tags: self.node_and_guest_labels().tags_of_node(&id).to_vec(),
+        })
     }
 }
 
@@ -80,8 +83,9 @@ impl Serve<TagGuest> for Agent {
         let (id, guest) = (self.resolve_node_id(&node)?, GuestKey { engine, key });
         // Look up the guest, but require it to exist only when tags are added: tags can still be
         // removed from a deleted guest.
-        let seen = self.guests.fetch(&[id]).await.remove(&id);
-        let listed = seen.as_ref().and_then(|seen| seen.inventory.guest(&guest));
+        let node_guests = self.guests.fetch_guests(&[id]).await.remove(&id);
+        let listed =
+            node_guests.as_ref().and_then(|node_guests| node_guests.inventory.guest(&guest));
         if let Some(tag) =
             remove.iter().find(|tag| listed.is_some_and(|listed| listed.tags.contains(tag)))
         {
@@ -95,13 +99,13 @@ impl Serve<TagGuest> for Agent {
             );
         }
         self.update_tags(caller, id, Some(guest.clone()), add, remove).await?;
-        let tags = self.marks().tags_of_guest(&id, engine, &guest.key).to_vec();
-        Ok(Tagged { name: format!("{}/{guest}", self.name_of(&id)), tags })
+        let tags = self.node_and_guest_labels().tags_of_guest(&id, engine, &guest.key).to_vec();
+        Ok(Tagged { name: format!("{}/{guest}", self.node_name(&id)), tags })
     }
 }
 
 impl Agent {
-    pub(super) fn name_of(&self, node: &NodeId) -> String {
+    pub(super) fn node_name(&self, node: &NodeId) -> String {
         self.sign_in.rights().policy().roster.name_of(node)
     }
 
@@ -109,7 +113,7 @@ impl Agent {
     pub(super) fn caller_label(&self, caller: &Caller) -> String {
         match caller {
             Caller::Forwarded(forwarded) => {
-                format!("{} via {}", forwarded.asker, self.name_of(&forwarded.by))
+                format!("{} via {}", forwarded.asker, self.node_name(&forwarded.by))
             }
             _ => caller.actor().who,
         }
@@ -128,22 +132,22 @@ impl Agent {
         let path =
             format!("guests/{node}/{}/{}/power", guest.engine, url_encoded(&guest.key, false));
         let body = json!({"action": action, "timeout": timeout, "operation": operation});
-        let there = self.call_by_id(caller, node).await?;
+        let call = self.call_node_by_id(caller, node).await?;
         let data = json!({"id": node, "engine": guest.engine, "key": guest.key, "operation": operation, "step": "sent"});
-        let sent = FeedEvent::local(
+        let sent = FeedEvent::local_observation(
             "guest-power",
             name,
             format!("{name}/{guest}: {by} asks to {action} it; sent to {name}"),
         );
         self.node.events().publish(FeedEvent { data, ..sent }, self.now_ms());
-        let mut answer = there.post(&path, &body).await;
+        let mut answer = call.post(&path, &body).await;
         for _ in 0..RETRIES {
             if !answer.as_ref().is_err_and(|error| error.code == ErrorCode::NodeUnreachable) {
                 return answer;
             }
             sleep(RETRY_DELAY).await;
-            if let Ok(there) = self.call_by_id(caller, node).await {
-                answer = there.post(&path, &body).await;
+            if let Ok(call) = self.call_node_by_id(caller, node).await {
+                answer = call.post(&path, &body).await;
             }
         }
         answer.map_err(|error| match error.code {
@@ -178,9 +182,15 @@ impl Agent {
             }
             Ok(edit.into_iter().collect())
         };
-        commit::transact(&self.node, &self.visibility(caller), Wait::Local, None, decision)
-            .await
-            .map(drop)
+        commit::commit_and_wait(
+            &self.node,
+            &self.visibility_filter(caller),
+            Wait::Local,
+            None,
+            decision,
+        )
+        .await
+        .map(drop)
     }
 }
 

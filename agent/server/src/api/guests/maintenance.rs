@@ -26,7 +26,7 @@ impl Serve<DrainNode> for Agent {
             validate_timeout(request.timeout)?,
         );
         if request.mark_only {
-            let before = self.marks().maintenance(&node).cloned();
+            let before = self.node_and_guest_labels().maintenance(&node).cloned();
             let phase = before.as_ref().map_or(Phase::Marked, |before| before.phase);
             let maintenance = Maintenance::in_phase(
                 before,
@@ -55,13 +55,13 @@ impl Serve<DrainNode> for Agent {
         };
         let (agent, detach) = (self.clone(), request.detach);
         run_to_completion(async move {
-            let turn = drains.begin(&drain).await?;
-            let shown = DrainReport {
-                maintenance: agent.marks().maintenance(&node).cloned(),
+            let permit = drains.begin(&drain).await?;
+            let initial_report = DrainReport {
+                maintenance: agent.node_and_guest_labels().maintenance(&node).cloned(),
                 ..plan.clone()
             };
-            let draining = tokio::spawn(async move { drains.drain(&drain, plan, turn).await });
-            if detach { Ok(shown) } else { draining.await.unwrap_or(Ok(shown)) }
+            let draining = tokio::spawn(async move { drains.drain(&drain, plan, permit).await });
+            if detach { Ok(initial_report) } else { draining.await.unwrap_or(Ok(initial_report)) }
         })
         .await
     }
@@ -138,7 +138,7 @@ impl Agent {
     ) -> ApiResult<DrainReport> {
         let mut body = json!(request);
         body.as_object_mut().map(|fields| fields.remove("node"));
-        let there = self.call_by_id(caller, node).await.map_err(|error| match error.code {
+        let there = self.call_node_by_id(caller, node).await.map_err(|error| match error.code {
             ErrorCode::NodeUnreachable => error.hint(
                 "--mark-only sets or clears the maintenance mark without contacting the node",
             ),
@@ -157,7 +157,7 @@ impl Agent {
         mark: Option<Maintenance>,
         dry_run: bool,
     ) -> ApiResult<DrainReport> {
-        let (name, marks) = (self.name_of(&node), self.marks());
+        let (name, marks) = (self.node_name(&node), self.node_and_guest_labels());
         let forgotten =
             marks.stopped(&node).iter().filter(|_| mark.is_none()).map(|stopped| DrainStep {
                 engine: stopped.guest.engine,
@@ -167,20 +167,27 @@ impl Agent {
                 message: "the drain has stopped it, and no resume will start it".to_owned(),
             });
         let steps = forgotten.collect();
-        if !dry_run && mark.as_ref() != self.marks().maintenance(&node) {
+        if !dry_run && mark.as_ref() != self.node_and_guest_labels().maintenance(&node) {
             let edit =
                 mark.as_ref().map_or_else(|| Maintenance::end(&node), |mark| mark.edit(&node));
             let decision = move |_: &Replica, _: &Views, _: &_| Ok(vec![edit]);
-            commit::transact(&self.node, &self.visibility(caller), Wait::Local, None, decision)
-                .await?;
+            commit::commit_and_wait(
+                &self.node,
+                &self.visibility_filter(caller),
+                Wait::Local,
+                None,
+                decision,
+            )
+            .await?;
             let words =
                 if mark.is_some() { "is in maintenance (marked)" } else { "is out of maintenance" };
             let message = format!("{name} {words}, by {}", self.caller_label(caller));
-            self.node
-                .events()
-                .publish(FeedEvent::local("maintenance", &name, message), self.now_ms());
+            self.node.events().publish(
+                FeedEvent::local_observation("maintenance", &name, message),
+                self.now_ms(),
+            );
         }
-        let maintenance = self.marks().maintenance(&node).cloned();
+        let maintenance = self.node_and_guest_labels().maintenance(&node).cloned();
         self.authorize_plan(
             caller,
             DrainReport { node: name, maintenance, steps, unseen: Vec::new() },

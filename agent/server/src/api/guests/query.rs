@@ -40,7 +40,7 @@ impl Serve<ListGuests> for Agent {
 
 impl Serve<GetTree> for Agent {
     async fn serve(&self, caller: &Caller, request: GetTree) -> ApiResult<List<Branch>> {
-        let mut tree = self.tree(caller, &self.parse_selector(&request.target)?).await;
+        let mut tree = self.fetch_guest_tree(caller, &self.parse_selector(&request.target)?).await;
         if request.bare {
             tree.iter_mut().for_each(|branch| branch.guests = Vec::new());
         }
@@ -61,8 +61,10 @@ impl Serve<GetGuest> for Agent {
     ) -> ApiResult<GuestDetail> {
         let (id, key) = (self.resolve_node_id(&node)?, GuestKey { engine, key });
         let target = self.parse_selector(&format!("node:{id}"))?;
-        let (tree, detail) =
-            tokio::join!(self.tree(caller, &target), self.guests.detail(id, key.clone()));
+        let (tree, detail) = tokio::join!(
+            self.fetch_guest_tree(caller, &target),
+            self.guests.detail(id, key.clone())
+        );
         let missing = || {
             ApiError::new(ErrorCode::NotFound, format!("no guest {key} is known on {node}"))
                 .hint("`peerage guests` lists them")
@@ -72,8 +74,8 @@ impl Serve<GetGuest> for Agent {
             .into_iter()
             .find(|it| it.engine == engine && it.key == key.key)
             .ok_or_else(missing)?;
-        let seen = self.guests.cached(&[id]).remove(&id).ok_or_else(missing)?;
-        let listed = seen.inventory.guest(&key).ok_or_else(missing)?;
+        let node_guests = self.guests.cached_guests(&[id]).remove(&id).ok_or_else(missing)?;
+        let listed = node_guests.inventory.guest(&key).ok_or_else(missing)?;
         let effect = |action: Action| match action.need(engine, guest.state) {
             PowerRequirement::Engine => action.effect(listed),
             PowerRequirement::Nothing => format!("it is {} already", guest.state),
@@ -140,7 +142,7 @@ impl Serve<WhoHas> for Agent {
                 }
             });
         let known = self.guests.known_inventories();
-        let nodes = members::members(&self.node).into_iter().filter(|member| match &address {
+        let nodes = members::list_members(&self.node).into_iter().filter(|member| match &address {
             _ if member.state.is_gone() => false,
             Some(address) => {
                 let is_at = |at: &String| {
@@ -175,7 +177,11 @@ impl Agent {
     }
 
     async fn visible_guests(&self, caller: &Caller, target: &Target) -> Vec<Guest> {
-        self.tree(caller, target).await.into_iter().flat_map(|branch| branch.guests).collect()
+        self.fetch_guest_tree(caller, target)
+            .await
+            .into_iter()
+            .flat_map(|branch| branch.guests)
+            .collect()
     }
 
     async fn stream_guest_changes(
@@ -184,7 +190,8 @@ impl Agent {
         target: &Target,
         steps: &mpsc::Sender<StreamStep<Lazy<GuestChange>>>,
     ) -> Option<()> {
-        let (mut news, mut reported, mut count) = (self.watch_changes(), BTreeMap::new(), 0_u64);
+        let (mut changes_watcher, mut reported, mut count) =
+            (self.watch_changes(), BTreeMap::new(), 0_u64);
         steps.send(StreamStep { id: count.to_string(), told: None }).await.ok()?;
         loop {
             let mut before = std::mem::take(&mut reported);
@@ -204,12 +211,12 @@ impl Agent {
                 steps
                     .send(StreamStep {
                         id: count.to_string(),
-                        told: Some(StreamEntry::Item(Lazy::ready(change))),
+                        told: Some(StreamEntry::Item(Lazy::from_value(change))),
                     })
                     .await
                     .ok()?;
             }
-            let _ = timeout(POLL_INTERVAL, news.next()).await;
+            let _ = timeout(POLL_INTERVAL, changes_watcher.next()).await;
             // Lengthen the delay with the number of guests, because every iteration spends a few
             // microseconds per guest.
             sleep(DEBOUNCE + Duration::from_micros(50) * reported.len() as u32).await;

@@ -29,10 +29,13 @@ pub(super) struct TreeNode {
 impl Agent {
     /// Returns the nodes that can match `target`, with their guests. Waits at most one second for
     /// inventories.
-    pub(super) async fn tree(&self, caller: &Caller, target: &Target) -> Vec<Branch> {
-        let stems = self.matching_nodes(target);
-        let seen = self.guests.fetch(&stems.iter().map(|stem| stem.id).collect::<Vec<_>>()).await;
-        self.branches(caller, target, stems, &seen)
+    pub(super) async fn fetch_guest_tree(&self, caller: &Caller, target: &Target) -> Vec<Branch> {
+        let tree_nodes = self.matching_nodes(target);
+        let node_guests = self
+            .guests
+            .fetch_guests(&tree_nodes.iter().map(|stem| stem.id).collect::<Vec<_>>())
+            .await;
+        self.build_branches(caller, target, tree_nodes, &node_guests)
     }
 
     /// Returns the tree of nodes and guests immediately, from cached inventories. Missing
@@ -42,9 +45,10 @@ impl Agent {
         if !decide(&self.sign_in.rights().policy(), caller, AUDIT.on(Resource::Anywhere)).allows() {
             return Vec::new();
         }
-        let stems = self.matching_nodes(target);
-        let seen = self.guests.cached(&stems.iter().map(|stem| stem.id).collect::<Vec<_>>());
-        self.branches(caller, target, stems, &seen)
+        let tree_nodes = self.matching_nodes(target);
+        let node_guests =
+            self.guests.cached_guests(&tree_nodes.iter().map(|stem| stem.id).collect::<Vec<_>>());
+        self.build_branches(caller, target, tree_nodes, &node_guests)
     }
 
     /// Parses a guest selector.
@@ -67,43 +71,47 @@ impl Agent {
 
     pub(super) fn matching_nodes(&self, target: &Target) -> Vec<TreeNode> {
         let me = self.node.id();
-        let mut stems =
+        let mut tree_nodes =
             vec![TreeNode { id: me, name: self.node.name(), state: MemberState::Alive }];
-        let marks = self.marks();
+        let marks = self.node_and_guest_labels();
         if let Some(membership) = self.node.membership() {
             let (roster, standings) = (membership.roster(), membership.members.statuses());
-            stems.extend(roster.current().filter(|member| member.id != me).map(|member| {
+            tree_nodes.extend(roster.current().filter(|member| member.id != me).map(|member| {
                 let state = standings
                     .get(&member.id)
                     .map_or(MemberState::Suspect, |it| members::state_to_api(it.state));
                 TreeNode { id: member.id, name: member.name.clone(), state }
             }));
         }
-        stems.retain(|stem| {
+        tree_nodes.retain(|stem| {
             target.may_match_node(&stem.name, &stem.id.to_string(), marks.tags_of_node(&stem.id))
         });
-        stems.sort_by(|a, b| a.name.cmp(&b.name));
-        stems
+        tree_nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        tree_nodes
     }
 
-    pub(super) fn marks(&self) -> std::sync::Arc<Labels> {
+    pub(super) fn node_and_guest_labels(&self) -> std::sync::Arc<Labels> {
         self.node.membership().map(|membership| membership.marks()).unwrap_or_default()
     }
 
-    fn branches(
+    fn build_branches(
         &self,
         caller: &Caller,
         target: &Target,
-        stems: Vec<TreeNode>,
-        seen: &BTreeMap<NodeId, NodeGuests>,
+        tree_nodes: Vec<TreeNode>,
+        node_guests: &BTreeMap<NodeId, NodeGuests>,
     ) -> Vec<Branch> {
         let known = self.guests.known_inventories();
         let hosts =
             hosts(&known.iter().map(|(node, inventory)| (*node, &**inventory)).collect::<Vec<_>>());
-        let (policy, marks, now_ms) = (self.sign_in.rights().policy(), self.marks(), self.now_ms());
+        let (policy, marks, now_ms) =
+            (self.sign_in.rights().policy(), self.node_and_guest_labels(), self.now_ms());
         let builder =
             TreeBuilder { policy: &policy, caller, target, marks: &marks, hosts: &hosts, now_ms };
-        stems.into_iter().filter_map(|stem| builder.branch(seen.get(&stem.id), stem)).collect()
+        tree_nodes
+            .into_iter()
+            .filter_map(|stem| builder.build_branch(node_guests.get(&stem.id), stem))
+            .collect()
     }
 }
 
@@ -122,16 +130,15 @@ struct TreeBuilder<'d> {
 impl TreeBuilder<'_> {
     /// Builds the tree entry for a node and its guests. Returns `None` if the caller is allowed to
     /// see neither the whole node nor any of its guests.
-    fn branch(
+    fn build_branch(
         &self,
-        seen: Option<&NodeGuests>,
+        node_guests: Option<&NodeGuests>,
         TreeNode { id: node, name, state }: TreeNode,
     ) -> Option<Branch> {
-        let (id, age) = (node.to_string(), seen.and_then(|seen| seen.age));
-        let host = self
-            .hosts
-            .get(&node)
-            .filter(|(host, guest)| self.may_see(&host.to_string(), guest.engine, &guest.key));
+        let (id, age) = (node.to_string(), node_guests.and_then(|node_guests| node_guests.age));
+        let host = self.hosts.get(&node).filter(|(host, guest)| {
+            self.can_see_guest(&host.to_string(), guest.engine, &guest.key)
+        });
         let mut branch = Branch {
             tags: self.marks.tags_of_node(&node).to_vec(),
             maintenance: self.marks.maintenance(&node).cloned(),
@@ -140,8 +147,8 @@ impl TreeBuilder<'_> {
                 engine: it.engine,
                 key: it.key.clone(),
             }),
-            known: seen.is_some(),
-            age_s: age.map(seconds),
+            known: node_guests.is_some(),
+            age_s: age.map(rounded_seconds),
             engines: Vec::new(),
             guests: Vec::new(),
             name,
@@ -150,13 +157,13 @@ impl TreeBuilder<'_> {
         };
         let sees_all =
             decide(self.policy, self.caller, AUDIT.on(Resource::Node(&branch.id))).allows();
-        let Some(NodeGuests { inventory, loads, .. }) = seen else {
+        let Some(NodeGuests { inventory, loads, .. }) = node_guests else {
             return sees_all.then_some(branch);
         };
         let inside: Vec<_> = self.hosts.iter().filter(|(_, (host, _))| *host == node).collect();
         let (mut guests, mut sources) = (Vec::new(), Vec::new());
         for (at, guest) in inventory.guests.iter().enumerate() {
-            if !self.may_see(&branch.id, guest.engine, guest.key()) {
+            if !self.can_see_guest(&branch.id, guest.engine, guest.key()) {
                 continue;
             }
             if !sources.contains(&guest.source()) {
@@ -167,23 +174,26 @@ impl TreeBuilder<'_> {
                 .find(|(_, (_, it))| (it.engine, &*it.key) == (guest.engine, guest.key()));
             let (status, load) =
                 (inventory.status(guest.source()), loads.get(at).copied().unwrap_or_default());
-            let mut shown = self.guest(&branch, guest, status, load);
-            shown.member = member.map(|(member, _)| self.policy.roster.name_of(member));
-            let given = self.marks.tags_of_guest(&node, guest.engine, guest.key());
-            shown.tags.extend(given.iter().filter(|tag| !guest.tags.contains(tag)).cloned());
-            if self.target.matches(&shown) {
-                guests.push(shown);
+            let mut api_guest = self.guest_to_api(&branch, guest, status, load);
+            api_guest.member = member.map(|(member, _)| self.policy.roster.name_of(member));
+            let assigned_tags = self.marks.tags_of_guest(&node, guest.engine, guest.key());
+            api_guest
+                .tags
+                .extend(assigned_tags.iter().filter(|tag| !guest.tags.contains(tag)).cloned());
+            if self.target.matches(&api_guest) {
+                guests.push(api_guest);
             }
         }
         guests.sort_by(|a, b| (&a.name, a.engine).cmp(&(&b.name, b.engine)));
         let engines =
             inventory.sources.iter().filter(|status| sees_all || sources.contains(&status.source));
-        branch.engines = engines.map(|status| self.engine(status, sees_all)).collect();
+        branch.engines =
+            engines.map(|status| self.engine_status_to_api(status, sees_all)).collect();
         branch.guests = guests;
         (sees_all || !sources.is_empty()).then_some(branch)
     }
 
-    fn guest(
+    fn guest_to_api(
         &self,
         branch: &Branch,
         guest: &rules::Guest,
@@ -191,7 +201,7 @@ impl TreeBuilder<'_> {
         load: Load,
     ) -> Guest {
         let health = status.map_or(Health::Ok, |status| status.health);
-        let age_s = status.and_then(|status| self.age_s(status)).or(branch.age_s);
+        let age_s = status.and_then(|status| self.status_age_seconds(status)).or(branch.age_s);
         let is_unknown = branch.state == MemberState::Down || health == Health::Absent;
         let load = if branch.age_s.is_some() || is_unknown { Load::default() } else { load };
         Guest {
@@ -219,22 +229,24 @@ impl TreeBuilder<'_> {
         }
     }
 
-    fn engine(&self, status: &SourceStatus, sees_all: bool) -> EngineStatus {
+    fn engine_status_to_api(&self, status: &SourceStatus, sees_all: bool) -> EngineStatus {
         EngineStatus {
             engine: status.source.engine,
             user: status.source.user,
             health: status.health,
             message: Some(status.why.clone()).filter(|why| !why.is_empty()),
-            age_s: self.age_s(status),
+            age_s: self.status_age_seconds(status),
             running: status.running.filter(|_| sees_all),
         }
     }
 
-    fn age_s(&self, status: &SourceStatus) -> Option<f64> {
-        status.known_ms.map(|ms| seconds(Duration::from_millis(self.now_ms.saturating_sub(ms))))
+    fn status_age_seconds(&self, status: &SourceStatus) -> Option<f64> {
+        status
+            .known_ms
+            .map(|ms| rounded_seconds(Duration::from_millis(self.now_ms.saturating_sub(ms))))
     }
 
-    fn may_see(&self, node: &str, engine: rules::Engine, key: &str) -> bool {
+    fn can_see_guest(&self, node: &str, engine: rules::Engine, key: &str) -> bool {
         decide(
             self.policy,
             self.caller,
@@ -245,6 +257,6 @@ impl TreeBuilder<'_> {
 }
 
 /// Converts a duration to seconds, rounded to one decimal place.
-fn seconds(age: Duration) -> f64 {
+fn rounded_seconds(age: Duration) -> f64 {
     (age.as_secs_f64() * 10.0).round() / 10.0
 }

@@ -7,7 +7,7 @@ fn token_cannot_contain_a_path_or_markup() {
     assert!(is_token("evaGxfADs6pSRb2LAv9IZf17Dt3juxGJ-PCt92wr_oA"));
     for text in ["", "..", "a/b", "<b>", "a=", "a%2f", "é", &"a".repeat(256)] {
         assert!(!is_token(text), "{text}");
-        assert!(ChallengeRequest::decode(&lease(text).encode()).is_err(), "{text}");
+        assert!(ChallengeRequest::decode(&lease_request(text).encode()).is_err(), "{text}");
     }
 }
 
@@ -31,7 +31,7 @@ fn requests_and_replies_match_golden_file() {
         |name, value| Sample::of(name, value, ChallengeRequest::encode, ChallengeRequest::decode);
     let reply = |name, value| Sample::of(name, value, Reply::encode, Reply::decode);
     let samples = [
-        question("lease", lease("token")),
+        question("lease", lease_request("token")),
         question(
             "withdraw",
             ChallengeRequest::Withdraw { plugin: "web".into(), tokens: vec!["token".into()] },
@@ -78,7 +78,7 @@ fn missing_route_fails_only_if_no_node_can_reach() {
     assert_eq!((first.target.as_str(), first.fault), ("CAA (no route)", None));
 }
 
-fn lease(token: &str) -> ChallengeRequest {
+fn lease_request(token: &str) -> ChallengeRequest {
     let (hosts, tokens) = (vec!["a.test".into()], vec![token.into()]);
     ChallengeRequest::Lease {
         id: 7,

@@ -1,7 +1,7 @@
 //! Schemas of ACME accounts and challenge plugins (RFC 8555).
 
 use super::super::format::{CERTIFICATES, DIRECTORY, EMAIL, HOST, ID, LINE, SECRET, SOCKET, URL};
-use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, help, of_type};
+use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 
 pub(super) const ACCOUNTS: Section = Section {
     name: "acme/accounts",
@@ -15,7 +15,7 @@ pub(super) const ACCOUNTS: Section = Section {
             "憑證機構的目錄網址",
         )
         .required()
-        .fixed(),
+        .immutable(),
         Rule::new(
             "contact",
             Kind::List(&Kind::Text(EMAIL)),
@@ -122,27 +122,37 @@ pub(super) const PLUGINS: Section = Section {
 };
 
 const TYPES: &[Type] = &[
-    of_type("standalone", "Respond on port 80 of the node", "由節點的連接埠 80 回應", &[HTTP]),
-    of_type(
+    document_type(
+        "standalone",
+        "Respond on port 80 of the node",
+        "由節點的連接埠 80 回應",
+        &[HTTP],
+    ),
+    document_type(
         "webroot",
         "A file that a web server serves",
         "由網頁伺服器提供的檔案",
         &[WEBROOT, HTTP],
     ),
-    of_type("proxy", "Respond behind a reverse proxy", "在代理伺服器後方回應", &[PROXY, HTTP]),
-    of_type(
+    document_type(
+        "proxy",
+        "Respond behind a reverse proxy",
+        "在代理伺服器後方回應",
+        &[PROXY, HTTP],
+    ),
+    document_type(
         "rfc2136",
         "A DNS record, set by a dynamic update",
         "以動態更新寫入 DNS 記錄",
         &[RFC2136],
     ),
-    of_type(
+    document_type(
         "exec",
         "A DNS record, set by a hook on the host",
         "由主機上的命令寫入 DNS 記錄",
         &[EXEC],
     ),
-    of_type(
+    document_type(
         "dns",
         "As exec, with the field names of Proxmox VE",
         "同 exec，欄位名稱與 Proxmox VE 相同",

@@ -3,7 +3,7 @@
 use super::super::format::{
     CERT_DIRECTORY, CERT_NAME, CERTIFICATES, COMMAND, ENDPOINT, ID, LINE, MODE, SECRET, SUBTREE,
 };
-use super::{COMMENT, DISABLE, Kind, NODES, Rule, Section, help, of_type};
+use super::{COMMENT, DISABLE, Kind, NODES, Rule, Section, document_type, help};
 
 pub(super) const CERTS: Section = Section {
     name: "certs",
@@ -95,9 +95,14 @@ pub(super) const CERTS: Section = Section {
         COMMENT,
     ],
     types: &[
-        of_type("acme", "Issued by an ACME CA", "由 ACME 憑證機構簽發", &[ACME]),
-        of_type("internal", "Issued by the internal CA", "由資料中心的憑證機構簽發", &[INTERNAL]),
-        of_type("manual", "Imported, and not renewed", "匯入且不自動更新", &[]),
+        document_type("acme", "Issued by an ACME CA", "由 ACME 憑證機構簽發", &[ACME]),
+        document_type(
+            "internal",
+            "Issued by the internal CA",
+            "由資料中心的憑證機構簽發",
+            &[INTERNAL],
+        ),
+        document_type("manual", "Imported, and not renewed", "匯入且不自動更新", &[]),
     ],
 };
 

@@ -1,7 +1,7 @@
 //! Schema of the metric servers that nodes report to.
 
 use super::super::format::{DIRECTORY, HOST, ID, LINE, SECRET};
-use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, help, of_type};
+use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 
 pub(super) const METRICS: Section = Section {
     name: "metrics",
@@ -23,9 +23,9 @@ pub(super) const METRICS: Section = Section {
 };
 
 const TYPES: &[Type] = &[
-    of_type("graphite", "A Graphite server", "Graphite 伺服器", &[SERVER, GRAPHITE]),
-    of_type("influxdb", "An InfluxDB server", "InfluxDB 伺服器", &[SERVER, INFLUXDB]),
-    of_type(
+    document_type("graphite", "A Graphite server", "Graphite 伺服器", &[SERVER, GRAPHITE]),
+    document_type("influxdb", "An InfluxDB server", "InfluxDB 伺服器", &[SERVER, INFLUXDB]),
+    document_type(
         "opentelemetry",
         "An OpenTelemetry collector",
         "OpenTelemetry 收集器",

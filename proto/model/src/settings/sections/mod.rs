@@ -36,7 +36,7 @@ const fn help(english: &'static str, chinese: &'static str) -> Help {
     Help { english, chinese }
 }
 
-const fn of_type(
+const fn document_type(
     name: &'static str,
     english: &'static str,
     chinese: &'static str,

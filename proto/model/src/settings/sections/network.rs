@@ -1,7 +1,7 @@
 //! Schema of network settings: zones, virtual networks and node interfaces.
 
 use super::super::format::{ADDRESS_IN_NETWORK, HOST, ID, INTERFACE, IP, LINE, NETWORK as CIDR};
-use super::{COMMENT, Kind, NODES, PORT, Rule, Section, Type, help, of_type};
+use super::{COMMENT, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 
 pub(super) const NETWORK: Section = Section {
     name: "network",
@@ -24,27 +24,47 @@ const VLAN: Kind = Kind::Whole(1, 4094);
 const VNI: Kind = Kind::Whole(1, 16_777_215);
 
 const TYPES: &[Type] = &[
-    of_type("bond", "A bond of several interfaces", "將多個介面合而為一", &[INTERFACES, BOND]),
-    of_type(
+    document_type(
+        "bond",
+        "A bond of several interfaces",
+        "將多個介面合而為一",
+        &[INTERFACES, BOND],
+    ),
+    document_type(
         "bridge",
         "A bridge to which guests are connected",
         "連接客體的橋接器",
         &[INTERFACES, BRIDGE],
     ),
-    of_type("eth", "A network card", "網路卡", &[INTERFACES]),
-    of_type(
+    document_type("eth", "A network card", "網路卡", &[INTERFACES]),
+    document_type(
         "evpn",
         "A zone over routed networks, with BGP",
         "以 BGP 跨路由網路的區域",
         &[ZONE, EVPN],
     ),
-    of_type("qinq", "A zone of VLANs in a VLAN", "VLAN 中的 VLAN 區域", &[ZONE, BRIDGED, QINQ]),
-    of_type("simple", "An isolated zone on each node", "各節點獨立的區域", &[ZONE, SIMPLE]),
-    of_type("subnet", "A subnet of a virtual network", "虛擬網路的位址", &[SUBNET]),
-    of_type("vlan", "A zone of VLANs on a bridge", "橋接器上的 VLAN 區域", &[ZONE, BRIDGED]),
-    of_type("vlan-interface", "A VLAN interface", "VLAN 中的介面", &[INTERFACES, VLAN_INTERFACE]),
-    of_type("vnet", "A network in a zone", "區域中的虛擬網路", &[VNET]),
-    of_type("vxlan", "A zone of tunnels between nodes", "節點間以通道連接的區域", &[ZONE, VXLAN]),
+    document_type(
+        "qinq",
+        "A zone of VLANs in a VLAN",
+        "VLAN 中的 VLAN 區域",
+        &[ZONE, BRIDGED, QINQ],
+    ),
+    document_type("simple", "An isolated zone on each node", "各節點獨立的區域", &[ZONE, SIMPLE]),
+    document_type("subnet", "A subnet of a virtual network", "虛擬網路的位址", &[SUBNET]),
+    document_type("vlan", "A zone of VLANs on a bridge", "橋接器上的 VLAN 區域", &[ZONE, BRIDGED]),
+    document_type(
+        "vlan-interface",
+        "A VLAN interface",
+        "VLAN 中的介面",
+        &[INTERFACES, VLAN_INTERFACE],
+    ),
+    document_type("vnet", "A network in a zone", "區域中的虛擬網路", &[VNET]),
+    document_type(
+        "vxlan",
+        "A zone of tunnels between nodes",
+        "節點間以通道連接的區域",
+        &[ZONE, VXLAN],
+    ),
 ];
 
 const ZONE: &[Rule] = &[Rule::new("mtu", MTU, "The MTU, in bytes", "最大封包（位元組）")];

@@ -1,7 +1,7 @@
 //! Schema of notification targets and matchers.
 
 use super::super::format::{EMAIL, HOST, ID, LINE, MATCH, PROSE, SECRET, URL};
-use super::{COMMENT, DISABLE, Kind, PORT, Rule, Section, Type, help, of_type};
+use super::{COMMENT, DISABLE, Kind, PORT, Rule, Section, Type, document_type, help};
 
 pub(super) const NOTIFY: Section = Section {
     name: "notify",
@@ -14,21 +14,26 @@ pub(super) const NOTIFY: Section = Section {
 const TARGETS: &[&str] = &["sendmail", "smtp", "gotify", "webhook"];
 
 const TYPES: &[Type] = &[
-    of_type("gotify", "A Gotify server", "Gotify 伺服器", &[GOTIFY, SENDERS]),
-    of_type(
+    document_type("gotify", "A Gotify server", "Gotify 伺服器", &[GOTIFY, SENDERS]),
+    document_type(
         "matcher",
         "Which notifications go to which targets",
         "哪些通知傳送到哪些目標",
         &[MATCHER],
     ),
-    of_type(
+    document_type(
         "sendmail",
         "Mail through the node's sendmail",
         "以節點的 sendmail 寄信",
         &[MAIL, SENDERS],
     ),
-    of_type("smtp", "Mail through an SMTP server", "以郵件伺服器寄信", &[SMTP, MAIL, SENDERS]),
-    of_type("webhook", "An HTTP request", "HTTP 請求", &[WEBHOOK, SENDERS]),
+    document_type(
+        "smtp",
+        "Mail through an SMTP server",
+        "以郵件伺服器寄信",
+        &[SMTP, MAIL, SENDERS],
+    ),
+    document_type("webhook", "An HTTP request", "HTTP 請求", &[WEBHOOK, SENDERS]),
 ];
 
 const SENDERS: &[Rule] = &[Rule::new(

@@ -1,7 +1,7 @@
 //! Schema of storages for guests, images and backups.
 
 use super::super::format::{DIRECTORY, FINGERPRINT, HOST, ID, LINE, SECRET};
-use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, help, of_type};
+use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 
 pub(super) const STORAGE: Section = Section {
     name: "storage",
@@ -31,51 +31,56 @@ const CONTENT: &[&str] =
     &["images", "rootdir", "vztmpl", "iso", "backup", "snippets", "import", "none"];
 
 const TYPES: &[Type] = &[
-    of_type(
+    document_type(
         "btrfs",
         "A directory on a local Btrfs",
         "本機 Btrfs 上的資料夾",
         &[PATH, SHARED, BTRFS, MOUNT_POINT, RETENTION],
     ),
-    of_type(
+    document_type(
         "cephfs",
         "A CephFS file system",
         "Ceph 檔案系統",
         &[PATH, CEPHFS, CEPH, DIRECTORIES, RETENTION],
     ),
-    of_type(
+    document_type(
         "cifs",
         "An SMB/CIFS share",
         "Windows 或 Samba（SMB）共用",
         &[PATH, SERVER, CIFS, MOUNT_OPTIONS, DIRECTORIES, RETENTION],
     ),
-    of_type(
+    document_type(
         "dir",
         "A directory on the host",
         "主機上的資料夾",
         &[PATH, SHARED, MOUNT_POINT, DIRECTORIES, RETENTION],
     ),
-    of_type("iscsi", "An iSCSI target", "iSCSI 目標", &[ISCSI]),
-    of_type("lvm", "An LVM volume group", "LVM 磁碟區群組", &[VOLUME_GROUP, SHARED, LVM]),
-    of_type("lvmthin", "An LVM-Thin pool", "LVM 精簡集區", &[VOLUME_GROUP, THIN_POOL]),
-    of_type(
+    document_type("iscsi", "An iSCSI target", "iSCSI 目標", &[ISCSI]),
+    document_type("lvm", "An LVM volume group", "LVM 磁碟區群組", &[VOLUME_GROUP, SHARED, LVM]),
+    document_type("lvmthin", "An LVM-Thin pool", "LVM 精簡集區", &[VOLUME_GROUP, THIN_POOL]),
+    document_type(
         "nfs",
         "An NFS export",
         "NFS 伺服器的匯出",
         &[PATH, SERVER, NFS, MOUNT_OPTIONS, DIRECTORIES, RETENTION],
     ),
-    of_type("pbs", "A Proxmox Backup Server", "Proxmox Backup Server", &[SERVER, PBS, RETENTION]),
-    of_type("rbd", "A Ceph RBD pool", "Ceph 區塊裝置集區", &[RBD, CEPH]),
-    of_type("zfspool", "A ZFS pool or dataset", "ZFS 集區或資料集", &[ZFS]),
+    document_type(
+        "pbs",
+        "A Proxmox Backup Server",
+        "Proxmox Backup Server",
+        &[SERVER, PBS, RETENTION],
+    ),
+    document_type("rbd", "A Ceph RBD pool", "Ceph 區塊裝置集區", &[RBD, CEPH]),
+    document_type("zfspool", "A ZFS pool or dataset", "ZFS 集區或資料集", &[ZFS]),
 ];
 
 const PATH: &[Rule] =
     &[Rule::new("path", Kind::Text(DIRECTORY), "The directory on the node", "節點上的資料夾")
         .required()
-        .fixed()];
+        .immutable()];
 
 const SERVER: &[Rule] =
-    &[Rule::new("server", Kind::Text(HOST), "The server", "伺服器").required().fixed()];
+    &[Rule::new("server", Kind::Text(HOST), "The server", "伺服器").required().immutable()];
 
 const SHARED: &[Rule] = &[Rule::new(
     "shared",
@@ -172,10 +177,12 @@ const PRUNE: &[Rule] = &[
 const NFS: &[Rule] =
     &[Rule::new("export", Kind::Text(DIRECTORY), "The exported path", "伺服器匯出的路徑")
         .required()
-        .fixed()];
+        .immutable()];
 
 const CIFS: &[Rule] = &[
-    Rule::new("share", Kind::Text(LINE), "The name of the share", "共用名稱").required().fixed(),
+    Rule::new("share", Kind::Text(LINE), "The name of the share", "共用名稱")
+        .required()
+        .immutable(),
     Rule::new("subdir", Kind::Text(DIRECTORY), "A subdirectory of the share", "共用中的資料夾"),
     Rule::new(
         "username",
@@ -231,7 +238,9 @@ const RBD: &[Rule] = &[
 ];
 
 const VOLUME_GROUP: &[Rule] =
-    &[Rule::new("vgname", Kind::Text(LINE), "The volume group", "磁碟區群組").required().fixed()];
+    &[Rule::new("vgname", Kind::Text(LINE), "The volume group", "磁碟區群組")
+        .required()
+        .immutable()];
 
 const LVM: &[Rule] = &[
     Rule::new(
@@ -240,7 +249,7 @@ const LVM: &[Rule] = &[
         "The volume on which the group is made",
         "建立群組所用的磁碟區",
     )
-    .fixed(),
+    .immutable(),
     Rule::new(
         "saferemove",
         Kind::Switch,
@@ -266,10 +275,12 @@ const LVM: &[Rule] = &[
 const THIN_POOL: &[Rule] =
     &[Rule::new("thinpool", Kind::Text(LINE), "The thin pool in the group", "群組中的精簡集區")
         .required()
-        .fixed()];
+        .immutable()];
 
 const ZFS: &[Rule] = &[
-    Rule::new("pool", Kind::Text(LINE), "The pool or dataset", "集區或資料集").required().fixed(),
+    Rule::new("pool", Kind::Text(LINE), "The pool or dataset", "集區或資料集")
+        .required()
+        .immutable(),
     Rule::new(
         "blocksize",
         Kind::Text(LINE),
@@ -294,14 +305,16 @@ const ISCSI: &[Rule] = &[
         "入口，主機與連接埠（預設 3260）",
     )
     .required()
-    .fixed(),
-    Rule::new("target", Kind::Text(LINE), "The name of the target", "目標名稱").required().fixed(),
+    .immutable(),
+    Rule::new("target", Kind::Text(LINE), "The name of the target", "目標名稱")
+        .required()
+        .immutable(),
 ];
 
 const PBS: &[Rule] = &[
     Rule::new("datastore", Kind::Text(LINE), "The datastore on the server", "伺服器上的資料存放區")
         .required()
-        .fixed(),
+        .immutable(),
     Rule::new("namespace", Kind::Text(LINE), "The namespace in it", "其中的命名空間"),
     Rule::new("port", PORT, "The port of the server", "伺服器的連接埠").with_default("8007"),
     Rule::new("username", Kind::Text(LINE), "The user name", "登入的使用者"),

@@ -6,7 +6,7 @@ use crate::liveness::codec::FeedRequest;
 
 const MEMBERS: u16 = 300;
 
-fn member(number: u16) -> NodeId {
+fn member_id(number: u16) -> NodeId {
     let mut id = [0; 32];
     id[..2].copy_from_slice(&number.to_be_bytes());
     NodeId(id)
@@ -22,14 +22,14 @@ struct SingleDetector {
 
 impl SingleDetector {
     fn new() -> Self {
-        let core = Liveness::new(member(0), 1, ACTIVE_VIEW_MAX, StdRng::seed_from_u64(1));
+        let core = Liveness::new(member_id(0), 1, ACTIVE_VIEW_MAX, StdRng::seed_from_u64(1));
         let mut it = Self { core, now: Now { mono: Duration::ZERO, wall_ms: 0 }, sent: Vec::new() };
         it.set_roster(MEMBERS);
         it
     }
 
     fn set_roster(&mut self, members: u16) {
-        let outputs = self.core.set_members(self.now, (0..members).map(member).collect());
+        let outputs = self.core.set_members(self.now, (0..members).map(member_id).collect());
         self.record_outputs(outputs);
     }
 
@@ -39,7 +39,7 @@ impl SingleDetector {
         self.sent.extend(sent.map(|(to, message)| (self.now.mono, to, message)));
     }
 
-    fn run(&mut self, time: Duration) {
+    fn run_for(&mut self, time: Duration) {
         let end = self.now.mono + time;
         while let Some(due) = self.core.next_deadline().filter(|due| *due <= end) {
             self.now.mono = self.now.mono.max(due);
@@ -51,7 +51,7 @@ impl SingleDetector {
 
     /// Delivers an empty message from member `number`. `boot` identifies the run of its agent, so a
     /// new value simulates a restart.
-    fn receive_from(&mut self, number: u16, boot: u64) {
+    fn receive_empty_message(&mut self, number: u16, boot: u64) {
         self.receive_message(number, boot, Message::Feed, Vec::new());
     }
 
@@ -60,11 +60,11 @@ impl SingleDetector {
         number: u16,
         boot: u64,
         message: Message,
-        claims: Vec<MemberUpdate>,
+        updates: Vec<MemberUpdate>,
     ) {
         let (src, dst) =
-            (Generation { node: member(number), boot, renewal: 0 }, self.core.generation);
-        let bytes = Datagram { src, incarnation: 0, dst, message, updates: claims }.encode();
+            (Generation { node: member_id(number), boot, renewal: 0 }, self.core.generation);
+        let bytes = Datagram { src, incarnation: 0, dst, message, updates }.encode();
         let outputs = self.core.on_datagram(self.now, src.node, &bytes).expect("it is a member");
         self.record_outputs(outputs);
     }
@@ -72,8 +72,8 @@ impl SingleDetector {
     /// Starts these members, with a pause after each.
     fn start_members(&mut self, numbers: impl Iterator<Item = u16>, pause: Duration) {
         for number in numbers {
-            self.receive_from(number, 1);
-            self.run(pause);
+            self.receive_empty_message(number, 1);
+            self.run_for(pause);
         }
     }
 
@@ -82,23 +82,25 @@ impl SingleDetector {
         let mut it = Self::new();
         it.set_roster(members);
         it.start_members(1..members, Duration::ZERO);
-        it.run(SECOND);
+        it.run_for(SECOND);
         it.sent.clear();
-        let other = (members / 2..).map(member).find(|node| !it.core.active_view().contains(node));
+        let other =
+            (members / 2..).map(member_id).find(|node| !it.core.active_view().contains(node));
         (it, other.expect("it keeps few"))
     }
 
     /// Delivers a report from member `number` that `node` is down.
     fn receive_down_report(&mut self, number: u16, node: NodeId) {
-        let verdict = self.core.known_update(&node).expect("it was met").with_state(State::Down);
-        self.receive_message(number, 1, Message::Gossip, vec![verdict]);
+        let down_report =
+            self.core.known_update(&node).expect("it was met").with_state(State::Down);
+        self.receive_message(number, 1, Message::Gossip, vec![down_report]);
     }
 
     fn never_seen_count(&self) -> usize {
-        self.core.statuses().filter(|(_, standing)| standing.why == StateReason::NeverHeard).count()
+        self.core.statuses().filter(|(_, status)| status.why == StateReason::NeverHeard).count()
     }
 
-    fn gossip_rounds(&self) -> BTreeSet<Duration> {
+    fn gossip_send_times(&self) -> BTreeSet<Duration> {
         let news = self.sent.iter().filter(|(.., message)| *message == Message::Gossip);
         news.map(|(at, ..)| *at).collect()
     }
@@ -109,7 +111,7 @@ fn timeouts_are_extended_only_while_others_start() {
     let mut node = SingleDetector::new();
     node.start_members(1..=20, SECOND);
     assert_eq!((node.core.local_health_multiplier(), node.never_seen_count()), (9, 0));
-    node.run(9 * SECOND);
+    node.run_for(9 * SECOND);
     assert_eq!((node.core.local_health_multiplier(), node.never_seen_count()), (1, 279));
 }
 
@@ -117,8 +119,8 @@ fn timeouts_are_extended_only_while_others_start() {
 fn extended_timeouts_do_not_slow_table_requests() {
     let mut node = SingleDetector::new();
     node.start_members(1..=8, SECOND);
-    let asked = node.sent.iter().filter(|(.., it)| *it == Message::Announce(FeedRequest::All));
-    let times: Vec<Duration> = asked.map(|(at, ..)| *at).collect();
+    let requests = node.sent.iter().filter(|(.., it)| *it == Message::Announce(FeedRequest::All));
+    let times: Vec<Duration> = requests.map(|(at, ..)| *at).collect();
     assert_eq!([times[1] - times[0], times[2] - times[1]], [2 * SECOND, 4 * SECOND]);
 }
 
@@ -133,7 +135,7 @@ fn startup_slowdown_is_limited_in_time() {
 fn later_joins_do_not_prolong_startup_slowdown() {
     let mut node = SingleDetector::new();
     node.start_members(1..MEMBERS, Duration::ZERO);
-    node.run(4 * SECOND);
+    node.run_for(4 * SECOND);
     for number in MEMBERS..MEMBERS + 3 {
         node.set_roster(number + 2);
         node.start_members(number..=number, SECOND);
@@ -147,9 +149,9 @@ fn slow_node_tries_active_view_before_whole_roster() {
     let others = |node: &SingleDetector| {
         node.sent.iter().any(|(_, to, _)| !node.core.active_view().contains(to))
     };
-    node.run(3 * SECOND);
+    node.run_for(3 * SECOND);
     assert!(!others(&node));
-    node.run(3 * SECOND);
+    node.run_for(3 * SECOND);
     assert!(others(&node));
 }
 
@@ -157,26 +159,26 @@ fn slow_node_tries_active_view_before_whole_roster() {
 fn first_sightings_are_batched_but_other_updates_are_not() {
     let mut node = SingleDetector::new();
     node.start_members(1..=41, 50 * MS);
-    assert_eq!(node.gossip_rounds().len(), 11);
+    assert_eq!(node.gossip_send_times().len(), 11);
     node.sent.clear();
     node.start_members(42..=42, 10 * MS);
-    node.receive_from(2, 2);
-    node.run(MS);
-    assert_eq!(node.gossip_rounds().len(), 1, "a restart is gossiped at once");
+    node.receive_empty_message(2, 2);
+    node.run_for(MS);
+    assert_eq!(node.gossip_send_times().len(), 1, "a restart is gossiped at once");
 }
 
 #[test]
 fn remaining_unseen_members_are_queried_by_id() {
     let mut node = SingleDetector::new();
     node.start_members(1..200, Duration::ZERO);
-    node.run(2 * SECOND);
+    node.run_for(2 * SECOND);
     let mut named = BTreeSet::new();
     for (.., message) in &node.sent {
         if let Message::Announce(FeedRequest::These(nodes)) = message {
             named.extend(nodes.iter().copied());
         }
     }
-    assert_eq!(named, (200..MEMBERS).map(member).collect());
+    assert_eq!(named, (200..MEMBERS).map(member_id).collect());
 }
 
 /// With 3,000 members, news of a failure that is sent to only eight peers stops spreading, and half
@@ -187,12 +189,12 @@ fn large_cluster_sends_down_update_to_whole_view() {
     let fanouts = |members| {
         let (mut node, victim) = SingleDetector::converged(members);
         node.receive_down_report(1, victim);
-        node.run(config::SECOND_VERDICT - MS);
+        node.run_for(config::SECOND_DOWN_REPORT_TIMEOUT - MS);
         node.sent.clear();
         node.receive_down_report(2, victim);
         let kept = node.core.active_view().alive.len();
         let rounds = [Duration::ZERO, config::GOSSIP_INTERVAL].map(|time| {
-            node.run(time);
+            node.run_for(time);
             node.sent.drain(..).filter(|(.., message)| *message == Message::Gossip).count()
         });
         (rounds, kept)
@@ -207,7 +209,7 @@ fn huge_cluster_probes_before_report_is_repeated() {
     let tries = |members| {
         let (mut node, victim) = SingleDetector::converged(members);
         node.receive_down_report(1, victim);
-        node.run(config::GOSSIP_INTERVAL - MS);
+        node.run_for(config::GOSSIP_INTERVAL - MS);
         node.sent.iter().any(|(_, to, _)| *to == victim)
     };
     assert_eq!([3_000, 3_001].map(tries), [false, true]);

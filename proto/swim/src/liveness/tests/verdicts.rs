@@ -6,19 +6,26 @@ use super::*;
 /// Returns a network in which node 0 has an active view of four, and a member outside that view.
 fn sparse_network() -> (Network, usize) {
     let mut net = Network::with_view_size(32, 32, ACTIVE_VIEW_MIN);
-    net.run(11 * SECOND);
-    let kept = net.core(0).active_view().clone();
-    (net, (5..30).find(|node| !kept.contains(&id(*node))).expect("it keeps four"))
+    net.run_for(11 * SECOND);
+    let kept = net.detector_mut(0).active_view().clone();
+    (net, (5..30).find(|node| !kept.contains(&node_id(*node))).expect("it keeps four"))
 }
 
 /// Waits for `after`, then delivers a peer's report about a member to node 0. Everything that node
 /// 0 sends is dropped.
-fn report(net: &mut Network, after: Duration, from: usize, about: usize, state: State) {
-    net.broken = (1..32).map(|to| (0, to)).collect();
-    net.run(after);
-    let claim = net.core(about).own_update().with_state(state);
-    let (now, news) = (net.now(), net.gossip(from, 0, claim));
-    let outputs = net.core(0).on_datagram(now, id(from), &news).expect("it is heard");
+fn deliver_state_report(
+    net: &mut Network,
+    after: Duration,
+    from: usize,
+    target: usize,
+    state: State,
+) {
+    net.broken_links = (1..32).map(|to| (0, to)).collect();
+    net.run_for(after);
+    let update = net.detector_mut(target).own_update().with_state(state);
+    let (now, datagram) = (net.now(), net.gossip_datagram(from, 0, update));
+    let outputs =
+        net.detector_mut(0).on_datagram(now, node_id(from), &datagram).expect("it is heard");
     net.handle_outputs(0, outputs);
 }
 
@@ -27,9 +34,9 @@ fn report(net: &mut Network, after: Duration, from: usize, about: usize, state: 
 #[test]
 fn refusal_triggers_probes_only_within_the_active_view() {
     let (mut net, other) = sparse_network();
-    let (now, core) = (net.now(), net.core(0));
-    assert_eq!(core.on_evidence(now, id(other), Evidence::Refused).send, []);
-    let kept = core.active_view().members.iter().copied().find(|node| !core.monitors(*node));
+    let (now, core) = (net.now(), net.detector_mut(0));
+    assert_eq!(core.on_evidence(now, node_id(other), Evidence::Refused).send, []);
+    let kept = core.active_view().members.iter().copied().find(|node| !core.is_monitoring(*node));
     let asked = core.on_evidence(now, kept.expect("it watches two"), Evidence::Refused).send;
     assert_eq!(asked.len(), 1 + config::HELPERS);
 }
@@ -37,84 +44,84 @@ fn refusal_triggers_probes_only_within_the_active_view() {
 #[test]
 fn two_down_reports_are_accepted_without_dialing() {
     let (mut net, victim) = sparse_network();
-    report(&mut net, Duration::ZERO, 1, victim, State::Down);
-    report(&mut net, config::REFUTATION_MIN, 2, victim, State::Down);
-    assert_eq!(net.status(0, victim).state, State::Down);
+    deliver_state_report(&mut net, Duration::ZERO, 1, victim, State::Down);
+    deliver_state_report(&mut net, config::REFUTATION_MIN, 2, victim, State::Down);
+    assert_eq!(net.status_seen_by(0, victim).state, State::Down);
     assert!(!net.pairs.contains(&(0, victim)));
 }
 
 #[test]
 fn two_down_reports_still_allow_time_to_refute() {
     let (mut net, victim) = sparse_network();
-    report(&mut net, Duration::ZERO, 1, victim, State::Down);
-    report(&mut net, config::REFUTATION_MIN - MS, 2, victim, State::Down);
-    assert_eq!(net.status(0, victim).state, State::Suspect);
+    deliver_state_report(&mut net, Duration::ZERO, 1, victim, State::Down);
+    deliver_state_report(&mut net, config::REFUTATION_MIN - MS, 2, victim, State::Down);
+    assert_eq!(net.status_seen_by(0, victim).state, State::Suspect);
 }
 
 #[test]
 fn single_down_report_is_verified_by_probing() {
     let (mut net, victim) = sparse_network();
-    report(&mut net, Duration::ZERO, 1, victim, State::Down);
-    report(&mut net, config::REFUTATION_MIN, 1, victim, State::Down);
-    assert_eq!(net.status(0, victim).state, State::Suspect);
+    deliver_state_report(&mut net, Duration::ZERO, 1, victim, State::Down);
+    deliver_state_report(&mut net, config::REFUTATION_MIN, 1, victim, State::Down);
+    assert_eq!(net.status_seen_by(0, victim).state, State::Suspect);
     assert!(!net.pairs.contains(&(0, victim)));
-    net.run(config::SECOND_VERDICT - config::REFUTATION_MIN);
+    net.run_for(config::SECOND_DOWN_REPORT_TIMEOUT - config::REFUTATION_MIN);
     assert!(net.pairs.contains(&(0, victim)));
 }
 
 #[test]
 fn refutation_cancels_an_earlier_down_report() {
     let (mut net, victim) = sparse_network();
-    report(&mut net, Duration::ZERO, 1, victim, State::Down);
-    net.core(victim).incarnation += 1;
-    report(&mut net, MS, 3, victim, State::Suspect);
-    report(&mut net, config::REFUTATION_MIN, 2, victim, State::Down);
-    assert_eq!(net.status(0, victim).state, State::Suspect);
+    deliver_state_report(&mut net, Duration::ZERO, 1, victim, State::Down);
+    net.detector_mut(victim).incarnation += 1;
+    deliver_state_report(&mut net, MS, 3, victim, State::Suspect);
+    deliver_state_report(&mut net, config::REFUTATION_MIN, 2, victim, State::Down);
+    assert_eq!(net.status_seen_by(0, victim).state, State::Suspect);
 }
 
 #[test]
 fn full_view_verifies_even_two_down_reports() {
     let mut net = Network::converged(33, 32);
-    report(&mut net, Duration::ZERO, 1, 9, State::Down);
-    report(&mut net, config::REFUTATION_MIN, 2, 9, State::Down);
-    assert_eq!(net.status(0, 9).state, State::Suspect);
+    deliver_state_report(&mut net, Duration::ZERO, 1, 9, State::Down);
+    deliver_state_report(&mut net, config::REFUTATION_MIN, 2, 9, State::Down);
+    assert_eq!(net.status_seen_by(0, 9).state, State::Suspect);
 }
 
 #[test]
 fn down_reports_are_ignored_after_a_recent_response() {
     let (mut net, victim) = sparse_network();
-    report(&mut net, Duration::ZERO, 1, victim, State::Down);
-    net.run(config::SECOND_VERDICT);
-    net.core(0).on_probe_ack(id(victim));
-    report(&mut net, MS, 2, victim, State::Down);
-    assert_eq!(net.status(0, victim).state, State::Suspect);
+    deliver_state_report(&mut net, Duration::ZERO, 1, victim, State::Down);
+    net.run_for(config::SECOND_DOWN_REPORT_TIMEOUT);
+    net.detector_mut(0).on_probe_ack(node_id(victim));
+    deliver_state_report(&mut net, MS, 2, victim, State::Down);
+    assert_eq!(net.status_seen_by(0, victim).state, State::Suspect);
 }
 
 #[test]
 fn newly_started_node_does_not_gossip_down_reports() {
     let (mut net, victim) = sparse_network();
-    net.start(0, 2);
-    report(&mut net, Duration::ZERO, 1, victim, State::Down);
-    assert_eq!(net.status(0, victim).state, State::Down);
-    let due = net.core(0).next_deadline().expect("it has news of the peer");
-    let sent = net.core(0).on_timeout(Now { mono: due, wall_ms: 0 }).send;
+    net.start_node(0, 2);
+    deliver_state_report(&mut net, Duration::ZERO, 1, victim, State::Down);
+    assert_eq!(net.status_seen_by(0, victim).state, State::Down);
+    let due = net.detector_mut(0).next_deadline().expect("it has news of the peer");
+    let sent = net.detector_mut(0).on_timeout(Now { mono: due, wall_ms: 0 }).send;
     let claims = sent.iter().flat_map(|(_, it)| Datagram::parse(it).expect("its own").updates);
-    assert_eq!(claims.map(|claim| claim.state).collect::<Vec<_>>(), [State::Alive]);
+    assert_eq!(claims.map(|update| update.state).collect::<Vec<_>>(), [State::Alive]);
 }
 
 #[test]
 fn repeated_reports_from_one_member_have_no_effect() {
     let (mut net, victim) = sparse_network();
-    (net.downs, net.delay) = (0, 30 * MS);
+    (net.down_transitions, net.delay) = (0, 30 * MS);
     for _ in 0..5 {
-        let verdict = net.core(victim).own_update().with_state(State::Down);
+        let down_report = net.detector_mut(victim).own_update().with_state(State::Down);
         for _ in 0..20 {
             for to in (0..31).filter(|to| *to != victim) {
-                let news = net.gossip(31, to, verdict);
-                net.transmit(31, to, news);
+                let datagram = net.gossip_datagram(31, to, down_report);
+                net.transmit_packet(31, to, datagram);
             }
-            net.run(40 * MS);
+            net.run_for(40 * MS);
         }
     }
-    assert_eq!(net.downs, 0);
+    assert_eq!(net.down_transitions, 0);
 }

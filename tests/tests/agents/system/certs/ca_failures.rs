@@ -7,7 +7,7 @@ use peerage_tests::acme::{
 use peerage_tests::wait::LATER;
 use serde_json::json;
 
-use super::host;
+use super::cert_dns_name;
 
 const NODES: usize = 10;
 
@@ -33,38 +33,38 @@ fn orders_survive_rejected_nonces_and_lost_replies() {
         ("html", AcmeResource::Certificate, AcmeFault::Html),
     ];
 
-    let traps = cases.map(|(name, call, mishap)| {
-        let trap = site.front.fail_once(call, &host(name), mishap);
+    let traps = cases.map(|(name, call, fault)| {
+        let trap = site.front.fail_once(call, &cert_dns_name(name), fault);
         site.add_cert(name, json!({}));
         (name, trap)
     });
 
     for (name, trap) in traps {
         trap.wait_triggered();
-        site.fleet[0].wait_valid(name);
+        site.fleet[0].wait_for_valid_cert(name);
         let accepted = [AcmeResource::NewOrder, AcmeResource::Finalize]
-            .map(|it| site.front.accepted(it, &host(name)));
+            .map(|it| site.front.accepted_count(it, &cert_dns_name(name)));
         assert_eq!(accepted, [1, 1], "{name}");
     }
-    assert!(site.front.log().iter().any(|request| request.status == 400));
+    assert!(site.front.request_log().iter().any(|request| request.status == 400));
 }
 
 /// The CA's backoff must apply to registrations and renewal-window (ARI) requests as well as to
 /// orders.
 #[test]
 fn rate_limit_pauses_registration_and_ari_requests() {
-    let Some(site) = AcmeSite::of(2) else { return };
+    let Some(site) = AcmeSite::with_nodes(2) else { return };
     let pause_after = |call| {
-        let requests = site.front.all(call);
+        let requests = site.front.requests_to_resource(call);
         let pair = requests.windows(2).find(|pair| pair[0].status == 429).unwrap();
         pair[1].at_ms - pair[0].at_ms
     };
 
     let _trap =
         site.front.fail_once(AcmeResource::NewAccount, "", AcmeFault::RateLimit(PAUSE_SECONDS));
-    site.register("second", &["--agree-tos"], "")
+    site.register_account("second", &["--agree-tos"], "")
         .assert_exit(1)
-        .assert_stderr(&[Front::RATE_LIMITED]);
+        .assert_stderr_contains(&[Front::RATE_LIMITED]);
     poll_slowly("the nodes register it", LATER, || {
         let account = site.fleet[1].client().get("acme/accounts/second").unwrap_or_default();
         if account["state"] == "valid" { Ok(()) } else { Err(account) }
@@ -82,7 +82,7 @@ fn rate_limit_pauses_registration_and_ari_requests() {
 
 #[test]
 fn ten_nodes_share_one_request_budget() {
-    let Some(site) = AcmeSite::of(NODES) else { return };
+    let Some(site) = AcmeSite::with_nodes(NODES) else { return };
     site.add_plugin("usual", json!({"self-check": "off"}));
     failing_name_is_tried_three_times(&site);
     rate_limit_pauses_all_nodes(&site);
@@ -90,7 +90,7 @@ fn ten_nodes_share_one_request_budget() {
 }
 
 fn failing_name_is_tried_three_times(site: &AcmeSite) {
-    site.dns().add_addresses(&host("astray"), &[site.ca_address()]);
+    site.mock_dns().add_addresses(&cert_dns_name("astray"), &[site.ca_address()]);
 
     site.add_cert("astray", json!({"shape": "node"}));
 
@@ -102,16 +102,16 @@ fn failing_name_is_tried_three_times(site: &AcmeSite) {
     let cert = site.fleet[0].wait_for_cert("astray", "is held", is_held);
     assert!(format!("{cert:?}").contains("connection refused"), "the CA's words: {cert:?}");
     // A manual renewal does not lift the limit.
-    site.fleet[0].renew("astray");
+    site.fleet[0].renew_cert("astray");
     site.fleet[0].wait_for_cert("astray", "is held again", is_held);
-    assert_eq!(site.pebble.count_log_lines(&["Pulled a task", &host("astray")]), 3);
-    assert_eq!(site.front.accepted(AcmeResource::NewOrder, &host("astray")), 3);
+    assert_eq!(site.pebble.count_log_lines(&["Pulled a task", &cert_dns_name("astray")]), 3);
+    assert_eq!(site.front.accepted_count(AcmeResource::NewOrder, &cert_dns_name("astray")), 3);
 }
 
 fn rate_limit_pauses_all_nodes(site: &AcmeSite) {
     let _trap = site.front.fail_once(
         AcmeResource::NewOrder,
-        &host("first"),
+        &cert_dns_name("first"),
         AcmeFault::RateLimit(PAUSE_SECONDS),
     );
     site.add_cert("first", json!({"nodes": ["pve-1"]}));
@@ -119,11 +119,11 @@ fn rate_limit_pauses_all_nodes(site: &AcmeSite) {
         cert.why.as_ref().is_some_and(|why| why.contains(Front::RATE_LIMITED))
     });
 
-    site.add_cert("own", json!({"shape": "node", "names": [host("{node}")]}));
+    site.add_cert("own", json!({"shape": "node", "names": [cert_dns_name("{node}")]}));
 
-    assert_eq!(site.fleet[0].wait_valid("own").deployed, NODES);
-    site.fleet[0].wait_valid("first");
-    let log = site.front.log();
+    assert_eq!(site.fleet[0].wait_for_valid_cert("own").deployed, NODES);
+    site.fleet[0].wait_for_valid_cert("first");
+    let log = site.front.request_log();
     let pair = log.windows(2).find(|pair| pair[0].status == 429).unwrap();
     assert!(pair[1].at_ms - pair[0].at_ms >= PAUSE_SECONDS * 1000, "{pair:?}");
 }
@@ -133,16 +133,16 @@ fn ca_outage_causes_no_retry_storm(site: &AcmeSite) {
     let old = site.fleet[0].wait_for_cert("own", "has windows", has_windows);
     let outage = site.front.fail_always(AcmeFault::Html);
 
-    site.fleet[0].renew("own");
+    site.fleet[0].renew_cert("own");
 
     outage.wait_triggered();
     let end_ms = now_ms() + OUTAGE_MS;
     poll_slowly("the outage is over", LATER, || {
-        let count = site.front.log().iter().filter(|request| request.status == 502).count();
+        let count = site.front.request_log().iter().filter(|request| request.status == 502).count();
         assert!(count <= 2 * NODES, "{count} requests");
         if now_ms() > end_ms { Ok(()) } else { Err(count) }
     });
-    site.fleet[0].wait_cert_error("own", CertState::Failing, "502");
+    site.fleet[0].wait_for_cert_error("own", CertState::Failing, "502");
     drop(outage);
-    site.fleet[0].wait_renewed(&old);
+    site.fleet[0].wait_for_renewed_cert(&old);
 }

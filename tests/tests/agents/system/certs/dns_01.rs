@@ -8,7 +8,7 @@ use peerage_tests::acme::{AcmeFault, AcmeResource, AcmeSite, SiteOptions};
 use peerage_tests::wait::{LATER, SOON, until};
 use serde_json::json;
 
-use super::host;
+use super::cert_dns_name;
 
 /// One hook script per supported calling convention.
 const HOOKS: [(&str, &str); 6] = [
@@ -40,15 +40,15 @@ fn dns_challenges_validate_and_are_cleaned_up() {
         return;
     };
     site.add_plugin("usual", json!({"self-check": "require"}));
-    apex_and_wildcard_preserve_foreign_record(&site);
-    a_cname_leads_to_the_alias(&site);
-    validation_waits_for_lagging_secondary(&site);
+    apex_and_wildcard_challenges_keep_unrelated_txt_record(&site);
+    challenge_follows_cname_to_alias_domain(&site);
+    validation_waits_for_lagging_secondary_dns_server(&site);
     all_hook_styles_work_and_hung_hook_is_isolated(&site);
 }
 
-fn apex_and_wildcard_preserve_foreign_record(site: &AcmeSite) {
-    let (record, names) = (host("_acme-challenge"), ["*.example.test", "example.test"]);
-    site.knot().add(&record, "TXT foreign");
+fn apex_and_wildcard_challenges_keep_unrelated_txt_record(site: &AcmeSite) {
+    let (record, names) = (cert_dns_name("_acme-challenge"), ["*.example.test", "example.test"]);
+    site.knot().add_record(&record, "TXT foreign");
     let trap =
         site.front.fail_once(AcmeResource::Challenge, &names.join(","), AcmeFault::HoldRequest);
 
@@ -57,22 +57,26 @@ fn apex_and_wildcard_preserve_foreign_record(site: &AcmeSite) {
     trap.wait_triggered();
     assert_eq!(site.knot().records(&record, "TXT").len(), 3);
     trap.release();
-    assert_eq!(site.fleet[0].wait_valid("apex").instances[0].leaf.as_ref().unwrap().names, names);
+    assert_eq!(
+        site.fleet[0].wait_for_valid_cert("apex").instances[0].leaf.as_ref().unwrap().names,
+        names
+    );
     until("ours are gone", SOON, || site.knot().records(&record, "TXT"), |it| *it == ["foreign"]);
 }
 
-fn a_cname_leads_to_the_alias(site: &AcmeSite) {
-    site.add_plugin("alias", json!({"alias": host("proofs"), "self-check": "require"}));
+fn challenge_follows_cname_to_alias_domain(site: &AcmeSite) {
+    site.add_plugin("alias", json!({"alias": cert_dns_name("proofs"), "self-check": "require"}));
     for (name, plugin) in [("followed", "usual"), ("named", "alias")] {
-        site.knot().add(&challenge_record(name), &format!("CNAME {}.", challenge_record("proofs")));
+        site.knot()
+            .add_record(&challenge_record(name), &format!("CNAME {}.", challenge_record("proofs")));
         site.add_cert(name, json!({"plugin": plugin}));
-        site.fleet[0].wait_valid(name);
+        site.fleet[0].wait_for_valid_cert(name);
     }
-    wait_until_withdrawn(site, "proofs");
+    wait_until_challenge_record_removed(site, "proofs");
 }
 
-fn validation_waits_for_lagging_secondary(site: &AcmeSite) {
-    let secondary = site.knot().secondary();
+fn validation_waits_for_lagging_secondary_dns_server(site: &AcmeSite) {
+    let secondary = site.knot().start_secondary();
     let both = [site.knot().address, secondary.address];
     site.add_plugin("patient", json!({"nameservers": both, "self-check-timeout": 60}));
     site.add_plugin("hasty", json!({"nameservers": both, "self-check": "require"}));
@@ -82,12 +86,18 @@ fn validation_waits_for_lagging_secondary(site: &AcmeSite) {
     until("the primary has it", LATER, published, |values| values.len() == 1);
     site.add_cert("too-late", json!({"plugin": "hasty", "retry": 600}));
 
-    site.fleet[0].wait_cert_error("too-late", CertState::Failing, &secondary.address.to_string());
-    assert_eq!(site.fleet[0].cert("late").instances[0].step, Some(Step::Challenged));
-    assert!(site.front.requests(AcmeResource::Challenge, &host("late")).is_empty());
-    secondary.refresh();
-    site.fleet[0].wait_valid("late");
-    wait_until_withdrawn(site, "too-late");
+    site.fleet[0].wait_for_cert_error(
+        "too-late",
+        CertState::Failing,
+        &secondary.address.to_string(),
+    );
+    assert_eq!(site.fleet[0].cert_status("late").instances[0].step, Some(Step::Challenged));
+    assert!(
+        site.front.requests_for_names(AcmeResource::Challenge, &cert_dns_name("late")).is_empty()
+    );
+    secondary.transfer_zone();
+    site.fleet[0].wait_for_valid_cert("late");
+    wait_until_challenge_record_removed(site, "too-late");
 }
 
 fn all_hook_styles_work_and_hung_hook_is_isolated(site: &AcmeSite) {
@@ -97,9 +107,9 @@ fn all_hook_styles_work_and_hung_hook_is_isolated(site: &AcmeSite) {
         let name = style.replace(['.', '_'], "-");
         // Install the hook scripts on the second node only.
         let file = if style == "acme.sh" { "dns_lab.sh" } else { &name };
-        let update = site.knot().shell_function();
+        let update = site.knot().update_shell_function();
         fs::write(
-            site.file(1, file),
+            site.node_file_path(1, file),
             format!("[ \"$TOKEN\" = sesame ] || exit 1\n{update}{body}\n"),
         )
         .unwrap();
@@ -112,7 +122,7 @@ fn all_hook_styles_work_and_hung_hook_is_isolated(site: &AcmeSite) {
         list += &format!("[dns.{name}]\nstyle = '{style}'\nvariables = ['TOKEN']\n{run}\n");
         name
     });
-    site.allow(&list);
+    site.set_helper_allowlist(&list);
 
     site.add_plugin("hangs", json!({"type": "exec", "run": "hangs", "nodes": ["pve-2"]}));
     site.add_cert("hangs", json!({"plugin": "hangs", "retry": 600}));
@@ -126,18 +136,20 @@ fn all_hook_styles_work_and_hung_hook_is_isolated(site: &AcmeSite) {
     }
 
     for name in &names {
-        site.fleet[0].wait_valid(name);
-        wait_until_withdrawn(site, name);
+        site.fleet[0].wait_for_valid_cert(name);
+        wait_until_challenge_record_removed(site, name);
     }
-    site.fleet[0].wait_cert_error("hangs", CertState::Failing, "hangs");
-    assert!(site.front.requests(AcmeResource::Challenge, &host("hangs")).is_empty());
+    site.fleet[0].wait_for_cert_error("hangs", CertState::Failing, "hangs");
+    assert!(
+        site.front.requests_for_names(AcmeResource::Challenge, &cert_dns_name("hangs")).is_empty()
+    );
 }
 
 fn challenge_record(name: &str) -> String {
-    format!("_acme-challenge.{}", host(name))
+    format!("_acme-challenge.{}", cert_dns_name(name))
 }
 
-fn wait_until_withdrawn(site: &AcmeSite, name: &str) {
+fn wait_until_challenge_record_removed(site: &AcmeSite, name: &str) {
     let values = || site.knot().records(&challenge_record(name), "TXT");
     until(&format!("the record of {name} is gone"), SOON, values, Vec::is_empty);
 }

@@ -20,17 +20,17 @@ mod web_ui;
 use peerage_tests::Agent;
 use serde_json::Value;
 
-fn is_full() -> bool {
+fn is_full_run() -> bool {
     std::env::var("PEERAGE_FULL").is_ok_and(|value| value == "1")
 }
 
 /// Returns the DNS name that `Site::add_cert` gives a certificate.
-fn host(name: &str) -> String {
+fn cert_dns_name(name: &str) -> String {
     format!("{name}.example.test")
 }
 
 /// Returns the certificate notice as JSON, or an empty string if there is none.
-fn notice(agent: &Agent) -> String {
+fn certificate_notice(agent: &Agent) -> String {
     let status = agent.status();
     let notices = status["notices"].as_array().into_iter().flatten();
     notices.filter(|notice| notice["kind"] == "certificates").map(Value::to_string).collect()

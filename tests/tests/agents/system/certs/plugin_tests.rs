@@ -16,50 +16,53 @@ const NAME: &str = "www.example.test";
 const RECORD: &str = "_acme-challenge.www.example.test";
 
 #[test]
-fn three_nodes_check_each_address_then_port_closes() {
-    let Some(site) = AcmeSite::of(4) else { return };
+fn plugin_test_checks_each_address_from_three_nodes() {
+    let Some(site) = AcmeSite::with_nodes(4) else { return };
     let addresses = [site.lab.addresses(1), site.lab.addresses(3)].concat();
-    site.dns().add_addresses(NAME, &addresses);
+    site.mock_dns().add_addresses(NAME, &addresses);
 
-    assert_eq!(assert_passes(&site, "usual", NAME).len(), 3 * addresses.len());
+    assert_eq!(assert_plugin_test_passes(&site, "usual", NAME).len(), 3 * addresses.len());
     for address in addresses {
-        assert_eq!(assert_passes(&site, "usual", &address.to_string()).len(), 3);
+        assert_eq!(assert_plugin_test_passes(&site, "usual", &address.to_string()).len(), 3);
         assert!(site.lab.host(0).run_inside(|| TcpStream::connect((address, 80))).is_err());
     }
 }
 
 #[test]
-fn silent_peer_or_missing_route_skips_full_timeout() {
-    let Some(site) = AcmeSite::of(3) else { return };
+fn plugin_test_does_not_wait_for_frozen_peer_or_missing_route() {
+    let Some(site) = AcmeSite::with_nodes(3) else { return };
     site.add_plugin("usual", json!({"self-check-timeout": 60}));
-    site.dns().add_addresses("six.example.test", &["2001:db8:dead::1".parse().unwrap()]);
+    site.mock_dns().add_addresses("six.example.test", &["2001:db8:dead::1".parse().unwrap()]);
 
     let began = Instant::now();
-    assert_fails(&site, "usual", "six.example.test", "no IPv6 route");
+    assert_plugin_test_fails(&site, "usual", "six.example.test", "no IPv6 route");
     assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
     site.fleet[2].pause();
-    assert_eq!(assert_passes(&site, "usual", NAME).len(), 2);
+    assert_eq!(assert_plugin_test_passes(&site, "usual", NAME).len(), 2);
 }
 
 #[test]
-fn occupied_port_fails_only_names_of_that_node() {
+fn occupied_port_80_fails_only_domains_pointing_at_that_node() {
     require_programs(&["nginx"]);
-    let Some(site) = AcmeSite::of(2) else { return };
+    let Some(site) = AcmeSite::with_nodes(2) else { return };
     let _nginx = Nginx::start(site.lab.host(1), 80, "listen 80; return 200 confidential;");
-    site.dns().add_addresses("taken.example.test", &[site.address(1)]);
+    site.mock_dns().add_addresses("taken.example.test", &[site.node_address(1)]);
 
-    assert_passes(&site, "usual", NAME);
-    let words = assert_fails(&site, "usual", "taken.example.test", "nodes that do not answer");
-    assert!(!words.contains("confidential"), "{words}");
+    assert_plugin_test_passes(&site, "usual", NAME);
+    let message =
+        assert_plugin_test_fails(&site, "usual", "taken.example.test", "nodes that do not answer");
+    assert!(!message.contains("confidential"), "{message}");
 }
 
 #[test]
 fn redirects_are_followed_and_loops_reported() {
     require_programs(&["nginx"]);
-    let Some(site) = AcmeSite::of(2) else { return };
-    let (www, made) =
-        (site.file(1, "www"), rcgen::generate_simple_self_signed(["other".into()]).unwrap());
-    let pem = site.file(1, "tls.pem");
+    let Some(site) = AcmeSite::with_nodes(2) else { return };
+    let (www, made) = (
+        site.node_file_path(1, "www"),
+        rcgen::generate_simple_self_signed(["other".into()]).unwrap(),
+    );
+    let pem = site.node_file_path(1, "tls.pem");
     fs::write(&pem, made.cert.pem() + &made.signing_key.serialize_pem()).unwrap();
     let server = format!(
         "listen 80; listen 443 ssl; ssl_certificate {pem:?}; ssl_certificate_key {pem:?}; root {www:?};
@@ -70,26 +73,26 @@ fn redirects_are_followed_and_loops_reported() {
     );
     let _nginx = Nginx::start(site.lab.host(1), 80, &server);
     for name in [NAME, "tls.example.test", "loop.example.test"] {
-        site.dns().add_addresses(name, &[site.address(1)]);
+        site.mock_dns().add_addresses(name, &[site.node_address(1)]);
     }
     site.add_plugin("files", json!({"type": "webroot", "path": site.mounted_path("www")}));
     site.add_plugin("behind", json!({"type": "proxy"}));
 
-    assert_passes(&site, "behind", NAME);
-    assert_passes(&site, "files", NAME);
-    assert_fails(&site, "behind", "loop.example.test", "more than 10 times");
+    assert_plugin_test_passes(&site, "behind", NAME);
+    assert_plugin_test_passes(&site, "files", NAME);
+    assert_plugin_test_fails(&site, "behind", "loop.example.test", "more than 10 times");
     assert_eq!(fs::read_dir(www.join(".well-known/acme-challenge")).map_or(0, Iterator::count), 0);
 }
 
 #[test]
-fn update_follows_cname_and_keeps_large_record_set() {
+fn dns_update_follows_cname_and_keeps_existing_txt_records() {
     let Some(site) = site_with_knot() else { return };
-    site.knot().add(RECORD, "CNAME proofs.example.test.");
+    site.knot().add_record(RECORD, "CNAME proofs.example.test.");
     for letter in ["a", "b", "c"] {
-        site.knot().add("proofs.example.test", &format!("TXT {}", letter.repeat(250)));
+        site.knot().add_record("proofs.example.test", &format!("TXT {}", letter.repeat(250)));
     }
 
-    assert_eq!(assert_passes(&site, "usual", &format!("*.{NAME}")).len(), 2);
+    assert_eq!(assert_plugin_test_passes(&site, "usual", &format!("*.{NAME}")).len(), 2);
     assert_eq!(site.knot().records("proofs.example.test", "TXT").len(), 3);
 }
 
@@ -100,20 +103,21 @@ fn errors_name_wrong_key_zone_or_missing_cname() {
     site.add_plugin("name", json!({"key-name": "other"}));
     site.add_plugin("alias", json!({"alias": "proofs.example.test"}));
 
-    assert_fails(&site, "secret", NAME, "BADSIG");
-    assert_fails(&site, "name", NAME, "BADKEY");
-    assert_fails(&site, "usual", "foreign.test", "does not serve");
-    assert_fails(&site, "alias", NAME, "add a CNAME");
-    site.knot().add(RECORD, "CNAME _acme-challenge.proofs.example.test.");
-    assert_passes(&site, "alias", NAME);
+    assert_plugin_test_fails(&site, "secret", NAME, "BADSIG");
+    assert_plugin_test_fails(&site, "name", NAME, "BADKEY");
+    assert_plugin_test_fails(&site, "usual", "foreign.test", "does not serve");
+    assert_plugin_test_fails(&site, "alias", NAME, "add a CNAME");
+    site.knot().add_record(RECORD, "CNAME _acme-challenge.proofs.example.test.");
+    assert_plugin_test_passes(&site, "alias", NAME);
 }
 
 #[test]
 fn ns_lookup_tolerates_unroutable_server() {
     let Some(site) = site_with_knot() else { return };
     let knot = site.knot().address;
-    site.knot().add("ns.example.test", "AAAA 2001:db8:dead::53");
-    let socket = site.lab.host(0).run_inside(|| UdpSocket::bind((site.address(0), 0))).unwrap();
+    site.knot().add_record("ns.example.test", "AAAA 2001:db8:dead::53");
+    let socket =
+        site.lab.host(0).run_inside(|| UdpSocket::bind((site.node_address(0), 0))).unwrap();
     site.add_plugin(
         "walk",
         json!({"nameservers": [], "resolvers": [socket.local_addr().unwrap()]}),
@@ -121,7 +125,7 @@ fn ns_lookup_tolerates_unroutable_server() {
     let upstream = site.lab.host(0).run_inside(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
     thread::spawn(move || run_resolver(&socket, &upstream, knot));
 
-    let findings = assert_passes(&site, "walk", NAME);
+    let findings = assert_plugin_test_passes(&site, "walk", NAME);
     assert_eq!(findings[0].target, format!("TXT at {knot}"));
     assert!(findings[1].target.contains("no IPv6 route"), "{findings:?}");
 }
@@ -152,15 +156,15 @@ fn site_with_knot() -> Option<AcmeSite> {
 }
 
 #[track_caller]
-fn assert_passes(site: &AcmeSite, plugin: &str, domain: &str) -> Vec<Finding> {
+fn assert_plugin_test_passes(site: &AcmeSite, plugin: &str, domain: &str) -> Vec<Finding> {
     run_plugin_test(site, plugin, domain).unwrap()
 }
 
 #[track_caller]
-fn assert_fails(site: &AcmeSite, plugin: &str, domain: &str, with: &str) -> String {
-    let words = run_plugin_test(site, plugin, domain).unwrap_err();
-    assert!(words.contains(with), "{words}");
-    words
+fn assert_plugin_test_fails(site: &AcmeSite, plugin: &str, domain: &str, expected: &str) -> String {
+    let message = run_plugin_test(site, plugin, domain).unwrap_err();
+    assert!(message.contains(expected), "{message}");
+    message
 }
 
 fn run_plugin_test(site: &AcmeSite, plugin: &str, domain: &str) -> Result<Vec<Finding>, String> {

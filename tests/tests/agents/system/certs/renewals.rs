@@ -6,12 +6,12 @@ use std::time::Duration;
 use peerage_proto::api::certs::{Cert, CertState};
 use peerage_tests::Agent;
 use peerage_tests::acme::{
-    AcmeResource, AcmeSite, CaFeatures, PebbleConfig, SiteOptions, now_ms, poll_slowly, serial,
+    AcmeResource, AcmeSite, CaFeatures, PebbleConfig, SiteOptions, cert_serial, now_ms, poll_slowly,
 };
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 
-use super::{host, is_full};
+use super::{cert_dns_name, is_full_run};
 
 const MANY: usize = 200;
 
@@ -30,15 +30,16 @@ fn minority_leaves_renewal_to_majority_unless_forced() {
     // Use a short certificate lifetime, so that nodes notice a new renewal window quickly. They
     // poll it at most a hundred times per lifetime.
     let policy = PebbleConfig { validity_seconds: 240, ..PebbleConfig::default() };
-    let manners = CaFeatures { window_retry_seconds: 1, ..CaFeatures::default() };
-    let Some(mut site) =
-        AcmeSite::with_options(5, SiteOptions { policy, proxy_options: manners, has_knot: true })
-    else {
+    let ca_features = CaFeatures { window_retry_seconds: 1, ..CaFeatures::default() };
+    let Some(mut site) = AcmeSite::with_options(
+        5,
+        SiteOptions { policy, proxy_options: ca_features, has_knot: true },
+    ) else {
         return;
     };
     let [timed, forced] = ["timed", "forced"].map(|name| {
         site.add_cert(name, json!({"folder": site.mounted_path(name)}));
-        site.fleet[0].wait_valid(name)
+        site.fleet[0].wait_for_valid_cert(name)
     });
     site.fleet.wait_converged();
     site.lab.partition(&[&[0, 1], &[2, 3, 4]]);
@@ -49,28 +50,30 @@ fn minority_leaves_renewal_to_majority_unless_forced() {
     });
 
     let [one, other] = [0, 2].map(|node| {
-        site.fleet[node].renew("forced");
+        site.fleet[node].renew_cert("forced");
         until(
             "it is renewed",
             LATER,
             || site.deployed_cert(node, "forced"),
-            |it| it.serial != serial(&forced),
+            |it| it.serial != cert_serial(&forced),
         )
     });
     assert_eq!(one.key, other.key, "the key was committed before the partition");
     assert_ne!(one.serial, other.serial);
     for issued in [&one, &other] {
-        assert_eq!(site.pebble.status_of(&issued.serial)["Status"], "Valid");
+        assert_eq!(site.pebble.certificate_status(&issued.serial)["Status"], "Valid");
     }
-    let orders = site.front.requests(AcmeResource::NewOrder, &host("forced"));
+    let orders = site.front.requests_for_names(AcmeResource::NewOrder, &cert_dns_name("forced"));
     let outcomes = orders.iter().map(|order| (order.payload["replaces"].is_string(), order.status));
     assert_eq!(Vec::from_iter(outcomes), [(false, 201), (true, 201), (true, 409), (false, 201)]);
 
-    let window = move_window(&site, 3000, 500);
-    let new = site.fleet[2].wait_for_cert("timed", "is issued", |it| serial(it) != serial(&timed));
-    let order = site.front.requests(AcmeResource::NewOrder, &host("timed")).remove(1);
+    let window = set_renewal_window(&site, 3000, 500);
+    let new = site.fleet[2]
+        .wait_for_cert("timed", "is issued", |it| cert_serial(it) != cert_serial(&timed));
+    let order =
+        site.front.requests_for_names(AcmeResource::NewOrder, &cert_dns_name("timed")).remove(1);
     assert!(order.at_ms >= window.start, "{order:?}");
-    let waiting = site.fleet[0].cert("timed").instances.remove(0);
+    let waiting = site.fleet[0].cert_status("timed").instances.remove(0);
     assert_eq!(waiting.leaf, timed.instances[0].leaf);
     assert_eq!(waiting.next_ms, waiting.leaf.map(|leaf| leaf.at_ms(750)));
 
@@ -78,16 +81,20 @@ fn minority_leaves_renewal_to_majority_unless_forced() {
     site.fleet.wait_all_alive();
     site.fleet.wait_converged();
     for name in ["timed", "forced"] {
-        let cert = site.fleet[0].wait_valid(name);
-        (0..5).for_each(|node| assert_eq!(site.deployed_cert(node, name).serial, serial(&cert)));
+        let cert = site.fleet[0].wait_for_valid_cert(name);
+        (0..5)
+            .for_each(|node| assert_eq!(site.deployed_cert(node, name).serial, cert_serial(&cert)));
     }
-    assert_eq!(site.deployed_cert(0, "timed").serial, serial(&new));
-    assert_eq!(site.front.requests(AcmeResource::NewOrder, &host("timed")).len(), 2);
+    assert_eq!(site.deployed_cert(0, "timed").serial, cert_serial(&new));
+    assert_eq!(
+        site.front.requests_for_names(AcmeResource::NewOrder, &cert_dns_name("timed")).len(),
+        2
+    );
 }
 
 #[test]
 fn bulk_renewals_are_spread_over_window() {
-    let Some(mut site) = AcmeSite::of(3) else { return };
+    let Some(mut site) = AcmeSite::with_nodes(3) else { return };
     // Set long retry and takeover delays, so that a failed order cannot be hidden by a retry during
     // the test.
     (0..MANY).for_each(|number| {
@@ -95,22 +102,23 @@ fn bulk_renewals_are_spread_over_window() {
     });
     let old = wait_until_all_valid(&site, MANY);
 
-    let length_ms = if is_full() { 120_000 } else { 30_000 };
-    let window = move_window(&site, 8000, length_ms);
+    let length_ms = if is_full_run() { 120_000 } else { 30_000 };
+    let window = set_renewal_window(&site, 8000, length_ms);
     // Restart the nodes to make them fetch the new renewal window, which they otherwise poll only
     // every few hours.
     site.fleet.iter_mut().for_each(Agent::kill);
     site.fleet.iter_mut().for_each(Agent::spawn);
     wait_until_all_valid(&site, 2 * MANY);
 
-    let renewals = site.front.all(AcmeResource::NewOrder).split_off(MANY);
+    let renewals = site.front.requests_to_resource(AcmeResource::NewOrder).split_off(MANY);
     assert_eq!(renewals.len(), MANY);
     for cert in old {
-        let order = renewals.iter().find(|order| order.names == host(&cert.name)).unwrap();
+        let order = renewals.iter().find(|order| order.names == cert_dns_name(&cert.name)).unwrap();
         let id = cert.instances[0].leaf.as_ref().unwrap().renewal_id.as_deref().unwrap();
         assert!(order.payload["replaces"] == id && order.at_ms >= window.start, "{order:?}");
     }
-    let refused = Vec::from_iter(site.front.log().into_iter().filter(|it| it.status >= 400));
+    let refused =
+        Vec::from_iter(site.front.request_log().into_iter().filter(|it| it.status >= 400));
     assert!(refused.is_empty(), "{refused:?}");
     let part = |at_ms: u64| (at_ms - window.start) * PARTS / length_ms;
     let parts = renewals.chunk_by(|one, next| part(one.at_ms) == part(next.at_ms));
@@ -118,22 +126,22 @@ fn bulk_renewals_are_spread_over_window() {
     println!("orders in each tenth of the window: {counts:?}");
     assert!(counts.iter().all(|count| *count <= MANY / 4), "{counts:?}");
     for node in 0..3 {
-        let own = renewals.iter().filter(|order| order.from == site.address(node)).count();
+        let own = renewals.iter().filter(|order| order.from == site.node_address(node)).count();
         assert!(own >= MANY / 10, "pve-{} made {own} orders", node + 1);
     }
 }
 
 /// Makes the CA suggest a renewal window that opens in `after_ms`.
-fn move_window(site: &AcmeSite, after_ms: u64, length_ms: u64) -> Range<u64> {
+fn set_renewal_window(site: &AcmeSite, after_ms: u64, length_ms: u64) -> Range<u64> {
     let window = now_ms() + after_ms..now_ms() + after_ms + length_ms;
-    site.front.suggest_window(window.clone());
+    site.front.suggest_renewal_window(window.clone());
     window
 }
 
 /// Waits until the CA has issued `issued` certificates and all are deployed.
 fn wait_until_all_valid(site: &AcmeSite, issued: usize) -> Vec<Cert> {
     poll_slowly("all are issued", MANY_BOUND, || {
-        let count = site.front.all(AcmeResource::Certificate).len();
+        let count = site.front.requests_to_resource(AcmeResource::Certificate).len();
         if count >= issued { Ok(()) } else { Err(count) }
     });
     poll_slowly("all are deployed", LATER, || {

@@ -7,40 +7,43 @@ use std::time::Duration;
 use peerage_proto::api::certs::CertState;
 use peerage_tests::acme::{
     AcmeResource, AcmeSite, CaFeatures, Nginx, PebbleConfig, SiteOptions, VerifiedClient,
-    poll_slowly, serial,
+    cert_serial, poll_slowly,
 };
 use peerage_tests::require_programs;
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 
-use super::{host, is_full, notice};
+use super::{cert_dns_name, certificate_notice, is_full_run};
 
 #[test]
 fn nginx_clients_never_fail_during_renewals() {
-    let (validity_seconds, renewals) = if is_full() { (60, 20) } else { (14, 2) };
+    let (validity_seconds, renewals) = if is_full_run() { (60, 20) } else { (14, 2) };
     let policy = PebbleConfig { validity_seconds, ..PebbleConfig::default() };
-    let manners = CaFeatures { has_ari: false, ..CaFeatures::default() };
-    let Some((site, _nginx)) =
-        site_with_nginx(SiteOptions { policy, proxy_options: manners, ..SiteOptions::default() })
-    else {
+    let ca_features = CaFeatures { has_ari: false, ..CaFeatures::default() };
+    let Some((site, _nginx)) = site_with_nginx(SiteOptions {
+        policy,
+        proxy_options: ca_features,
+        ..SiteOptions::default()
+    }) else {
         return;
     };
-    let (root, mut serials) = (site.pebble.root(), BTreeSet::new());
+    let (root, mut serials) = (site.pebble.root_certificate(), BTreeSet::new());
 
     poll_slowly(
         "it is renewed again and again",
         Duration::from_secs(validity_seconds * renewals),
         || {
             let mut visit =
-                VerifiedClient::connect(site.lab.host(0), 443, &host("www"), &root).unwrap();
+                VerifiedClient::connect(site.lab.host(0), 443, &cert_dns_name("www"), &root)
+                    .unwrap();
             assert_eq!(visit.get("/").unwrap().status(), 200);
-            serials.insert(visit.serial());
+            serials.insert(visit.server_cert_serial());
             if serials.len() as u64 > renewals { Ok(()) } else { Err(serials.len()) }
         },
     );
 
-    let requests = site.front.all(AcmeResource::Finalize);
-    let keys = BTreeSet::from_iter(requests.iter().map(|request| request.key()));
+    let requests = site.front.requests_to_resource(AcmeResource::Finalize);
+    let keys = BTreeSet::from_iter(requests.iter().map(|request| request.csr_public_key()));
     assert_eq!(keys.len(), requests.len(), "each certificate has a new key");
     for pair in requests.windows(2) {
         assert!(
@@ -48,32 +51,40 @@ fn nginx_clients_never_fail_during_renewals() {
             "it was renewed early"
         );
     }
-    assert!(site.front.all(AcmeResource::Revoke).is_empty());
+    assert!(site.front.requests_to_resource(AcmeResource::Revoke).is_empty());
 }
 
 #[test]
 fn failed_nginx_reload_is_reported_and_retried() {
     let Some((site, nginx)) = site_with_nginx(SiteOptions::default()) else { return };
-    let (agent, root) = (&site.fleet[0], site.pebble.root());
-    let served =
-        || VerifiedClient::connect(site.lab.host(0), 443, &host("www"), &root).unwrap().serial();
-    let old = agent.wait_valid("www");
-    nginx.configure("nonsense;");
+    let (agent, root) = (&site.fleet[0], site.pebble.root_certificate());
+    let served = || {
+        VerifiedClient::connect(site.lab.host(0), 443, &cert_dns_name("www"), &root)
+            .unwrap()
+            .server_cert_serial()
+    };
+    let old = agent.wait_for_valid_cert("www");
+    nginx.set_server_block("nonsense;");
 
-    agent.renew("www");
+    agent.renew_cert("www");
 
-    let issued = agent.wait_cert_error("www", CertState::Undeployed, "nonsense");
-    assert_ne!(serial(&issued), serial(&old));
-    assert_eq!(served(), serial(&old));
-    until("a notice names it", LATER, || notice(agent), |notice| notice.contains("www"));
+    let issued = agent.wait_for_cert_error("www", CertState::Undeployed, "nonsense");
+    assert_ne!(cert_serial(&issued), cert_serial(&old));
+    assert_eq!(served(), cert_serial(&old));
+    until(
+        "a notice names it",
+        LATER,
+        || certificate_notice(agent),
+        |notice| notice.contains("www"),
+    );
 
-    nginx.configure(&nginx_config(&site));
-    let cured = agent.wait_valid("www");
-    until("nginx serves it", LATER, served, |served| served == serial(&issued));
-    assert_eq!(site.front.accepted(AcmeResource::NewOrder, &host("www")), 2);
-    until("the notice ends", LATER, || notice(agent), String::is_empty);
-    let events = agent.cli(&["events", "--json"]).assert_exit(0).stdout;
-    for words in ["nonsense", serial(&cured)] {
+    nginx.set_server_block(&nginx_config(&site));
+    let cured = agent.wait_for_valid_cert("www");
+    until("nginx serves it", LATER, served, |served| served == cert_serial(&issued));
+    assert_eq!(site.front.accepted_count(AcmeResource::NewOrder, &cert_dns_name("www")), 2);
+    until("the notice ends", LATER, || certificate_notice(agent), String::is_empty);
+    let events = agent.run_cli(&["events", "--json"]).assert_exit(0).stdout;
+    for words in ["nonsense", cert_serial(&cured)] {
         let is_match =
             |line: &str| line.contains(r#""kind":"certificate""#) && line.contains(words);
         assert!(events.lines().any(is_match), "{words} is not in {events}");
@@ -87,9 +98,9 @@ fn failed_nginx_reload_is_reported_and_retried() {
 
     // Make the reload command succeed without doing anything. The agent must detect that the TLS
     // port still serves the old certificate.
-    site.allow("[command.nginx]\nrun = ['true']\n");
-    agent.renew("www");
-    agent.wait_cert_error("www", CertState::Undeployed, "127.0.0.1:443");
+    site.set_helper_allowlist("[command.nginx]\nrun = ['true']\n");
+    agent.renew_cert("www");
+    agent.wait_for_cert_error("www", CertState::Undeployed, "127.0.0.1:443");
 }
 
 /// Starts one node whose nginx serves the certificate `www`.
@@ -97,15 +108,15 @@ fn site_with_nginx(setup: SiteOptions) -> Option<(AcmeSite, Nginx)> {
     require_programs(&["nginx"]);
     let site = AcmeSite::with_options(1, setup)?;
     site.add_cert("www", json!({"shape": "node", "folder": site.mounted_path("www-tls")}));
-    site.fleet[0].wait_valid("www");
+    site.fleet[0].wait_for_valid_cert("www");
     let nginx = Nginx::start(site.lab.host(0), 443, &nginx_config(&site));
-    site.allow(&nginx.reload_command());
+    site.set_helper_allowlist(&nginx.helper_reload_entry());
     site.fleet[0].set_cert("www", json!({"reload": "nginx", "check": "127.0.0.1:443"}));
     Some((site, nginx))
 }
 
 fn nginx_config(site: &AcmeSite) -> String {
-    let folder = site.file(0, "www-tls/current");
+    let folder = site.node_file_path(0, "www-tls/current");
     format!(
         "listen 443 ssl; ssl_certificate {0}/fullchain.pem; ssl_certificate_key {0}/privkey.pem; return 200;",
         folder.display()

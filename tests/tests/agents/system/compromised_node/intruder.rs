@@ -152,16 +152,16 @@ impl IntruderAttack {
 
 /// The attacker's state.
 pub(crate) struct Intruder {
-    hostile: CompromisedMember,
+    member: CompromisedMember,
     rng: SimRng,
     /// The cluster state received so far, and the intruder's own writes.
     replica: Replica,
     /// A failure detector with a fast clock, so that every probe times out.
     detector: Liveness,
-    ahead: Duration,
+    clock_offset: Duration,
     /// The most recently pushed frames.
-    pushed: VecDeque<Bytes>,
-    guests: Vec<NodeId>,
+    recent_frames: VecDeque<Bytes>,
+    fake_members: Vec<NodeId>,
     invites: usize,
     attack_counts: BTreeMap<IntruderAttack, usize>,
 }
@@ -175,22 +175,23 @@ impl Intruder {
             rng: SimRng::new(seed),
             replica: Replica::new(hostile.datacenter(), key, Limits::default()),
             detector,
-            ahead: Duration::ZERO,
-            pushed: VecDeque::new(),
-            guests: Vec::new(),
+            clock_offset: Duration::ZERO,
+            recent_frames: VecDeque::new(),
+            fake_members: Vec::new(),
             invites: 0,
             attack_counts: BTreeMap::new(),
-            hostile,
+            member: hostile,
         }
     }
 
     /// Admits and removes fake members until this node has used up the removals that it can make
     /// without a second member's confirmation. Returns their names.
     pub(crate) fn exhaust_removal_allowance(&mut self) -> Vec<String> {
-        self.hostile.connect();
+        self.member.connect_to_all();
         self.pull_changes();
-        let guests: Vec<_> = (0..peerage_proto::roster::ALONE_MAX).map(|_| self.admit()).collect();
-        let me = self.me();
+        let guests: Vec<_> =
+            (0..peerage_proto::roster::ALONE_MAX).map(|_| self.admit_fake_member()).collect();
+        let me = self.own_node_id();
         let mut changes = Vec::new();
         let mut names = Vec::new();
         for guest in guests {
@@ -199,7 +200,7 @@ impl Intruder {
             names.push(roster.name_of(&id));
             changes.push(admission);
             let removal = roster.removal(me, now().wall_ms);
-            changes.extend(self.write(&member_path(&id).to_string(), removal));
+            changes.extend(self.write_locally(&member_path(&id).to_string(), removal));
         }
         // Build the frames directly, with the correct GC watermark, because the test needs the
         // members to accept all of these changes.
@@ -214,19 +215,19 @@ impl Intruder {
 
     /// Renames members, creates an invitation, admits fake members and writes a setting, in a way
     /// that all members accept. Must be called while connected and before the first attack.
-    pub(crate) fn leave_audit_traces(&mut self) {
+    pub(crate) fn run_audited_attacks(&mut self) {
         for attack in
             [IntruderAttack::Renames, IntruderAttack::Invites, IntruderAttack::AdmitsFakeMembers]
         {
-            self.execute(attack);
+            self.execute_attack(attack);
         }
-        let written = self.write_own();
-        self.push(written.as_slice());
+        let written = self.write_random_document();
+        self.push_changes(written.as_slice());
     }
 
     /// Pushes the recent frames again, since frames on a closed connection are lost.
     pub(crate) fn replay_frames(&self) {
-        self.pushed.iter().for_each(|frame| _ = self.hostile.push(frame));
+        self.recent_frames.iter().for_each(|frame| _ = self.member.push_frame_to_all(frame));
     }
 
     /// Consumes the intruder and returns how often each attack ran.
@@ -236,22 +237,23 @@ impl Intruder {
 
     /// Runs one attack, after reconnecting to all members: earlier attacks may have closed
     /// connections.
-    pub(crate) fn attack(&mut self, attack: IntruderAttack) {
-        self.hostile.set_dial_policy(DialPolicy::Accept);
-        eventually("the intruder reaches all members", LATER, || self.hostile.try_connect());
+    pub(crate) fn reconnect_and_attack(&mut self, attack: IntruderAttack) {
+        self.member.set_dial_policy(DialPolicy::Accept);
+        eventually("the intruder reaches all members", LATER, || self.member.try_connect_to_all());
         *self.attack_counts.entry(attack).or_default() += 1;
         if self.rng.chance(10) {
             self.pull_changes();
         }
-        self.execute(attack);
+        self.execute_attack(attack);
     }
 
-    fn execute(&mut self, attack: IntruderAttack) {
+    fn execute_attack(&mut self, attack: IntruderAttack) {
         match attack {
             IntruderAttack::FloodsWithNews => {
                 let count = self.rng.between(100, 1_000);
-                let written: Vec<_> = (0..count).filter_map(|_| self.write_own()).collect();
-                self.push(&written);
+                let written: Vec<_> =
+                    (0..count).filter_map(|_| self.write_random_document()).collect();
+                self.push_changes(&written);
             }
             IntruderAttack::FloodsWithWhatIsKnown => {
                 for _ in 0..self.rng.between(1, 10) {
@@ -261,19 +263,21 @@ impl Intruder {
             IntruderAttack::ClaimsToHaveSeen => self.forge_version_vector(),
             IntruderAttack::ClaimsTheFuture => {
                 let far: Vec<_> = self.future_dots().take(50).collect();
-                self.forge(|change| {
+                self.push_forged_change(|change| {
                     let named = change.set.keys().cloned().map(|f| (f, far.clone().into()));
                     change.based_on = named.collect();
                 });
             }
             IntruderAttack::WritesInTheYear9999 => {
-                self.forge(|change| change.at = Hlc(Hlc::at(253_402_300_799_999).0 | 0xffff));
+                self.push_forged_change(|change| {
+                    change.at = Hlc(Hlc::at(253_402_300_799_999).0 | 0xffff)
+                });
             }
-            IntruderAttack::SignsTwice => self.equivocate(),
+            IntruderAttack::SignsTwice => self.push_equivocating_changes(),
             IntruderAttack::RemovesMembers => {
                 for other in self.random_peers() {
                     let roster = Roster::of(&self.replica);
-                    let mut removal = roster.removal(self.me(), now().wall_ms);
+                    let mut removal = roster.removal(self.own_node_id(), now().wall_ms);
                     if self.rng.chance(30) {
                         let number = self.rng.between(0, 5);
                         let record = json!({"number": number, "at_ms": now().wall_ms});
@@ -284,20 +288,20 @@ impl Intruder {
             }
             IntruderAttack::AdmitsFakeMembers => {
                 for _ in 0..self.rng.between(1, 10) {
-                    if let Some((_, admission)) = self.admit() {
-                        self.push(&[admission]);
+                    if let Some((_, admission)) = self.admit_fake_member() {
+                        self.push_changes(&[admission]);
                     }
                 }
             }
-            IntruderAttack::Invites => self.invite(),
+            IntruderAttack::Invites => self.create_invitation(),
             IntruderAttack::SilencesObjections => {
                 self.pull_changes();
-                for other in self.hostile.others().to_vec() {
+                for other in self.member.other_members().to_vec() {
                     let field = *self.rng.pick(&["objects", "revoked"]).expect("there are two");
                     let field: Field = field.parse().expect("a field");
                     let seen: Vec<_> =
                         self.future_dots().filter(|dot| dot.writer.node == other).collect();
-                    self.forge(|change| {
+                    self.push_forged_change(|change| {
                         change.path = member_path(&other);
                         change.set = [].into_iter().collect();
                         change.unset = [field.clone()].into_iter().collect();
@@ -331,7 +335,7 @@ impl Intruder {
                     false => format!("{OWN}/large"),
                 };
                 let fields = self.rng.between(1_000, 6_000);
-                self.forge(|change| {
+                self.push_forged_change(|change| {
                     change.path = path.parse().expect("a path");
                     let field = |n: u64| format!("f{n}").parse().expect("a field");
                     change.set = (0..fields).map(|n| (field(n), json!("much"))).collect();
@@ -342,8 +346,8 @@ impl Intruder {
             IntruderAttack::HoldsSessions => {
                 let (other, kind) = (self.random_peer(), self.random_stream_kind());
                 for _ in 0..self.rng.between(1, 30) {
-                    let mesh = self.hostile.mesh().clone();
-                    self.hostile.spawn(async move {
+                    let mesh = self.member.mesh().clone();
+                    self.member.spawn(async move {
                         if let Ok(held) = mesh.open(other, kind).await {
                             tokio::time::sleep(STREAM_HOLD_TIME).await;
                             drop(held);
@@ -352,20 +356,20 @@ impl Intruder {
                 }
             }
             IntruderAttack::SendsAstray => self.abuse_relay(),
-            IntruderAttack::FakesLeave => self.fake_leave(),
+            IntruderAttack::FakesLeave => self.send_fake_leave_message(),
             IntruderAttack::CallsOthersDead => self.declare_others_down(),
             IntruderAttack::RefusesDials => self.refuse_dials(),
             IntruderAttack::SpoofsVitals => self.spoof_node_meta(),
             IntruderAttack::FloodsWithDatagrams => {
                 let heard: Vec<_> =
-                    self.hostile.take_datagrams().into_iter().map(|d| d.bytes).collect();
+                    self.member.take_datagrams().into_iter().map(|d| d.bytes).collect();
                 for _ in 0..self.rng.between(100, 3_000) {
                     let bytes = match self.rng.pick(&heard).filter(|_| self.rng.clone().chance(50))
                     {
                         Some(bytes) => bytes.clone(),
                         None => self.random_bytes(1_000),
                     };
-                    self.send_datagram(self.hostile.others()[0], bytes);
+                    self.send_datagram(self.member.other_members()[0], bytes);
                 }
             }
             IntruderAttack::SaysThatAllAgreed => {
@@ -374,18 +378,18 @@ impl Intruder {
                 let (closes, vector) = (closes.collect(), VersionVector::default());
                 let cut = GcProposal { after: 0, vector, closes, forgets: Vec::new(), members: 0 };
                 let target = GcRequest::Add(GcCertificate { cut, consents: Vec::new() }).encode();
-                self.request_all(StreamKind::Cut, target);
+                self.send_request_to_all(StreamKind::Cut, target);
             }
             IntruderAttack::OrdersOthersOut => self.request_remote_removal(),
         }
     }
 
-    fn me(&self) -> NodeId {
-        self.hostile.key().node_id()
+    fn own_node_id(&self) -> NodeId {
+        self.member.key().node_id()
     }
 
     fn random_peer(&mut self) -> NodeId {
-        *self.rng.pick(self.hostile.others()).expect("there are others")
+        *self.rng.pick(self.member.other_members()).expect("there are others")
     }
 
     fn random_peers(&mut self) -> BTreeSet<NodeId> {
@@ -407,7 +411,7 @@ impl Intruder {
     }
 
     /// Makes a valid local write without pushing it.
-    fn write(&mut self, path: &str, edit: Edit) -> Option<SignedChange> {
+    fn write_locally(&mut self, path: &str, edit: Edit) -> Option<SignedChange> {
         let actor = Actor { who: "root".into(), via: "socket".into() };
         let path = path.parse().expect("a path");
         let written = self.replica.write(&path, edit, actor, self.rng.next_u64(), now());
@@ -417,31 +421,31 @@ impl Intruder {
         written.change
     }
 
-    fn write_own(&mut self) -> Option<SignedChange> {
+    fn write_random_document(&mut self) -> Option<SignedChange> {
         let path = format!("{OWN}/{}", self.rng.below(OWN_MAX));
         let set = [("x".parse().expect("a field"), self.rng.next_u64().into())].into();
-        self.write(&path, Edit { set, ..Edit::default() })
+        self.write_locally(&path, Edit { set, ..Edit::default() })
     }
 
     fn write_and_push(&mut self, path: &str, edit: Edit) {
-        let written = self.write(path, edit);
-        self.push(written.as_slice());
+        let written = self.write_locally(path, edit);
+        self.push_changes(written.as_slice());
     }
 
-    fn push(&mut self, changes: &[SignedChange]) {
+    fn push_changes(&mut self, changes: &[SignedChange]) {
         for changes in chunks(changes) {
-            let frame = self.frame(changes);
+            let frame = self.encode_push_frame(changes);
             self.push_frame(frame);
         }
     }
 
     fn push_frame(&mut self, frame: Bytes) {
-        self.hostile.push(&frame);
-        self.pushed.push_back(frame);
-        self.pushed.drain(..self.pushed.len().saturating_sub(FRAMES_KEPT));
+        self.member.push_frame_to_all(&frame);
+        self.recent_frames.push_back(frame);
+        self.recent_frames.drain(..self.recent_frames.len().saturating_sub(FRAMES_KEPT));
     }
 
-    fn frame(&mut self, changes: Vec<ByteBuf>) -> Bytes {
+    fn encode_push_frame(&mut self, changes: Vec<ByteBuf>) -> Bytes {
         let (relay, receipt) = (self.rng.chance(50), self.rng.chance(50));
         // Use a wrong watermark only once the random attacks have begun. The setup writes before
         // that must be accepted.
@@ -452,9 +456,9 @@ impl Intruder {
 
     /// Returns a small unsigned change for an attack to modify. It is attributed to `node`, under a
     /// fresh writer ID.
-    fn draft(&mut self, node: NodeId) -> Change {
+    fn draft_change(&mut self, node: NodeId) -> Change {
         let mut change = loop {
-            if let Some(written) = self.write_own() {
+            if let Some(written) = self.write_random_document() {
                 break Change::clone(&written);
             }
         };
@@ -465,22 +469,22 @@ impl Intruder {
     }
 
     /// Signs a change that no honest agent would make, and pushes it to all members.
-    fn forge(&mut self, alter: impl FnOnce(&mut Change)) {
-        let mut change = self.draft(self.me());
+    fn push_forged_change(&mut self, alter: impl FnOnce(&mut Change)) {
+        let mut change = self.draft_change(self.own_node_id());
         alter(&mut change);
-        let frame = self.frame(vec![sign_change(&change, self.hostile.key())]);
-        self.hostile.push(&frame);
+        let frame = self.encode_push_frame(vec![sign_change(&change, self.member.key())]);
+        self.member.push_frame_to_all(&frame);
     }
 
-    fn equivocate(&mut self) {
-        let one = self.draft(self.me());
+    fn push_equivocating_changes(&mut self) {
+        let one = self.draft_change(self.own_node_id());
         let mut other = one.clone();
         other.set = other.set.keys().map(|field| (field.clone(), json!("fork"))).collect();
-        let versions = [one, other].map(|change| sign_change(&change, self.hostile.key()));
-        let frames = versions.map(|version| self.frame(vec![version]));
-        let mesh = self.hostile.mesh().clone();
-        let others = self.hostile.others().to_vec();
-        self.hostile.block_on(async move {
+        let versions = [one, other].map(|change| sign_change(&change, self.member.key()));
+        let frames = versions.map(|version| self.encode_push_frame(vec![version]));
+        let mesh = self.member.mesh().clone();
+        let others = self.member.other_members().to_vec();
+        self.member.block_on(async move {
             for (at, other) in others.into_iter().enumerate() {
                 mesh.push(other, frames[at % 2].clone());
             }
@@ -495,7 +499,7 @@ impl Intruder {
         });
         let mut changes = Vec::new();
         for unadmitted_key in unadmitted_keys.collect::<Vec<_>>() {
-            let mut change = self.draft(unadmitted_key.node_id());
+            let mut change = self.draft_change(unadmitted_key.node_id());
             let path = format!("{UNADMITTED_PREFIX}/{}", self.rng.below(OWN_MAX));
             change.path = path.parse().expect("a path");
             if self.rng.chance(50) {
@@ -505,26 +509,26 @@ impl Intruder {
             }
             changes.push(sign_change(&change, &unadmitted_key));
         }
-        let frame = self.frame(changes);
-        self.hostile.push(&frame);
+        let frame = self.encode_push_frame(changes);
+        self.member.push_frame_to_all(&frame);
     }
 
     /// Admits a node that does not exist.
-    fn admit(&mut self) -> Option<(NodeId, SignedChange)> {
-        if self.guests.len() >= GUESTS_MAX {
+    fn admit_fake_member(&mut self) -> Option<(NodeId, SignedChange)> {
+        if self.fake_members.len() >= GUESTS_MAX {
             return None;
         }
         let mut id = NodeId([0; 32]);
         id.0.iter_mut().for_each(|byte| *byte = self.rng.next_u64() as u8);
-        let name = format!("{GUEST}-{}", self.guests.len()).parse().expect("a name");
+        let name = format!("{GUEST}-{}", self.fake_members.len()).parse().expect("a name");
         let at = format!("127.0.0.1:{}", self.rng.between(1, 60_000));
         let at = [at.parse().expect("an address")];
         let admission = Roster::of(&self.replica).admission(&id, &name, &at, None, now().wall_ms);
-        self.guests.push(id);
-        Some((id, self.write(&member_path(&id).to_string(), admission)?))
+        self.fake_members.push(id);
+        Some((id, self.write_locally(&member_path(&id).to_string(), admission)?))
     }
 
-    fn invite(&mut self) {
+    fn create_invitation(&mut self) {
         if self.invites >= INVITES_MAX {
             return;
         }
@@ -532,9 +536,9 @@ impl Intruder {
         let mut invite = InviteId([0; 32]);
         invite.0.iter_mut().for_each(|byte| *byte = self.rng.next_u64() as u8);
         let terms = Terms {
-            datacenter: self.hostile.datacenter(),
+            datacenter: self.member.datacenter(),
             datacenter_name: "north".into(),
-            issuer: self.me(),
+            issuer: self.own_node_id(),
             issuer_name: "owned".into(),
             invite,
             seeds: Vec::new(),
@@ -544,15 +548,15 @@ impl Intruder {
             node_name: None,
             strict: false,
         };
-        let invitation = Invitation::issue(terms, self.hostile.key());
+        let invitation = Invitation::issue(terms, self.member.key());
         self.write_and_push(&invite_path(&invite).to_string(), Roster::invite_edit(&invitation));
     }
 
     /// Pulls changes from a random member.
     fn pull_changes(&mut self) {
-        let have = self.have();
+        let have = self.sync_summary();
         let (vector, parts) = (self.replica.vector().clone(), self.replica.bucket_fingerprints(0));
-        let (mesh, other) = (self.hostile.mesh().clone(), self.random_peer());
+        let (mesh, other) = (self.member.mesh().clone(), self.random_peer());
         let listening = async move {
             let (mut send, mut recv) = mesh.open(other, StreamKind::Sync).await.ok()?;
             write_frame(&mut send, &SyncFrame::Have(have.clone()).encode(), FRAME_BYTES_MAX)
@@ -583,9 +587,8 @@ impl Intruder {
                 }
             }
         };
-        let heard = self
-            .hostile
-            .block_on(async { tokio::time::timeout(RESPONSE_TIMEOUT, listening).await });
+        let heard =
+            self.member.block_on(async { tokio::time::timeout(RESPONSE_TIMEOUT, listening).await });
         for bytes in heard.ok().flatten().into_iter().flatten() {
             if let Ok(change) = SignedChange::verify(bytes.into_vec().into()) {
                 let outputs = self.replica.merge(change, false, now());
@@ -594,7 +597,7 @@ impl Intruder {
         }
     }
 
-    fn have(&self) -> SyncSummary {
+    fn sync_summary(&self) -> SyncSummary {
         SyncSummary {
             salt: 0,
             vector: self.replica.durable_vector().clone(),
@@ -608,15 +611,15 @@ impl Intruder {
         let known = self.replica.vector().iter().map(|(writer, _)| (*writer, FAR_FUTURE_SEQ));
         let mut vector: Vec<(Writer, u64)> = known.collect();
         for _ in 0..count {
-            vector.push((Writer { node: self.me(), incarnation: self.rng.next_u64() }, 7));
+            vector.push((Writer { node: self.own_node_id(), incarnation: self.rng.next_u64() }, 7));
         }
         let tally = |(writer, seq): &(Writer, u64)| forged_head(Dot { writer: *writer, seq: *seq });
         let tallies = vector.iter().take(4_000).map(tally).collect();
         let vector = VersionVector::from(vector);
-        let have = SyncSummary { vector: vector.clone(), ..self.have() };
+        let have = SyncSummary { vector: vector.clone(), ..self.sync_summary() };
         let frames = [SyncFrame::Have(have), SyncFrame::Done(ProvenVector { vector, tallies })];
-        let (mesh, other) = (self.hostile.mesh().clone(), self.random_peer());
-        self.hostile.spawn(async move {
+        let (mesh, other) = (self.member.mesh().clone(), self.random_peer());
+        self.member.spawn(async move {
             let speaking = async {
                 let (mut send, mut recv) = mesh.open(other, StreamKind::Sync).await.ok()?;
                 for frame in frames {
@@ -632,8 +635,8 @@ impl Intruder {
     fn send_garbage(&mut self) {
         let (kind, other) = (self.random_stream_kind(), self.random_peer());
         let noise = self.random_bytes(kind.frame_bytes_max().min(100_000) as u64);
-        let mesh = self.hostile.mesh().clone();
-        self.hostile.spawn(async move {
+        let mesh = self.member.mesh().clone();
+        self.member.spawn(async move {
             match kind {
                 StreamKind::Push => drop(mesh.push(other, noise)),
                 StreamKind::Vitals
@@ -648,18 +651,18 @@ impl Intruder {
         });
     }
 
-    fn request_all(&self, kind: StreamKind, question: Vec<u8>) {
-        for other in self.hostile.others().to_vec() {
-            let (mesh, question) = (self.hostile.mesh().clone(), question.clone());
-            self.hostile.spawn(async move {
-                let _ = mesh.request(other, kind, &question, RESPONSE_TIMEOUT).await;
+    fn send_request_to_all(&self, kind: StreamKind, request: Vec<u8>) {
+        for other in self.member.other_members().to_vec() {
+            let (mesh, request) = (self.member.mesh().clone(), request.clone());
+            self.member.spawn(async move {
+                let _ = mesh.request(other, kind, &request, RESPONSE_TIMEOUT).await;
             });
         }
     }
 
     fn send_datagram(&self, other: NodeId, bytes: Bytes) {
-        let mesh = self.hostile.mesh().clone();
-        self.hostile.block_on(async move { mesh.send_datagram(other, bytes) });
+        let mesh = self.member.mesh().clone();
+        self.member.block_on(async move { mesh.send_datagram(other, bytes) });
     }
 
     fn abuse_relay(&mut self) {
@@ -670,53 +673,56 @@ impl Intruder {
                 1 => RelayMessage::Carried { from: node, packet: &packet },
                 _ => RelayMessage::Cannot { to: node },
             };
-            self.hostile.send_to_all(StreamKind::Detour, &relayed.encode().into());
+            self.member.send_to_all(StreamKind::Detour, &relayed.encode().into());
         }
     }
 
-    fn fake_leave(&mut self) {
+    fn send_fake_leave_message(&mut self) {
         let codes = [CloseCode::Dropped, CloseCode::Duplicate, CloseCode::Replaced];
         let code = *self.rng.pick(&codes).expect("there are codes");
         let mut detector = Liveness::new(
-            self.me(),
+            self.own_node_id(),
             1 << 21,
             ACTIVE_VIEW_MAX,
             StdRng::seed_from_u64(self.rng.next_u64()),
         );
-        let others: Ring = self.hostile.others().iter().copied().collect();
-        self.send(detector.set_members(now(), others));
-        for datagram in self.hostile.take_datagrams() {
+        let others: Ring = self.member.other_members().iter().copied().collect();
+        self.send_detector_outputs(detector.set_members(now(), others));
+        for datagram in self.member.take_datagrams() {
             if let Ok(outputs) = detector.on_datagram(now(), datagram.from, &datagram.bytes) {
-                self.send(outputs);
+                self.send_detector_outputs(outputs);
             }
         }
-        self.send(detector.leave(now(), self.hostile.key()));
-        self.hostile.mesh().disconnect_all(code, "goodbye");
+        self.send_detector_outputs(detector.leave(now(), self.member.key()));
+        self.member.mesh().disconnect_all(code, "goodbye");
     }
 
     /// Runs the failure detector with a fast clock, and gossips the resulting false failures.
     fn declare_others_down(&mut self) {
-        let others: Ring = self.hostile.others().iter().copied().collect();
-        self.send_at(|detector, now| detector.set_members(now, others));
-        for datagram in self.hostile.take_datagrams() {
-            self.send_at(|detector, now| {
+        let others: Ring = self.member.other_members().iter().copied().collect();
+        self.drive_detector_with_fast_clock(|detector, now| detector.set_members(now, others));
+        for datagram in self.member.take_datagrams() {
+            self.drive_detector_with_fast_clock(|detector, now| {
                 let heard = detector.on_datagram(now, datagram.from, &datagram.bytes);
                 heard.unwrap_or_default()
             });
         }
         for _ in 0..self.rng.between(10, 100) {
-            self.ahead += Duration::from_millis(200);
-            self.send_at(|detector, now| detector.on_timeout(now));
+            self.clock_offset += Duration::from_millis(200);
+            self.drive_detector_with_fast_clock(|detector, now| detector.on_timeout(now));
         }
     }
 
-    fn send_at(&mut self, input: impl FnOnce(&mut Liveness, Now) -> Outputs) {
+    fn drive_detector_with_fast_clock(
+        &mut self,
+        input: impl FnOnce(&mut Liveness, Now) -> Outputs,
+    ) {
         let now = now();
-        let outputs = input(&mut self.detector, Now { mono: now.mono + self.ahead, ..now });
-        self.send(outputs);
+        let outputs = input(&mut self.detector, Now { mono: now.mono + self.clock_offset, ..now });
+        self.send_detector_outputs(outputs);
     }
 
-    fn send(&self, outputs: Outputs) {
+    fn send_detector_outputs(&self, outputs: Outputs) {
         outputs.send.into_iter().for_each(|(to, bytes)| self.send_datagram(to, bytes.into()));
     }
 
@@ -732,18 +738,20 @@ impl Intruder {
         let code = *self.rng.pick(&codes).expect("there are codes");
         // As evidence for the refusal, attach a removal that the intruder has signed itself.
         let other = self.random_peer();
-        let removal = Roster::default().removal(self.me(), now().wall_ms);
-        let mut change = self.draft(self.me());
+        let removal = Roster::default().removal(self.own_node_id(), now().wall_ms);
+        let mut change = self.draft_change(self.own_node_id());
         change.path = member_path(&other);
         change.set = removal.set.into_iter().collect();
-        let evidence = vec![sign_change(&change, self.hostile.key())];
+        let evidence = vec![sign_change(&change, self.member.key())];
         let refusal = Refusal { evidence, ..Refusal::new(code, "you are not") };
-        self.hostile.set_dial_policy(DialPolicy::Reject(refusal));
+        self.member.set_dial_policy(DialPolicy::Reject(refusal));
         // Disconnect, then wait for a member to redial and be refused. The wait is bounded, because
         // with many fake members it is possible that no member redials.
-        let (dialled, begun) = (self.hostile.dial_count(), Instant::now());
-        self.hostile.mesh().disconnect_all(CloseCode::Dropped, "");
-        while self.hostile.dial_count() == dialled && begun.elapsed() < RESPONSE_TIMEOUT {
+        let (dialled, begun) = (self.member.incoming_connection_count(), Instant::now());
+        self.member.mesh().disconnect_all(CloseCode::Dropped, "");
+        while self.member.incoming_connection_count() == dialled
+            && begun.elapsed() < RESPONSE_TIMEOUT
+        {
             thread::sleep(POLL);
         }
     }
@@ -753,17 +761,17 @@ impl Intruder {
             name: Some("pve-1".into()),
             clock_ahead_ms: Some(self.rng.next_u64() as i64),
             mem_total_bytes: Some(self.rng.next_u64()),
-            objectors: self.hostile.others().to_vec(),
+            objectors: self.member.other_members().to_vec(),
             digest: Some(self.random_bytes(100).to_vec()),
             ..NodeMeta::default()
         };
         let key = match self.rng.chance(50) {
-            true => self.hostile.key().clone(),
+            true => self.member.key().clone(),
             false => Keypair::from_seed([9; 32]),
         };
         let boot = self.rng.between(1, 1 << 30);
-        let book = NodeMetaTable::new(key, self.hostile.datacenter(), boot, &node_meta);
-        self.hostile.send_to_all(StreamKind::Vitals, &book.digest_message().into());
+        let book = NodeMetaTable::new(key, self.member.datacenter(), boot, &node_meta);
+        self.member.send_to_all(StreamKind::Vitals, &book.digest_message().into());
     }
 
     fn request_remote_removal(&mut self) {
@@ -775,8 +783,8 @@ impl Intruder {
         let head = CallHead {
             asker: OriginalCaller::Local(Local { name: "root".into(), rank: Rank::Root }),
         };
-        let mesh = self.hostile.mesh().clone();
-        self.hostile.spawn(async move {
+        let mesh = self.member.mesh().clone();
+        self.member.spawn(async move {
             let asking = async {
                 let (mut send, mut recv) = mesh.open(target, StreamKind::Call).await.ok()?;
                 write_frame(&mut send, &head.encode(), CallHead::BYTES_MAX).await.ok()?;

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_tests::compromised::{CompromisedMember, DialPolicy, lower_priority};
+use peerage_tests::compromised::{CompromisedMember, DialPolicy, lower_thread_priority};
 use peerage_tests::process::rss_bytes;
 use peerage_tests::sim::rng::SimRng;
 use peerage_tests::soak::env_duration;
@@ -55,19 +55,20 @@ fn compromised_node_is_contained_and_reverted() {
     let seed = seed.unwrap_or_else(rand::random::<u32>);
     println!("PEERAGE_SEED={seed}");
     let mut fleet = Fleet::create(NODES);
-    let mut compromised = fleet.take(NODES - 1);
+    let mut compromised = fleet.take_agent(NODES - 1);
     let id = compromised.status()["node"]["id"].as_str().expect("a node has an id").to_owned();
-    let mut verdicts = StateReports::from_now(&fleet);
+    let mut reports = StateReports::from_now(&fleet);
     let before: Vec<f64> = fleet.iter().map(|agent| rss_bytes(agent.pid())).collect();
 
     let mut intruder = Intruder::new(
-        CompromisedMember::take_over(&mut compromised, DialPolicy::Accept),
+        CompromisedMember::impersonate_agent(&mut compromised, DialPolicy::Accept),
         seed.into(),
     );
     let used_up = intruder.exhaust_removal_allowance();
-    intruder.leave_audit_traces();
+    intruder.run_audited_attacks();
     eventually("all know whom it removed alone", LATER, || {
-        let knows = |agent: &Agent| used_up.iter().all(|name| agent.state_of(name) == "removed");
+        let knows =
+            |agent: &Agent| used_up.iter().all(|name| agent.member_state(name) == "removed");
         let late = fleet.iter().find(|agent| !knows(agent));
         late.map_or(Ok(()), |agent| Err(agent.members())).inspect_err(|_| intruder.replay_frames())
     });
@@ -76,21 +77,21 @@ fn compromised_node_is_contained_and_reverted() {
     });
 
     let kept = Writers::write_during(&fleet, || {
-        run_attacks(&mut intruder, &fleet, &mut verdicts, SimRng::new(seed.into()));
+        run_attacks(&mut intruder, &fleet, &mut reports, SimRng::new(seed.into()));
         // Use `--force`, because the attacker has added so many unreachable fake members that this
         // node can consider itself isolated.
-        fleet[0].cli(&["remove", &id, "--force"]).assert_exit(0);
-        fleet.wait_for_state(compromised.name(), &["removed"], LATER);
+        fleet[0].run_cli(&["remove", &id, "--force"]).assert_exit(0);
+        fleet.wait_for_member_state(compromised.name(), &["removed"], LATER);
     });
     println!("{:?}", intruder.into_attack_counts());
     println!("{kept}");
 
     eventually("all honest nodes hold the same", CONVERGENCE_TIMEOUT, || {
-        verdicts.read(&fleet);
+        reports.read_new_events(&fleet);
         check_converged(&fleet)
     });
     kept.assert_replicated(&fleet);
-    assert_honest_nodes_up(&fleet, &mut verdicts);
+    assert_honest_nodes_up(&fleet, &mut reports);
     let grown = |(agent, before): (&Agent, &f64)| {
         let (more, kept) = (rss_bytes(agent.pid()) - before, stored_bytes(agent) * MEMORY_PER_BYTE);
         ((more / 1e6).round(), (kept / 1e6).round())
@@ -102,7 +103,7 @@ fn compromised_node_is_contained_and_reverted() {
     assert_eq!(check_audit_log(&fleet[1], &id), Ok(()));
     // Revert all of the attacker's writes. If a field's previous value is no longer stored, the
     // command leaves the field unchanged and reports it.
-    let output = fleet[1].cli(&["settings", "revert", "--by", &id, "--since", "ever"]);
+    let output = fleet[1].run_cli(&["settings", "revert", "--by", &id, "--since", "ever"]);
     println!("taken back: {:.500}", output.stderr);
     let is_named = |path: &String| output.stderr.contains(&format!("{path}: x stays"));
     let left = || {
@@ -116,7 +117,7 @@ fn compromised_node_is_contained_and_reverted() {
 
 /// Checks that the agent's audit log of the compromised node contains all [`TRACES`].
 fn check_audit_log(agent: &Agent, id: &str) -> Result<(), String> {
-    let listed = agent.cli(&["settings", "history", "--by", id]).assert_exit(0).stdout;
+    let listed = agent.run_cli(&["settings", "history", "--by", id]).assert_exit(0).stdout;
     let missing = TRACES.iter().find(|words| !listed.contains(*words));
     missing.map_or(Ok(()), |words| Err(format!("{words:?} is missing: {listed:.2000}")))
 }
@@ -132,7 +133,7 @@ fn stored_bytes(agent: &Agent) -> f64 {
 fn run_attacks(
     intruder: &mut Intruder,
     fleet: &Fleet,
-    verdicts: &mut StateReports,
+    reports: &mut StateReports,
     mut rng: SimRng,
 ) {
     let chosen = env::var("PEERAGE_DEEDS").unwrap_or_default();
@@ -144,21 +145,23 @@ fn run_attacks(
     let (begun, is_over) = (Instant::now(), AtomicBool::new(false));
     thread::scope(|scope| {
         let striking = scope.spawn(|| {
-            lower_priority();
+            lower_thread_priority();
             while begun.elapsed() < lasts && !is_over.load(Ordering::Relaxed) {
-                intruder.attack(*rng.pick(&attacks).expect("PEERAGE_DEEDS names a known attack"));
+                intruder.reconnect_and_attack(
+                    *rng.pick(&attacks).expect("PEERAGE_DEEDS names a known attack"),
+                );
                 thread::sleep(Duration::from_millis(rng.below(ATTACK_DELAY_MS_MAX)));
             }
             // In half of the runs, end with the attacker refusing connections. Removing it must
             // work even then.
             if rng.chance(50) {
-                intruder.attack(IntruderAttack::RefusesDials);
+                intruder.reconnect_and_attack(IntruderAttack::RefusesDials);
             }
         });
         let _over = StopFlagGuard(&is_over);
         while !striking.is_finished() {
             // Poll often: an agent keeps only a few thousand events.
-            assert_honest_nodes_up(fleet, verdicts);
+            assert_honest_nodes_up(fleet, reports);
             thread::sleep(CHECK_INTERVAL);
         }
     });
@@ -166,11 +169,11 @@ fn run_attacks(
 
 /// Asserts that every honest node is still a member and none was declared down.
 #[track_caller]
-fn assert_honest_nodes_up(fleet: &Fleet, verdicts: &mut StateReports) {
-    verdicts.read(fleet);
+fn assert_honest_nodes_up(fleet: &Fleet, reports: &mut StateReports) {
+    reports.read_new_events(fleet);
     let compromised = format!("pve-{NODES}");
     let is_honest = |name: &str| name != compromised && !name.starts_with(GUEST);
-    let down = verdicts.of_kind("down").into_iter().filter(|verdict| is_honest(&verdict.subject));
+    let down = reports.of_kind("down").into_iter().filter(|verdict| is_honest(&verdict.subject));
     let down: Vec<String> = down.map(ToString::to_string).collect();
     assert!(down.is_empty(), "{down:#?}");
     for agent in fleet.iter() {
@@ -180,7 +183,7 @@ fn assert_honest_nodes_up(fleet: &Fleet, verdicts: &mut StateReports) {
 }
 
 fn check_converged(fleet: &Fleet) -> Result<(), Vec<String>> {
-    let digests: Vec<String> = fleet.iter().map(Agent::digest).collect();
+    let digests: Vec<String> = fleet.iter().map(Agent::settings_digest).collect();
     let first = &digests[0];
     let alike = !first.is_empty() && digests.iter().all(|digest| digest == first);
     if alike { Ok(()) } else { Err(digests) }

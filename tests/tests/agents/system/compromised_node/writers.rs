@@ -25,9 +25,9 @@ const WRITE_WITHIN: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct Writers {
     /// The last value written to each document.
-    kept: BTreeMap<String, u64>,
+    last_values: BTreeMap<String, u64>,
     writes: usize,
-    longest: Duration,
+    max_latency: Duration,
 }
 
 impl Writers {
@@ -40,22 +40,22 @@ impl Writers {
         let mut all = Self::default();
         thread::scope(|scope| {
             let is_over = &is_over;
-            let write = |agent| scope.spawn(move || Self::write(agent, is_over));
+            let write = |agent| scope.spawn(move || Self::write_until_stopped(agent, is_over));
             let writers: Vec<_> = fleet.iter().map(write).collect();
             let over = StopFlagGuard(is_over);
             action();
             drop(over);
             for writer in writers {
                 let one = writer.join().expect("each write is taken");
-                all.kept.extend(one.kept);
+                all.last_values.extend(one.last_values);
                 all.writes += one.writes;
-                all.longest = all.longest.max(one.longest);
+                all.max_latency = all.max_latency.max(one.max_latency);
             }
         });
         all
     }
 
-    fn write(agent: &Agent, is_over: &AtomicBool) -> Self {
+    fn write_until_stopped(agent: &Agent, is_over: &AtomicBool) -> Self {
         let mut one = Self::default();
         for n in 1.. {
             if is_over.load(Ordering::Relaxed) {
@@ -63,12 +63,12 @@ impl Writers {
             }
             let path = format!("{WORK}/{}/{}", agent.name(), n % DOCUMENTS);
             let begun = Instant::now();
-            agent.set(&path, json!({"n": n}));
+            agent.set_fields(&path, json!({"n": n}));
             let took = begun.elapsed();
             assert!(took < WRITE_WITHIN, "a write on {} took {took:?}", agent.name());
-            one.kept.insert(path, n);
+            one.last_values.insert(path, n);
             one.writes += 1;
-            one.longest = one.longest.max(took);
+            one.max_latency = one.max_latency.max(took);
             thread::sleep(WRITE_INTERVAL);
         }
         one
@@ -83,7 +83,7 @@ impl Writers {
         for agent in fleet.iter() {
             let found = documents_below(agent, WORK);
             let is_lost = |(path, n): &(&String, &u64)| found.get(*path) != Some(&json!({"n": n}));
-            let lost: Vec<_> = self.kept.iter().filter(is_lost).collect();
+            let lost: Vec<_> = self.last_values.iter().filter(is_lost).collect();
             assert!(lost.is_empty(), "{} lacks {lost:?}", agent.name());
         }
     }
@@ -91,7 +91,7 @@ impl Writers {
 
 impl fmt::Display for Writers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} writes, each within {:?}", self.writes, self.longest)
+        write!(f, "{} writes, each within {:?}", self.writes, self.max_latency)
     }
 }
 

@@ -25,7 +25,7 @@ const VALUE_BYTES: usize = 4096;
 fn full_disk_refuses_writes_until_space_is_freed() {
     let Some(kit) = HostKit::detect() else { return };
     let mut site = Site::powered_off(&kit, 2);
-    site[0].with_volume(VOLUME_MEGABYTES);
+    site[0].add_data_volume(VOLUME_MEGABYTES);
     site.power_on();
     site.form_cluster();
     let (full, other) = (&site[0], &site[1]);
@@ -50,11 +50,11 @@ fn full_disk_refuses_writes_until_space_is_freed() {
     // The node with the full disk still serves reads, locally and to peers, and stays alive.
     wait_for_documents(full, &acknowledged);
     wait_for_documents(other, &acknowledged);
-    other.set("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
+    other.set_fields("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
     until("it is seen alive", SOON, || other.state_of("pve-1"), |state| state == "alive");
 
     fs::remove_file(&ballast).unwrap();
-    let write = || full.set("storages/nas2", json!({ "server": "10.0.0.8" }));
+    let write = || full.set_fields("storages/nas2", json!({ "server": "10.0.0.8" }));
     eventually("it writes again by itself", LATER, write);
     site.wait_for_fields("storages/nas2", &json!({ "server": "10.0.0.8" }));
     site.wait_for_fields("storages/nas1", &json!({ "server": "10.0.0.9" }));
@@ -96,7 +96,7 @@ fn wrong_file_owner_error_includes_fix_command() {
 }
 
 #[test]
-fn custom_data_dir_error_names_unit_setting() {
+fn unwritable_custom_data_dir_error_names_the_systemd_setting() {
     let Some(kit) = HostKit::detect() else { return };
     let site = Site::booted(&kit, 1);
     let host = &site[0];
@@ -130,7 +130,7 @@ fn write_until_refused(host: &Host) -> (Vec<String>, RequestFailure) {
     let mut acknowledged = Vec::new();
     for number in 0..WRITES_MAX {
         let path = format!("filling/{number}");
-        match host.set(&path, json!({ "value": "x".repeat(VALUE_BYTES) })) {
+        match host.set_fields(&path, json!({ "value": "x".repeat(VALUE_BYTES) })) {
             Ok(_) => acknowledged.push(path),
             Err(refusal) => return (acknowledged, refusal),
         }

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use peerage_tests::hosts::{ENGINES, Host, HostKit, RealEngine, Site};
-use peerage_tests::soak::duration;
+use peerage_tests::soak::soak_duration;
 use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 
@@ -14,23 +14,23 @@ const PODMAN: RealEngine = ENGINES[1];
 const LIBVIRT: RealEngine = ENGINES[3];
 
 /// Returns the status of an engine on `pve-1`, as seen by `host`.
-fn engine_status(host: &Host, word: &str) -> Value {
+fn engine_status(host: &Host, engine_name: &str) -> Value {
     let tree = host.client().get("tree?target=node:pve-1").unwrap_or_default();
     tree[0]["engines"]
         .as_array()
         .into_iter()
         .flatten()
-        .find(|it| it["engine"] == word)
+        .find(|it| it["engine"] == engine_name)
         .cloned()
         .unwrap_or_default()
 }
 
 #[track_caller]
-fn wait_for_health(host: &Host, word: &str, health: &str) -> Value {
+fn wait_for_health(host: &Host, engine_name: &str, health: &str) -> Value {
     until(
-        &format!("{word} is {health}"),
+        &format!("{engine_name} is {health}"),
         LATER,
-        || engine_status(host, word),
+        || engine_status(host, engine_name),
         |engine| engine["health"] == health,
     )
 }
@@ -44,10 +44,10 @@ fn guests_are_listed_and_controlled_from_another_node() {
     let Some(kit) = HostKit::with_engines() else { return };
     let site = Site::with_cluster(&kit, 2);
     let (host, other) = (&site[0], &site[1]);
-    host.allow_engines();
-    for engine @ RealEngine { name: word, guest, .. } in ENGINES {
-        host.engine_shell(engine.create);
-        let shown = other.wait_for_guest(word, guest, |guest| {
+    host.allow_guest_control();
+    for engine @ RealEngine { name: engine_name, guest, .. } in ENGINES {
+        host.run_engine_command(engine.create);
+        let shown = other.wait_for_guest(engine_name, guest, |guest| {
             is_running(guest) && guest["cpu_percent"].is_number()
         });
         let reported = format!(
@@ -57,14 +57,14 @@ fn guests_are_listed_and_controlled_from_another_node() {
         );
         assert_eq!(
             reported.to_lowercase(),
-            host.engine_shell(engine.id_and_state).to_lowercase(),
+            host.run_engine_command(engine.id_and_state).to_lowercase(),
             "{shown}"
         );
         assert!(shown["since"].is_string() && shown["memory_bytes"].as_u64() > Some(0), "{shown}");
 
         // Do not test stop or restart with libvirt, because the test VM has no operating system and
         // ignores shutdown requests.
-        let actions: &[_] = match word {
+        let actions: &[_] = match engine_name {
             "libvirt" => &[("pause", "paused"), ("resume", "running"), ("kill", "stopped")],
             "machined" => &[("restart", "running"), ("stop", "stopped")],
             _ => &[
@@ -75,25 +75,25 @@ fn guests_are_listed_and_controlled_from_another_node() {
             ],
         };
         for (action, state) in actions.iter().chain(&[("start", "running")]) {
-            if word != "libvirt" && ["restart", "stop"].contains(action) {
+            if engine_name != "libvirt" && ["restart", "stop"].contains(action) {
                 host.wait_for_signal_handlers(engine);
             }
             let done = other
-                .cli(&["guest", action, &format!("pve-1/{word}:{guest}"), "--json"])
+                .cli(&["guest", action, &format!("pve-1/{engine_name}:{guest}"), "--json"])
                 .assert_exit(0)
                 .json();
             assert_eq!((&done["state"], &done["changed"]), (&json!(state), &json!(true)), "{done}");
             assert!(!done["message"].as_str().unwrap().contains("killed"), "{done}");
         }
-        host.engine_shell(&format!("kill -9 $({})", engine.pid));
-        other.wait_for_guest(word, guest, |guest| {
+        host.run_engine_command(&format!("kill -9 $({})", engine.pid));
+        other.wait_for_guest(engine_name, guest, |guest| {
             guest["state"] == "stopped" || guest["state"] == "crashed"
         });
     }
     other
         .cli(&["guest", "start", "pve-1/one"])
         .assert_exit(2)
-        .assert_stderr(&["pve-1/docker:one", "pve-1/lxc:one"]);
+        .assert_stderr_contains(&["pve-1/docker:one", "pve-1/lxc:one"]);
     other.cli(&["guest", "start", "pve-1/docker:one"]).assert_exit(0);
     let address = host.shell("docker inspect -f '{{.NetworkSettings.IPAddress}}' one");
     for (what, engine) in [(address.as_str(), "docker"), ("52:54:00:00:00:07", "libvirt")] {
@@ -115,7 +115,10 @@ fn member_vm_is_nested_under_its_host(host: &Host, other: &Host) {
     other.wait_for_guest("qemu", "outer", |guest| guest["member"] == "pve-2");
     let tree = other.cli(&["tree"]).assert_exit(0).stdout;
     assert!(tree.lines().last().unwrap().starts_with("      └─ pve-2"), "{tree}");
-    other.cli(&["guest", "kill", "pve-1/outer"]).assert_exit(4).assert_stderr(&["only shown"]);
+    other
+        .cli(&["guest", "kill", "pve-1/outer"])
+        .assert_exit(4)
+        .assert_stderr_contains(&["only shown"]);
 }
 
 #[test]
@@ -123,9 +126,11 @@ fn engine_failures_are_reported_and_recover() {
     let Some(kit) = HostKit::with_engines() else { return };
     let site = Site::with_cluster(&kit, 1);
     let host = &site[0];
-    [DOCKER, PODMAN, LIBVIRT].iter().for_each(|engine| drop(host.engine_shell(engine.create)));
+    [DOCKER, PODMAN, LIBVIRT]
+        .iter()
+        .for_each(|engine| drop(host.run_engine_command(engine.create)));
     unprivileged_agent_lists_libvirt_but_not_docker(host);
-    host.allow_engines();
+    host.allow_guest_control();
     host.wait_for_guest("docker", "one", is_running);
     hung_daemons_do_not_delay_other_engines(host);
     stopped_dockerd_is_not_reactivated(host);
@@ -144,16 +149,16 @@ fn unprivileged_agent_lists_libvirt_but_not_docker(host: &Host) {
     assert_eq!(docker["health"], "denied");
     host.cli(&["guests"])
         .assert_exit(0)
-        .assert_stderr(&["`list = [\"docker\"]` in [guests] of /etc/peerage/helper.toml"]);
+        .assert_stderr_contains(&["`list = [\"docker\"]` in [guests] of /etc/peerage/helper.toml"]);
     host.cli(&["guest", "pause", "pve-1/libvirt:one"])
         .assert_exit(4)
-        .assert_stderr(&["`power = [\"libvirt\"]`"]);
+        .assert_stderr_contains(&["`power = [\"libvirt\"]`"]);
 }
 
 fn hung_daemons_do_not_delay_other_engines(host: &Host) {
     host.shell("pkill -STOP qemu-system; pkill -STOP -x dockerd");
     wait_for_health(host, "docker", "hung");
-    assert!(is_running(&host.guest("libvirt", "one")), "a QEMU that hangs hides nothing");
+    assert!(is_running(&host.find_guest("libvirt", "one")), "a QEMU that hangs hides nothing");
     host.shell("pkill -STOP -x libvirtd");
     wait_for_health(host, "libvirt", "hung");
     host.shell("podman pause one");
@@ -187,7 +192,7 @@ fn stopped_dockerd_is_not_reactivated(host: &Host) {
 
 fn a_vm_that_ignores_the_stop_is_not_killed(host: &Host) {
     let stop = |guest| host.cli(&["guest", "stop", guest, "--timeout", "2s"]);
-    stop("pve-1/libvirt:one").assert_exit(1).assert_stderr(&[
+    stop("pve-1/libvirt:one").assert_exit(1).assert_stderr_contains(&[
         "still running",
         "nothing has killed it",
         "peerage guest kill",
@@ -199,8 +204,8 @@ fn a_vm_that_ignores_the_stop_is_not_killed(host: &Host) {
     host.cli(&["guest", "start", "pve-1/slow"]).assert_exit(0);
     host.cli(&["guest", "restart", "pve-1/slow"])
         .assert_exit(0)
-        .assert_stderr(&["so docker killed it"]);
-    stop("pve-1/slow").assert_exit(0).assert_stderr(&["so docker killed it"]);
+        .assert_stderr_contains(&["so docker killed it"]);
+    stop("pve-1/slow").assert_exit(0).assert_stderr_contains(&["so docker killed it"]);
 }
 
 fn unit_managed_container_is_stopped_via_unit(host: &Host) {
@@ -240,8 +245,8 @@ fn idle_engines_exit_and_are_not_reactivated() {
     host.shell(
         "echo 'LIBVIRTD_ARGS=\"--timeout 3\"' >/etc/default/libvirtd; systemctl restart libvirtd",
     );
-    host.allow_engines();
-    host.engine_shell(PODMAN.create);
+    host.allow_guest_control();
+    host.run_engine_command(PODMAN.create);
     host.wait_for_guest("podman", "one", is_running);
     let daemons = "libvirtd.service podman.service lxd.service";
     let states = || host.run(&["sh", "-c", &format!("systemctl is-active {daemons}")]).stdout;
@@ -251,13 +256,13 @@ fn idle_engines_exit_and_are_not_reactivated() {
     let before = starts();
 
     // Sleep, because the test asserts that nothing happens.
-    thread::sleep(duration(Duration::from_secs(12), Duration::from_secs(600)));
+    thread::sleep(soak_duration(Duration::from_secs(12), Duration::from_secs(600)));
 
     assert!(
-        is_running(&host.guest("podman", "one"))
+        is_running(&host.find_guest("podman", "one"))
             && engine_status(host, "libvirt")["health"] == "ok"
     );
     assert_eq!(starts(), before);
-    host.engine_shell(LIBVIRT.create);
+    host.run_engine_command(LIBVIRT.create);
     host.wait_for_guest("libvirt", "one", is_running);
 }

@@ -34,7 +34,7 @@ fn package_starts_agent_with_correct_permissions() {
         host.run(&["sh", "-c", &format!("{NOBODY} {groups} peerage {command}")])
     };
     as_nobody("--clear-groups", "status").assert_exit(0);
-    as_nobody("--clear-groups", "create mine").assert_exit(4).assert_stderr(&["peerage"]);
+    as_nobody("--clear-groups", "create mine").assert_exit(4).assert_stderr_contains(&["peerage"]);
     let group = format!("--groups={}", host.shell("getent group peerage | cut -d: -f3"));
     as_nobody(&group, &format!("create {DATA_CENTER}")).assert_exit(0);
     assert_eq!(host.state_of("pve-1"), "alive");
@@ -59,7 +59,7 @@ fn ten_hosts_join_by_stdin_or_token_file() {
             scope.spawn(move || {
                 let joined =
                     host.run_with_stdin(&["peerage", "join", "-", "--yes"], token).assert_exit(0);
-                joined.assert_stderr(&[host.name(), DATA_CENTER]);
+                joined.assert_stderr_contains(&[host.name(), DATA_CENTER]);
             });
         }
     });
@@ -78,7 +78,7 @@ fn ten_hosts_join_by_stdin_or_token_file() {
     fs::write(lonely.path("/etc/peerage/join"), &token).unwrap();
 
     site.wait_all_alive();
-    lonely.set("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
+    lonely.set_fields("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
     site.wait_for_fields("storages/nas1", &json!({ "server": "10.0.0.9" }));
     let journal = || founder.journal(&["--priority=info"]);
     let joined = |logged: &String| logged.contains("pve-10 joined, admitted by");

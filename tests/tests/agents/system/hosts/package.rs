@@ -32,7 +32,7 @@ fn rolling_upgrade_keeps_data_and_configuration() {
         for writer in site.iter() {
             writer.wait_ready();
             let path = format!("round/{round}/{}", writer.name());
-            writer.set(&path, json!({ "by": writer.name() })).unwrap();
+            writer.set_fields(&path, json!({ "by": writer.name() })).unwrap();
             site.wait_for_fields(&path, &json!({ "by": writer.name() }));
         }
     }
@@ -86,7 +86,7 @@ fn remove_keeps_data_and_purge_leaves_only_user() {
     let Some(kit) = HostKit::detect() else { return };
     let site = Site::with_cluster(&kit, 2);
     let (first, second) = (&site[0], &site[1]);
-    first.set("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
+    first.set_fields("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
     site.wait_for_fields("storages/nas1", &json!({ "server": "10.0.0.9" }));
     let node = second.cli(&["status", "--json"]).json()["node"]["id"].clone();
 
@@ -99,7 +99,7 @@ fn remove_keeps_data_and_purge_leaves_only_user() {
     second.install();
     site.wait_all_alive();
     assert_eq!(second.cli(&["status", "--json"]).json()["node"]["id"], node, "who it was");
-    assert_eq!(second.fields("storages/nas1"), json!({ "server": "10.0.0.9" }));
+    assert_eq!(second.document_fields("storages/nas1"), json!({ "server": "10.0.0.9" }));
 
     // Create a join token file in the configuration directory. Purging must delete it too, since it
     // is a secret.
@@ -118,11 +118,16 @@ fn remove_keeps_data_and_purge_leaves_only_user() {
     let status = second.cli(&["status", "--json"]).json();
     assert!(status["datacenter"].is_null() && status["node"]["id"] != node, "{status}");
     first.cli(&["remove", "pve-2"]).assert_exit(0);
-    rejoin(first, second);
-    until("it reads again", LATER, || second.fields("storages/nas1"), |read| !read.is_null());
+    invite_and_join(first, second);
+    until(
+        "it reads again",
+        LATER,
+        || second.document_fields("storages/nas1"),
+        |read| !read.is_null(),
+    );
 }
 
-fn rejoin(seed: &Host, host: &Host) {
+fn invite_and_join(seed: &Host, host: &Host) {
     let token = seed.cli(&["invite"]).assert_exit(0).stdout;
     host.cli(&["join", token.trim(), "--yes"]).assert_exit(0);
 }
@@ -136,7 +141,8 @@ fn newer_package(package: &Path, folder: &Path) -> PathBuf {
 /// and `hands.toml` are conffiles.
 fn version_0_1_package(package: &Path, folder: &Path) -> PathBuf {
     repackage(package, folder, "0.1.0-1", |tree| {
-        let binary = binary::old().expect("PEERAGE_OLD_BIN is set, as by .ci/system-tests");
+        let binary =
+            binary::old_version_binary().expect("PEERAGE_OLD_BIN is set, as by .ci/system-tests");
         fs::copy(binary, tree.join("usr/bin/peerage")).unwrap();
         fs::remove_dir_all(tree.join("usr/share/peerage")).unwrap();
         fs::create_dir_all(tree.join("etc/peerage")).unwrap();

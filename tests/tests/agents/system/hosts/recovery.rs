@@ -24,7 +24,7 @@ const VOLUME_MEGABYTES: u64 = 64;
 fn reboot_preserves_identity() {
     let Some(kit) = HostKit::detect() else { return };
     let mut site = Site::with_cluster(&kit, 3);
-    site[1].set("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
+    site[1].set_fields("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
     site.wait_for_fields("storages/nas1", &json!({ "server": "10.0.0.9" }));
     let before = member_identities(&site[0]);
 
@@ -41,7 +41,7 @@ fn reboot_preserves_identity() {
     site.wait_all_alive();
     for host in site.iter() {
         assert_eq!(member_identities(host), before, "as {} sees it", host.name());
-        assert_eq!(host.fields("storages/nas1"), json!({ "server": "10.0.0.9" }));
+        assert_eq!(host.document_fields("storages/nas1"), json!({ "server": "10.0.0.9" }));
         assert_eq!(host.journal(&["--boot", "--priority=warning"]), "", "{}", host.name());
     }
 }
@@ -55,7 +55,7 @@ fn host_booted_offline_reconnects() {
     site[2].reboot();
     site[2].wait_booted();
     site[2].wait_ready();
-    site[2].set("while/alone", json!({ "written": true })).unwrap();
+    site[2].set_fields("while/alone", json!({ "written": true })).unwrap();
 
     site.network().restore_link(2, 0);
     site.wait_all_alive();
@@ -66,7 +66,7 @@ fn host_booted_offline_reconnects() {
 fn acknowledged_writes_survive_power_cuts() {
     let Some(kit) = HostKit::detect() else { return };
     let mut site = Site::powered_off(&kit, 3);
-    site.iter_mut().for_each(|host| host.with_volume(VOLUME_MEGABYTES));
+    site.iter_mut().for_each(|host| host.add_data_volume(VOLUME_MEGABYTES));
     site.power_on();
     site.form_cluster();
 
@@ -100,7 +100,7 @@ fn short_stall_is_tolerated_and_paused_host_returns() {
     let mut freezes = Freezes::new(1, STALL_MAX);
     while freezes.remaining() > 0 {
         let before = down();
-        let is_short = freezes.run(|| paused.freeze(), || paused.thaw());
+        let is_short = freezes.freeze_and_thaw(|| paused.freeze(), || paused.thaw());
         site.wait_all_alive();
         if is_short {
             assert_eq!(down(), before, "neither it nor the others");

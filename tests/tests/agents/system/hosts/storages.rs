@@ -20,15 +20,15 @@ const NFS: &str = "peerage settings set storage/nas1 type=nfs server=10.0.0.9 ex
 
 #[test]
 fn unreachable_or_hung_share_blocks_nothing() {
-    let Some(site) = site() else { return };
+    let Some(site) = site_with_mock_mounts() else { return };
     let host = &site[0];
     host.shell(&format!("touch /srv/away && {NFS}"));
-    wait_for_status(host, "nas1", "it cannot be mounted: mount.nfs: Connection refused");
+    wait_for_storage_status(host, "nas1", "it cannot be mounted: mount.nfs: Connection refused");
     assert_ne!(host.run(&["touch", "/mnt/nas-1/lost"]).code, 0, "not even root writes there");
     assert_eq!(host.shell("ls -A /mnt/nas-1"), "");
 
     host.shell("rm /srv/away");
-    wait_for_status(host, "nas1", APPLIED);
+    wait_for_storage_status(host, "nas1", APPLIED);
     host.shell("test -d /srv/export/template/iso && systemctl is-enabled 'mnt-nas\\x2d1.mount'");
     host.shell("grep '^10.0.0.9:/tank /mnt/nas-1 .*nosuid,nodev' /srv/asked");
 
@@ -36,43 +36,43 @@ fn unreachable_or_hung_share_blocks_nothing() {
     host.shell(&format!("kill -STOP {server} && systemctl restart peerage"));
     host.wait_ready();
     host.shell("peerage settings set storage/local type=dir path=/mnt/local content=backup");
-    wait_for_status(host, "local", APPLIED);
+    wait_for_storage_status(host, "local", APPLIED);
     host.shell("test -d /mnt/local/dump");
-    wait_for_status(host, "nas1", "/mnt/nas-1 does not answer");
+    wait_for_storage_status(host, "nas1", "/mnt/nas-1 does not answer");
     host.shell(&format!("kill -CONT {server}"));
-    wait_for_status(host, "nas1", APPLIED);
+    wait_for_storage_status(host, "nas1", APPLIED);
 
     host.shell("peerage settings set storage/nas1 options=vers=4.2");
-    wait_for_status(host, "nas1", "still mounted with its earlier options");
+    wait_for_storage_status(host, "nas1", "still mounted with its earlier options");
     host.shell("systemctl restart 'mnt-nas\\x2d1.mount' && grep vers=4.2 /srv/asked");
-    wait_for_status(host, "nas1", APPLIED);
+    wait_for_storage_status(host, "nas1", APPLIED);
 }
 
 #[test]
 fn killed_helper_resumes_mount_and_unmount() {
-    let Some(site) = site() else { return };
+    let Some(site) = site_with_mock_mounts() else { return };
     let host = &site[0];
     let set = "peerage settings set storage/win type=cifs server=nas 'share=my $data$' path=/mnt/win username=u password=-";
     host.shell(&format!("printf wrong | {set}"));
-    wait_for_status(host, "win", "mount error(13): no Refer to it; it is not tried again");
+    wait_for_storage_status(host, "win", "mount error(13): no Refer to it; it is not tried again");
     host.shell(&format!("rm /srv/asked && touch /srv/slow && printf hunter2 | {set}"));
-    wait_for_success(host, "grep -F '//nas/my $data$ /mnt/win' /srv/asked");
+    wait_for_command_success(host, "grep -F '//nas/my $data$ /mnt/win' /srv/asked");
     host.shell("systemctl kill --signal=KILL peerage-hands && rm /srv/slow");
-    wait_for_status(host, "win", APPLIED);
+    wait_for_storage_status(host, "win", APPLIED);
     assert_eq!(host.shell("grep -rl hunter2 /etc /srv/asked | xargs stat -c '%U %a'"), "root 600");
 
     // Keep a file open on the mount, so that unmounting it fails.
     host.shell(
         "systemd-run --unit=user --property=Type=exec sh -c 'exec sleep 600 >/mnt/win/file'",
     );
-    wait_for_success(host, "test -e /srv/export/file");
+    wait_for_command_success(host, "test -e /srv/export/file");
     host.shell("peerage settings unset storage/win");
-    wait_for_status(host, "win", "it cannot be unmounted");
+    wait_for_storage_status(host, "win", "it cannot be unmounted");
 
     let slow = "#!/bin/sh\ntouch /srv/ending\nwhile test -e /srv/slow; do sleep 0.1; done\nexec umount -i $1\n";
     fs::write(host.path("/sbin/umount.fuse"), slow).unwrap();
     host.shell("touch /srv/slow && chmod +x /sbin/umount.fuse && systemctl stop user");
-    wait_for_success(host, "test -e /srv/ending");
+    wait_for_command_success(host, "test -e /srv/ending");
     host.shell("systemctl kill --signal=KILL peerage-hands && rm /srv/slow");
     let left = || host.shell("find /mnt /etc/systemd /etc/peerage -name '*win*'");
     until("nothing of it is left", LATER, left, String::is_empty);
@@ -81,7 +81,7 @@ fn killed_helper_resumes_mount_and_unmount() {
 
 #[test]
 fn storage_cannot_hide_files_or_escape_allowlist() {
-    let Some(site) = site() else { return };
+    let Some(site) = site_with_mock_mounts() else { return };
     let host = &site[0];
     host.shell("mkdir -p /mnt/full/x /mnt/disk /mnt/own && mount -t tmpfs own /mnt/own");
     host.shell("ln -s /opt /mnt/link && ln -s /opt /srv/export/template");
@@ -97,13 +97,13 @@ fn storage_cannot_hide_files_or_escape_allowlist() {
         ("disk", "type=dir path=/mnt/disk is_mountpoint=yes".into(), "nothing is mounted"),
     ] {
         host.shell(&format!("peerage settings set storage/{name} content=iso {fields}"));
-        wait_for_status(host, name, why);
+        wait_for_storage_status(host, name, why);
     }
     assert_eq!(host.shell("find /opt /mnt/disk /mnt/own -mindepth 1"), "");
 }
 
 /// Starts a one-node cluster whose allowlist permits storages in `/mnt`.
-fn site() -> Option<Site> {
+fn site_with_mock_mounts() -> Option<Site> {
     let site = Site::with_cluster(&HostKit::detect()?, 1);
     let host = &site[0];
     if host.run(&["sh", "-c", "mknod /dev/fuse c 10 229; : </dev/fuse"]).code != 0 {
@@ -122,12 +122,12 @@ fn site() -> Option<Site> {
 const APPLIED: &str = "\"why\":null";
 
 #[track_caller]
-fn wait_for_status(host: &Host, storage: &str, words: &str) {
+fn wait_for_storage_status(host: &Host, storage: &str, expected: &str) {
     let status = || host.shell(&format!("peerage settings status storage/{storage} --json"));
-    until(words, LATER, status, |status| status.contains(words));
+    until(expected, LATER, status, |status| status.contains(expected));
 }
 
 #[track_caller]
-fn wait_for_success(host: &Host, line: &str) {
+fn wait_for_command_success(host: &Host, line: &str) {
     until(line, LATER, || host.run(&["sh", "-c", line]).code, |code| *code == 0);
 }

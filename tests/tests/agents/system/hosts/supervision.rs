@@ -18,7 +18,7 @@ fn hung_or_crashed_agent_restarts_with_its_data() {
     host.shell("cd /run/systemd/system/peerage.service.d && printf '[Service]\\nWatchdogSec=3s\\n' >soon.conf");
     host.shell("systemctl daemon-reload && systemctl restart peerage");
     host.cli(&["create", DATA_CENTER]).assert_exit(0);
-    host.set("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
+    host.set_fields("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
 
     for (fatal, cause) in [
         (Signal::STOP, "Watchdog timeout"),
@@ -36,7 +36,11 @@ fn hung_or_crashed_agent_restarts_with_its_data() {
         let process = || host.unit_property("MainPID");
         until(&format!("it runs again after {fatal:?}"), LATER, process, |now| now != "0");
         host.wait_ready();
-        assert_eq!(host.fields("storages/nas1"), json!({ "server": "10.0.0.9" }), "{fatal:?}");
+        assert_eq!(
+            host.document_fields("storages/nas1"),
+            json!({ "server": "10.0.0.9" }),
+            "{fatal:?}"
+        );
         let logged = || journal_of_systemd(host);
         until("the journal says why", SOON, logged, |logged| logged.contains(cause));
     }

@@ -23,16 +23,16 @@ fn password_prompt_does_not_echo() {
     let mut dialog = Dialog::spawn(&site[1], &format!("peerage join {token}"));
     let shown = dialog.expect_prompt("[y/N]");
     assert!(shown.contains(DATA_CENTER), "it shows what is joined: {shown}");
-    dialog.answer("y");
+    dialog.send_line("y");
     dialog.expect_prompt("Password");
-    dialog.answer(password);
+    dialog.send_line(password);
     let shown = dialog.expect_exit(0);
     assert!(!shown.contains(password), "{shown}");
     site.wait_all_alive();
 
     let mut dialog = Dialog::spawn(&site[1], "peerage settings set credentials/db value=-");
     dialog.expect_prompt("value: ");
-    dialog.answer("hunter2");
+    dialog.send_line("hunter2");
     assert!(!dialog.expect_exit(0).contains("hunter2"));
     let kept = site[1]
         .cli(&["settings", "get", "credentials/db", "--reveal", "--json"])
@@ -45,7 +45,7 @@ fn password_prompt_does_not_echo() {
 struct Dialog {
     command: Child,
     input: ChildStdin,
-    shown: Arc<Mutex<String>>,
+    transcript: Arc<Mutex<String>>,
 }
 
 impl Dialog {
@@ -64,17 +64,17 @@ impl Dialog {
                 screen.lock().unwrap().push_str(&String::from_utf8_lossy(&bytes[..length]));
             }
         });
-        Self { command, input, shown }
+        Self { command, input, transcript: shown }
     }
 
     /// Waits until the output contains the given prompt, and returns all output.
     #[track_caller]
-    fn expect_prompt(&self, words: &str) -> String {
-        let shown = || self.shown.lock().unwrap().clone();
-        until(&format!("it asks {words:?}"), SOON, shown, |shown| shown.contains(words))
+    fn expect_prompt(&self, prompt: &str) -> String {
+        let shown = || self.transcript.lock().unwrap().clone();
+        until(&format!("it asks {prompt:?}"), SOON, shown, |shown| shown.contains(prompt))
     }
 
-    fn answer(&mut self, line: &str) {
+    fn send_line(&mut self, line: &str) {
         writeln!(self.input, "{line}").unwrap();
     }
 
@@ -82,7 +82,7 @@ impl Dialog {
     #[track_caller]
     fn expect_exit(mut self, code: i32) -> String {
         let ended = wait_with_timeout(&mut self.command, LATER);
-        let shown = self.shown.lock().unwrap().clone();
+        let shown = self.transcript.lock().unwrap().clone();
         assert_eq!(ended.and_then(|status| status.code()), Some(code), "{shown}");
         shown
     }

@@ -17,7 +17,7 @@ pub(crate) struct Writer {
     prefix: String,
     acknowledged: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
-    writing: JoinHandle<()>,
+    thread: JoinHandle<()>,
 }
 
 impl Writer {
@@ -38,7 +38,7 @@ impl Writer {
                 thread::sleep(WRITE_INTERVAL);
             }
         });
-        Self { prefix: prefix.to_owned(), acknowledged, stop, writing }
+        Self { prefix: prefix.to_owned(), acknowledged, stop, thread: writing }
     }
 
     /// Waits until `more` further writes are acknowledged.
@@ -52,7 +52,7 @@ impl Writer {
     /// Stops the writer and returns the acknowledged paths.
     pub(crate) fn stop(self) -> Vec<String> {
         self.stop.store(true, Ordering::Relaxed);
-        self.writing.join().expect("a writer does not panic");
+        self.thread.join().expect("a writer does not panic");
         let acknowledged = self.acknowledged.load(Ordering::Relaxed);
         (0..acknowledged).map(|number| format!("{}/{number}", self.prefix)).collect()
     }
