@@ -151,10 +151,10 @@ fn format_network_path(member: &Member) -> String {
     if member.state == MemberState::Alive && member.path == "-" {
         return NOT_MEASURED.to_owned();
     }
-    let mut terms = vec![or_unknown(Some(&member.path)).to_owned()];
-    terms.extend(member.link.clone());
-    terms.extend(member.rtt_ms.map(|rtt_ms| format!("{rtt_ms:.1}ms")));
-    terms.join(" ")
+    let mut parts = vec![or_unknown(Some(&member.path)).to_owned()];
+    parts.extend(member.link.clone());
+    parts.extend(member.rtt_ms.map(|rtt_ms| format!("{rtt_ms:.1}ms")));
+    parts.join(" ")
 }
 
 /// Prints the member list again whenever it changes. Changes to ages and latencies alone do not

@@ -66,8 +66,8 @@ pub enum FilterError {
 /// Parses a log filter.
 fn parse_filter(filter: &str) -> Result<Targets, FilterError> {
     let is_level = |word: &str| word.is_empty() || word.parse::<LevelFilter>().is_ok();
-    let message = filter.split(',').map(str::trim).filter(|part| !part.contains('='));
-    for word in message {
+    let bare_words = filter.split(',').map(str::trim).filter(|part| !part.contains('='));
+    for word in bare_words {
         if !is_level(word) {
             return Err(FilterError::NoLevel(word.to_owned()));
         }

@@ -155,7 +155,8 @@ impl SlotPool {
     fn acquire_slot(self: &Arc<Self>, source: Source) -> Option<PreauthPermit> {
         let mut state = self.lock();
         let taken = state.slots.take(source)?;
-        if let Some(end) = taken.instead_of.and_then(|permit| state.cancel_tokens.remove(&permit)) {
+        if let Some(end) = taken.instead_of.and_then(|slot_id| state.cancel_tokens.remove(&slot_id))
+        {
             end.cancel();
         }
         let eviction_token = CancellationToken::new();
@@ -268,11 +269,11 @@ mod tests {
     async fn preauth_limit_counts_connection_until_authenticated_or_freed() {
         let limiter = PreauthLimiter::new();
         let enter = || limiter.admit_handshake(test_ip(1), || false).map(|(_, guard)| guard);
-        let mut guard: Vec<_> = (0..OPEN_CROWDED).map(|_| enter().unwrap()).collect();
+        let mut guards: Vec<_> = (0..OPEN_CROWDED).map(|_| enter().unwrap()).collect();
         assert!(enter().is_none(), "their places are given up, and their connections are there");
-        guard[0].mark_authenticated();
-        let in_quic = guard[1].clone();
-        guard.drain(..2);
+        guards[0].mark_authenticated();
+        let in_quic = guards[1].clone();
+        guards.drain(..2);
         let one_more = enter();
         assert!(one_more.is_some() && enter().is_none(), "one is proven, one is in QUIC");
         drop(in_quic);

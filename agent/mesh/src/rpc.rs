@@ -79,8 +79,8 @@ impl Mesh {
 
     /// Returns whether a connected peer responds in time. A rejection counts as a response.
     pub async fn is_responsive(&self, peer: NodeId, time_limit: Duration) -> bool {
-        let sent = self.request(peer, StreamKind::Clock, &[], time_limit).await;
-        !matches!(sent, Err(RpcError::NotConnected | RpcError::NoAnswer))
+        let result = self.request(peer, StreamKind::Clock, &[], time_limit).await;
+        !matches!(result, Err(RpcError::NotConnected | RpcError::NoAnswer))
     }
 
     /// Returns the direct or relayed path for a connection's remote address. The address alone is

@@ -48,11 +48,11 @@ impl OwnAddresses {
         let is_same =
             !is_trial && self.chosen.iter().eq(current_links.iter().map(|link| &link.address));
         let to_spec = |address: &String| {
-            let current_links = current_links.iter().find(|link| link.address == *address);
+            let current_link = current_links.iter().find(|link| link.address == *address);
             RequestedLink {
                 address: address.clone(),
-                priority: current_links.map(|link| link.priority),
-                name: current_links.and_then(|link| link.name.clone()),
+                priority: current_link.map(|link| link.priority),
+                name: current_link.and_then(|link| link.name.clone()),
             }
         };
         (!is_same && !self.chosen.is_empty())

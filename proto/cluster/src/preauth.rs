@@ -385,7 +385,7 @@ mod tests {
     /// address can release its slot immediately and still keep the connection open by faking a long
     /// round trip.
     #[test]
-    fn quarter_of_connections_triggers_address_validation() {
+    fn address_validation_starts_at_a_quarter_of_the_connection_limit() {
         let mut handshakes = HandshakeLimiter::new(millis(0));
         for n in 0..OPEN_MAX / 4 {
             assert!(!handshakes.needs_address_validation(source(9_000)), "{n}");

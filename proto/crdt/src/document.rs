@@ -567,8 +567,8 @@ impl Document {
     /// Returns the newest change that is not fully superseded, or the newest of all if there is
     /// none.
     pub fn latest(&self) -> Option<&SignedChange> {
-        let mut tracked = self.history.values().rev();
-        let held = tracked.find(|tracked| tracked.storage_role() != Role::History);
+        let mut newest_first = self.history.values().rev();
+        let held = newest_first.find(|tracked| tracked.storage_role() != Role::History);
         held.or_else(|| self.history.values().next_back()).map(|tracked| &tracked.change)
     }
 

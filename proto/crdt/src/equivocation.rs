@@ -27,7 +27,7 @@ impl Replica {
     /// different changes with one sequence number. Also records any equivocation proof that the
     /// change carries.
     pub(super) fn detect_equivocation(&mut self, change: &SignedChange) {
-        if let Some((proof, _)) = change.equivocating_heads() {
+        if let Some((proof, _)) = change.decode_equivocation_proof() {
             self.equivocators.entry(proof.dot.writer.node).or_insert(proof.dot.seq);
         }
         let Dot { writer, seq } = change.dot;

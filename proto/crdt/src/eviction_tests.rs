@@ -164,20 +164,20 @@ fn change_after_a_gap_affects_the_digest() {
 fn run_gc_round(nodes: &mut [&mut Replica]) -> GcCertificate {
     let current = nodes.iter().map(|node| node.node_id()).collect();
     let members = Membership { current, ..Membership::default() };
-    let round = nodes[0].propose_gc(
+    let proposal = nodes[0].propose_gc(
         &members,
         nodes[0].durable_vector(),
         &BTreeSet::new(),
         true,
         time_at_ms(9000),
     );
-    let round = round.expect("there is something to forget");
+    let proposal = proposal.expect("there is something to forget");
     let consents = nodes.iter_mut().map(|node| {
-        let ack = node.ack_gc(&round).expect("it holds the same");
+        let ack = node.ack_gc(&proposal).expect("it holds the same");
         (node.node_id(), ack)
     });
     let consents = consents.collect();
-    GcCertificate { cut: round, consents }
+    GcCertificate { cut: proposal, consents }
 }
 
 fn apply_gc(node: &mut Replica, certificate: &GcCertificate) {

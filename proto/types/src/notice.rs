@@ -240,12 +240,12 @@ mod tests {
 
     #[test]
     fn shared_notices_round_trip_within_the_limit() {
-        let notices = |n: usize| SharedNotice::new(NoticeKind::Disk, &"\"".repeat(n));
+        let notice = |n: usize| SharedNotice::new(NoticeKind::Disk, &"\"".repeat(n));
         assert_eq!(
-            SharedNotice::decode_list(&SharedNotice::encode_list(&[notices(3)], 100).unwrap()),
-            [notices(3)]
+            SharedNotice::decode_list(&SharedNotice::encode_list(&[notice(3)], 100).unwrap()),
+            [notice(3)]
         );
-        let many = vec![notices(1000); 20];
+        let many = vec![notice(1000); 20];
         let text = SharedNotice::encode_list(&many, 2000).unwrap();
         assert!(text.len() <= 2000);
         assert_eq!(

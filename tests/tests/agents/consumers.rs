@@ -59,8 +59,8 @@ fn kill_process(pid: i32) {
 
 #[track_caller]
 fn wait_for_apply_error(agent: &Agent, path: &str, expected: &str) {
-    let output = || agent.reason_not_applied(path).to_string();
-    until(&format!("{path} fails with {expected}"), LATER, output, |why| why.contains(expected));
+    let reason = || agent.reason_not_applied(path).to_string();
+    until(&format!("{path} fails with {expected}"), LATER, reason, |why| why.contains(expected));
 }
 
 #[test]
@@ -285,7 +285,7 @@ fn template_failure_on_one_node_is_reported_and_keeps_old_file() {
     let fleet = Fleet::create(10);
     let allowlist =
         format!("{CONF}[command.check]\nrun = ['sh', '-c', '! test -e DIR/broken', '{{file}}']\n");
-    let _helper = Vec::from_iter(fleet.iter().map(|agent| {
+    let _helpers = Vec::from_iter(fleet.iter().map(|agent| {
         HelperProcess::start_for_agent(agent, &expand_dir_placeholder(agent, &allowlist))
     }));
     fleet[0].set_fields("app/web", json!({"port": 80}));

@@ -158,10 +158,10 @@ mod system {
             let seen = || agent.status()["members"]["down"].clone();
             until("it misses all others", LATER, seen, |down| *down == 2);
             let other = if agent.name() == "pve-1" { "pve-2" } else { "pve-1" };
-            let output = member_message(agent, other);
+            let message = member_message(agent, other);
             assert!(
-                ["peerage invite", "peerage reconnect TOKEN"].iter().all(|w| output.contains(w)),
-                "{output}"
+                ["peerage invite", "peerage reconnect TOKEN"].iter().all(|w| message.contains(w)),
+                "{message}"
             );
         }
         fleet[2].set_fields("storages/nas2", json!({"x": 2}));

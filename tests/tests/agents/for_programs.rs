@@ -137,7 +137,7 @@ mod system {
             assert_eq!(answer.status, 200);
             answer.body.as_str().unwrap().to_owned()
         };
-        let has_line = |line: &str| scraped().lines().any(|output| output == line);
+        let has_line = |line: &str| scraped().lines().any(|scraped_line| scraped_line == line);
         for line in [
             "peerage_members{state=\"alive\"} 2",
             "peerage_members_in_sync 2",

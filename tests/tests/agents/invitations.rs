@@ -114,9 +114,9 @@ fn agent_removes_token_from_cmdline_and_environ() {
             other => Err(other.to_owned()),
         });
         for file in ["cmdline", "environ"] {
-            let output = fs::read(format!("/proc/{}/{file}", agent.pid())).unwrap();
-            let output = String::from_utf8_lossy(&output).into_owned();
-            assert!(!output.contains("peerage1-"), "{file}: {output}");
+            let content = fs::read(format!("/proc/{}/{file}", agent.pid())).unwrap();
+            let content = String::from_utf8_lossy(&content).into_owned();
+            assert!(!content.contains("peerage1-"), "{file}: {content}");
         }
         // An identity reset makes the agent re-execute itself. That must still work after it
         // removed the token from its arguments.

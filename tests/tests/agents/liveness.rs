@@ -98,7 +98,7 @@ fn failure_is_reported_once_per_node_with_reason() {
     for (agent, before) in fleet.iter().zip(&before[1..]) {
         let messages = event_messages(agent, "pve-1").split_off(*before);
         let downs: Vec<_> =
-            messages.iter().filter(|messages| messages.starts_with("pve-1 down: ")).collect();
+            messages.iter().filter(|message| message.starts_with("pve-1 down: ")).collect();
         assert_eq!(downs.len(), 1, "{messages:?}");
         // One member detects the failure. The others learn of it by gossip or detect it
         // concurrently.
@@ -121,7 +121,7 @@ fn one_second_freeze_causes_no_false_positive() {
     let fleet = Fleet::create(5);
     let downs = || -> Vec<String> {
         let messages = fleet.iter().flat_map(|agent| event_messages(agent, ""));
-        messages.filter(|messages| messages.contains(" down: ")).collect()
+        messages.filter(|message| message.contains(" down: ")).collect()
     };
     let mut freezes = Freezes::new(fleet.len(), FREEZE_MAX);
     while freezes.remaining() > 0 {

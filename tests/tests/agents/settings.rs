@@ -274,12 +274,12 @@ fn applied_batch_is_atomic_on_other_nodes() {
                 watch.next(SOON).unwrap_or_else(|| panic!("{i} of round {round} was not reported"));
             assert_eq!(event.data["set"]["n"], round);
             if i == 0 {
-                let second_edit = fleet[1].documents();
+                let documents = fleet[1].documents();
                 assert!(
-                    second_edit.as_array().unwrap().iter().all(|d| d["fields"]["n"] == round),
+                    documents.as_array().unwrap().iter().all(|d| d["fields"]["n"] == round),
                     "{event:?}"
                 );
-                assert_eq!(second_edit.as_array().unwrap().len(), MANY);
+                assert_eq!(documents.as_array().unwrap().len(), MANY);
             }
         }
     }
@@ -293,8 +293,8 @@ fn history_lists_writers_and_revert_restores() {
     fleet[1].set_fields("a/b", json!({"x": 2, "y": 3}));
     fleet.wait_for_fields("a/b", &json!({"x": 2, "y": 3}));
     let history = fleet[0].run_cli(&["settings", "history", "a/b", "--json"]).assert_exit(0).json();
-    let output: Vec<_> = (0..2).map(|i| (&history[i]["writer"], &history[i]["set"]["x"])).collect();
-    assert_eq!(output, [(&json!("pve-2"), &json!(2)), (&json!("pve-1"), &json!(1))]);
+    let writes: Vec<_> = (0..2).map(|i| (&history[i]["writer"], &history[i]["set"]["x"])).collect();
+    assert_eq!(writes, [(&json!("pve-2"), &json!(2)), (&json!("pve-1"), &json!(1))]);
 
     let first = history[1]["stamp"].as_str().unwrap();
     fleet[0].run_cli(&["settings", "revert", "a/b", first]).assert_exit(0);
@@ -363,8 +363,8 @@ fn edits_to_different_fields_both_survive() {
     fleet.wait_for_fields("a/b", &json!({"x": 0, "y": 0}));
     edit_concurrently(
         &mut fleet,
-        |first_edit| first_edit.set_fields("a/b", json!({"x": 1})),
-        |second_edit| second_edit.set_fields("a/b", json!({"y": 2})),
+        |agent| agent.set_fields("a/b", json!({"x": 1})),
+        |agent| agent.set_fields("a/b", json!({"y": 2})),
     );
     fleet.wait_for_fields("a/b", &json!({"x": 1, "y": 2}));
     fleet.wait_converged();
@@ -378,8 +378,8 @@ fn conflict_is_visible_everywhere_until_resolved() {
     fleet.wait_for_fields("a/b", &json!({"x": 0}));
     edit_concurrently(
         &mut fleet,
-        |first_edit| first_edit.set_fields("a/b", json!({"x": "here"})),
-        |second_edit| second_edit.set_fields("a/b", json!({"x": "there", "y": 1})),
+        |agent| agent.set_fields("a/b", json!({"x": "here"})),
+        |agent| agent.set_fields("a/b", json!({"x": "there", "y": 1})),
     );
     fleet.wait_converged();
     // The edits are sequential in time, so the later timestamp wins on every node.

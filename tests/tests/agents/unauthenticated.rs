@@ -50,8 +50,8 @@ fn assert_agent_withstands_attack(attack: Attack, sources: usize) {
     // Attack all seeds listed in the Join Information.
     let attackers = [0, 1].map(|index| RunningAttack::start(attack, sources, &fleet[index]));
     let enough = CONNECTIONS.max(sources as u64);
-    for attackers in &attackers {
-        until("it is under way", LATER, || attackers.connection_count(), |begun| *begun >= enough);
+    for attacker in &attackers {
+        until("it is under way", LATER, || attacker.connection_count(), |begun| *begun >= enough);
     }
 
     let newcomer = Agent::start("pve-3");

@@ -47,8 +47,8 @@ pub(super) fn crate_local_paths(text: &str) -> Vec<Name> {
     let mut leaves = Vec::new();
     for head in ["crate::", "super::", "self::"] {
         for (at, _) in text.match_indices(head) {
-            let prefix = text[..at].chars().next_back();
-            if !prefix.is_some_and(|c| c.is_alphanumeric() || c == '_' || c == ':') {
+            let previous_char = text[..at].chars().next_back();
+            if !previous_char.is_some_and(|c| c.is_alphanumeric() || c == '_' || c == ':') {
                 parse_use_tree(&mut text[at..].chars().peekable(), &[], &mut leaves);
             }
         }

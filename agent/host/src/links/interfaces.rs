@@ -287,11 +287,8 @@ nonsense
 ";
         let ipv6_flags = parse_ipv6_flags(table);
         let addresses_found = ["fd00::aa", "fd00::bb", "fd00::1", "2001:db8::7"].map(|ip| {
-            let addresses_found = test_address(ip, "eth0", 2);
-            HostAddress {
-                flags: ipv6_flags.get(&addresses_found.ip).copied().unwrap_or(0),
-                ..addresses_found
-            }
+            let address = test_address(ip, "eth0", 2);
+            HostAddress { flags: ipv6_flags.get(&address.ip).copied().unwrap_or(0), ..address }
         });
         assert_eq!(
             ranked_ip_strings(addresses_found.into()),

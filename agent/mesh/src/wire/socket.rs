@@ -390,8 +390,8 @@ mod tests {
         tokio::task::yield_now().await;
         let dead = closed_port_address(Ipv4Addr::LOCALHOST);
         send_packet(&socket, dead, b"is anybody there?");
-        let reports = tokio::time::timeout(BOUND, reports.recv()).await.expect("it is reported");
-        assert_eq!(reports.unwrap(), dead);
+        let report = tokio::time::timeout(BOUND, reports.recv()).await.expect("it is reported");
+        assert_eq!(report.unwrap(), dead);
         assert!(!reader.is_finished(), "there is nothing to read");
         reader.abort();
     }

@@ -321,9 +321,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn name_lookups_are_limited() {
-        let (zone, resolver) = (Zone::default(), (1..=16).map(|n| format!("host-{n}.lan:4747")));
-        let resolver: Vec<Address> = resolver.map(|name| name.parse().unwrap()).collect();
-        let (found, _) = run_dial_back(&resolver, "127.0.0.1:4747", &zone, &[]).await;
+        let (zone, names) = (Zone::default(), (1..=16).map(|n| format!("host-{n}.lan:4747")));
+        let names: Vec<Address> = names.map(|name| name.parse().unwrap()).collect();
+        let (found, _) = run_dial_back(&names, "127.0.0.1:4747", &zone, &[]).await;
         assert!(found.is_err());
         assert_eq!(zone.lookup_count(), NAMES_MAX);
     }

@@ -257,8 +257,8 @@ where
     let sending = async {
         let (floor, is_whole) = (ours.floor, ours.floor > theirs.floor);
         let outgoing = replica.read(move |replica| {
-            let confirm_watermark = replica.stored_gc_watermark().version() == floor;
-            confirm_watermark.then(|| match is_whole {
+            let is_same_watermark = replica.stored_gc_watermark().version() == floor;
+            is_same_watermark.then(|| match is_whole {
                 true => (replica.snapshot(), true),
                 false => {
                     let seen = &theirs.vector;

@@ -62,7 +62,7 @@ async fn apply_documents(
         outcomes
             .iter_mut()
             .zip(&would)
-            .for_each(|(outcomes, would)| outcomes.changed = would.is_some());
+            .for_each(|(outcome, would)| outcome.changed = would.is_some());
         let planned = |change: &SignedChange| planned_change(replica, change, &viewer);
         let changes: Vec<_> = would.iter().flatten().map(planned).collect();
         Ok::<_, ApiError>((outcomes, changes))
@@ -92,14 +92,14 @@ fn summarize_outcomes(
     wait: WaitOutcome,
     visibility: &VisibilityFilter,
 ) -> Applied {
-    let changes = || outcomes.iter().filter(|outcomes| outcomes.changed);
-    let removed = changes().filter(|outcomes| outcomes.removed).count();
+    let changes = || outcomes.iter().filter(|outcome| outcome.changed);
+    let removed = changes().filter(|outcome| outcome.removed).count();
     Applied {
         changed: changes().count() - removed,
         unchanged: outcomes.len() - changes().count(),
         removed,
         paths: changes()
-            .map(|outcomes| reported_path(&outcomes.path, outcomes.removed, visibility))
+            .map(|outcome| reported_path(&outcome.path, outcome.removed, visibility))
             .collect(),
         changes: Vec::new(),
         dry_run,

@@ -43,7 +43,7 @@ impl Serve<ListAuditEntries> for Agent {
         let now_ms = self.now_ms();
         let since_ms = request.since.ms(now_ms);
         let look = membership.replica.read(move |replica| {
-            let log = AuditScope::of(replica, id, since_ms, now_ms)
+            let scope = AuditScope::of(replica, id, since_ms, now_ms)
                 .with_signers(unadmitted_signers(replica));
             let is_meant = |change: &&SignedChange| {
                 below.as_ref().is_none_or(|below| change.path.is_at_or_below(below))
@@ -51,7 +51,7 @@ impl Serve<ListAuditEntries> for Agent {
             let is_in_force = |change: &SignedChange| {
                 replica.document(&change.path).is_some_and(|document| document.is_in_force(change))
             };
-            let changes = log.changes(replica).filter(is_meant);
+            let changes = scope.changes(replica).filter(is_meant);
             let look = changes.map(|change| (change.clone(), is_in_force(change)));
             look.collect::<Vec<(SignedChange, bool)>>()
         });
@@ -277,28 +277,29 @@ impl NodeRevert {
         replica: &Replica,
         visibility: &VisibilityFilter,
     ) -> ApiResult<RevertPreview> {
-        let log = self.audit_scope(replica);
+        let scope = self.audit_scope(replica);
         let (mut report, mut edits) = (RevertReport::default(), Edits::new());
-        for (path, UndoPlan { set, unset, lost }) in log.undo_plans(replica, self.below.as_ref()) {
+        for (path, UndoPlan { set, unset, lost }) in scope.undo_plans(replica, self.below.as_ref())
+        {
             visibility.authorize_indirect_write(path)?;
             report.add_document(path, set.keys(), unset.iter(), lost.iter(), visibility);
             edits.push((path.clone(), Edit { set, unset, ..Edit::default() }));
         }
         secrets::check_revert_of_secrets(replica, edits, WriteOptions::for_revert(visibility))?;
         let roster = &visibility.policy.roster;
-        let admitted = log.changes(replica).filter(|change| is_admission(change));
+        let admitted = scope.changes(replica).filter(|change| is_admission(change));
         let admitted = admitted.filter_map(|change| parse_record_id::<NodeId>(change, "@member/"));
         let mut members: Vec<_> =
             admitted.filter(|id| *id != self.id && roster.is_current(id)).collect();
         members.sort_unstable();
         members.dedup();
-        Ok((report, self.open_invites(&log, replica, visibility), members))
+        Ok((report, self.open_invites(&scope, replica, visibility), members))
     }
 
     /// Returns the invitations that the node issued and that are still valid.
     fn open_invites(
         &self,
-        log: &AuditScope,
+        scope: &AuditScope,
         replica: &Replica,
         visibility: &VisibilityFilter,
     ) -> Vec<InviteId> {
@@ -309,7 +310,7 @@ impl NodeRevert {
         {
             return Vec::new();
         }
-        let issued = log.changes(replica).filter(|change| change.set.contains_key("terms"));
+        let issued = scope.changes(replica).filter(|change| change.set.contains_key("terms"));
         let issued = issued.filter_map(|change| parse_record_id::<InviteId>(change, "@invite/"));
         let is_its = |id: &InviteId| {
             let issuer = roster.invite(id).and_then(InviteRecord::issuer);
@@ -324,11 +325,11 @@ impl NodeRevert {
         replica: &Replica,
         visibility: &VisibilityFilter,
     ) -> ApiResult<Edits> {
-        let log = self.audit_scope(replica);
+        let scope = self.audit_scope(replica);
         let revoking = |id| (invite_path(&id), Roster::revoke_edit());
-        let invites = self.open_invites(&log, replica, visibility);
+        let invites = self.open_invites(&scope, replica, visibility);
         let mut edits: Edits = invites.into_iter().map(revoking).collect();
-        let mut settings = log.undo_edits(replica, self.below.as_ref(), edits.len());
+        let mut settings = scope.undo_edits(replica, self.below.as_ref(), edits.len());
         approval::truncate_to_fit_commit(&mut settings, edits.len());
         settings.iter().try_for_each(|(path, _)| visibility.authorize_indirect_write(path))?;
         edits.extend(secrets::encrypt_secrets(

@@ -29,11 +29,10 @@ impl Agent {
     /// Returns a revision string that changes whenever settings, membership, member states,
     /// permissions or guests do. Continuous measurements such as load do not affect it.
     pub fn state_revision(&self) -> String {
-        let replica_progress =
-            self.node.membership().map(|m| m.replica.progress().borrow().digest.clone());
-        let replica_progress = replica_progress.as_deref().unwrap_or("-");
+        let digest = self.node.membership().map(|m| m.replica.progress().borrow().digest.clone());
+        let digest = digest.as_deref().unwrap_or("-");
         let guests = *self.guests.changes().borrow();
-        format!("{}-{}-{guests}-{replica_progress}", self.node.boot(), self.node.events().count())
+        format!("{}-{}-{guests}-{digest}", self.node.boot(), self.node.events().count())
     }
 }
 

@@ -47,10 +47,10 @@ async fn list_documents(node: &Node, request: ListDocuments) -> ApiResult<List<D
     if let Some(at) = request.at {
         let (now_ms, roster) = (node.now().wall_ms, membership.roster());
         let at_ms = at.ms(now_ms);
-        let snapshot =
+        let read_documents =
             move |replica: &Replica| documents_at(replica, &roster, &request.prefix, at_ms, now_ms);
         return Ok(List::from_vec(
-            membership.replica.read(snapshot).await.map_err(write_error_to_api)?,
+            membership.replica.read(read_documents).await.map_err(write_error_to_api)?,
         ));
     }
     let snapshot =
@@ -133,9 +133,9 @@ async fn get_document(node: &Node, request: GetDocument) -> ApiResult<Lazy<Stamp
     let path = Path::setting(&request.path).map_err(|e| bad_name_error(&e))?;
     let membership = require_membership(node)?;
     let roster = membership.roster();
-    let snapshot =
+    let document =
         membership.replica.read(move |replica| document_to_api(replica, roster, path, request));
-    snapshot.await.map_err(write_error_to_api)?
+    document.await.map_err(write_error_to_api)?
 }
 
 /// Returns a document's current state, or its state right after an earlier change.
@@ -466,10 +466,10 @@ async fn get_document_history(node: &Node, request: GetHistory) -> ApiResult<Lis
     let path = Path::setting(&request.path).map_err(|e| bad_name_error(&e))?;
     let membership = require_membership(node)?;
     let roster = membership.roster();
-    let snapshot = membership
+    let history = membership
         .replica
         .read(move |replica| document_history(replica, roster, &path, &request.path));
-    snapshot.await.map_err(write_error_to_api)?
+    history.await.map_err(write_error_to_api)?
 }
 
 /// Returns a document's history, newest first.
@@ -586,14 +586,14 @@ pub(super) struct DocumentFragment {
 impl DocumentFragment {
     /// Returns the document's fields that come from this change, with their values.
     fn fields(&self) -> impl Iterator<Item = (&Field, &Value)> {
-        let fragment = |field: &Field| {
+        let is_included = |field: &Field| {
             self.field_subset.as_ref().is_none_or(|only| only.binary_search(field).is_ok())
         };
         let all = match self.change.trial.as_ref().filter(|_| self.is_expired_trial) {
             Some(trial) => &trial.before,
             None => &self.change.set,
         };
-        all.iter().filter(move |(field, _)| fragment(field))
+        all.iter().filter(move |(field, _)| is_included(field))
     }
 
     /// Returns the memory used by the field names, in bytes.

@@ -76,13 +76,13 @@ fn client_address(address: IpAddr, proxies: &[IpAddr], headers: &HeaderMap) -> I
     let mut client = address.to_canonical();
     let lines = headers.get_all("x-forwarded-for").into_iter().filter_map(|v| v.to_str().ok());
     let forwarded: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
-    for forwarded in forwarded.into_iter().rev() {
+    for hop in forwarded.into_iter().rev() {
         if !proxies.contains(&client) {
             break;
         }
         // Some proxies include the port.
-        let bare = forwarded.trim_matches(['[', ']']).parse::<IpAddr>().ok();
-        let Some(next) = bare.or_else(|| Some(forwarded.parse::<SocketAddr>().ok()?.ip())) else {
+        let bare = hop.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+        let Some(next) = bare.or_else(|| Some(hop.parse::<SocketAddr>().ok()?.ip())) else {
             break;
         };
         client = next.to_canonical();

@@ -55,7 +55,7 @@ impl CredentialUnits {
             at: request.unit.clone(),
             stamp: outcome.as_ref().ok().map(Stamp::to_string),
             why: match outcome {
-                Ok(outcome) if Some(*outcome) == stamp => None,
+                Ok(delivered) if Some(*delivered) == stamp => None,
                 Ok(_) => Some("the unit keeps what it got until it is started again".to_owned()),
                 Err(why) => Some(format!("the unit waits: {why}")),
             },

@@ -96,7 +96,7 @@ impl MirrorStatus {
 type MirrorResult = Result<Option<Stamp>, Arc<str>>;
 
 impl Mirror {
-    /// Creates a mirror. It writes nothing until it is [run](Self::run).
+    /// Creates a mirror. It writes nothing until [`Self::keep_in_sync`] runs.
     pub(super) fn new(mirror_config: MirrorConfig) -> Self {
         let (rounds, _) = watch::channel(());
         Self {
@@ -144,7 +144,7 @@ impl Mirror {
 
     /// Keeps the directory in sync with the settings. A node that leaves its cluster keeps the last
     /// files until it joins another, because its programs may need them.
-    pub(super) async fn run(self, node: Arc<Node>, rights: Rights) {
+    pub(super) async fn keep_in_sync(self, node: Arc<Node>, rights: Rights) {
         let mut memberships = node.watch_membership();
         loop {
             let membership = memberships.borrow_and_update().clone();

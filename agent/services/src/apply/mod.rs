@@ -102,7 +102,7 @@ impl Programs {
         dispatches: mpsc::Receiver<Message>,
     ) {
         if let Some(mirror) = self.mirror.clone() {
-            tokio::spawn(mirror.run(node.clone(), rights.clone()));
+            tokio::spawn(mirror.keep_in_sync(node.clone(), rights.clone()));
         }
         if let Some(socket) = self.credentials.clone() {
             tokio::spawn(credentials::serve_credentials(

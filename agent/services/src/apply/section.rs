@@ -103,10 +103,7 @@ pub(super) async fn apply_section(
 /// the host has none.
 async fn publish_host_key(membership: &Membership) -> Result<(), String> {
     let key = tokio::fs::read_to_string(HOST_KEY).await.ok().and_then(|line| HostKey::read(&line));
-    let published = membership
-        .roster()
-        .member(&membership.me)
-        .and_then(|checkpoint_key| checkpoint_key.host_key);
+    let published = membership.roster().member(&membership.me).and_then(|member| member.host_key);
     let Some(key) = key.filter(|key| published != Some(*key)) else { return Ok(()) };
     let (record, edit) = (member_path(&membership.me), key.publish_edit(rand::random()));
     let written = membership.replica.write(record, edit, Actor::agent(), false).await;

@@ -127,7 +127,7 @@ async fn fetch_reverted_field_values(
     reverted: &[RevertedDocument],
 ) -> BTreeMap<String, Fields> {
     let reverted: BTreeMap<_, _> =
-        reverted.iter().map(|reverted| (&reverted.path, reverted)).collect();
+        reverted.iter().map(|document| (&document.path, document)).collect();
     let changed = |Document { path, mut fields, .. }| {
         let RevertedDocument { set, unset, .. } = reverted.get(&path)?;
         fields.retain(|field, _| set.contains(field) || unset.contains(field));

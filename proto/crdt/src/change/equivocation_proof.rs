@@ -40,7 +40,7 @@ impl Change {
     }
 
     /// Returns the signed heads of the two changes that this change claims have the same dot.
-    pub(crate) fn equivocating_heads(&self) -> Option<(SignedHead, SignedHead)> {
+    pub(crate) fn decode_equivocation_proof(&self) -> Option<(SignedHead, SignedHead)> {
         let bytes = self.evidence_bytes(EQUIVOCATION_FIELD)?;
         codec::decode(&bytes, bytes.len()).ok()
     }
@@ -67,7 +67,7 @@ impl Change {
         };
         self.set.len() == 1
             && (self.evidence_bytes(QUOTED_FIELD).is_some_and(quotes)
-                || self.equivocating_heads().is_some_and(proves))
+                || self.decode_equivocation_proof().is_some_and(proves))
     }
 
     fn evidence_bytes(&self, field: &str) -> Option<Vec<u8>> {

@@ -138,7 +138,7 @@ impl<R> Group<R> {
         let outgoing = [send, notify, ended];
         self.replies.is_empty()
             && commit.is_empty()
-            && outgoing.iter().all(|outgoing| outgoing.is_empty())
+            && outgoing.iter().all(|changes| changes.is_empty())
     }
 }
 
@@ -457,8 +457,8 @@ impl<R> WritePipeline<R> {
         let news = failed.outputs.notify.iter().chain(&gathered.outputs.notify);
         self.undelivered_notifications = Some(news.map(|change| change.dot).collect());
         (self.resynced_replica, self.has_failed) = (None, true);
-        let resync = self.resyncs.drain(..).map(|resync| resync.reply);
-        failed.replies.into_iter().chain(gathered.replies).chain(resync).collect()
+        let resync_replies = self.resyncs.drain(..).map(|resync| resync.reply);
+        failed.replies.into_iter().chain(gathered.replies).chain(resync_replies).collect()
     }
 
     /// Replaces the replica with one reloaded from disk after a failed commit. Returns the stored

@@ -237,7 +237,7 @@ impl TotpState {
 
     /// Returns the edit that disables TOTP.
     pub fn disable_edit(&self) -> Edit {
-        let claims = self.claims.keys().map(|claims| parse_field(claims));
+        let claims = self.claims.keys().map(|name| parse_field(name));
         Edit { unset: claims.chain([Self::key_field()]).collect(), ..Edit::default() }
     }
 }

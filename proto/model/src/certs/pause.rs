@@ -35,7 +35,7 @@ pub enum CaRequestKind {
 impl CaRequestKind {
     /// Returns the edit that records a pause of this request kind for an account, starting at
     /// `at_ms`.
-    pub(super) fn pause_edit(
+    pub(super) fn edit_recording_pause(
         self,
         (account, directory): (&str, &str),
         at_ms: u64,

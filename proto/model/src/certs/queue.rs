@@ -196,7 +196,7 @@ impl Fleet {
         message: &str,
     ) -> Option<(Path, Edit)> {
         let directory = &self.catalog.account(account).ok()?.directory;
-        kind.pause_edit((account, directory), self.now_ms, wait, message)
+        kind.edit_recording_pause((account, directory), self.now_ms, wait, message)
     }
 
     /// Returns the end of the latest pause that an order of this account received, and the CA's

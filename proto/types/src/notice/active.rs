@@ -221,11 +221,11 @@ mod tests {
     fn frequent_failure_is_counted_but_rarely_reported() {
         let mut notices = ActiveNotices::default();
         let day = 24 * 3600;
-        let report: Vec<_> = (0..2 * day)
+        let reports: Vec<_> = (0..2 * day)
             .filter_map(|n| notices.record_occurrence(DISK, disk_full_text("full"), at_secs(n / 2)))
             .collect();
-        assert_eq!(report[0], begin_report("full").unwrap());
-        let counts: Vec<_> = report[1..]
+        assert_eq!(reports[0], begin_report("full").unwrap());
+        let counts: Vec<_> = reports[1..]
             .iter()
             .map(|report| match report {
                 NoticeReport::Again { times, lasted, .. } => (*times, lasted.as_secs()),

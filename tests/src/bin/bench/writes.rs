@@ -58,8 +58,8 @@ pub(crate) fn measure_single_writes(fleet: &Fleet, record_result: &mut impl FnMu
             scope.spawn(move || {
                 for _ in 0..SINGLE_WRITES {
                     let event = watch.next(WRITE_TIMEOUT).expect("each write produces an event");
-                    let sender = sender.send((event.data["set"]["i"].as_u64(), Instant::now()));
-                    sender.expect("the bench waits for it");
+                    let sent = sender.send((event.data["set"]["i"].as_u64(), Instant::now()));
+                    sent.expect("the bench waits for it");
                 }
             });
         }

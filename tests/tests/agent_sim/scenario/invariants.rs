@@ -114,8 +114,8 @@ impl AgentSimulation<'_> {
         let changes =
             image.changes.iter().filter_map(|b| SignedChange::decode_trusted(b.clone()).ok());
         let stored: BTreeSet<String> = changes.map(|change| change.stamp().to_string()).collect();
-        let write = self.ledger.writes.iter().filter(|write| write.host == host);
-        for write in write.filter(|write| !self.ledger.may_have_lost(host, write.at_ms)) {
+        let writes = self.ledger.writes.iter().filter(|write| write.host == host);
+        for write in writes.filter(|write| !self.ledger.may_have_lost(host, write.at_ms)) {
             ensure_invariant(
                 Invariant::AcknowledgedMeansKept,
                 stored.contains(&write.stamp),

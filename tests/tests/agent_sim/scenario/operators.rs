@@ -367,8 +367,8 @@ impl AgentSimulation<'_> {
                     "{number}: h{host} did, {names:?} heard ({took_ms} ms)"
                 ));
             }
-            Ok(reported) => {
-                self.log_event(format_args!("{number}: h{host} says {reported:?} ({took_ms} ms)"))
+            Ok(other) => {
+                self.log_event(format_args!("{number}: h{host} says {other:?} ({took_ms} ms)"))
             }
             Err(error) => {
                 self.log_event(format_args!("{number}: h{host} refuses: {error} ({took_ms} ms)"));

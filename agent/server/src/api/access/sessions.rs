@@ -138,10 +138,10 @@ impl Agent {
             None => SessionOwner::from_caller(caller),
         };
         let (node, current) = (self.node.name(), caller.session());
-        let record =
+        let records =
             self.sign_in.sessions().into_iter().filter(|record| wanted.owns_session(record));
         let mut sessions: Vec<_> =
-            record.map(|record| session_to_api(&record, &node, current)).collect();
+            records.map(|record| session_to_api(&record, &node, current)).collect();
         if let SessionOwner::User(id) = &wanted {
             let path = format!("access/sessions?user={id}");
             let listed = self.list_from_members(caller, &path, |_| true).await;
@@ -149,8 +149,8 @@ impl Agent {
         }
         // RFC 3339 times sort as strings. Keep only the latest use of each session.
         sessions.sort_by(|a, b| b.used.cmp(&a.used));
-        let mut listed = BTreeSet::new();
-        sessions.retain(|session| listed.insert(session.id.clone()));
+        let mut seen_ids = BTreeSet::new();
+        sessions.retain(|session| seen_ids.insert(session.id.clone()));
         Ok((wanted, sessions))
     }
 }

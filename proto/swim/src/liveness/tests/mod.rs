@@ -188,10 +188,10 @@ fn forged_leave_is_rejected() {
     let now = net.now();
     let victim = net.detector_mut(1).own_update();
     for to in [0, 3, 4] {
-        let reported = net.gossip_datagram(2, to, victim.with_state(State::Left));
+        let datagram = net.gossip_datagram(2, to, victim.with_state(State::Left));
         let outputs = net
             .detector_mut(to)
-            .on_datagram(now, node_id(2), &reported)
+            .on_datagram(now, node_id(2), &datagram)
             .expect("it is well-formed");
         net.handle_outputs(to, outputs);
         let forged = leave::LeaveMessage::sign(victim.generation, node_key(2)).encode();
@@ -219,11 +219,11 @@ fn false_down_reports_do_not_take_a_node_down() {
         }
         let victim = net.detector_mut(1).own_update();
         for to in [0, 3, 4] {
-            let (now, reported) =
+            let (now, datagram) =
                 (net.now(), net.gossip_datagram(2, to, victim.with_state(State::Down)));
             let outputs = net
                 .detector_mut(to)
-                .on_datagram(now, node_id(2), &reported)
+                .on_datagram(now, node_id(2), &datagram)
                 .expect("it is well-formed");
             net.handle_outputs(to, outputs);
         }
@@ -244,7 +244,7 @@ fn forged_generation_cannot_keep_a_node_down() {
         let mut net = Network::converged(26, 5);
         let generation = Generation { node: node_id(1), boot: boot(&net), renewal };
         for to in [0, 1, 3, 4] {
-            let reported = net.gossip_datagram(
+            let datagram = net.gossip_datagram(
                 2,
                 to,
                 MemberUpdate { generation, incarnation: 0, state: State::Down },
@@ -252,7 +252,7 @@ fn forged_generation_cannot_keep_a_node_down() {
             let now = net.now();
             let outputs = net
                 .detector_mut(to)
-                .on_datagram(now, node_id(2), &reported)
+                .on_datagram(now, node_id(2), &datagram)
                 .expect("it is well-formed");
             net.handle_outputs(to, outputs);
         }

@@ -377,8 +377,8 @@ impl Intruder {
                 let closes = writers.map(|writer| ClosedWriter { writer, seen: 0, beyond: vec![] });
                 let (closes, vector) = (closes.collect(), VersionVector::default());
                 let cut = GcProposal { after: 0, vector, closes, forgets: Vec::new(), members: 0 };
-                let target = GcRequest::Add(GcCertificate { cut, consents: Vec::new() }).encode();
-                self.send_request_to_all(StreamKind::Cut, target);
+                let request = GcRequest::Add(GcCertificate { cut, consents: Vec::new() }).encode();
+                self.send_request_to_all(StreamKind::Cut, request);
             }
             IntruderAttack::OrdersOthersOut => self.request_remote_removal(),
         }

@@ -115,7 +115,7 @@ fn short_stall_is_tolerated_and_paused_host_returns() {
     for other in &site[..2] {
         let back = || other.event_messages("alive", "pve-3");
         let same = |reported: &Vec<String>| {
-            reported.last().is_some_and(|reported| reported.contains("same boot"))
+            reported.last().is_some_and(|message| message.contains("same boot"))
         };
         until("its return is reported", SOON, back, same);
     }
