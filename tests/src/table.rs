@@ -10,12 +10,14 @@ pub struct Table {
 }
 
 impl Table {
-    /// Creates an empty table with a column for each size.
+    /// Creates a table without rows, with one column for each cluster size (number of nodes) in
+    /// `sizes`.
     pub fn new(sizes: &[usize]) -> Self {
         Self { sizes: sizes.to_vec(), rows: Vec::new() }
     }
 
-    /// Sets a cell, appending the row if it is new. A size without a column is ignored.
+    /// Sets the result of the measurement `row` for a cluster of `size` nodes, appending the row if
+    /// it is new. The value is discarded if the table has no column for `size`.
     pub fn set_cell(&mut self, row: &str, size: usize, value: String) {
         let at = self.rows.iter().position(|(name, _)| name == row).unwrap_or_else(|| {
             self.rows.push((row.to_owned(), vec!["-".to_owned(); self.sizes.len()]));

@@ -68,7 +68,8 @@ pub fn discover_engines(configured_paths: &EnginePaths) -> Vec<EngineSite> {
 }
 
 impl EngineSite {
-    /// Creates a site for an engine at a configured path.
+    /// Describes an engine whose socket or directory, `location`, is set in the configuration
+    /// instead of being detected. Does not check that the path exists.
     pub fn at_configured_path(source: Source, location: PathBuf) -> Self {
         Self { source, place: location, is_configured: true, owner: None }
     }

@@ -139,8 +139,10 @@ pub(super) fn localized_help(help: Help, language: Language) -> &'static str {
     }
 }
 
-/// Parses form input into a value. A text field takes the input verbatim, except that `""` means
-/// the empty string.
+/// Parses what the user typed into the form input for `field` of the document at `path`.
+///
+/// If the schema declares the field as text, the input is taken verbatim, except that two double
+/// quotes (`""`) stand for the empty string. Any other input is parsed like a command-line value.
 pub(super) fn parse_form_value(
     path: &str,
     field: &str,

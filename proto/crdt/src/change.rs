@@ -641,17 +641,20 @@ impl fmt::Debug for SignedChange {
     }
 }
 
-/// The MessagePack encoding of a detached value; `None` if it is omitted.
+/// The MessagePack encoding of a detached value (a large field value stored after the body), or
+/// `None` if the value was dropped after being superseded.
 type DetachedBytes<'b> = Option<&'b Bytes>;
 
-/// The parts of an encoded change that precede the detached values.
+/// The signature and body of an encoded change. In the encoding they are followed by the detached
+/// values: field values larger than [`INLINE_BYTES_MAX`], of which the body holds only the hash.
 struct Envelope<'a> {
     signature: Signature,
     body: &'a [u8],
 }
 
 impl<'a> Envelope<'a> {
-    /// Splits an encoded change into the envelope and the detached values.
+    /// Splits an encoded change into the envelope and the remaining bytes, which encode the
+    /// detached values.
     fn split_from_values(bytes: &'a [u8]) -> Result<(Self, &'a [u8]), ChangeError> {
         let parts = || {
             let (&VERSION, rest) = bytes.split_first()? else { return None };

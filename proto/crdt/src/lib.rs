@@ -157,14 +157,15 @@ impl Commit {
     }
 }
 
-/// The effects of one input. The caller commits first, then sends and notifies.
+/// The I/O that the caller must perform after a call to the replica, such as a write or a merge.
+/// The caller commits to storage first, then sends to peers and notifies watchers.
 #[derive(Debug, Default)]
 #[must_use = "changes are lost unless committed, and arrive late unless sent"]
 pub struct Outputs {
     /// The storage operations, which must be durable before the caller acts on any other output.
     /// Report success with [`Replica::committed`].
     pub commit: Commit,
-    /// Changes to push to peers.
+    /// The changes that the caller must send to its peers, once `commit` is durable.
     pub send: Vec<SignedChange>,
     /// New changes, for watchers and for views derived from documents. A change whose commit has
     /// not fully arrived is held back and notified together with the last missing change.
@@ -182,7 +183,8 @@ pub struct Outputs {
 }
 
 impl Outputs {
-    /// Appends the outputs of a later input.
+    /// Merges in `later`, the outputs of a subsequent call to the replica, so that the caller can
+    /// commit and send both as one batch. The order within each list is preserved.
     pub fn extend(&mut self, later: Self) {
         self.commit.ops.extend(later.commit.ops);
         self.commit.advances.extend(later.commit.advances);

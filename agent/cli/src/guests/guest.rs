@@ -37,8 +37,9 @@ pub enum GuestCommand {
     Start(PowerArgs),
     /// Shut down guests and wait until they have stopped
     ///
-    /// A guest that keeps running is reported as a failure and is not killed. Only Docker and
-    /// Podman kill a container after its stop timeout, and the result says so.
+    /// If a guest does not shut down in time, the command reports a failure and leaves it running.
+    /// Docker and Podman are the exception: they kill a container that is still running after its
+    /// stop timeout, and the output reports that it was killed.
     Stop(PowerArgs),
     /// Shut down guests and start them again
     Restart(PowerArgs),

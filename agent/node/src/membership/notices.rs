@@ -148,8 +148,11 @@ fn equivocation_notice(
     Some(NoticeText::new(message, format!("take it out: `peerage remove {name}`")))
 }
 
-/// Returns the message and hint for a member whose name got a suffix because another member has the
-/// same name.
+/// Describes a name conflict that `member` lost, as `(message, hint)`. Returns `None` if there is
+/// no such conflict.
+///
+/// If two members were given the same name, the earlier one keeps it and the other gets a suffix.
+/// The message identifies the member that kept the name, and the hint gives the rename command.
 pub fn name_clash(member: &roster::Member, roster: &Roster) -> Option<(String, String)> {
     let winner = roster.name_conflict_winner(member)?;
     Some((

@@ -17,11 +17,15 @@ use tracing::warn;
 use crate::admission::last_membership::PROOF_CHANGES_MAX;
 use crate::replica::ReplicaHandle;
 
-/// Merges the valid changes of a peer's membership proof: admissions written by a current member,
-/// and a node's objection to its pending removal.
+/// Merges into the replica the signed changes that a peer presents to prove its membership.
 ///
-/// The roster is re-read after each change. A genuine admission can belong to another cluster or
-/// name a node that has since been removed, and such a node must not admit the next one.
+/// Only two kinds of change are accepted: an admission written by a current member, and a node's
+/// refutation of its own removal while that removal is not final. Others are skipped, and a change
+/// that fails verification ends the merge.
+///
+/// The admissions form a chain (A admits B, B admits C), so the roster is re-read after each one.
+/// A valid signature on B's admission does not make B a member: the admission may belong to another
+/// cluster, or B may have been removed since. In that case B's admission of C must not count.
 pub(super) async fn merge_proof(replica: &ReplicaHandle, proof: &[ByteBuf]) {
     for bytes in proof.iter().take(PROOF_CHANGES_MAX) {
         let Ok(change) = SignedChange::verify(Arc::from(bytes.as_slice())) else { return };

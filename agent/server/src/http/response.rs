@@ -102,8 +102,9 @@ impl<T: Part> HttpReply for Large<T> {
 }
 
 impl<T: Item> HttpReply for Listed<T> {
-    /// The permit to take a snapshot of the list, held until the snapshot has been charged to the
-    /// memory budget. Operations that query other nodes take no permit, because they would hold it
+    /// A semaphore permit that limits how many list snapshots are taken at once. A snapshot's size
+    /// is unknown until it exists, so the permit is held until its bytes are reserved in the memory
+    /// budget. `None` for operations that query other nodes, which would otherwise hold the permit
     /// while waiting for the network.
     type Ready = Option<OwnedSemaphorePermit>;
 

@@ -39,7 +39,8 @@ impl Change {
             && [QUOTED_FIELD, EQUIVOCATION_FIELD].iter().any(|field| self.set.contains_key(*field))
     }
 
-    /// Returns the signed heads of the two changes that this change claims have the same dot.
+    /// Decodes the equivocation proof that this change carries, if any: the signed heads of two
+    /// different changes that are claimed to have the same dot. Does not verify the proof.
     pub(crate) fn decode_equivocation_proof(&self) -> Option<(SignedHead, SignedHead)> {
         let bytes = self.evidence_bytes(EQUIVOCATION_FIELD)?;
         codec::decode(&bytes, bytes.len()).ok()

@@ -166,8 +166,9 @@ impl Reply {
         codec::decode(bytes, StreamKind::Challenge.frame_bytes_max()).map(Self::bounded)
     }
 
-    /// Truncates strings to one short line, and keeps at most [`FINDINGS_MAX`] results, failures
-    /// first.
+    /// Returns this reply with its size limited, so that it is safe to store and display even if it
+    /// came from another node. Truncates each string, replaces control characters with spaces, and
+    /// keeps at most [`FINDINGS_MAX`] observations, failures first.
     pub fn bounded(mut self) -> Self {
         let bound =
             |text: &mut String| *text = truncate_message(text).replace(char::is_control, " ");

@@ -33,8 +33,8 @@ pub enum CaRequestKind {
 }
 
 impl CaRequestKind {
-    /// Returns the edit that records a pause of this request kind for an account, starting at
-    /// `at_ms`.
+    /// Returns the edit that records a backoff requested by the CA at `directory`: requests of this
+    /// kind for `account` are paused for `wait`, starting at `at_ms`.
     pub(super) fn edit_recording_pause(
         self,
         (account, directory): (&str, &str),

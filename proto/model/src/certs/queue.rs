@@ -186,8 +186,9 @@ impl Fleet {
         Some((Duration::from_millis(until_ms - self.now_ms), message))
     }
 
-    /// Returns the edit that records, for all nodes, that the CA asked for a pause of this request
-    /// kind.
+    /// Returns the edit that records a backoff requested by the CA: no node is to send requests of
+    /// `kind` for `account` until `wait` has passed. `message` is the CA's explanation. Returns
+    /// `None` if the account is unknown or invalid.
     pub fn pause_edit(
         &self,
         account: &str,

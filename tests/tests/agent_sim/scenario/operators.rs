@@ -285,8 +285,9 @@ impl AgentSimulation<'_> {
         Some(host)
     }
 
-    /// Makes each host that its peers reject leave and then rejoin with a token from one of those
-    /// peers, as the agent's notice advises. Records that the host's earlier writes might be lost.
+    /// Simulates an operator who follows the agent's advice when peers keep rejecting a host's
+    /// membership as void: create a join token on one of those peers, make the host leave, and give
+    /// it a token to rejoin with. Tells the ledger that the host's earlier writes may be lost.
     pub(super) fn rejoin_rejected_hosts(&mut self) {
         for host in self.member_hosts() {
             let contested = self
