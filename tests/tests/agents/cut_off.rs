@@ -175,7 +175,7 @@ mod system {
         fleet[2]
             .run_cli(&["join", token, "--yes"])
             .assert_exit(0)
-            .assert_stderr_contains(&["already", "met pve-1"]);
+            .assert_stderr_contains(&["already", "reconnected to pve-1"]);
 
         fleet.wait_all_alive();
         fleet.wait_for_fields("storages/nas1", &json!({"x": 1}));

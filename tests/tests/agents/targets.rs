@@ -227,8 +227,9 @@ mod system {
             .set_fields("notify/mail", json!({"type": "sendmail", "mailto": ["ops@example.org"]}));
         set_matcher(&fleet, json!({"target": ["mail"], "match-field": ["exact:path=app/x"]}));
         fleet[0].set_fields("app/x", json!({"n": 1}));
-        let fails =
-            |agent: &Agent| agent.reason_not_applied("notify/mail").to_string().contains("helper");
+        let fails = |agent: &Agent| {
+            agent.reason_not_applied("notify/mail").to_string().contains("peerage-hands.socket")
+        };
         let first =
             until("the first sender fails", SOON, || fleet.iter().position(fails), Option::is_some);
 

@@ -83,7 +83,7 @@ fn ui_creates_and_joins_cluster() {
     browser.click("button[name='join']");
     browser.wait_for_text("h1", "Harbour Lab");
     browser.wait_for_text(".tree", "pve-9");
-    browser.wait_for_text_within(LATER, ".count", "2 alive");
+    browser.wait_for_text_within(LATER, ".count", "2 online");
     browser.assert_no_errors();
     until(
         "the first node knows the second",

@@ -58,7 +58,7 @@ fn upgrade_from_0_1_keeps_edited_configuration_files() {
     host.shell("echo 'hands = \"/run/peerage-hands.sock\"' >>/etc/peerage/peerage.toml");
     let write_template = |directory: &str, text: &str| {
         host.shell(&format!(
-            "peerage settings set templates/{directory} text={text} file=/etc/{directory}/conf"
+            "peerage settings set templates/app-{directory} text={text} file=/etc/{directory}/conf"
         ));
         let file = || fs::read_to_string(host.path(&format!("/etc/{directory}/conf"))).ok();
         until("the helper writes the file", LATER, file, |file| file.as_deref() == Some(text));
