@@ -158,10 +158,10 @@ mod system {
             let seen = || agent.status()["members"]["down"].clone();
             until("it misses all others", LATER, seen, |down| *down == 2);
             let other = if agent.name() == "pve-1" { "pve-2" } else { "pve-1" };
-            let output = member_message(agent, other);
+            let message = member_message(agent, other);
             assert!(
-                ["peerage invite", "peerage reconnect TOKEN"].iter().all(|w| output.contains(w)),
-                "{output}"
+                ["peerage invite", "peerage reconnect TOKEN"].iter().all(|w| message.contains(w)),
+                "{message}"
             );
         }
         fleet[2].set_fields("storages/nas2", json!({"x": 2}));
@@ -175,7 +175,7 @@ mod system {
         fleet[2]
             .run_cli(&["join", token, "--yes"])
             .assert_exit(0)
-            .assert_stderr_contains(&["already", "met pve-1"]);
+            .assert_stderr_contains(&["already", "reconnected to pve-1"]);
 
         fleet.wait_all_alive();
         fleet.wait_for_fields("storages/nas1", &json!({"x": 1}));

@@ -39,8 +39,9 @@ impl Change {
             && [QUOTED_FIELD, EQUIVOCATION_FIELD].iter().any(|field| self.set.contains_key(*field))
     }
 
-    /// Returns the signed heads of the two changes that this change claims have the same dot.
-    pub(crate) fn equivocating_heads(&self) -> Option<(SignedHead, SignedHead)> {
+    /// Decodes the equivocation proof that this change carries, if any: the signed heads of two
+    /// different changes that are claimed to have the same dot. Does not verify the proof.
+    pub(crate) fn decode_equivocation_proof(&self) -> Option<(SignedHead, SignedHead)> {
         let bytes = self.evidence_bytes(EQUIVOCATION_FIELD)?;
         codec::decode(&bytes, bytes.len()).ok()
     }
@@ -67,7 +68,7 @@ impl Change {
         };
         self.set.len() == 1
             && (self.evidence_bytes(QUOTED_FIELD).is_some_and(quotes)
-                || self.equivocating_heads().is_some_and(proves))
+                || self.decode_equivocation_proof().is_some_and(proves))
     }
 
     fn evidence_bytes(&self, field: &str) -> Option<Vec<u8>> {

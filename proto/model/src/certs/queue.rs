@@ -186,8 +186,9 @@ impl Fleet {
         Some((Duration::from_millis(until_ms - self.now_ms), message))
     }
 
-    /// Returns the edit that records, for all nodes, that the CA asked for a pause of this request
-    /// kind.
+    /// Returns the edit that records a backoff requested by the CA: no node is to send requests of
+    /// `kind` for `account` until `wait` has passed. `message` is the CA's explanation. Returns
+    /// `None` if the account is unknown or invalid.
     pub fn pause_edit(
         &self,
         account: &str,
@@ -196,7 +197,7 @@ impl Fleet {
         message: &str,
     ) -> Option<(Path, Edit)> {
         let directory = &self.catalog.account(account).ok()?.directory;
-        kind.pause_edit((account, directory), self.now_ms, wait, message)
+        kind.edit_recording_pause((account, directory), self.now_ms, wait, message)
     }
 
     /// Returns the end of the latest pause that an order of this account received, and the CA's
