@@ -1,5 +1,6 @@
 //! The single binary: the agent, and the CLI that talks to it.
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use peerage::cli::config::{ConfigCommand, Setting};
@@ -80,6 +81,11 @@ fn run_command(line: CommandLine) -> Exit {
         Some(Command::Config(ConfigCommand::Show { config })) => {
             let flags = Flags { config, socket: line.socket, ..Flags::default() };
             let loaded = Config::load(&flags, &environment).map_err(config_error);
+            let loaded = loaded.and_then(|config| {
+                log::check_filter(&config.log)
+                    .map_err(|error| log_filter_error(&config, &error))
+                    .map(|()| config)
+            });
             if let Some(warning) = loaded.as_ref().ok().and_then(Config::warning) {
                 console.warn(warning);
             }
@@ -107,8 +113,17 @@ fn run_command(line: CommandLine) -> Exit {
             if let Err(exit) = cli::confirm_identity_restore(&args, &folder, &mut console) {
                 return exit;
             }
-            let outcome = daemon::become_owner_with(&folder, &args.file)
-                .and_then(|()| daemon::restore_identity(&folder, &args.file));
+            // If this switches the user, the new process gets the backup on its stdin.
+            let source = if args.file.as_os_str() == ON_STDIN {
+                Path::new("/dev/stdin")
+            } else {
+                &args.file
+            };
+            let outcome = daemon::become_owner_with(&folder, source).and_then(|()| {
+                let backup = cli::BackupInput::open(&args.file, &mut console)?;
+                daemon::restore_identity(&folder, backup.path())
+                    .map_err(|error| backup.rename_in(error))
+            });
             cli::print_identity_restore(outcome, &mut console)
         }
         Some(command) => {
@@ -177,12 +192,14 @@ fn resolve_join_token(mut flags: Flags) -> Result<Flags, ApiError> {
     }
 }
 
+fn log_filter_error(config: &Config, error: &log::FilterError) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, format!("log = {:?} is wrong: {error}", config.log))
+        .hint("such as info, debug, or warn,peerage=debug")
+}
+
 fn run_agent(flags: &Flags, environment: &Environment) -> Result<(), ApiError> {
     let config = Config::load(flags, environment).map_err(config_error)?;
-    let level = log::begin(&config.log).map_err(|error| {
-        ApiError::new(ErrorCode::BadRequest, format!("log = {:?} is wrong: {error}", config.log))
-            .hint("such as info, debug, or warn,peerage=debug")
-    })?;
+    let level = log::begin(&config.log).map_err(|error| log_filter_error(&config, &error))?;
     if let Some(warning) = config.warning() {
         tracing::warn!("{warning}");
     }
@@ -224,7 +241,8 @@ fn config_settings(config: &Config, with_aliases: bool) -> Vec<Setting> {
             }
             (key, [value]) if config::FLAGS.contains(&key) => Value::from(value == "true"),
             (_, [value]) => Value::from(value.as_str()),
-            _ => Value::Null,
+            (_, []) => Value::Null,
+            (_, values) => Value::from(values),
         },
         source: config_entry.source.clone(),
     };

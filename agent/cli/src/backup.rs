@@ -1,7 +1,9 @@
 //! The `peerage backup` command, which saves a node's cluster data to a file.
 
 use std::fs;
+use std::io::Seek as _;
 use std::io::{BufWriter, Write as _};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -11,6 +13,8 @@ use peerage_api::{ApiError, ErrorCode};
 use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::CliError;
+use super::source::{is_standard_stream, memory_file};
 use super::table::Table;
 use super::text::{abbreviate_id, format_count};
 use super::{CliResult, Client, Console};
@@ -18,7 +22,7 @@ use super::{CliResult, Client, Console};
 /// Back up a node's cluster data to a file.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
-    /// The file to write
+    /// The file to write, or - for stdout
     file: PathBuf,
     /// Include the node's private keys, so that a host can be restored as this node
     #[arg(long)]
@@ -34,6 +38,12 @@ pub(super) async fn run_backup(
     console: &mut Console,
 ) -> CliResult {
     let BackupArgs { file, with_identity, force } = args;
+    let is_stdout = is_standard_stream(&file)
+        || ["/dev/stdout", "/dev/fd/1"].iter().any(|it| file == Path::new(it));
+    if is_stdout || fs::metadata(&file).is_ok_and(|metadata| metadata.file_type().is_fifo()) {
+        let pipe = (!is_stdout).then_some(file.as_path());
+        return back_up_to_stream(pipe, &MakeBackup { with_identity }, client, console).await;
+    }
     check_destination(&file, force)?;
     let folder = match file.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -62,10 +72,7 @@ pub(super) async fn run_backup(
     to.flush().map_err(|error| write_error(&error))?;
     drop(to);
     partial.as_file().sync_all().map_err(|error| write_error(&error))?;
-    let contents = (client.backups()?.look)(partial.path()).map_err(|error| ApiError {
-        message: format!("the backup from the agent failed verification: {}", error.message),
-        ..error
-    })?;
+    let contents = verify(partial.path(), client)?;
     let persisted = match force {
         true => partial.persist(&file),
         false => partial.persist_noclobber(&file),
@@ -85,6 +92,57 @@ pub(super) async fn run_backup(
             .print_info("it contains the private keys of this node: keep it as safe as a password");
     }
     Ok(())
+}
+
+/// Writes a backup to a named pipe, or else to stdout. Nothing is written until it is verified.
+async fn back_up_to_stream(
+    pipe: Option<&Path>,
+    request: &MakeBackup,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    if pipe.is_none() && (console.stdout_is_terminal() || console.wants_json()) {
+        let error =
+            ApiError::new(ErrorCode::BadRequest, "a backup is binary data, not text or JSON");
+        return Err(error.hint("redirect stdout and leave out --json, or name a file").into());
+    }
+    let (mut copy, copy_path) = memory_file()?;
+    console
+        .with_progress("backing up", client.save(request, |piece| copy.write_all(piece)))
+        .await?;
+    let contents = verify(&copy_path, client)?;
+    copy.rewind()?;
+    let written = match pipe {
+        Some(pipe) => fs::OpenOptions::new()
+            .write(true)
+            .open(pipe)
+            .and_then(|mut pipe| std::io::copy(&mut copy, &mut pipe))
+            .map(drop)
+            .map_err(CliError::from),
+        None => console.print_bytes(copy),
+    };
+    // Unlike for a listing, a reader that stops early is a failure.
+    if matches!(written, Err(CliError::PipeClosed)) {
+        return Err(ApiError::new(
+            ErrorCode::Failed,
+            "the pipe closed before the backup was complete",
+        )
+        .into());
+    }
+    written?;
+    if console.wants_json() {
+        return console.print_json(&contents);
+    }
+    console
+        .print_info(format_args!("a verified backup of {} was written", ByteSize(contents.bytes)));
+    Ok(())
+}
+
+fn verify(backup: &Path, client: &Client) -> Result<BackupContents, ApiError> {
+    (client.backups()?.look)(backup).map_err(|error| ApiError {
+        message: format!("the backup from the agent failed verification: {}", error.message),
+        ..error
+    })
 }
 
 fn interrupted_error() -> ApiError {

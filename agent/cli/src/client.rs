@@ -3,6 +3,7 @@
 use std::error::Error as _;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -22,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::connect_error::connect_error;
 use super::offline::Backups;
 use super::peer_process::{AgentPeerProcess, HANGING_HINT, invalid_response_error};
+use super::source::BackupInput;
 use super::sse::Subscription;
 
 /// Maximum size of a response, in bytes. It is much larger than all settings of a cluster together.
@@ -43,7 +45,7 @@ pub struct Client {
     /// The functions that read backup files.
     backups: Option<Backups>,
     /// The backup file to query instead of an agent.
-    file: Option<PathBuf>,
+    file: Option<Arc<BackupInput>>,
 }
 
 impl Client {
@@ -60,7 +62,8 @@ impl Client {
 
     /// Returns a client that queries the backup at `file`, if given, instead of an agent.
     #[must_use]
-    pub(super) fn with_backup_file(&self, file: Option<PathBuf>) -> Self {
+    pub(super) fn with_backup_file(&self, file: Option<BackupInput>) -> Self {
+        let file = file.map(Arc::new);
         Self { file, ..self.clone() }
     }
 
@@ -99,7 +102,10 @@ impl Client {
     ) -> Result<Bytes, ApiError> {
         let fields = fields.map_err(|error| encode_error(&error))?;
         if let Some(file) = &self.file {
-            return Ok((self.backups()?.ask)(file, outline, fields)?.to_string().into());
+            return Ok((self.backups()?.ask)(file.path(), outline, fields)
+                .map_err(|error| file.rename_in(error))?
+                .to_string()
+                .into());
         }
         let request = build_http_request(fields, outline, self.node.as_deref())?;
         let (answer, agent) = self.send_request(request, time_limit).await?;

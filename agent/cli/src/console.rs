@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::future::Future;
+use std::io::Read;
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::Duration;
 
@@ -14,6 +15,9 @@ use super::CliError;
 use super::qr::TerminalQr;
 use super::table::Table;
 use super::text::escape_controls;
+
+/// Maximum length of a line that is read from stdin, in bytes.
+const LINE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Delay before a waiting command starts to show its progress line.
 const PROGRESS_DELAY: Duration = Duration::from_secs(1);
@@ -209,16 +213,25 @@ impl Console {
     /// `None` at the end of input.
     pub(super) fn read_line(&mut self) -> Result<Option<String>, CliError> {
         let mut line = String::new();
-        let length = self.input.read_line(&mut line).map_err(|error| stdin_error(&error))?;
+        let length = (&mut self.input).take(LINE_BYTES_MAX + 1).read_line(&mut line);
+        let length = length.map_err(|error| stdin_error(&error))?;
+        if length as u64 > LINE_BYTES_MAX {
+            let error = io::Error::other(format!("a line has more than {LINE_BYTES_MAX} bytes"));
+            return Err(stdin_error(&error).into());
+        }
         let line = text::strip_bom(&line).trim_end_matches(['\r', '\n']);
         Ok((length > 0).then(|| line.to_owned()))
     }
 
-    /// Reads the rest of stdin.
-    pub(super) fn read_stdin_to_end(&mut self) -> Result<String, CliError> {
-        let mut text = String::new();
-        self.input.read_to_string(&mut text).map_err(|error| stdin_error(&error))?;
-        Ok(text)
+    /// Returns stdin.
+    pub(super) fn stdin(&mut self) -> impl Read {
+        &mut self.input
+    }
+
+    /// Copies bytes to stdout.
+    pub(super) fn print_bytes(&mut self, mut from: impl Read) -> Result<(), CliError> {
+        io::copy(&mut from, &mut self.out)?;
+        Ok(self.out.flush()?)
     }
 
     /// Awaits `work`. If it takes more than a second and stderr is a terminal, shows a progress

@@ -30,6 +30,7 @@ mod invite;
 mod join;
 mod leave;
 mod links;
+mod local_time;
 mod members;
 mod offline;
 mod peer_process;
@@ -66,6 +67,7 @@ pub use helper::HelperArgs;
 pub use offline::Backups;
 pub use reset::reset_stopped;
 pub use restore::{RestoreArgs, confirm_identity_restore, print_identity_restore};
+pub use source::BackupInput;
 
 /// The three quick-start lines at the top of the help.
 const QUICK_START: &str = "  peerage create NAME     Create Cluster, on the first host

@@ -10,6 +10,7 @@ use peerage_api::backup::{BackupContents, PART_BYTES_MAX, Restore, RestoredIdent
 use peerage_api::{ApiError, ErrorCode, Exit};
 
 use super::backup::contents_table;
+use super::source::BackupInput;
 use super::text::{abbreviate_id, format_count};
 use super::{CliResult, Client, Console};
 
@@ -41,7 +42,9 @@ pub(super) async fn restore_cluster(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let contents = (client.backups()?.look)(&args.file)?;
+    let backup = BackupInput::open(&args.file, console)?;
+    let contents =
+        (client.backups()?.look)(backup.path()).map_err(|error| backup.rename_in(error))?;
     if args.dry_run {
         return print_dry_run(&args, &contents, console);
     }
@@ -51,7 +54,7 @@ pub(super) async fn restore_cluster(
             return Err(declined_error().into());
         }
     }
-    let sending = upload_and_restore(&args.file, args.name, client);
+    let sending = upload_and_restore(backup.path(), args.name, client);
     let restored = console.with_progress("restoring", sending).await?;
     if console.wants_json() {
         return console.print_json(&restored);

@@ -1,23 +1,135 @@
-//! Reads the text files that commands take as input.
+//! Reads the files that commands take as input. `-` is stdin, and any file may be a pipe.
 
-use std::fs::File;
-use std::io::Read;
-use std::path::Path;
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
 
 use peerage_api::{ApiError, ErrorCode, text};
+use rustix::fs::{MemfdFlags, memfd_create};
 
-/// Reads a text file of at most `bytes_max` bytes and decodes it, accepting the text encodings of
-/// other operating systems too.
-pub(super) fn read_text_file(path: &Path, bytes_max: u64) -> Result<String, ApiError> {
-    let read_error = |why: &dyn std::fmt::Display| {
-        ApiError::new(ErrorCode::BadRequest, format!("cannot read {}: {why}", path.display()))
+use super::Console;
+
+/// Maximum size of a backup that is read from a pipe, in bytes.
+const PIPED_BACKUP_BYTES_MAX: u64 = 1 << 30;
+
+/// Returns whether a file argument stands for stdin or stdout.
+pub(super) fn is_standard_stream(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+/// Returns the name of an input for messages.
+pub(super) fn input_name(path: &Path) -> String {
+    if is_standard_stream(path) { "stdin".to_owned() } else { path.display().to_string() }
+}
+
+fn read_error(path: &Path, why: &dyn Display) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, format!("cannot read {}: {why}", input_name(path)))
+}
+
+/// Copies an input to `to`. Returns false, without reading all of it, if it exceeds `bytes_max`.
+fn copy_input(
+    path: &Path,
+    bytes_max: u64,
+    to: &mut impl Write,
+    console: &mut Console,
+) -> io::Result<bool> {
+    let copied = if is_standard_stream(path) {
+        io::copy(&mut console.stdin().take(bytes_max + 1), to)?
+    } else {
+        let file = File::open(path)?;
+        if file.metadata()?.len() > bytes_max {
+            return Ok(false);
+        }
+        io::copy(&mut file.take(bytes_max + 1), to)?
     };
+    Ok(copied <= bytes_max)
+}
+
+/// Reads an input, or returns `None` if it has more than `bytes_max` bytes.
+pub(super) fn read_within(
+    path: &Path,
+    bytes_max: u64,
+    console: &mut Console,
+) -> Result<Option<Vec<u8>>, ApiError> {
     let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes))
-        .map_err(|error| read_error(&error))?;
-    if bytes.len() as u64 > bytes_max {
-        return Err(read_error(&format_args!("it has more than {bytes_max} bytes")));
+    let fits =
+        copy_input(path, bytes_max, &mut bytes, console).map_err(|e| read_error(path, &e))?;
+    Ok(fits.then_some(bytes))
+}
+
+/// Reads an input of at most `bytes_max` bytes.
+pub(super) fn read_bytes(
+    path: &Path,
+    bytes_max: u64,
+    console: &mut Console,
+) -> Result<Vec<u8>, ApiError> {
+    let bytes = read_within(path, bytes_max, console)?;
+    bytes.ok_or_else(|| read_error(path, &format_args!("it has more than {bytes_max} bytes")))
+}
+
+/// Decodes the contents of an input from UTF-8 or UTF-16, and removes a byte order mark.
+pub(super) fn decode(path: &Path, bytes: Vec<u8>) -> Result<String, ApiError> {
+    text::decode_text(bytes).map_err(|error| read_error(path, &error))
+}
+
+/// Reads and [decodes](decode) a text of at most `bytes_max` bytes.
+pub(super) fn read_text_file(
+    path: &Path,
+    bytes_max: u64,
+    console: &mut Console,
+) -> Result<String, ApiError> {
+    decode(path, read_bytes(path, bytes_max, console)?)
+}
+
+/// Creates a file in memory, so that keys in a backup never reach the disk. Returns it with a path
+/// that opens it in this process.
+pub(super) fn memory_file() -> io::Result<(File, PathBuf)> {
+    let file = File::from(memfd_create("backup", MemfdFlags::CLOEXEC)?);
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    Ok((file, path.into()))
+}
+
+/// A backup that can be read more than once, even if it came through a pipe.
+#[derive(Debug)]
+pub struct BackupInput {
+    path: PathBuf,
+    /// The copy of piped input, with the name that the user knows it by.
+    copy: Option<(File, String)>,
+}
+
+impl BackupInput {
+    /// Opens a backup argument, and copies it to memory if it is `-` or a pipe.
+    ///
+    /// # Errors
+    /// The pipe cannot be read, or has too much data.
+    pub fn open(path: &Path, console: &mut Console) -> Result<Self, ApiError> {
+        let kind = fs::metadata(path).map(|metadata| metadata.file_type());
+        if !is_standard_stream(path) && !kind.is_ok_and(|kind| kind.is_fifo()) {
+            return Ok(Self { path: path.to_owned(), copy: None });
+        }
+        let failed = |error| read_error(path, &error as &io::Error);
+        let (mut file, copy_path) = memory_file().map_err(failed)?;
+        if !copy_input(path, PIPED_BACKUP_BYTES_MAX, &mut file, console).map_err(failed)? {
+            return Err(
+                read_error(path, &"it is too large for a pipe").hint("save it to a file first")
+            );
+        }
+        Ok(Self { path: copy_path, copy: Some((file, input_name(path))) })
     }
-    text::decode_text(bytes).map_err(|error| read_error(&error))
+
+    /// Returns the path to read the backup from.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Replaces the path of the copy in an error with the user's name for the input.
+    pub fn rename_in(&self, mut error: ApiError) -> ApiError {
+        if let Some((_, name)) = &self.copy {
+            error.message = error.message.replace(&*self.path.to_string_lossy(), name);
+        }
+        error
+    }
 }

@@ -25,12 +25,28 @@ pub(super) fn abbreviate_id(id: &str) -> &str {
 pub(super) fn escape_controls(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
-        // Bidirectional control characters reorder the following text and can disguise it.
-        let is_bidi_control = matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if is_bidi_control || (c.is_control() && c != '\n' && c != '\t') {
+        if is_unsafe_to_print(c) {
             safe.extend(c.escape_default());
         } else {
             safe.push(c);
+        }
+    }
+    safe
+}
+
+fn is_unsafe_to_print(c: char) -> bool {
+    // Bidirectional control characters reorder the following text and can disguise it.
+    let is_bidi_control = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    is_bidi_control || (c.is_control() && c != '\n' && c != '\t')
+}
+
+/// Escapes the control characters that JSON allows in strings. The result is equivalent JSON.
+fn escape_json_controls(json: &str) -> String {
+    let mut safe = String::with_capacity(json.len());
+    for c in json.chars() {
+        match is_unsafe_to_print(c) {
+            true => safe += &format!("\\u{:04x}", u32::from(c)),
+            false => safe.push(c),
         }
     }
     safe
@@ -58,7 +74,7 @@ pub(super) fn format_value(value: &Value) -> String {
     match value {
         secret if is_sealed(secret) => "(secret)".to_owned(),
         Value::String(text) if round_trips_unquoted(text) => escape_controls(text),
-        other => other.to_string(),
+        other => escape_json_controls(&other.to_string()),
     }
 }
 
@@ -122,6 +138,8 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped() {
+        assert_eq!(format_value(&json!("a\nb\u{202e}\u{9b}")), r#""a\nb\u202e\u009b""#);
+        assert_eq!(format_value(&json!({"\u{7f}": 1})), r#"{"\u007f":1}"#);
         assert_eq!(escape_controls("a\x1b[2Jb\r"), "a\\u{1b}[2Jb\\r");
         assert_eq!(escape_controls("a\u{202e}b"), "a\\u{202e}b");
         assert_eq!(to_single_line("a\nb"), "a b");

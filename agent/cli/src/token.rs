@@ -22,7 +22,7 @@ pub(super) fn read_token(
     console: &mut Console,
 ) -> Result<String, CliError> {
     let text = match (argument, file) {
-        (_, Some(file)) => read_text_file(file, TOKEN_FILE_BYTES_MAX)?,
+        (_, Some(file)) => read_text_file(file, TOKEN_FILE_BYTES_MAX, console)?,
         (Some("-"), None) => read_token_lines(console)?,
         (Some(token), None) => token.to_owned(),
         (None, None) if console.can_prompt() => {

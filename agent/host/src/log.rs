@@ -63,6 +63,14 @@ pub enum FilterError {
     NoLevel(String),
 }
 
+/// Checks a log filter without installing it.
+///
+/// # Errors
+/// The filter is invalid.
+pub fn check_filter(filter: &str) -> Result<(), FilterError> {
+    parse_filter(filter).map(drop)
+}
+
 /// Parses a log filter.
 fn parse_filter(filter: &str) -> Result<Targets, FilterError> {
     let is_level = |word: &str| word.is_empty() || word.parse::<LevelFilter>().is_ok();

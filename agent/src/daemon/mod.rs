@@ -107,6 +107,7 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
 }
 
 async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason> {
+    let proxy_networks = config.trusted_proxy_networks().to_vec();
     // Install the signal handlers first. Once other nodes can see this agent, a signal must make it
     // send a leave message instead of killing it.
     let mut signals = Signals::catch(reload).context("the signals cannot be caught")?;
@@ -196,7 +197,12 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         Some(web) => {
             let guarded = http::with_security_layers(router.clone(), &config.web.trusted_origins);
             let guarded = guarded.context("web_trusted_origins")?;
-            Some(tokio::spawn(http::serve_web(web, guarded, shutdown.clone())))
+            Some(tokio::spawn(http::serve_web_with_proxy_networks(
+                web,
+                proxy_networks,
+                guarded,
+                shutdown.clone(),
+            )))
         }
         None => None,
     };

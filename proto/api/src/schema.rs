@@ -153,3 +153,9 @@ pub fn sections_help() -> String {
     let sections: String = peerage_model::settings::SECTIONS.iter().map(format_section).collect();
     format!("Sections (`peerage settings schema SECTION` explains their fields):{sections}")
 }
+
+/// Returns whether the section of the document at `path` defines `field` as a string.
+pub fn is_text_field(path: &str, field: &str) -> bool {
+    let rule = Section::of(path).and_then(|section| section.rule(field));
+    rule.is_some_and(|rule| matches!(rule.kind, peerage_model::settings::Kind::Text(_)))
+}

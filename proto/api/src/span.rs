@@ -16,6 +16,17 @@ const SPAN_MAX: Duration = Duration::from_secs(10_000 * 24 * 3600);
 const UNITS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
+/// Other names of units that are accepted in input, each with its length in milliseconds. A month
+/// has no fixed length, and a year counts as 365 days.
+const UNIT_NAMES: [(&[&str], u64); 6] = [
+    (&["y", "year", "years"], 365 * 86_400_000),
+    (&["w", "week", "weeks"], 7 * 86_400_000),
+    (&["day", "days"], 86_400_000),
+    (&["hr", "hrs", "hour", "hours"], 3_600_000),
+    (&["min", "mins", "minute", "minutes"], 60_000),
+    (&["sec", "secs", "second", "seconds"], 1000),
+];
+
 /// A duration in whole milliseconds, of at most 10,000 days. Serialized as a string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span(Duration);
@@ -57,10 +68,10 @@ impl FromStr for Span {
         }
         while !rest.is_empty() {
             let (number, after) = split_at_first(rest, |c| !c.is_ascii_digit());
-            let (unit, after) = split_at_first(after, |c| !c.is_ascii_alphabetic());
+            let (unit, after) = split_at_first(after.trim_start(), |c| !c.is_ascii_alphabetic());
             let number: u64 = number.parse().map_err(|_| malformed())?;
-            let unit_ms = match UNITS.iter().find(|(name, _)| *name == unit) {
-                Some((_, ms)) => *ms,
+            let unit_ms = match unit_length_ms(unit) {
+                Some(ms) => ms,
                 None if unit.is_empty() && after.is_empty() && total_ms == 0 => 1000,
                 None => return Err(malformed()),
             };
@@ -72,6 +83,12 @@ impl FromStr for Span {
             _ => Err(SpanError::TooLong(quoted())),
         }
     }
+}
+
+fn unit_length_ms(unit: &str) -> Option<u64> {
+    let is_named = |names: &[&str]| names.iter().any(|name| name.eq_ignore_ascii_case(unit));
+    let short = UNITS.into_iter().find(|(name, _)| *name == unit).map(|(_, ms)| ms);
+    short.or_else(|| UNIT_NAMES.into_iter().find(|(names, _)| is_named(names)).map(|(_, ms)| ms))
 }
 
 fn split_at_first(text: &str, stop: impl Fn(char) -> bool) -> (&str, &str) {
@@ -170,5 +187,17 @@ mod tests {
         assert_eq!(serde_json::from_str::<Span>("60").unwrap(), Span::seconds(60));
         assert_eq!(serde_json::from_str::<Span>("\"1m\"").unwrap(), Span::seconds(60));
         assert!(serde_json::from_str::<Span>("-1").is_err());
+    }
+
+    #[test]
+    fn span_accepts_units_in_full() {
+        for (text, short) in
+            [("90 days", "90d"), ("1w", "7d"), ("1 Hour 30 min", "1h30m"), ("1y", "365d")]
+        {
+            assert_eq!(text.parse::<Span>().unwrap().to_string(), short);
+        }
+        for wrong in ["1M", "1 month", "1 2", "days"] {
+            assert!(wrong.parse::<Span>().is_err(), "{wrong}");
+        }
     }
 }

@@ -153,7 +153,7 @@ async fn add_account(args: AddArgs, client: &Client, console: &mut Console) -> C
             .eab_hmac_key
             .map(|argument| read_eab_key(argument, console))
             .transpose()?,
-        ca: args.ca_file.map(|file| read_text_file(&file, FILE_BYTES_MAX)).transpose()?,
+        ca: args.ca_file.map(|file| read_text_file(&file, FILE_BYTES_MAX, console)).transpose()?,
     };
     let account = match console.with_progress(CONTACTING_CA, client.call(&request)).await {
         Err(error) if error.code == ErrorCode::NeedsForce => {
@@ -177,7 +177,7 @@ async fn add_account(args: AddArgs, client: &Client, console: &mut Console) -> C
 /// Reads the external account binding key from stdin, a file or the argument itself.
 fn read_eab_key(argument: String, console: &mut Console) -> Result<String, CliError> {
     let key = match argument.strip_prefix('@') {
-        Some(file) => read_text_file(file.as_ref(), FILE_BYTES_MAX)?,
+        Some(file) => read_text_file(file.as_ref(), FILE_BYTES_MAX, console)?,
         None if argument == "-" => console.prompt_secret("EAB key")?.unwrap_or_default(),
         None => {
             console.warn("the key is now in your shell history: prefer - or @FILE");

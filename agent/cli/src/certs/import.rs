@@ -104,7 +104,7 @@ async fn import_all(
 ) -> CliResult {
     let (mut certs, mut errors) = (Vec::new(), Vec::new());
     for one in found {
-        match one.send_to_agent(fields, client).await {
+        match one.send_to_agent(fields, client, console).await {
             Ok(cert) => certs.push(cert),
             Err(mut error) => {
                 error.message = format!("{} was not imported: {}", one.name, error.message);
@@ -114,6 +114,7 @@ async fn import_all(
     }
     if !certs.is_empty() {
         show::print_certs(&certs, console)?;
+        console.print_info("where peerage already had a newer certificate, it keeps that one");
         console.print_info(match certs.iter().all(|cert| cert.fields.contains_key("account")) {
             true => "peerage renews them from now on: turn off the other program's timer",
             false => "peerage renews only those that are imported with account=NAME",
@@ -156,9 +157,14 @@ impl DiscoveredCert {
         })
     }
 
-    async fn send_to_agent(&self, fields: &Fields, client: &Client) -> Result<Cert, ApiError> {
-        let chain = read_text_file(self.chain.as_ref(), PEM_BYTES_MAX)?;
-        let key = read_text_file(self.key.as_ref(), PEM_BYTES_MAX)?;
+    async fn send_to_agent(
+        &self,
+        fields: &Fields,
+        client: &Client,
+        console: &mut Console,
+    ) -> Result<Cert, ApiError> {
+        let chain = read_text_file(self.chain.as_ref(), PEM_BYTES_MAX, console)?;
+        let key = read_text_file(self.key.as_ref(), PEM_BYTES_MAX, console)?;
         client
             .call(&ImportCert { name: self.name.clone(), fields: fields.clone(), chain, key })
             .await

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use clap::Args;
-use peerage_api::formats::toml_to_json;
+use peerage_api::formats::parse_toml_fields;
 use peerage_api::schema::{FieldInfo, ListSections, SectionInfo};
 use peerage_api::settings::{Fields, GetDocument, SetFields, StampedDocument, WriteOutcome};
 use peerage_api::{ApiError, ErrorCode, text};
@@ -63,7 +63,7 @@ pub(super) async fn edit_document(
                 EditorContent::Merged => {}
             }
         }
-        let saved = match parse_fields(&edited) {
+        let saved = match parse_toml_fields(&path, &edited) {
             Ok(edited_fields) => {
                 lag::with_replication_progress(
                     save_edit(&mut last_read, edited_fields, &wait, client),
@@ -86,7 +86,7 @@ pub(super) async fn edit_document(
             Some(merged) => render_toml(&path, merged, section.as_ref()),
             // If the user has changed the document's `type`, render the document again to list the
             // fields of the new type.
-            None => match parse_fields(&edited) {
+            None => match parse_toml_fields(&path, &edited) {
                 Ok(fields) if fields.get("type") != offered.as_ref() => {
                     offered = fields.get("type").cloned();
                     render_toml(&path, &fields, section.as_ref())
@@ -314,14 +314,6 @@ fn to_toml_value(path: &str, field: &str, value: &Value) -> Result<toml::Value, 
     })
 }
 
-fn parse_fields(edited: &str) -> Result<Fields, ApiError> {
-    let table: Result<toml::Table, _> = toml::from_str(edited);
-    let parse_error =
-        |error: toml::de::Error| ApiError::new(ErrorCode::BadRequest, error.to_string());
-    let table = table.map_err(parse_error)?;
-    Ok(table.into_iter().map(|(field, value)| (field, toml_to_json(value))).collect())
-}
-
 /// Returns the fields to set and to unset to turn `before` into `after`.
 fn diff_fields(before: &Fields, after: &Fields) -> (Fields, Vec<String>) {
     let set = after.iter().filter(|(field, value)| before.get(*field) != Some(value));
@@ -381,17 +373,20 @@ mod tests {
         );
         let section = SectionInfo::at("storage/nas1").unwrap();
         let page = render_toml("storage/nas1", &before, Some(&section)).unwrap();
-        assert_eq!(parse_fields(&page).unwrap(), before, "{page}");
+        assert_eq!(parse_toml_fields("storage/nas1", &page).unwrap(), before, "{page}");
         assert!(
             page.contains("\n#export = \"/srv/data\"\n") && page.contains("(required)"),
             "{page}"
         );
         let chosen = page.replace("#export = \"/srv/data\"", "export = \"/srv/vm\"");
-        let (set, unset) = diff_fields(&before, &parse_fields(&chosen).unwrap());
+        let (set, unset) =
+            diff_fields(&before, &parse_toml_fields("storage/nas1", &chosen).unwrap());
         assert_eq!((set, unset), (fields_from_json(json!({"export": "/srv/vm"})), vec![]));
         let empty = super::render_toml("storage/nas2", &Fields::new(), Some(&section)).unwrap();
-        assert!(parse_fields(&empty).unwrap().is_empty());
-        let chosen = parse_fields(&empty.replace("#type = \"nfs\"", "type = \"nfs\"")).unwrap();
+        assert!(parse_toml_fields("storage/nas1", &empty).unwrap().is_empty());
+        let chosen =
+            parse_toml_fields("storage/nas1", &empty.replace("#type = \"nfs\"", "type = \"nfs\""))
+                .unwrap();
         assert_eq!(chosen, fields_from_json(json!({"type": "nfs"})));
     }
 

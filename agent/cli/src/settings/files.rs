@@ -1,36 +1,59 @@
-//! The `settings export`, `apply` and `diff` commands, which export all documents as JSON and apply
-//! documents from files.
+//! The `settings export`, `apply` and `diff` commands, which export documents to files and apply them.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::num::NonZeroUsize;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use peerage_api::apply::{APPLY_BYTES_MAX, Applied, ApplyDocuments, PlannedChange};
-use peerage_api::formats::{DocumentFileFormat, parse_detecting_format};
+use peerage_api::formats::DocumentFileFormat;
 use peerage_api::settings::{Document, ListDocuments};
 use peerage_api::{ApiError, ErrorCode, to_nfc};
 
-use super::super::source::read_text_file;
 use super::super::text::{format_value, to_single_line};
-use super::{CliError, CliResult, Client, Console, WaitArgs, check_replication_reached, lag};
+use super::input::{read_documents, too_large_error};
+use super::{CliResult, Client, Console, WaitArgs, check_replication_reached, lag};
 
-/// Maximum size of a file to apply, in bytes. It is much larger than all settings of a cluster
-/// together.
-const FILE_BYTES_MAX: u64 = 1 << 30;
+/// Print all documents in a form that `apply` reads back.
+#[derive(Debug, Args)]
+pub struct ExportArgs {
+    /// The output format
+    #[arg(long, value_enum, default_value = "json", ignore_case = true)]
+    format: ExportFormat,
+}
 
-pub(super) async fn export_documents(client: &Client, console: &mut Console) -> CliResult {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum ExportFormat {
+    Json,
+    Toml,
+    #[value(alias = "yml")]
+    Yaml,
+}
+
+pub(super) async fn export_documents(
+    args: ExportArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    if console.wants_json() && args.format != ExportFormat::Json {
+        let error = ApiError::new(ErrorCode::BadRequest, "--json conflicts with --format");
+        return Err(error.hint("leave one of them out").into());
+    }
     let all = ListDocuments::default();
     let documents = console.with_progress("querying the agent", client.call(&all)).await?;
-    // Always print indented JSON, even without `--json`, so that two exports can be diffed.
-    console.print_json_pretty(&documents)
+    let format = match args.format {
+        // Always print indented JSON, even without `--json`, so that two exports can be diffed.
+        ExportFormat::Json => return console.print_json_pretty(&documents),
+        ExportFormat::Toml => DocumentFileFormat::Toml,
+        ExportFormat::Yaml => DocumentFileFormat::Yaml,
+    };
+    console.print_bytes(format.write(&documents)?.as_bytes())
 }
 
 /// Write the documents of a file atomically.
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
-    /// A file, - for stdin, or a directory of files: TOML, YAML or JSON that maps document paths to
+    /// A file, - for stdin, or a directory tree of files: TOML, YAML or JSON that maps document paths to
     /// fields, or the output of `export`. Anything not listed stays unchanged
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
@@ -56,7 +79,7 @@ pub(super) async fn apply_documents(
     console: &mut Console,
 ) -> CliResult {
     let ApplyArgs { file, dry_run, prune, parts, wait: WaitArgs { wait, timeout } } = args;
-    let documents = read_documents(&file, console)?;
+    let documents = read_documents(&file, parts.is_some(), console)?;
     let chunks: Vec<&[Document]> = match parts {
         Some(n) if !documents.is_empty() => documents.chunks(n.get()).collect(),
         _ => vec![&documents],
@@ -163,55 +186,12 @@ fn summarize_apply_result(applied: &Applied) -> String {
     summary
 }
 
-fn too_large_error(size: usize) -> ApiError {
-    let mb = |bytes: usize| bytes as f64 / 1e6;
-    let (size, most) = (mb(size), mb(APPLY_BYTES_MAX));
-    let message =
-        format!("these documents are {size:.1} MB, and {most:.1} MB can be written at once");
-    ApiError::new(ErrorCode::TooLarge, message).hint(
-        "`--parts 1000` writes them in parts of so many documents; each part is then written whole \
-         or not at all",
-    )
-}
-
 /// Adds to the error a summary of the parts that `apply --parts` has already written, since these
 /// are not rolled back.
 fn with_partial_result(before: &Applied, error: ApiError) -> ApiError {
     let message =
         format!("{} (in the parts before it: {})", error.message, summarize_apply_result(before));
     ApiError { message, ..error }
-}
-
-/// Reads the documents of a file, or of all TOML, YAML and JSON files in a directory.
-fn read_documents(file: &Path, console: &mut Console) -> Result<Vec<Document>, CliError> {
-    let name = file.display().to_string();
-    if name == "-" {
-        return Ok(parse_detecting_format(&console.read_stdin_to_end()?, &name)?);
-    }
-    if !file.is_dir() {
-        let text = read_text_file(file, FILE_BYTES_MAX)?;
-        return Ok(match DocumentFileFormat::from_extension(file) {
-            Some(form) => form.read(&text, &name)?,
-            None => parse_detecting_format(&text, &name)?,
-        });
-    }
-    let entries = fs::read_dir(file).and_then(|entries| entries.collect::<Result<Vec<_>, _>>());
-    let entries = entries.map_err(|error| {
-        ApiError::new(ErrorCode::BadRequest, format!("cannot read {name}: {error}"))
-    })?;
-    let mut files: Vec<PathBuf> = entries.into_iter().map(|entry| entry.path()).collect();
-    files.retain(|file| DocumentFileFormat::from_extension(file).is_some());
-    files.sort();
-    if files.is_empty() {
-        let message = format!("{name} contains no settings files");
-        let hint = "their names end with .toml, .yaml, .yml or .json";
-        return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
-    }
-    let mut documents = Vec::new();
-    for file in files {
-        documents.extend(read_documents(&file, console)?);
-    }
-    Ok(documents)
 }
 
 /// Show what `apply` would change.
@@ -230,7 +210,7 @@ pub(super) async fn print_diff(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let documents = read_documents(&args.file, console)?;
+    let documents = read_documents(&args.file, false, console)?;
     check_no_duplicates(&documents)?;
     let request =
         ApplyDocuments { documents, prune: args.prune, dry_run: true, ..ApplyDocuments::default() };

@@ -1,10 +1,12 @@
 //! The `peerage settings` subcommands, which read and write the cluster's replicated settings.
 
 mod approve;
+mod assignment;
 mod audit;
 mod compact;
 mod edit;
 mod files;
+mod input;
 mod lag;
 mod rollback;
 mod schema;
@@ -17,7 +19,7 @@ use clap::{Args, Subcommand};
 use peerage_api::schema::sections_help;
 use peerage_api::{ApiError, ErrorCode, Span, Wait, WaitOutcome};
 
-pub(super) use self::write::{Assignment, read_assignments};
+pub(super) use self::assignment::{Assignment, read_assignments};
 use super::{CliError, CliResult, Client, Console};
 
 /// Read and write the cluster's settings.
@@ -91,7 +93,7 @@ pub enum SettingsCommand {
     /// Show what `apply` would change, field by field
     Diff(files::DiffArgs),
     /// Print all documents in the format that `settings apply` reads
-    Export,
+    Export(files::ExportArgs),
     /// Discard the settings history on this node to free disk space
     ///
     /// History is evicted automatically when the settings need the space, so this is only for a
@@ -127,7 +129,7 @@ pub(super) async fn run_settings_command(
         SettingsCommand::Watch(args) => watch::watch_settings(args, client, console).await,
         SettingsCommand::Apply(args) => files::apply_documents(args, client, console).await,
         SettingsCommand::Diff(args) => files::print_diff(args, client, console).await,
-        SettingsCommand::Export => files::export_documents(client, console).await,
+        SettingsCommand::Export(args) => files::export_documents(args, client, console).await,
         SettingsCommand::Compact => compact::compact_settings(client, console).await,
     }
 }

@@ -11,7 +11,7 @@ use peerage_api::settings::{
     Conflict, Edit, FieldMeta, Fields, GetDocument, GetHistory, ListConflicts, ListDocuments,
     LosingEdit,
 };
-use peerage_api::{ApiError, ErrorCode, Since, to_nfc};
+use peerage_api::{ApiError, ErrorCode, to_nfc};
 
 use super::super::completion::{field_completer as fields_to_name, node_completer, path_completer};
 use super::super::table::Table;
@@ -20,6 +20,8 @@ use super::super::text::{
 };
 use super::approve::warn_if_approval_pending;
 use super::{CliResult, Client, Console, audit};
+use crate::local_time::TimeArg;
+use crate::source::BackupInput;
 
 /// List documents with their fields.
 #[derive(Debug, Args)]
@@ -33,7 +35,7 @@ pub struct ListArgs {
     full: bool,
     /// Show the state at this time: a duration ago (2h) or a timestamp (2026-01-02T03:04:05Z)
     #[arg(long, value_name = "TIME")]
-    at: Option<Since>,
+    at: Option<TimeArg>,
     /// Read from this backup instead of an agent: a file from `peerage backup`, or a directory
     /// under `backup` in a data directory
     #[arg(long = "in", value_name = "FILE")]
@@ -47,15 +49,16 @@ fn client_for_backup_or_agent(
     client: &Client,
     console: &mut Console,
 ) -> Result<Client, ApiError> {
+    let backup = file.map(|file| BackupInput::open(&file, console)).transpose()?;
     // Only a backup directory needs this warning: its intact part is still read, whereas a damaged
     // backup file is rejected.
-    if let Some(folder) = file.as_ref().filter(|file| file.is_dir())
+    if let Some(folder) = backup.as_ref().map(BackupInput::path).filter(|file| file.is_dir())
         && let Some(damage) = (client.backups()?.look)(folder)?.damage
     {
         let folder = folder.display();
         console.warn(format_args!("{folder} is damaged, and settings may be missing: {damage}"));
     }
-    Ok(client.with_backup_file(file))
+    Ok(client.with_backup_file(backup))
 }
 
 pub(super) async fn list_documents(
@@ -63,7 +66,11 @@ pub(super) async fn list_documents(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let request = ListDocuments { prefix: args.prefix, full: args.full, at: args.at };
+    let request = ListDocuments {
+        prefix: args.prefix,
+        full: args.full,
+        at: args.at.map(|at| at.resolve(console)),
+    };
     let source = client_for_backup_or_agent(args.file, client, console)?;
     let documents = console.with_progress("asking", source.call(&request)).await?;
     if console.wants_json() {
@@ -218,7 +225,7 @@ pub struct HistoryArgs {
     /// With --by: show only changes since this time, given as a duration ago (2h), a timestamp
     /// (2026-01-02T03:04:05Z), or `ever`
     #[arg(long, value_name = "TIME", requires = "by", default_value = "ever")]
-    since: Since,
+    since: TimeArg,
     /// Read from this backup instead of an agent: a file from `peerage backup`, or a directory
     /// under `backup` in a data directory
     #[arg(long = "in", value_name = "FILE")]
@@ -231,6 +238,7 @@ pub(super) async fn print_history(
     console: &mut Console,
 ) -> CliResult {
     let HistoryArgs { path, by, since, file } = args;
+    let since = since.resolve(console);
     if let Some(node) = by {
         return audit::list_audit_entries(ListAuditEntries { node, since, path }, client, console)
             .await;

@@ -4,7 +4,6 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use figment::providers::{Format, Toml};
 use figment::value::{Dict, Map, Value};
 use figment::{Metadata, Profile, Provider};
 use peerage_types::text;
@@ -78,11 +77,10 @@ pub(super) fn read_toml_layer(path: &Path) -> Result<Layer, ConfigError> {
         text::decode_text(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     });
     let text = text.map_err(unreadable)?;
-    let mut profiles = Toml::string(&text).data().map_err(|error| ConfigError::Malformed {
+    let mut values: Dict = toml::from_str(&text).map_err(|error| ConfigError::Malformed {
         source_name: source.clone(),
-        message: error.kind.to_string(),
+        message: error.to_string(),
     })?;
-    let mut values = profiles.remove(&Profile::Default).unwrap_or_default();
     for (alias, key) in KEY_ALIASES {
         if let Some(value) = values.remove(alias)
             && values.insert(key.to_owned(), value).is_some()
@@ -135,9 +133,10 @@ pub(super) fn environment_layers(environment: &Environment) -> Result<Vec<Layer>
             "advertise" | "web_trusted_origins" | "web_trusted_proxies" => {
                 Value::from(text.split([',', ' ']).filter(|a| !a.is_empty()).collect::<Vec<_>>())
             }
-            flag if super::FLAGS.contains(&flag) => match text.as_str() {
-                "1" | "true" => Value::from(true),
-                "0" | "false" => Value::from(false),
+            flag if super::FLAGS.contains(&flag) => match text.trim().to_ascii_lowercase().as_str()
+            {
+                "1" | "true" | "yes" | "on" => Value::from(true),
+                "0" | "false" | "no" | "off" => Value::from(false),
                 // Any other string is passed on, so that deserialization reports it as an invalid
                 // boolean.
                 other => Value::from(other),

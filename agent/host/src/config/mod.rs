@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use figment::Figment;
 use figment::value::Value;
+use ipnet::IpNet;
 use layers::DEFAULTS;
 use links::RawLink;
 use peerage_api::SOCKET_PATH_BYTES_MAX;
@@ -120,6 +121,7 @@ pub struct Config {
     entries: Vec<ConfigEntry>,
     /// Environment variables with our prefix that match no key.
     unknown_variables: Vec<String>,
+    trusted_proxy_networks: Vec<IpNet>,
 }
 
 /// The HTTPS settings of the web UI and API.
@@ -342,6 +344,20 @@ impl Config {
             );
             return Err(invalid("socket", message));
         }
+        let parse_proxy = |text: &String| {
+            let text = text.trim();
+            let address = || {
+                text.trim_matches(['[', ']']).parse::<IpAddr>().map(|ip| ip.to_canonical().into())
+            };
+            text.parse::<IpNet>().or_else(|_| address()).map_err(|_| {
+                let message =
+                    format!("{text:?} is not an IP address, or a network such as 10.0.0.0/24");
+                invalid("web_trusted_proxies", message)
+            })
+        };
+        let proxies =
+            raw.web_trusted_proxies.iter().map(parse_proxy).collect::<Result<Vec<IpNet>, _>>()?;
+        let single_proxies = proxies.iter().filter(|net| net.prefix_len() == net.max_prefix_len());
         let web = WebConfig {
             listen: raw.web.parse().map_err(|message| invalid("web", message))?,
             certificate: match (raw.web_certificate, raw.web_key) {
@@ -355,7 +371,7 @@ impl Config {
                 }
             },
             trusted_origins: raw.web_trusted_origins,
-            trusted_proxies: raw.web_trusted_proxies,
+            trusted_proxies: single_proxies.map(IpNet::addr).collect(),
             metrics_open: raw.web_metrics_open,
         };
         if let Some(origin) = web.trusted_origins.iter().find(|origin| !is_web_origin(origin)) {
@@ -389,6 +405,7 @@ impl Config {
                 .map_err(|message| invalid("guests", message))?,
             entries: display_entries(figment),
             unknown_variables: Vec::new(),
+            trusted_proxy_networks: proxies,
         })
     }
 
@@ -435,6 +452,11 @@ impl Config {
             "ignored, since no key is named so: {names}{more}; if {first} was meant for this agent, \
              it is misspelt: `peerage config show` lists the keys"
         ))
+    }
+
+    /// Returns all trusted proxies: [`WebConfig::trusted_proxies`], and whole networks.
+    pub fn trusted_proxy_networks(&self) -> &[IpNet] {
+        &self.trusted_proxy_networks
     }
 
     /// Returns each key with its value and source, in a fixed order, followed by the
@@ -500,7 +522,7 @@ struct UnvalidatedConfig {
     #[serde(default)]
     web_trusted_origins: Vec<String>,
     #[serde(default)]
-    web_trusted_proxies: Vec<IpAddr>,
+    web_trusted_proxies: Vec<String>,
     web_metrics_open: bool,
     mirror: Option<PathBuf>,
     mirror_secrets: bool,
@@ -544,6 +566,9 @@ fn display_entries(figment: &Figment) -> Vec<ConfigEntry> {
                 .filter_map(|(key, value)| Some(format!("{key}={}", value.as_str()?)))
                 .collect(),
             Ok(Value::Bool(_, flag)) => vec![flag.to_string()],
+            Ok(value @ Value::Num(..)) => {
+                value.deserialize::<i64>().iter().map(i64::to_string).collect()
+            }
             Ok(value) => value.as_str().map(str::to_owned).into_iter().collect(),
             Err(_) if key == "name" => {
                 let source = "the host's name, unless the node has one already".to_owned();

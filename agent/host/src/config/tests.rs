@@ -192,6 +192,18 @@ fn helper_socket_can_be_set_under_either_name() {
 }
 
 #[test]
+fn numbers_networks_and_toml_1_1_are_read() {
+    let text = "connections = 20\nweb_trusted_proxies = ['10.0.0.0/8', '[::1]']\nguests = {\n docker = 'off',\n}";
+    let (_directory, file) = write_config(text);
+    let config = load_config(file, &[("PEERAGE_REPLACE", "yes")]).unwrap();
+    let connections = config.entries().iter().find(|entry| entry.key == "connections").unwrap();
+    assert_eq!(connections.value, ["20"]);
+    let networks = Vec::from_iter(config.trusted_proxy_networks().iter().map(ToString::to_string));
+    assert_eq!(networks, ["10.0.0.0/8", "::1/128"]);
+    assert!(config.replace);
+}
+
+#[test]
 fn join_and_join_file_conflict() {
     let (_folder, file) = write_config("join_file = '/x'\n");
     let error = load_config(file, &[("PEERAGE_JOIN", "peerage1-x")]).unwrap_err();

@@ -39,4 +39,4 @@ pub use request::require_caller;
 pub use router::router;
 pub use security_headers::with_security_layers;
 pub use socket::{BindError, Socket};
-pub use web::{Web, bind_web, serve_web};
+pub use web::{Web, bind_web, serve_web, serve_web_with_proxy_networks};

@@ -10,6 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use axum::http::HeaderMap;
+use ipnet::IpNet;
 use peerage_model::access::{Caller, Process};
 use peerage_services::access::HostUser;
 use tokio::net::UnixStream;
@@ -44,7 +45,7 @@ impl Peer {
     /// proxy, uses the address of the client behind it.
     pub(super) fn from_https_request(
         address: IpAddr,
-        proxies: &[IpAddr],
+        proxies: &[IpNet],
         headers: &HeaderMap,
     ) -> Self {
         let address = client_address(address, proxies, headers);
@@ -72,12 +73,12 @@ impl Peer {
 
 /// Returns the client's address. `X-Forwarded-For` is trusted only from configured proxies: the
 /// client is the last address in it that is not such a proxy.
-fn client_address(address: IpAddr, proxies: &[IpAddr], headers: &HeaderMap) -> IpAddr {
+fn client_address(address: IpAddr, proxies: &[IpNet], headers: &HeaderMap) -> IpAddr {
     let mut client = address.to_canonical();
     let lines = headers.get_all("x-forwarded-for").into_iter().filter_map(|v| v.to_str().ok());
     let forwarded: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
     for hop in forwarded.into_iter().rev() {
-        if !proxies.contains(&client) {
+        if !proxies.iter().any(|network| network.contains(&client)) {
             break;
         }
         // Some proxies include the port.
@@ -133,7 +134,7 @@ mod tests {
             let lines = lines.iter().map(|line| HeaderValue::from_static(line));
             lines.map(|line| ("x-forwarded-for".parse().unwrap(), line)).collect::<HeaderMap>()
         };
-        let proxies = [ip("10.0.0.2"), ip("10.0.0.3")];
+        let proxies = ["10.0.0.2/31".parse().unwrap()];
         for (from, lines, client) in [
             ("192.0.2.7", &["203.0.113.1"][..], "192.0.2.7"),
             ("10.0.0.2", &["203.0.113.1"], "203.0.113.1"),

@@ -22,6 +22,7 @@ use hyper::server::conn::http2;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use ipnet::IpNet;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_services::certs::WebCertificate;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -85,6 +86,18 @@ pub struct Web {
 /// Serves the router over HTTPS until `shutdown`, then gives in-flight requests up to five seconds
 /// to finish.
 pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
+    serve_web_with_proxy_networks(web, Vec::new(), router, shutdown).await;
+}
+
+/// Like [`serve_web`], and also trusts each address in `networks` as a proxy.
+pub async fn serve_web_with_proxy_networks(
+    web: Web,
+    networks: Vec<IpNet>,
+    router: Router,
+    shutdown: CancellationToken,
+) {
+    let proxies: Arc<[IpNet]> =
+        web.proxies.iter().copied().map(IpNet::from).chain(networks).collect();
     let connection_limiter = FairLimiter::new(CONNECTIONS, agent_uid());
     let requests = FairLimiter::new(REQUESTS, agent_uid());
     let mut refused = RefusalLog::default();
@@ -104,7 +117,7 @@ pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
             }
         };
         let address = remote.ip().to_canonical();
-        let client = match web.proxies.contains(&address) {
+        let client = match proxies.iter().any(|network| network.contains(&address)) {
             true => LimiterKey::Proxy,
             false => LimiterKey::from(address),
         };
@@ -113,7 +126,7 @@ pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
             refused.record_refusal(client);
             continue;
         };
-        let (proxies, certificate) = (web.proxies.clone(), web.certificate.clone());
+        let (proxies, certificate) = (proxies.clone(), web.certificate.clone());
         let router = router.clone();
         let (requests, shutdown) = (requests.clone(), shutdown.clone());
         connections.spawn(async move {
@@ -132,7 +145,7 @@ pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
 async fn serve_connection(
     stream: TcpStream,
     address: IpAddr,
-    proxies: Arc<[IpAddr]>,
+    proxies: Arc<[IpNet]>,
     certificate: WebCertificate,
     router: Router,
     requests: FairLimiter,

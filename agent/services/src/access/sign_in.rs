@@ -121,6 +121,8 @@ impl SignIn {
         code: Option<&str>,
         client: &ClientInfo,
     ) -> Result<IssuedTicket, SignInError> {
+        // Phone keyboards and password managers add spaces.
+        let name = name.trim();
         let state = &self.0;
         let (now, source) = (state.node.now(), Source::from(client.address));
         let attempt = lock_ignoring_poison(&state.attempts).begin(name, source, now.mono)?;

@@ -1,0 +1,97 @@
+//! Time arguments, in which a timestamp without a zone is local time.
+
+use std::str::FromStr;
+
+use peerage_api::Since;
+use time::{OffsetDateTime, UtcOffset};
+
+use super::Console;
+
+const DAY_S: i64 = 86_400;
+
+/// A point in time given on the command line.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TimeArg {
+    since: Since,
+    /// The offset of the local zone that was applied, in seconds.
+    local_offset_s: Option<i64>,
+}
+
+impl TimeArg {
+    /// Returns the time, and prints how it was understood if that depends on the local zone.
+    pub(super) fn resolve(self, console: &mut Console) -> Since {
+        if let Some(offset) = self.local_offset_s {
+            let (sign, minutes) = (if offset < 0 { '-' } else { '+' }, offset.abs() / 60);
+            console.print_info(format_args!(
+                "the time is read as local time (UTC{sign}{:02}:{:02}): {}",
+                minutes / 60,
+                minutes % 60,
+                self.since.to_string().replace(".000Z", "Z"),
+            ));
+        }
+        self.since
+    }
+
+    /// Parses a time. `offset_at` returns the local zone's offset at a Unix time, in seconds.
+    fn parse(text: &str, offset_at: impl Fn(i64) -> Option<i64>) -> Result<Self, String> {
+        let local_ms = match Since::parse_with_zone(text).map_err(|error| error.to_string())? {
+            (Since::At(ms), false) => ms,
+            (since, _) => return Ok(Self { since, local_offset_s: None }),
+        };
+        let local_s = (local_ms / 1000).cast_signed();
+        // Around a change of daylight saving time, two offsets are candidates.
+        let mut offsets = Vec::from_iter(
+            [-DAY_S, DAY_S].map(|shift| offset_at(local_s + shift)).into_iter().flatten(),
+        );
+        offsets.dedup();
+        offsets.retain(|offset| offset_at(local_s - offset) == Some(*offset));
+        match offsets[..] {
+            [offset] => Ok(Self {
+                since: Since::At(local_ms.saturating_add_signed(-1000 * offset)),
+                local_offset_s: Some(offset),
+            }),
+            _ => Err("in the local time zone, this time is ambiguous or does not exist: add its \
+                      offset, such as +01:00, or Z for UTC"
+                .to_owned()),
+        }
+    }
+}
+
+impl FromStr for TimeArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Self::parse(text, |unix_s| {
+            let offset =
+                UtcOffset::local_offset_at(OffsetDateTime::from_unix_timestamp(unix_s).ok()?);
+            Some(offset.ok()?.whole_seconds().into())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Parses in Central European Time, with the summer time of 2026.
+    fn parse_in_cet(text: &str) -> Result<String, String> {
+        let summer = 1_774_746_000..1_792_890_000;
+        let time = TimeArg::parse(text, |at| Some(if summer.contains(&at) { 7200 } else { 3600 }))?;
+        Ok(time.since.to_string())
+    }
+
+    #[test]
+    fn time_without_a_zone_uses_the_offset_of_its_date() {
+        assert_eq!(parse_in_cet("2026-12-29 12:38:47").unwrap(), "2026-12-29T11:38:47.000Z");
+        assert_eq!(parse_in_cet("2026-07-01").unwrap(), "2026-06-30T22:00:00.000Z");
+        assert_eq!(parse_in_cet("2026-10-25 03:00").unwrap(), "2026-10-25T02:00:00.000Z");
+        assert_eq!(parse_in_cet("2026-07-01T10:00:00Z").unwrap(), "2026-07-01T10:00:00.000Z");
+    }
+
+    #[test]
+    fn skipped_or_repeated_local_time_is_rejected() {
+        for text in ["2026-03-29 02:30", "2026-10-25 02:30"] {
+            assert!(parse_in_cet(text).unwrap_err().contains("add its offset"), "{text}");
+        }
+    }
+}

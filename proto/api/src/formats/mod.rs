@@ -1,0 +1,193 @@
+//! Reads and writes settings documents as JSON, TOML and YAML.
+//!
+//! A value is kept as it was written, or the file is rejected with the place of the value.
+
+mod node;
+mod toml_format;
+mod yaml_reader;
+mod yaml_writer;
+
+use std::ffi::OsStr;
+use std::fmt::Display;
+use std::path::Path;
+
+use serde_json::Value;
+
+use self::node::Node;
+use crate::settings::{Document, Fields};
+use crate::values::JsonInputError;
+use crate::{ApiError, ErrorCode, text, values};
+
+/// The keys that `export`, `list --json` and `get --json` print beside `path` and `fields`. They
+/// describe a document and are ignored when it is written.
+const METADATA_KEYS: &[&str] =
+    &["etag", "faults", "in_force", "lost", "meta", "stamp", "tried", "unopened"];
+
+/// A file format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DocumentFileFormat {
+    Json,
+    Toml,
+    Yaml,
+}
+
+impl DocumentFileFormat {
+    /// Returns the format for a file's extension, or `None` if it is not recognized.
+    pub fn from_extension(file: &Path) -> Option<Self> {
+        match file.extension().and_then(OsStr::to_str)?.to_ascii_lowercase().as_str() {
+            "json" => Some(Self::Json),
+            "toml" => Some(Self::Toml),
+            "yaml" | "yml" => Some(Self::Yaml),
+            _ => None,
+        }
+    }
+
+    /// Parses documents from `text`, given either as `export` prints them or as a map from paths to
+    /// fields.
+    ///
+    /// # Errors
+    /// The text is empty or malformed. The message starts with the file name `name`.
+    pub fn read(self, text: &str, name: &str) -> Result<Vec<Document>, ApiError> {
+        // JSON strings cannot span lines, so string content is never mistaken for a comment line.
+        let content = text::without_comments(text);
+        // Empty input is rejected because it may be the output of a failed command, and `--prune`
+        // would then remove every document.
+        let empty_error = || {
+            parse_error(name, &"there is nothing in it").hint("[] says that there are no documents")
+        };
+        if content.trim().is_empty() {
+            return Err(empty_error());
+        }
+        let roots = match self {
+            Self::Json => values::parse_json_strict(&content)
+                .map(|value| vec![Node::Value(value)])
+                .map_err(|error| json_error(error, name))?,
+            Self::Toml => vec![toml_format::read(text).map_err(|e| parse_error(name, &e))?],
+            Self::Yaml => yaml_reader::read(text).map_err(|e| parse_error(name, &e))?,
+        };
+        if roots.is_empty() {
+            return Err(empty_error());
+        }
+        let mut documents = Vec::new();
+        for root in roots {
+            documents.extend(to_documents(root).map_err(|error| {
+                parse_error(name, &error).hint(
+                    "a file maps the path of each document to its fields, or is the output of \
+                     `peerage settings export`",
+                )
+            })?);
+        }
+        Ok(documents)
+    }
+
+    /// Formats documents so that [`read`](Self::read) returns the same paths and fields.
+    ///
+    /// # Errors
+    /// TOML cannot represent one of the values.
+    pub fn write(self, documents: &[Document]) -> Result<String, ApiError> {
+        match self {
+            Self::Toml if !documents.is_empty() => {
+                toml_format::write(documents).map_err(|message| {
+                    ApiError::new(ErrorCode::Refused, message).hint("export as YAML or JSON")
+                })
+            }
+            // An empty file would be rejected, like the output of a failed command.
+            Self::Toml => Ok(format!("{}\n", toml_format::NO_DOCUMENTS)),
+            Self::Yaml => Ok(yaml_writer::write(documents)),
+            Self::Json => Ok(serde_json::to_string_pretty(documents).unwrap_or_default() + "\n"),
+        }
+    }
+}
+
+/// Parses the fields of the document at `path` from a TOML table.
+///
+/// # Errors
+/// The text is malformed.
+pub fn parse_toml_fields(path: &str, text: &str) -> Result<Fields, ApiError> {
+    let fields = toml_format::read(text).and_then(|table| to_fields(path, table));
+    fields.map_err(|message| ApiError::new(ErrorCode::BadRequest, message))
+}
+
+/// Parses documents from `text`, detecting the format from its content.
+pub fn parse_detecting_format(text: &str, name: &str) -> Result<Vec<Document>, ApiError> {
+    let content = text::without_comments(text);
+    let mut marks = content.chars().filter(|c| !c.is_whitespace());
+    // Both JSON and TOML can start with `[`. In JSON it is followed by `{` or `]`, in TOML by a
+    // table name.
+    match (marks.next(), marks.next()) {
+        (Some('{'), _) | (Some('['), Some('{' | ']')) => DocumentFileFormat::Json.read(text, name),
+        (Some('['), _) => DocumentFileFormat::Toml.read(text, name),
+        _ => DocumentFileFormat::Yaml
+            .read(text, name)
+            .or_else(|yaml| DocumentFileFormat::Toml.read(text, name).map_err(|_| yaml)),
+    }
+}
+
+/// Converts a map from paths to fields, or a list of documents as `export` prints it.
+fn to_documents(root: Node) -> Result<Vec<Document>, String> {
+    let entries = match root.unpacked() {
+        Node::Map(map) => map.into_iter().collect(),
+        Node::List(list) => {
+            list.into_iter().map(split_list_entry).collect::<Result<Vec<_>, _>>()?
+        }
+        other => return Err(format!("it contains {}, but no documents", other.describe())),
+    };
+    let to_document = |(path, fields): (String, Node)| {
+        Ok(Document { fields: to_fields(&path, fields)?, path, ..Document::default() })
+    };
+    entries.into_iter().map(to_document).collect()
+}
+
+/// Returns the path and the fields of one document in a list.
+fn split_list_entry(entry: Node) -> Result<(String, Node), String> {
+    let mut entry = match entry.unpacked() {
+        Node::Map(entry) => entry,
+        other => return Err(format!("its list contains {}, not a document", other.describe())),
+    };
+    let Some(Value::String(path)) = entry.remove("path").map(|path| path.into_value(true)) else {
+        return Err("a document in its list has no `path`".to_owned());
+    };
+    let fields = entry.remove("fields");
+    if let Some(stray) = entry.keys().find(|key| !METADATA_KEYS.contains(&key.as_str())) {
+        return Err(format!("{path}: the key {stray:.60?} is outside `fields`: move it there"));
+    }
+    let fields = fields.ok_or_else(|| format!("{path}: `fields` is missing"))?;
+    Ok((path, fields))
+}
+
+fn to_fields(path: &str, node: Node) -> Result<Fields, String> {
+    let fields = match node.unpacked() {
+        Node::Map(fields) => fields,
+        other => {
+            return Err(format!("{path} is {}, but must be a map of fields", other.describe()));
+        }
+    };
+    let section = peerage_model::settings::Section::of(path);
+    let convert = |(field, node): (String, Node)| {
+        // The field's own type reads the literal, so `mode = 0o640` does not become "416".
+        let has_type = section.is_some_and(|section| section.rule(&field).is_some());
+        if !has_type && let Some(lossy) = node.find_lossy_literal() {
+            return Err(format!(
+                "{path}: {field}: the number {lossy:.60} would be altered: write it in quotes"
+            ));
+        }
+        Ok((field, node.into_value(has_type)))
+    };
+    fields.into_iter().map(convert).collect()
+}
+
+fn parse_error(name: &str, error: &dyn Display) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, format!("{name}: {error}"))
+}
+
+fn json_error(error: JsonInputError, name: &str) -> ApiError {
+    match error {
+        JsonInputError::Altered(altered) => parse_error(name, &altered).hint(altered.hint()),
+        other => {
+            parse_error(name, &other).hint("it should be as `peerage settings export` prints it")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
