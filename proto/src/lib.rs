@@ -23,7 +23,7 @@ mod modules {
     };
     pub use peerage_crdt as replica;
     pub use peerage_model::{
-        access, approval, certs, guests, helper, metrics, node_meta, notify, settings,
+        access, approval, certs, guests, helper, metrics, node_meta, notify, settings, validation,
     };
     pub use peerage_swim::{isolation, liveness, overlay};
     pub use peerage_types::{

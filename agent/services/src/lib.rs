@@ -9,4 +9,6 @@ pub mod certs;
 pub mod challenges;
 mod compat;
 pub mod egress;
+#[cfg(test)]
+mod field_tests;
 pub mod guests;

@@ -11,3 +11,4 @@ pub mod metrics;
 pub mod node_meta;
 pub mod notify;
 pub mod settings;
+pub mod validation;

@@ -10,10 +10,15 @@ mod condition;
 mod custom_schema;
 mod destinations;
 mod format;
+mod normalize;
+mod pem;
 mod references;
 mod schema;
 mod sections;
+mod spelling;
 mod stored;
+mod strict;
+mod usable;
 mod violation;
 
 use serde_json::Value;
@@ -25,6 +30,7 @@ pub use custom_schema::{
     schemas_above,
 };
 pub use format::Form;
+pub use normalize::normalize_fields;
 #[expect(deprecated, reason = "it is a released item")]
 pub use references::secrets_given;
 pub use references::{Reference, map_node_refs, nodes, references};
@@ -34,6 +40,7 @@ pub use stored::{
     applies_to_node, deserialize_document, display_value, effective_fields,
     effective_fields_for_node, last_valid_state, validate_by_custom_schema,
 };
+pub(crate) use strict::unusable_values;
 pub use violation::{Violation, ViolationKind};
 
 /// A help text in each language of the web UI.

@@ -12,6 +12,7 @@ use peerage_model::settings::TYPE;
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::redaction::HIDDEN;
 use super::settings::no_document_error;
+use super::validation::stored_problems;
 use super::{Agent, ApiResult, List, Serve, VisibilityFilter};
 
 impl Serve<ListApplyStatus> for Agent {
@@ -103,13 +104,14 @@ impl Serve<TestTarget> for Agent {
 
 impl Agent {
     async fn local_apply_status(&self, path: &Path) -> ApiResult<NodeApplyStatus> {
-        let at = path.clone();
+        let (at, roster) = (path.clone(), require_membership(&self.node)?.roster());
         let look = move |replica: &Replica| {
             let document = replica.document(&at);
+            let problems = document.map(|document| stored_problems(&at, document, &roster));
             let stamp = document.and_then(Document::stamp);
-            (stamp, document.is_some_and(Document::exists), approval::check(replica, &at))
+            (stamp, document.is_some_and(Document::exists), approval::check(replica, &at), problems)
         };
-        let (stamp, exists, approved) =
+        let (stamp, exists, approved, problems) =
             require_membership(&self.node)?.replica.read(look).await.map_err(write_error_to_api)?;
         let mut uses = self.programs.uses(path, stamp, exists);
         // Report here if the destination of the document's secrets is not approved. The programs
@@ -122,6 +124,12 @@ impl Agent {
             stamp: None,
             why: Some(why),
         }));
+        for why in problems.into_iter().flatten() {
+            if uses.iter().all(|usage| usage.why.as_ref() != Some(&why)) {
+                let (by, at) = ("validation".to_owned(), "the document".to_owned());
+                uses.push(Use { by, at, stamp: None, why: Some(why) });
+            }
+        }
         Ok(NodeApplyStatus {
             name: self.node.name(),
             id: self.node.id().to_string(),

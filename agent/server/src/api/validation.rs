@@ -9,6 +9,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Document, Edit, Field, Path, Replica};
 use peerage_model::settings::{self, Section, Violation, ViolationKind};
+use peerage_model::validation::usability_problems;
 use peerage_node::replica::Edits;
 use peerage_types::id::NodeId;
 use serde_json::Value;
@@ -37,7 +38,14 @@ pub(super) fn prepare_edits(
     let visibility = options.visibility;
     let edits: Edits = edits
         .into_iter()
-        .map(|(path, edit)| (path.clone(), normalize_edit(&path, edit, &visibility.policy.roster)))
+        .map(|(path, edit)| {
+            let roster = &visibility.policy.roster;
+            let edit = match options.revert {
+                RevertScope::Whole => normalize_stored_edit(&path, edit, roster),
+                _ => normalize_edit(replica, &path, edit, roster),
+            };
+            (path, edit)
+        })
         .collect();
     let of_sections = || edits.iter().filter(|(path, _)| Section::of(path.as_str()).is_some());
     let after: FieldsAfterWrite = of_sections()
@@ -67,6 +75,9 @@ pub(super) fn prepare_edits(
             } else {
                 validation_error(path, &violations)
             });
+        }
+        if options.revert != RevertScope::Whole {
+            check_usable(path, &before, &now)?;
         }
         if now.is_empty()
             && !before.is_empty()
@@ -245,9 +256,56 @@ pub(super) fn unknown_nodes(
         .collect()
 }
 
-/// Normalizes an edit: converts values to their fields' canonical form and replaces node names with
-/// IDs.
-pub(super) fn normalize_edit(path: &Path, mut edit: Edit, roster: &Roster) -> Edit {
+/// Rejects a write that would add a reason why nodes cannot use the document. Existing ones are
+/// tolerated, so that a document written by an older version can still be changed.
+fn check_usable(path: &Path, before: &settings::Fields, now: &settings::Fields) -> ApiResult<()> {
+    let known = BTreeSet::from_iter(usability_problems(path.as_str(), before));
+    let mut problems = usability_problems(path.as_str(), now);
+    problems.retain(|problem| !known.contains(problem));
+    if problems.is_empty() { Ok(()) } else { Err(validation_error(path, &problems)) }
+}
+
+/// Describes why a stored document does not take effect as it was meant: it has a value that nodes
+/// cannot use, or names a node that is no longer a member.
+pub(super) fn stored_problems(path: &Path, document: &Document, roster: &Roster) -> Vec<String> {
+    let fields = document_fields(document);
+    let former_member = |(place, id): (String, String)| {
+        let id = id.parse::<NodeId>().ok().filter(|id| !roster.is_current(id))?;
+        let (name, short) = (roster.name_of(&id), id.short());
+        let remedy = match roster.holder_of(&name) {
+            Some(_) => "another node has that name now: write the name again to use that one",
+            None => "name its successor, or take it out",
+        };
+        Some(format!("{place} names {name} ({short}), which is no longer a member; {remedy}"))
+    };
+    let former_members =
+        settings::nodes(path.as_str(), &fields).into_iter().filter_map(former_member);
+    usability_problems(path.as_str(), &fields).into_iter().chain(former_members).collect()
+}
+
+/// Normalizes a user's edit: converts values to their stored form, and node names to IDs.
+pub(super) fn normalize_edit(
+    replica: &Replica,
+    path: &Path,
+    mut edit: Edit,
+    roster: &Roster,
+) -> Edit {
+    if Section::of(path.as_str()).is_some() {
+        let stored = replica.document(path).map(document_fields).unwrap_or_default();
+        let set = std::mem::take(&mut edit.set).into_iter();
+        let mut set = set.map(|(field, value)| (field.to_string(), value)).collect();
+        settings::normalize_fields(path.as_str(), &stored, &mut set);
+        edit.set = set
+            .into_iter()
+            .filter_map(|(name, value)| Some((Field::named(&name).ok()?, value)))
+            .collect();
+        edit.unset.retain(|field| !edit.set.contains_key(field));
+    }
+    normalize_stored_edit(path, edit, roster)
+}
+
+/// Normalizes an edit whose values keep their spelling: converts their types, and node names to IDs.
+fn normalize_stored_edit(path: &Path, mut edit: Edit, roster: &Roster) -> Edit {
     let id_of = |name: &str| match name.parse::<NodeId>() {
         Ok(_) => name.to_owned(),
         Err(_) => {
@@ -298,9 +356,9 @@ pub(super) fn fields_after_edit(
     stays.chain(set).collect()
 }
 
-pub(super) fn validation_error(path: &Path, violations: &[Violation]) -> ApiError {
+pub(super) fn validation_error(path: &Path, violations: &[impl ToString]) -> ApiError {
     let listed =
-        violations.iter().take(LISTED_MAX).map(Violation::to_string).collect::<Vec<_>>().join("; ");
+        violations.iter().take(LISTED_MAX).map(ToString::to_string).collect::<Vec<_>>().join("; ");
     let more = match violations.len().saturating_sub(LISTED_MAX) {
         0 => String::new(),
         more => format!("; and {more} more"),

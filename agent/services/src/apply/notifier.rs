@@ -11,6 +11,7 @@ use peerage_base::log_throttle::KeyedLogThrottle;
 use peerage_cluster::wire::StreamKind;
 use peerage_crdt::{Path, Replica};
 use peerage_mesh::Message;
+use peerage_model::notify::EVENT_KINDS;
 use peerage_model::notify::{
     Deduplicator, Dispatch, EventId, Notification, NotificationMessage, Outbox, Step,
     is_expected_in_maintenance, rank_senders,
@@ -193,6 +194,11 @@ impl Notifier {
 
     async fn on_event(&mut self, FeedEntry { thing: event, at_ms, .. }: FeedEntry<FeedEvent>) {
         let FeedEvent { kind, node, message, data } = &event;
+        debug_assert!(
+            EVENT_KINDS.contains(kind)
+                || NoticeKind::ALL.iter().any(|notice| notice.as_str() == *kind),
+            "matchers cannot name the kind {kind}"
+        );
         let membership = &self.delivery.membership;
         let about = node.as_deref().and_then(|name| Some(membership.roster().holder_of(name)?.id));
         if about.is_some_and(|node| membership.marks().maintenance(&node).is_some())

@@ -46,7 +46,7 @@ impl Egress {
     }
 }
 
-pub(super) fn build_request(
+pub(crate) fn build_request(
     request: &WebRequest,
     url: &Uri,
 ) -> Result<Request<Full<Bytes>>, String> {

@@ -4,7 +4,7 @@
 //! redirects are not followed. The caller applies the timeout. Errors are human-readable and never
 //! contain a secret.
 
-mod http;
+pub(crate) mod http;
 mod mail;
 mod session;
 mod tls;

@@ -173,17 +173,20 @@ impl Storage {
                 ("cifs", format!("//{server}/{share}{}", subdir.as_deref().unwrap_or_default()))
             }
         };
-        let is_plain = |c: char| c.is_alphanumeric() || " /._-+@:$[]".contains(c);
-        if !what.chars().all(is_plain) || what.starts_with(['-', ' ']) {
+        // A backslash would continue the unit's line, and `mount` passes the source to the kernel in
+        // a list that commas separate and quotes group.
+        let is_special = |c: char| c.is_control() || ['\\', ',', '"'].contains(&c);
+        if what.contains(is_special) || what.starts_with('-') || what.trim() != what {
             return Err(format!(
-                "{what:.200?} has other characters than letters, digits and / . _ - + @ $"
+                "{what:.200?} cannot be mounted: it has a backslash, a comma, a double quote or a \
+                 control character, or ends with a space"
             ));
         }
         // Append these options last, so that user options cannot override them. `nofail` keeps an
         // unreachable server from blocking the boot.
         options.push("nosuid,nodev,_netdev,nofail".to_owned());
-        // Escape `$`, because systemd expands variables in the arguments that it passes to mount.
-        let (what, options) = (what.replace('$', "$$"), options.join(","));
+        // Escape `$` and `%`, because systemd expands variables and specifiers.
+        let (what, options) = (what.replace('$', "$$").replace('%', "%%"), options.join(","));
         let text = format!(
             "{UNIT_HEADER}{id}\n[Unit]\nDescription=peerage storage {id}\n\n\
              [Mount]\nWhat={what}\nWhere={path}\nType={kind}\nOptions={options}\nTimeoutSec={MOUNT_SECONDS}\n\n\

@@ -21,6 +21,38 @@ pub use target::{Gotify, Mail, NotificationMessage, Security, Smtp, Target, Webh
 /// The section of the settings that holds targets and matchers.
 pub const SECTION: &str = "notify/";
 
+/// The kinds of event, other than notices, that a matcher can select.
+pub const EVENT_KINDS: [&str; 28] = [
+    "accepted",
+    "access",
+    "alive",
+    "backup",
+    "certificate",
+    "created",
+    "down",
+    "duplicate",
+    "guest",
+    "guest-power",
+    "joined",
+    "left",
+    "maintenance",
+    "met",
+    "objected",
+    "path",
+    "removed",
+    "renamed",
+    "restored",
+    "secrets",
+    "settings",
+    "sign-in-failed",
+    "signed-in",
+    "stopped",
+    "suspect",
+    "test",
+    "unaccepted",
+    "unknown",
+];
+
 /// Maximum length of each string in a notification, in bytes.
 const TEXT_BYTES_MAX: usize = 900;
 

@@ -92,14 +92,15 @@ pub struct Gotify {
 
 impl Gotify {
     /// Builds the HTTP request that delivers a message.
-    pub fn request(&self, notification_message: &NotificationMessage) -> WebRequest {
-        let priority = match notification_message.notification.severity {
+    pub fn request(&self, message: &NotificationMessage) -> WebRequest {
+        let priority = match message.notification.severity {
             Severity::Info => 1,
             Severity::Notice | Severity::Unknown => 3,
             Severity::Warning => 5,
             Severity::Error => 9,
         };
-        let body = json!({"title": notification_message.title(), "message": notification_message.body_text(), "priority": priority});
+        let body =
+            json!({"title": message.title(), "message": message.body_text(), "priority": priority});
         let url = format!("{}/message", self.server.trim_end_matches('/'));
         let mut request = WebRequest::post(url, "application/json", body.to_string());
         request.headers.push(("x-gotify-key".to_owned(), self.token.clone()));
@@ -126,11 +127,8 @@ impl Webhook {
     /// # Errors
     /// A placeholder is invalid, or the request exceeds the size limit. The error never quotes a
     /// secret.
-    pub fn request(
-        &self,
-        notification_message: &NotificationMessage,
-    ) -> Result<WebRequest, String> {
-        let (values, mut budget) = (notification_message.template_values(), EXPANDED_BYTES_MAX);
+    pub fn request(&self, message: &NotificationMessage) -> Result<WebRequest, String> {
+        let (values, mut budget) = (message.template_values(), EXPANDED_BYTES_MAX);
         let mut filled = |text: &str| self.expand_template(text, &values, &mut budget);
         let body = match &self.body {
             Some(body) => filled(body)?,
@@ -145,6 +143,28 @@ impl Webhook {
             request.headers.push((name.clone(), filled(value)?));
         }
         Ok(request)
+    }
+
+    /// Checks that each placeholder can be expanded. Those of secrets are checked only if
+    /// `are_secrets_known`.
+    pub(crate) fn check_placeholders(mut self, are_secrets_known: bool) -> Result<(), String> {
+        let templates =
+            [("url", &self.url)].into_iter().chain(self.body.iter().map(|body| ("body", body)));
+        let templates = templates.chain(self.header.values().map(|value| ("header", value)));
+        let templates = Vec::from_iter(templates.map(|(field, text)| (field, text.clone())));
+        if !are_secrets_known {
+            let placeholders =
+                templates.iter().flat_map(|(_, text)| text.split("secrets.").skip(1));
+            let names = placeholders.filter_map(|rest| rest.split(['|', '}']).next());
+            self.secret = names.map(|name| (name.trim().to_owned(), String::new())).collect();
+        }
+        let (values, mut budget) =
+            (VALUE_NAMES.map(|name| (name, String::new())).into(), EXPANDED_BYTES_MAX);
+        for (field, text) in templates {
+            self.expand_template(&text, &values, &mut budget)
+                .map_err(|why| format!("{field}: {why}"))?;
+        }
+        Ok(())
     }
 
     /// Expands the placeholders `{{ NAME }}`, `{{ NAME|tojson }}` and `{{ NAME|urlencode }}` in
@@ -188,6 +208,10 @@ impl Webhook {
     }
 }
 
+/// The names of the template variables.
+const VALUE_NAMES: [&str; 9] =
+    ["datacenter", "kind", "message", "node", "path", "severity", "time", "title", "witness"];
+
 /// The template variables of a message, by name.
 type Values = BTreeMap<&'static str, String>;
 
@@ -206,21 +230,12 @@ impl NotificationMessage {
     /// Returns the subject and body of one mail for a batch of messages. The most severe one
     /// determines the subject.
     pub fn mail(messages: &[Self]) -> (String, String) {
-        let most_severe = messages
-            .iter()
-            .rev()
-            .max_by_key(|notification_message| notification_message.notification.severity);
+        let most_severe = messages.iter().rev().max_by_key(|message| message.notification.severity);
         let mut subject = most_severe.map(Self::title).unwrap_or_default();
         if messages.len() > 1 {
             subject += &format!(", and {} more", messages.len() - 1);
         }
-        (
-            subject,
-            messages
-                .iter()
-                .map(|notification_message| notification_message.body_text() + "\n\n")
-                .collect(),
-        )
+        (subject, messages.iter().map(|message| message.body_text() + "\n\n").collect())
     }
 
     fn title(&self) -> String {
@@ -247,16 +262,10 @@ impl NotificationMessage {
 
     fn template_values(&self) -> Values {
         let Notification { severity, kind, node, path, message, .. } = self.notification.clone();
-        Values::from([
-            ("datacenter", self.datacenter.clone()),
-            ("kind", kind),
-            ("message", message),
-            ("node", node),
-            ("path", path),
-            ("severity", severity.as_str().to_owned()),
-            ("time", self.format_time()),
-            ("title", self.title()),
-            ("witness", self.witness.clone()),
-        ])
+        let (datacenter, witness) = (self.datacenter.clone(), self.witness.clone());
+        let (severity, time, title) =
+            (severity.as_str().to_owned(), self.format_time(), self.title());
+        let values = [datacenter, kind, message, node, path, severity, time, title, witness];
+        VALUE_NAMES.into_iter().zip(values).collect()
     }
 }

@@ -202,10 +202,10 @@ fn check_value(schema: &Value, value: &Value, field_path: &str, faults: &mut Vec
         faults.push(Violation { place: field_path.to_owned(), wrong });
     };
     let is_one = match schema.get("enum") {
-        Some(Value::Array(all)) => all.iter().take(LISTED_MAX).any(|one| one == value),
+        Some(Value::Array(all)) => all.iter().take(LISTED_MAX).any(|one| is_json_equal(one, value)),
         _ => true,
     };
-    let is_right = schema.get("const").is_none_or(|one| one == value);
+    let is_right = schema.get("const").is_none_or(|one| is_json_equal(one, value));
     if !is_one || !is_right || !schema.get("type").is_none_or(|of| has_type(of, value)) {
         let (expected, example) = describe_schema(&Value::Object(schema.clone()));
         return wrong(expected, example);
@@ -253,6 +253,26 @@ fn check_value(schema: &Value, value: &Value, field_path: &str, faults: &mut Vec
             }
         }
         _ => {}
+    }
+}
+
+/// Compares values as JSON Schema does (core, section 4.2.2), for which 1.0 equals 1.
+fn is_json_equal(a: &Value, b: &Value) -> bool {
+    match (a, b) {
+        (Value::Number(a), Value::Number(b)) if a.is_f64() != b.is_f64() => {
+            let (float, integer) = if a.is_f64() { (a, b) } else { (b, a) };
+            float
+                .as_f64()
+                .is_some_and(|it| it.fract() == 0.0 && Some(it as i128) == integer.as_i128())
+        }
+        (Value::Array(a), Value::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_json_equal(a, b))
+        }
+        (Value::Object(a), Value::Object(b)) => {
+            a.len() == b.len()
+                && a.iter().all(|(key, a)| b.get(key).is_some_and(|b| is_json_equal(a, b)))
+        }
+        _ => a == b,
     }
 }
 

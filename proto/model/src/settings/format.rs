@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use peerage_crdt::Path;
 use peerage_types::address::{Address, HostName};
 
-use super::Condition;
+use super::{Condition, pem, spelling, usable};
 
 /// A string format, like `format` in JSON Schema.
 #[derive(Debug)]
@@ -15,6 +15,12 @@ pub struct Form {
     /// An example of a valid string.
     pub example: &'static str,
     validator: fn(&str) -> bool,
+    /// Rewrites other spellings to one that [`fits`](Self::fits). Version 0.1 accepts the result.
+    pub(super) normalize: fn(&str) -> String,
+    /// A stricter check for new writes. Returns what is wrong, as a clause without a subject.
+    pub(super) check_usable: fn(&str) -> Result<(), String>,
+    /// Splits a list that was typed as one string into its items.
+    pub(super) split: fn(&str) -> Vec<&str>,
 }
 
 impl Form {
@@ -23,7 +29,26 @@ impl Form {
         example: &'static str,
         validator: fn(&str) -> bool,
     ) -> Self {
-        Self { expected, example, validator }
+        Self {
+            expected,
+            example,
+            validator,
+            normalize: spelling::trim,
+            check_usable: |_| Ok(()),
+            split: spelling::split_words,
+        }
+    }
+
+    const fn spelled(self, normalize: fn(&str) -> String) -> Self {
+        Self { normalize, ..self }
+    }
+
+    const fn usable_if(self, check_usable: fn(&str) -> Result<(), String>) -> Self {
+        Self { check_usable, ..self }
+    }
+
+    const fn split_by(self, split: fn(&str) -> Vec<&str>) -> Self {
+        Self { split, ..self }
     }
 
     /// Returns whether the format allows multiple lines.
@@ -46,10 +71,12 @@ const PROSE_MAX: usize = 64 * 1024;
 pub(super) const LINE: &Form =
     &Form::new("one line of at most 256 characters", "the shelf in room 2", |text| {
         text.chars().count() <= LINE_MAX && !text.chars().any(char::is_control)
-    });
+    })
+    .split_by(spelling::split_commas);
 
 pub(super) const PROSE: &Form =
-    &Form::new("a text of at most 64 KiB", "Bought in 2024.", |text| text.len() <= PROSE_MAX);
+    &Form::new("a text of at most 64 KiB", "Bought in 2024.", |text| text.len() <= PROSE_MAX)
+        .spelled(str::to_owned);
 
 pub(super) const ID: &Form = &Form::new(
     "a name of 2 to 64 characters: a letter first, then letters, digits and . _ -",
@@ -67,7 +94,8 @@ pub(super) const DIRECTORY: &Form =
     &Form::new("an absolute path without . and .. in it", "/srv/data", |text| {
         let goes_on = |part: &str| part != "." && part != "..";
         text.starts_with('/') && !text.contains('\0') && text.split('/').all(goes_on)
-    });
+    })
+    .usable_if(usable::one_line);
 
 pub(super) const FILE: &Form = &Form::new(
     "an absolute path of letters, digits and . _ - + @ :",
@@ -88,13 +116,17 @@ pub(super) const MODE: &Form = &Form::new(
         let digits = text.strip_prefix('0').unwrap_or(text);
         digits.len() == 3 && digits.chars().all(|c| ('0'..='7').contains(&c))
     },
-);
+)
+.spelled(spelling::mode)
+.usable_if(usable::mode);
 
 pub(super) const SETTING: &Form =
-    &Form::new("a document path or path prefix", "storage", |text| Path::setting(text).is_ok());
+    &Form::new("a document path or path prefix", "storage", |text| Path::setting(text).is_ok())
+        .spelled(spelling::document_path);
 
 pub(super) const HOST: &Form =
-    &Form::new("a host name or an IP address", "nas.example.org", is_host_name_or_ip);
+    &Form::new("a host name or an IP address", "nas.example.org", is_host_name_or_ip)
+        .spelled(spelling::host);
 
 pub(super) const CERT_NAME: &Form = &Form::new(
     "a DNS name, in which {node} stands for the node's name, a wildcard, an IP address, or {address}",
@@ -103,7 +135,7 @@ pub(super) const CERT_NAME: &Form = &Form::new(
         let domain = text.strip_prefix("*.").unwrap_or(text).replace("{node}", "node");
         text == "{address}" || IP.fits(text) || domain.parse::<HostName>().is_ok()
     },
-);
+).spelled(spelling::host);
 
 pub(super) const CERT_DIRECTORY: &Form = &Form { example: "/etc/ssl/peerage/www", ..*FILE };
 
@@ -112,7 +144,8 @@ pub(super) const COMMAND: &Form = &Form { example: "reload-nginx", ..*ID };
 pub(super) const SUBTREE: &Form =
     &Form::new("a domain, or a network as address/prefix", "example.org", |text| {
         NETWORK.fits(text) || text.parse::<HostName>().is_ok()
-    });
+    })
+    .spelled(spelling::host);
 
 pub(super) const SOCKET: &Form =
     &Form::new("an IP address with a port", "127.0.0.1:8053", |text| {
@@ -120,10 +153,12 @@ pub(super) const SOCKET: &Form =
     });
 
 pub(super) const ENDPOINT: &Form =
-    &Form::new("a host with a port", "localhost:443", |text| text.parse::<Address>().is_ok());
+    &Form::new("a host with a port", "localhost:443", |text| text.parse::<Address>().is_ok())
+        .spelled(spelling::authority);
 
 pub(super) const IP: &Form =
-    &Form::new("an IP address", "10.0.0.1", |text| text.parse::<IpAddr>().is_ok());
+    &Form::new("an IP address", "10.0.0.1", |text| text.parse::<IpAddr>().is_ok())
+        .spelled(spelling::host);
 
 pub(super) const NETWORK: &Form =
     &Form::new("a network as address/prefix", "10.0.0.0/24", |text| {
@@ -138,7 +173,7 @@ pub(super) const NETWORK: &Form =
         }
     });
 
-pub(super) const ADDRESS_IN_NETWORK: &Form = &Form::new(
+const ADDRESS_IN_NETWORK: &Form = &Form::new(
     "an IP address with the prefix of its network",
     "10.0.0.5/24",
     is_address_with_prefix,
@@ -153,20 +188,27 @@ pub(super) const URL: &Form = &Form::new(
         host.is_some_and(|host| !host.is_empty())
             && !text.chars().any(|c| c.is_whitespace() || c.is_control())
     },
-);
+)
+.spelled(spelling::url)
+.usable_if(usable::url);
 
 pub(super) const EMAIL: &Form = &Form::new("an e-mail address", "admin@example.org", |text| {
     let parts = text.rsplit_once('@');
     parts.is_some_and(|(who, host)| !who.is_empty() && is_host_name_or_ip(host))
         && !text.contains(char::is_whitespace)
-});
+})
+.spelled(spelling::email)
+.usable_if(usable::email)
+.split_by(spelling::split_mailboxes);
 
 pub(super) const MAC_PREFIX: &Form =
     &Form::new("the beginning of a unicast MAC address, 1 to 3 bytes", "BC:24:11", |text| {
         let bytes: Vec<_> = text.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect();
         let is_whole = text.split(':').all(|byte| byte.len() == 2 && !byte.starts_with('+'));
         is_whole && bytes.len() <= 3 && matches!(bytes[..], [Ok(first), ..] if first & 1 == 0)
-    });
+    })
+    .spelled(spelling::mac_prefix)
+    .usable_if(usable::mac_prefix);
 
 pub(super) const INTERFACE: &Form =
     &Form::new("the name of a network interface, of at most 15 characters", "vmbr0", |text| {
@@ -211,7 +253,9 @@ pub(super) const CERTIFICATES: &Form =
             && !text.contains("PRIVATE KEY")
             && text.trim_start().starts_with(begins)
             && text.trim_end().ends_with(ends)
-    });
+    })
+    .spelled(pem::extract_certificates)
+    .usable_if(pem::check_certificates);
 
 pub(super) const TIME_ZONE: &Form =
     &Form::new("a time zone of the IANA database", "Europe/Zurich", |text| {
@@ -220,21 +264,94 @@ pub(super) const TIME_ZONE: &Form =
                 && part.chars().all(|c| c.is_ascii_alphanumeric() || "_-+".contains(c))
         };
         text.len() <= 64 && text.split('/').all(is_part)
-    });
+    })
+    .spelled(spelling::time_zone)
+    .usable_if(usable::time_zone);
 
 pub(super) const MATCH: &Form =
     &Form::new("regex:FIELD=PATTERN or exact:FIELD=VALUE", "exact:node=pve-1", |text| {
         Condition::parse(text).is_some()
-    });
+    })
+    .split_by(spelling::split_conditions);
 
 pub(super) const SECRET: &Form =
     &Form::new("a text of at most 64 KiB", "correct horse battery", |text| {
         !text.is_empty() && text.len() <= PROSE_MAX
-    });
+    })
+    .spelled(str::to_owned);
+
+/// A password or token. Unlike a [`SECRET`], it is one line.
+pub(super) const PASSWORD: &Form =
+    &Form { ..*SECRET }.spelled(spelling::password).usable_if(usable::one_line);
+
+/// A value for a program, which is usually a token but may be a key file.
+pub(super) const TOKEN_OR_FILE: &Form = &Form { ..*SECRET }.spelled(spelling::password);
+
+pub(super) const TSIG_KEY: &Form =
+    &Form { example: "c2VjcmV0", ..*PASSWORD }.usable_if(usable::base64);
+
+pub(super) const DOMAIN: &Form =
+    &Form { example: "example.org", ..*HOST }.usable_if(usable::host_name);
+
+pub(super) const KEY_NAME: &Form =
+    &Form { example: "acme-key", ..*LINE }.usable_if(usable::host_name);
+
+pub(super) const NAME_SERVER: &Form = &Form { ..*SOCKET }.spelled(spelling::name_server);
+
+/// The URL of a request that peerage sends.
+pub(super) const REQUEST_URL: &Form = &Form { ..*URL }.usable_if(usable::request_url);
+
+pub(super) const URL_PATH: &Form =
+    &Form { example: "/v1/metrics", ..*DIRECTORY }.spelled(spelling::url_path);
+
+pub(super) const IPV4: &Form = &Form { ..*IP }.usable_if(usable::ipv4);
+
+pub(super) const IPV6: &Form = &Form { example: "fd00::1", ..*IP }.usable_if(usable::ipv6);
+
+pub(super) const IPV4_IN_NETWORK: &Form = &Form { ..*ADDRESS_IN_NETWORK }.usable_if(usable::ipv4);
+
+pub(super) const IPV6_IN_NETWORK: &Form =
+    &Form { example: "fd00::5/64", ..*ADDRESS_IN_NETWORK }.usable_if(usable::ipv6);
+
+pub(super) const VLAN_RANGES: &Form =
+    &Form { example: "2-4094", ..*LINE }.usable_if(usable::vlan_ranges);
+
+/// The mode of a file that holds a private key.
+pub(super) const KEY_MODE: &Form = &Form { ..*MODE }.usable_if(usable::private_mode);
+
+/// A user or group of a host.
+pub(super) const ACCOUNT: &Form = &Form { example: "www-data", ..*LINE }.usable_if(usable::account);
+
+pub(super) const UNIT: &Form = &Form { example: "app.service", ..*LINE }
+    .spelled(spelling::unit)
+    .usable_if(usable::unit)
+    .split_by(spelling::split_words);
+
+/// The name of a hook in the helper's allowlist.
+pub(super) const HOOK: &Form = &Form { example: "cf", ..*LINE }.usable_if(usable::word);
+
+pub(super) const MOUNT_POINT_FLAG: &Form =
+    &Form { example: "yes", ..*LINE }.spelled(spelling::yes_no_or_path);
 
 /// All formats whose example is a complete, valid value.
 #[cfg(test)]
-static ALL: [&Form; 26] = [
+static ALL: [&Form; 42] = [
+    PASSWORD,
+    TOKEN_OR_FILE,
+    TSIG_KEY,
+    DOMAIN,
+    KEY_NAME,
+    NAME_SERVER,
+    REQUEST_URL,
+    URL_PATH,
+    IPV4,
+    IPV6,
+    IPV6_IN_NETWORK,
+    VLAN_RANGES,
+    KEY_MODE,
+    ACCOUNT,
+    UNIT,
+    HOOK,
     CERT_DIRECTORY,
     COMMAND,
     LINE,

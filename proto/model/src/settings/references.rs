@@ -102,7 +102,7 @@ fn visit_document_values(
     }
 }
 
-fn visit_value(
+pub(super) fn visit_value(
     kind: &'static Kind,
     field_path: &str,
     value: &Value,

@@ -58,6 +58,7 @@ impl Draft {
             }
         }
         let edit = validation::normalize_edit(
+            replica,
             &path,
             build_edit(replica, &path, set, unset)?,
             &fleet.roster,

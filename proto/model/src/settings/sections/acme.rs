@@ -1,6 +1,9 @@
 //! Schemas of ACME accounts and challenge plugins (RFC 8555).
 
-use super::super::format::{CERTIFICATES, DIRECTORY, EMAIL, HOST, ID, LINE, SECRET, SOCKET, URL};
+use super::super::format::{
+    CERTIFICATES, DIRECTORY, DOMAIN, EMAIL, HOOK, HOST, ID, KEY_NAME, LINE, NAME_SERVER, PASSWORD,
+    REQUEST_URL, SECRET, SOCKET, TOKEN_OR_FILE, TSIG_KEY, URL,
+};
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 
 pub(super) const ACCOUNTS: Section = Section {
@@ -10,7 +13,7 @@ pub(super) const ACCOUNTS: Section = Section {
     fields: &[
         Rule::new(
             "directory",
-            Kind::Text(URL),
+            Kind::Text(REQUEST_URL),
             "The ACME directory URL of the CA",
             "憑證機構的目錄網址",
         )
@@ -31,7 +34,7 @@ pub(super) const ACCOUNTS: Section = Section {
         ),
         Rule::new(
             "eab-hmac-key",
-            Kind::Text(SECRET),
+            Kind::Text(PASSWORD),
             "The HMAC key for external account binding",
             "外部帳戶金鑰",
         )
@@ -104,13 +107,13 @@ pub(super) const PLUGINS: Section = Section {
         .with_default("60"),
         Rule::new(
             "resolvers",
-            Kind::List(&Kind::Text(SOCKET)),
+            Kind::List(&Kind::Text(NAME_SERVER)),
             "The recursive name servers; the host's if unset",
             "遞迴名稱伺服器；未設定時使用主機的設定",
         ),
         Rule::new(
             "nameservers",
-            Kind::List(&Kind::Text(SOCKET)),
+            Kind::List(&Kind::Text(NAME_SERVER)),
             "The authoritative name servers; taken from NS records if unset",
             "權威名稱伺服器；未設定時依 NS 記錄",
         ),
@@ -183,7 +186,8 @@ const PROXY: &[Rule] = &[Rule::new(
 const RFC2136: &[Rule] = &[
     Rule::new("server", Kind::Text(HOST), "The primary name server", "主要名稱伺服器").required(),
     Rule::new("server-port", PORT, "Its port", "連接埠").with_default("53"),
-    Rule::new("key-name", Kind::Text(LINE), "The name of the TSIG key", "TSIG 金鑰名稱").required(),
+    Rule::new("key-name", Kind::Text(KEY_NAME), "The name of the TSIG key", "TSIG 金鑰名稱")
+        .required(),
     Rule::new(
         "key-algorithm",
         Kind::Choice(&["hmac-sha256", "hmac-sha384", "hmac-sha512"]),
@@ -191,7 +195,7 @@ const RFC2136: &[Rule] = &[
         "演算法",
     )
     .with_default("hmac-sha256"),
-    Rule::new("key", Kind::Text(SECRET), "The key, in base64", "金鑰（base64）")
+    Rule::new("key", Kind::Text(TSIG_KEY), "The key, in base64", "金鑰（base64）")
         .required()
         .secret(),
     ALIAS,
@@ -214,7 +218,7 @@ const EXEC: &[Rule] = &[
 const DNS: &[Rule] = &[
     Rule::new(
         "api",
-        Kind::Text(LINE),
+        Kind::Text(HOOK),
         "The provider: the name of a hook in helper.toml",
         "服務商；即 helper.toml 中的名稱",
     )
@@ -226,7 +230,7 @@ const DNS: &[Rule] = &[
 
 const DATA: Rule = Rule::new(
     "data",
-    Kind::Named(&Kind::Text(SECRET)),
+    Kind::Named(&Kind::Text(TOKEN_OR_FILE)),
     "Data that the provider requires, such as a token",
     "服務商所需的資料，例如權杖",
 )
@@ -234,7 +238,7 @@ const DATA: Rule = Rule::new(
 
 const ALIAS: Rule = Rule::new(
     "alias",
-    Kind::Text(HOST),
+    Kind::Text(DOMAIN),
     "The alias domain for the records; CNAMEs are followed if unset",
     "寫入記錄的網域；未設定時依 CNAME",
 );

@@ -1,7 +1,8 @@
 //! Schemas of certificates and of the cluster's internal CA.
 
 use super::super::format::{
-    CERT_DIRECTORY, CERT_NAME, CERTIFICATES, COMMAND, ENDPOINT, ID, LINE, MODE, SECRET, SUBTREE,
+    ACCOUNT, CERT_DIRECTORY, CERT_NAME, CERTIFICATES, COMMAND, ENDPOINT, ID, KEY_MODE, LINE,
+    SECRET, SUBTREE,
 };
 use super::{COMMENT, DISABLE, Kind, NODES, Rule, Section, document_type, help};
 
@@ -39,17 +40,17 @@ pub(super) const CERTS: Section = Section {
         ),
         Rule::new(
             "owner",
-            Kind::Text(LINE),
+            Kind::Text(ACCOUNT),
             "The owner of the files; root if unset",
             "檔案擁有者；未設定時為 root",
         ),
         Rule::new(
             "group",
-            Kind::Text(LINE),
+            Kind::Text(ACCOUNT),
             "The group of the files; root if unset",
             "檔案群組；未設定時為 root",
         ),
-        Rule::new("mode", Kind::Text(MODE), "The file mode of the key", "金鑰檔案的權限")
+        Rule::new("mode", Kind::Text(KEY_MODE), "The file mode of the key", "金鑰檔案的權限")
             .with_default("0600"),
         Rule::new(
             "adopt",

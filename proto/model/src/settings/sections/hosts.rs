@@ -1,6 +1,6 @@
 //! Schemas of basic host configuration: host names, NTP and trusted CAs.
 
-use super::super::format::{CERTIFICATES, HOST, ID, IP, TIME_ZONE};
+use super::super::format::{CERTIFICATES, DOMAIN, HOST, ID, IP, TIME_ZONE};
 use super::{COMMENT, DISABLE, Kind, NODES, Rule, Section, help};
 
 pub(super) const HOSTS: Section = Section {
@@ -20,7 +20,7 @@ pub(super) const HOSTS: Section = Section {
         .with_default("true"),
         Rule::new(
             "domain",
-            Kind::Text(HOST),
+            Kind::Text(DOMAIN),
             "The domain appended to the members' names",
             "成員名稱之後的網域",
         ),
@@ -63,7 +63,12 @@ pub(super) const TIME: Section = Section {
             "The fallback NTP servers",
             "備用的時間伺服器",
         ),
-        Rule::new("zone", Kind::Text(TIME_ZONE), "The time zone", "時區"),
+        Rule::new(
+            "zone",
+            Kind::Text(TIME_ZONE),
+            "The time zone, for your templates and hooks; peerage does not set it",
+            "時區，供範本與掛鉤使用；peerage 不會設定它",
+        ),
         NODES,
         DISABLE,
         COMMENT,

@@ -1,6 +1,6 @@
 //! Schema of the metric servers that nodes report to.
 
-use super::super::format::{DIRECTORY, HOST, ID, LINE, SECRET};
+use super::super::format::{HOST, ID, LINE, PASSWORD, URL_PATH};
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 
 pub(super) const METRICS: Section = Section {
@@ -63,7 +63,7 @@ const INFLUXDB: &[Rule] = &[
         .with_default("udp"),
     Rule::new("organization", Kind::Text(LINE), "The organization", "組織").with_default("peerage"),
     Rule::new("bucket", Kind::Text(LINE), "The bucket", "儲存區").with_default("peerage"),
-    Rule::new("token", Kind::Text(SECRET), "The access token", "存取權杖").secret(),
+    Rule::new("token", Kind::Text(PASSWORD), "The access token", "存取權杖").secret(),
     Rule::new(
         "verify-certificate",
         Kind::Switch,
@@ -77,7 +77,7 @@ const OPENTELEMETRY: &[Rule] = &[
     Rule::new("port", PORT, "The port", "連接埠").with_default("4318"),
     Rule::new("otel-protocol", Kind::Choice(&["https", "http"]), "The protocol", "通訊協定")
         .with_default("https"),
-    Rule::new("otel-path", Kind::Text(DIRECTORY), "The path of the collector", "收集器路徑")
+    Rule::new("otel-path", Kind::Text(URL_PATH), "The path of the collector", "收集器路徑")
         .with_default("/v1/metrics"),
     Rule::new(
         "otel-timeout",
@@ -86,7 +86,7 @@ const OPENTELEMETRY: &[Rule] = &[
         "請求逾時（秒）",
     )
     .with_default("5"),
-    Rule::new("otel-headers", Kind::Named(&Kind::Text(SECRET)), "Additional headers", "其他標頭")
+    Rule::new("otel-headers", Kind::Named(&Kind::Text(PASSWORD)), "Additional headers", "其他標頭")
         .secret(),
     Rule::new(
         "otel-compression",

@@ -1,6 +1,9 @@
 //! Schema of network settings: zones, virtual networks and node interfaces.
 
-use super::super::format::{ADDRESS_IN_NETWORK, HOST, ID, INTERFACE, IP, LINE, NETWORK as CIDR};
+use super::super::format::{
+    HOST, ID, INTERFACE, IP, IPV4, IPV4_IN_NETWORK, IPV6, IPV6_IN_NETWORK, LINE, NETWORK as CIDR,
+    VLAN_RANGES,
+};
 use super::{COMMENT, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 
 pub(super) const NETWORK: Section = Section {
@@ -158,10 +161,10 @@ const RANGE: &[Rule] = &[
 ];
 
 const INTERFACES: &[Rule] = &[
-    Rule::new("cidr", Kind::Text(ADDRESS_IN_NETWORK), "Its IPv4 address", "IPv4 位址"),
-    Rule::new("cidr6", Kind::Text(ADDRESS_IN_NETWORK), "Its IPv6 address", "IPv6 位址"),
-    Rule::new("gateway", Kind::Text(IP), "The IPv4 gateway", "IPv4 閘道"),
-    Rule::new("gateway6", Kind::Text(IP), "The IPv6 gateway", "IPv6 閘道"),
+    Rule::new("cidr", Kind::Text(IPV4_IN_NETWORK), "Its IPv4 address", "IPv4 位址"),
+    Rule::new("cidr6", Kind::Text(IPV6_IN_NETWORK), "Its IPv6 address", "IPv6 位址"),
+    Rule::new("gateway", Kind::Text(IPV4), "The IPv4 gateway", "IPv4 閘道"),
+    Rule::new("gateway6", Kind::Text(IPV6), "The IPv6 gateway", "IPv6 閘道"),
     Rule::new("mtu", MTU, "The MTU, in bytes", "最大封包（位元組）"),
     Rule::new("autostart", Kind::Switch, "Bring it up when the host starts", "開機時啟用")
         .with_default("true"),
@@ -183,7 +186,7 @@ const BRIDGE: &[Rule] = &[
     .with_default("false"),
     Rule::new(
         "bridge_vids",
-        Kind::Text(LINE),
+        Kind::Text(VLAN_RANGES),
         "The allowed VLANs, such as 2-4094",
         "允許通過的 VLAN，例如 2-4094",
     )

@@ -1,6 +1,8 @@
 //! Schema of notification targets and matchers.
 
-use super::super::format::{EMAIL, HOST, ID, LINE, MATCH, PROSE, SECRET, URL};
+use super::super::format::{
+    EMAIL, HOST, ID, LINE, MATCH, PASSWORD, PROSE, REQUEST_URL, TOKEN_OR_FILE,
+};
 use super::{COMMENT, DISABLE, Kind, PORT, Rule, Section, Type, document_type, help};
 
 pub(super) const NOTIFY: Section = Section {
@@ -66,18 +68,19 @@ const SMTP: &[Rule] = &[
         "連接埠；依加密方式為 465、587 或 25",
     ),
     Rule::new("username", Kind::Text(LINE), "The user name", "登入的使用者"),
-    Rule::new("password", Kind::Text(SECRET), "The password", "密碼").secret(),
+    Rule::new("password", Kind::Text(PASSWORD), "The password", "密碼").secret(),
 ];
 
 const GOTIFY: &[Rule] = &[
-    Rule::new("server", Kind::Text(URL), "The address of the server", "伺服器網址").required(),
-    Rule::new("token", Kind::Text(SECRET), "The token of the application", "應用程式權杖")
+    Rule::new("server", Kind::Text(REQUEST_URL), "The address of the server", "伺服器網址")
+        .required(),
+    Rule::new("token", Kind::Text(PASSWORD), "The token of the application", "應用程式權杖")
         .required()
         .secret(),
 ];
 
 const WEBHOOK: &[Rule] = &[
-    Rule::new("url", Kind::Text(URL), "The URL", "請求的網址").required(),
+    Rule::new("url", Kind::Text(REQUEST_URL), "The URL", "請求的網址").required(),
     Rule::new("method", Kind::Choice(&["post", "put", "get"]), "The method", "請求方法").required(),
     Rule::new("header", Kind::Named(&Kind::Text(LINE)), "The headers", "標頭"),
     Rule::new(
@@ -88,8 +91,8 @@ const WEBHOOK: &[Rule] = &[
     ),
     Rule::new(
         "secret",
-        Kind::Named(&Kind::Text(SECRET)),
-        "Values for {{ secrets.NAME }} in headers and body",
+        Kind::Named(&Kind::Text(TOKEN_OR_FILE)),
+        "Values for {{ secrets.NAME }} in the URL, headers and body",
         "標頭與內文中 {{ secrets.NAME }} 的值",
     )
     .secret(),

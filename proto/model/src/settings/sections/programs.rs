@@ -1,7 +1,7 @@
 //! Schemas of the settings that feed other programs: systemd credentials, change hooks and file
 //! templates.
 
-use super::super::format::{FILE, ID, LINE, MODE, PROSE, SECRET, SETTING};
+use super::super::format::{ACCOUNT, FILE, ID, MODE, PROSE, SECRET, SETTING, UNIT};
 use super::{COMMENT, DISABLE, Kind, NODES, Rule, Section, help};
 
 pub(super) const CREDENTIALS: Section = Section {
@@ -12,7 +12,7 @@ pub(super) const CREDENTIALS: Section = Section {
         Rule::new("value", Kind::Text(SECRET), "The secret", "機密").required().secret(),
         Rule::new(
             "units",
-            Kind::List(&Kind::Text(LINE)),
+            Kind::List(&Kind::Text(UNIT)),
             "The units that may read it, such as app.service; all if unset",
             "可取得的單元，例如 app.service；未設定時為全部",
         ),
@@ -73,17 +73,17 @@ pub(super) const TEMPLATES: Section = Section {
         Rule::new(
             "mode",
             Kind::Text(MODE),
-            "The file mode; 0600 if it holds secrets",
+            "The file mode; if unset, an existing file keeps its own, and a new one with secrets gets 0600",
             "檔案權限；含機密時為 0600",
         )
         .with_default("0644"),
-        Rule::new("owner", Kind::Text(LINE), "The owner of the file", "擁有者")
+        Rule::new("owner", Kind::Text(ACCOUNT), "The owner of the file; if unset, an existing file keeps its own", "擁有者")
             .with_default("root"),
-        Rule::new("group", Kind::Text(LINE), "The group of the file", "群組").with_default("root"),
+        Rule::new("group", Kind::Text(ACCOUNT), "The group of the file; if unset, an existing file keeps its own", "群組").with_default("root"),
         Rule::new(
             "secrets",
             Kind::List(&Kind::Text(SETTING)),
-            "The documents whose secrets the template may use; the node must allow that for the \
+            "The documents whose secrets the template may use, including all below them; the node must allow that for the \
              directory",
             "內文可取得其機密的文件；資料夾須經節點允許",
         ),

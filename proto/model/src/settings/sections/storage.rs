@@ -1,6 +1,8 @@
 //! Schema of storages for guests, images and backups.
 
-use super::super::format::{DIRECTORY, FINGERPRINT, HOST, ID, LINE, SECRET};
+use super::super::format::{
+    DIRECTORY, FINGERPRINT, HOST, ID, LINE, MOUNT_POINT_FLAG, PASSWORD, SECRET,
+};
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 
 pub(super) const STORAGE: Section = Section {
@@ -109,7 +111,7 @@ const BTRFS: &[Rule] = &[
 
 const MOUNT_POINT: &[Rule] = &[Rule::new(
     "is_mountpoint",
-    Kind::Text(LINE),
+    Kind::Text(MOUNT_POINT_FLAG),
     "yes, or the path of the mount: nothing is written while nothing is mounted there",
     "yes 或掛載路徑：未掛載時不寫入任何資料",
 )
@@ -190,7 +192,7 @@ const CIFS: &[Rule] = &[
         "The user name; guest access if unset",
         "登入的使用者；未設定時為訪客",
     ),
-    Rule::new("password", Kind::Text(SECRET), "The password", "密碼").secret(),
+    Rule::new("password", Kind::Text(PASSWORD), "The password", "密碼").secret(),
     Rule::new("domain", Kind::Text(LINE), "The domain of the user", "使用者的網域"),
     Rule::new(
         "smbversion",
@@ -320,7 +322,7 @@ const PBS: &[Rule] = &[
     Rule::new("username", Kind::Text(LINE), "The user name", "登入的使用者"),
     Rule::new(
         "password",
-        Kind::Text(SECRET),
+        Kind::Text(PASSWORD),
         "The password, or the secret of a token",
         "密碼或權杖",
     )
