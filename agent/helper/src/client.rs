@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use peerage_model::guests::{PowerOrder, PowerOutcome, Report, Source};
+use peerage_model::helper::{FilesOutcome, FilesRequest};
 use peerage_model::helper::{HelperResponse, REPORT_BYTES_MAX, RESPONSE_BYTES_MAX, Request};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -74,6 +76,27 @@ impl HelperClient {
             Some(HelperResponse::Failed(why)) => Err(why),
             Some(answer) => Ok(answer == HelperResponse::Done { changed: true }),
         })
+    }
+
+    /// Installs or compares generated files. The outcome has one result for each file.
+    ///
+    /// # Errors
+    /// If the helper did not respond, so the outcome is unknown.
+    pub async fn request_files(
+        &self,
+        request: &FilesRequest,
+    ) -> Result<Result<FilesOutcome, String>, String> {
+        let exchange = async {
+            let (stream, mut line) = (self.connect_and_send(request).await?, Vec::new());
+            BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
+            Ok(match serde_json::from_slice(&line) {
+                Ok(HelperResponse::Failed(why)) => Err(why),
+                _ => Ok(serde_json::from_slice(&line)?),
+            })
+        };
+        Ok(with_response_timeout(exchange)
+            .await?
+            .unwrap_or_else(|| Err(NOT_RUNNING_MESSAGE.to_owned())))
     }
 
     /// Sends a request for a feature that is disabled unless the allowlist has this `table`. If it
@@ -170,13 +193,7 @@ impl HelperClient {
 
     /// Sends a request with a timeout. Returns `None` if the helper is not listening.
     async fn call_with_fd(&self, request: &Request) -> Result<Option<HelperReply>, String> {
-        let helper = "the privileged helper (peerage helper)";
-        match timeout(RESPONSE_TIMEOUT, self.send_and_receive(request)).await {
-            Ok(Ok(answer)) => Ok(Some(answer)),
-            Ok(Err(error)) if is_helper_absent(&error) => Ok(None),
-            Ok(Err(error)) => Err(format!("{helper} ended: {error}")),
-            Err(_) => Err(format!("{helper} does not answer")),
-        }
+        with_response_timeout(self.send_and_receive(request)).await
     }
 
     async fn send_and_receive(&self, request: &Request) -> io::Result<HelperReply> {
@@ -187,12 +204,25 @@ impl HelperClient {
         Ok((serde_json::from_slice(&answer)?, socket))
     }
 
-    async fn connect_and_send(&self, request: &Request) -> io::Result<UnixStream> {
+    async fn connect_and_send(&self, request: &impl Serialize) -> io::Result<UnixStream> {
         let mut stream = UnixStream::connect(&self.socket).await?;
         let mut line = serde_json::to_vec(request)?;
         line.push(b'\n');
         stream.write_all(&line).await?;
         Ok(stream)
+    }
+}
+
+/// Awaits an exchange with the helper. Returns `None` if the helper is not listening.
+async fn with_response_timeout<T>(
+    exchange: impl Future<Output = io::Result<T>>,
+) -> Result<Option<T>, String> {
+    let helper = "the privileged helper (peerage helper)";
+    match timeout(RESPONSE_TIMEOUT, exchange).await {
+        Ok(Ok(answer)) => Ok(Some(answer)),
+        Ok(Err(error)) if is_helper_absent(&error) => Ok(None),
+        Ok(Err(error)) => Err(format!("{helper} ended: {error}")),
+        Err(_) => Err(format!("{helper} does not answer")),
     }
 }
 

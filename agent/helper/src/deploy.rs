@@ -48,7 +48,7 @@ pub(super) fn deploy_certificate(allowed_dir: &Path, cert: &CertFiles) -> io::Re
     let files = bundle::build_files(cert).map_err(io::Error::other)?;
     let below = cert.folder.strip_prefix(allowed_dir).map_err(io::Error::other)?;
     let folder = nofollow::reopen_readable(nofollow::open_descendant_dir(
-        nofollow::open_dir_path(allowed_dir)?,
+        nofollow::open_allowlisted_dir(allowed_dir)?,
         below,
         true,
     )?)?;

@@ -33,6 +33,10 @@ const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum length of a log line, in bytes. Longer lines are split.
 const LINE_MAX: u64 = 500;
 
+/// Maximum output in an error, in bytes, and what follows it if there was more.
+const OUTPUT_BYTES_MAX: usize = 8 * 1024;
+const OUTPUT_CUT: &str = "\n(the helper's journal has the rest)";
+
 /// An allowlisted command.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -62,6 +66,8 @@ pub(super) struct RunOptions<'a> {
     pub(super) has_secrets: bool,
     /// Whether the output is returned to the caller as one line instead of being logged.
     pub(super) is_quiet: bool,
+    /// Whether an error includes all of the output, and not only its last line.
+    pub(super) reports_all_output: bool,
 }
 
 /// Runs a command to completion. Logs its output and returns the last line.
@@ -81,7 +87,13 @@ pub(super) async fn run_command(
         .map_err(|error| failed(&format_args!("cannot be started ({}): {error}", argv[0])))?;
     let (printed, last) = watch::channel(String::new());
     let logged_as = (!options.is_quiet).then(|| name.to_owned());
-    let printing = tokio::spawn(capture_output(logged_as, output, printed, !options.has_secrets));
+    let printing = tokio::spawn(capture_output(
+        logged_as,
+        output,
+        printed,
+        !options.has_secrets,
+        options.reports_all_output,
+    ));
     let (id, stdin) = (child.id(), child.stdin.take());
     let ended =
         timeout(command.timeout(), write_stdin_and_wait(&mut child, stdin, options.input)).await;
@@ -160,12 +172,13 @@ async fn terminate_process_group(child: &mut Child, id: Option<u32>) {
 }
 
 /// Reads a command's output unless it is secret. With a `name`, logs each line and keeps the last
-/// one. Without a `name`, logs nothing and keeps the first lines.
+/// one, or all with `keeps_all`. Without a `name`, logs nothing and keeps the first lines.
 async fn capture_output(
     name: Option<String>,
     output: pipe::Receiver,
     last: watch::Sender<String>,
     is_public: bool,
+    keeps_all: bool,
 ) {
     let mut lines = BufReader::new(output);
     let mut line = Vec::new();
@@ -175,7 +188,13 @@ async fn capture_output(
             match &name {
                 Some(name) => {
                     info!("{name}: {text}");
-                    last.send_replace(text);
+                    last.send_modify(|kept| match kept.len() {
+                        _ if !keeps_all => *kept = text,
+                        0 => *kept = text,
+                        1..OUTPUT_BYTES_MAX => kept.extend(["\n", &text]),
+                        _ if kept.ends_with(OUTPUT_CUT) => {}
+                        _ => *kept += OUTPUT_CUT,
+                    });
                 }
                 None if last.borrow().len() as u64 >= LINE_MAX => {}
                 None => last.send_modify(|all| *all = format!("{all} {text}").trim().to_owned()),

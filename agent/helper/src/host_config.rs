@@ -6,10 +6,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use peerage_model::helper::{NewFile, Text};
+use peerage_model::helper::Text;
 use serde::Deserialize;
 
 use super::exec::Command;
+use super::nofollow::resolve_configured_path;
 use super::write::FileDraft;
 
 /// Name prefix of our files in a shared directory.
@@ -69,8 +70,10 @@ impl SectionTarget {
         }
         let text = chosen.map_or("", |text| text.text.as_str());
         match (&self.file, &self.block, &self.folder) {
-            (Some(file), _, _) if text.is_empty() => remove_if_exists(file),
-            (Some(file), _, _) => install_if_changed(world_readable_draft(file, text)?),
+            (Some(file), _, _) if text.is_empty() => {
+                remove_if_exists(&resolve_configured_path(file)?)
+            }
+            (Some(file), _, _) => install_if_changed(whole_file_draft(file, text)?),
             (_, Some(file), _) => install_if_changed(FileDraft::edit_existing(file, |old| {
                 replace_managed_block(old, text)
             })?),
@@ -80,7 +83,7 @@ impl SectionTarget {
                     texts.iter().map(|text| format!("{FILE_PREFIX}{}", text.name)).collect();
                 for (name, text) in names.iter().zip(texts) {
                     is_changed |=
-                        install_if_changed(world_readable_draft(&folder.join(name), &text.text)?)?;
+                        install_if_changed(whole_file_draft(&folder.join(name), &text.text)?)?;
                 }
                 let entries = match fs::read_dir(folder) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(is_changed),
@@ -100,10 +103,8 @@ impl SectionTarget {
     }
 }
 
-fn world_readable_draft(path: &Path, text: &str) -> io::Result<FileDraft> {
-    let file =
-        NewFile { path: path.to_owned(), text: text.to_owned(), mode: 0o644, ..NewFile::default() };
-    FileDraft::new(Path::new("/"), file)
+fn whole_file_draft(path: &Path, text: &str) -> io::Result<FileDraft> {
+    FileDraft::edit_existing(path, |_| Ok(text.into()))
 }
 
 /// Installs a file if it differs from the existing one. Returns whether it did.
@@ -126,10 +127,10 @@ pub(super) fn remove_if_exists(file: &Path) -> io::Result<bool> {
 }
 
 /// Returns `old` with our block replaced by `block`, or removed if `block` is empty.
-fn replace_managed_block(old: &str, block: &str) -> io::Result<String> {
-    let line = |line: &str| old.lines().position(|other| other == line);
-    let lines: Vec<&str> = old.lines().collect();
-    let (before, after) = match (line(BEGIN), line(END)) {
+fn replace_managed_block(old: &[u8], block: &str) -> io::Result<Vec<u8>> {
+    let lines: Vec<&[u8]> = old.split_inclusive(|byte| *byte == b'\n').collect();
+    let find = |marker: &str| lines.iter().position(|line| line.trim_ascii() == marker.as_bytes());
+    let (before, after) = match (find(BEGIN), find(END)) {
         (Some(begin), Some(end)) if begin < end => (&lines[..begin], &lines[end + 1..]),
         (None, None) => (&lines[..], &lines[lines.len()..]),
         // Without both markers it is unknown which lines are ours.
@@ -139,10 +140,14 @@ fn replace_managed_block(old: &str, block: &str) -> io::Result<String> {
             ));
         }
     };
-    let ours = [BEGIN].into_iter().chain(block.lines()).chain([END]);
-    let ours = ours.filter(|_| !block.is_empty());
-    let lines = before.iter().copied().chain(ours).chain(after.iter().copied());
-    Ok(lines.map(|line| format!("{line}\n")).collect())
+    let mut new = before.concat();
+    if !block.is_empty() {
+        new.extend(new.last().is_some_and(|last| *last != b'\n').then_some(b'\n'));
+        for line in [BEGIN].into_iter().chain(block.lines()).chain([END]) {
+            new.extend(line.bytes().chain([b'\n']));
+        }
+    }
+    Ok([new, after.concat()].concat())
 }
 
 #[cfg(test)]
@@ -152,9 +157,12 @@ mod tests {
     #[test]
     fn block_is_replaced_in_place_and_removed_cleanly() {
         assert!(
-            replace_managed_block(&format!("{BEGIN}\n10.0.0.7 mine\n"), "10.0.0.1 a\n").is_err()
+            replace_managed_block(format!("{BEGIN}\n10.0.0.7 mine\n").as_bytes(), "10.0.0.1 a\n")
+                .is_err()
         );
-        let with_block = |old: &str, block| replace_managed_block(old, block).unwrap();
+        let with_block = |old: &str, block| {
+            String::from_utf8(replace_managed_block(old.as_bytes(), block).unwrap()).unwrap()
+        };
         let first = with_block("127.0.0.1 localhost\n", "10.0.0.1 a\n");
         assert_eq!(first, format!("127.0.0.1 localhost\n{BEGIN}\n10.0.0.1 a\n{END}\n"));
         let later = with_block(&(first + "::1 localhost\n"), "10.0.0.2 a\n10.0.0.3 b\n");
@@ -163,5 +171,13 @@ mod tests {
             format!("127.0.0.1 localhost\n{BEGIN}\n10.0.0.2 a\n10.0.0.3 b\n{END}\n::1 localhost\n")
         );
         assert_eq!(with_block(&later, ""), "127.0.0.1 localhost\n::1 localhost\n");
+    }
+
+    #[test]
+    fn lines_outside_the_block_keep_every_byte() {
+        let latin1 = b"# B\xfcro\r\n127.0.0.1 localhost\r\n";
+        let with_block = replace_managed_block(latin1, "10.0.0.1 a\n").unwrap();
+        assert!(with_block.starts_with(latin1));
+        assert_eq!(replace_managed_block(&with_block, "").unwrap(), latin1);
     }
 }

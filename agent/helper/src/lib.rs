@@ -9,6 +9,7 @@
 
 mod allowlist;
 mod allowlist_file;
+mod attributes;
 mod bundle;
 mod client;
 mod compat;
@@ -17,6 +18,7 @@ mod dns;
 mod exec;
 mod guests;
 mod host_config;
+mod install;
 mod listen;
 mod mount;
 mod nofollow;

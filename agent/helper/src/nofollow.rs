@@ -1,18 +1,24 @@
-//! Directory traversal that never follows symlinks. Otherwise anyone who can modify a directory
+//! Directory traversal that follows no symlink below an allowlisted directory. Otherwise anyone who can modify a directory
 //! could redirect root's writes.
 //!
 //! Paths are opened one component at a time. `openat2` could do it in one call, but
 //! `RestrictSUIDSGID` in our systemd unit blocks that call.
 
-use std::io;
+use std::ffi::OsString;
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::{Component, Path};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
 
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, mkdirat, openat, unlinkat};
 use rustix::io::Errno;
+use rustix::process::geteuid;
 
 /// Mode of directories created along a path.
 const MODE: Mode = Mode::from_raw_mode(0o755);
+
+/// Maximum number of symlinks in a configured path, as in Linux.
+const LINKS_MAX: usize = 40;
 
 /// Maximum number of entries in a directory that is listed.
 const ENTRIES_MAX: usize = 10_000;
@@ -24,6 +30,51 @@ pub(super) fn open_dir_path(path: &Path) -> io::Result<OwnedFd> {
         path.strip_prefix("/").map_err(io::Error::other)?,
         false,
     )
+}
+
+/// Resolves the symlinks in a path that root has configured, such as `/var/www` on another disk.
+/// A symlink is followed only if no other user could have created or replaced it. The end of the
+/// path need not exist.
+pub(super) fn resolve_configured_path(path: &Path) -> io::Result<PathBuf> {
+    let is_trusted = |uid: u32| uid == 0 || uid == geteuid().as_raw();
+    let is_protected = |directory: &Path| {
+        // In a sticky directory, only an entry's owner can replace it.
+        fs::symlink_metadata(directory).is_ok_and(|it| {
+            is_trusted(it.uid()) && (it.mode() & 0o022 == 0 || it.mode() & 0o1000 != 0)
+        })
+    };
+    let (mut resolved, mut links) = (PathBuf::from("/"), 0);
+    let mut pending = Vec::from_iter(path.iter().rev().map(OsString::from));
+    while let Some(name) = pending.pop() {
+        if name == ".." {
+            resolved.pop();
+            continue;
+        }
+        let next = resolved.join(name).components().collect::<PathBuf>();
+        match fs::symlink_metadata(&next).ok().filter(fs::Metadata::is_symlink) {
+            None => resolved = next,
+            Some(link)
+                if links < LINKS_MAX
+                    && is_trusted(link.uid())
+                    && resolved.ancestors().all(is_protected) =>
+            {
+                links += 1;
+                pending.extend(fs::read_link(&next)?.iter().rev().map(OsString::from));
+            }
+            Some(_) => {
+                return Err(io::Error::other(format!(
+                    "{} is a link that a user other than root could change, and no such link is followed",
+                    next.display()
+                )));
+            }
+        }
+    }
+    Ok(resolved)
+}
+
+/// Returns an `O_PATH` descriptor for a directory that the allowlist names.
+pub(super) fn open_allowlisted_dir(path: &Path) -> io::Result<OwnedFd> {
+    open_dir_path(&resolve_configured_path(path)?)
 }
 
 /// Returns an `O_PATH` descriptor for a directory below `from`. With `create_missing`, missing

@@ -1,6 +1,6 @@
 //! The helper's server: the root process that executes allowlisted requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::os::fd::AsFd;
@@ -14,9 +14,13 @@ use anyhow::{Context, bail};
 use futures_util::FutureExt as _;
 use peerage_engines::EngineSite;
 use peerage_model::guests::Source;
-use peerage_model::helper::{HelperResponse, NewFile, REQUEST_BYTES_MAX, Request};
+use peerage_model::helper::{
+    FileAttributes, FilesOutcome, FilesRequest, GeneratedFile, HelperResponse, NewFile,
+    REQUEST_BYTES_MAX, Request,
+};
 use rustix::fs::Mode;
 use rustix::process::umask;
+use serde::Serialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::OwnedMutexGuard;
@@ -25,10 +29,10 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::allowlist::Allowlist;
-use super::exec::{self, Command, RunOptions, run_command};
+use super::exec::{RunOptions, run_command};
 use super::guests::{self, EngineAccess};
+use super::install::{self, check_path_characters, run_blocking_at};
 use super::mount::{ManagedMount, set_up_storage};
-use super::write::FileDraft;
 use super::{deploy, listen, webroot};
 
 /// Idle time after which a socket-activated process exits. systemd starts it again for the next
@@ -60,6 +64,8 @@ pub struct Options {
 /// # Errors
 /// If the helper cannot listen.
 pub fn serve(options: Options) -> anyhow::Result<()> {
+    // Whoever starts the helper, other programs must be able to enter the directories that it creates.
+    umask(Mode::from_raw_mode(0o022));
     let (listener, idle) = match &options.socket {
         Some(socket) => (bind_socket(socket)?, None),
         None => (systemd_listener()?, Some(IDLE_TIMEOUT)),
@@ -144,7 +150,19 @@ impl HelperServer {
 
     /// Handles one connection, which carries one request.
     pub(super) async fn handle_connection(self: Arc<Self>, mut stream: UnixStream) {
-        let outcome = match read_request(&mut stream).await {
+        let line = read_request_line(&mut stream).await;
+        if let Some(request) = line.as_ref().ok().and_then(|line| serde_json::from_slice(line).ok())
+        {
+            return match self.execute_files_request(request, &stream).await {
+                Ok(outcome) => respond(&mut stream, &outcome).await,
+                Err(why) => respond(&mut stream, &HelperResponse::Failed(why)).await,
+            };
+        }
+        let request = line.and_then(|line| {
+            serde_json::from_slice(&line)
+                .map_err(|error| format!("the request cannot be parsed: {error}"))
+        });
+        let outcome = match request {
             Ok(Request::Guests { source, place }) => {
                 let engine = || self.authorize_engine(EngineAccess::List, source, place.clone());
                 match engine().await {
@@ -164,10 +182,49 @@ impl HelperServer {
         let answer = outcome
             .inspect_err(|why| warn!("not done: {why}"))
             .unwrap_or_else(HelperResponse::Failed);
-        let mut line = serde_json::to_vec(&answer).unwrap_or_default();
-        line.push(b'\n');
-        // Ignore write errors. If the agent has restarted in the meantime, it repeats the request.
-        let _ = stream.write_all(&line).await;
+        respond(&mut stream, &answer).await;
+    }
+
+    async fn read_allowlist(&self) -> Result<Allowlist, String> {
+        let file = self.allowlist_path.clone();
+        spawn_blocking(move || Allowlist::read(&file)).await.map_err(|error| error.to_string())?
+    }
+
+    async fn execute_files_request(
+        &self,
+        request: FilesRequest,
+        stream: &UnixStream,
+    ) -> Result<FilesOutcome, String> {
+        let allowlist = self.read_allowlist().await.inspect_err(|why| warn!("not done: {why}"))?;
+        let (files, is_dry_run) = match request {
+            FilesRequest::InstallFiles(files) => (files, false),
+            FilesRequest::CompareFiles(files) => (files, true),
+            _ => return Err("this helper does not know the request".to_owned()),
+        };
+        // Locks are taken in sorted order, so that two requests cannot deadlock.
+        let folders =
+            files.iter().filter_map(|it| allowlist.dir_containing(&it.file.path, false).ok());
+        let mut locks = Vec::new();
+        for folder in BTreeSet::from_iter(folders.map(|folder| &folder.path)) {
+            locks.push(self.lock_dir(folder).await);
+        }
+        if has_hung_up(stream) {
+            return Err("the agent that asked is gone".to_owned());
+        }
+        Ok(install::install_files(&allowlist, files, is_dry_run).await)
+    }
+
+    /// Serves a request for one file that inherits nothing. Returns whether the file differed.
+    async fn execute_for_one_file(
+        &self,
+        request: fn(Vec<GeneratedFile>) -> FilesRequest,
+        file: NewFile,
+        stream: &UnixStream,
+    ) -> Result<bool, String> {
+        let file = GeneratedFile { file, inherited: FileAttributes::default() };
+        let FilesOutcome { mut files, rejection } =
+            self.execute_files_request(request(vec![file]), stream).await?;
+        rejection.map_or_else(|| files.pop().unwrap_or(Ok(false)), Err)
     }
 
     async fn execute_request(
@@ -175,9 +232,7 @@ impl HelperServer {
         request: Request,
         stream: &UnixStream,
     ) -> Result<HelperResponse, String> {
-        let file = self.allowlist_path.clone();
-        let allowlist = spawn_blocking(move || Allowlist::read(&file)).await;
-        let allowlist = allowlist.map_err(|error| error.to_string())??;
+        let allowlist = self.read_allowlist().await?;
         let changed = match request {
             Request::Run { command, input, has_secrets, loads } => {
                 let listed = allowlist.find_command(&command)?;
@@ -196,10 +251,11 @@ impl HelperServer {
                 true
             }
             Request::Compare(file) => {
-                let (draft, _lock) = self.prepare_draft(&allowlist, file).await?;
-                run_draft_step(&draft, FileDraft::differs_from_existing).await?
+                self.execute_for_one_file(FilesRequest::CompareFiles, file, stream).await?
             }
-            Request::Write(file) => self.write_checked_file(&allowlist, file, stream).await?,
+            Request::Write(file) => {
+                self.execute_for_one_file(FilesRequest::InstallFiles, file, stream).await?
+            }
             Request::Follow { section, texts, is_known } => {
                 let Some(follow) = allowlist.section_target(&section).cloned() else {
                     return Ok(HelperResponse::Off);
@@ -299,88 +355,6 @@ impl HelperServer {
         site.await.map_err(|error| error.to_string())?
     }
 
-    /// Writes a file, provided that its check command accepts it. Returns whether the file changed.
-    async fn write_checked_file(
-        &self,
-        allowlist: &Allowlist,
-        file: NewFile,
-        stream: &UnixStream,
-    ) -> Result<bool, String> {
-        let check = file.check.clone();
-        let check = check
-            .as_ref()
-            .map(|name| Ok::<_, String>((name, allowlist.find_command(name)?)))
-            .transpose()?;
-        let has_secrets = file.has_secrets;
-        let (draft, _lock) = self.prepare_draft(allowlist, file).await?;
-        // First roll back any unvalidated file that a killed helper process left in place.
-        run_draft_step(&draft, FileDraft::restore_previous).await?;
-        if has_hung_up(stream) {
-            return Err(format!("{}: the agent that asked is gone", draft.path().display()));
-        }
-        if !run_draft_step(&draft, FileDraft::differs_from_existing).await? {
-            return Ok(false);
-        }
-        run_draft_step(&draft, FileDraft::write_temp_file).await?;
-        let with = RunOptions { has_secrets, ..RunOptions::default() };
-        let place = draft.path().display();
-        let refused = |why| format!("{place} stays as it was: {why}");
-        match check {
-            None => run_draft_step(&draft, FileDraft::rename_into_place).await?,
-            Some((name, command)) if checks_before_install(command) => {
-                match run_command(
-                    name,
-                    command,
-                    RunOptions { file: Some(&draft.temp_path()), ..with },
-                )
-                .await
-                {
-                    Ok(_) => run_draft_step(&draft, FileDraft::rename_into_place).await?,
-                    Err(why) => {
-                        run_draft_step(&draft, FileDraft::remove_temp_file).await?;
-                        return Err(refused(why));
-                    }
-                }
-            }
-            Some((name, command)) => {
-                run_draft_step(&draft, FileDraft::back_up_previous).await?;
-                run_draft_step(&draft, FileDraft::rename_into_place).await?;
-                if let Err(why) = run_command(name, command, with).await {
-                    run_draft_step(&draft, FileDraft::restore_previous).await?;
-                    return Err(refused(why));
-                }
-                run_draft_step(&draft, FileDraft::remove_backup).await?;
-            }
-        }
-        info!("wrote {place}");
-        Ok(true)
-    }
-
-    /// Validates a request to write a file. Returns the file, ready to be written, together with
-    /// the lock on its directory.
-    async fn prepare_draft(
-        &self,
-        allowlist: &Allowlist,
-        file: NewFile,
-    ) -> Result<(Arc<FileDraft>, ResourceLock), String> {
-        let folder = allowlist.dir_containing(&file.path, file.has_secrets)?.path.clone();
-        check_path_characters(&file.path)?;
-        let forbidden = if file.has_secrets { !0o770 } else { !0o777 };
-        if file.mode & forbidden != 0 {
-            return Err(format!(
-                "{} cannot have the mode {:04o}: setuid, setgid and sticky bits are not allowed, \
-                 and a file with secrets must not be accessible to all users",
-                file.path.display(),
-                file.mode
-            ));
-        }
-        let lock = self.lock_dir(&folder).await;
-        let path = file.path.clone();
-        let draft = spawn_blocking(move || FileDraft::new(&folder, file)).await;
-        let draft = draft.map_err(|error| error.to_string())?;
-        Ok((Arc::new(draft.map_err(|error| format!("{}: {error}", path.display()))?), lock))
-    }
-
     async fn lock_dir(&self, folder: &Path) -> ResourceLock {
         self.lock_resource(format!("folder {}", folder.display())).await
     }
@@ -414,41 +388,15 @@ fn has_hung_up(stream: &UnixStream) -> bool {
     matches!(stream.try_read(&mut [0]), Ok(0))
 }
 
-/// Rejects a path with characters that are unsafe in a command line or in the log.
-fn check_path_characters(path: &Path) -> Result<(), String> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@:".contains(c);
-    if !path.to_str().is_some_and(|path| path.chars().all(is_plain)) {
-        let path = path.display();
-        return Err(format!("{path} has other characters than letters, digits and . _ - + @ :"));
-    }
-    Ok(())
-}
-
-/// Returns whether a check command validates the new file before it is installed.
-fn checks_before_install(command: &Command) -> bool {
-    command.run.iter().any(|word| word.contains(exec::FILE_PLACEHOLDER))
-}
-
-/// Runs one method of a [`FileDraft`] on a blocking thread.
-async fn run_draft_step<T: Send + 'static>(
-    draft: &Arc<FileDraft>,
-    step: fn(&FileDraft) -> io::Result<T>,
-) -> Result<T, String> {
-    let own = draft.clone();
-    run_blocking_at(draft.path(), move || step(&own)).await
-}
-
-/// Runs `step` on a blocking thread, and prefixes its error with `path`.
-async fn run_blocking_at<T: Send + 'static>(
-    path: &Path,
-    step: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, String> {
-    let done = spawn_blocking(step).await.map_err(|error| error.to_string())?;
-    done.map_err(|error| format!("{}: {error}", path.display()))
+async fn respond(stream: &mut UnixStream, response: &impl Serialize) {
+    let mut line = serde_json::to_vec(response).unwrap_or_default();
+    line.push(b'\n');
+    // Ignore write errors. If the agent has restarted in the meantime, it repeats the request.
+    let _ = stream.write_all(&line).await;
 }
 
 /// Reads a request from an authorized caller: root, or the owner of the socket.
-async fn read_request(stream: &mut UnixStream) -> Result<Request, String> {
+async fn read_request_line(stream: &mut UnixStream) -> Result<Vec<u8>, String> {
     let caller = stream.peer_cred().map_err(|error| error.to_string())?.uid();
     let own = rustix::process::geteuid().as_raw();
     let address = stream.local_addr().ok();
@@ -463,8 +411,7 @@ async fn read_request(stream: &mut UnixStream) -> Result<Request, String> {
         Ok(Ok(_)) if line.len() as u64 > REQUEST_BYTES_MAX => {
             Err(format!("the request is longer than {REQUEST_BYTES_MAX} bytes"))
         }
-        Ok(Ok(_)) => serde_json::from_slice(&line)
-            .map_err(|error| format!("the request cannot be parsed: {error}")),
+        Ok(Ok(_)) => Ok(line),
         Ok(Err(error)) => Err(format!("the request did not arrive: {error}")),
         Err(_) => Err(format!("the request did not arrive within {} s", READ_TIMEOUT.as_secs())),
     }

@@ -32,7 +32,7 @@ pub(super) fn publish_challenge_response(
 ) -> io::Result<bool> {
     check_webroot_file(token, text.as_deref()).map_err(io::Error::other)?;
     let folder = match nofollow::open_descendant_dir(
-        nofollow::open_dir_path(root)?,
+        nofollow::open_allowlisted_dir(root)?,
         Path::new(CHALLENGES),
         text.is_some(),
     ) {

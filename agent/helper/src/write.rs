@@ -2,58 +2,29 @@
 //! followed below the allowlisted directory.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use nix::unistd::{Group, User};
-use peerage_model::helper::NewFile;
-use rustix::fs::{AtFlags, Mode, OFlags, fsync, linkat, openat, renameat, statat};
+use peerage_model::helper::{FileAttributes, NewFile};
+use rustix::fs::{AtFlags, Mode, OFlags, fstat, fsync, linkat, openat, renameat, statat};
 use rustix::io::Errno;
 
+use super::attributes::Attributes;
 use super::nofollow;
 
 /// A file to be written, with an open descriptor of its directory. Renaming the directories above
 /// it does not change the destination.
 #[derive(Debug)]
 pub(super) struct FileDraft {
-    file: NewFile,
-    owner: FileOwner,
+    path: PathBuf,
+    contents: Vec<u8>,
+    attributes: Attributes,
+    has_secrets: bool,
     folder: OwnedFd,
     /// The file's name within the directory.
     name: OsString,
-}
-
-/// The numeric user and group ids of a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct FileOwner {
-    user: u32,
-    group: u32,
-}
-
-impl FileOwner {
-    /// Resolves the requested owner of a file. Fails if this host has no such user or group.
-    fn resolve_for_file(file: &NewFile) -> io::Result<Self> {
-        let missing =
-            |what: &str, name: &str| io::Error::other(format!("this node has no {what} {name}"));
-        let user = match &file.owner {
-            None => rustix::process::geteuid().as_raw(),
-            Some(name) => match User::from_name(name) {
-                Ok(Some(user)) => user.uid.as_raw(),
-                _ => return Err(missing("user", name)),
-            },
-        };
-        let group = match &file.group {
-            None => rustix::process::getegid().as_raw(),
-            Some(name) => match Group::from_name(name) {
-                Ok(Some(group)) => group.gid.as_raw(),
-                _ => return Err(missing("group", name)),
-            },
-        };
-        Ok(Self { user, group })
-    }
 }
 
 impl FileDraft {
@@ -64,16 +35,11 @@ impl FileDraft {
     /// If the allowlisted directory is missing, a path component is not a directory, or the owner
     /// does not exist on this host.
     pub(super) fn new(allowed_dir: &Path, file: NewFile) -> io::Result<Self> {
-        let owner = FileOwner::resolve_for_file(&file)?;
-        let below = file.path.strip_prefix(allowed_dir).map_err(io::Error::other)?.to_owned();
-        let parts = below.parent().zip(below.file_name());
-        let (between, name) = parts.ok_or_else(|| io::Error::other("it is no plain path"))?;
-        let folder = nofollow::reopen_readable(nofollow::open_descendant_dir(
-            nofollow::open_dir_path(allowed_dir)?,
-            between,
-            true,
-        )?)?;
-        Ok(Self { file, owner, folder, name: name.to_owned() })
+        let below = file.path.strip_prefix(allowed_dir).map_err(io::Error::other)?;
+        let between = below.parent().ok_or_else(|| io::Error::other("it is no plain path"))?;
+        let allowed_dir = nofollow::open_allowlisted_dir(allowed_dir)?;
+        let folder = nofollow::open_descendant_dir(allowed_dir, between, true)?;
+        Self::in_open_dir(&nofollow::reopen_readable(folder)?, file)
     }
 
     /// Creates a draft in an open directory, using the last component of the file's path.
@@ -82,41 +48,67 @@ impl FileDraft {
     /// If the owner does not exist on this host.
     pub(super) fn in_open_dir(folder: &OwnedFd, file: NewFile) -> io::Result<Self> {
         let name = file.path.file_name().ok_or_else(|| io::Error::other("it is no plain path"))?;
-        let (name, owner) = (name.to_owned(), FileOwner::resolve_for_file(&file)?);
-        Ok(Self { file, owner, folder: folder.try_clone()?, name })
+        let (name, attributes) = (name.to_owned(), Attributes::requested_for(&file)?);
+        let NewFile { path, text, has_secrets, .. } = file;
+        Ok(Self {
+            path,
+            contents: text.into(),
+            attributes,
+            has_secrets,
+            folder: folder.try_clone()?,
+            name,
+        })
     }
 
-    /// Creates a draft that edits the text of an existing file and preserves its owner and mode. A
-    /// missing file is treated as empty.
+    /// Creates a draft that edits a file which root has configured, and preserves its attributes. A
+    /// missing file is treated as empty. The contents may be in any encoding.
     ///
     /// # Errors
-    /// If it is not a regular text file.
+    /// If it is not a regular file.
     pub(super) fn edit_existing(
         path: &Path,
-        change: impl FnOnce(&str) -> io::Result<String>,
+        change: impl FnOnce(&[u8]) -> io::Result<Vec<u8>>,
     ) -> io::Result<Self> {
-        let file = NewFile { path: path.to_owned(), ..NewFile::default() };
-        let mut draft = Self::new(Path::new("/"), file)?;
-        let Some(mut found) = draft.open_existing()? else {
-            draft.file = NewFile { text: change("")?, mode: 0o644, ..draft.file };
-            return Ok(draft);
-        };
-        let metadata = found.metadata()?;
-        let mut old = String::new();
-        found.read_to_string(&mut old)?;
-        draft.owner = FileOwner { user: metadata.uid(), group: metadata.gid() };
-        draft.file = NewFile { text: change(&old)?, mode: metadata.mode() & 0o7777, ..draft.file };
+        let path = nofollow::resolve_configured_path(path)?;
+        let mut draft =
+            Self::new(Path::new("/"), NewFile { path, mode: 0o644, ..NewFile::default() })?;
+        let mut old = Vec::new();
+        if let Some(mut existing) = draft.open_existing()? {
+            existing.read_to_end(&mut old)?;
+            draft.attributes = Attributes::of(&existing)?;
+        }
+        draft.contents = change(&old)?;
         Ok(draft)
+    }
+
+    /// Takes over the extended attributes of the existing file, and those named by `inherited`.
+    pub(super) fn inherit_from_existing(&mut self, inherited: FileAttributes) -> io::Result<()> {
+        // In a directory like /tmp, any user could have created the file in order to own the new one.
+        let is_public_dir = fstat(&self.folder)?.st_mode & 0o002 != 0;
+        let Some(existing) = self.open_existing()?.filter(|_| !is_public_dir) else {
+            return Ok(());
+        };
+        let (old, new) = (Attributes::of(&existing)?, &mut self.attributes);
+        new.uid = if inherited.owner { old.uid } else { new.uid };
+        new.gid = if inherited.group { old.gid } else { new.gid };
+        new.mode = if inherited.mode { old.mode & 0o777 } else { new.mode };
+        new.extended = old.extended;
+        // A file that all could read says nothing about which group may read a secret.
+        if self.has_secrets && new.mode & 0o007 != 0 {
+            new.mode &= 0o700;
+            new.drop_acl();
+        }
+        Ok(())
     }
 
     /// Returns the destination path.
     pub(super) fn path(&self) -> &Path {
-        &self.file.path
+        &self.path
     }
 
     /// Returns the temporary path of the new file before it is installed.
     pub(super) fn temp_path(&self) -> PathBuf {
-        self.file.path.with_file_name(self.sibling_name("new"))
+        self.path.with_file_name(self.sibling_name("new"))
     }
 
     /// Returns whether the destination is missing or differs in content, owner or mode.
@@ -124,28 +116,29 @@ impl FileDraft {
     /// # Errors
     /// If it cannot be read, or is not a regular file.
     pub(super) fn differs_from_existing(&self) -> io::Result<bool> {
-        let Self { file, owner, .. } = self;
         let Some(found) = self.open_existing()? else { return Ok(true) };
-        let metadata = found.metadata()?;
-        let metadata_matches = (metadata.uid(), metadata.gid()) == (owner.user, owner.group)
-            && metadata.mode() & 0o7777 == file.mode
-            && metadata.len() == file.text.len() as u64;
-        if !metadata_matches {
+        if !self.attributes.are_on(&found)? {
             return Ok(true);
         }
-        let mut text = Vec::with_capacity(file.text.len());
-        found.take(file.text.len() as u64 + 1).read_to_end(&mut text)?;
-        Ok(text != file.text.as_bytes())
+        let mut contents = Vec::with_capacity(self.contents.len());
+        found.take(self.contents.len() as u64 + 1).read_to_end(&mut contents)?;
+        Ok(contents != self.contents)
     }
 
     /// Opens the existing destination file, if any. Fails if it is not a regular file.
     fn open_existing(&self) -> io::Result<Option<File>> {
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let found = match openat(&self.folder, &self.name, flags, Mode::empty()) {
+        self.open_regular_file(&self.name, OFlags::RDONLY)
+    }
+
+    fn open_regular_file(&self, name: &OsStr, access: OFlags) -> io::Result<Option<File>> {
+        let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let found = match openat(&self.folder, name, flags, Mode::empty()) {
             Ok(found) => File::from(found),
             Err(Errno::NOENT) => return Ok(None),
             Err(Errno::LOOP) => {
-                return Err(io::Error::other("it is a link, and no link is followed"));
+                return Err(io::Error::other(
+                    "it is a link, and no link is followed: name the file that it points to",
+                ));
             }
             Err(error) => return Err(error.into()),
         };
@@ -161,23 +154,28 @@ impl FileDraft {
     /// If the write fails.
     pub(super) fn write_temp_file(&self) -> io::Result<()> {
         self.remove_temp_file()?;
-        self.write_new_file(&self.sibling_name("new"))
+        let written =
+            self.write_new_file(&self.sibling_name("new"), &self.contents, &self.attributes);
+        written.inspect_err(|_| drop(self.remove_temp_file()))
     }
 
     /// Writes the file directly to its destination, not atomically. Use only in a new directory
     /// that has no readers yet.
     pub(super) fn write_in_place(&self) -> io::Result<()> {
-        self.write_new_file(&self.name)
+        self.write_new_file(&self.name, &self.contents, &self.attributes)
     }
 
-    fn write_new_file(&self, name: &OsStr) -> io::Result<()> {
-        let Self { file, owner, .. } = self;
+    fn write_new_file(
+        &self,
+        name: &OsStr,
+        contents: &[u8],
+        attributes: &Attributes,
+    ) -> io::Result<()> {
         let flags =
             OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut new = File::from(openat(&self.folder, name, flags, Mode::RUSR | Mode::WUSR)?);
-        new.write_all(file.text.as_bytes())?;
-        fchown(&new, Some(owner.user), Some(owner.group))?;
-        new.set_permissions(Permissions::from_mode(file.mode))?;
+        attributes.apply_to(&new)?;
+        new.write_all(contents)?;
         new.sync_all()
     }
 
@@ -188,8 +186,38 @@ impl FileDraft {
 
     /// Renames the temporary file to the destination.
     pub(super) fn rename_into_place(&self) -> io::Result<()> {
-        renameat(&self.folder, self.sibling_name("new"), &self.folder, &self.name)?;
+        self.replace_with(&self.sibling_name("new")).inspect_err(|_| drop(self.remove_temp_file()))
+    }
+
+    /// Moves a sibling file to the destination.
+    fn replace_with(&self, sibling: &OsStr) -> io::Result<()> {
+        match renameat(&self.folder, sibling, &self.folder, &self.name) {
+            // A bind mount, like /etc/hosts in a container, can only be overwritten.
+            Err(Errno::BUSY) => {
+                let (contents, attributes) = self.read_whole(sibling)?;
+                let mounted = self.open_regular_file(&self.name, OFlags::WRONLY)?;
+                let mut mounted = mounted.ok_or(io::ErrorKind::NotFound)?;
+                if !attributes.are_on(&mounted)? {
+                    attributes.apply_to(&mounted)?;
+                }
+                // Truncating afterwards means that a reader never sees an empty file.
+                mounted.write_all(&contents)?;
+                mounted.set_len(contents.len() as u64)?;
+                mounted.sync_all()?;
+            }
+            renamed => renamed?,
+        }
+        // `rename` does nothing if both names link to the same file.
+        self.unlink(sibling)?;
         Ok(fsync(&self.folder)?)
+    }
+
+    fn read_whole(&self, name: &OsStr) -> io::Result<(Vec<u8>, Attributes)> {
+        let mut file =
+            self.open_regular_file(name, OFlags::RDONLY)?.ok_or(io::ErrorKind::NotFound)?;
+        let mut contents = Vec::new();
+        file.read_to_end(&mut contents)?;
+        Ok((contents, Attributes::of(&file)?))
     }
 
     /// Keeps a backup link to the current file for [`restore_previous`](Self::restore_previous).
@@ -201,6 +229,16 @@ impl FileDraft {
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
                 openat(&self.folder, &last, flags, Mode::empty())?;
                 Ok(())
+            }
+            // The file is a bind mount, or the file system has no hard links. The copy gets its name
+            // only when it is complete.
+            Err(Errno::XDEV | Errno::PERM | Errno::NOTSUP) => {
+                let ((contents, attributes), copy) =
+                    (self.read_whole(&self.name)?, self.sibling_name("copy"));
+                self.unlink(&copy)?;
+                self.write_new_file(&copy, &contents, &attributes)
+                    .inspect_err(|_| drop(self.unlink(&copy)))?;
+                Ok(renameat(&self.folder, &copy, &self.folder, &last)?)
             }
             done => Ok(done?),
         }
@@ -215,15 +253,11 @@ impl FileDraft {
             Err(error) => return Err(error.into()),
         };
         let there_was_none = found.st_size == 0 && found.st_mode & 0o7777 == 0;
-        if there_was_none {
-            self.unlink(&self.name)?;
-            self.unlink(&last)?;
-        } else {
-            renameat(&self.folder, &last, &self.folder, &self.name)?;
-            // Remove the backup name explicitly, because `rename` does nothing if both names link
-            // to the same file.
-            self.unlink(&last)?;
+        if !there_was_none {
+            return self.replace_with(&last);
         }
+        self.unlink(&self.name)?;
+        self.unlink(&last)?;
         Ok(fsync(&self.folder)?)
     }
 

@@ -175,6 +175,27 @@ async fn import_recognises_certbot_acme_sh_and_pve() {
 }
 
 #[tokio::test]
+async fn import_keeps_a_newer_certificate() {
+    let agent = Agent::start_with_cluster().await;
+    let folder = agent.folder().join("live/shop.example.org");
+    fs::create_dir_all(&folder).unwrap();
+    let import = async |year| {
+        let mut params = rcgen::CertificateParams::new(["shop.example.org".to_owned()]).unwrap();
+        params.not_before = rcgen::date_time_ymd(year, 1, 1);
+        let key = rcgen::KeyPair::generate().unwrap();
+        fs::write(folder.join("fullchain.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+        fs::write(folder.join("privkey.pem"), key.serialize_pem()).unwrap();
+        let imported =
+            agent.run_cli_ok(&format!("cert import --json {}", agent.folder().display())).await;
+        let text = imported.json().to_string();
+        text.split("\"serial\":").nth(1).unwrap().split(',').next().unwrap().to_owned()
+    };
+    let renewed = import(2021).await;
+    assert_eq!(import(2020).await, renewed);
+    assert_ne!(import(2022).await, renewed);
+}
+
+#[tokio::test]
 async fn permission_on_one_cert_excludes_others_and_the_ca() {
     let agent = start_agent_with_ca().await;
     for command_line in [

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 /// Starts a single-node cluster and a privileged helper with the given allowlist. `DIR` in the
 /// allowlist is replaced with the agent's directory.
-fn agent_with_helper(name: &str, allowlist: &str) -> (Agent, HelperProcess) {
+pub(super) fn agent_with_helper(name: &str, allowlist: &str) -> (Agent, HelperProcess) {
     let agent = Agent::start(name);
     agent.create_cluster("north");
     let helper = HelperProcess::start_for_agent(&agent, &expand_dir_placeholder(&agent, allowlist));
@@ -24,25 +24,25 @@ fn expand_dir_placeholder(agent: &Agent, allowlist: &str) -> String {
 }
 
 /// Creates and returns the agent's writable directory `conf`.
-fn create_conf_dir(agent: &Agent) -> PathBuf {
+pub(super) fn create_conf_dir(agent: &Agent) -> PathBuf {
     let folder = agent.temp_file_path("conf");
     fs::create_dir_all(&folder).expect("it can be made");
     folder
 }
 
-const CONF: &str = "[[folder]]\npath = 'DIR/conf'\n";
+pub(super) const CONF: &str = "[[folder]]\npath = 'DIR/conf'\n";
 
 /// An allowlist entry for a command that appends its stdin and a `.` line to a file on each run.
-const RECORDING_COMMAND: &str =
+pub(super) const RECORDING_COMMAND: &str =
     "[command.record]\nrun = ['sh', '-c', '(cat; echo .) >>DIR/recorded']\n";
 
-fn read_or_empty(file: &Path) -> String {
+pub(super) fn read_or_empty(file: &Path) -> String {
     fs::read_to_string(file).unwrap_or_default()
 }
 
 /// Waits until a file has exactly this content.
 #[track_caller]
-fn wait_for_content(file: &Path, expected: &str) {
+pub(super) fn wait_for_content(file: &Path, expected: &str) {
     until(
         &format!("{} says it", file.display()),
         LATER,
@@ -58,7 +58,7 @@ fn kill_process(pid: i32) {
 }
 
 #[track_caller]
-fn wait_for_apply_error(agent: &Agent, path: &str, expected: &str) {
+pub(super) fn wait_for_apply_error(agent: &Agent, path: &str, expected: &str) {
     let reason = || agent.reason_not_applied(path).to_string();
     until(&format!("{path} fails with {expected}"), LATER, reason, |why| why.contains(expected));
 }
@@ -239,7 +239,7 @@ fn missing_helper_or_permission_is_reported_with_a_remedy() {
 fn hosts_time_and_ca_settings_are_applied_if_root_allows() {
     let agent = Agent::start("pve-1");
     agent.create_cluster("north");
-    let certificate = "-----BEGIN CERTIFICATE-----\nMII\n-----END CERTIFICATE-----\n";
+    let certificate = &rcgen::generate_simple_self_signed(["corp".to_owned()]).unwrap().cert.pem();
     agent.set_fields("hosts", json!({"domain": "example.org", "entries": {"nas": ["10.0.0.9"]}}));
     agent.set_fields("trust/corp", json!({"certificates": certificate}));
     agent.set_fields("trust/old", json!({"certificates": certificate}));

@@ -254,6 +254,35 @@ fn merged_edits_withhold_the_secret_until_an_administrator_approves() {
 }
 
 #[test]
+fn secrets_entry_is_a_prefix_only_if_its_author_may_read_all_below_it() {
+    let cluster = Cluster::start_with_secrets();
+    let admin =
+        |line: &str| cluster.fleet[0].run_cli(&Vec::from_iter(line.split(' '))).assert_exit(0);
+    admin(&format!("settings set --secret shop/db password={SECRET}"));
+    admin("role add Secrets secrets.audit");
+    admin("grant add --to user:eve --role Secrets --path /settings/shop");
+    admin("grant add --to user:eve --role Secrets --path /settings/shop/db --forbid");
+    let (text, file) = ("{{ setting('shop/db').password }}", cluster.rendered_file_path("shop"));
+    let fields =
+        json!({"set": {"text": text, "file": file, "secrets": ["shop"], "nodes": ["pve-1"]}});
+    let token = admin("token create all --user eve --scope all").stdout;
+    let patch = "PATCH /api/v1/settings/templates/shop";
+    assert_eq!(
+        request_with_token(&cluster.fleet[0], token.trim(), patch, &fields.to_string()).0,
+        200
+    );
+    let why = || cluster.fleet[0].reason_not_applied("templates/shop").to_string();
+    until("the password is missing", LATER, why, |why| why.contains("undefined"));
+
+    // Another edit does not widen the entry, but writing the entry again does.
+    admin("settings set templates/shop comment=seen wait=0");
+    cluster.fleet.wait_converged();
+    assert!(why().contains("undefined") && !file.exists(), "{}", why());
+    admin("settings set templates/shop secrets=shop");
+    cluster.wait_for_secret_in_file("shop");
+}
+
+#[test]
 fn approval_makes_a_failed_template_render() {
     let mut cluster = Cluster::start_with_secrets();
     cluster.fleet[0].kill();

@@ -11,6 +11,7 @@ use peerage_node::node::Node;
 use peerage_node::replica::{Edits, Views, WriteFailure};
 
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
+use super::template_syntax::check_templates;
 use super::write_options::WriteOptions;
 use super::{Agent, ApiResult, Serve, VisibilityFilter, commit, settings, validation};
 
@@ -27,6 +28,7 @@ async fn apply_documents(
 ) -> ApiResult<Applied> {
     let ApplyDocuments { documents, prune, dry_run, wait, timeout } = request;
     let wanted = documents.into_iter().map(document_edit).collect::<ApiResult<Edits>>()?;
+    check_templates(node, Vec::from_iter(wanted.iter().map(|(path, edit)| (path, edit)))).await?;
     // Parsing rejects an empty path, which would otherwise prune all documents.
     let prune = prune.map(|path| Path::setting(path.trim_end_matches('/'))).transpose();
     let prune = prune.map_err(|e| bad_name_error(&e))?;

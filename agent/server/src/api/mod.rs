@@ -39,6 +39,7 @@ mod serve;
 mod settings;
 mod status;
 mod streams;
+mod template_syntax;
 mod validation;
 mod write_options;
 

@@ -31,6 +31,22 @@ impl VisibilityFilter {
         decide(&self.policy, &self.caller, right).allows()
     }
 
+    /// Returns whether the caller may read the secrets of every document that is or will be below
+    /// `prefix`.
+    pub(super) fn can_read_secrets_below(&self, prefix: &str) -> bool {
+        // The decision can only change at a path that a grant names. A random name stands for all
+        // other children of such a path.
+        let (below, child) = (format!("{prefix}/"), rand::random::<u128>());
+        let named = self
+            .policy
+            .access
+            .grants()
+            .filter_map(|grant| grant.place.as_str().strip_prefix("/settings/"));
+        named.filter(|path| path.starts_with(&below)).chain([prefix]).all(|path| {
+            self.can_read_secrets(path) && self.can_read_secrets(&format!("{path}/{child:x}"))
+        })
+    }
+
     /// Returns whether the caller may see a certificate.
     pub(super) fn can_read_cert(&self, name: &str) -> bool {
         decide(&self.policy, &self.caller, Verb::audit(Area::Cert).on(Resource::Cert(name)))

@@ -159,6 +159,7 @@ pub(super) fn encrypt_secrets(
     let author = Author {
         name: &visibility.caller.actor().who,
         can_read_secrets: &|path| visibility.can_read_secrets(path),
+        can_read_secrets_below: &|path| visibility.can_read_secrets_below(path),
         supplied: &supplied,
         is_revert: returns == RevertScope::Whole,
     };

@@ -27,6 +27,7 @@ use serde_json::Value;
 
 use super::commit::{commit_and_wait, single_write_outcome};
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
+use super::template_syntax::check_templates;
 use super::write_options::{RevertScope, WriteOptions};
 use super::{Agent, ApiResult, Lazy, List, Serve, VisibilityFilter, secrets, validation};
 
@@ -158,6 +159,7 @@ pub(super) fn document_to_api(
                 .iter()
                 .map(ToString::to_string),
         );
+        wrong.extend(validation::stored_problems(&path, document, &roster));
         let also = (unconfirmed_changes(document, &roster), wrong);
         Some((stamp, document.tag(), snapshot_document(document), in_force, also))
     });
@@ -243,6 +245,7 @@ async fn set_fields(
         edit.unset.insert(field);
     }
     let path = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
+    check_templates(node, [(&path, &edit)]).await?;
     let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
         let options = WriteOptions { all_secret: secret, ..WriteOptions::new(visibility) };
         validation::prepare_edits(replica, vec![(path, edit)], options)
@@ -360,6 +363,11 @@ async fn resolve_conflict(
     let at = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
     let field = Field::named(&field).map_err(|e| bad_name_error(&e))?;
     let me = node.id();
+    let given = replica::Edit {
+        set: value.iter().map(|value| (field.clone(), value.clone())).collect(),
+        ..replica::Edit::default()
+    };
+    check_templates(node, [(&at, &given)]).await?;
     let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
         let conflicts = replica.document(&at).map(replica::Document::conflicts).unwrap_or_default();
         let conflict = conflicts.into_iter().find(|conflict| conflict.field == field);

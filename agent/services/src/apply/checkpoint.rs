@@ -76,6 +76,11 @@ impl CheckpointStore {
         self.run_blocking(move || remove_if_exists(&file)).await;
     }
 
+    /// Returns whether the latest checkpoint of a consumer, if there is one, has reached its file.
+    pub(super) fn is_saved(&self, consumer: &Path) -> bool {
+        !self.lock_unsaved().contains_key(&self.checkpoint_path(consumer))
+    }
+
     /// Removes the checkpoints of all consumers except these.
     pub(super) async fn retain(&self, consumers: impl IntoIterator<Item = &Path>) {
         let retained: BTreeSet<_> =

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::context::ApplyContext;
+use super::file_group::RenderPermit;
 use super::hook::Hook;
 use super::queue::DirtyPaths;
 use super::section;
@@ -85,15 +86,17 @@ impl ConsumerKind {
     async fn apply_once(
         &self,
         consumer_path: &Path,
+        permit: RenderPermit,
         context: &ApplyContext,
     ) -> Result<ConsumerStatus, String> {
         match self {
             Self::Hook(hook) => {
                 hook.run_for_changed_paths(consumer_path, context).await.map(ConsumerStatus::Done)
             }
-            Self::Template(template) => {
-                template.render_and_install(consumer_path, context).await.map(ConsumerStatus::Done)
-            }
+            Self::Template(template) => template
+                .render_and_install(consumer_path, permit, context)
+                .await
+                .map(ConsumerStatus::Done),
             Self::Section(followed) => {
                 section::apply_section(*followed, consumer_path, context).await
             }
@@ -179,9 +182,10 @@ impl Consumer {
     pub(super) fn on_change(&self, changed: &DirtyPaths) {
         let concerns = changed.paths.iter().any(|path| self.watches(path));
         // Retry a failed consumer whenever its own document is touched. An approval, for example,
-        // changes no field but can resolve the failure.
+        // changes no field but can resolve the failure, or give a template more secrets.
         let retries = changed.paths.contains(&self.path)
-            && matches!(self.status(), ConsumerStatus::Failed(_));
+            && (matches!(self.status(), ConsumerStatus::Failed(_))
+                || matches!(self.kind, Ok(ConsumerKind::Template(_))));
         if !concerns && !retries && !changed.all {
             return;
         }
@@ -234,18 +238,26 @@ impl Consumer {
     /// Applies changes in a loop until the task is aborted.
     pub(super) async fn run_apply_loop(&self, context: &ApplyContext) {
         let Ok(kind) = &self.kind else { return };
-        let mut failures = 0;
+        let program =
+            if let ConsumerKind::Template(template) = kind { template.program() } else { None };
+        let group = context.file_groups.for_command(program);
+        let (mut failures, mut is_woken_by_group) = (0, false);
         loop {
             let period = kind
                 .repeat_interval()
                 .filter(|_| !matches!(self.status(), ConsumerStatus::Off(_)))
                 .unwrap_or(Duration::MAX);
-            if timeout(period, self.wait_until_due()).await.is_ok() {
+            let is_due = timeout(period, self.wait_until_due()).await.is_ok();
+            let permit = group.clone().acquire().await;
+            if !std::mem::take(&mut is_woken_by_group) {
+                group.retry.notify_waiters();
+            }
+            if is_due {
                 self.wait_for_quiet_period(failures == 0).await;
                 self.due.store(false, Relaxed);
                 self.set_status(ConsumerStatus::Running, context);
             }
-            match kind.apply_once(&self.path, context).await {
+            match kind.apply_once(&self.path, permit, context).await {
                 Ok(status) => {
                     failures = 0;
                     let is_due =
@@ -257,11 +269,10 @@ impl Consumer {
                     self.set_status(ConsumerStatus::Failed(why.into()), context);
                     // Retry before the backoff ends if the settings change, since that could fix
                     // the failure.
-                    match timeout(RETRY_BACKOFF.wait(failures).min(period), self.wakeup.notified())
-                        .await
-                    {
-                        Ok(()) => failures = 0,
-                        Err(_) => failures += 1,
+                    tokio::select! {
+                        () = self.wakeup.notified() => failures = 0,
+                        () = group.retry.notified() => is_woken_by_group = true,
+                        () = sleep(RETRY_BACKOFF.wait(failures).min(period)) => failures += 1,
                     }
                 }
             }

@@ -26,6 +26,7 @@ use super::consumer::{Consumer, HOOKS, TEMPLATES};
 use super::context::ApplyContext;
 use super::credentials::CredentialUnits;
 use super::delivery::TargetSender;
+use super::file_group::FileGroups;
 use super::mirror::Mirror;
 use super::queue::{DirtyPaths, query_replica};
 use super::section;
@@ -64,6 +65,7 @@ pub struct ConsumerCounts {
 #[derive(Debug, Clone)]
 pub(super) struct Consumers {
     checkpoints: CheckpointStore,
+    named_attributes: CheckpointStore,
     mirror: Option<Mirror>,
     /// The systemd units that get credentials from this node.
     pub(super) units: CredentialUnits,
@@ -92,6 +94,7 @@ impl Consumers {
         let records = CheckpointStore::new(folder.to_owned());
         Self {
             checkpoints: records,
+            named_attributes: CheckpointStore::new(folder.join("files")),
             mirror,
             units: CredentialUnits::default(),
             running: Arc::default(),
@@ -141,6 +144,8 @@ impl Consumers {
             helper: sender.helper.clone(),
             sender,
             checkpoints: self.checkpoints.clone(),
+            named_attributes: self.named_attributes.clone(),
+            file_groups: FileGroups::default(),
             mirror: self.mirror.clone(),
             rendering: sync::Mutex::new(()),
             changed: Notify::new(),

@@ -8,6 +8,7 @@ use tokio::sync::{Mutex, Notify};
 
 use super::checkpoint::CheckpointStore;
 use super::delivery::TargetSender;
+use super::file_group::FileGroups;
 use super::mirror::Mirror;
 
 pub(super) struct ApplyContext {
@@ -15,6 +16,9 @@ pub(super) struct ApplyContext {
     pub(super) helper: HelperClient,
     pub(super) sender: TargetSender,
     pub(super) checkpoints: CheckpointStore,
+    /// For each generated file, the attributes that any template has ever named.
+    pub(super) named_attributes: CheckpointStore,
+    pub(super) file_groups: FileGroups,
     pub(super) mirror: Option<Mirror>,
     /// Serializes template rendering, because each render can use a lot of memory.
     pub(super) rendering: Mutex<()>,

@@ -11,8 +11,10 @@ mod consumers;
 mod context;
 mod credentials;
 mod delivery;
+mod file_group;
 mod folder;
 mod hook;
+mod jinja;
 mod mirror;
 mod notifier;
 mod permissions;
@@ -52,7 +54,7 @@ pub use self::consumers::ConsumerCounts;
 pub use self::delivery::MetricsSource;
 pub use self::mirror::MirrorCounts;
 pub use self::notifier::NotifyCounts;
-pub use self::render::{RENDER, render_main};
+pub use self::render::{RENDER, find_syntax_error, render_main};
 
 /// Subdirectory of the data directory that records what each hook, template and other consumer of
 /// settings last applied.

@@ -14,24 +14,22 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Serde, Value};
-use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, context};
+use minijinja::{Environment, Error, ErrorKind, context};
 use peerage_crdt::Path;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use tracing::warn;
 
+use super::jinja;
 use super::snapshot::Fields;
 
 /// The first argument that selects the render subprocess.
 pub const RENDER: &str = "@render";
-
-/// Maximum number of evaluation steps (minijinja fuel) per template. Rendering 1,000 lines for each
-/// of 100 nodes uses a tenth of the limit.
-const STEPS_MAX: u64 = 10_000_000;
 
 /// Memory limit of the render subprocess, in bytes.
 const MEMORY_MAX: u64 = 128 * 1024 * 1024;
@@ -40,6 +38,9 @@ const CPU_SECONDS_MAX: u64 = 3;
 /// Wall-clock timeout for the render subprocess. It is much longer than the CPU limit because a
 /// busy host gives the process only a share of the CPU.
 const RENDER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Number of templates that one subprocess compiles.
+const COMPILED_AT_ONCE: usize = 16;
 
 /// Maximum size of a rendered file, in bytes.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
@@ -96,8 +97,45 @@ pub(super) enum RenderOutcome {
     Wrong(String),
 }
 
+/// What the subprocess is asked to do.
+#[derive(Serialize, Deserialize)]
+enum SubprocessJob<R> {
+    Render(R),
+    /// Compile these templates, given by name and text.
+    Compile(Vec<(String, String)>),
+}
+
+/// Compiles templates, given by name and text, and returns the first error. Even compiling needs the
+/// subprocess, because it evaluates constant expressions.
+pub async fn find_syntax_error(templates: &[(String, String)]) -> Option<String> {
+    static ONE_AT_A_TIME: Semaphore = Semaphore::const_new(1);
+    for batch in templates.chunks(COMPILED_AT_ONCE) {
+        let _permit = ONE_AT_A_TIME.acquire().await;
+        match run_subprocess(&SubprocessJob::Compile(batch.to_vec())).await {
+            Ok(RenderOutcome::Wrong(why))
+                if batch.iter().any(|(name, _)| why.starts_with(name)) =>
+            {
+                return Some(why);
+            }
+            Ok(RenderOutcome::Wrong(why)) => {
+                let names = Vec::from_iter(batch.iter().map(|(name, _)| name.as_str()));
+                return Some(format!("{}: {why}", names.join(" or ")));
+            }
+            Ok(_) => {}
+            // The write must not depend on this node's ability to start a process. The nodes that
+            // render the template report any error.
+            Err(error) => warn!("cannot check the syntax of {}: {error}", batch[0].0),
+        }
+    }
+    None
+}
+
 /// Renders a template in a subprocess.
 pub(super) async fn render_in_subprocess(job: &RenderJob) -> io::Result<RenderOutcome> {
+    run_subprocess(&SubprocessJob::Render(job)).await
+}
+
+async fn run_subprocess(job: &SubprocessJob<&RenderJob>) -> io::Result<RenderOutcome> {
     let mut child = Command::new("/proc/self/exe")
         .arg(RENDER)
         .env_clear()
@@ -139,8 +177,26 @@ pub fn render_main() -> io::Result<()> {
     }
     let mut request = Vec::new();
     io::stdin().read_to_end(&mut request)?;
-    let job: RenderJob = serde_json::from_slice(&request)?;
-    io::stdout().write_all(&serde_json::to_vec(&render_in_process(job))?)
+    let outcome = match serde_json::from_slice(&request)? {
+        SubprocessJob::Render(job) => render_in_process(job),
+        SubprocessJob::Compile(templates) => compile_in_process(&templates),
+    };
+    io::stdout().write_all(&serde_json::to_vec(&outcome)?)
+}
+
+fn compile_in_process(templates: &[(String, String)]) -> RenderOutcome {
+    for (name, text) in templates {
+        let compiled =
+            jinja::environment().and_then(|it| it.template_from_named_str(name, text).map(drop));
+        if let Err(error) = compiled {
+            let (line, detail) = (error.line().unwrap_or(1), error.detail().unwrap_or_default());
+            return RenderOutcome::Wrong(format!(
+                "{name}: line {line} of text: {}: {detail}",
+                error.kind()
+            ));
+        }
+    }
+    RenderOutcome::Text { text: String::new(), needs: BTreeSet::new() }
 }
 
 fn render_in_process(job: RenderJob) -> RenderOutcome {
@@ -179,13 +235,7 @@ fn render_in_process(job: RenderJob) -> RenderOutcome {
 }
 
 fn template_environment(settings: &Arc<TemplateSettings>) -> Result<Environment<'static>, Error> {
-    let mut environment = Environment::new();
-    environment.set_undefined_behavior(UndefinedBehavior::SemiStrict);
-    environment.set_auto_escape_callback(|_| AutoEscape::None);
-    environment.set_fuel(Some(STEPS_MAX));
-    let mut syntax = SyntaxConfig::builder();
-    syntax.trim_blocks(true).lstrip_blocks(true).keep_trailing_newline(true);
-    environment.set_syntax(syntax.build()?);
+    let mut environment = jinja::environment()?;
     let of_one = settings.clone();
     environment.add_function("setting", move |path: &str| of_one.document(path));
     let of_many = settings.clone();
@@ -344,5 +394,51 @@ mod tests {
         assert!(render_error(leaking).contains("hunter2"));
         let error = render_with_documents(leaking, &documents, true).unwrap_err();
         assert!(!error.contains("hunter2") && error.contains("line 1"), "{error}");
+    }
+
+    #[test]
+    fn common_jinja_idioms_work() {
+        let documents = json!({"app/a": {"hosts": "a b", "port": 1}});
+        for (text, expected) in [
+            ("{% macro m() %}a{% endmacro %}{{ m() }}", "a"),
+            ("{% for k, v in {'a': 1}.items() %}{{ k }}{% endfor %}", "a"),
+            ("{{ setting('app/a').hosts.split()[1].upper() }}", "B"),
+            ("{{ setting('app/a').hosts|urlencode }}", "a%20b"),
+            ("{{ setting('app/a').get('tls', 'off') }}", "off"),
+            ("{% for n in [1, 2] %}{{ n }}{{ ',' if not loop.last }}{% endfor %}", "1,2"),
+            ("{% for n in [1, 2] %}{{ n }}{% break %}{% endfor %}", "1"),
+            (
+                "{% if setting('app/a').tls %}on{% endif %}{{ setting('app/a').tls is defined|int }}",
+                "0",
+            ),
+            (
+                "{{ {'b': [1]}|tojson(indent=0)|length > 0 and 'ok' }} {{ ['a', 'b']|join('-') }}",
+                "ok a-b",
+            ),
+        ] {
+            assert_eq!(
+                render_with_documents(text, &documents, false).as_deref(),
+                Ok(expected),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn missing_value_is_an_error_wherever_it_is_used() {
+        let uses = "X; [X]; {'k': X}; X ~ 'a'; 'a' + X; X|tojson; {'k': X}|tojson; ['a', X]|join; X|urlencode; \
+                    {'k': X}|urlencode; X|string; X|pprint; '%s'|format(X); X|upper; X|lower; X|trim; X|title; \
+                    X|capitalize; X|int; X|float; X|length; X|list; X|indent; X|e; X|safe; X|first; X|lines; \
+                    X|split; X|join; X|sort; X|sum; X|round; X|abs; X|items; X|dictsort; X|reverse; X[1:]; \
+                    X|replace('a', 'b'); 'a'|replace('a', X); ','.join([X]); '{}'.format(X); X.upper(); \
+                    [setting('app/a')]|map(attribute='password')|join; X|truncate; X|striptags; X|bool";
+        let render = |expression: &str| {
+            let text =
+                format!("{{{{ {} }}}}", expression.replace('X', "setting('app/a').password"));
+            render_with_documents(&text, &json!({"app/a": {"port": 1}}), false)
+        };
+        let silent =
+            Vec::from_iter(uses.split("; ").filter(|expression| render(expression).is_ok()));
+        assert_eq!(silent, [""; 0]);
     }
 }

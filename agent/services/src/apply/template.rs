@@ -9,7 +9,7 @@ use std::time::Duration;
 use peerage_cluster::roster::{self, Roster};
 use peerage_crdt::{Path, Replica, Stamp};
 use peerage_model::approval;
-use peerage_model::helper::{NewFile, Request};
+use peerage_model::helper::{FileAttributes, FilesRequest, GeneratedFile, NewFile};
 use peerage_model::settings::effective_fields;
 use peerage_types::address::Address;
 use serde::Deserialize;
@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::checkpoint::hash_strings;
 use super::context::ApplyContext;
+use super::file_group::{RenderPermit, StagedFile};
 use super::queue::{BATCH_MAX, query_replica};
 use super::render::{
     RenderJob, RenderOutcome, TemplateDependency, TemplateMember, render_in_subprocess,
@@ -96,6 +97,7 @@ impl Template {
     pub(super) async fn render_and_install(
         &self,
         template_path: &Path,
+        permit: RenderPermit,
         context: &ApplyContext,
     ) -> Result<Option<Stamp>, String> {
         // After a failure, start without the old dependencies, since they could be too large and no
@@ -122,31 +124,50 @@ impl Template {
         };
         let whole = serde_json::to_string(&file).map_err(|error| error.to_string())?;
         let digest = hash_strings([whole.as_str(), spec.reload.as_deref().unwrap_or_default()]);
-        let last: Option<String> = context.checkpoints.load(template_path).await;
-        let is_known = last.as_ref() == Some(&digest);
-        if is_known && !context.helper.request(&Request::Compare(file.clone())).await? {
-            return Ok(latest);
+        let file = GeneratedFile { file, inherited: self.inherited_attributes(context).await? };
+        if context.checkpoints.load(template_path).await.as_ref() == Some(&digest) {
+            let compared = context
+                .helper
+                .request_files(&FilesRequest::CompareFiles(vec![file.clone()]))
+                .await??;
+            if compared.files == [Ok(false)] {
+                return Ok(latest);
+            }
         }
-        // Remove the checkpoint before writing, so that the next run repeats everything if the
-        // agent stops before the reload finishes.
-        if last.is_some() {
-            context.checkpoints.remove(template_path).await;
-        }
-        let written = context.helper.request_outcome(&Request::Write(file)).await?;
-        if let (Err(_), Some(last)) = (&written, &last) {
-            // The write was refused and the file is unchanged. Restore the checkpoint, so that
-            // reverting the setting causes no reload.
-            context.checkpoints.save(template_path, last).await;
-        }
-        let is_changed = written?;
-        // Also reload if there is no checkpoint, because an earlier run could have been interrupted
-        // before its reload.
-        if let Some(reload) = spec.reload.as_ref().filter(|_| is_changed || last.is_none()) {
-            let (command, input, loads) = (reload.clone(), String::new(), Some(spec.file.clone()));
-            context.helper.request(&Request::Run { command, input, has_secrets, loads }).await?;
-        }
-        context.checkpoints.save(template_path, &digest).await;
+        let staged = StagedFile {
+            template: template_path.clone(),
+            file,
+            reload: spec.reload.clone(),
+            digest,
+        };
+        permit.install(staged, &context.helper, &context.checkpoints).await?;
         Ok(latest)
+    }
+
+    /// Returns the attributes that the file keeps from an existing one: those that no template has
+    /// ever named for it. Otherwise a user who may not read secrets could write a template that
+    /// takes ownership of the file, remove it, and so own the file of a template with secrets.
+    async fn inherited_attributes(&self, context: &ApplyContext) -> Result<FileAttributes, String> {
+        let key = Path::setting(&hash_strings([self.destination().as_str()]))
+            .map_err(|error| error.to_string())?;
+        let before: FileAttributes = context.named_attributes.load(&key).await.unwrap_or_default();
+        let named = FileAttributes {
+            owner: before.owner || self.spec.owner.is_some(),
+            group: before.group || self.spec.group.is_some(),
+            mode: before.mode || self.spec.mode.is_some(),
+        };
+        if named != before || !context.named_attributes.is_saved(&key) {
+            context.named_attributes.save(&key, &named).await;
+        }
+        if !context.named_attributes.is_saved(&key) {
+            return Err("the agent cannot write to its data directory".to_owned());
+        }
+        Ok(FileAttributes { owner: !named.owner, group: !named.group, mode: !named.mode })
+    }
+
+    /// Returns the command that identifies the program which reads the file.
+    pub(super) fn program(&self) -> Option<&str> {
+        self.spec.reload.as_deref().or(self.spec.check.as_deref())
     }
 
     /// Renders the file. Returns its contents and the latest stamp among its inputs.
@@ -229,12 +250,17 @@ impl Template {
                     }
                     approval::check(replica, &template_path).map_err(|error| error.to_string())?;
                 }
+                let prefixes = approval::approved_secret_prefixes(replica, &template_path);
+                let is_below = |path: &Path, prefix: &String| {
+                    path.as_str().strip_prefix(prefix).is_some_and(|rest| rest.starts_with('/'))
+                };
                 let look = |path: &Path| {
                     let snapshot = DocumentSnapshot::from_replica(
                         replica,
                         path,
                         &roster,
-                        secrets.contains(path.as_str()),
+                        secrets.contains(path.as_str())
+                            || prefixes.iter().any(|prefix| is_below(path, prefix)),
                     );
                     let stamp = replica.document(path).and_then(|document| document.stamp());
                     (path.to_string(), stamp, snapshot)

@@ -282,7 +282,13 @@ fn with_approval_records(
     supplied: &BTreeSet<(Path, Field)>,
 ) -> Option<Edits> {
     let name = Actor::agent().who;
-    let author = Author { name: &name, can_read_secrets: &|_| false, supplied, is_revert: false };
+    let author = Author {
+        name: &name,
+        can_read_secrets: &|_| false,
+        can_read_secrets_below: &|_| false,
+        supplied,
+        is_revert: false,
+    };
     let mut edits = vec![edit];
     edits.extend(approval_record_edits(replica, &edits, author).ok()?);
     Some(edits)

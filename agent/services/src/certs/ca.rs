@@ -87,7 +87,8 @@ pub(super) fn sign_leaf_certificate(
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     let key = KeyPair::from_pem(key).map_err(generation_error)?;
     let leaf = parameters.signed_by(&key, &load_issuer(root, ca_key)?).map_err(generation_error)?;
-    Ok(leaf.pem() + authority.cross_certificate.as_deref().unwrap_or_default())
+    // Without an intermediate the root ends the chain, because servers reject an empty `chain.pem`.
+    Ok(leaf.pem() + authority.cross_certificate.as_ref().unwrap_or(root))
 }
 
 fn load_issuer(root: &str, key: &str) -> Result<Issuer<'static, KeyPair>, String> {

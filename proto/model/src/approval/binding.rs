@@ -169,6 +169,35 @@ impl<'r> GuardedDocument<'r> {
         bindings
     }
 
+    /// Returns, for each entry of a template's `secrets`, the binding that extends it to all
+    /// documents below it. Unlike other bindings these are optional: without one, the entry names
+    /// one document, as in version 0.1.
+    pub(super) fn prefix_bindings<'f>(&self, fields: &'f Fields) -> Vec<(Binding, &'f str)> {
+        let sources = fields.get("secrets").filter(|_| self.section.name == TEMPLATES);
+        let sources =
+            sources.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
+        sources
+            .map(|source| (self.binding_digest(json!(["prefix", source]), fields, None), source))
+            .collect()
+    }
+
+    /// Returns the prefix bindings in `approved` that belong to a state of `timeline`.
+    pub(super) fn approved_prefixes(
+        &self,
+        timeline: &Timeline,
+        approved: &BTreeSet<Binding>,
+    ) -> BTreeMap<Binding, String> {
+        let mut prefixes = BTreeMap::new();
+        for fields in timeline.states() {
+            let all = self.prefix_bindings(&fields).into_iter();
+            prefixes.extend(
+                all.filter(|(it, _)| approved.contains(it))
+                    .map(|(it, source)| (it, source.to_owned())),
+            );
+        }
+        prefixes
+    }
+
     /// Returns the digests of secret and destination for the current state and for each state after
     /// a trial expires.
     pub(super) fn bindings_in_timeline(&self, timeline: &Timeline) -> BTreeSet<Binding> {

@@ -86,7 +86,9 @@ impl Pending {
         if secrets.is_empty() {
             return None;
         }
-        let current = guarded.bindings_in_timeline(&Timeline::from_document(guarded.document));
+        let timeline = Timeline::from_document(guarded.document);
+        let mut current = guarded.bindings_in_timeline(&timeline);
+        current.extend(guarded.approved_prefixes(&timeline, &approved).into_keys());
         approved.retain(|binding| current.contains(binding));
         approved.extend(bindings.into_keys());
         destination.retain(|field, _| guarded.is_destination(field.as_str()));
@@ -117,6 +119,21 @@ pub fn check(replica: &Replica, path: &Path) -> Result<(), UnapprovedError> {
     Pending::of(replica, path).map_or(Ok(()), |_| Err(UnapprovedError))
 }
 
+/// Returns the entries of a template's `secrets` that also cover the documents below them: those
+/// written by a user who may read all of these.
+pub fn approved_secret_prefixes(replica: &Replica, template: &Path) -> Vec<String> {
+    approved_prefix_bindings(replica, template).into_values().collect()
+}
+
+fn approved_prefix_bindings(replica: &Replica, path: &Path) -> BTreeMap<Binding, String> {
+    let Some(guarded) = GuardedDocument::load(replica, path) else { return BTreeMap::new() };
+    let fields = guarded.document.map(|it| effective_fields(path, it)).unwrap_or_default();
+    let approved = approved_bindings(replica, path);
+    let prefixes =
+        guarded.prefix_bindings(&fields).into_iter().filter(|(it, _)| approved.contains(it));
+    prefixes.map(|(binding, source)| (binding, source.to_owned())).collect()
+}
+
 /// Returns approval records for all approved documents, so that they stay approved when the
 /// settings are copied to another replica.
 pub fn export_approval_records(replica: &Replica) -> Vec<(Path, Edit)> {
@@ -124,7 +141,8 @@ pub fn export_approval_records(replica: &Replica) -> Vec<(Path, Edit)> {
         check(replica, path).ok()?;
         let guarded = GuardedDocument::load(replica, path)?;
         let bindings = guarded.bindings(&effective_fields(path, guarded.document?));
-        set_bindings_edit(path, &bindings.into_keys().collect())
+        let prefixes = approved_prefix_bindings(replica, path).into_keys();
+        set_bindings_edit(path, &bindings.into_keys().chain(prefixes).collect())
     };
     paths_needing_approval(replica).filter_map(record).collect()
 }

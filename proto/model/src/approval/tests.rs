@@ -93,6 +93,7 @@ impl Pair {
             let author = Author {
                 name: &format!("{user:?}"),
                 can_read_secrets: &|_| user == User::Admin,
+                can_read_secrets_below: &|_| false,
                 supplied: &supplied,
                 is_revert: self.reverts,
             };

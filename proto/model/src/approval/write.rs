@@ -16,6 +16,9 @@ pub struct Author<'a> {
     pub name: &'a str,
     /// Returns whether the user may read the secrets of a document.
     pub can_read_secrets: &'a dyn Fn(&str) -> bool,
+    /// Returns whether the user may read the secrets of every document that is or will be below a
+    /// path.
+    pub can_read_secrets_below: &'a dyn Fn(&str) -> bool,
     /// The secret fields whose plaintext the user gave with this write.
     pub supplied: &'a BTreeSet<(Path, Field)>,
     /// Whether the write restores values from history, in which case the user has not chosen each
@@ -88,6 +91,7 @@ fn approval_record_edit(
     let before = guarded.bindings_in_timeline(&timeline);
     let recorded = approved_bindings(replica, path);
     let valid = if guarded.is_last_written_by_v0_1() { &before } else { &recorded };
+    let prefixes_before = guarded.approved_prefixes(&timeline, &recorded);
     let is_pending = !before.is_subset(valid);
     // Detect a template whose secrets were removed earlier. Its file could have been changed
     // without approval since then.
@@ -140,6 +144,24 @@ fn approval_record_edit(
             };
             let approves = (is_supplied || is_new && is_deliberate()) && (nth == 0 || !is_hidden);
             if approves || valid.contains(&binding) {
+                after.insert(binding);
+            }
+        }
+        let is_approved = guarded.bindings(&fields).keys().all(|binding| after.contains(binding));
+        for (binding, source) in guarded.prefix_bindings(&fields) {
+            // An entry becomes a prefix when it is written, and stays one through other edits.
+            let is_meant = match author.is_revert {
+                true => was_approved(replica, path, &binding),
+                false => {
+                    edit.set.contains_key("secrets")
+                        || prefixes_before.values().any(|it| it == source)
+                }
+            };
+            let approves = is_meant
+                && is_approved
+                && (nth == 0 || !is_hidden)
+                && (author.can_read_secrets_below)(source);
+            if approves || prefixes_before.contains_key(&binding) {
                 after.insert(binding);
             }
         }

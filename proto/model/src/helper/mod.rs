@@ -2,6 +2,7 @@
 //! connection.
 
 mod certs;
+mod files;
 mod section;
 mod storage;
 
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::guests::{PowerOrder, PowerOutcome, Source};
 
 pub use certs::{CertFiles, DnsChange, check_webroot_file};
+pub use files::{FileAttributes, FilesOutcome, FilesRequest, GeneratedFile};
 pub use section::HostConfigKind;
 pub use storage::{Layout, MOUNT_SECONDS, MountUnit, Storage};
 

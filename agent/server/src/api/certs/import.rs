@@ -4,6 +4,7 @@
 use peerage_api::certs::{Cert, ImportCert};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::Caller;
+use peerage_model::certs::Issued;
 use peerage_model::certs::{Entry, Key, Shape, Slot, Source};
 use peerage_services::certs::KeyAndChain;
 use peerage_services::certs::x509::Chain;
@@ -59,6 +60,20 @@ impl Serve<ImportCert> for Agent {
                 slot.name
             ))
             .hint("give its names as names=, or import it under another name"));
+        }
+        // The other program's files may predate a renewal by peerage.
+        let is_better = |current: &&Issued| {
+            current.leaf.from_ms > leaf.from_ms
+                && current.leaf.until_ms > fleet.now_ms
+                && case.record.revocation.is_none()
+                && case.names.iter().flatten().all(|name| current.leaf.names.contains(name))
+        };
+        if let Some(current) = case.record.issued.as_ref().filter(is_better) {
+            let (kept, older) = (&current.leaf.serial, &leaf.serial);
+            let what = format!("keeps serial {kept}: the imported serial {older} is older");
+            self.commit_cert_edits(caller, |_, _| Ok(vec![edit])).await?;
+            context.emit_event(&slot.name, &what);
+            return self.cert_to_api(&slot.name).await;
         }
         let what = format!("was imported by {}: serial {}", caller.actor().who, leaf.serial);
         let (key, material) = context

@@ -1,0 +1,164 @@
+//! Installs the generated files of one program together, provided that their checks accept them.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use peerage_model::helper::{FilesOutcome, GeneratedFile};
+use tokio::task::spawn_blocking;
+use tracing::{info, warn};
+
+use super::allowlist::Allowlist;
+use super::exec::{self, Command, RunOptions, run_command};
+use super::write::FileDraft;
+
+/// A file that differs from the one on disk.
+struct ChangedFile<'a> {
+    draft: Arc<FileDraft>,
+    /// The command that validates it, with its name.
+    check: Option<(String, &'a Command)>,
+}
+
+/// Installs the files that differ, or with `is_dry_run` only finds them. The caller must hold the
+/// locks of their directories.
+pub(super) async fn install_files(
+    allowlist: &Allowlist,
+    files: Vec<GeneratedFile>,
+    is_dry_run: bool,
+) -> FilesOutcome {
+    let has_secrets = files.iter().any(|it| it.file.has_secrets);
+    let (mut results, mut changed, mut paths) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for file in files {
+        let prepared = match paths.insert(file.file.path.clone()) {
+            true => prepare(allowlist, file, is_dry_run).await,
+            false => Err(format!("{} is given twice", file.file.path.display())),
+        };
+        let prepared = prepared.inspect_err(|why| warn!("not done: {why}"));
+        results.push(prepared.map(|file| file.map(|file| changed.push(file)).is_some()));
+    }
+    if is_dry_run || changed.is_empty() {
+        return FilesOutcome { files: results, rejection: None };
+    }
+    let outcome = replace_and_check(&changed, has_secrets).await;
+    let finish =
+        if outcome.is_ok() { FileDraft::remove_backup } else { FileDraft::restore_previous };
+    let mut rejection = outcome.err().map(|why| match &changed[..] {
+        [only] => format!("{} stays as it was: {why}", only.draft.path().display()),
+        all => format!("{} files of this program stay as they were: {why}", all.len()),
+    });
+    for ChangedFile { draft, .. } in &changed {
+        let _ = run_draft_step(draft, FileDraft::remove_temp_file).await;
+        match (run_draft_step(draft, finish).await, &mut rejection) {
+            (Ok(()), None) => info!("wrote {}", draft.path().display()),
+            (Ok(()), Some(_)) => {}
+            (Err(why), Some(rejection)) => *rejection = format!("{why}; {rejection}"),
+            (Err(why), None) => rejection = Some(why),
+        }
+    }
+    rejection.iter().for_each(|why| warn!("not done: {why}"));
+    FilesOutcome { files: results, rejection }
+}
+
+/// Validates the request for one file. Returns `None` if the file is up to date.
+async fn prepare(
+    allowlist: &Allowlist,
+    generated: GeneratedFile,
+    is_dry_run: bool,
+) -> Result<Option<ChangedFile<'_>>, String> {
+    let GeneratedFile { file, inherited } = generated;
+    let check = file
+        .check
+        .clone()
+        .map(|name| allowlist.find_command(&name).map(|command| (name, command)))
+        .transpose()?;
+    let folder = allowlist.dir_containing(&file.path, file.has_secrets)?.path.clone();
+    check_path_characters(&file.path)?;
+    let forbidden = if file.has_secrets { !0o770 } else { !0o777 };
+    if file.mode & forbidden != 0 {
+        return Err(format!(
+            "{} cannot have the mode {:04o}: setuid, setgid and sticky bits are not allowed, and a \
+             file with secrets must not be accessible to all users",
+            file.path.display(),
+            file.mode
+        ));
+    }
+    let path = file.path.clone();
+    let draft = run_blocking_at(&path, move || {
+        let mut draft = FileDraft::new(&folder, file)?;
+        if !is_dry_run {
+            // Roll back any unvalidated file that a killed helper process left in place.
+            draft.restore_previous()?;
+        }
+        draft.inherit_from_existing(inherited)?;
+        Ok(draft.differs_from_existing()?.then_some(draft))
+    });
+    Ok(draft.await?.map(|draft| ChangedFile { draft: Arc::new(draft), check }))
+}
+
+/// Replaces the files, and keeps the previous ones as backups. A check that takes a file runs before
+/// any is replaced. Each other check runs once, after all are.
+async fn replace_and_check(files: &[ChangedFile<'_>], has_secrets: bool) -> Result<(), String> {
+    let options = RunOptions { has_secrets, reports_all_output: true, ..RunOptions::default() };
+    for file in files {
+        run_draft_step(&file.draft, FileDraft::write_temp_file).await?;
+    }
+    let (mut later_checks, mut seen) = (Vec::new(), BTreeSet::new());
+    for ChangedFile { draft, check } in files {
+        match check {
+            Some((name, command)) if checks_before_install(command) => {
+                run_command(
+                    name,
+                    command,
+                    RunOptions { file: Some(&draft.temp_path()), ..options },
+                )
+                .await?;
+            }
+            Some((name, command)) if seen.insert(name) => later_checks.push((name, command)),
+            _ => {}
+        }
+    }
+    for file in files {
+        if files.len() > 1 || !later_checks.is_empty() {
+            run_draft_step(&file.draft, FileDraft::back_up_previous).await?;
+        }
+        run_draft_step(&file.draft, FileDraft::rename_into_place).await?;
+    }
+    for (name, command) in later_checks {
+        run_command(name, command, options).await?;
+    }
+    Ok(())
+}
+
+/// Rejects a path with characters that are unsafe in a command line or in the log.
+pub(super) fn check_path_characters(path: &Path) -> Result<(), String> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@:".contains(c);
+    if !path.to_str().is_some_and(|path| path.chars().all(is_plain)) {
+        let path = path.display();
+        return Err(format!("{path} has other characters than letters, digits and . _ - + @ :"));
+    }
+    Ok(())
+}
+
+/// Returns whether a check command validates the new file before it is installed.
+fn checks_before_install(command: &Command) -> bool {
+    command.run.iter().any(|word| word.contains(exec::FILE_PLACEHOLDER))
+}
+
+/// Runs one method of a [`FileDraft`] on a blocking thread.
+async fn run_draft_step<T: Send + 'static>(
+    draft: &Arc<FileDraft>,
+    step: fn(&FileDraft) -> io::Result<T>,
+) -> Result<T, String> {
+    let own = draft.clone();
+    run_blocking_at(draft.path(), move || step(&own)).await
+}
+
+/// Runs `step` on a blocking thread, and prefixes its error with `path`.
+pub(super) async fn run_blocking_at<T: Send + 'static>(
+    path: &Path,
+    step: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    let done = spawn_blocking(step).await.map_err(|error| error.to_string())?;
+    done.map_err(|error| format!("{}: {error}", path.display()))
+}

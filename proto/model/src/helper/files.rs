@@ -1,0 +1,48 @@
+//! The request that installs the generated files of one program together.
+
+use serde::{Deserialize, Serialize};
+
+use super::NewFile;
+
+/// A request to the helper about generated files. It shares the socket with
+/// [`Request`](super::Request), and is answered with a [`FilesOutcome`] or a
+/// [`HelperResponse::Failed`](super::HelperResponse::Failed).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum FilesRequest {
+    /// Write all files and then run their checks. If a check fails, none of the files changes.
+    InstallFiles(Vec<GeneratedFile>),
+    /// Report whether installing each file would change it.
+    CompareFiles(Vec<GeneratedFile>),
+}
+
+/// A file, and what it takes over from an existing one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GeneratedFile {
+    /// The file.
+    pub file: NewFile,
+    /// The attributes for which `file` gives only the default.
+    pub inherited: FileAttributes,
+}
+
+/// A set of attributes of a file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileAttributes {
+    /// The owning user.
+    pub owner: bool,
+    /// The owning group.
+    pub group: bool,
+    /// The permission bits.
+    pub mode: bool,
+}
+
+/// The response to a [`FilesRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FilesOutcome {
+    /// For each file, whether it differed or why it cannot be written. Such a file does not keep the
+    /// others from being installed.
+    pub files: Vec<Result<bool, String>>,
+    /// Why none of the files that differed was installed.
+    pub rejection: Option<String>,
+}
