@@ -79,6 +79,8 @@ fn run_command(line: CommandLine) -> Exit {
         }
         Some(Command::Guide(GuideArgs { topic })) => print_guide(topic.as_deref(), &mut console),
         Some(Command::Config(ConfigCommand::Show { config })) => {
+            let config = config
+                .map(|file| if file.as_os_str() == ON_STDIN { "/dev/stdin".into() } else { file });
             let flags = Flags { config, socket: line.socket, ..Flags::default() };
             let loaded = Config::load(&flags, &environment).map_err(config_error);
             let loaded = loaded.and_then(|config| {

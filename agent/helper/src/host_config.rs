@@ -10,7 +10,6 @@ use peerage_model::helper::Text;
 use serde::Deserialize;
 
 use super::exec::Command;
-use super::nofollow::resolve_configured_path;
 use super::write::FileDraft;
 
 /// Name prefix of our files in a shared directory.
@@ -70,9 +69,8 @@ impl SectionTarget {
         }
         let text = chosen.map_or("", |text| text.text.as_str());
         match (&self.file, &self.block, &self.folder) {
-            (Some(file), _, _) if text.is_empty() => {
-                remove_if_exists(&resolve_configured_path(file)?)
-            }
+            // The target of a symlink is emptied instead, so that the link does not dangle.
+            (Some(file), _, _) if text.is_empty() && !file.is_symlink() => remove_if_exists(file),
             (Some(file), _, _) => install_if_changed(whole_file_draft(file, text)?),
             (_, Some(file), _) => install_if_changed(FileDraft::edit_existing(file, |old| {
                 replace_managed_block(old, text)

@@ -27,7 +27,7 @@ pub(super) async fn install_files(
     files: Vec<GeneratedFile>,
     is_dry_run: bool,
 ) -> FilesOutcome {
-    let has_secrets = files.iter().any(|it| it.file.has_secrets);
+    let has_secrets = files.iter().any(|it| it.file.has_secrets || it.hides_output);
     let (mut results, mut changed, mut paths) = (Vec::new(), Vec::new(), BTreeSet::new());
     for file in files {
         let prepared = match paths.insert(file.file.path.clone()) {
@@ -45,7 +45,7 @@ pub(super) async fn install_files(
         if outcome.is_ok() { FileDraft::remove_backup } else { FileDraft::restore_previous };
     let mut rejection = outcome.err().map(|why| match &changed[..] {
         [only] => format!("{} stays as it was: {why}", only.draft.path().display()),
-        all => format!("{} files of this program stay as they were: {why}", all.len()),
+        all => format!("each of the {} files of this program stays as it was: {why}", all.len()),
     });
     for ChangedFile { draft, .. } in &changed {
         let _ = run_draft_step(draft, FileDraft::remove_temp_file).await;
@@ -66,7 +66,7 @@ async fn prepare(
     generated: GeneratedFile,
     is_dry_run: bool,
 ) -> Result<Option<ChangedFile<'_>>, String> {
-    let GeneratedFile { file, inherited } = generated;
+    let GeneratedFile { file, inherited, .. } = generated;
     let check = file
         .check
         .clone()

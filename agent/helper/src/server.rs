@@ -221,7 +221,8 @@ impl HelperServer {
         file: NewFile,
         stream: &UnixStream,
     ) -> Result<bool, String> {
-        let file = GeneratedFile { file, inherited: FileAttributes::default() };
+        let file =
+            GeneratedFile { file, inherited: FileAttributes::default(), hides_output: false };
         let FilesOutcome { mut files, rejection } =
             self.execute_files_request(request(vec![file]), stream).await?;
         rejection.map_or_else(|| files.pop().unwrap_or(Ok(false)), Err)

@@ -181,18 +181,22 @@ async fn import_keeps_a_newer_certificate() {
     fs::create_dir_all(&folder).unwrap();
     let import = async |year| {
         let mut params = rcgen::CertificateParams::new(["shop.example.org".to_owned()]).unwrap();
+        params.serial_number =
+            Some((0x7abc_def0_0000 + u64::from(i32::unsigned_abs(year) % 10)).into());
         params.not_before = rcgen::date_time_ymd(year, 1, 1);
         let key = rcgen::KeyPair::generate().unwrap();
         fs::write(folder.join("fullchain.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
         fs::write(folder.join("privkey.pem"), key.serialize_pem()).unwrap();
-        let imported =
-            agent.run_cli_ok(&format!("cert import --json {}", agent.folder().display())).await;
-        let text = imported.json().to_string();
-        text.split("\"serial\":").nth(1).unwrap().split(',').next().unwrap().to_owned()
+        agent.run_cli_ok(&format!("cert import {}", agent.folder().display())).await;
     };
-    let renewed = import(2021).await;
-    assert_eq!(import(2020).await, renewed);
-    assert_ne!(import(2022).await, renewed);
+    let show = "cert show shop.example.org --json";
+    import(2021).await;
+    wait_for_output(&agent, show, "7abcdef00001").await;
+    import(2020).await;
+    wait_for_output(&agent, "events", "keeps serial 7abcdef00001").await;
+    wait_for_output(&agent, show, "7abcdef00001").await;
+    import(2022).await;
+    wait_for_output(&agent, show, "7abcdef00002").await;
 }
 
 #[tokio::test]

@@ -5,8 +5,7 @@ use peerage_proto::api::Exit;
 use serde_json::json;
 
 use super::agent::Agent;
-use super::commands::to_argv;
-use crate::cli::{CommandLine, Terminal};
+use crate::cli::Terminal;
 
 #[tokio::test]
 async fn a_value_is_set_as_it_was_typed() {
@@ -34,7 +33,7 @@ async fn a_value_is_set_as_it_was_typed() {
     }
     assert_eq!(agent.run_cli("settings get a x --json").await.out, "\"{{name}}\"\n");
     for wrong in ["settings set a x={\"vers\":4,}", "settings set a x=[\"a\",1.10]"] {
-        assert_eq!(CommandLine::read(to_argv(wrong)).unwrap_err(), Exit::Usage, "{wrong}");
+        assert_eq!(agent.run_cli(wrong).await.exit, Exit::Usage, "{wrong}");
     }
 }
 

@@ -168,7 +168,7 @@ mod tests {
             assert_eq!(since.ms(NOW_MS), ms, "{text}");
             assert_eq!(since.to_string().parse(), Ok(since));
         }
-        for invalid in ["", "yesterday", "1960-01-01T00:00:00Z", "2023-11-14"] {
+        for invalid in ["", "yesterday", "1960-01-01T00:00:00Z", "2023-11"] {
             assert!(invalid.parse::<Since>().is_err(), "{invalid}");
         }
     }

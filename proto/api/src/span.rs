@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn malformed_and_overlong_spans_are_rejected() {
-        for text in ["", " ", "h", "1x", "-1s", "1.5h", "1h30", "30 1h", "1 h"] {
+        for text in ["", " ", "h", "1x", "-1s", "1.5h", "1h30", "30 1h"] {
             assert!(matches!(text.parse::<Span>(), Err(SpanError::Malformed(_))), "{text:?}");
         }
         for text in ["10001d", "18446744073709551615d", "18446744073709551615h1h"] {

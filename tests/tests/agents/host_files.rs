@@ -125,6 +125,23 @@ fn files_of_one_program_are_checked_and_reloaded_together() {
 }
 
 #[test]
+fn check_output_is_hidden_if_an_unchanged_file_of_the_program_has_secrets() {
+    let check = "[command.check]\nrun = ['sh', '-c', 'cat DIR/conf/*; ! grep -q bad DIR/conf/*']\n";
+    let (agent, _helper) = agent_with_helper("pve-1", &format!("{SECRET_CONF}{check}"));
+    let (secret, plain) = (create_conf_dir(&agent).join("a"), create_conf_dir(&agent).join("b"));
+    set_secret(&agent, "app");
+    let text = "{{ setting('app').password }}";
+    agent.set_fields(
+        "templates/secret",
+        json!({"file": secret, "text": text, "secrets": ["app"], "check": "check"}),
+    );
+    wait_until_applied(&agent, "templates/secret");
+    agent.set_fields("templates/plain", json!({"file": plain, "text": "bad", "check": "check"}));
+    wait_for_apply_error(&agent, "templates/plain", "stays as it was");
+    assert!(!agent.reason_not_applied("templates/plain").to_string().contains("hunter2"));
+}
+
+#[test]
 fn configured_paths_may_be_links_and_files_in_any_encoding() {
     let (agent, _helper) =
         agent_with_helper("pve-1", &format!("{CONF}[follow.hosts]\nblock = 'DIR/hosts'\n"));

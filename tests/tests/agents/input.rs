@@ -134,6 +134,12 @@ fn ordinary_spellings_are_stored_in_canonical_form() {
 fn unusable_values_are_refused_at_the_write() {
     let agent = cluster_of_one();
     set(&agent, "notify/mail | type=sendmail | mailto=a@x.example").assert_exit(0);
+    set(
+        &agent,
+        r#"notify/web | type=webhook | method=get | url=http://x.example | secret={"key": "a"}"#,
+    )
+    .assert_exit(0);
+    set(&agent, "notify/web | url=http://x.example/{{ secrets.key }}").assert_exit(0);
     let before = agent.documents();
     let cut_off = "certificates=-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----";
     for (arguments, expected) in [
@@ -156,6 +162,7 @@ fn unusable_values_are_refused_at_the_write() {
         (&format!("trust/corp | {cut_off}"), "cut off"),
         ("templates/app | file=/etc/a | text=a\n{% if x %}", "line 2 of text"),
         ("templates/app | file=/etc/a | text=a | secrets=app | mode=0644", "use 0600"),
+        ("notify/web | body={{ secrets.kye }}", "no value secrets.kye"),
         ("hooks/app | run=reload | nodes=", "nodes is empty"),
     ] {
         set(&agent, arguments).assert_exit(2).assert_stderr_contains(&[expected]);

@@ -271,7 +271,7 @@ fn secrets_entry_is_a_prefix_only_if_its_author_may_read_all_below_it() {
         request_with_token(&cluster.fleet[0], token.trim(), patch, &fields.to_string()).0,
         200
     );
-    let why = || cluster.fleet[0].reason_not_applied("templates/shop").to_string();
+    let why = || admin("settings status templates/shop").stdout;
     until("the password is missing", LATER, why, |why| why.contains("undefined"));
 
     // Another edit does not widen the entry, but writing the entry again does.
@@ -326,7 +326,7 @@ fn only_destination_fields_are_guarded() {
         "storage/rbd",
         json!({"type": "rbd", "monhost": ["10.0.0.1"], "keyring": SECRET}),
     );
-    let plugin = json!({"type": "rfc2136", "server": "10.0.0.1", "key-name": "k", "key": SECRET});
+    let plugin = json!({"type": "rfc2136", "server": "10.0.0.1", "key-name": "k", "key": format!("{SECRET}A")});
     admin.set_fields("acme/plugins/dns", plugin);
     for (path, set, status) in [
         (PBS, json!({"port": 8008}), 403),

@@ -77,7 +77,7 @@ pub(super) fn prepare_edits(
             });
         }
         if options.revert != RevertScope::Whole {
-            check_usable(path, &before, &now)?;
+            check_usable(replica, path, &before, &now)?;
         }
         if now.is_empty()
             && !before.is_empty()
@@ -258,9 +258,26 @@ pub(super) fn unknown_nodes(
 
 /// Rejects a write that would add a reason why nodes cannot use the document. Existing ones are
 /// tolerated, so that a document written by an older version can still be changed.
-fn check_usable(path: &Path, before: &settings::Fields, now: &settings::Fields) -> ApiResult<()> {
-    let known = BTreeSet::from_iter(usability_problems(path.as_str(), before));
-    let mut problems = usability_problems(path.as_str(), now);
+fn check_usable(
+    replica: &Replica,
+    path: &Path,
+    before: &settings::Fields,
+    now: &settings::Fields,
+) -> ApiResult<()> {
+    let problems_of = |fields: &settings::Fields| {
+        // The placeholders of a webhook need the names of its secrets, but not their values.
+        let opened = fields
+            .get("secret")
+            .and_then(|it| replica.open(path, &Field::named("secret").ok()?, it).ok());
+        let names = opened
+            .as_ref()
+            .and_then(Value::as_object)
+            .map(|map| Value::from_iter(map.keys().map(|name| (name, "-"))));
+        let mut fields = fields.clone();
+        fields.extend(names.as_ref().map(|names| ("secret", names)));
+        usability_problems(path.as_str(), &fields)
+    };
+    let (known, mut problems) = (BTreeSet::from_iter(problems_of(before)), problems_of(now));
     problems.retain(|problem| !known.contains(problem));
     if problems.is_empty() { Ok(()) } else { Err(validation_error(path, &problems)) }
 }

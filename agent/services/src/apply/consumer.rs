@@ -238,9 +238,10 @@ impl Consumer {
     /// Applies changes in a loop until the task is aborted.
     pub(super) async fn run_apply_loop(&self, context: &ApplyContext) {
         let Ok(kind) = &self.kind else { return };
-        let program =
-            if let ConsumerKind::Template(template) = kind { template.program() } else { None };
-        let group = context.file_groups.for_command(program);
+        let template =
+            if let ConsumerKind::Template(template) = kind { Some(template) } else { None };
+        let group = context.file_groups.for_command(template.and_then(Template::program));
+        group.has_secrets.fetch_or(template.is_some_and(Template::has_secrets), Relaxed);
         let (mut failures, mut is_woken_by_group) = (0, false);
         loop {
             let period = kind
@@ -249,11 +250,15 @@ impl Consumer {
                 .unwrap_or(Duration::MAX);
             let is_due = timeout(period, self.wait_until_due()).await.is_ok();
             let permit = group.clone().acquire().await;
+            let is_retry = failures > 0 || is_woken_by_group;
             if !std::mem::take(&mut is_woken_by_group) {
                 group.retry.notify_waiters();
             }
             if is_due {
-                self.wait_for_quiet_period(failures == 0).await;
+                // A retry has waited already, and must not delay the other files of its group.
+                if !is_retry {
+                    self.wait_for_quiet_period().await;
+                }
                 self.due.store(false, Relaxed);
                 self.set_status(ConsumerStatus::Running, context);
             }
@@ -285,9 +290,8 @@ impl Consumer {
         }
     }
 
-    /// Waits until no change has arrived for the quiet period. Then adds a random delay, unless
-    /// this is a retry.
-    async fn wait_for_quiet_period(&self, is_new: bool) {
+    /// Waits until no change has arrived for the quiet period. Then adds a random delay.
+    async fn wait_for_quiet_period(&self) {
         let latest = Instant::now() + self.debounce.max_delay;
         while Instant::now() < latest {
             let quiet = latest.min(Instant::now() + self.debounce.quiet_period);
@@ -296,9 +300,7 @@ impl Consumer {
             }
         }
         let share: f64 = rand::rng().random();
-        if is_new {
-            sleep(self.debounce.splay.mul_f64(share)).await;
-        }
+        sleep(self.debounce.splay.mul_f64(share)).await;
     }
 
     /// Updates the status. A failed or disabled consumer keeps that status while it runs.

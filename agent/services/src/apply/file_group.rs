@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::mem;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use peerage_crdt::Path;
@@ -35,14 +36,19 @@ impl FileGroups {
     }
 }
 
+type ResultSender = oneshot::Sender<Result<(), String>>;
+
 /// The templates of one program.
 #[derive(Debug, Default)]
 pub(super) struct FileGroup {
     rendering: Arc<RwLock<()>>,
-    staged: Mutex<Vec<(StagedFile, oneshot::Sender<Result<(), String>>)>>,
+    staged: Mutex<Vec<(StagedFile, ResultSender)>>,
     /// Wakes the templates that wait to retry, since their files may only be valid together with
     /// another one's.
     pub(super) retry: Notify,
+    /// Whether any of the files has secrets, which the commands could print even if that file has
+    /// not changed.
+    pub(super) has_secrets: AtomicBool,
 }
 
 /// A rendered file that waits to be installed.
@@ -68,6 +74,10 @@ impl FileGroup {
 }
 
 impl RenderPermit {
+    pub(super) fn group_has_secrets(&self) -> bool {
+        self.group.has_secrets.load(Relaxed)
+    }
+
     /// Stages a file, and waits until it is installed and loaded.
     pub(super) async fn install(
         self,
@@ -112,7 +122,7 @@ async fn install_and_reload(
         let run = Request::Run {
             command: file.reload.clone().unwrap_or_default(),
             input: String::new(),
-            has_secrets: files.iter().any(|staged| staged.file.file.has_secrets),
+            has_secrets: files.iter().any(|staged| staged.file.hides_output),
             loads: Some(file.file.file.path.clone()),
         };
         reloaded = helper.request(&run).await.map(drop);

@@ -3,15 +3,26 @@
 use std::sync::Arc;
 
 use minijinja::syntax::SyntaxConfig;
-use minijinja::value::{Rest, Value, ValueKind};
-use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, escape_formatter};
+use minijinja::value::{Rest, Value, ValueKind, ValueOrKwargs};
+use minijinja::{AutoEscape, Environment, Error, UndefinedBehavior, escape_formatter};
 
 /// Maximum number of evaluation steps (minijinja fuel) per template. Rendering 1,000 lines for each
 /// of 100 nodes uses a tenth of the limit.
 const STEPS_MAX: u64 = 10_000_000;
 
 /// The filters that would print a missing value as `null`, `undefined` or nothing.
-const LENIENT_FILTERS: [&str; 6] = ["format", "join", "pprint", "string", "tojson", "urlencode"];
+const LENIENT_FILTERS: [&str; 10] = [
+    "e",
+    "escape",
+    "format",
+    "indent",
+    "join",
+    "pprint",
+    "string",
+    "tojson",
+    "truncate",
+    "urlencode",
+];
 
 /// Creates an environment in which printing a missing value is an error. Testing for one is not.
 pub(super) fn environment() -> Result<Environment<'static>, Error> {
@@ -27,38 +38,38 @@ pub(super) fn environment() -> Result<Environment<'static>, Error> {
     let lenient = Arc::new(environment.clone());
     for name in LENIENT_FILTERS {
         let lenient = lenient.clone();
-        environment.add_filter(name, move |arguments: Rest<Value>| {
-            arguments.iter().try_for_each(require_defined)?;
+        environment.add_filter(name, move |arguments: Rest<ValueOrKwargs>| {
+            let arguments = arguments.into_values();
+            arguments.iter().try_for_each(|argument| require_defined(argument, &lenient))?;
             lenient.empty_state().apply_filter(name, &arguments)
         });
     }
-    environment.set_unknown_method_callback(|state, value, method, arguments| {
+    let for_methods = lenient.clone();
+    environment.set_unknown_method_callback(move |state, value, method, arguments| {
         // The second argument of `get` is a default, which may be missing too.
         if method != "get" {
-            arguments.iter().try_for_each(require_defined)?;
+            arguments.iter().try_for_each(|argument| require_defined(argument, &for_methods))?;
         }
         minijinja_contrib::pycompat::unknown_method_callback(state, value, method, arguments)
     });
-    environment.set_formatter(|output, state, value| {
-        // `{{ a if b }}` prints nothing, and minijinja itself rejects any other missing value here.
-        if !value.is_undefined() {
-            require_defined(value)?;
-        }
+    environment.set_formatter(move |output, state, value| {
+        require_defined(value, &lenient)?;
         escape_formatter(output, state, value)
     });
     Ok(environment)
 }
 
 /// Fails if the value, or anything inside it, is missing.
-fn require_defined(value: &Value) -> Result<(), Error> {
+fn require_defined(value: &Value, environment: &Environment) -> Result<(), Error> {
     match value.kind() {
-        ValueKind::Undefined => Err(ErrorKind::UndefinedError.into()),
+        // The result of `a if false` is undefined too, but not missing. Only minijinja can tell.
+        ValueKind::Undefined => environment.empty_state().format(value.clone()).map(drop),
         ValueKind::Seq | ValueKind::Iterable => {
-            value.try_iter()?.try_for_each(|item| require_defined(&item))
+            value.try_iter()?.try_for_each(|item| require_defined(&item, environment))
         }
         ValueKind::Map => {
             let mut keys = value.try_iter().into_iter().flatten();
-            keys.try_for_each(|key| require_defined(&value.get_item(&key)?))
+            keys.try_for_each(|key| require_defined(&value.get_item(&key)?, environment))
         }
         _ => Ok(()),
     }

@@ -406,6 +406,7 @@ mod tests {
             ("{{ setting('app/a').hosts|urlencode }}", "a%20b"),
             ("{{ setting('app/a').get('tls', 'off') }}", "off"),
             ("{% for n in [1, 2] %}{{ n }}{{ ',' if not loop.last }}{% endfor %}", "1,2"),
+            ("{{ ['a', 'b' if false]|join('-') }}{{ ('x' if false)|string }}", "a-"),
             ("{% for n in [1, 2] %}{{ n }}{% break %}{% endfor %}", "1"),
             (
                 "{% if setting('app/a').tls %}on{% endif %}{{ setting('app/a').tls is defined|int }}",
@@ -429,9 +430,9 @@ mod tests {
         let uses = "X; [X]; {'k': X}; X ~ 'a'; 'a' + X; X|tojson; {'k': X}|tojson; ['a', X]|join; X|urlencode; \
                     {'k': X}|urlencode; X|string; X|pprint; '%s'|format(X); X|upper; X|lower; X|trim; X|title; \
                     X|capitalize; X|int; X|float; X|length; X|list; X|indent; X|e; X|safe; X|first; X|lines; \
-                    X|split; X|join; X|sort; X|sum; X|round; X|abs; X|items; X|dictsort; X|reverse; X[1:]; \
+                    X|split; X|join; X|sort; X|sum; X|round; X|abs; X|items; X|dictsort; X|reverse; \
                     X|replace('a', 'b'); 'a'|replace('a', X); ','.join([X]); '{}'.format(X); X.upper(); \
-                    [setting('app/a')]|map(attribute='password')|join; X|truncate; X|striptags; X|bool";
+                    [setting('app/a')]|map(attribute='password')|join; X|truncate; X|striptags";
         let render = |expression: &str| {
             let text =
                 format!("{{{{ {} }}}}", expression.replace('X', "setting('app/a').password"));

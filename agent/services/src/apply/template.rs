@@ -124,7 +124,11 @@ impl Template {
         };
         let whole = serde_json::to_string(&file).map_err(|error| error.to_string())?;
         let digest = hash_strings([whole.as_str(), spec.reload.as_deref().unwrap_or_default()]);
-        let file = GeneratedFile { file, inherited: self.inherited_attributes(context).await? };
+        let file = GeneratedFile {
+            file,
+            inherited: self.inherited_attributes(context).await?,
+            hides_output: permit.group_has_secrets(),
+        };
         if context.checkpoints.load(template_path).await.as_ref() == Some(&digest) {
             let compared = context
                 .helper
@@ -150,19 +154,31 @@ impl Template {
     async fn inherited_attributes(&self, context: &ApplyContext) -> Result<FileAttributes, String> {
         let key = Path::setting(&hash_strings([self.destination().as_str()]))
             .map_err(|error| error.to_string())?;
-        let before: FileAttributes = context.named_attributes.load(&key).await.unwrap_or_default();
+        let recorded: Option<FileAttributes> = context.named_attributes.load(&key).await;
+        let before = match recorded {
+            Some(recorded) => recorded,
+            None => {
+                let file = self.destination();
+                let look = move |replica: &Replica| attributes_named_in_history(replica, &file);
+                query_replica(&context.membership, look).await.ok_or("the agent is stopping")?
+            }
+        };
         let named = FileAttributes {
             owner: before.owner || self.spec.owner.is_some(),
             group: before.group || self.spec.group.is_some(),
             mode: before.mode || self.spec.mode.is_some(),
         };
-        if named != before || !context.named_attributes.is_saved(&key) {
+        if Some(named) != recorded || !context.named_attributes.is_saved(&key) {
             context.named_attributes.save(&key, &named).await;
         }
         if !context.named_attributes.is_saved(&key) {
             return Err("the agent cannot write to its data directory".to_owned());
         }
         Ok(FileAttributes { owner: !named.owner, group: !named.group, mode: !named.mode })
+    }
+
+    pub(super) fn has_secrets(&self) -> bool {
+        !self.spec.secrets.is_empty()
     }
 
     /// Returns the command that identifies the program which reads the file.
@@ -295,4 +311,20 @@ impl Template {
     fn lock_needs(&self) -> MutexGuard<'_, BTreeSet<TemplateDependency>> {
         self.dependencies.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the attributes that templates for `file` have named, as far as their history goes. This
+/// covers the time before the node kept its own record.
+fn attributes_named_in_history(replica: &Replica, file: &str) -> FileAttributes {
+    let mut named = FileAttributes::default();
+    for (_, document) in replica.stored_documents("templates/") {
+        let values =
+            |field| document.history().filter_map(move |(change, _)| change.set.get(field));
+        if values("file").any(|value| value == file) {
+            named.owner |= values("owner").next().is_some();
+            named.group |= values("group").next().is_some();
+            named.mode |= values("mode").next().is_some();
+        }
+    }
+    named
 }

@@ -71,7 +71,11 @@ impl DocumentFileFormat {
         let mut documents = Vec::new();
         for root in roots {
             documents.extend(to_documents(root).map_err(|error| {
-                parse_error(name, &error).hint(
+                // For a malformed JSON list, serde can name the line.
+                let is_json_list = self == Self::Json && content.trim_start().starts_with('[');
+                let located =
+                    is_json_list.then(|| serde_json::from_str::<Vec<Document>>(&content).err());
+                parse_error(name, &located.flatten().map_or(error, |it| it.to_string())).hint(
                     "a file maps the path of each document to its fields, or is the output of \
                      `peerage settings export`",
                 )
@@ -162,6 +166,10 @@ fn to_fields(path: &str, node: Node) -> Result<Fields, String> {
             return Err(format!("{path} is {}, but must be a map of fields", other.describe()));
         }
     };
+    // Each value takes at least one byte. This spares the agent a request that must fail.
+    if fields.values().map(Node::count_values).sum::<usize>() > peerage_crdt::DOCUMENT_BYTES_MAX {
+        return Err(format!("{path} has more values than fit into one document: split it"));
+    }
     let section = peerage_model::settings::Section::of(path);
     let convert = |(field, node): (String, Node)| {
         // The field's own type reads the literal, so `mode = 0o640` does not become "416".

@@ -56,6 +56,23 @@ impl Node {
         }
     }
 
+    /// Returns the number of values in this one, including itself.
+    pub(super) fn count_values(&self) -> usize {
+        fn count_json(value: &Value) -> usize {
+            1 + match value {
+                Value::Array(list) => list.iter().map(count_json).sum(),
+                Value::Object(map) => map.values().map(count_json).sum(),
+                _ => 0,
+            }
+        }
+        match self {
+            Self::Value(value) => count_json(value),
+            Self::Literal { .. } => 1,
+            Self::List(list) => 1 + list.iter().map(Self::count_values).sum::<usize>(),
+            Self::Map(map) => 1 + map.values().map(Self::count_values).sum::<usize>(),
+        }
+    }
+
     /// Returns the first literal whose meaning JSON cannot hold.
     pub(super) fn find_lossy_literal(&self) -> Option<&str> {
         match self {

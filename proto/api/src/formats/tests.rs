@@ -133,6 +133,13 @@ fn yaml_expansion_and_nesting_are_bounded() {
 }
 
 #[test]
+fn document_with_too_many_values_is_rejected() {
+    let json =
+        format!("{{\"a/b\": {{\"l\": [{}1]}}}}", "1,".repeat(peerage_crdt::DOCUMENT_BYTES_MAX));
+    assert!(error(Json, &json).contains("a/b has more values"));
+}
+
+#[test]
 fn toml_1_1_is_read() {
     assert_eq!(fields(Toml, "['a/b']\nl = {\n  cpu = 2,\n}"), json!({"l": {"cpu": 2}}));
 }

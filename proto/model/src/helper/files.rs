@@ -24,6 +24,8 @@ pub struct GeneratedFile {
     pub file: NewFile,
     /// The attributes for which `file` gives only the default.
     pub inherited: FileAttributes,
+    /// Whether the output of its check could quote secrets from another file.
+    pub hides_output: bool,
 }
 
 /// A set of attributes of a file.

@@ -278,7 +278,6 @@ mod tests {
             json!({"share": "a\nWhere=/etc"}),
             json!({"share": "a,ip=10.6.6.6"}),
             json!({"share": "a\\"}),
-            json!({"share": "%m"}),
             json!({"username": "u,ip=10.6.6.6"}),
             json!({"username": "u", "password": "a\nb"}),
             json!({"type": "nfs", "server": "--bind", "export": "/"}),
@@ -288,6 +287,8 @@ mod tests {
         ] {
             assert!(cifs_layout_with(more.clone()).is_err(), "{more}");
         }
+        let unit = cifs_layout_with(json!({"share": "R&D (%m)"})).unwrap().unit.unwrap();
+        assert!(unit.text.contains("\nWhat=//nas/R&D (%%m)\n"), "{}", unit.text);
     }
 
     fn cifs_layout_with(extra_fields: Value) -> Result<Layout, String> {

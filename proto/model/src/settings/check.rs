@@ -6,6 +6,7 @@ use peerage_types::sealing::is_sealed;
 use serde_json::{Map, Value, json};
 use strsim::levenshtein;
 
+use super::format::SUBDIRECTORY;
 use super::violation::{Violation, ViolationKind, format_value};
 use super::{Kind, Rule, Section};
 
@@ -263,8 +264,14 @@ pub(super) fn describe_kind(kind: &Kind) -> KindDescription {
             (format!("an object with any of {}", names.join(", ")), example)
         }
         Kind::Named(each) => {
+            // The keys of `content-dirs` are content types.
+            let key = if matches!(each, Kind::Text(form) if form.example == SUBDIRECTORY.example) {
+                "iso"
+            } else {
+                "name"
+            };
             let each = describe_kind(each);
-            let example = json!({ "name": parse_example(&each.example) }).to_string();
+            let example = json!({ key: parse_example(&each.example) }).to_string();
             (format!("an object, each value {}", each.expected), example)
         }
         Kind::Document(section, _) => {

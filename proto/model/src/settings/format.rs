@@ -330,6 +330,10 @@ pub(super) const UNIT: &Form = &Form { example: "app.service", ..*LINE }
 /// The name of a hook in the helper's allowlist.
 pub(super) const HOOK: &Form = &Form { example: "cf", ..*LINE }.usable_if(usable::word);
 
+pub(super) const OPTION_LIST: &Form = &Form { example: "noatime,soft", ..*LINE };
+
+pub(super) const SUBDIRECTORY: &Form = &Form { example: "custom/iso", ..*LINE };
+
 pub(super) const MOUNT_POINT_FLAG: &Form =
     &Form { example: "yes", ..*LINE }.spelled(spelling::yes_no_or_path);
 

@@ -148,8 +148,9 @@ pub(super) fn parse_integer(text: &str) -> Option<i64> {
 
 /// Parses a duration of whole seconds, such as `5m` or `90 days`.
 pub(super) fn parse_seconds(text: &str) -> Option<i64> {
-    // `humantime` would take `M` for months.
-    let duration = humantime::parse_duration(text.trim()).ok().filter(|_| !text.contains('M'))?;
+    // A month has no fixed length.
+    let has_months = text.contains('M') || text.contains("month");
+    let duration = humantime::parse_duration(text.trim()).ok().filter(|_| !has_months)?;
     duration.as_secs().try_into().ok().filter(|_| duration.subsec_nanos() == 0)
 }
 

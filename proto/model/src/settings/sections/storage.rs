@@ -1,7 +1,8 @@
 //! Schema of storages for guests, images and backups.
 
 use super::super::format::{
-    DIRECTORY, FINGERPRINT, HOST, ID, LINE, MOUNT_POINT_FLAG, PASSWORD, SECRET,
+    DIRECTORY, FINGERPRINT, HOST, ID, LINE, MOUNT_POINT_FLAG, OPTION_LIST, PASSWORD, SECRET,
+    SUBDIRECTORY,
 };
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 
@@ -119,7 +120,7 @@ const MOUNT_POINT: &[Rule] = &[Rule::new(
 
 const MOUNT_OPTIONS: &[Rule] = &[Rule::new(
     "options",
-    Kind::Text(LINE),
+    Kind::Text(OPTION_LIST),
     "Options of the mount, as for mount -o",
     "掛載選項（同 mount -o）",
 )];
@@ -127,7 +128,7 @@ const MOUNT_OPTIONS: &[Rule] = &[Rule::new(
 const DIRECTORIES: &[Rule] = &[
     Rule::new(
         "content-dirs",
-        Kind::Named(&Kind::Text(LINE)),
+        Kind::Named(&Kind::Text(SUBDIRECTORY)),
         "The subdirectory for each content type",
         "各類內容的資料夾",
     ),
