@@ -194,7 +194,7 @@ mod system {
         fleet[1]
             .run_cli(&["meet", token])
             .assert_exit(0)
-            .assert_stderr_contains(&["met pve-1 of north"]);
+            .assert_stderr_contains(&["reconnected to pve-1 of north"]);
     }
 
     /// Returns the message of the agent's most important notice.

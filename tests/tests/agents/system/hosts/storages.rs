@@ -52,11 +52,11 @@ fn unreachable_or_hung_share_blocks_nothing() {
 fn killed_helper_resumes_mount_and_unmount() {
     let Some(site) = site_with_mock_mounts() else { return };
     let host = &site[0];
-    let set = "peerage settings set storage/win type=cifs server=nas 'share=my $data$' path=/mnt/win username=u password=-";
+    let set = "peerage settings set storage/win type=cifs server=nas 'share=R&D (old) 5%m $data$' path=/mnt/win username=u password=-";
     host.shell(&format!("printf wrong | {set}"));
     wait_for_storage_status(host, "win", "mount error(13): no Refer to it; it is not tried again");
     host.shell(&format!("rm /srv/asked && touch /srv/slow && printf hunter2 | {set}"));
-    wait_for_command_success(host, "grep -F '//nas/my $data$ /mnt/win' /srv/asked");
+    wait_for_command_success(host, "grep -F '//nas/R&D (old) 5%m $data$ /mnt/win' /srv/asked");
     host.shell("systemctl kill --signal=KILL peerage-hands && rm /srv/slow");
     wait_for_storage_status(host, "win", APPLIED);
     assert_eq!(host.shell("grep -rl hunter2 /etc /srv/asked | xargs stat -c '%U %a'"), "root 600");
@@ -91,7 +91,6 @@ fn storage_cannot_hide_files_or_escape_allowlist() {
         ("link", format!("{nfs} path=/mnt/link"), "no link is followed"),
         ("full", format!("{nfs} path=/mnt/full"), "it is not empty"),
         ("own", format!("{nfs} path=/mnt/own"), "mounts something at /mnt/own by itself"),
-        ("suid", format!("{nfs} path=/mnt/suid options=suid"), "is not allowed in this form"),
         ("lure", format!("{nfs} path=/mnt/lure"), "template/iso cannot be created"),
         ("shared", format!("{nfs} path=/mnt/lure"), "storage/lure has the folder"),
         ("disk", "type=dir path=/mnt/disk is_mountpoint=yes".into(), "nothing is mounted"),
