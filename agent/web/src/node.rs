@@ -110,7 +110,7 @@ fn render_action_buttons(view: &View, member: &Member) -> Markup {
             a.btn href=(web) { (render_sprite_icon("out", "")) ((labels.open_on)(&member.name)) }
         }
         (guests::render_maintenance_buttons(view, member))
-        a.btn href=(to("deeds")) { (view.messages().audit.link) }
+        a.btn href=(to("audit")) { (view.messages().audit.link) }
         @match view.render_denied_notice(modifies) {
             Some(why) => (why),
             None if member.state == MemberState::Removed => {}
