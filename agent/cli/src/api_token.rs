@@ -1,9 +1,9 @@
 //! `peerage token`: API tokens, which let programs act on behalf of a user.
 
 use clap::{Args, Subcommand};
-use peerage_api::Span;
 use peerage_api::access::{CreateToken, ListTokens, RevokeToken};
 
+use super::local_time::LifetimeArg;
 use super::table::Table;
 use super::text::or_unknown;
 use super::{CliResult, Client, Console};
@@ -33,9 +33,9 @@ pub struct CreateArgs {
     /// [default: read]
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,
-    /// The token's lifetime, 0 for unlimited [default: 90d]
+    /// The token's lifetime or its expiry date, 0 for unlimited [default: 90d]
     #[arg(long, value_name = "SPAN")]
-    ttl: Option<Span>,
+    ttl: Option<LifetimeArg>,
 }
 
 pub(super) async fn run_token_command(
@@ -45,6 +45,7 @@ pub(super) async fn run_token_command(
 ) -> CliResult {
     match command {
         TokenCommand::Create(CreateArgs { name, user, scope, ttl }) => {
+            let ttl = ttl.map(|it| it.resolve(console));
             let created =
                 client.call(&CreateToken { name, user, scopes: scope, ttl, current: None }).await?;
             if console.wants_json() {

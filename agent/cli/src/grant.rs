@@ -4,6 +4,7 @@ use clap::{Args, Subcommand};
 use peerage_api::Span;
 use peerage_api::access::{AddGrant, Grant, ListGrants, RemoveGrant};
 
+use super::local_time::LifetimeArg;
 use super::table::Table;
 use super::text::or_unknown;
 use super::{CliResult, Client, Console};
@@ -41,9 +42,9 @@ pub struct AddArgs {
     /// Do not apply to paths below this one
     #[arg(long)]
     no_propagate: bool,
-    /// Expire after this time, such as 2h [default: never]
+    /// Expire after this time, such as 2h, or on a date [default: never]
     #[arg(long, value_name = "SPAN")]
-    until: Option<Span>,
+    until: Option<LifetimeArg>,
     /// The reason for the grant, stored as a comment
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -60,6 +61,7 @@ pub(super) async fn run_grant_command(
     match command {
         GrantCommand::Add(args) => {
             let AddArgs { to, role, path, no_propagate, until, reason, forbid } = args;
+            let until = until.map(|it| it.resolve(console));
             let propagate = !no_propagate;
             let request = AddGrant { to, role, path, propagate, until, reason, forbid };
             let grant = client.call(&request).await?;

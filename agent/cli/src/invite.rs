@@ -2,8 +2,9 @@
 
 use clap::{Args, Subcommand};
 use peerage_api::invites::{CreateInvite, CreatedInvite, Invite, ListInvites, RevokeInvite, Uses};
-use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_api::{ApiError, ErrorCode};
 
+use super::local_time::LifetimeArg;
 use super::qr::TerminalQr;
 use super::table::Table;
 use super::text::{abbreviate_id, or_unknown};
@@ -14,9 +15,9 @@ use super::{CliResult, Client, Console};
 pub struct InviteArgs {
     #[command(subcommand)]
     command: Option<InviteCommand>,
-    /// How long the invitation is valid, such as 90s, 15m, 24h or 7d [default: 24h]
+    /// How long the invitation is valid, such as 90s, 15m, 24h or 7d, or until a date [default: 24h]
     #[arg(long, value_name = "SPAN")]
-    ttl: Option<Span>,
+    ttl: Option<LifetimeArg>,
     /// How many nodes can join with the invitation; anyone who sees it can join until it is used up
     #[arg(long, value_name = "N|any", default_value_t)]
     uses: Uses,
@@ -52,7 +53,7 @@ pub(super) async fn run_invite_command(
     console: &mut Console,
 ) -> CliResult {
     let request = CreateInvite {
-        ttl: args.ttl,
+        ttl: args.ttl.map(|it| it.resolve(console)),
         uses: args.uses,
         node_name: args.node_name,
         strict: args.strict,

@@ -1,8 +1,9 @@
 //! Time arguments, in which a timestamp without a zone is local time.
 
 use std::str::FromStr;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use peerage_api::Since;
+use peerage_api::{Since, Span};
 use time::{OffsetDateTime, UtcOffset};
 
 use super::Console;
@@ -66,6 +67,47 @@ impl FromStr for TimeArg {
                 UtcOffset::local_offset_at(OffsetDateTime::from_unix_timestamp(unix_s).ok()?);
             Some(offset.ok()?.whole_seconds().into())
         })
+    }
+}
+
+/// A lifetime given on the command line: a duration, or the time at which it ends.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LifetimeArg {
+    span: Span,
+    end: Option<TimeArg>,
+}
+
+impl LifetimeArg {
+    /// Returns the lifetime from now, and prints how its end was understood if that depends on the
+    /// local zone.
+    pub(super) fn resolve(self, console: &mut Console) -> Span {
+        if let Some(end) = self.end {
+            end.resolve(console);
+        }
+        self.span
+    }
+}
+
+impl FromStr for LifetimeArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let not_a_span = match text.parse() {
+            Ok(span) => return Ok(Self { span, end: None }),
+            Err(error) => error,
+        };
+        if !matches!(text.parse(), Ok(Since::At(_))) {
+            return Err(format!("{not_a_span}; or give the end, such as 2030-01-31"));
+        }
+        let end: TimeArg = text.parse()?;
+        let left =
+            (UNIX_EPOCH + Duration::from_millis(end.since.ms(0))).duration_since(SystemTime::now());
+        // A lifetime of 0 would mean "never expires".
+        let seconds = left.map_err(|_| "that time has passed")?.as_secs() + 1;
+        match Span::seconds(seconds) {
+            span if span.duration().as_secs() == seconds => Ok(Self { span, end: Some(end) }),
+            longest => Err(format!("that time is more than {longest} away")),
+        }
     }
 }
 

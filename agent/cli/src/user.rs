@@ -5,9 +5,10 @@ use peerage_api::access::{
     AddUser, CanUser, ChangePassword, EndSession, ListSessions, ListUsers, PasswordChanged,
     RemoveUser, SetTotp, SetUser, SignOut, User,
 };
-use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_api::{ApiError, ErrorCode};
 
 use super::group::nothing_to_change_error;
+use super::local_time::LifetimeArg;
 use super::qr::TerminalQr;
 use super::table::Table;
 use super::text::{abbreviate_id, or_unknown};
@@ -89,9 +90,9 @@ pub struct AddArgs {
     /// The email address
     #[arg(long, value_name = "ADDRESS")]
     mail: Option<String>,
-    /// Expire after this time, such as 30d [default: never]
+    /// Expire after this time, such as 30d, or on a date [default: never]
     #[arg(long, value_name = "SPAN")]
-    expires: Option<Span>,
+    expires: Option<LifetimeArg>,
 }
 
 #[derive(Debug, Args)]
@@ -107,9 +108,9 @@ pub struct SetArgs {
     /// The email address; an empty string removes it
     #[arg(long, value_name = "ADDRESS")]
     mail: Option<String>,
-    /// Expire after this time from now; 0 for never
+    /// Expire after this time from now, or on a date; 0 for never
     #[arg(long, value_name = "SPAN")]
-    expires: Option<Span>,
+    expires: Option<LifetimeArg>,
     /// Add the user to this group; may be repeated
     #[arg(long, visible_alias = "group", value_name = "GROUP")]
     join: Vec<String>,
@@ -150,6 +151,7 @@ pub(super) async fn run_user_command(
         UserCommand::Show { name } => show_user(&name, client, console).await,
         UserCommand::Set(args) => {
             let SetArgs { user, name, comment, mail, expires, join, quit } = args;
+            let expires = expires.map(|it| it.resolve(console));
             let request = SetUser { user, name, comment, mail, expires, enabled: None, join, quit };
             if request == (SetUser { user: request.user.clone(), ..SetUser::default() }) {
                 return nothing_to_change_error("user");
@@ -185,6 +187,7 @@ pub(super) async fn run_user_command(
 
 async fn add_user(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
     let AddArgs { name, password_stdin, group, comment, mail, expires } = args;
+    let expires = expires.map(|it| it.resolve(console));
     let password = match password_stdin || console.can_prompt() {
         true => Some(read_new_password(password_stdin, console)?)
             .filter(|password| !password.is_empty()),

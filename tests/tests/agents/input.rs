@@ -80,6 +80,19 @@ fn time_without_a_zone_is_local() {
 }
 
 #[test]
+fn expiry_may_be_a_date_and_a_name_may_have_spaces_around_it() {
+    let agent = cluster_of_one();
+    let add = "day=$(date -d '30 days' +%F); export TZ=PKT-5; p user add ' bob ' --expires \"$day 12:00\"";
+    let added = shell(&agent, &format!("{add} && p user show 'bob ' --json")).assert_exit(0);
+    added.assert_stderr_contains(&["local time (UTC+05:00)"]);
+    assert!(added.stdout.contains("T07:0") || added.stdout.contains("T06:59"), "{}", added.stdout);
+    agent
+        .run_cli(&["user", "set", "bob", "--expires", "2001-01-01"])
+        .assert_exit(2)
+        .assert_stderr_contains(&["has passed"]);
+}
+
+#[test]
 fn prune_keeps_what_subdirectories_define() {
     let agent = cluster_of_one();
     agent.set_fields("web/b", json!({"x": 0}));

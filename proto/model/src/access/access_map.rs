@@ -346,7 +346,7 @@ impl Access {
             find_by_name_or_id(self.custom_roles(), |role| role.id, text)
                 .map(|role| RoleRef::Own(role.id))
         };
-        BuiltIn::named(text).map(RoleRef::BuiltIn).or_else(own)
+        BuiltIn::named(text.trim()).map(RoleRef::BuiltIn).or_else(own)
     }
 
     /// Returns a role's name.
@@ -573,7 +573,7 @@ fn find_by_name_or_id<'a, T: Named + 'a, I: Display>(
     id: impl Fn(&T) -> I,
     text: &str,
 ) -> Option<&'a T> {
-    let text = fold_name(text);
+    let text = fold_name(text.trim());
     let (mut by_name, mut by_digits, mut alike) = (None, None, 0);
     for one in all {
         if fold_name(&one.name().shown) == text {

@@ -88,7 +88,7 @@ impl Serve<AddUser> for Agent {
     async fn serve(&self, caller: &Caller, mut request: AddUser) -> ApiResult<api::User> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
         check_length("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)?;
-        access_name(&request.name).map_err(|error| bad_name_error(&error))?;
+        access_name(request.name.trim()).map_err(|error| bad_name_error(&error))?;
         let password = match request.password.take() {
             Some(password) => Some(self.hash_new_password(password, &request.name).await?),
             None => None,

@@ -93,7 +93,7 @@ pub(super) fn validate_new_name<'a>(
     label: &str,
     mut taken: impl Iterator<Item = &'a str>,
 ) -> ApiResult<String> {
-    let name = access_name(text).map_err(|error| bad_name_error(&error))?;
+    let name = access_name(text.trim()).map_err(|error| bad_name_error(&error))?;
     if taken.any(|other| same_name(other, &name)) {
         let message = format!("there is a {label} named {name} already");
         return Err(ApiError::new(ErrorCode::Refused, message).hint("choose another name"));
