@@ -334,7 +334,7 @@ fn user_state_label(user: &User) -> &'static str {
 }
 
 async fn show_user(name: &str, client: &Client, console: &mut Console) -> CliResult {
-    let users = client.call(&ListUsers {}).await?;
+    let (name, users) = (name.trim(), client.call(&ListUsers {}).await?);
     let is_it = |user: &&User| user.id.starts_with(name) && name.len() >= 8;
     let by_name = users.iter().find(|user| user.name.to_lowercase() == name.to_lowercase());
     let Some(user) = by_name.or_else(|| users.iter().find(is_it)) else {
