@@ -63,7 +63,6 @@ async fn every_documented_route_responds() {
 async fn released_routes_and_their_aliases_respond_alike() {
     let agent = Agent::start().await;
     agent.run_cli_ok("create lab").await;
-    agent.run_cli_ok("settings set hooks/web run=reload").await;
     for (released, alias) in [
         ("POST /api/v1/meet", "POST /api/v1/reconnect"),
         ("POST /api/v1/settle/hooks/web", "POST /api/v1/resolve/hooks/web"),
@@ -74,6 +73,8 @@ async fn released_routes_and_their_aliases_respond_alike() {
         assert!(!old.body.contains("there is nothing at"), "{released}: {old:?}");
         assert_eq!((old.status, old.body), (new.status, new.body), "{alias}");
     }
+    // Create the hook only now: its status changes while it runs for the first time.
+    agent.run_cli_ok("settings set hooks/web run=reload").await;
     let headers =
         ["content-type: application/x-www-form-urlencoded", &agent.sign_in_as_root().await];
     for (released, alias, status) in [
