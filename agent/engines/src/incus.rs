@@ -84,6 +84,8 @@ struct Instance {
     ephemeral: Option<bool>,
     last_used_at: Option<String>,
     config: Option<BTreeMap<String, String>>,
+    /// `config`, merged with that of the instance's profiles.
+    expanded_config: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -290,12 +292,15 @@ fn to_guest(instance: Instance) -> Guest {
         103 | 113 => State::Running,
         106 => State::Starting,
         107 | 108 => State::Stopping,
-        109 | 110 => State::Paused,
-        112 => State::Crashed,
+        // `Error` (112) means that QEMU lives, but is halted or does not respond (`statusCode` in
+        // Incus's `driver_qemu.go`).
+        109 | 110 | 112 => State::Paused,
         _ => State::Unknown,
     };
-    let config = instance.config.unwrap_or_default();
-    let starts = config.get("boot.autostart").is_some_and(|value| value == "true");
+    let config = instance.expanded_config.or(instance.config).unwrap_or_default();
+    let starts = config.get("boot.autostart").is_some_and(|value| {
+        ["true", "1", "yes", "on"].iter().any(|word| value.eq_ignore_ascii_case(word))
+    });
     Guest {
         since_ms: instance
             .last_used_at
@@ -341,5 +346,21 @@ async fn read_events(
                 changed.notify_one();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instance_in_error_is_not_off_and_profiles_count() {
+        let instance = json!({
+            "name": "db", "type": "virtual-machine", "status": "Error", "status_code": 112,
+            "config": {}, "expanded_config": {"boot.autostart": "on"},
+        });
+        let guest = to_guest(serde_json::from_value(instance).unwrap());
+        assert!(guest.is_halted_by_error() && !guest.state.is_off());
+        assert_eq!(guest.manager.unwrap().kind, ManagerKind::Autostart);
     }
 }

@@ -242,11 +242,14 @@ fn map_domain_state(state: u32, reason: u32) -> (State, &'static str) {
         (1, _) => (State::Running, "running"),
         (2, _) => (State::Running, "idle"),
         (3, 11) => (State::Starting, "paused (starting up)"),
+        (3, 5) => (State::Paused, "paused (I/O error)"),
+        (3, 10) => (State::Paused, "paused (crashed)"),
         (3, _) => (State::Paused, "paused"),
         (4, _) => (State::Stopping, "in shutdown"),
         (5, 3) => (State::Crashed, "shut off (crashed)"),
         (5, _) => (State::Stopped, "shut off"),
-        (6, _) => (State::Crashed, "crashed"),
+        // With `<on_crash>preserve</on_crash>`, QEMU lives on and keeps the guest's memory.
+        (6, _) => (State::Paused, "crashed (preserved)"),
         (7, _) => (State::Paused, "pmsuspended"),
         _ => (State::Unknown, "no state"),
     }

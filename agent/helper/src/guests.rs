@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::info;
 
-/// Extra time that an engine gets to finish a power action, beyond the action's own deadline.
-const DEADLINE_GRACE: Duration = Duration::from_secs(30);
+/// Extra time that an engine gets to finish a power action, after the agent has stopped waiting.
+const DEADLINE_GRACE: Duration = Duration::from_secs(20);
 
 /// The `[guests]` table of the allowlist.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
@@ -130,6 +130,7 @@ pub(super) async fn apply_power_action(
     order: &PowerOrder,
 ) -> Result<PowerOutcome, String> {
     info!("asks {} to {} {:?}", site.source, order.action, order.name);
-    let outcome = timeout(order.deadline() + DEADLINE_GRACE, engines::power(site, order)).await;
+    let allowed = order.deadline() + order.grace_period() + DEADLINE_GRACE;
+    let outcome = timeout(allowed, engines::power(site, order)).await;
     outcome.map_err(|_| "it does not answer".to_owned())?.map_err(|error| error.why)
 }

@@ -166,7 +166,8 @@ async fn run_power_action(
     if is_target {
         guests.retain(|guest| {
             guest.age_s.is_some()
-                || action.need(guest.engine, guest.state) != PowerRequirement::Nothing
+                || action.requirement(guest.engine, guest.kind, guest.state)
+                    != PowerRequirement::Nothing
         });
     }
     if args.dry_run {

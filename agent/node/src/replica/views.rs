@@ -13,7 +13,7 @@ use peerage_crdt::{Path, Replica};
 use peerage_model::access::Access;
 use peerage_model::approval;
 use peerage_model::certs::Catalog;
-use peerage_model::guests::Labels;
+use peerage_model::guests::{Labels, PveHosts};
 
 /// A value derived from documents.
 pub trait View: PartialEq + Sized {
@@ -36,6 +36,7 @@ impl View for Roster {
             && !approval::is_approval_record(path)
             && !Catalog::is_catalog_path(path)
             && !Labels::reads(path)
+            && !PveHosts::reads(path)
     }
 
     fn of(replica: &Replica) -> Self {
@@ -49,7 +50,7 @@ impl View for Roster {
 
 impl View for Access {
     fn reads(path: &Path) -> bool {
-        Self::is_access_path(path)
+        Self::is_access_path(path) || PveHosts::reads(path)
     }
 
     fn of(replica: &Replica) -> Self {

@@ -19,6 +19,7 @@ use peerage_node::membership::Membership;
 use peerage_node::node::Node;
 use peerage_node::replica::TransactionError;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
+use tokio::time::sleep;
 
 use super::local::{InventoryStage, LocalGuests};
 use super::power::{Power, PowerRequest};
@@ -172,7 +173,8 @@ impl Drains {
         Ok(self.build_report(membership, report.steps, report.unseen))
     }
 
-    /// Starts the stopped guests in reverse order. Maintenance ends once all of them run.
+    /// Starts the stopped guests in reverse order, with their startup delays. Maintenance ends once
+    /// all of them run.
     ///
     /// # Errors
     /// If the replica cannot be written.
@@ -185,10 +187,15 @@ impl Drains {
             return Ok(self.build_report(membership, steps, Vec::new()));
         }
         self.enter_phase(drain, Phase::Resuming).await?;
+        let mut delay = Duration::ZERO;
         for stopped in membership.marks().stopped(&membership.me).iter().rev() {
+            sleep(delay).await;
             let started =
                 self.perform_power_action(drain, stopped.guest.clone(), Action::Start).await;
             let inventory = self.local_guests.borrow().inventory.clone();
+            let has_started = started.as_ref().is_ok_and(|it| it.changed);
+            let pve = inventory.guest(&stopped.guest).and_then(|it| it.pve).filter(|_| has_started);
+            delay = pve.map_or(Duration::ZERO, |pve| pve.startup_delay());
             let is_listed = inventory
                 .status(Source { engine: stopped.guest.engine, user: stopped.user })
                 .is_some_and(|it| it.health == Health::Ok);

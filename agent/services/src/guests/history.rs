@@ -76,7 +76,10 @@ impl GuestHistory {
                 .status(guest.source())
                 .is_some_and(|it| it.health == Health::Ok || it.known_ms.is_some());
             let text = match before.guest(&guest.full_key()) {
-                Some(was) if was.state != guest.state => {
+                Some(was)
+                    if was.state != guest.state
+                        || was.is_halted_by_error() != guest.is_halted_by_error() =>
+                {
                     format!("was {}, and is {}", was.state, guest.describe_state())
                 }
                 Some(was) if was.pid.is_some() && guest.pid.is_some() && was.pid != guest.pid => {
@@ -109,6 +112,9 @@ impl GuestHistory {
             (self.add_entry("guest", guest, &format!("it {text}")), self.node.now());
         event.message = format!("{} {text}", self.qualified_name(guest));
         event.data["state"] = json!(state);
+        if state != "gone" && guest.is_halted_by_error() {
+            event.data["halted"] = json!(true);
+        }
         let mut state_guard = self.lock_state();
         state_guard.events.refill(EVENT_RATE_LIMIT, now.mono);
         if state_guard.events.take() {

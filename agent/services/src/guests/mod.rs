@@ -11,6 +11,7 @@ mod drain;
 mod history;
 mod local;
 mod power;
+mod pve_hosts;
 mod remote;
 mod replication;
 mod rpc;
@@ -249,6 +250,7 @@ impl Guests {
                         &replicator
                     ),
                     local::publish_summary(self.local_guests.clone(), &membership),
+                    pve_hosts::record_hosted_guests(self.local_guests.clone(), &membership),
                     replicator.run(),
                     remote_inventories.run(),
                     self.drains.mark_if_interrupted(&membership),

@@ -11,7 +11,7 @@ use peerage_api::{ApiError, ErrorCode, HumanDuration};
 use peerage_engines as engines;
 use peerage_helper::HelperClient;
 use peerage_model::guests::{
-    Action, Guest, GuestKey, Health, PowerOrder, PowerOutcome, PowerRequirement, State,
+    Action, Engine, Guest, GuestKey, Health, PowerOrder, PowerOutcome, PowerRequirement, State,
 };
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -30,10 +30,6 @@ const REMEMBERED_MS: u64 = 3_600_000;
 
 /// Cache file with the ids of recent operations.
 const OPERATIONS_FILE: &str = "operations";
-
-/// Extra time to wait for the engine's response after the action's deadline. The engine can kill
-/// the guest at the deadline, and needs time to report that.
-const DEADLINE_GRACE: Duration = Duration::from_secs(10);
 
 /// Maximum time to wait for an engine's guest list to reflect an action. [`LISTING_LAG`] is how
 /// long to wait for a possibly outdated list to update before an action is skipped as unnecessary.
@@ -249,7 +245,7 @@ impl Power {
                 .inventory
                 .guest(&request.guest)
                 .filter(|_| is_current(local_guests, guest));
-            action.need(engine, now.map_or(State::Unknown, |now| now.state))
+            action.requirement(engine, guest.kind, now.map_or(State::Unknown, |now| now.state))
         };
         // Wait briefly before deciding that no action is needed: the engine's guest list lags
         // behind recent state changes.
@@ -270,18 +266,20 @@ impl Power {
             PowerRequirement::Engine => {}
         }
         let order = PowerOrder::new(before, action, request.timeout);
-        let (deadline, given) =
-            (Instant::now() + order.deadline(), HumanDuration(order.deadline()));
+        let (allowed, given) =
+            (order.deadline() + order.grace_period(), HumanDuration(order.deadline()));
+        // Proxmox VE carries these out in the background, and the timeout covers only the shutdown.
+        let is_deferred =
+            before.is_ha_managed() || (engine == Engine::Pve && action == Action::Restart);
+        let deadline = Instant::now() + if is_deferred { allowed } else { order.deadline() };
         let taken =
-            timeout(order.deadline() + DEADLINE_GRACE, self.send_order(&local_guests, order))
-                .await
-                .map_err(|_| {
-                    ApiError::new(
-                        ErrorCode::Failed,
-                        format!("{engine} has not answered within {given}"),
-                    )
-                    .hint("it may still do it: `peerage guest show` shows the state")
-                })??;
+            timeout(allowed, self.send_order(&local_guests, order)).await.map_err(|_| {
+                ApiError::new(
+                    ErrorCode::Failed,
+                    format!("{engine} has not answered within {given}"),
+                )
+                .hint("it may still do it: `peerage guest show` shows the state")
+            })??;
         if taken == PowerOutcome::NoUnit {
             let _ = self.lost_units.try_send(request.guest.clone());
             return Err(ApiError::new(
@@ -317,6 +315,19 @@ impl Power {
         let now = local_guests.inventory.guest(&request.guest);
         if taken == PowerOutcome::Begun && !is_seen(&local_guests) {
             let state = now.map_or(State::Unknown, |now| now.state);
+            if before.is_ha_managed() && action != Action::Restart {
+                let message = format!(
+                    "it is still {state}, and Proxmox HA has yet to {action} it: {}",
+                    action.effect(before)
+                );
+                return Err(ApiError::new(ErrorCode::Failed, message)
+                    .hint("the request stands: see `ha-manager status` on that host"));
+            }
+            if action == Action::Restart && state.is_off() {
+                let message = format!("it has shut down, but {engine} has not started it again");
+                let hint = format!("`peerage guest start {}`", self.history.qualified_name(guest));
+                return Err(ApiError::new(ErrorCode::Failed, message).hint(hint));
+            }
             let message = format!(
                 "it is still {state}, {given} after {engine} asked it to {action}; nothing has killed it"
             );

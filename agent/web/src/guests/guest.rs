@@ -120,7 +120,9 @@ fn render_guest_page(view: &View, detail: &GuestDetail, error: Option<&ApiError>
 /// Renders buttons for the power actions that the guest's state allows. The button for a forced
 /// stop opens a confirmation page first.
 fn render_power_buttons(view: &View, guest: &Guest) -> Markup {
-    let fits = |action: &Action| action.need(guest.engine, guest.state) == PowerRequirement::Engine;
+    let fits = |action: &Action| {
+        action.requirement(guest.engine, guest.kind, guest.state) == PowerRequirement::Engine
+    };
     html! {
         div.acts {
             form.acts #power method="post" action=(guest_url(guest)) {

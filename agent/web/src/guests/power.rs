@@ -75,7 +75,7 @@ fn render_bulk_preview(view: &View, action: Action, guests: Vec<Guest>, filter: 
         let need = if guest.age_s.is_some() {
             PowerRequirement::Engine
         } else {
-            action.need(guest.engine, guest.state)
+            action.requirement(guest.engine, guest.kind, guest.state)
         };
         match (view.denial_reason(Verb::POWER.on(guest.resource())), need) {
             (None, PowerRequirement::Engine) => chosen.push(guest),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerage_model::access::{Area, Resource, Verb};
-use peerage_model::guests::{Action, DEADLINE, Engine, State};
+use peerage_model::guests::{Action, DEADLINE, DEADLINE_MAX, Engine, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +45,11 @@ impl Operation for PowerGuest {
     }
 
     fn patience(&self) -> Duration {
-        self.timeout.map_or(DEADLINE, Span::duration) + WRITE_TIMEOUT
+        match self.engine {
+            // The guest may have a timeout of its own, and HA acts with a delay.
+            Engine::Pve => self.timeout.map_or(DEADLINE_MAX, Span::duration) + 2 * WRITE_TIMEOUT,
+            _ => self.timeout.map_or(DEADLINE, Span::duration) + WRITE_TIMEOUT,
+        }
     }
 }
 

@@ -21,6 +21,7 @@ use super::record::{AuditStamp, MADE_ON, ROOT, Record, Subject, parse_field};
 use super::resource_path::{ResourcePath, ResourcePathError};
 use super::role::{BuiltIn, RoleRef, Verbs};
 use super::token::{Scope, Token};
+use crate::guests::PveHosts;
 
 /// Maximum number of individually revoked sessions. Beyond that, all of the user's sessions are
 /// revoked instead.
@@ -124,6 +125,7 @@ pub struct Access {
     grants: BTreeMap<GrantId, Arc<Grant>>,
     tokens: BTreeMap<TokenId, Arc<Token>>,
     revoked_sessions: BTreeMap<SessionId, u64>,
+    pve_hosts: PveHosts,
 }
 
 impl Access {
@@ -134,7 +136,13 @@ impl Access {
 
     /// Builds the configuration from a replica.
     pub fn of(replica: &Replica) -> Self {
-        Self::default().with_changes(replica, replica.documents(ROOT).map(|(path, _)| path))
+        let empty = Self { pve_hosts: PveHosts::of(replica), ..Self::default() };
+        empty.with_changes(replica, replica.documents(ROOT).map(|(path, _)| path))
+    }
+
+    /// Returns where Proxmox VE guests have run. A grant on such a guest follows it to other nodes.
+    pub fn pve_hosts(&self) -> &PveHosts {
+        &self.pve_hosts
     }
 
     /// Returns a copy updated for the changes at these paths. The result is the same as a full
@@ -146,6 +154,7 @@ impl Access {
     ) -> Self {
         let mut access = self.clone();
         for path in changed {
+            access.pve_hosts.reload(replica, path);
             let Some(subject) = Subject::at(path) else { continue };
             access.load_record(subject, read_record(replica, subject).as_ref());
         }

@@ -195,11 +195,11 @@ impl<'a> Evaluator<'a> {
     fn evaluate_on(&self, on: CheckTarget<'_>) -> Result<AllowReason<'a>, DenyReason<'a>> {
         let reason = match on {
             CheckTarget::At(target) => {
-                if let Some(forbid) = self.deny_rules().find(|forbid| grant_covers(forbid, target))
-                {
+                let covers = |grant: &&Grant| self.covers(&grant.place, grant.propagate, target);
+                if let Some(forbid) = self.deny_rules().find(covers) {
                     return Err(DenyReason::Forbidden(forbid));
                 }
-                let grant = self.applicable_grants().find(|grant| grant_covers(grant, target));
+                let grant = self.applicable_grants().find(covers);
                 let own = || self.is_own_account_access(target).then_some(AllowReason::Own);
                 grant.map(AllowReason::Granted).or_else(own)
             }
@@ -233,6 +233,11 @@ impl<'a> Evaluator<'a> {
             }
             _ => Ok(reason),
         }
+    }
+
+    /// Whether a rule on `path` applies to `target`, which may be a guest that has migrated.
+    fn covers(&self, path: &ResourcePath, propagate: bool, target: ResolvedResource<'_>) -> bool {
+        path.covers(target, propagate) || path.follows(target, self.policy.access.pve_hosts())
     }
 
     /// Prevents privilege escalation through account management. Managing an account allows
@@ -311,7 +316,7 @@ impl<'a> Evaluator<'a> {
     fn is_in_scope(&self, token: &Token, on: CheckTarget<'_>) -> bool {
         let access = &self.policy.access;
         let covers = |resource_path: &ResourcePath, below| match on {
-            CheckTarget::At(target) => resource_path.covers(target, below),
+            CheckTarget::At(target) => self.covers(resource_path, below, target),
             CheckTarget::Anywhere => true,
         };
         let scoped = token.scopes.iter().any(|scope| match scope {

@@ -7,6 +7,8 @@ use peerage_cluster::roster::Roster;
 use peerage_crdt::{self as replica, to_nfc};
 use peerage_types::id::{NodeId, UserId};
 
+use crate::guests::{Engine, PveHosts};
+
 /// Maximum path length in bytes: a setting's path plus its prefix.
 const RESOURCE_PATH_BYTES_MAX: usize = replica::path::PATH_BYTES_MAX + 16;
 
@@ -153,6 +155,16 @@ impl ResourcePath {
                 (Some(_), _) => return false,
             }
         }
+    }
+
+    /// Whether this path names the Proxmox VE guest `target` on another node that has hosted it.
+    pub(super) fn follows(&self, target: ResolvedResource<'_>, hosts: &PveHosts) -> bool {
+        let ResolvedResource::Guest(Some(host), engine, vmid) = target else { return false };
+        self.node().is_some_and(|node| {
+            engine == Engine::Pve.as_str()
+                && self.covers(ResolvedResource::Guest(Some(node), engine, vmid), false)
+                && hosts.is_same_guest(&node, &host, vmid)
+        })
     }
 
     /// Returns the resource that this path denotes.

@@ -13,14 +13,15 @@ pub struct Plan<'i> {
     pub stops: Vec<&'i Guest>,
     /// The guests left running, each with the reason.
     pub leaves: Vec<(&'i Guest, &'static str)>,
-    /// Reasons why guests in neither list might be running, such as an engine that does not
-    /// respond. If there are any, the node does not count as drained.
+    /// Reasons why the node does not count as drained, such as an engine that does not respond or a
+    /// VM that an error has halted.
     pub unseen: Vec<String>,
 }
 
-/// Plans the drain of a node. Containers stop before VMs, and within each kind the most recently
-/// started stops first, because a guest usually starts after its dependencies. They are restarted
-/// in reverse order.
+/// Plans the drain of a node. Guests with a Proxmox VE startup order stop last, the highest first.
+/// Otherwise containers stop before VMs, and within each kind the most recently started stops
+/// first, because a guest usually starts after its dependencies. They are restarted in reverse
+/// order.
 pub fn plan(inventory: &Inventory) -> Plan<'_> {
     let mut plan = Plan::default();
     for guest in inventory.guests.iter().filter(|guest| !guest.state.is_off()) {
@@ -28,6 +29,14 @@ pub fn plan(inventory: &Inventory) -> Plan<'_> {
         let is_uninspected =
             matches!(guest.engine, Engine::Docker | Engine::Podman) && guest.since_ms.is_none();
         match reason_to_leave_running(guest) {
+            _ if guest.is_halted_by_error() => {
+                plan.leaves.push((guest, "an error has halted it, and so it cannot shut down"));
+                plan.unseen.push(format!(
+                    "{} is halted ({}), and a reboot would lose its memory: fix the cause and \
+                     resume it, or kill it",
+                    guest.name, guest.word
+                ));
+            }
             Some(reason) => plan.leaves.push((guest, reason)),
             None if is_uninspected => {
                 plan.unseen.push(format!("{}: a container does not answer", guest.source()))
@@ -41,7 +50,10 @@ pub fn plan(inventory: &Inventory) -> Plan<'_> {
         plan.unseen.extend(may_hide.then(|| format!("{source} ({}): {why}", health.as_str())));
     }
     plan.unseen.dedup();
-    plan.stops.sort_by_key(|guest| (guest.kind == Kind::Vm, Reverse(guest.since_ms)));
+    plan.stops.sort_by_key(|guest| {
+        let order = guest.pve.and_then(|pve| pve.order).map_or(u64::MAX, u64::from);
+        (Reverse(order), guest.kind == Kind::Vm, Reverse(guest.since_ms))
+    });
     plan
 }
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::engine::{Engine, Source};
+use super::pve::PveDetails;
 
 /// Maximum length of a name, ID or image name, in bytes.
 const TEXT_BYTES_MAX: usize = 255;
@@ -20,6 +21,18 @@ const LIST_MAX: usize = 8;
 
 /// The last millisecond of the year 9999.
 const TIME_MAX_MS: u64 = 253_402_300_799_999;
+
+/// The status strings of a VM that an error has halted: QEMU's run states, as Proxmox VE reports
+/// them, and the equivalents in libvirt and Incus.
+const FAULT_STATUSES: [&str; 7] = [
+    "io-error",
+    "internal-error",
+    "guest-panicked",
+    "paused (I/O error)",
+    "paused (crashed)",
+    "crashed (preserved)",
+    "Error",
+];
 
 /// The type of a guest.
 #[derive(
@@ -60,7 +73,7 @@ pub enum State {
     Stopped,
     /// The guest is paused: it keeps its memory but gets no CPU time.
     Paused,
-    /// The guest has crashed.
+    /// The guest has crashed, and its process is gone.
     Crashed,
     /// The engine's status is not recognized, or cannot be determined now.
     #[serde(other)]
@@ -226,6 +239,9 @@ pub struct Guest {
     /// Whether the engine deletes the guest when it stops, so that it cannot be restarted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_transient: bool,
+    /// The startup order and cluster of a Proxmox VE guest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pve: Option<PveDetails>,
 }
 
 impl Guest {
@@ -255,6 +271,7 @@ impl Guest {
             tags: Vec::new(),
             machine: None,
             is_transient: false,
+            pve: None,
         }
     }
 
@@ -280,6 +297,22 @@ impl Guest {
             true => self.state.to_string(),
             false => format!("{}: {}", self.state, self.word),
         }
+    }
+
+    /// Returns whether an error has halted the guest. Its process lives and still has its memory.
+    pub fn is_halted_by_error(&self) -> bool {
+        !self.state.is_off() && FAULT_STATUSES.contains(&&*self.word)
+    }
+
+    /// Returns whether the guest is a VM under Proxmox HA, which forces it off when a shutdown
+    /// times out (pve-ha-manager, `PVEVM::shutdown`).
+    pub fn is_ha_vm(&self) -> bool {
+        self.kind == Kind::Vm && self.is_ha_managed()
+    }
+
+    /// Returns whether Proxmox HA manages the guest.
+    pub fn is_ha_managed(&self) -> bool {
+        self.manager.as_ref().is_some_and(|manager| manager.kind == ManagerKind::Ha)
     }
 
     /// Returns the engine instance that lists this guest.

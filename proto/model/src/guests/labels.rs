@@ -132,6 +132,12 @@ impl Labels {
         tags.map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the tags of a guest that has run on each of `hosts`, sorted.
+    pub fn tags_across(&self, hosts: &[NodeId], engine: Engine, key: &str) -> Vec<String> {
+        let tags = hosts.iter().flat_map(|host| self.tags_of_guest(host, engine, key));
+        tags.collect::<BTreeSet<_>>().into_iter().cloned().collect()
+    }
+
     /// Returns the maintenance state of a node, if it is in maintenance.
     pub fn maintenance(&self, node: &NodeId) -> Option<&Maintenance> {
         self.maintenances.get(node).map(|(maintenance, _)| maintenance)

@@ -16,6 +16,7 @@ mod labels;
 mod nesting;
 mod placement;
 mod power;
+mod pve;
 #[cfg(test)]
 mod tests;
 
@@ -33,4 +34,8 @@ pub use placement::{
     HeldInventory, InventoryPlacement, Offer, QUERY_FANOUT, REPLICA_COUNT, first_wait,
     replica_holders,
 };
-pub use power::{Action, DEADLINE, DEADLINE_MAX, PowerOrder, PowerOutcome, PowerRequirement};
+pub use power::{
+    Action, DEADLINE, DEADLINE_MAX, PVE_CONTAINER_PAUSE_REFUSAL, PowerOrder, PowerOutcome,
+    PowerRequirement,
+};
+pub use pve::{PveDetails, PveHosts};

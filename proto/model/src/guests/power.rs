@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::engine::{Engine, Source};
-use super::guest::{Guest, Manager, State};
+use super::guest::{Guest, Kind, Manager, State};
 
 /// Default timeout for a power action.
 pub const DEADLINE: Duration = Duration::from_secs(60);
@@ -17,6 +17,10 @@ pub const DEADLINE_MAX: Duration = Duration::from_secs(3600);
 
 /// Suffix of the engine's status string for a container terminated by SIGKILL (its exit code).
 const SIGKILL_SUFFIX: &str = "(137)";
+
+/// Why a Proxmox VE container is neither paused nor resumed.
+pub const PVE_CONTAINER_PAUSE_REFUSAL: &str = "Proxmox VE cannot pause a container: `pct suspend` \
+    is an experimental checkpoint that stops it; use `stop` instead";
 
 /// A power action on a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -97,7 +101,17 @@ impl Action {
         }
     }
 
-    /// Returns what the action requires for a guest of `engine` in `state`.
+    /// Returns what the action requires for a guest of this engine, kind and state.
+    pub fn requirement(self, engine: Engine, kind: Kind, state: State) -> PowerRequirement {
+        match (self, engine, kind) {
+            (Self::Pause | Self::Resume, Engine::Pve, Kind::Container) => {
+                PowerRequirement::Impossible(PVE_CONTAINER_PAUSE_REFUSAL)
+            }
+            _ => self.need(engine, state),
+        }
+    }
+
+    /// Like [`requirement`](Self::requirement), without the rules that depend on the guest's kind.
     pub fn need(self, engine: Engine, state: State) -> PowerRequirement {
         match (self, engine, state) {
             (_, Engine::Qemu, _) => {
@@ -156,6 +170,15 @@ impl Action {
             (Self::Stop | Self::Restart, _, Engine::Docker | Engine::Podman) => format!(
                 "{engine} sends its stop signal, and kills it if it has not ended after its stop timeout (usually 10 s)"
             ),
+            (Self::Stop, ..) if guest.is_ha_vm() => {
+                "Proxmox HA asks it to shut down, and kills it if it still runs after the timeout"
+                    .to_owned()
+            }
+            (Self::Restart, _, Engine::Pve) if guest.kind == Kind::Container => {
+                format!(
+                    "{engine} shuts it down and starts it again; nothing kills it if it goes on"
+                )
+            }
             (Self::Stop, ..) => {
                 format!("{engine} asks it to shut down; nothing kills it if it goes on")
             }
@@ -189,6 +212,8 @@ impl Action {
             || (self == Self::Stop && now.is_some_and(|it| it.word.ends_with(SIGKILL_SUFFIX)))
         {
             message += &format!("; it did not end in time, so {} killed it", before.engine);
+        } else if self == Self::Stop && before.is_ha_vm() {
+            message += "; if its shutdown took longer than the timeout, Proxmox HA killed it";
         }
         if let Some(side_effect) =
             now.filter(|now| !now.is_transient).and_then(|now| self.describe_side_effect(now))
@@ -204,6 +229,9 @@ impl Action {
         let comes_back = manager.is_some_and(Manager::is_orchestrator)
             || (self == Self::Kill && guest.unit().is_some());
         match self {
+            Self::Stop | Self::Kill if guest.is_ha_managed() => {
+                Some("Proxmox HA keeps it stopped until it is started".to_owned())
+            }
             Self::Stop | Self::Kill if comes_back => {
                 manager.map(|it| format!("it may be started again by {it}"))
             }
@@ -222,8 +250,11 @@ impl fmt::Display for Action {
 }
 
 impl PowerOrder {
-    /// Creates the request for `action` on `guest`.
+    /// Creates the request for `action` on `guest`. Without `timeout`, a shutdown gets the guest's
+    /// own timeout, if it has one.
     pub fn new(guest: &Guest, action: Action, timeout: Option<Duration>) -> Self {
+        let shuts_down = matches!(action, Action::Stop | Action::Restart);
+        let timeout = timeout.or_else(|| guest.pve.filter(|_| shuts_down)?.shutdown_timeout());
         Self {
             source: guest.source(),
             id: guest.id.clone(),
@@ -237,5 +268,12 @@ impl PowerOrder {
     /// Returns how long to wait for the action to complete.
     pub fn deadline(&self) -> Duration {
         self.timeout_s.map_or(DEADLINE, Duration::from_secs).min(DEADLINE_MAX)
+    }
+
+    /// Returns how much longer than the [`deadline`](Self::deadline) the engine may take. It can
+    /// kill the guest at the deadline, and needs time to report that. Proxmox VE also has to start
+    /// the guest after a shutdown, and its two HA daemons each poll every 10 s.
+    pub fn grace_period(&self) -> Duration {
+        Duration::from_secs(if self.source.engine == Engine::Pve { 60 } else { 10 })
     }
 }

@@ -79,7 +79,7 @@ fn event_severity(kind: &str, data: &Value) -> Option<Severity> {
         ("alive", _) if data["was"] == "suspect" || data["was"] == "unknown" => return None,
         ("down", _) => Severity::Error,
         ("duplicate" | "objected" | "sign-in-failed" | "unaccepted", _) => Severity::Warning,
-        ("guest", _) if data["state"] == "crashed" => Severity::Warning,
+        ("guest", _) if data["state"] == "crashed" || data["halted"] == true => Severity::Warning,
         ("guest-power", _) if data["step"] == "failed" => Severity::Warning,
         ("guest" | "guest-power" | "path" | "settings" | "signed-in", _) => Severity::Info,
         _ => Severity::Notice,

@@ -99,7 +99,9 @@ impl Serve<TagGuest> for Agent {
             );
         }
         self.update_tags(caller, id, Some(guest.clone()), add, remove).await?;
-        let tags = self.node_and_guest_labels().tags_of_guest(&id, engine, &guest.key).to_vec();
+        let policy = self.sign_in.rights().policy();
+        let hosts = policy.access.pve_hosts().hosts_of(&id, engine, &guest.key);
+        let tags = self.node_and_guest_labels().tags_across(&hosts, engine, &guest.key);
         Ok(Tagged { name: format!("{}/{guest}", self.node_name(&id)), tags })
     }
 }
@@ -169,8 +171,16 @@ impl Agent {
         let rules_all = Verb::modify(Area::DataCenter).on(Resource::Root);
         let rules_all = decide(&self.sign_in.rights().policy(), caller, rules_all).allows();
         let decision = move |replica: &Replica, views: &Views, _: &_| {
-            let edit = views.marks.tag_edit(&node, guest.as_ref(), (&add, &remove));
-            let edit = edit.map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
+            let hosts = guest.as_ref().map_or(vec![node], |guest| {
+                views.access.pve_hosts().hosts_of(&node, guest.engine, &guest.key)
+            });
+            // A guest that has migrated also has the tags that it got on its earlier hosts.
+            let edits = hosts.iter().map(|host| {
+                let add = if *host == node { &add[..] } else { &[] };
+                views.marks.tag_edit(host, guest.as_ref(), (add, &remove))
+            });
+            let edits: Result<Vec<_>, _> = edits.collect();
+            let edits = edits.map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
             let rules = TagRules::of(replica, &views.marks);
             if let Some(tag) =
                 add.iter().chain(&remove).find(|tag| !rules_all && rules.is_reserved(tag))
@@ -180,7 +190,7 @@ impl Agent {
                     "`registered-tags` and `user-tag-access` of the setting `options` say so",
                 ));
             }
-            Ok(edit.into_iter().collect())
+            Ok(edits.into_iter().flatten().collect())
         };
         commit::commit_and_wait(
             &self.node,

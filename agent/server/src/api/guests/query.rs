@@ -76,7 +76,7 @@ impl Serve<GetGuest> for Agent {
             .ok_or_else(missing)?;
         let node_guests = self.guests.cached_guests(&[id]).remove(&id).ok_or_else(missing)?;
         let listed = node_guests.inventory.guest(&key).ok_or_else(missing)?;
-        let effect = |action: Action| match action.need(engine, guest.state) {
+        let effect = |action: Action| match action.requirement(engine, guest.kind, guest.state) {
             PowerRequirement::Engine => action.effect(listed),
             PowerRequirement::Nothing => format!("it is {} already", guest.state),
             PowerRequirement::Impossible(why) => why.to_owned(),

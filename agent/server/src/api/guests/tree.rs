@@ -176,10 +176,11 @@ impl TreeBuilder<'_> {
                 (inventory.status(guest.source()), loads.get(at).copied().unwrap_or_default());
             let mut api_guest = self.guest_to_api(&branch, guest, status, load);
             api_guest.member = member.map(|(member, _)| self.policy.roster.name_of(member));
-            let assigned_tags = self.marks.tags_of_guest(&node, guest.engine, guest.key());
+            let hosts = self.policy.access.pve_hosts().hosts_of(&node, guest.engine, guest.key());
+            let assigned_tags = self.marks.tags_across(&hosts, guest.engine, guest.key());
             api_guest
                 .tags
-                .extend(assigned_tags.iter().filter(|tag| !guest.tags.contains(tag)).cloned());
+                .extend(assigned_tags.into_iter().filter(|tag| !guest.tags.contains(tag)));
             if self.target.matches(&api_guest) {
                 guests.push(api_guest);
             }

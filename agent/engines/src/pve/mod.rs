@@ -1,0 +1,153 @@
+//! Driver for Proxmox VE, which reads its cluster file system. The files describe the guests of the
+//! whole Proxmox VE cluster; only those on this host are listed.
+
+mod ha;
+mod power;
+mod status;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use peerage_model::guests::{
+    Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, PveDetails, mac, machine_id_hash,
+};
+use serde::Deserialize;
+use serde_json::Value;
+
+use self::status::{RrdLine, Runtime};
+use super::discovery::EngineSite;
+use super::driver::EngineError;
+use super::polled::GuestScanner;
+use super::processes;
+
+pub(super) use power::apply_power_action;
+
+pub(super) struct Pve {
+    folder: PathBuf,
+    /// The cached configuration of each guest, with its version from `.vmlist`.
+    configs: BTreeMap<String, (u64, String)>,
+}
+
+/// The file `.vmlist`.
+#[derive(Deserialize)]
+struct VmList {
+    #[serde(default)]
+    ids: BTreeMap<String, VmListEntry>,
+}
+
+#[derive(Deserialize)]
+struct VmListEntry {
+    node: String,
+    r#type: String,
+    #[serde(default)]
+    version: u64,
+}
+
+impl VmListEntry {
+    fn kind(&self) -> Kind {
+        if self.r#type == "lxc" { Kind::Container } else { Kind::Vm }
+    }
+}
+
+impl Pve {
+    pub(super) fn new(site: &EngineSite) -> Self {
+        Self { folder: site.place.clone(), configs: BTreeMap::new() }
+    }
+
+    fn read_file(&self, file: &str) -> Result<String, EngineError> {
+        let path = self.folder.join(file);
+        let bytes = fs::read(&path).map_err(|error| EngineError::from_io(&path, &error))?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    /// Returns the guests on this host, by id.
+    fn local_guests(&self) -> Result<BTreeMap<String, VmListEntry>, EngineError> {
+        let VmList { mut ids } = serde_json::from_str(&self.read_file(".vmlist")?)
+            .map_err(|error| EngineError::failed(format!(".vmlist cannot be parsed: {error}")))?;
+        let link = self.folder.join("local");
+        let local = fs::read_link(&link).map_err(|error| EngineError::from_io(&link, &error))?;
+        ids.retain(|id, entry| local.ends_with(&entry.node) && id.parse::<u32>().is_ok());
+        Ok(ids)
+    }
+
+    /// Returns the name and root certificate of the Proxmox VE cluster, which together identify it.
+    /// Returns `None` on a standalone host.
+    fn cluster_identity(&self) -> Option<String> {
+        let members: Value = serde_json::from_str(&self.read_file(".members").ok()?).ok()?;
+        let name = members["cluster"]["name"].as_str()?;
+        Some(format!("{name}\n{}", self.read_file("pve-root-ca.pem").ok()?))
+    }
+
+    /// Returns the ids of the guests that the HA manager controls.
+    fn ha_guests(&self) -> Vec<String> {
+        let read = |file| self.read_file(file).unwrap_or_default();
+        ha::managed_guests(&read("ha/resources.cfg"), &read("ha/manager_status"))
+    }
+}
+
+impl GuestScanner for Pve {
+    fn scan_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
+        let (own, rrd) = (self.local_guests()?, self.read_file(".rrd")?);
+        let lines: BTreeMap<&str, RrdLine> = rrd.lines().filter_map(RrdLine::parse).collect();
+        let (ha_guests, cluster, runtime) =
+            (self.ha_guests(), self.cluster_identity(), Runtime::of_this_host());
+        self.configs
+            .retain(|id, (version, _)| own.get(id).is_some_and(|entry| entry.version == *version));
+        let mut guests = Vec::new();
+        for (id, entry) in own.into_iter().take(GUESTS_MAX + 1) {
+            let kind = entry.kind();
+            if !self.configs.contains_key(&id) {
+                let folder = if kind == Kind::Vm { "qemu-server" } else { "lxc" };
+                let Ok(config) = self.read_file(&format!("local/{folder}/{id}.conf")) else {
+                    continue;
+                };
+                self.configs.insert(id.clone(), (entry.version, config));
+            }
+            let process = runtime.find_process(&id, kind);
+            let (state, word) = status::state(kind, process, lines.get(&*id), SystemTime::now());
+            let listed = Guest {
+                pid: process.pid(),
+                since_ms: process.pid().and_then(processes::start_time_ms),
+                manager: ha_guests.contains(&id).then(|| Manager::new(ManagerKind::Ha, "")),
+                ..Guest::new(Engine::Pve, &id, &id, kind, state, word)
+            };
+            guests.extend(with_config(listed, &self.configs[&id].1, cluster.as_deref()));
+        }
+        Ok(guests)
+    }
+}
+
+/// Completes a guest from its configuration. Returns `None` for a template.
+fn with_config(guest: Guest, config: &str, cluster: Option<&str>) -> Option<Guest> {
+    // Stop at the first snapshot section.
+    let pairs = || {
+        config
+            .lines()
+            .take_while(|line| !line.starts_with('['))
+            .filter_map(|line| line.split_once(": "))
+    };
+    let value = |key: &str| pairs().find(|pair| pair.0 == key).map(|pair| pair.1.trim());
+    let options = |text: &str| text.split([',', '=']).map(str::to_owned).collect::<Vec<_>>();
+    if value("template") == Some("1") {
+        return None;
+    }
+    let autostart =
+        (value("onboot") == Some("1")).then(|| Manager::new(ManagerKind::Autostart, ""));
+    let networks =
+        pairs().filter(|(key, _)| key.starts_with("net")).flat_map(|(_, value)| options(value));
+    let tags =
+        value("tags").unwrap_or_default().split([';', ',', ' ']).filter(|tag| !tag.is_empty());
+    Some(Guest {
+        name: value("name").or(value("hostname")).map_or(guest.name, str::to_owned),
+        macs: networks.filter_map(|option| mac(&option)).collect(),
+        manager: guest.manager.or(autostart),
+        tags: tags.map(str::to_owned).collect(),
+        machine: options(value("smbios1").unwrap_or_default())
+            .iter()
+            .find_map(|it| machine_id_hash(it)),
+        pve: Some(PveDetails::new(cluster, value("startup").unwrap_or_default())),
+        ..guest
+    })
+}

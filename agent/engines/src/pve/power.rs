@@ -1,0 +1,69 @@
+//! Starts and stops Proxmox VE guests with `qm` and `pct`.
+
+use std::time::Duration;
+
+use peerage_model::guests::{Action, Kind, PVE_CONTAINER_PAUSE_REFUSAL, PowerOrder, PowerOutcome};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use super::Pve;
+use super::status::{Process, Runtime};
+use crate::command::run_command;
+use crate::discovery::EngineSite;
+use crate::driver::EngineError;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(crate) async fn apply_power_action(
+    site: &EngineSite,
+    order: &PowerOrder,
+) -> Result<PowerOutcome, EngineError> {
+    let pve = Pve::new(site);
+    let own = spawn_blocking(move || pve.local_guests()).await.map_err(EngineError::failed)??;
+    let entry = own
+        .get(&order.id)
+        .ok_or_else(|| EngineError::failed(format!("this host has no guest {}", order.id)))?;
+    let (id, seconds) = (order.id.as_str(), order.deadline().as_secs().to_string());
+    let program = if entry.kind() == Kind::Vm { "qm" } else { "pct" };
+    let shutdown = [program, "shutdown", id, "--timeout", &seconds];
+    let argv: &[&str] = match (order.action, entry.kind()) {
+        (Action::Start, _) => &[program, "start", id],
+        (Action::Stop, _) => &shutdown,
+        (Action::Kill, _) => &[program, "stop", id],
+        (Action::Restart, Kind::Vm) => &[program, "reboot", id, "--timeout", &seconds],
+        // `pct reboot` would kill the container at the timeout (pve-container, `vm_reboot`).
+        (Action::Restart, Kind::Container) => {
+            let deadline = Instant::now() + order.deadline() + order.grace_period() / 2;
+            run_command(None, &shutdown).await?;
+            wait_for_container_exit(id, deadline).await?;
+            &[program, "start", id]
+        }
+        (Action::Pause, Kind::Vm) => &[program, "suspend", id],
+        (Action::Resume, Kind::Vm) => &[program, "resume", id],
+        (Action::Pause | Action::Resume, Kind::Container) => {
+            return Err(EngineError::failed(PVE_CONTAINER_PAUSE_REFUSAL));
+        }
+    };
+    run_command(None, argv).await?;
+    // The action is only begun: for an HA guest the command records a request, and after
+    // `qm reboot` it is qmeventd that starts the VM.
+    Ok(PowerOutcome::Begun)
+}
+
+/// Waits until a container has stopped. `pct shutdown` does so itself, except for an HA guest.
+async fn wait_for_container_exit(id: &str, deadline: Instant) -> Result<(), EngineError> {
+    loop {
+        let id = id.to_owned();
+        let find = move || Runtime::of_this_host().find_process(&id, Kind::Container);
+        if !matches!(spawn_blocking(find).await, Ok(Process::Alive { .. })) {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            return Err(EngineError::failed(
+                "it has not shut down in time; nothing has killed it, and if it shuts down later it \
+                 stays stopped",
+            ));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

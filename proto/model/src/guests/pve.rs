@@ -1,0 +1,150 @@
+//! What Proxmox VE adds to a guest: a startup order, and an identity that survives migration.
+//!
+//! A VMID is unique within one Proxmox VE cluster, but a peerage cluster can span several of them.
+//! Each node therefore records in `@pve/NODE` which Proxmox VE cluster it belongs to and which VMIDs
+//! it has hosted. Tags and permissions of a guest apply across the nodes that have hosted it. A
+//! node that never hosted a guest is not among them, so control over one node gives no control over
+//! the guests of another.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_crdt::{Edit, Field, Path, Replica};
+use peerage_types::id::NodeId;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::engine::Engine;
+use super::guest::{Guest, stable_hash};
+use super::inventory::GUESTS_MAX;
+use super::power::DEADLINE_MAX;
+
+const ROOT: &str = "@pve/";
+const HOSTED: &str = "hosted";
+
+/// The properties that only a Proxmox VE guest has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PveDetails {
+    /// A hash that identifies the Proxmox VE cluster. `None` on a standalone host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<u64>,
+    /// The position in the startup order. Guests shut down in reverse order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub order: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    up_s: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    down_s: Option<u32>,
+}
+
+impl PveDetails {
+    /// Builds the details from a guest's `startup` option, `[order=]N[,up=N][,down=N]`. `cluster` is
+    /// any text that is the same on all hosts of a Proxmox VE cluster, and different elsewhere.
+    pub fn new(cluster: Option<&str>, startup: &str) -> Self {
+        let number = |key: &str| {
+            let mut options =
+                startup.split(',').map(|it| it.split_once('=').unwrap_or(("order", it)));
+            options.rfind(|(name, _)| name.trim() == key)?.1.trim().parse().ok()
+        };
+        Self {
+            cluster: cluster.map(|text| stable_hash(text.as_bytes())),
+            order: number("order"),
+            up_s: number("up"),
+            down_s: number("down"),
+        }
+    }
+
+    /// Returns how long to wait after starting this guest before the next one starts.
+    pub fn startup_delay(&self) -> Duration {
+        Duration::from_secs(self.up_s.unwrap_or(0).into()).min(DEADLINE_MAX)
+    }
+
+    /// Returns the guest's own shutdown timeout, if it has one.
+    pub fn shutdown_timeout(&self) -> Option<Duration> {
+        let seconds = self.down_s.filter(|seconds| *seconds > 0)?;
+        Some(Duration::from_secs(seconds.into()).min(DEADLINE_MAX))
+    }
+}
+
+/// The Proxmox VE guests that each node has hosted.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PveHosts(BTreeMap<NodeId, Arc<HostedGuests>>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct HostedGuests {
+    /// [`PveDetails::cluster`], in hexadecimal.
+    cluster: String,
+    vmids: BTreeSet<u32>,
+}
+
+impl PveHosts {
+    /// Returns whether `path` is a record of this view.
+    pub fn reads(path: &Path) -> bool {
+        path.begins_with(ROOT)
+    }
+
+    /// Builds the view from the replica.
+    pub fn of(replica: &Replica) -> Self {
+        let mut hosts = Self::default();
+        replica.documents(ROOT).for_each(|(path, _)| hosts.reload(replica, path));
+        hosts
+    }
+
+    /// Updates the view for a changed document. Paths of other views are ignored.
+    pub fn reload(&mut self, replica: &Replica, path: &Path) {
+        let node = path.as_str().strip_prefix(ROOT).and_then(|node| node.parse().ok());
+        let Some(node) = node.filter(|node| *path == record_path(node)) else { return };
+        let value = replica.document(path).and_then(|document| document.value(HOSTED));
+        match value.and_then(|value| HostedGuests::deserialize(value).ok()) {
+            Some(hosted) => self.0.insert(node, hosted.into()),
+            None => self.0.remove(&node),
+        };
+    }
+
+    /// Returns whether a VMID denotes the same guest on two nodes.
+    pub fn is_same_guest(&self, one: &NodeId, other: &NodeId, vmid: &str) -> bool {
+        let cluster = self.cluster_of(one, vmid);
+        cluster.is_some() && cluster == self.cluster_of(other, vmid)
+    }
+
+    /// Returns `node`, followed by the other nodes that have hosted this guest of it.
+    pub fn hosts_of(&self, node: &NodeId, engine: Engine, key: &str) -> Vec<NodeId> {
+        let mut hosts = vec![*node];
+        if engine == Engine::Pve {
+            let is_other_host =
+                |other: &&NodeId| *other != node && self.is_same_guest(node, other, key);
+            hosts.extend(self.0.keys().filter(is_other_host));
+        }
+        hosts
+    }
+
+    /// Returns the edit that adds `guests` to those that `node` has hosted, or `None` if the record
+    /// is up to date.
+    pub fn edit(&self, node: &NodeId, guests: &[Guest]) -> Option<(Path, Edit)> {
+        let guests = || guests.iter().filter(|guest| guest.engine == Engine::Pve);
+        let cluster = format!("{:016x}", guests().find_map(|guest| guest.pve?.cluster)?);
+        let before = self.0.get(node).filter(|before| before.cluster == cluster);
+        let mut vmids: BTreeSet<u32> = guests().filter_map(|guest| guest.id.parse().ok()).collect();
+        if before.is_some_and(|before| before.vmids.is_superset(&vmids)) {
+            return None;
+        }
+        // When the record is full, former guests make room for current ones.
+        let former = before.iter().flat_map(|before| before.vmids.difference(&vmids)).copied();
+        let former: Vec<u32> = former.take(GUESTS_MAX.saturating_sub(vmids.len())).collect();
+        vmids.extend(former);
+        let set = [(Field::named(HOSTED).ok()?, json!(HostedGuests { cluster, vmids }))].into();
+        Some((record_path(node), Edit { set, ..Edit::default() }))
+    }
+
+    fn cluster_of(&self, node: &NodeId, vmid: &str) -> Option<&str> {
+        let (hosted, vmid) = (self.0.get(node)?, vmid.parse().ok()?);
+        hosted.vmids.contains(&vmid).then_some(&*hosted.cluster)
+    }
+}
+
+fn record_path(node: &NodeId) -> Path {
+    format!("{ROOT}{node}").parse().expect("a node ID is a well-formed part of a path")
+}
