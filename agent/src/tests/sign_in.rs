@@ -1,5 +1,7 @@
 //! Tests of signing in by link, password and token, across nodes, and of what ends a session.
 
+use std::collections::BTreeMap;
+
 use peerage_proto::api::Exit;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -436,4 +438,50 @@ async fn permission_check_gives_a_reason_and_a_hint() {
         let output = agent.run_cli(command_line).await;
         assert_eq!(output.exit, exit, "{command_line}: {output:?}");
     }
+}
+
+#[tokio::test]
+async fn headers_of_other_programs_do_not_hide_a_session() {
+    let agent = Agent::start().await;
+    let cookie = agent.sign_in_as_root().await;
+    let status = async |headers: &[&str]| {
+        agent.request_https("GET /api/v1/status", headers, "").await.status
+    };
+    assert_eq!(status(&[&cookie, "authorization: Bearer eyJhbGciOi.of-a-proxy"]).await, 200);
+    assert_eq!(status(&[&format!("{cookie}; greeting=grüezi")]).await, 200);
+    assert_eq!(status(&[&cookie, "authorization: Bearer peerage_wrong"]).await, 401);
+}
+
+#[tokio::test]
+async fn two_nodes_under_one_host_name_keep_their_sessions() {
+    let (first, second) = Agent::start_pair().await;
+    let (form, mut jar) = ("content-type: application/x-www-form-urlencoded", BTreeMap::new());
+    let mut visit = async |agent: &Agent, line: &str, body: &str| {
+        let cookies = Vec::from_iter(jar.iter().map(|(name, value)| format!("{name}={value}")));
+        let reply = agent
+            .request_https(line, &[form, &format!("cookie: {}", cookies.join("; "))], body)
+            .await;
+        let set = reply.head.lines().filter_map(|line| {
+            line.strip_prefix("set-cookie: ")?.split(';').next()?.split_once('=')
+        });
+        jar.extend(set.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        jar.retain(|_, value: &mut String| !value.is_empty());
+        reply.status
+    };
+    for agent in [&first, &second] {
+        let link = agent.run_cli_ok("ui").await.out;
+        assert_eq!(
+            visit(
+                agent,
+                "POST /sign-in",
+                &format!("link={}", link.trim().split('#').nth(1).unwrap())
+            )
+            .await,
+            303
+        );
+    }
+    let status = "GET /api/v1/status";
+    assert_eq!([visit(&first, status, "").await, visit(&second, status, "").await], [200, 200]);
+    visit(&second, "POST /sign-out", "").await;
+    assert_eq!([visit(&first, status, "").await, visit(&second, status, "").await], [200, 401]);
 }

@@ -11,7 +11,7 @@ use axum::http::header::{
 };
 use axum::middleware::Next;
 use axum::response::Response;
-use peerage_model::access::COOKIE_NAME;
+use peerage_model::access::{COOKIE_NAME, TOKEN_PREFIX};
 use peerage_services::access::{
     ClientInfo, IssuedTicket, RequestContext, SignIn, SignInError, UnauthenticatedReason,
 };
@@ -34,65 +34,93 @@ pub(super) async fn identify_caller(
         // rejected when it is parsed.
         return next.run(request).await;
     };
+    let node_cookie = node_cookie_name(&sign_in);
     let (context, client, renewed) = match peer.identity {
         PeerIdentity::Known(caller) => {
             (RequestContext::authenticated(caller), peer.limiter_key, None)
         }
         PeerIdentity::Web(address) => {
-            let (context, renewed) = authenticate(&sign_in, address, request.headers());
+            let (context, renewed) =
+                authenticate(&sign_in, address, request.headers(), &node_cookie);
             (context, peer.limiter_key, renewed)
         }
     };
+    let has_node_session = context.ticket.is_some()
+        && context.ticket.as_deref() == cookie_value(request.headers(), &node_cookie);
     request.extensions_mut().insert(context);
     request.extensions_mut().insert(client);
     let mut response = next.run(request).await;
     // Do not add the ticket to a cacheable response: a shared cache could serve it to other users.
     let has = |name| response.headers().contains_key(name);
-    if let Some(renewed) = renewed.filter(|_| !has(SET_COOKIE) && !has(CACHE_CONTROL)) {
-        response.headers_mut().append(SET_COOKIE, session_cookie(&renewed));
+    let renewed = renewed.filter(|_| !has(SET_COOKIE) && !has(CACHE_CONTROL));
+    if let Some(renewed) = &renewed {
+        response.headers_mut().append(SET_COOKIE, session_cookie(renewed));
+    }
+    // Behind a load balancer, a renewal must not leave a cookie for each node.
+    if renewed.is_none() || has_node_session {
+        copy_session_cookie(response.headers_mut(), &node_cookie);
     }
     response
+}
+
+/// Returns the name of this node's own session cookie.
+///
+/// Browsers share cookies among all ports of a host, so nodes that are opened through SSH tunnels
+/// overwrite each other's [`COOKIE_NAME`]. That cookie is still needed for nodes behind one load
+/// balancer, which share a session.
+fn node_cookie_name(sign_in: &SignIn) -> String {
+    format!("{COOKIE_NAME}-{}", sign_in.rights().policy().me.short())
+}
+
+/// If a response sets or deletes the session cookie, does the same for the cookie `name`.
+fn copy_session_cookie(headers: &mut HeaderMap, name: &str) {
+    let cookies = headers.get_all(SET_COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+    let rest = cookies
+        .filter_map(|cookie| cookie.strip_prefix(COOKIE_NAME)?.strip_prefix('='))
+        .next_back();
+    if let Some(Ok(copy)) = rest.map(|rest| HeaderValue::try_from(format!("{name}={rest}"))) {
+        headers.append(SET_COOKIE, copy);
+    }
 }
 
 fn authenticate(
     sign_in: &SignIn,
     address: IpAddr,
     headers: &HeaderMap,
+    node_cookie: &str,
 ) -> (RequestContext, Option<IssuedTicket>) {
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let from = ClientInfo { address, browser: text(USER_AGENT).map(str::to_owned) };
     let refused = |why: SignInError| Err(UnauthenticatedReason::Refused(why));
-    // A bearer token takes precedence over a cookie.
-    if let Some(token) = text(AUTHORIZATION).and_then(bearer_token) {
+    let mut tickets = [node_cookie, COOKIE_NAME]
+        .into_iter()
+        .filter_map(|name| cookie_value(headers, name))
+        .peekable();
+    // A peerage token takes precedence over a cookie. Any other may be a proxy's own, and only
+    // serves to explain the refusal if there is no cookie.
+    let tokens = || {
+        headers.get_all(AUTHORIZATION).into_iter().filter_map(|it| bearer_token(it.to_str().ok()?))
+    };
+    let token = tokens().find(|token| token.starts_with(TOKEN_PREFIX));
+    if let Some(token) = token.or_else(|| tokens().next().filter(|_| tickets.peek().is_none())) {
         let who = sign_in.by_token(token).map(Arc::new).or_else(refused);
         return (RequestContext { who, from: Some(from), ticket: None }, None);
     }
-    let Some(ticket) = session_ticket(headers) else {
-        return (
-            RequestContext {
-                who: Err(UnauthenticatedReason::Silent),
-                from: Some(from),
-                ticket: None,
-            },
-            None,
-        );
-    };
     // Event streams and automatic refreshes do not count as user activity.
     let follows = text(ACCEPT).is_some_and(|accept| accept.contains("text/event-stream"));
     let is_active = !follows && !headers.contains_key(REFRESH);
-    match sign_in.by_ticket(ticket, &from, is_active) {
-        Ok(recognised) => {
-            let who = Ok(Arc::new(recognised.caller));
-            (
-                RequestContext { who, from: Some(from), ticket: Some(ticket.into()) },
-                recognised.renewed,
-            )
-        }
-        Err(error) => {
-            let who = refused(SignInError::Ticket(error));
-            (RequestContext { who, from: Some(from), ticket: None }, None)
+    let mut first_error = None;
+    for ticket in tickets {
+        match sign_in.by_ticket(ticket, &from, is_active) {
+            Ok(recognised) => {
+                let (who, ticket) = (Ok(Arc::new(recognised.caller)), Some(ticket.into()));
+                return (RequestContext { who, from: Some(from), ticket }, recognised.renewed);
+            }
+            Err(error) => drop(first_error.get_or_insert(SignInError::Ticket(error))),
         }
     }
+    let who = first_error.map_or(Err(UnauthenticatedReason::Silent), refused);
+    (RequestContext { who, from: Some(from), ticket: None }, None)
 }
 
 fn bearer_token(authorization: &str) -> Option<&str> {
@@ -100,15 +128,14 @@ fn bearer_token(authorization: &str) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-fn session_ticket(headers: &HeaderMap) -> Option<&str> {
-    cookie_value(headers, COOKIE_NAME)
-}
-
 /// Returns the value of the cookie named `cookie_name`.
 pub fn cookie_value<'h>(headers: &'h HeaderMap, cookie_name: &str) -> Option<&'h str> {
-    let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-    let mut pairs =
-        cookies.flat_map(|line| line.split(';')).filter_map(|pair| pair.split_once('='));
+    // Split before decoding: another program's cookie on the same host need not be ASCII.
+    let cookies = headers
+        .get_all(COOKIE)
+        .into_iter()
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let mut pairs = cookies.filter_map(|pair| str::from_utf8(pair).ok()?.split_once('='));
     pairs.find(|(name, _)| name.trim() == cookie_name).map(|(_, value)| value.trim())
 }
 
@@ -133,7 +160,7 @@ mod tests {
     fn ticket_is_found_among_other_cookies() {
         let mut headers = HeaderMap::new();
         headers.append(COOKIE, HeaderValue::from_static("a=1; __Host-peerage=abc; b=2"));
-        assert_eq!(session_ticket(&headers), Some("abc"));
+        assert_eq!(cookie_value(&headers, COOKIE_NAME), Some("abc"));
         assert_eq!(bearer_token("bearer peerage_x"), Some("peerage_x"));
         assert_eq!(bearer_token("Basic x"), None);
     }

@@ -8,7 +8,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, REFERRER_POLICY,
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue, REFERRER_POLICY,
     X_CONTENT_TYPE_OPTIONS,
 };
 use axum::middleware::{Next, from_fn};
@@ -66,5 +66,9 @@ async fn add_security_headers(request: Request, next: Next) -> Response {
     }
     // Responses are specific to the signed-in user, so forbid caching by default.
     headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    // nginx would otherwise hold back the events of a stream until its buffer is full.
+    if headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream")) {
+        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    }
     response
 }

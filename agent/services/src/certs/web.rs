@@ -361,7 +361,8 @@ fn build_tls_config(pairs: Vec<DerChainAndKey>) -> Result<ActiveCertificate, Cer
         all.push((leaf.names, Arc::new(CertifiedKey::from_der(chain, key, &provider)?)));
     }
     let mut config = ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13])?
+        // TLS 1.2 is for reverse proxies: nginx before 1.23.4 offers nothing newer to its upstreams.
+        .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(SniResolver(all)));
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
