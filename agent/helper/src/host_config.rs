@@ -59,15 +59,14 @@ impl SectionTarget {
     /// Writes these texts to the host, replacing whatever was written before. Returns whether
     /// anything changed.
     pub(super) fn write_texts(&self, texts: &[Text]) -> io::Result<bool> {
-        let chosen = match &self.form {
-            Some(form) => texts.iter().find(|text| text.name == *form),
-            None => texts.first(),
-        };
-        if chosen.is_none() && !texts.is_empty() {
-            let forms: Vec<_> = texts.iter().map(|text| text.name.as_str()).collect();
+        let mut forms: Vec<_> = texts.iter().map(Text::document_name).collect();
+        forms.dedup();
+        let form = self.form.as_ref().or(forms.first());
+        if form.is_some_and(|form| !forms.contains(form)) && !texts.is_empty() {
             return Err(io::Error::other(format!("`form` must be one of {}", forms.join(", "))));
         }
-        let text = chosen.map_or("", |text| text.text.as_str());
+        let chosen = texts.iter().filter(|text| Some(&text.document_name()) == form);
+        let text = &*chosen.map(|text| text.text.as_str()).collect::<String>();
         match (&self.file, &self.block, &self.folder) {
             // The target of a symlink is emptied instead, so that the link does not dangle.
             (Some(file), _, _) if text.is_empty() && !file.is_symlink() => remove_if_exists(file),

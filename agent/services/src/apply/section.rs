@@ -1,7 +1,7 @@
 //! Applies the sections that root can enable on a host: names, host keys, addresses, time servers
 //! and trusted CAs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_cluster::roster::{HostKey, member_path};
 use peerage_crdt::{Actor, Path, Replica};
@@ -40,24 +40,27 @@ pub(super) async fn apply_section(
     let (roster, node) = (context.membership.roster(), context.membership.me);
     let members = roster.clone();
     let look = move |replica: &Replica| {
-        let (mut latest, mut fields) = (None, BTreeMap::new());
+        let (mut latest, mut fields, mut legacy) = (None, BTreeMap::new(), BTreeSet::new());
         let own = replica.stored_documents(kind.section());
         for (path, document) in own.filter(|(path, _)| section_contains(kind, path)) {
             latest = latest.max(document.stamp());
+            if document.stamp().is_some_and(|stamp| stamp.dot.writer.is_legacy()) {
+                legacy.insert(path.to_string());
+            }
             let own = effective_fields_for_node(path, document, &roster, &node)
                 .filter(|_| document.exists());
             fields.extend(own.map(|own| (path.to_string(), own)));
         }
-        (latest, fields)
+        (latest, fields, legacy)
     };
-    let (latest, documents) =
+    let (latest, documents, legacy) =
         query_replica(&context.membership, look).await.ok_or("the agent is stopping")?;
     let last: Option<String> = context.checkpoints.load(checkpoint_key).await;
     if documents.get(kind.section()).is_some_and(BTreeMap::is_empty) {
         let unfit = "its document does not fit its section, so the host stays as it is";
         return if last.is_some() { Err(unfit.to_owned()) } else { Ok(ConsumerStatus::Off(None)) };
     }
-    let texts = kind.render_files(&documents, &members);
+    let texts = kind.render_files_keeping_v0_1(&documents, &members, &legacy);
     let Some(texts) = texts.filter(|texts| last.is_some() || !texts.is_empty()) else {
         return Ok(ConsumerStatus::Off(None));
     };

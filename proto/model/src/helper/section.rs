@@ -59,6 +59,17 @@ impl HostConfigKind {
         documents: &BTreeMap<String, Fields>,
         roster: &Roster,
     ) -> Option<Vec<Text>> {
+        self.render_files_keeping_v0_1(documents, roster, &BTreeSet::new())
+    }
+
+    /// Like [`render_files`](Self::render_files), but renders the documents in `written_by_v0_1` as
+    /// that version did, so that an upgrade alone does not change the host.
+    pub fn render_files_keeping_v0_1(
+        self,
+        documents: &BTreeMap<String, Fields>,
+        roster: &Roster,
+        written_by_v0_1: &BTreeSet<String>,
+    ) -> Option<Vec<Text>> {
         let text = |name: &str, text: String| Text { name: name.to_owned(), text };
         let only = documents.get(self.section());
         let with =
@@ -81,22 +92,50 @@ impl HostConfigKind {
             }
             Self::Time => only.map_or(Vec::new(), |fields| {
                 vec![
-                    text("timesyncd", render_timesyncd(fields)),
+                    text("timesyncd", render_timesyncd(fields, written_by_v0_1.contains("time"))),
                     text("chrony", render_chrony(fields)),
                 ]
             }),
             Self::Trust => documents
                 .iter()
                 .filter_map(|(path, fields)| {
-                    let id = path.strip_prefix("trust/")?;
-                    Some(text(
-                        &format!("{id}.crt"),
-                        fields.get("certificates")?.as_str()?.to_owned(),
-                    ))
+                    let (id, pem) =
+                        (path.strip_prefix("trust/")?, fields.get("certificates")?.as_str()?);
+                    Some(match written_by_v0_1.contains(path) {
+                        true => vec![text(&format!("{id}.crt"), pem.to_owned())],
+                        false => render_certificates(id, pem),
+                    })
                 })
+                .flatten()
                 .collect(),
         })
     }
+}
+
+impl Text {
+    /// Returns the name without the hash of a certificate, so that all certificates of a document
+    /// under `trust/` have the name `ID.crt`.
+    pub fn document_name(&self) -> String {
+        let is_hash =
+            |text: &str| text.len() == 16 && text.bytes().all(|it| it.is_ascii_hexdigit());
+        match self.name.strip_suffix(".crt").and_then(|stem| stem.rsplit_once('.')) {
+            Some((id, hash)) if is_hash(hash) => format!("{id}.crt"),
+            _ => self.name.clone(),
+        }
+    }
+}
+
+/// Renders one file for each certificate, named by its content. `openssl rehash` skips a file with
+/// several certificates, and `update-ca-certificates` runs it only when a name is new.
+fn render_certificates(id: &str, pem: &str) -> Vec<Text> {
+    const END: &str = "-----END CERTIFICATE-----";
+    let blocks = pem.split_inclusive(END).filter(|block| block.ends_with(END));
+    let blocks = blocks.filter_map(|block| Some(&block[block.rfind("-----BEGIN")?..]));
+    let file = |block: &str| {
+        let text: String = block.lines().flat_map(|line| [line.trim(), "\n"]).collect();
+        Text { name: format!("{id}.{:016x}.crt", crate::certs::digest(&text)), text }
+    };
+    blocks.map(file).collect()
 }
 
 /// Renders lines for `/etc/hosts` (hosts(5)): each member with its preferred addresses, and the
@@ -167,13 +206,22 @@ fn valid_ntp_servers<'a>(fields: &'a Fields, list: &str) -> Vec<&'a str> {
         .collect()
 }
 
-/// Renders a timesyncd.conf(5) file.
-fn render_timesyncd(fields: &Fields) -> String {
+/// Renders a timesyncd.conf(5) file, or nothing if there are no servers.
+///
+/// timesyncd tries the entries of `NTP=` in turn. It uses `FallbackNTP=` only if it knows no other
+/// server, and an empty assignment discards the servers of other files.
+fn render_timesyncd(fields: &Fields, as_v0_1: bool) -> String {
     let (ntp, fallback) = (
         valid_ntp_servers(fields, "servers").join(" "),
         valid_ntp_servers(fields, "fallback").join(" "),
     );
-    format!("[Time]\nNTP={ntp}\nFallbackNTP={fallback}\n")
+    match (ntp.is_empty(), fallback.is_empty()) {
+        _ if as_v0_1 => format!("[Time]\nNTP={ntp}\nFallbackNTP={fallback}\n"),
+        (true, true) => String::new(),
+        (true, false) => format!("[Time]\nFallbackNTP={fallback}\n"),
+        (false, true) => format!("[Time]\nNTP={ntp}\n"),
+        (false, false) => format!("[Time]\nNTP={ntp} {fallback}\n"),
+    }
 }
 
 /// Renders a sources file for chrony (chrony.conf(5)).
@@ -201,10 +249,40 @@ mod tests {
             json!({"servers": ["ntp.example.org", "a b", "10.0.0.1"], "fallback": ["b.example"]}),
         );
         assert_eq!(
-            render_timesyncd(&time),
-            "[Time]\nNTP=ntp.example.org 10.0.0.1\nFallbackNTP=b.example\n"
+            render_timesyncd(&time, false),
+            "[Time]\nNTP=ntp.example.org 10.0.0.1 b.example\n"
         );
         let sources = "server ntp.example.org iburst prefer\nserver 10.0.0.1 iburst prefer\nserver b.example iburst\n";
         assert_eq!(render_chrony(&time), sources);
+    }
+
+    fn render(kind: HostConfigKind, path: &str, fields: Value, is_legacy: bool) -> Vec<Text> {
+        let documents = [(path.to_owned(), serde_json::from_value(fields).unwrap())].into();
+        let legacy = BTreeSet::from_iter(is_legacy.then(|| path.to_owned()));
+        kind.render_files_keeping_v0_1(&documents, &Roster::default(), &legacy).unwrap()
+    }
+
+    #[test]
+    fn time_zone_alone_leaves_the_ntp_servers_of_the_host() {
+        let text = |is_legacy| {
+            render(HostConfigKind::Time, "time", json!({"zone": "UTC"}), is_legacy).remove(0).text
+        };
+        assert_eq!(text(false), "");
+        assert_eq!(text(true), "[Time]\nNTP=\nFallbackNTP=\n");
+    }
+
+    #[test]
+    fn each_trusted_certificate_gets_a_file_named_by_its_content() {
+        let pem =
+            |body| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
+        let files = |bundle: String, is_legacy| {
+            render(HostConfigKind::Trust, "trust/corp", json!({"certificates": bundle}), is_legacy)
+        };
+        let both = files(format!("# root\n{}{}", pem("AA=="), pem("AQ==")), false);
+        assert_eq!([&both[0].text, &both[1].text], [&pem("AA=="), &pem("AQ==")]);
+        assert_ne!(both[0].name, both[1].name);
+        assert_eq!(files(pem("AQ=="), false), both[1..]);
+        assert_eq!(both[1].document_name(), "corp.crt");
+        assert_eq!(files(pem("AQ=="), true)[0].name, "corp.crt");
     }
 }
