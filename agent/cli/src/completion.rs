@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::CommandFactory;
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate};
-use peerage_api::certs::{DIRECTORIES, ListAccounts, ListCerts, ListPlugins};
+use peerage_api::certs::{ListAccounts, ListCerts, ListPlugins, open_directories};
 use peerage_api::members::ListMembers;
 use peerage_api::schema::ListSections;
 use peerage_api::settings::{GetDocument, ListDocuments};
@@ -125,7 +125,7 @@ pub(super) fn issuer_completer() -> ArgValueCompleter {
 
 /// Completes the names of well-known CAs.
 pub(super) fn acme_directory_completer() -> ArgValueCompleter {
-    name_completer(|| Some(DIRECTORIES.map(|(name, _)| name.to_owned()).into()))
+    name_completer(|| Some(open_directories().map(str::to_owned).collect()))
 }
 
 fn account_names() -> Option<Vec<String>> {

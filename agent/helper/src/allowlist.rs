@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use peerage_engines::EngineSite;
+use peerage_model::certs::DnsProvider;
 use peerage_model::guests::Source;
 use peerage_model::helper::HostConfigKind;
 use serde::Deserialize;
@@ -202,8 +203,10 @@ impl Allowlist {
     pub(super) fn find_dns_hook(&self, name: &str) -> Result<&DnsHook, String> {
         self.hooks.get(name).ok_or_else(|| {
             format!(
-                "this node allows no DNS hook {name}: root can list it in {} as [dns.{name}]",
-                self.source.display()
+                "this node allows no DNS hook {name}: root can list it in {} as [dns.{name}]; the \
+                 built-in providers are {}",
+                self.source.display(),
+                DnsProvider::ALL.map(DnsProvider::name).join(", ")
             )
         })
     }

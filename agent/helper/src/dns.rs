@@ -10,6 +10,7 @@ use serde::Deserialize;
 use tracing::info;
 
 use super::exec::{Command, RunOptions, run_command};
+use super::mask::SecretMask;
 
 /// The script that loads an acme.sh DNS provider.
 const DNSAPI: &str = include_str!("dnsapi.sh");
@@ -109,10 +110,19 @@ impl DnsHook {
             scratch.map_err(|error| format!("{name} has no temporary directory: {error}"))?;
         let Some(argv) = self.command_line(change, scratch.path()) else { return Ok(false) };
         let has_secrets = !change.environment.is_empty();
+        let mask = has_secrets.then(|| SecretMask::new(change.environment.values()));
         let environment = self.hook_environment(change);
-        let with = RunOptions { environment: &environment, has_secrets, ..RunOptions::default() };
-        let hidden =
-            if has_secrets { "; its output is hidden, since it was given secrets" } else { "" };
+        let with = RunOptions {
+            environment: &environment,
+            has_secrets,
+            mask: mask.as_ref(),
+            ..RunOptions::default()
+        };
+        let hidden = if has_secrets {
+            "; its output is in the helper's journal on that node, with the secrets masked"
+        } else {
+            ""
+        };
         let command = Command { run: argv, timeout: self.timeout };
         run_command(&name, &command, with).await.map_err(|why| why + hidden)?;
         let done = if change.is_added { "added" } else { "removed" };

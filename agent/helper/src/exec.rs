@@ -14,6 +14,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use super::mask::SecretMask;
+
 /// Default command timeout, in seconds.
 const TIMEOUT_SECONDS: u64 = 60;
 
@@ -32,6 +34,9 @@ const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Maximum length of a log line, in bytes. Longer lines are split.
 const LINE_MAX: u64 = 500;
+
+/// Maximum length of a line that is masked and logged, in bytes.
+const MASKED_LINE_MAX: u64 = 16 * 1024;
 
 /// Maximum output in an error, in bytes, and what follows it if there was more.
 const OUTPUT_BYTES_MAX: usize = 8 * 1024;
@@ -64,6 +69,8 @@ pub(super) struct RunOptions<'a> {
     pub(super) environment: &'a [(&'a str, &'a str)],
     /// Whether the output can contain secrets, which must not appear in logs or messages.
     pub(super) has_secrets: bool,
+    /// With this, the output is logged with its secrets masked. It is still not returned.
+    pub(super) mask: Option<&'a SecretMask>,
     /// Whether the output is returned to the caller as one line instead of being logged.
     pub(super) is_quiet: bool,
     /// Whether an error includes all of the output, and not only its last line.
@@ -87,13 +94,16 @@ pub(super) async fn run_command(
         .map_err(|error| failed(&format_args!("cannot be started ({}): {error}", argv[0])))?;
     let (printed, last) = watch::channel(String::new());
     let logged_as = (!options.is_quiet).then(|| name.to_owned());
-    let printing = tokio::spawn(capture_output(
-        logged_as,
-        output,
-        printed,
-        !options.has_secrets,
-        options.reports_all_output,
-    ));
+    let printing = match options.mask {
+        Some(mask) => tokio::spawn(log_masked_output(name.to_owned(), output, mask.clone())),
+        None => tokio::spawn(capture_output(
+            logged_as,
+            output,
+            printed,
+            !options.has_secrets,
+            options.reports_all_output,
+        )),
+    };
     let (id, stdin) = (child.id(), child.stdin.take());
     let ended =
         timeout(command.timeout(), write_stdin_and_wait(&mut child, stdin, options.input)).await;
@@ -169,6 +179,24 @@ async fn terminate_process_group(child: &mut Child, id: Option<u32>) {
     // cyclically, so its id has not been reused yet.
     let _ = kill_process_group(group, Signal::KILL);
     let _ = child.wait().await;
+}
+
+/// Logs a command's output with its secrets masked. An overlong line is left out, because a secret
+/// would escape the mask where the line is split.
+async fn log_masked_output(name: String, output: pipe::Receiver, mask: SecretMask) {
+    let (mut lines, mut line, mut is_rest) = (BufReader::new(output), Vec::new(), false);
+    while let Ok(read @ 1..) = (&mut lines).take(MASKED_LINE_MAX).read_until(b'\n', &mut line).await
+    {
+        let is_split = read as u64 == MASKED_LINE_MAX && !line.ends_with(b"\n");
+        match String::from_utf8_lossy(&line).trim() {
+            _ if is_rest => {}
+            _ if is_split => info!("{name}: (a line that is too long to show)"),
+            "" => {}
+            text => info!("{name}: {}", mask.apply(text)),
+        }
+        is_rest = is_split;
+        line.clear();
+    }
 }
 
 /// Reads a command's output unless it is secret. With a `name`, logs each line and keeps the last

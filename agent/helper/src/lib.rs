@@ -20,6 +20,7 @@ mod guests;
 mod host_config;
 mod install;
 mod listen;
+mod mask;
 mod mount;
 mod nofollow;
 mod probe;

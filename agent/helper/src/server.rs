@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use futures_util::FutureExt as _;
 use peerage_engines::EngineSite;
+use peerage_model::certs::DnsProvider;
 use peerage_model::guests::Source;
 use peerage_model::helper::{
     FileAttributes, FilesOutcome, FilesRequest, GeneratedFile, HelperResponse, NewFile,
@@ -322,7 +323,13 @@ impl HelperServer {
                 .await?
             }
             Request::Dns(change) => {
-                let hook = allowlist.find_dns_hook(&change.hook)?;
+                let hook = match allowlist.find_dns_hook(&change.hook) {
+                    // The agent then uses its built-in provider.
+                    Err(_) if DnsProvider::from_name(&change.hook).is_some() => {
+                        return Ok(HelperResponse::Off);
+                    }
+                    hook => hook?,
+                };
                 // Serialize calls of a hook. Many hooks read and rewrite a whole record or zone, so
                 // concurrent calls would lose a value.
                 let _lock = self.lock_resource(format!("dns {}", change.hook)).await;

@@ -9,7 +9,7 @@ use peerage_model::certs::Spec;
 use peerage_model::helper::{HostConfigKind, Storage};
 use peerage_model::metrics::{self, Payload, Report};
 use peerage_model::notify::{
-    EventId, Matcher, Notification, NotificationMessage, Severity, Target,
+    ChatTarget, EventId, Matcher, Notification, NotificationMessage, Severity, Target,
 };
 use peerage_model::settings::{
     Kind, Rule, SECTIONS, Section, Type, deserialize_document, new_violations, normalize_fields,
@@ -115,6 +115,9 @@ fn apply(section: &str, path: &str, fields: &Fields) -> Result<(), String> {
         "notify" if type_name == "matcher" => {
             deserialize_document::<Matcher>(path, fields.clone())?.checked().map(drop)
         }
+        "notify" if ChatTarget::TYPES.contains(&type_name) => build_request(
+            &deserialize_document::<ChatTarget>(path, fields.clone())?.request(&message()),
+        ),
         "notify" => prepare_notification(deserialize_document(path, fields.clone())?),
         "metrics" => {
             let report = Report {
@@ -161,7 +164,7 @@ fn apply(section: &str, path: &str, fields: &Fields) -> Result<(), String> {
     }
 }
 
-fn prepare_notification(target: Target) -> Result<(), String> {
+fn message() -> NotificationMessage {
     let (kind, node, path, message) =
         ("down".into(), "a".into(), String::new(), "a is down".into());
     let notification = Notification {
@@ -173,8 +176,11 @@ fn prepare_notification(target: Target) -> Result<(), String> {
         path,
         message,
     };
-    let message =
-        NotificationMessage { datacenter: "dc".into(), witness: "b".into(), notification };
+    NotificationMessage { datacenter: "dc".into(), witness: "b".into(), notification }
+}
+
+fn prepare_notification(target: Target) -> Result<(), String> {
+    let message = message();
     match target {
         Target::Sendmail(mail) => compose(&mail, &[message]).map(drop),
         Target::Smtp(smtp) => compose(&smtp.mail, &[message]).map(drop),

@@ -8,6 +8,7 @@ mod approval;
 pub mod certs;
 pub mod challenges;
 mod compat;
+mod dns_providers;
 pub mod egress;
 #[cfg(test)]
 mod field_tests;

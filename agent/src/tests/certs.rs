@@ -314,3 +314,38 @@ fn write_cert_files(folder: &Path, chain_file: &str, key_file: &str) {
 fn cert_names(certs: &Value) -> Vec<&str> {
     certs.as_array().unwrap().iter().map(|cert| cert["name"].as_str().unwrap()).collect()
 }
+
+#[tokio::test]
+async fn provider_form_asks_for_its_own_credentials_and_stores_them_encrypted() {
+    let agent = Agent::start_with_cluster().await;
+    let headers =
+        ["content-type: application/x-www-form-urlencoded", &agent.sign_in_as_root().await];
+    let page = async |line: &str, body: &str| agent.request_https(line, &headers, body).await;
+    assert!(page("GET /acme/edit-plugin", "").await.body.contains("/acme/providers/ovh"));
+    let form = page("GET /acme/providers/cf", "").await.body;
+    assert!(
+        form.contains("name=\"CF_Token\" type=\"password\"") && !form.contains("OVH_AK"),
+        "{form}"
+    );
+    assert!(
+        page("POST /acme/providers/cf", "new=true&name=cf&CF_Token=")
+            .await
+            .body
+            .contains("needs more data")
+    );
+
+    assert_eq!(
+        page("POST /acme/providers/cf", "new=true&name=cf&CF_Token=+s3cret+&CF_Key=").await.status,
+        303
+    );
+
+    assert!(!page("GET /acme/plugins", "").await.body.contains("s3cret"));
+    let stored = agent.run_cli_ok("settings get acme/plugins/cf data --reveal --json").await.out;
+    assert!(stored.contains("\"s3cret\"") && !stored.contains("CF_Key"), "{stored}");
+    let new_cert = page("GET /edit-cert", "").await.body;
+    let (_, web) = new_cert.split_once("id=\"field-web\"").unwrap();
+    assert!(
+        web.split_once("</select>").unwrap().0.contains("value=\"true\" selected"),
+        "{web:.400}"
+    );
+}

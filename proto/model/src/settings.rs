@@ -12,6 +12,7 @@ mod destinations;
 mod format;
 mod normalize;
 mod pem;
+mod plugin_spelling;
 mod references;
 mod schema;
 mod sections;
@@ -31,6 +32,7 @@ pub use custom_schema::{
 };
 pub use format::Form;
 pub use normalize::normalize_fields;
+pub use plugin_spelling::is_provider_variable;
 #[expect(deprecated, reason = "it is a released item")]
 pub use references::secrets_given;
 pub use references::{Reference, map_node_refs, nodes, references};

@@ -13,7 +13,7 @@ use peerage_types::sealing::is_sealed;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::certs::{Issuer, Shape, Spec};
+use crate::certs::{Issuer, Shape, Spec, check_ca_is_open};
 use crate::helper::Storage;
 use crate::notify::{EVENT_KINDS, Matcher, Webhook};
 use crate::settings::{self, Condition, Fields, Section, TYPE, deserialize_document};
@@ -25,6 +25,7 @@ pub fn usability_problems(path: &str, fields: &Fields) -> Vec<String> {
     let mut problems = settings::unusable_values(section, fields);
     let type_name = fields.get(TYPE).and_then(|name| name.as_str()).unwrap_or_default();
     let verdict = match (section.name, type_name) {
+        ("acme/accounts", _) => text(fields, "directory").map_or(Ok(()), check_ca_is_open),
         ("certs", _) => parse(path, fields).map_or(Ok(()), |spec| check_certificate(&spec)),
         ("network", "subnet") => check_subnet(fields),
         ("notify", "matcher") => check_matcher(path, fields),

@@ -34,7 +34,8 @@ pub enum AccountCommand {
     Update {
         #[command(flatten)]
         account: AccountNameArg,
-        /// An email address at which the CA can contact you; may be repeated
+        /// An email address at which the CA can contact you; may be repeated. Let's Encrypt sends no
+        /// expiry warnings
         #[arg(long, value_name = "MAIL", required = true)]
         contact: Vec<String>,
     },
@@ -63,7 +64,7 @@ pub struct AccountNameArg {
 pub struct AddArgs {
     /// The account's name
     name: String,
-    /// The CA: letsencrypt, letsencrypt-staging, zerossl, google, buypass, or the URL of a directory
+    /// The CA: letsencrypt, letsencrypt-staging, zerossl, google, or the URL of a directory
     /// [default: letsencrypt]
     #[arg(long, value_name = "NAME|URL", add = acme_directory_completer())]
     directory: Option<String>,

@@ -1,8 +1,14 @@
 //! The `peerage acme plugin` commands, which manage ACME challenge plugins.
 
+use std::collections::BTreeMap;
+
 use clap::Subcommand;
-use peerage_api::certs::{AcmePlugin, ListPlugins, RemovePlugin, SetPlugin, TestPlugin};
+use peerage_api::certs::{
+    AcmePlugin, DnsProvider, ListPlugins, RemovePlugin, SetPlugin, TestPlugin,
+    check_provider_fields, is_provider_variable,
+};
 use peerage_api::{ApiError, ErrorCode};
+use serde_json::Value;
 
 use super::{print_json_or_message, show};
 use crate::completion::{plugin_completer, section_assignment_completer, section_type_completer};
@@ -21,7 +27,9 @@ pub enum PluginCommand {
         #[arg(add = plugin_completer())]
         name: String,
         /// The plugin type. For http-01 challenges: standalone, webroot or proxy. For dns-01
-        /// challenges: rfc2136, exec or dns
+        /// challenges: rfc2136, exec, dns, or one of the providers acme-dns, cloudflare, desec,
+        /// digitalocean, duckdns, gandi, hetzner, ovh, porkbun, powerdns and route53, whose
+        /// credentials are asked for
         #[arg(value_name = "TYPE", add = section_type_completer(SECTION))]
         kind: String,
         /// The plugin's fields, as listed by `peerage settings schema acme/plugins`; pass secrets
@@ -60,7 +68,11 @@ pub(super) async fn run_plugin_command(
             let mut fields =
                 read_assignments(&format!("{SECTION}/{name}"), fields, false, client, console)
                     .await?;
+            let provider = DnsProvider::from_name(&kind);
             fields.insert("type".to_owned(), kind.into());
+            if let Some(provider) = provider {
+                complete_credentials(provider, &name, &mut fields, client, console).await?;
+            }
             let message = format!(
                 "the plugin {name} is set: `peerage acme plugin test {name} DOMAIN` tries it"
             );
@@ -83,6 +95,38 @@ pub(super) async fn run_plugin_command(
             )
         }
     }
+}
+
+/// Asks for the credentials of a new plugin if `fields` has none, and checks them.
+async fn complete_credentials(
+    provider: DnsProvider,
+    name: &str,
+    fields: &mut BTreeMap<String, Value>,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    if !fields.keys().any(|field| field == "data" || is_provider_variable(field)) {
+        let api = |plugin: &AcmePlugin| DnsProvider::from_name(plugin.fields.get("api")?.as_str()?);
+        if client
+            .call(&ListPlugins {})
+            .await?
+            .iter()
+            .any(|it| it.name == name && api(it) == Some(provider))
+        {
+            return Ok(());
+        }
+        // The first variable is the usual credential, even where there is an alternative to it.
+        let variables = provider.variables().iter().enumerate();
+        for (_, variable) in variables.filter(|(at, it)| *at == 0 || it.is_required) {
+            let question = format!("{} ({})", variable.label, variable.name);
+            let typed = console.prompt_secret(&question)?.filter(|it| !it.trim().is_empty());
+            fields.extend(typed.map(|it| (variable.name.to_owned(), it.trim().into())));
+        }
+    }
+    check_provider_fields(provider, fields.clone()).map_err(|error| {
+        let hint = "give each variable as NAME=VALUE, NAME=- or NAME=@FILE, or all as data=@FILE";
+        ApiError::new(ErrorCode::BadRequest, error).hint(hint).into()
+    })
 }
 
 fn print_plugins(plugins: &[AcmePlugin], console: &mut Console) -> CliResult {

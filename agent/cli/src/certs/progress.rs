@@ -68,12 +68,11 @@ pub(super) async fn wait_for_order(
     let (state, why) = state_and_reason(&cert, on);
     let mut message = format!("{name} is {}", state_name(state));
     if let (CertState::Valid, Some(until_ms)) = (cert.state, cert.until_ms) {
-        message += &format!(
-            " until {}, on {} of {} nodes",
-            format_time(until_ms),
-            cert.deployed,
-            cert.nodes
-        );
+        message += &format!(" until {}", format_time(until_ms));
+        message += &match cert.is_unused() {
+            true => "; it is issued, not in use: set web=true or a folder".to_owned(),
+            false => format!(", on {} of {} nodes", cert.deployed, cert.nodes),
+        };
     }
     message.extend(why.map(|why| format!(": {why}")));
     let error = match state {

@@ -37,7 +37,11 @@ pub(super) fn print_certs(certs: &[Cert], console: &mut Console) -> CliResult {
             cert.name.as_str(),
             &state_name(cert.state),
             or_unknown(cert.until_ms.map(format_time).as_deref()),
-            &format!("{}/{}", cert.deployed, cert.nodes),
+            &if cert.is_unused() {
+                "issued, not in use".to_owned()
+            } else {
+                format!("{}/{}", cert.deployed, cert.nodes)
+            },
             or_unknown(issuer.as_deref()),
             or_unknown(names.as_deref()),
             cert.why.as_deref().unwrap_or_default(),

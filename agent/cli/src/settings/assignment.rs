@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use peerage_api::apply::APPLY_BYTES_MAX;
+use peerage_api::certs::{API_URL, DnsProvider, PLUGINS, is_provider_variable};
 use peerage_api::schema::{ListSections, is_text_field};
 use peerage_api::settings::GetDocument;
 use peerage_api::{ApiError, ErrorCode, is_sealed, values};
@@ -93,13 +94,15 @@ pub(crate) async fn read_assignments(
     let mut stdin_is_read = false;
     let secrets = secret_fields(path, client).await;
     for Assignment { field, source } in fields {
-        let is_secret = are_secret || secrets.contains(&field);
+        let is_variable = path.starts_with(PLUGINS) && is_provider_variable(&field);
+        let is_secret =
+            are_secret || secrets.contains(&field) || (is_variable && !is_public_variable(&field));
         let value = match source {
             AssignmentSource::Literal(text) => {
                 if is_secret {
                     warn_of_secret_argument(&field, console);
                 }
-                parse_literal(path, &field, &text)?
+                if is_variable { text.into() } else { parse_literal(path, &field, &text)? }
             }
             AssignmentSource::File(file) if is_standard_stream(&file) => {
                 if is_secret && console.can_prompt() {
@@ -119,6 +122,12 @@ pub(crate) async fn read_assignments(
         }
     }
     Ok(set)
+}
+
+/// Returns whether a variable of a DNS provider is known not to be a secret, such as a zone's ID.
+fn is_public_variable(name: &str) -> bool {
+    let mut known = DnsProvider::ALL.into_iter().flat_map(DnsProvider::variables);
+    name == API_URL || known.any(|variable| variable.name == name && !variable.is_secret)
 }
 
 /// Returns the secret fields of a document: those that its section defines as secret, and those

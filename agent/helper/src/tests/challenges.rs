@@ -96,7 +96,7 @@ async fn hook_gets_only_allowed_variables_and_leaks_no_secret() {
         (DnsChange { environment: unlisted, ..dns_change() }, "no variable BASH_ENV"),
         (DnsChange { fqdn: "$(id)".into(), ..dns_change() }, "only domains"),
         (DnsChange { environment: [].into(), ..dns_change() }, "denied"),
-        (dns_change(), "output is hidden"),
+        (dns_change(), "output is in the helper's journal"),
     ] {
         assert_refused(host.request_dns_change(change).await, expected);
     }

@@ -3,6 +3,7 @@
 
 use peerage_api::approvals::{ApproveDestination, ListPendingApprovals, PendingApproval};
 use peerage_api::settings::WriteOutcome;
+use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Path, Replica, WriteError};
 use peerage_model::access::{Area, Caller, Resource, Verb};
 use peerage_model::approval::Pending;
@@ -64,6 +65,10 @@ impl Serve<ApproveDestination> for Agent {
             for secret in &pending.secrets {
                 let right = Verb::audit(Area::Secrets).on(Resource::Setting(secret.source(&path)));
                 authorize(&visibility.policy, &visibility.caller, right)?;
+                if secret.is_subtree() && !visibility.can_read_secrets_below(secret.source(&path)) {
+                    let message = format!("you may not read all of {secret}");
+                    return Err(ApiError::new(ErrorCode::Forbidden, message));
+                }
             }
             // For a certificate, also request an immediate retry. A deployment that failed for lack
             // of approval would otherwise wait for its backoff.

@@ -192,6 +192,9 @@ fn denied_error(error: &DeniedError, visibility: &VisibilityFilter) -> ApiError 
     let hint = match secret {
         Secret::Field(field) => format!("set {field} again in the same write, or ask for {right}"),
         Secret::ImportedKey(_) => format!("import the certificate again, or ask for {right}"),
+        Secret::Proxied(_) => {
+            format!("a proxy sees the secrets in plain-HTTP requests: ask for {right}")
+        }
         _ => format!("every change to a template that uses secrets takes {right}"),
     };
     ApiError::new(ErrorCode::Forbidden, error.to_string()).hint(hint)

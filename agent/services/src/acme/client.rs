@@ -1,6 +1,6 @@
 //! The HTTP layer of the ACME client: directory, nonces, retries and timeouts.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Response;
@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::{AccountKey, AcmeError};
 use crate::egress::Session;
+use crate::egress::http::retry_after;
 
 /// Timeout for one response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -144,10 +145,7 @@ impl AcmeResponse {
     }
 
     pub(super) fn retry_after(&self) -> Option<Duration> {
-        let text = self.header("retry-after")?;
-        let by_date =
-            || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
-        Some(text.parse().map(Duration::from_secs).ok().or_else(by_date)?.min(RETRY_AFTER_MAX))
+        Some(retry_after(self.0.headers())?.min(RETRY_AFTER_MAX))
     }
 
     fn header(&self, name: &str) -> Option<&str> {

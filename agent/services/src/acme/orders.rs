@@ -21,6 +21,12 @@ const POLL: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_sec
 /// Timeout for the CA to complete one step. A later attempt resumes the order.
 const PROCESSING_TIMEOUT: Duration = Duration::from_secs(180);
 
+/// Time that an order stays pending before its challenges are fetched to look for errors.
+const ERROR_CHECK_DELAY: Duration = Duration::from_secs(2);
+
+/// How long a challenge that has an error but is still open gets to recover.
+const CHALLENGE_RETRY_TIME: Duration = Duration::from_secs(15);
+
 /// Maximum number of authorizations in an order.
 const AUTHORIZATIONS_MAX: usize = 128;
 
@@ -92,6 +98,12 @@ impl Authorization {
         self.identifier["value"].as_str().unwrap_or_default().trim_start_matches("*.")
     }
 
+    /// Describes the error of a challenge, if one has an error.
+    pub fn failure(&self) -> Option<String> {
+        let problem = self.challenges.iter().find_map(|it| it.error.as_ref())?;
+        Some(format!("the CA could not validate {}: {problem}", self.name()))
+    }
+
     /// Returns the name as ordered, including any wildcard prefix.
     pub fn name(&self) -> String {
         format!("{}{}", if self.wildcard { "*." } else { "" }, self.host())
@@ -139,17 +151,67 @@ impl Client {
     ) -> Result<Order, AcmeError> {
         let (begun, mut polls) = (Instant::now(), 0);
         while order.status == status {
-            let wait = POLL
-                .wait(polls)
-                .max(order.retry_after.unwrap_or_default())
-                .min(PROCESSING_TIMEOUT / 3);
-            if begun.elapsed() + wait > PROCESSING_TIMEOUT {
-                return Err(AcmeError::Unanswered("it still works on the order".to_owned()));
-            }
-            sleep(wait).await;
-            (order, polls) = (self.order(&order.url).await?, polls + 1);
+            (order, polls) = (self.poll_order(&order, begun, polls).await?, polls + 1);
         }
         Ok(order)
+    }
+
+    /// Waits until the CA has validated `offers` or the order has left `pending`.
+    ///
+    /// A CA may keep a challenge open after a failed validation, and only note the error in it (RFC
+    /// 8555, section 8.2). step-ca does so, and validates again only on request. If such an error
+    /// persists, the authorization is returned as the second value.
+    pub async fn wait_for_validation(
+        &mut self,
+        mut order: Order,
+        offers: &[OfferedChallenge],
+        are_last: bool,
+    ) -> Result<(Order, Option<Authorization>), AcmeError> {
+        let (begun, mut polls, mut first_error) = (Instant::now(), 0, None);
+        while order.status == Status::Pending {
+            order = self.poll_order(&order, begun, polls).await?;
+            polls += 1;
+            if order.status != Status::Pending || (are_last && begun.elapsed() < ERROR_CHECK_DELAY)
+            {
+                continue;
+            }
+            let mut open = self.authorizations(&order).await?;
+            for authorization in &mut open {
+                authorization
+                    .challenges
+                    .retain(|it| offers.iter().any(|offer| offer.url == it.url));
+            }
+            open.retain(|it| it.status == Status::Pending && !it.challenges.is_empty());
+            if open.is_empty() && !are_last {
+                break;
+            }
+            open.retain(|it| it.challenges[0].error.is_some());
+            if !open.is_empty()
+                && first_error.get_or_insert_with(Instant::now).elapsed() >= CHALLENGE_RETRY_TIME
+            {
+                return Ok((order, open.into_iter().next()));
+            }
+            for authorization in &open {
+                self.accept(&authorization.challenges[0]).await?;
+            }
+        }
+        Ok((order, None))
+    }
+
+    /// Waits for the next poll and fetches the order. `polls` is the number of polls since `begun`.
+    async fn poll_order(
+        &mut self,
+        order: &Order,
+        begun: Instant,
+        polls: u32,
+    ) -> Result<Order, AcmeError> {
+        let wait =
+            POLL.wait(polls).max(order.retry_after.unwrap_or_default()).min(PROCESSING_TIMEOUT / 3);
+        if begun.elapsed() + wait > PROCESSING_TIMEOUT {
+            return Err(AcmeError::Unanswered("it still works on the order".to_owned()));
+        }
+        sleep(wait).await;
+        self.order(&order.url).await
     }
 
     /// Fetches the authorizations of an order.

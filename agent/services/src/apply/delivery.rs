@@ -1,24 +1,33 @@
 //! Delivers notifications and metrics to the target that a document describes.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use peerage_api::apply_status::TestTarget;
-use peerage_crdt::Path;
+use peerage_crdt::{Path, Replica};
 use peerage_helper::HelperClient;
 use peerage_model::helper::Request;
 use peerage_model::metrics::{self, Payload, Report};
-use peerage_model::notify::{EventId, NotificationMessage, Target};
+use peerage_model::notify::{
+    ChatTarget, EventId, FailureKind, Mail, NotificationMessage, Pause, Target,
+};
+use peerage_model::settings::TYPE;
 use peerage_node::membership::Membership;
 use peerage_types::web_request::WebRequest;
-use tokio::time::timeout;
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::time::{Instant, timeout};
 
-use super::queue::read_decrypted;
-use crate::egress::{Egress, compose};
+use super::queue::{query_replica, read_decrypted};
+use crate::egress::{DeliveryError, Egress, RefusedRecipient, compose};
 
 /// Name of the allowlisted command that sends mail for `sendmail` targets.
 const SENDMAIL: &str = "sendmail";
+
+/// Maximum number of consecutive messages that a server may reject before an attempt ends.
+const REJECTIONS_MAX: usize = 8;
 
 /// A callback that collects this node's metrics.
 pub type MetricsSource = Arc<dyn Fn() -> BoxFuture<'static, Result<Report, String>> + Send + Sync>;
@@ -30,19 +39,49 @@ pub(super) struct TargetSender {
     pub(super) helper: HelperClient,
     pub(super) egress: Egress,
     pub(super) metrics_source: MetricsSource,
+    /// For each metric server that answered with `Retry-After`: when that time ends, and the answer.
+    pub(super) metrics_paused_until: Arc<Mutex<BTreeMap<Path, (Instant, String)>>>,
 }
 
 /// The result of delivering a batch of messages.
+#[derive(Default)]
 pub(super) struct DeliveryResult {
     /// The events that the target accepted.
     pub(super) sent: Vec<EventId>,
-    /// The delivery error, if the target did not accept all events.
-    pub(super) failure: Option<String>,
+    /// The events that the target rejected although it accepted a later one. They are not retried.
+    pub(super) rejected: Vec<EventId>,
+    /// The recipients that did not get a mail which others got.
+    pub(super) refused_recipients: Vec<RefusedRecipient>,
+    /// The error that ended the attempt.
+    pub(super) error: Option<DeliveryError>,
+}
+
+impl DeliveryResult {
+    /// Describes what did not arrive, if anything.
+    pub(super) fn failure(&self) -> Option<String> {
+        let mut problems = Vec::from_iter(self.error.iter().map(ToString::to_string));
+        problems.extend(self.refused_recipients.iter().map(ToString::to_string));
+        if !self.refused_recipients.is_empty() {
+            problems.push("the other recipients got the mail".to_owned());
+        }
+        if !self.rejected.is_empty() {
+            problems.push(format!(
+                "notifications whose content the server rejected were dropped: {}",
+                self.rejected.len()
+            ));
+        }
+        (!problems.is_empty()).then(|| problems.join("; "))
+    }
 }
 
 impl TargetSender {
-    /// Sends this node's current metrics.
+    /// Sends this node's current metrics, unless the server has asked for a pause.
     pub(super) async fn send_metrics(&self, to: &Path) -> Result<(), String> {
+        let pauses = || self.metrics_paused_until.lock().unwrap_or_else(PoisonError::into_inner);
+        pauses().retain(|_, (until, _)| *until > Instant::now());
+        if let Some((_, why)) = pauses().get(to) {
+            return Err(format!("{why}, and asked for a pause"));
+        }
         let target: metrics::Target = read_decrypted(&self.membership, to).await?;
         let (payload, host) = (target.payload(&(self.metrics_source)().await?), &target.server);
         with_timeout(target.timeout(), async {
@@ -51,42 +90,74 @@ impl TargetSender {
                     self.egress.send_packets(host, target.port, packets).await
                 }
                 Payload::Stream(text) => self.egress.send_text(host, target.port, text).await,
-                Payload::Request(request) => self.egress.send_request(request).await,
+                Payload::Request(request) => {
+                    self.egress.deliver_request(request).await.map_err(|error| {
+                        if let (FailureKind::RetryAfter(_), Some(pause)) =
+                            (error.kind, Pause::after("", error.kind, 0))
+                        {
+                            pauses().insert(
+                                to.clone(),
+                                (Instant::now() + pause.duration(), error.why.clone()),
+                            );
+                        }
+                        error.why
+                    })
+                }
             }
         })
         .await
     }
 
-    /// Delivers messages, either as one email or as one HTTP request each.
+    /// Delivers messages, either as one email or as one HTTP request each. With `only_to`, a mail
+    /// goes to that recipient alone, if the target still names it.
     pub(super) async fn deliver_notifications(
         &self,
         to: &Path,
         messages: &[NotificationMessage],
+        only_to: Option<&str>,
     ) -> DeliveryResult {
-        let mut sent = Vec::new();
-        let failure =
-            with_timeout(TestTarget::TIMEOUT, self.send_to_target(to, messages, &mut sent))
-                .await
-                .err();
-        DeliveryResult { sent, failure }
+        let mut result = DeliveryResult::default();
+        let sending = self.send_to_target(to, messages, only_to, &mut result);
+        result.error = with_timeout(TestTarget::TIMEOUT, sending).await.err();
+        result
     }
 
     async fn send_to_target(
         &self,
         to: &Path,
         messages: &[NotificationMessage],
-        sent: &mut Vec<EventId>,
-    ) -> Result<(), String> {
-        match read_decrypted(&self.membership, to).await? {
+        only_to: Option<&str>,
+        result: &mut DeliveryResult,
+    ) -> Result<(), DeliveryError> {
+        let mut fields: Value = read_decrypted(&self.membership, to).await?;
+        if let Some(address) = only_to {
+            let mut recipients = fields["mailto"].as_array().into_iter().flatten();
+            if !recipients.any(|it| it == address) {
+                return Ok(());
+            }
+            fields["mailto"] = Value::from_iter([address]);
+        }
+        // Discard serde's message, because it could quote a secret.
+        let invalid = |_| format!("{to} does not fit its section: see `peerage settings get {to}`");
+        if fields[TYPE].as_str().is_some_and(|name| ChatTarget::TYPES.contains(&name)) {
+            let to = ChatTarget::deserialize(fields).map_err(invalid)?;
+            return self.send_as_http_requests(messages, |one| Ok(to.request(one)), result).await;
+        }
+        match Target::deserialize(fields).map_err(invalid)? {
             Target::Gotify(to) => {
-                return self.send_as_http_requests(messages, |one| Ok(to.request(one)), sent).await;
+                return self
+                    .send_as_http_requests(messages, |one| Ok(to.request(one)), result)
+                    .await;
             }
             Target::Webhook(to) => {
-                return self.send_as_http_requests(messages, |one| to.request(one), sent).await;
+                return self.send_as_http_requests(messages, |one| to.request(one), result).await;
             }
-            Target::Smtp(to) => self.egress.send_mail(&to, &compose(&to.mail, messages)?).await?,
+            Target::Smtp(to) => {
+                let mail = compose(&self.with_default_sender(to.mail.clone()).await, messages)?;
+                result.refused_recipients = self.egress.deliver_mail(&to, &mail).await?;
+            }
             Target::Sendmail(mail) => {
-                let mail = compose(&mail, messages)?.formatted();
+                let mail = compose(&self.with_default_sender(mail).await, messages)?.formatted();
                 let input = String::from_utf8_lossy(&mail).replace("\r\n", "\n");
                 let command = SENDMAIL.to_owned();
                 self.helper
@@ -94,32 +165,55 @@ impl TargetSender {
                     .await?;
             }
         }
-        sent.extend(messages.iter().map(|message| message.notification.id));
+        result.sent.extend(messages.iter().map(|message| message.notification.id));
         Ok(())
     }
 
-    /// Sends one request per message. A rejected message does not block the later ones.
+    /// Fills in `email_from` of the cluster's options, unless the target has its own sender.
+    async fn with_default_sender(&self, mail: Mail) -> Mail {
+        let read = |replica: &Replica| {
+            let options = replica.document(&Path::setting("options").ok()?)?;
+            Some(options.value("email_from")?.as_str()?.to_owned())
+        };
+        let default = query_replica(&self.membership, read).await.flatten();
+        // Version 0.1 ignored the option, and may have stored one that is no valid address.
+        let default = default.filter(|address| address.parse::<lettre::Address>().is_ok());
+        Mail { from_address: mail.from_address.or(default), ..mail }
+    }
+
+    /// Sends one request per message, in order, and stops at the first failure. The exception is a
+    /// message whose content the server rejects: it must not block the later ones.
     async fn send_as_http_requests(
         &self,
         messages: &[NotificationMessage],
         request: impl Fn(&NotificationMessage) -> Result<WebRequest, String>,
-        sent: &mut Vec<EventId>,
-    ) -> Result<(), String> {
-        let mut outcome = Ok(());
+        result: &mut DeliveryResult,
+    ) -> Result<(), DeliveryError> {
+        let (mut outcome, mut rejected) = (Ok(()), Vec::new());
         for message in messages {
-            match self.egress.send_request(&request(message)?).await {
-                Ok(()) => sent.push(message.notification.id),
-                failed => outcome = failed,
+            outcome = self.egress.deliver_request(&request(message)?).await;
+            match &outcome {
+                Ok(()) => {
+                    result.rejected.append(&mut rejected);
+                    result.sent.push(message.notification.id);
+                }
+                Err(error)
+                    if error.kind == FailureKind::MessageRejected
+                        && rejected.len() < REJECTIONS_MAX =>
+                {
+                    rejected.push(message.notification.id);
+                }
+                Err(_) => break,
             }
         }
         outcome
     }
 }
 
-pub(super) async fn with_timeout(
+pub(super) async fn with_timeout<E: From<String>>(
     limit: Duration,
-    sending: impl Future<Output = Result<(), String>>,
-) -> Result<(), String> {
-    let late = |_| Err(format!("the server did not answer within {} s", limit.as_secs()));
+    sending: impl Future<Output = Result<(), E>>,
+) -> Result<(), E> {
+    let late = |_| Err(format!("the server did not answer within {} s", limit.as_secs()).into());
     timeout(limit, sending).await.unwrap_or_else(late)
 }

@@ -10,6 +10,7 @@ mod consumer;
 mod consumers;
 mod context;
 mod credentials;
+mod deferred_mail;
 mod delivery;
 mod file_group;
 mod folder;
@@ -132,9 +133,10 @@ impl Programs {
             (node.watch_membership(), Egress::default(), None);
         loop {
             let sender = memberships.borrow_and_update().clone().map(|membership| TargetSender {
+                egress: egress.for_cluster(membership.replica.clone()),
                 membership,
                 helper: self.helper.clone(),
-                egress: egress.clone(),
+                metrics_paused_until: Arc::default(),
                 metrics_source: metrics_source.clone(),
             });
             self.sender.send_replace(sender.clone());
@@ -190,7 +192,7 @@ impl Programs {
             witness,
             notification,
         };
-        sender.deliver_notifications(target, &[letter]).await.failure.map_or(Ok(()), Err)
+        sender.deliver_notifications(target, &[letter], None).await.failure().map_or(Ok(()), Err)
     }
 
     /// Returns the apply status of a document for each service that uses it. `stamp` identifies the

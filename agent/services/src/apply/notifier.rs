@@ -13,7 +13,7 @@ use peerage_crdt::{Path, Replica};
 use peerage_mesh::Message;
 use peerage_model::notify::EVENT_KINDS;
 use peerage_model::notify::{
-    Deduplicator, Dispatch, EventId, Notification, NotificationMessage, Outbox, Step,
+    Deduplicator, Dispatch, EventId, Notification, NotificationMessage, Outbox, Pause, Step,
     is_expected_in_maintenance, rank_senders,
 };
 use peerage_model::settings::applies_to_node;
@@ -28,6 +28,7 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::checkpoint::CheckpointStore;
+use super::deferred_mail::{Backlog, DeferredMail};
 use super::delivery::{DeliveryResult, TargetSender};
 use super::queue::query_replica;
 use super::routes::{Route, Routes, routes_to, target_name};
@@ -70,6 +71,29 @@ struct TargetQueue {
     last_attempt: Duration,
     /// The queued events that are saved on disk.
     saved: Vec<EventId>,
+    deferred: DeferredMail,
+}
+
+/// A finished delivery attempt.
+struct Attempt {
+    target: Path,
+    /// The one recipient, if this was a retry of deferred mail.
+    only_to: Option<String>,
+    batch: Backlog,
+    result: DeliveryResult,
+}
+
+impl Attempt {
+    async fn run(
+        sender: TargetSender,
+        target: Path,
+        only_to: Option<String>,
+        batch: Backlog,
+    ) -> Self {
+        let result =
+            sender.deliver_notifications(&target, &batch.messages, only_to.as_deref()).await;
+        Self { target, only_to, batch, result }
+    }
 }
 
 impl TargetQueue {
@@ -92,7 +116,7 @@ pub(super) struct Notifier {
     /// This node's event stream. Subscribed only while the settings contain a notification matcher.
     events: Option<mpsc::Receiver<FeedMessage<FeedEvent>>>,
     deduplicator: Deduplicator,
-    deliveries: JoinSet<(Path, DeliveryResult)>,
+    deliveries: JoinSet<Attempt>,
     buckets: BTreeMap<NodeId, TokenBucket>,
     next_save: Duration,
     drop_log: KeyedLogThrottle<()>,
@@ -137,12 +161,15 @@ impl Notifier {
             let offers = self
                 .queues
                 .values()
-                .filter_map(|queue| queue.outbox.deadline().or(queue.failure_expiry()));
+                .flat_map(|queue| {
+                    [queue.outbox.deadline().or(queue.failure_expiry()), queue.deferred.deadline()]
+                })
+                .flatten();
             let wait = offers.chain(saves).min().map(|at| at.saturating_sub(self.node.now().mono));
             tokio::select! {
                 () = changed.notified() => self.reload_routes(Some(self.node.events().latest())).await?,
                 Some(message) = inbox.recv() => self.on_message(&message),
-                Some(Ok((target, delivery))) = self.deliveries.join_next() => self.on_delivery(&target, delivery),
+                Some(Ok(attempt)) = self.deliveries.join_next() => self.on_delivery(attempt),
                 () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
                 next = recv_or_pend(&mut self.events) => match next? {
                     FeedMessage::Thing(event) => self.on_event(event).await,
@@ -162,7 +189,10 @@ impl Notifier {
         .await?;
         self.queues.retain(|path, _| routes.target_fields(path).is_some());
         for path in routes.0.keys().filter(|path| routes.target_fields(path).is_some()) {
-            if self.queues.contains_key(path) {
+            if let Some(queue) = self.queues.get_mut(path) {
+                if routes.revision(path) != self.routes.revision(path) {
+                    queue.outbox.reset_backoff(self.node.now());
+                }
                 continue;
             }
             let stored: Option<(DataCenterId, Vec<Notification>)> =
@@ -179,6 +209,7 @@ impl Notifier {
                     outbox,
                     failure: None,
                     last_attempt: Duration::ZERO,
+                    deferred: DeferredMail::default(),
                 },
             );
         }
@@ -215,6 +246,14 @@ impl Notifier {
             // would otherwise send them again as it catches up on what it missed.
             for (target, queue) in &self.queues {
                 self.announce_sent([back], target, queue.outbox.sent_here());
+                // Likewise, it does not know of a pause that this node requested.
+                if let Some(pause) = queue
+                    .outbox
+                    .remaining_pause(self.node.now())
+                    .filter(|_| queue.failure.is_some())
+                {
+                    self.node.mesh().send_message(back, StreamKind::Notify, pause.encode().into());
+                }
             }
         }
         // Match on a blocking thread, because the patterns come from the settings and can be slow.
@@ -251,6 +290,9 @@ impl Notifier {
         else {
             return;
         };
+        if let Ok(pause) = Pause::decode(bytes) {
+            return queue.outbox.on_pause(*from, pause, now);
+        }
         if !sent.is_empty() {
             queue.outbox.on_delivered(&sent, now);
             queue.failure = None;
@@ -300,13 +342,23 @@ impl Notifier {
                             witness: roster.name_of(&witness),
                             notification,
                         };
-                        let messages: Vec<_> = batch.into_iter().map(letter).collect();
-                        let (target_sender, to) = (self.delivery.clone(), target.clone());
-                        self.deliveries.spawn(async move {
-                            (to.clone(), target_sender.deliver_notifications(&to, &messages).await)
-                        });
+                        let batch = Backlog::new(batch.into_iter().map(letter).collect());
+                        self.deliveries.spawn(Attempt::run(
+                            self.delivery.clone(),
+                            target.clone(),
+                            None,
+                            batch,
+                        ));
                     }
                 }
+            }
+            for (to, backlog) in queue.deferred.take_due(now.mono) {
+                self.deliveries.spawn(Attempt::run(
+                    self.delivery.clone(),
+                    target.clone(),
+                    Some(to),
+                    backlog,
+                ));
             }
             if queue.failure_expiry().is_some_and(|at| at <= now.mono) {
                 queue.failure = None;
@@ -316,15 +368,42 @@ impl Notifier {
         self.record_dropped(given_up);
     }
 
-    fn on_delivery(&mut self, target: &Path, DeliveryResult { sent, failure }: DeliveryResult) {
-        let Some(queue) = self.queues.get_mut(target) else { return };
-        queue.outbox.on_send_result(&sent, self.node.now());
+    fn on_delivery(&mut self, Attempt { target, only_to, batch, result }: Attempt) {
+        let (now, failure) = (self.node.now(), result.failure());
+        let Some(queue) = self.queues.get_mut(&target) else { return };
         if let Some(why) = failure.as_ref().filter(|_| queue.failure != failure) {
             warn!("{target}: {why}");
         }
-        (queue.failure, queue.last_attempt) = (failure, self.node.now().mono);
+        (queue.failure, queue.last_attempt) = (failure, now.mono);
+        let DeliveryResult { sent, rejected, refused_recipients, error } = result;
+        if let Some(recipient) = only_to {
+            let dropped = error.map_or(0, |_| queue.deferred.defer(recipient, batch, now.mono));
+            return self.record_dropped(dropped as u64);
+        }
+        let mut dropped = rejected.len();
+        for refused in refused_recipients.into_iter().filter(|it| it.is_temporary) {
+            dropped += queue.deferred.defer(
+                refused.address,
+                Backlog::new(batch.messages.clone()),
+                now.mono,
+            );
+        }
         self.status.send_modify(|status_out| status_out.counts.sent += sent.len() as u64);
-        self.announce_sent(self.delivery.membership.members.reachable_members(), target, sent);
+        let finished = [sent, rejected].concat();
+        queue.outbox.on_send_result(&finished, now);
+        let pause = error
+            .and_then(|it| Pause::after(target_name(&target), it.kind, queue.outbox.refusals()));
+        if let Some(pause) = &pause {
+            queue.outbox.on_pause(self.node.id(), pause.clone(), now);
+        }
+        let members = Vec::from_iter(self.delivery.membership.members.reachable_members());
+        self.announce_sent(members.iter().copied(), &target, finished);
+        if let Some(pause) = pause.map(|pause| bytes::Bytes::from(pause.encode())) {
+            for member in members {
+                self.node.mesh().send_message(member, StreamKind::Notify, pause.clone());
+            }
+        }
+        self.record_dropped(dropped as u64);
     }
 
     fn announce_sent(
@@ -348,8 +427,8 @@ impl Notifier {
             self.status.send_modify(|status_out| status_out.counts.given_up += count);
             if let Some(repeated) = self.drop_log.record(()) {
                 warn!(
-                    "notifications were dropped because there were too many or they were too \
-                     old{repeated}"
+                    "notifications were dropped because they were too many, too old or \
+                     rejected{repeated}"
                 );
             }
         }

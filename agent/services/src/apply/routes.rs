@@ -61,6 +61,11 @@ impl Routes {
         }
     }
 
+    /// Returns a value that changes when a target is edited or its secrets are approved.
+    pub(super) fn revision(&self, path: &Path) -> Option<(Option<Stamp>, bool)> {
+        self.0.get(path).map(|(stamp, route)| (*stamp, matches!(route, Route::Withheld(..))))
+    }
+
     pub(super) fn matchers(&self) -> impl Iterator<Item = &Matcher> {
         self.0.values().filter_map(|(_, route)| match route {
             Route::Matcher(matcher) => Some(matcher),

@@ -54,7 +54,7 @@ impl CertContext {
         Self {
             prover: Prover::new(membership.clone(), helper.clone()),
             vault: Vault::new(vault, membership.replica.clone()),
-            outside: Egress::default(),
+            outside: Egress::default().for_cluster(membership.replica.clone()),
             account_lock: Mutex::default(),
             started: node.now().mono,
             node,

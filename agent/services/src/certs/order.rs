@@ -113,12 +113,7 @@ impl OrderAttempt<'_> {
             }
         };
         if order.status == Status::Pending {
-            let offers = self.record_challenges(&mut client, &order, &names).await?;
-            self.publish_and_check_challenges().await?;
-            for offer in &offers {
-                client.accept(offer).await?;
-            }
-            order = client.wait_while(order, Status::Pending).await?;
+            order = self.validate_names(&mut client, order, &names).await?;
         }
         if order.status == Status::Ready {
             self.commit_step(Step::Validated, None).await?;
@@ -168,14 +163,42 @@ impl OrderAttempt<'_> {
         Ok(order)
     }
 
-    /// Commits the pending challenges, and withdraws stale ones from an earlier attempt.
-    async fn record_challenges(
+    /// Has the CA validate the names of a pending order. If the plugin can publish only a few
+    /// challenges at once, that takes several rounds.
+    async fn validate_names(
         &mut self,
+        client: &mut Client,
+        mut order: acme::Order,
+        names: &[String],
+    ) -> Result<acme::Order, OrderError> {
+        let mut left = self.pending_challenges(client, &order, names).await?;
+        loop {
+            let round = left.drain(..left.len().min(self.plugin.challenges_at_once()));
+            let (challenges, offers): (Vec<_>, Vec<_>) = round.unzip();
+            self.record_challenges(challenges).await?;
+            self.publish_and_check_challenges().await?;
+            for offer in &offers {
+                client.accept(offer).await?;
+            }
+            let failed;
+            (order, failed) = client.wait_for_validation(order, &offers, left.is_empty()).await?;
+            if let Some(why) = failed.and_then(|authorization| authorization.failure()) {
+                return Err(why.into());
+            }
+            if left.is_empty() || order.status != Status::Pending {
+                return Ok(order);
+            }
+        }
+    }
+
+    /// Returns the challenges of the plugin's type that the CA has yet to validate.
+    async fn pending_challenges(
+        &self,
         client: &mut Client,
         order: &acme::Order,
         names: &[String],
-    ) -> Result<Vec<OfferedChallenge>, OrderError> {
-        let (kind, mut offers, mut open) = (self.plugin.challenge_type(), Vec::new(), Vec::new());
+    ) -> Result<Vec<(Challenge, OfferedChallenge)>, OrderError> {
+        let (kind, mut open) = (self.plugin.challenge_type(), Vec::new());
         let all = client.authorizations(order).await?;
         for authorization in all.iter().filter(|it| it.status == Status::Pending) {
             let name = authorization.name();
@@ -184,14 +207,17 @@ impl OrderAttempt<'_> {
             }
             let offer = authorization.challenges.iter().find(|offer| offer.kind == kind);
             let offer = offer.ok_or_else(|| format!("the CA offers no {kind} for {name}"))?;
-            open.push(Challenge { name, token: offer.token.clone() });
-            offers.push(offer.clone());
+            open.push((Challenge { name, token: offer.token.clone() }, offer.clone()));
         }
+        Ok(open)
+    }
+
+    /// Commits the challenges to publish, and withdraws those of an earlier round or attempt.
+    async fn record_challenges(&mut self, open: Vec<Challenge>) -> Result<(), String> {
         self.order.challenges.retain(|earlier| !open.contains(earlier));
         self.withdraw_challenges().await;
         self.order.challenges = open;
-        self.commit_step(Step::Challenged, None).await?;
-        Ok(offers)
+        self.commit_step(Step::Challenged, None).await
     }
 
     /// Publishes the challenges, checks that they are visible (the pre-flight check), and commits
@@ -238,10 +264,8 @@ impl OrderAttempt<'_> {
         self.order.url = None;
         let mut reasons = Vec::new();
         for authorization in client.authorizations(order).await? {
-            if let Some(problem) = authorization.challenges.iter().find_map(|it| it.error.as_ref())
-            {
-                reasons
-                    .push(format!("the CA could not validate {}: {problem}", authorization.name()));
+            if let Some(why) = authorization.failure() {
+                reasons.push(why);
                 self.limits_consumed.push((Limit::Failures, authorization.host().to_owned()));
             }
         }

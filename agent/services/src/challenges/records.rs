@@ -2,30 +2,41 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::net::SocketAddr;
+use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use hickory_proto::rr::{Name, RecordType};
+use hyper::Response;
 use peerage_crdt::{Field, Path};
 use peerage_helper::HelperClient;
 use peerage_model::certs::challenge::txt_value;
-use peerage_model::certs::{Catalog, Challenge, Method, PLUGINS, Plugin};
+use peerage_model::certs::{Catalog, Challenge, DnsProvider, FollowCname, Method, PLUGINS, Plugin};
 use peerage_model::helper::{DnsChange, Request};
 use peerage_node::membership::Membership;
 use peerage_types::address::HostName;
 use peerage_types::sealing::is_sealed;
+use peerage_types::web_request::WebRequest;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::Mutex;
+use tokio::time::timeout;
 
-use super::dns::{ChallengeResolver, DnsError, challenge_name, display_name};
+use super::dns::{ChallengeResolver, DnsError, challenge_name, display_name, parse_name};
 use super::update::Primary;
 use super::{Claim, strip_wildcard};
 use crate::approval;
+use crate::dns_providers::{Transport, TxtChange, change_txt_record};
+use crate::egress::{Egress, Session};
+
+/// Timeout for one response of a DNS provider's API.
+const PROVIDER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The TXT records of one proof.
 pub(super) struct TxtRecords {
     writer: TxtWriter,
     dns: ChallengeResolver,
     alias: Option<String>,
+    follow_cname: FollowCname,
     thumbprint: String,
     /// The DNS name at which each (domain, token) pair was written. Tracked because a hook can fail
     /// if a value is added twice.
@@ -34,7 +45,23 @@ pub(super) struct TxtRecords {
 
 enum TxtWriter {
     Update(Primary),
-    Hook { helper: HelperClient, hook: String, environment: BTreeMap<String, String> },
+    Hook {
+        helper: HelperClient,
+        hook: String,
+        environment: BTreeMap<String, String>,
+        /// The provider to use if the host has no such hook.
+        built_in: Option<(DnsProvider, Egress)>,
+    },
+}
+
+impl Transport for Session {
+    async fn send(&mut self, request: &WebRequest) -> Result<Response<Bytes>, String> {
+        // Not every request to a provider could be repeated safely.
+        self.disconnect();
+        let late =
+            |_| Err(format!("the server did not answer within {} s", PROVIDER_TIMEOUT.as_secs()));
+        timeout(PROVIDER_TIMEOUT, Self::send(self, request)).await.unwrap_or_else(late)
+    }
 }
 
 impl TxtRecords {
@@ -69,14 +96,27 @@ impl TxtRecords {
                     Some(data) => decrypt_field(membership, &claim.plugin, "data", data).await?,
                     None => BTreeMap::new(),
                 };
-                let writer =
-                    TxtWriter::Hook { helper: helper.clone(), hook: run.clone(), environment };
+                let egress = Egress::default().for_cluster(membership.replica.clone());
+                let built_in = plugin.provider().map(|provider| (provider, egress));
+                let writer = TxtWriter::Hook {
+                    helper: helper.clone(),
+                    hook: run.clone(),
+                    environment,
+                    built_in,
+                };
                 (writer, ChallengeResolver::for_plugin(plugin).await)
             }
             Method::Standalone | Method::Webroot { .. } | Method::Proxy { .. } => return Ok(None),
         };
         let (alias, thumbprint) = (plugin.alias.clone(), claim.thumbprint.clone());
-        Ok(Some(Self { writer, dns, alias, thumbprint, written: Mutex::default() }))
+        Ok(Some(Self {
+            writer,
+            dns,
+            alias,
+            follow_cname: plugin.follow_cname(),
+            thumbprint,
+            written: Mutex::default(),
+        }))
     }
 
     /// Adds the values one by one, because many hooks read and rewrite all values of a name.
@@ -112,13 +152,35 @@ impl TxtRecords {
             return challenge_name(alias);
         }
         let name = challenge_name(strip_wildcard(&challenge.name))?;
+        if self.follow_cname == FollowCname::Never {
+            return Ok(name);
+        }
         match self.dns.resolve_records(&name, RecordType::CNAME).await {
+            // A TXT record at the name itself takes precedence over the wildcard (RFC 4592).
+            Ok((target, _))
+                if target != name && self.is_wildcard_target(challenge, &target).await =>
+            {
+                Ok(name)
+            }
             Ok((target, _)) => Ok(target),
             Err(error @ DnsError::Loop) => Err(format!("{}: {error}", display_name(&name))),
             // If the lookup fails, assume no CNAME. Most names have none, and a node that cannot
             // query DNS might still be able to update it.
             Err(_) => Ok(name),
         }
+    }
+
+    /// Returns whether `_acme-challenge` leads to `target` only because a wildcard CNAME does. A name
+    /// beside it that cannot exist then leads there too.
+    async fn is_wildcard_target(&self, challenge: &Challenge, target: &Name) -> bool {
+        let probe =
+            format!("_{:012x}.{}", rand::random::<u64>() >> 16, strip_wildcard(&challenge.name));
+        let Some(probe) =
+            parse_name(&probe).ok().filter(|_| self.follow_cname == FollowCname::Auto)
+        else {
+            return false;
+        };
+        self.dns.resolve_records(&probe, RecordType::CNAME).await.is_ok_and(|(it, _)| it == *target)
     }
 
     async fn change_record(
@@ -132,12 +194,31 @@ impl TxtRecords {
             TxtWriter::Update(primary) => {
                 primary.update_txt_record(fqdn_name, value, is_added).await
             }
-            TxtWriter::Hook { helper, hook, environment } => {
-                let (hook, environment) = (hook.clone(), environment.clone());
+            TxtWriter::Hook { helper, hook, environment, built_in } => {
                 let ((domain, token), fqdn) =
                     (domain_and_token(challenge), display_name(fqdn_name));
-                let change = DnsChange { hook, is_added, domain, fqdn, token, value, environment };
-                helper.request(&Request::Dns(change)).await.map(drop)
+                let request = Request::Dns(DnsChange {
+                    hook: hook.clone(),
+                    is_added,
+                    domain,
+                    fqdn: fqdn.clone(),
+                    token,
+                    value: value.clone(),
+                    environment: environment.clone(),
+                });
+                let Some((provider, egress)) = built_in else {
+                    return helper.request(&request).await.map(drop);
+                };
+                if helper.request_if_enabled(&request, &format!("dns.{hook}")).await?.is_none() {
+                    return Ok(());
+                }
+                let change = if is_added { TxtChange::Add } else { TxtChange::Remove };
+                let (session, now) =
+                    (&mut egress.session(None).allowing_plain_http(), SystemTime::now());
+                let changing =
+                    change_txt_record(*provider, environment, session, change, &fqdn, &value, now);
+                // Boxed, because the future holds the state of every provider.
+                Box::pin(changing).await.map_err(|error| error.to_string())
             }
         }
     }

@@ -1,48 +1,171 @@
-//! An HTTP client that opens a new connection for each request.
+//! An HTTP/1.1 client, with or without a proxy.
 
 use std::io::Read as _;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::GzEncoder;
 use http_body_util::Full;
-use hyper::header::{CONTENT_ENCODING, HOST, HeaderName, HeaderValue, USER_AGENT};
-use hyper::{Request, StatusCode, Uri};
+use hyper::body::Incoming;
+use hyper::header::{
+    CONTENT_ENCODING, CONTENT_LENGTH, HOST, HeaderName, HeaderValue, PROXY_AUTHORIZATION,
+    RETRY_AFTER, USER_AGENT,
+};
+use hyper::{HeaderMap, Request, Response, StatusCode, Uri};
+use hyper_util::client::proxy::matcher::Intercept;
 use peerage_base::http::HttpConnection;
+use peerage_model::notify::FailureKind;
 use peerage_types::web_request::WebRequest;
-use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::Egress;
+use super::tls::{self, TrustStore};
+use super::{DeliveryError, Egress, Stream, proxy};
+
+/// An HTTP/1.1 client connection. Dropping it closes the connection and ends its response bodies.
+pub type Http = HttpConnection<Full<Bytes>>;
+
+/// The scheme, host and port of a URL.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Origin {
+    pub(super) is_https: bool,
+    pub(super) host: String,
+    pub(super) port: u16,
+}
+
+impl Origin {
+    pub(super) fn of(url: &Uri) -> Result<Self, String> {
+        let is_https = match url.scheme_str() {
+            Some("https") => true,
+            Some("http") => false,
+            _ => return Err("the address does not begin with https:// or http://".to_owned()),
+        };
+        let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        Ok(Self { is_https, host, port: url.port_u16().unwrap_or(if is_https { 443 } else { 80 }) })
+    }
+
+    /// Returns `HOST:PORT`.
+    pub(super) fn authority(&self) -> String {
+        match self.host.contains(':') {
+            true => format!("[{}]:{}", self.host, self.port),
+            false => format!("{}:{}", self.host, self.port),
+        }
+    }
+}
+
+/// A connection for requests to one origin.
+pub(super) struct Connection {
+    pub(super) origin: Origin,
+    http: Http,
+    /// The proxy that forwards each request. `None` for a direct connection or a tunnel.
+    forwarder: Option<Intercept>,
+}
+
+impl Connection {
+    pub(super) fn is_closed(&self) -> bool {
+        self.http.is_closed()
+    }
+
+    /// Sends a request and returns once the response headers arrive.
+    pub(super) async fn send(
+        &mut self,
+        mut request: Request<Full<Bytes>>,
+        url: &Uri,
+    ) -> Result<Response<Incoming>, String> {
+        if let Some(proxy) = &self.forwarder {
+            *request.uri_mut() = url.clone();
+            let credentials = proxy.basic_auth().map(|it| (PROXY_AUTHORIZATION, it.clone()));
+            request.headers_mut().extend(credentials);
+        }
+        let response = self.http.send(request).await.map_err(no_response_error)?;
+        match (&self.forwarder, response.status()) {
+            (Some(proxy), status @ StatusCode::PROXY_AUTHENTICATION_REQUIRED) => {
+                Err(proxy::refusal(proxy, status))
+            }
+            _ => Ok(response),
+        }
+    }
+}
 
 impl Egress {
-    /// Sends a request.
+    /// Sends a request over a new connection.
     ///
     /// # Errors
     /// The request is malformed, the server is unreachable or untrusted, or the status is not 2xx.
     pub async fn send_request(&self, request: &WebRequest) -> Result<(), String> {
-        let url: Uri =
-            request.url.parse().map_err(|error| format!("the address is wrong: {error}"))?;
-        let (http_request, is_secure) =
-            (build_request(request, &url)?, url.scheme_str() == Some("https"));
-        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-        let stream = self
-            .connect_tcp(host, url.port_u16().unwrap_or(if is_secure { 443 } else { 80 }))
-            .await?;
-        let status = if is_secure {
-            let stream = self.roots.handshake(stream, host, request.is_verified).await;
-            send_and_get_status(
-                stream.map_err(|error| format!("TLS with the server failed: {error}"))?,
-                http_request,
-            )
-            .await
-        } else {
-            send_and_get_status(stream, http_request).await
+        self.deliver_request(request).await.map_err(|error| error.why)
+    }
+
+    /// Like [`send_request`](Self::send_request), with an error that says how to retry.
+    pub(crate) async fn deliver_request(&self, request: &WebRequest) -> Result<(), DeliveryError> {
+        let url = parse_url(request)?;
+        let http_request = build_request(request, &url)?;
+        let mut connection = self.connect_http(&url, None, request.is_verified).await?;
+        let response = connection.send(http_request, &url).await?;
+        let status = response.status();
+        let kind = match (status.as_u16(), retry_after(response.headers())) {
+            (200..300, _) => return Ok(()),
+            (400.., Some(delay)) => FailureKind::RetryAfter(delay),
+            (400 | 413 | 414 | 422, None) => FailureKind::MessageRejected,
+            _ => FailureKind::Refused,
         };
-        match status {
-            Ok(status) if status.is_success() => Ok(()),
-            Ok(status) => Err(format!("the server answered {status}")),
-            Err(error) => Err(format!("the server gave no answer: {error}")),
-        }
+        let who =
+            if connection.forwarder.is_some() { "the server or the proxy" } else { "the server" };
+        Err(DeliveryError { why: format!("{who} answered {status}"), kind })
+    }
+
+    /// Connects to the origin of `url`, through the proxy if one applies. `roots` replaces the
+    /// host's root certificates.
+    pub(super) async fn connect_http(
+        &self,
+        url: &Uri,
+        roots: Option<Arc<TrustStore>>,
+        is_verified: bool,
+    ) -> Result<Connection, String> {
+        let origin = Origin::of(url)?;
+        let (stream, forwarder): (Stream, _) = match self.proxy_for(url).await? {
+            Some(proxy) if origin.is_https => (self.open_tunnel(&proxy, &origin).await?, None),
+            Some(proxy) => (self.connect_to_proxy(&proxy).await?, Some(proxy)),
+            None => (Box::new(self.connect_tcp(&origin.host, origin.port).await?), None),
+        };
+        let stream = self.secure(stream, &origin, roots, is_verified).await?;
+        let http = Http::handshake(stream).await.map_err(no_response_error)?;
+        Ok(Connection { origin, http, forwarder })
+    }
+
+    /// Adds TLS to a stream if the origin's scheme is `https`.
+    pub(super) async fn secure(
+        &self,
+        stream: Stream,
+        origin: &Origin,
+        roots: Option<Arc<TrustStore>>,
+        is_verified: bool,
+    ) -> Result<Stream, String> {
+        let secured = match roots {
+            _ if !origin.is_https => return Ok(stream),
+            None => self.roots.handshake(stream, &origin.host, is_verified).await,
+            roots => tls::handshake(stream, &origin.host, roots).await,
+        };
+        let plain_hint = "check the port, or begin the address with http://";
+        Ok(Box::new(secured.map_err(|error| tls::describe_failure(&error, plain_hint))?))
+    }
+}
+
+pub(super) fn parse_url(request: &WebRequest) -> Result<Uri, String> {
+    request.url.parse().map_err(|error| format!("the address is wrong: {error}"))
+}
+
+pub(super) fn no_response_error(error: impl std::fmt::Display) -> String {
+    format!("the server gave no answer: {error}")
+}
+
+/// Parses `Retry-After`, which is a date or a number of seconds (RFC 9110, section 10.2.3). Some
+/// servers send a fraction.
+pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    match text.parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok(),
     }
 }
 
@@ -68,6 +191,10 @@ pub(crate) fn build_request(
     } else {
         body.extend(request.body.as_bytes());
     }
+    // Some servers reject a POST without a length, and hyper sends none for an empty body.
+    if body.is_empty() && matches!(&*request.method, "POST" | "PUT" | "PATCH") {
+        head = head.header(CONTENT_LENGTH, 0);
+    }
     let mut http_request =
         head.body(body.into()).map_err(|error| format!("the request is wrong: {error}"))?;
     for (name, value) in &request.headers {
@@ -80,13 +207,3 @@ pub(crate) fn build_request(
     }
     Ok(http_request)
 }
-
-async fn send_and_get_status(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    request: Request<Full<Bytes>>,
-) -> hyper::Result<StatusCode> {
-    Ok(Http::handshake(stream).await?.send(request).await?.status())
-}
-
-/// An HTTP/1.1 client connection. Dropping it closes the connection and ends its response bodies.
-pub type Http = HttpConnection<Full<Bytes>>;

@@ -6,15 +6,21 @@
 
 pub(crate) mod http;
 mod mail;
+mod mail_name;
+mod proxy;
 mod session;
+mod smtp;
 mod tls;
 
+use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use tokio::io::AsyncWriteExt;
+use peerage_model::notify::FailureKind;
+use peerage_node::replica::ReplicaHandle;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -23,7 +29,9 @@ use tokio_rustls::client::TlsStream;
 
 pub use http::Http;
 pub use mail::compose;
+pub(crate) use mail_name::default_sender;
 pub use session::Session;
+pub(crate) use smtp::RefusedRecipient;
 
 /// Maximum number of concurrent DNS lookups. It is small because each blocks a thread, and
 /// connections to peers need threads for their own lookups.
@@ -34,20 +42,59 @@ const LOOKUPS_MAX: usize = 2;
 const ADDRESSES_MAX: usize = 8;
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
+/// A connection: TCP, a tunnel, or TLS over either.
+type Stream = Box<dyn Io>;
+
+trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Io for S {}
+
+/// A failure to deliver a message.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{why}")]
+pub(crate) struct DeliveryError {
+    pub(crate) why: String,
+    pub(crate) kind: FailureKind,
+}
+
+impl From<String> for DeliveryError {
+    fn from(why: String) -> Self {
+        Self { why, kind: FailureKind::Unreachable }
+    }
+}
+
 /// A client for connections to external servers. Cheap to clone.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Egress {
     lookups: Arc<Semaphore>,
     roots: Arc<tls::Roots>,
+    /// The source of the cluster's proxy settings.
+    replica: Option<ReplicaHandle>,
+}
+
+impl fmt::Debug for Egress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Egress").finish_non_exhaustive()
+    }
 }
 
 impl Default for Egress {
     fn default() -> Self {
-        Self { lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)), roots: Arc::default() }
+        Self {
+            lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+            roots: Arc::default(),
+            replica: None,
+        }
     }
 }
 
 impl Egress {
+    /// Returns a client that uses the proxy in the `options` of this cluster.
+    #[must_use]
+    pub fn for_cluster(&self, replica: ReplicaHandle) -> Self {
+        Self { replica: Some(replica), ..self.clone() }
+    }
+
     /// Sends a string over a new TCP connection.
     ///
     /// # Errors
@@ -121,7 +168,9 @@ impl Egress {
             })
         };
         let attempts = select_ok((0..).zip(self.resolve_host(host, port).await?).map(attempt));
-        attempts.await.map(|(stream, _)| stream).map_err(unreachable_error)
+        let (stream, _) = attempts.await.map_err(unreachable_error)?;
+        stream.set_nodelay(true).map_err(unreachable_error)?;
+        Ok(stream)
     }
 
     /// Resolves `host` to at least one address.

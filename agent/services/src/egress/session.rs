@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
-use hyper::{Response, Uri};
+use hyper::Response;
 use peerage_types::web_request::WebRequest;
-use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use super::http::{Http, build_request};
-use super::{Egress, tls};
+use super::Egress;
+use super::http::{Connection, Origin, build_request, no_response_error, parse_url};
+use super::tls::TrustStore;
 
 /// Maximum size of a response body, in bytes.
 const RESPONSE_BYTES_MAX: usize = 128 * 1024;
@@ -20,64 +20,51 @@ const RESPONSE_BYTES_MAX: usize = 128 * 1024;
 pub struct Session {
     egress: Egress,
     /// `None` uses the host's root certificates.
-    roots: Option<Arc<RootCertStore>>,
+    roots: Option<Arc<TrustStore>>,
+    allows_plain_http: bool,
     idle: Option<Connection>,
-}
-
-struct Connection {
-    server: (String, u16),
-    http: Http,
 }
 
 impl Egress {
     /// Creates a session that trusts the given PEM roots, or the host's roots if `roots` is `None`.
     pub fn session(&self, roots: Option<&str>) -> Session {
         let roots = roots.map(|pem| {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(
-                CertificateDer::pem_slice_iter(pem.as_bytes()).flatten(),
-            );
-            Arc::new(roots)
+            Arc::new(TrustStore::new(
+                CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect(),
+            ))
         });
-        Session { egress: self.clone(), roots, idle: None }
+        Session { egress: self.clone(), roots, allows_plain_http: false, idle: None }
     }
 }
 
 impl Session {
+    /// Also allows URLs with `http://`, as the API of a private DNS server often has.
+    pub(crate) fn allowing_plain_http(self) -> Self {
+        Self { allows_plain_http: true, ..self }
+    }
+
+    /// Closes the idle connection, so that the next request cannot meet one that the server is closing.
+    pub(crate) fn disconnect(&mut self) {
+        self.idle = None;
+    }
+
     /// Sends a request and reads the whole response.
     ///
     /// # Errors
     /// The server is unreachable or untrusted, or closes the connection. It could still have
     /// received the request.
     pub async fn send(&mut self, request: &WebRequest) -> Result<Response<Bytes>, String> {
-        let url = request.url.parse::<Uri>().ok().filter(|url| url.scheme_str() == Some("https"));
-        let url = url.ok_or("the address does not begin with https://")?;
-        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-        let server = (host.to_owned(), url.port_u16().unwrap_or(443));
+        let url = parse_url(request)?;
+        let origin = Origin::of(&url).ok().filter(|it| it.is_https || self.allows_plain_http);
+        let origin = origin.ok_or("the address does not begin with https://")?;
         let mut connection = match self.idle.take() {
-            Some(idle) if idle.server == server && !idle.http.is_closed() => idle,
-            _ => self.connect_tls(server).await?,
+            Some(idle) if idle.origin == origin && !idle.is_closed() => idle,
+            _ => self.egress.connect_http(&url, self.roots.clone(), true).await?,
         };
-        let answer = connection.http.send(build_request(request, &url)?).await;
-        let (head, body) = answer.map_err(no_response_error)?.into_parts();
+        let (head, body) = connection.send(build_request(request, &url)?, &url).await?.into_parts();
         let body =
             Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(no_response_error)?;
         self.idle = Some(connection);
         Ok(Response::from_parts(head, body.to_bytes()))
     }
-
-    async fn connect_tls(&self, server: (String, u16)) -> Result<Connection, String> {
-        let stream = self.egress.connect_tcp(&server.0, server.1).await?;
-        stream.set_nodelay(true).map_err(no_response_error)?;
-        let stream = match self.roots.clone() {
-            None => self.egress.roots.handshake(stream, &server.0, true).await,
-            roots => tls::handshake(stream, &server.0, roots).await,
-        };
-        let stream = stream.map_err(|error| format!("TLS with the server failed: {error}"))?;
-        Ok(Connection { server, http: Http::handshake(stream).await.map_err(no_response_error)? })
-    }
-}
-
-fn no_response_error(error: impl std::fmt::Display) -> String {
-    format!("the server gave no answer: {error}")
 }

@@ -10,6 +10,7 @@ use peerage_api::certs::{
 };
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
+use peerage_model::certs::open_directories;
 use serde::Deserialize;
 
 use super::status::{render_error_paragraph, render_relative_time};
@@ -191,7 +192,7 @@ fn render_new_account_form(
                 (render_field("name", labels.name, labels.name_help, &html! { input #name name="name" value=(submitted.name) required; }))
                 (render_field("directory", labels.directory, labels.directory_help, &html! {
                     input #directory name="directory" value=(submitted.directory) list="directories" placeholder=(DIRECTORIES[0].0);
-                    datalist #directories { @for (name, _) in DIRECTORIES { option value=(name) {} } }
+                    datalist #directories { @for name in open_directories() { option value=(name) {} } }
                 }))
                 (render_field("contact", labels.contact, "", &html! {
                     input #contact type="email" multiple name="contact" value=(submitted.contact);

@@ -13,12 +13,13 @@ use peerage_api::text::url_encoded;
 use serde::Deserialize;
 
 use super::status::{
-    format_cert_names, issuer_label, render_error_paragraph, render_order_steps,
+    describe_use, format_cert_names, issuer_label, render_error_paragraph, render_order_steps,
     render_preflight_results, render_relative_time, render_state_badge, string_field,
 };
 use super::{
     CERTS, CertConfirmation, TOPIC, edit, item_path, modify_privilege, render_breadcrumbs,
 };
+use crate::page::with_inline_code;
 use crate::page::{render_error_notice, render_field, with_error_status};
 use crate::view::View;
 
@@ -225,7 +226,8 @@ fn render_nodes_panel(view: &View, cert: &Cert) -> Markup {
     rows.sort_by_key(|&(instance, on)| (on.done, instance.state, &on.node));
     html! {
         section.panel #served {
-            header { h2 { (labels.served_by) } span.age { ((labels.of_nodes)(cert.deployed, cert.nodes)) } }
+            header { h2 { (labels.served_by) } span.age { (describe_use(view, cert)) } }
+            @if cert.is_unused() { div.body { p { (with_inline_code(labels.unused_how)) } } }
             table.cards {
                 thead { tr { th { (labels.node) } th { (labels.state) } th { (labels.serial) } } }
                 tbody data-calm {
@@ -237,7 +239,7 @@ fn render_nodes_panel(view: &View, cert: &Cert) -> Markup {
                                 @else { b { (on.node) } }
                             }
                             td {
-                                @if on.done && !is_own { span.s.pass { (labels.deployed) } }
+                                @if on.done && !is_own && !cert.is_unused() { span.s.pass { (labels.deployed) } }
                                 @else { (render_state_badge(view, instance.state)) }
                             }
                             td data-th=(labels.serial) { code.break { (on.serial.as_deref().unwrap_or_default()) } }

@@ -43,6 +43,14 @@ impl Draft {
         Self { root, name: String::new(), kind: kind.to_owned(), is_new: true, rows: Vec::new() }
     }
 
+    /// Fills in a value that is saved unless the user changes it.
+    pub(super) fn suggesting(mut self, field: &str, value: &str) -> Self {
+        let mut row = Row::from_stored_value(field, "");
+        value.clone_into(&mut row.value);
+        self.rows.push(row);
+        self
+    }
+
     pub(super) fn from_stored_fields(root: &'static str, name: &str, fields: &Fields) -> Self {
         let path = format!("{root}{name}");
         let rows = fields.iter().map(|(field, value)| {

@@ -20,7 +20,14 @@ pub(super) const PATH: &str = "/edit-cert";
 
 pub(super) async fn show_cert_form(view: View, Query(subject): Query<CertEditQuery>) -> Response {
     let draft = match subject.name {
-        None => Draft::blank(ROOT, subject.kind.as_deref().unwrap_or("acme")),
+        None => {
+            let draft = Draft::blank(ROOT, subject.kind.as_deref().unwrap_or("acme"));
+            // Suggest the web UI as the certificate's use, if this user may choose that.
+            match view.denial_reason(modify_privilege("")) {
+                None => draft.suggesting("web", "true"),
+                Some(_) => draft,
+            }
+        }
         Some(name) => match view.call(GetCert { name }).await {
             Ok(cert) => Draft::from_stored_fields(ROOT, &cert.name, &cert.fields),
             Err(error) => return view.render_error_page(&error),

@@ -10,7 +10,7 @@ use peerage_model::access::{Area, Resource, Verb};
 use serde::Deserialize;
 
 use super::status::{
-    format_cert_names, issuer_label, render_error_paragraph, render_relative_time,
+    describe_use, format_cert_names, issuer_label, render_error_paragraph, render_relative_time,
     render_state_badge, state_class_and_label, string_field,
 };
 use super::{CA, CERTS, ca, edit, item_path, render_certs_tab};
@@ -174,7 +174,7 @@ fn render_cert_row(view: &View, cert: &Cert) -> Markup {
             td { (render_state_badge(view, cert.state)) }
             td data-th=(labels.ends) { (render_relative_time(view, cert.until_ms)) }
             td data-th=(labels.next_order) { (render_relative_time(view, cert.instances.first().and_then(|worst| worst.next_ms))) }
-            td data-th=(labels.served_by) { ((labels.of_nodes)(cert.deployed, cert.nodes)) }
+            td data-th=(labels.served_by) { (describe_use(view, cert)) }
             td data-th=(labels.issuer) { (issuer_label(view, cert)) }
         }
         @if cert.why.is_some() {

@@ -7,6 +7,7 @@ mod draft;
 mod edit;
 mod list;
 mod plugins;
+mod provider;
 mod status;
 
 use axum::Router;
@@ -47,6 +48,10 @@ pub(super) fn routes() -> Router<Agent> {
             get(accounts::show_action_confirmation).post(accounts::run_account_action),
         )
         .route(PLUGINS, get(plugins::show_plugins))
+        .route(
+            &format!("{}/{{provider}}", provider::FORM),
+            get(provider::show_provider_form).post(provider::save_provider),
+        )
         .route(plugins::FORM, get(plugins::show_plugin_form).post(plugins::save_plugin))
         .route("/acme/plugins/{name}/test", post(plugins::test_plugin).get(plugins::show_plugins))
         .route(

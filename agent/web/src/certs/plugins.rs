@@ -6,12 +6,12 @@ use maud::{Markup, html};
 use peerage_api::certs::{AcmePlugin, ListPlugins, RemovePlugin, SetPlugin, TestPlugin};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::certs::PLUGINS as ROOT;
+use peerage_model::certs::{DnsProvider, PLUGINS as ROOT};
 
 use super::draft::{CertEditQuery, Draft};
 use super::status::render_preflight_results;
 use super::{
-    CERTS, CertConfirmation, PLUGINS, item_path, modify_privilege, render_certs_tab,
+    CERTS, CertConfirmation, PLUGINS, item_path, modify_privilege, provider, render_certs_tab,
     render_form_page,
 };
 use crate::page::render_validation_error;
@@ -91,7 +91,7 @@ pub(super) async fn remove_plugin(view: View, Path(name): Path<String>) -> Respo
     }
 }
 
-async fn find_plugin(view: &View, name: &str) -> Option<AcmePlugin> {
+pub(super) async fn find_plugin(view: &View, name: &str) -> Option<AcmePlugin> {
     view.visible_items(ListPlugins {}).await.into_iter().find(|plugin| plugin.name == name)
 }
 
@@ -99,7 +99,11 @@ fn render_plugin_form(view: &View, draft: &Draft, error: Option<&ApiError>) -> R
     let labels = &view.messages().certs;
     let foot = html! { button.btn.primary { (labels.save) } a.btn href=(PLUGINS) { (view.messages().shell.cancel) } };
     let title = if draft.is_new { labels.add_plugin } else { &draft.name };
-    render_form_page(view, title, error, &draft.render_form(view, FORM, &[], &foot))
+    let content = html! {
+        @if draft.is_new { (provider::render_provider_list(view, None)) }
+        (draft.render_form(view, FORM, &[], &foot))
+    };
+    render_form_page(view, title, error, &content)
 }
 
 async fn render_plugins_page(view: &View, error: Option<&ApiError>, result: &Markup) -> Response {
@@ -122,6 +126,7 @@ async fn render_plugins_page(view: &View, error: Option<&ApiError>, result: &Mar
 fn render_plugin_panel(view: &View, plugin: &AcmePlugin) -> Markup {
     let (labels, path) = (&view.messages().certs, item_path(PLUGINS, &plugin.name));
     let name = url_encoded(&plugin.name, false);
+    let built_in = plugin.fields.get("api").and_then(|api| DnsProvider::from_name(api.as_str()?));
     html! {
         section.panel data-key=(plugin.name) {
             header {
@@ -134,6 +139,9 @@ fn render_plugin_panel(view: &View, plugin: &AcmePlugin) -> Markup {
                     div.query { input name="domain" required placeholder=(labels.test_with) aria-label=(labels.test_with); }
                     button.btn { (labels.test) }
                     a.btn.push href={ (FORM) "?name=" (name) } { (labels.edit) }
+                    @if let Some(built_in) = built_in {
+                        a.btn href={ (provider::FORM) "/" (built_in.name()) "?name=" (name) } { (labels.replace_credentials) }
+                    }
                     a.btn.danger href={ (path) "/remove" } { (labels.remove) }
                 }
             }

@@ -39,6 +39,16 @@ pub(super) fn render_error_paragraph(why: Option<&str>) -> Markup {
     html! { @if let Some(why) = why { p.break lang="en" { (with_inline_code(&to_sentence(why))) } } }
 }
 
+/// Says on how many nodes a certificate is in use.
+pub(super) fn describe_use(view: &View, cert: &Cert) -> String {
+    let labels = &view.messages().certs;
+    if cert.is_unused() {
+        labels.unused.to_owned()
+    } else {
+        (labels.of_nodes)(cert.deployed, cert.nodes)
+    }
+}
+
 /// Returns a string field of a certificate.
 pub(super) fn string_field<'c>(cert: &'c Cert, field: &str) -> Option<&'c str> {
     cert.fields.get(field)?.as_str()

@@ -37,6 +37,15 @@ texts! {
         expired: "expired", "已過期";
         failing: "failing", "申請失敗";
         undeployed: "issued, not deployed", "已簽發，未部署";
+        unused: "issued, not in use", "已簽發，未使用";
+        unused_how:
+            "Turn on `web` to use it for the web UI, or set `folder` to write it to files for other programs.",
+            "開啟 `web` 以用於網頁介面，或設定 `folder` 寫成檔案供其他程式使用。";
+        provider: "DNS provider", "DNS 服務商";
+        provider_how:
+            "Built in: nothing needs to be installed on the hosts.",
+            "內建支援，主機上無須安裝任何東西。";
+        replace_credentials: "Replace credentials", "更換認證資料";
         due: "due for renewal", "待更新";
         waiting: "waiting", "等待中";
         ordering: "ordering", "申請中";

@@ -51,7 +51,7 @@ impl Operation for GetAccount {
 pub struct AddAccount {
     /// The name of the account.
     pub name: String,
-    /// `letsencrypt` (the default), `letsencrypt-staging`, `zerossl`, `google`, `buypass`, or the URL of a directory.
+    /// `letsencrypt` (the default), `letsencrypt-staging`, `zerossl`, `google`, or the URL of a directory.
     pub directory: Option<String>,
     /// Contact e-mail addresses for the CA.
     pub contact: Vec<String>,

@@ -21,7 +21,11 @@ pub use orders::{
     GetCert, ImportCert, ListCerts, OrderCert, PlanCert, RemoveCert, RevocationReason, RevokeCert,
     SetCert,
 };
-pub use peerage_model::certs::{Cost, DIRECTORIES, Finding, Leaf, Limit, Plan, Step};
+pub use peerage_model::certs::{
+    API_URL, Cost, DIRECTORIES, DnsProvider, Finding, Leaf, Limit, PLUGINS, Plan, Step,
+    open_directories,
+};
+pub use peerage_model::settings::is_provider_variable;
 pub use plugins::{AcmePlugin, ListPlugins, PluginTest, RemovePlugin, SetPlugin, TestPlugin};
 pub use status::{Cert, CertInstance, CertState, Deployment};
 
@@ -33,4 +37,18 @@ pub const CA_TIMEOUT: Duration = Duration::from_secs(180);
 pub struct Dropped {
     /// The name of the removed account, plugin or certificate.
     pub name: String,
+}
+
+/// Checks the credentials in the fields of a plugin for a built-in provider, in any of their spellings.
+///
+/// # Errors
+/// A message that names what is missing or wrong.
+pub fn check_provider_fields(
+    provider: DnsProvider,
+    mut fields: crate::settings::Fields,
+) -> Result<(), String> {
+    let path = format!("{PLUGINS}{}", provider.name());
+    peerage_model::settings::normalize_fields(&path, &Default::default(), &mut fields);
+    let data = fields.remove("data").and_then(|data| serde_json::from_value(data).ok());
+    provider.check_data(&data.unwrap_or_default()).map_err(|error| error.to_string())
 }

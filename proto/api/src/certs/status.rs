@@ -33,6 +33,16 @@ pub struct Cert {
     pub instances: Vec<CertInstance>,
 }
 
+impl Cert {
+    /// Returns whether the certificate is issued, but neither the web UI uses it nor is it written
+    /// to files.
+    pub fn is_unused(&self) -> bool {
+        self.until_ms.is_some()
+            && self.fields.get("web").is_none_or(|web| web != true)
+            && !self.fields.contains_key("folder")
+    }
+}
+
 impl Item for Cert {
     fn right(&self) -> Option<Right<'_>> {
         Some(Verb::audit(Area::Cert).on(Resource::Cert(&self.name)))

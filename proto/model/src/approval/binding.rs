@@ -15,6 +15,13 @@ use crate::certs::{CERTS, Slot, imported_key};
 use crate::settings::Section;
 
 const TEMPLATES: &str = "templates";
+const OPTIONS: &str = "options";
+
+/// The field of `options` that names the outbound proxy.
+pub(super) const HTTP_PROXY: &str = "http_proxy";
+
+/// The sections whose secrets are sent in HTTP requests.
+const PROXIED_SECTIONS: [&str; 3] = ["acme", "metrics", "notify"];
 
 /// Maximum number of past document states written by version 0.1 that a revert can restore without
 /// a new approval. Limited because each state must be rebuilt from history.
@@ -31,6 +38,8 @@ pub enum Secret {
     /// The imported private key of a certificate. Generated keys need no approval, because a user
     /// who can write `certs/` can have a new key generated anyway.
     ImportedKey(Slot),
+    /// The secrets of a whole section, which pass through the outbound proxy.
+    Proxied(&'static str),
 }
 
 impl Secret {
@@ -39,8 +48,14 @@ impl Secret {
     pub fn source<'a>(&'a self, path: &'a Path) -> &'a str {
         match self {
             Self::Document(source) => source,
+            Self::Proxied(section) => section,
             Self::Field(_) | Self::ImportedKey(_) => path.as_str(),
         }
+    }
+
+    /// Returns whether this includes the secrets of all documents below [`source`](Self::source).
+    pub fn is_subtree(&self) -> bool {
+        matches!(self, Self::Proxied(_))
     }
 }
 
@@ -49,6 +64,7 @@ impl fmt::Display for Secret {
         match self {
             Self::Field(field) => write!(f, "the secret {field}"),
             Self::Document(source) => write!(f, "the secrets of {source}"),
+            Self::Proxied(section) => write!(f, "the secrets below {section}/"),
             Self::ImportedKey(_) => f.write_str("the imported private key"),
         }
     }
@@ -117,13 +133,19 @@ impl<'r> GuardedDocument<'r> {
         // and that must not make a version 0.1 document need approval.
         let imports = self.imports.iter().copied().filter(|it| it.dot.writer.is_legacy());
         let latest = self.binding_changes().chain(imports).max_by_key(|change| change.stamp());
-        latest.is_some_and(|change| change.dot.writer.is_legacy())
+        self.trusts_v0_1() && latest.is_some_and(|change| change.dot.writer.is_legacy())
+    }
+
+    /// Returns whether what version 0.1 wrote counts as approved. The proxy does not: it had no
+    /// effect in that version, so any editor could set it.
+    fn trusts_v0_1(&self) -> bool {
+        self.section.name != OPTIONS
     }
 
     /// Returns whether one of the last [`LEGACY_STATES_MAX`] document states written by version 0.1
     /// had this combination of secret and destination.
     pub(super) fn had_legacy_binding(&self, binding: &Binding) -> bool {
-        let Some(document) = self.document else { return false };
+        let Some(document) = self.document.filter(|_| self.trusts_v0_1()) else { return false };
         let legacy =
             Vec::from_iter(self.binding_changes().filter(|change| change.dot.writer.is_legacy()));
         legacy.iter().rev().take(LEGACY_STATES_MAX).any(|change| {
@@ -157,6 +179,12 @@ impl<'r> GuardedDocument<'r> {
             for source in sources.filter_map(Value::as_str) {
                 let binding = self.binding_digest(json!(["document", source]), fields, None);
                 bindings.insert(binding, Secret::Document(source.to_owned()));
+            }
+        }
+        if self.section.name == OPTIONS && fields.contains_key(HTTP_PROXY) {
+            for section in PROXIED_SECTIONS {
+                let binding = self.binding_digest(json!(["proxied", section]), fields, None);
+                bindings.insert(binding, Secret::Proxied(section));
             }
         }
         for (slot, id) in self.imported_key_ids.iter().filter(|_| fields.contains_key("folder")) {

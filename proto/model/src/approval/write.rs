@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use peerage_crdt::{COMMIT_CHANGES_MAX, Edit, Field, Path, Replica};
 
-use super::binding::{Binding, GuardedDocument, Secret, section_and_destination_fields};
+use super::binding::{
+    Binding, GuardedDocument, HTTP_PROXY, Secret, section_and_destination_fields,
+};
 use super::timeline::Timeline;
 use super::{approval_record, approved_bindings, listed_bindings, record_path, set_bindings_edit};
 use crate::certs::{CERTS, Slot, imported_key};
@@ -110,16 +112,26 @@ fn approval_record_edit(
     let mut after = BTreeSet::new();
     for (nth, fields) in timeline.states().enumerate() {
         for (binding, secret) in guarded.bindings(&fields) {
+            let can_read = match secret.is_subtree() {
+                true => (author.can_read_secrets_below)(secret.source(path)),
+                false => (author.can_read_secrets)(secret.source(path)),
+            };
             let is_supplied = match &secret {
                 Secret::Field(field) => {
                     author.supplied.contains(&(path.clone(), field.clone()))
                         && fields.get(field) == edit.set.get(field)
                 }
                 Secret::ImportedKey(slot) => import.is_some_and(|(imported, _)| imported == slot),
+                // Writing the proxy confirms it, even if the value was already stored.
+                Secret::Proxied(_) => {
+                    can_read
+                        && !author.is_revert
+                        && fields.get(HTTP_PROXY) == edit.set.get(HTTP_PROXY)
+                }
                 Secret::Document(_) => false,
             };
             let is_new = !before.contains(&binding) && !valid.contains(&binding);
-            if is_new && !is_supplied && !(author.can_read_secrets)(secret.source(path)) {
+            if is_new && !is_supplied && !can_read {
                 return Err(DeniedError { path: path.clone(), secret });
             }
             let restores_secret = match &secret {
@@ -128,6 +140,8 @@ fn approval_record_edit(
                 }),
                 Secret::Document(_) => was_detached,
                 Secret::ImportedKey(_) => false,
+                // A proxy that comes back may be one that version 0.1 stored.
+                Secret::Proxied(_) => true,
             };
             // A revert, a write to an unapproved document, or a write that restores a secret can
             // keep destination fields that another user planted. Approve those only if the

@@ -12,6 +12,24 @@ pub const DIRECTORIES: [(&str, &str); 5] = [
     ("buypass", "https://api.buypass.com/acme/directory"),
 ];
 
+/// Returns the names of the well-known CAs that still issue certificates.
+pub fn open_directories() -> impl Iterator<Item = &'static str> {
+    DIRECTORIES.into_iter().filter(|(_, url)| check_ca_is_open(url).is_ok()).map(|(name, _)| name)
+}
+
+/// Checks that a directory URL is not that of a CA which is known to have closed.
+///
+/// # Errors
+/// A message that names the alternatives.
+pub fn check_ca_is_open(directory: &str) -> Result<(), String> {
+    match directory.starts_with("https://api.buypass.com/") {
+        true => Err("Buypass stopped issuing certificates in October 2025: add an account at \
+                     letsencrypt, zerossl or google"
+            .to_owned()),
+        false => Ok(()),
+    }
+}
+
 /// An ACME account, parsed from a document under `acme/accounts/`. Its secret fields stay
 /// encrypted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -56,6 +74,12 @@ impl Account {
     pub fn limits(&self) -> Limits {
         let is_known = self.directory == DIRECTORIES[0].1;
         self.limits.unwrap_or(if is_known { Limits::LetsEncrypt } else { Limits::None })
+    }
+
+    /// Whether the CA is Let's Encrypt, or its staging environment.
+    pub(super) fn is_lets_encrypt(&self) -> bool {
+        self.limits() == Limits::LetsEncrypt
+            || DIRECTORIES[..2].iter().any(|(_, url)| self.directory == *url)
     }
 
     /// Whether a registration or key rollover is still pending.

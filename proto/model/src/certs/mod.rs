@@ -18,6 +18,7 @@ mod pause;
 mod plan;
 mod plugin;
 mod progress;
+mod provider;
 mod queue;
 mod reconcile;
 mod record;
@@ -29,7 +30,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use account::{Account, DIRECTORIES, Limits};
+pub use account::{Account, DIRECTORIES, Limits, check_ca_is_open, open_directories};
 pub use authority::Authority;
 pub use budget::{Bucket, Limit, RateLimitUsage};
 pub use caa::Caa;
@@ -37,7 +38,8 @@ pub use catalog::{ACCOUNTS, AUTHORITY, CERTS, Catalog, PLUGINS, Setting};
 pub use fleet::Fleet;
 pub use pause::{CaRequestKind, Pauses};
 pub use plan::{Cost, Plan};
-pub use plugin::{Challenge, Finding, Method, Plugin, SelfCheck};
+pub use plugin::{Challenge, Finding, FollowCname, Method, Plugin, SelfCheck};
+pub use provider::{API_URL, DnsProvider, ProviderDataError, ProviderVariable};
 pub use queue::{OrderBlocker, OrderBlockers, QueuedOrder};
 pub use reconcile::{CertCase, NextAction, Reason};
 pub use record::{

@@ -6,7 +6,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::budget::buckets_for_new_certificate;
-use super::{DAY_MS, DIRECTORIES, Fleet, Limit, Limits, Shape, Spec};
+use super::{DAY_MS, DIRECTORIES, Fleet, Issuer, Limit, Limits, Shape, Spec};
+
+/// Maximum number of names in Let's Encrypt's profiles `shortlived` and `tlsserver`.
+const PROFILE_NAMES_MAX: usize = 25;
 
 /// The rate-limit cost of issuing the first certificates of a spec.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -55,6 +58,7 @@ impl Fleet {
         for slot in super::Catalog::slots(name, spec, &self.roster) {
             let member = slot.node.and_then(|node| self.roster.member(&node));
             plan.example = spec.names_of(member, authority)?;
+            self.check_names_with_ca(spec, &plan.example)?;
             plan.certificates += 1;
             let issued = self.catalog.record(&slot).issued.as_ref();
             if issued.is_none_or(|issued| issued.leaf.names != plan.example) {
@@ -84,6 +88,35 @@ impl Fleet {
         plan.days = plan.seconds / (DAY_MS / 1000);
         plan.cheaper = suggest_cheaper_spec(spec).filter(|_| plan.seconds > 0 && plan.orders > 1);
         Ok(plan)
+    }
+
+    /// Checks the names of one certificate against the rules of Let's Encrypt, if that is its CA or
+    /// the account is unknown ("Profiles" in its documentation; Boulder, `WillingToIssue`).
+    ///
+    /// # Errors
+    /// A message that says why the CA would refuse the order.
+    pub fn check_names_with_ca(&self, spec: &Spec, names: &[String]) -> Result<(), String> {
+        let Issuer::Acme { account, profile, .. } = &spec.issuer else { return Ok(()) };
+        if self.catalog.account(account).is_ok_and(|account| !account.is_lets_encrypt()) {
+            return Ok(());
+        }
+        let profile = profile.as_deref().unwrap_or_default();
+        if ["shortlived", "tlsserver"].contains(&profile) && names.len() > PROFILE_NAMES_MAX {
+            return Err(format!(
+                "Let's Encrypt allows {PROFILE_NAMES_MAX} names with the profile {profile}, and this \
+                 has {}: split it",
+                names.len()
+            ));
+        }
+        for name in names.iter().filter(|name| !name.starts_with("*.")) {
+            let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+            if let Some(wildcard) = wildcard.filter(|it| names.contains(it)) {
+                return Err(format!(
+                    "Let's Encrypt refuses {name} beside {wildcard}, which covers it: remove {name}"
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn rate_limit_costs(&self, account: &str, name_sets: &[Vec<String>]) -> Vec<Cost> {

@@ -10,6 +10,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::DnsProvider;
+
 /// A challenge plugin, parsed from a document under `acme/plugins/`. Its secret fields stay
 /// encrypted.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -38,6 +40,23 @@ pub struct Plugin {
     pub validation_delay: u64,
     nodes: Option<BTreeSet<NodeId>>,
     disable: bool,
+    #[serde(default)]
+    follow_cname: FollowCname,
+    parallel: Option<bool>,
+}
+
+/// When a CNAME at `_acme-challenge` is taken as a delegation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum FollowCname {
+    /// Unless it is the result of a wildcard record.
+    #[default]
+    Auto,
+    /// Always.
+    Always,
+    /// Never.
+    Never,
 }
 
 /// How a challenge response is published.
@@ -69,7 +88,8 @@ pub enum Method {
         /// The key, in base64.
         key: Value,
     },
-    /// dns-01 with a hook that root has allowlisted on the host.
+    /// dns-01 with a hook that root has allowlisted on the host, or else with the built-in
+    /// [`DnsProvider`] of that name.
     #[serde(alias = "dns")]
     Exec {
         /// The hook's name in the allowlist.
@@ -96,6 +116,34 @@ impl Plugin {
     /// Whether the plugin uses dns-01 instead of http-01.
     pub fn is_dns(&self) -> bool {
         matches!(self.method, Method::Rfc2136 { .. } | Method::Exec { .. })
+    }
+
+    /// Returns the built-in provider that the plugin names. A hook of that name takes precedence.
+    pub fn provider(&self) -> Option<DnsProvider> {
+        let Method::Exec { run, .. } = &self.method else { return None };
+        DnsProvider::from_name(run)
+    }
+
+    /// Returns when a CNAME at `_acme-challenge` is followed.
+    pub fn follow_cname(&self) -> FollowCname {
+        self.follow_cname
+    }
+
+    /// Whether several orders may use the plugin at once. Many DNS APIs replace a whole record set or
+    /// zone, so that one node would delete the value of another.
+    pub fn allows_concurrent_orders(&self) -> bool {
+        let is_known_safe = || self.provider().is_some_and(DnsProvider::allows_concurrent_orders);
+        !matches!(self.method, Method::Exec { .. }) || self.parallel.unwrap_or_else(is_known_safe)
+    }
+
+    /// Returns how many challenges of one order can be published at the same time.
+    pub fn challenges_at_once(&self) -> usize {
+        match self.provider() {
+            Some(provider) if provider.holds_one_value() => 1,
+            // All names of an account share one record, which keeps the two latest values.
+            Some(DnsProvider::AcmeDns) => 2,
+            _ => usize::MAX,
+        }
     }
 
     /// Returns the ACME challenge type.

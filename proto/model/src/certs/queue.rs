@@ -12,7 +12,8 @@ use peerage_crdt::{Edit, Path};
 use super::budget::Budget;
 use super::pause::PAUSE_MAX_MS;
 use super::{
-    CaRequestKind, CertCase, FailedAttempt, Fleet, Limit, MINUTE_MS, Record, SECOND_MS, Slot,
+    CaRequestKind, CertCase, FailedAttempt, Fleet, Issuer, Limit, MINUTE_MS, Record, SECOND_MS,
+    Slot,
 };
 
 /// Maximum number of concurrent orders per account.
@@ -48,7 +49,8 @@ pub enum OrderBlocker {
     /// A rate limit is exhausted. Holds the time at which it frees up, the limit, and the account,
     /// domain or name that it applies to.
     Limit(u64, Limit, String),
-    /// Too many orders are open, or another open order covers the same name.
+    /// Too many orders are open, or another open order covers the same name or uses a plugin that
+    /// serves one order at a time.
     Busy,
 }
 
@@ -87,6 +89,25 @@ impl Fleet {
 
     /// Returns an account's orders that wait for a permit, most urgent first.
     pub fn queue(&self, account: &str) -> Vec<QueuedOrder> {
+        // Accounts can share a plugin. Open orders have it first, then the accounts by name, so that
+        // their coordinators agree without a message.
+        let accounts = || self.catalog.accounts.keys().map(|name| &**name);
+        let open = accounts().flat_map(|name| self.active_attempts(name));
+        let open = open.filter(|case| case.record.permit.is_some());
+        let mut busy_plugins = open.filter_map(|case| exclusive_plugin(&case)).collect();
+        for earlier in accounts().take_while(|name| *name < account) {
+            self.queue_with_plugins(earlier, &mut busy_plugins);
+        }
+        self.queue_with_plugins(account, &mut busy_plugins)
+    }
+
+    /// Like [`queue`](Self::queue), given the plugins that serve one order at a time and are in use.
+    /// Adds those that this account's orders take.
+    fn queue_with_plugins(
+        &self,
+        account: &str,
+        busy_plugins: &mut BTreeSet<String>,
+    ) -> Vec<QueuedOrder> {
         let Ok(acme_account) = self.catalog.account(account) else { return Vec::new() };
         let (open, mut waiting): (Vec<_>, Vec<_>) =
             self.active_attempts(account).partition(|case| case.record.permit.is_some());
@@ -109,7 +130,9 @@ impl Fleet {
         };
         open.iter().for_each(|case| open_orders.add_order(case));
         let queued = |case: CertCase| {
-            let hold = common.clone().or_else(|| open_orders.blocker_for(&case));
+            let hold = common.clone().or_else(|| open_orders.blocker_for(&case)).or_else(|| {
+                (!busy_plugins.insert(exclusive_plugin(&case)?)).then_some(OrderBlocker::Busy)
+            });
             if hold.is_none() {
                 open_orders.add_order(&case);
             }
@@ -256,6 +279,12 @@ impl OpenOrders {
             .max()?;
         (free_ms > now_ms).then_some(OrderBlocker::Limit(free_ms, limit, subject))
     }
+}
+
+/// Returns the name of an order's plugin, if that serves one order at a time.
+fn exclusive_plugin(case: &CertCase) -> Option<String> {
+    let Issuer::Acme { plugin, .. } = &case.spec.issuer else { return None };
+    (!case.fleet.catalog.plugin(plugin).ok()?.allows_concurrent_orders()).then(|| plugin.clone())
 }
 
 /// Returns the names that the CA validates. A wildcard is validated at its base domain.

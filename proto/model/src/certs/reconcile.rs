@@ -322,9 +322,10 @@ impl<'f> CertCase<'f> {
     pub fn attempt_timeout_ms(&self) -> u64 {
         let Some(plugin) = self.plugin() else { return STALL_MS };
         let records = self.names.iter().flatten().filter(|_| plugin.is_dns()).count() as u64;
+        let rounds = records.div_ceil(plugin.challenges_at_once() as u64).max(1);
         STALL_MS
             + records * MINUTE_MS
-            + (plugin.validation_delay + plugin.self_check_timeout) * SECOND_MS
+            + rounds * (plugin.validation_delay + plugin.self_check_timeout) * SECOND_MS
     }
 
     /// Returns how many nodes rank before this one for ordering. After a failure the next node goes

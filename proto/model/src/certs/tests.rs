@@ -272,6 +272,55 @@ fn internal_ca_respects_its_name_constraints() {
     }
 }
 
+#[test]
+fn orders_of_one_plugin_run_one_at_a_time_unless_that_is_known_to_be_safe() {
+    for (plugin, expected) in [
+        (json!({"type": "dns", "api": "duckdns"}), 1),
+        (json!({"type": "exec", "run": "own"}), 1),
+        (json!({"type": "exec", "run": "own", "parallel": true}), 3),
+        (json!({"type": "dns", "api": "cf"}), 3),
+    ] {
+        let mut fixture = CertFixture::of(1);
+        fixture.set_fields("acme/plugins/dns", plugin.clone());
+        fixture.set_fields(
+            "acme/accounts/other",
+            json!({"directory": "https://ca.test/", "key": "k", "url": "https://ca.test/2"}),
+        );
+        for (name, account) in [("aa", "main"), ("bb", "main"), ("cc", "other")] {
+            let fields = json!({"shape": "shared", "names": [format!("{name}.test")], "plugin": "dns", "account": account});
+            let slot = fixture.add_spec(name, fields);
+            fixture.enqueue_order(1, &slot);
+        }
+        assert_eq!(3 - fixture.view_of(1).blocked_orders().len(), expected, "{plugin}");
+        fixture.permit_queued_orders();
+        assert_eq!(3 - fixture.view_of(1).blocked_orders().len(), expected, "{plugin}");
+    }
+}
+
+#[test]
+fn plan_refuses_what_lets_encrypt_refuses() {
+    let plan = |mut fields: serde_json::Value| {
+        let mut fixture = CertFixture::of(1);
+        fields["shape"] = json!("shared");
+        fixture.add_spec("www", fields);
+        let fleet = fixture.view_of(1);
+        fleet.plan("www", fleet.catalog.spec("www").unwrap(), None).map(drop)
+    };
+    let names = |count| Vec::from_iter((0..count).map(|n| format!("n{n}.example.org")));
+    assert_eq!(plan(json!({"names": names(25), "profile": "shortlived"})), Ok(()));
+    assert_eq!(plan(json!({"names": names(30)})), Ok(()));
+    assert!(
+        plan(json!({"names": names(26), "profile": "shortlived"}))
+            .unwrap_err()
+            .contains("25 names")
+    );
+    assert_eq!(plan(json!({"names": ["*.x.org", "x.org", "a.www.x.org"]})), Ok(()));
+    assert!(
+        plan(json!({"names": ["*.x.org", "www.x.org"]})).unwrap_err().contains("remove www.x.org")
+    );
+    assert!(check_ca_is_open(DIRECTORIES[4].1).is_err() && open_directories().count() == 4);
+}
+
 impl CertFixture {
     /// Returns the online nodes that have an action to take.
     fn nodes_with_pending_action(&self, slot: &Slot) -> Vec<u8> {

@@ -4,7 +4,10 @@
 //! was delivered. Only one node at a time sends to a target ([`Outbox`]). An event seen by all
 //! nodes is therefore normally delivered once, and at least once as long as any witness is alive.
 
+mod backoff;
+mod chat;
 mod dedup;
+mod escape;
 mod matcher;
 mod outbox;
 mod target;
@@ -13,6 +16,8 @@ use peerage_cluster::wire::StreamKind;
 use peerage_types::codec::{self, DecodeError};
 use serde::{Deserialize, Serialize};
 
+pub use backoff::{FailureKind, Pause};
+pub use chat::ChatTarget;
 pub use dedup::{Deduplicator, is_expected_in_maintenance};
 pub use matcher::Matcher;
 pub use outbox::{Outbox, Step, rank_senders};

@@ -5,6 +5,7 @@
 //! notifications to the top-ranked member, and fails over to the next after [`FAILOVER_TIMEOUT`] without
 //! progress. The sender makes one attempt per offer and broadcasts what was delivered. It discards
 //! failed notifications, so a target that recovers receives the backlog from a single node.
+//! After a failure the sender backs off, and may ask all nodes to [`Pause`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use peerage_types::id::NodeId;
 use peerage_types::time::Now;
 
+use super::backoff::{Pause, UNREACHABLE};
 use super::dedup::stable_hash;
 use super::{EventId, Notification};
 
@@ -24,18 +26,9 @@ const OFFER_EVERY: Duration = Duration::from_secs(10);
 /// Time without progress after which the next member takes over as sender.
 pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Cooldown after a failed delivery. Requests from other nodes are ignored during it, because they
-/// all submit the same notifications and would trigger immediate retries.
-const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
-
 /// Maximum number of pending notifications. The oldest are dropped first.
 pub(super) const WAITING_MAX: usize = 1000;
 const WAITING_MS_MAX: u64 = 24 * 60 * 60 * 1000;
-
-/// If the oldest pending notification is older than this, in milliseconds, every second delivery
-/// request carries the newest notifications instead. Otherwise a target that always rejects the
-/// oldest would block all others.
-const STUCK_MS: u64 = 15 * 60 * 1000;
 
 /// Maximum number of notifications in one delivery request to the sending node.
 pub(super) const OFFER_MAX: usize = 32;
@@ -74,11 +67,18 @@ pub struct Outbox {
     sender_index: usize,
     failover_at: Duration,
     next_offer: Duration,
-    offers_newest: bool,
     /// Notifications that this node has accepted for sending.
     accepted: Vec<(NodeId, Notification)>,
     is_sending: bool,
+    /// Until when offers are ignored, after this node failed to deliver. All witnesses offer the same
+    /// notifications, so each offer would otherwise cause a retry.
     cooldown_until: Duration,
+    /// The consecutive attempts of this node that delivered nothing.
+    own_failures: u32,
+    /// The latest pause since a delivery succeeded, and when it ends.
+    pause: Option<(Pause, Duration)>,
+    /// The node that requested the pause, until it has determined the next sender.
+    paused_by: Option<NodeId>,
     /// The delivered events. The value is `true` if this node delivered the event itself.
     sent: BTreeMap<EventId, bool>,
     delivery_order: VecDeque<EventId>,
@@ -95,10 +95,12 @@ impl Outbox {
             sender_index: 0,
             failover_at: Duration::ZERO,
             next_offer: Duration::ZERO,
-            offers_newest: false,
             accepted: Vec::new(),
             is_sending: false,
             cooldown_until: Duration::ZERO,
+            own_failures: 0,
+            pause: None,
+            paused_by: None,
             sent: BTreeMap::new(),
             delivery_order: VecDeque::new(),
             dropped: 0,
@@ -111,7 +113,9 @@ impl Outbox {
             return;
         }
         if self.pending.is_empty() {
-            self.sender_index = 0;
+            if now.mono >= self.paused_until() {
+                self.sender_index = 0;
+            }
             self.restart_failover_timer(now.mono + BATCH_DELAY);
         }
         self.pending.push_back(notification);
@@ -177,14 +181,42 @@ impl Outbox {
         self.record_delivered(sent, true, now);
         if sent.is_empty() {
             self.accepted.clear();
-            self.cooldown_until = now.mono + FAILURE_COOLDOWN;
+            self.cooldown_until = now.mono + UNREACHABLE.wait(self.own_failures);
+            self.own_failures = self.own_failures.saturating_add(1);
         }
+    }
+
+    /// Returns how many times in a row the server has refused a delivery, by any node.
+    pub fn refusals(&self) -> u32 {
+        self.pause.as_ref().map_or(0, |(pause, _)| pause.failures)
+    }
+
+    /// Pauses delivery at the request of the node `from`, which may be this node. Offers continue,
+    /// so that the next sender has the notifications of all witnesses in order when the pause ends.
+    pub fn on_pause(&mut self, from: NodeId, pause: Pause, now: Now) {
+        let until = self.paused_until().max(now.mono + pause.duration());
+        (self.pause, self.paused_by) = (Some((pause, until)), Some(from));
+        (self.cooldown_until, self.own_failures) = (Duration::ZERO, 0);
+        self.accepted.clear();
+        self.restart_failover_timer(now.mono + BATCH_DELAY / 2);
+    }
+
+    /// Returns the rest of the current pause, if there is one.
+    pub fn remaining_pause(&self, now: Now) -> Option<Pause> {
+        let (pause, until) = self.pause.as_ref().filter(|(_, until)| *until > now.mono)?;
+        Some(pause.shortened_to(*until - now.mono))
+    }
+
+    /// Ends all backoff, because the target's settings have changed.
+    pub fn reset_backoff(&mut self, now: Now) {
+        (self.pause, self.cooldown_until, self.own_failures) = (None, Duration::ZERO, 0);
+        self.restart_failover_timer(now.mono + BATCH_DELAY);
     }
 
     /// Returns the next action, if any. `senders` returns the live nodes that may send, ordered by
     /// [`rank_senders`].
     pub fn step(&mut self, now: Now, senders: impl FnOnce() -> Vec<NodeId>) -> Option<Step> {
-        if self.deadline().is_some_and(|deadline| deadline <= now.mono) {
+        if !self.pending.is_empty() && self.next_offer <= now.mono {
             let before = self.pending.len();
             self.pending.retain(|one| now.wall_ms.saturating_sub(one.at_ms) < WAITING_MS_MAX);
             self.dropped += (before - self.pending.len()) as u64;
@@ -193,23 +225,34 @@ impl Outbox {
                 self.restart_failover_timer(now.mono);
             }
             self.next_offer = now.mono + OFFER_EVERY;
-            let (offer, senders) = (self.build_offer(now), senders());
+            let (offer, senders) =
+                (Vec::from_iter(self.pending.iter().take(OFFER_MAX).cloned()), senders());
+            // All witnesses continue with the same sender, or several would send when the pause ends.
+            if let Some(index) =
+                self.paused_by.take().and_then(|by| senders.iter().position(|it| *it == by))
+            {
+                let hands_over = self.pause.as_ref().is_some_and(|(pause, _)| pause.hands_over);
+                self.sender_index = index + usize::from(hands_over);
+            }
             match senders.get(self.sender_index % senders.len().max(1)) {
                 Some(sender) if *sender == self.me => drop(self.accept_offer(self.me, offer, now)),
                 Some(sender) if !offer.is_empty() => return Some(Step::Offer(*sender, offer)),
                 _ => {}
             }
         }
-        if self.is_sending || self.accepted.is_empty() {
+        if self.is_sending || self.accepted.is_empty() || now.mono < self.paused_until() {
             return None;
         }
         self.is_sending = true;
+        self.accepted.sort_by_key(|(_, one)| one.at_ms);
         Some(Step::Send(std::mem::take(&mut self.accepted)))
     }
 
     /// Returns when the next step is due in the absence of other input, on the [`Now::mono`] clock.
     pub fn deadline(&self) -> Option<Duration> {
-        (!self.pending.is_empty()).then_some(self.next_offer)
+        let offer = (!self.pending.is_empty()).then_some(self.next_offer);
+        let is_held = !self.is_sending && !self.accepted.is_empty() && self.pause.is_some();
+        offer.into_iter().chain(is_held.then(|| self.paused_until())).min()
     }
 
     /// Returns the events observed by this node and not yet delivered, oldest first.
@@ -228,16 +271,12 @@ impl Outbox {
         std::mem::take(&mut self.dropped)
     }
 
-    fn build_offer(&mut self, now: Now) -> Vec<Notification> {
-        let is_stuck = |oldest: &Notification| now.wall_ms.saturating_sub(oldest.at_ms) > STUCK_MS;
-        self.offers_newest = !self.offers_newest && self.pending.front().is_some_and(is_stuck);
-        let skipped =
-            if self.offers_newest { self.pending.len().saturating_sub(OFFER_MAX) } else { 0 };
-        self.pending.iter().skip(skipped).take(OFFER_MAX).cloned().collect()
+    fn paused_until(&self) -> Duration {
+        self.pause.as_ref().map_or(Duration::ZERO, |(_, until)| *until)
     }
 
     fn restart_failover_timer(&mut self, at: Duration) {
-        (self.next_offer, self.failover_at) = (at, at + FAILOVER_TIMEOUT);
+        (self.next_offer, self.failover_at) = (at, at.max(self.paused_until()) + FAILOVER_TIMEOUT);
     }
 
     fn record_delivered(&mut self, sent: &[EventId], is_own: bool, now: Now) {
@@ -245,6 +284,9 @@ impl Outbox {
             if !self.sent.contains_key(id) {
                 self.sent.insert(*id, is_own);
                 self.delivery_order.push_back(*id);
+                // The target works again, so backoff starts over. A pause runs to its end.
+                self.pause.take_if(|(_, until)| *until <= now.mono);
+                (self.cooldown_until, self.own_failures) = (Duration::ZERO, 0);
             }
         }
         let before = self.pending.len();

@@ -8,6 +8,7 @@ use peerage_types::web_request::WebRequest;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::escape::Syntax;
 use super::{Notification, Severity};
 
 /// Maximum combined size of a webhook's URL, headers and body after template expansion, in bytes.
@@ -129,18 +130,21 @@ impl Webhook {
     /// secret.
     pub fn request(&self, message: &NotificationMessage) -> Result<WebRequest, String> {
         let (values, mut budget) = (message.template_values(), EXPANDED_BYTES_MAX);
-        let mut filled = |text: &str| self.expand_template(text, &values, &mut budget);
+        let mut filled =
+            |text: &str, syntax| self.expand_template(text, syntax, &values, &mut budget);
+        let media_type =
+            self.header.iter().find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
         let body = match &self.body {
-            Some(body) => filled(body)?,
+            Some(body) => filled(body, Syntax::of_body(body, media_type.map(|(_, it)| &**it)))?,
             None if self.method == "get" => String::new(),
             None => json!(values).to_string(),
         };
         let is_json = serde_json::from_str::<Value>(&body).is_ok();
         let media_type = if is_json { "application/json" } else { "text/plain; charset=utf-8" };
-        let mut request = WebRequest::post(filled(&self.url)?, media_type, body);
+        let mut request = WebRequest::post(filled(&self.url, Syntax::Url)?, media_type, body);
         request.method = self.method.to_uppercase();
         for (name, value) in &self.header {
-            request.headers.push((name.clone(), filled(value)?));
+            request.headers.push((name.clone(), filled(value, Syntax::Header)?));
         }
         Ok(request)
     }
@@ -161,17 +165,18 @@ impl Webhook {
         let (values, mut budget) =
             (VALUE_NAMES.map(|name| (name, String::new())).into(), EXPANDED_BYTES_MAX);
         for (field, text) in templates {
-            self.expand_template(&text, &values, &mut budget)
+            self.expand_template(&text, Syntax::Plain, &values, &mut budget)
                 .map_err(|why| format!("{field}: {why}"))?;
         }
         Ok(())
     }
 
     /// Expands the placeholders `{{ NAME }}`, `{{ NAME|tojson }}` and `{{ NAME|urlencode }}` in
-    /// `text`.
+    /// `text`. A value without a filter is escaped for `syntax`.
     fn expand_template(
         &self,
         mut text: &str,
+        mut syntax: Syntax,
         values: &Values,
         budget: &mut usize,
     ) -> Result<String, String> {
@@ -188,8 +193,12 @@ impl Webhook {
                 let known = Vec::from_iter(values.keys().copied()).join(", ");
                 format!("there is no value {name:.40}: there are {known}, and secrets.NAME")
             })?;
+            syntax = syntax.after(before);
             let value = match filter.trim() {
-                "" => value.clone(),
+                "" => syntax.escape(name, value),
+                "tojson" if syntax == (Syntax::Json { in_string: true }) => {
+                    syntax.escape(name, value)
+                }
                 "tojson" => json!(value).to_string(),
                 "urlencode" => url_encoded(value, false),
                 other => {
@@ -238,14 +247,14 @@ impl NotificationMessage {
         (subject, messages.iter().map(|message| message.body_text() + "\n\n").collect())
     }
 
-    fn title(&self) -> String {
+    pub(super) fn title(&self) -> String {
         let Notification { severity, kind, node, path, .. } = &self.notification;
         let about = if path.is_empty() { node } else { path };
         let title = format!("[{}] {}: {kind} {about}", self.datacenter, severity.as_str());
         title.trim_end().to_owned()
     }
 
-    fn body_text(&self) -> String {
+    pub(super) fn body_text(&self) -> String {
         let Notification { message, severity, .. } = &self.notification;
         format!(
             "{message}\n({}, seen by {} at {})",

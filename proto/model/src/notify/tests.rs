@@ -80,16 +80,61 @@ fn queue_is_bounded_by_count_and_age_and_counts_drops() {
 }
 
 #[test]
-fn rejected_notifications_do_not_block_new_ones() {
-    let mut outbox = Outbox::new(NodeId([1; 32]));
-    (0..=OFFER_MAX).for_each(|n| outbox.enqueue(event("down", &n.to_string()), time_at_second(0)));
-    let last_offered = [10, 1000, 1010].map(|second| {
-        match outbox.step(time_at_second(second), || vec![NodeId([2; 32])]) {
-            Some(Step::Offer(_, mut offer)) => offer.pop().unwrap().node,
-            other => panic!("{other:?}"),
-        }
-    });
-    assert_eq!(last_offered, ["31", "32", "31"]);
+fn refusals_back_off_exponentially_across_all_nodes() {
+    let mut sim = NotifySim { refusal: Some(FailureKind::Refused), ..NotifySim::with_nodes(5) };
+    sim.observe_on_all("down", "pve-9");
+    sim.run_for_seconds(3600);
+    assert!((8..=10).contains(&sim.attempts), "{} attempts", sim.attempts);
+    sim.refusal = None;
+    sim.run_for_seconds(900);
+    assert_eq!(sim.delivered(), ["down pve-9"]);
+}
+
+#[test]
+fn retry_after_holds_back_every_witness_and_keeps_the_order() {
+    let refusal = Some(FailureKind::RetryAfter(Duration::from_secs(65)));
+    let mut sim = NotifySim { refusal, ..NotifySim::with_nodes(5) };
+    for (n, witness) in sim.ranked.clone().into_iter().rev().enumerate() {
+        sim.observe_event(witness, "down", &n.to_string());
+        sim.run_for_seconds(10);
+        sim.refusal = None;
+    }
+    sim.run_for_seconds(16);
+    assert_eq!(sim.attempts, 1);
+    sim.run_for_seconds(2);
+    assert_eq!(sim.delivered(), ["down 0", "down 1", "down 2", "down 3", "down 4"]);
+}
+
+#[test]
+fn pause_and_dispatch_are_not_mistaken_for_each_other() {
+    let pause = Pause::after("ops", FailureKind::RetryAfter(Duration::MAX), 0).unwrap();
+    let empty = Dispatch { target: "ops".into(), ..Dispatch::default() };
+    assert_eq!(Dispatch::decode(&pause.encode()).unwrap(), empty);
+    assert_eq!(Pause::decode(&pause.encode()).unwrap().duration().as_secs(), 6 * 3600);
+    assert!(Pause::decode(&empty.encode()).is_err());
+}
+
+#[test]
+fn webhook_escapes_values_for_their_place() {
+    let notification = event("down", r#"a"\&<"#);
+    let letter = NotificationMessage { datacenter: "n".into(), witness: "w".into(), notification };
+    for (media_type, body, expected) in [
+        (
+            None,
+            r#"{"a\"": "{{node}}", "b": [{{node}}, "{{node|tojson}}"]}"#,
+            r#"{"a\"": "a\"\\&<", "b": ["a\"\\&<", "a\"\\&<"]}"#,
+        ),
+        (None, "[{{severity}}] \"{{node}}\"", r#"[error] "a"\&<""#),
+        (Some("application/x-www-form-urlencoded"), "m={{node}}", "m=a%22%5C%26%3C"),
+        (Some("text/xml"), "<m>{{node}}</m>", r"<m>a&quot;\&amp;&lt;</m>"),
+    ] {
+        let header = BTreeMap::from_iter(media_type.map(|it| ("Content-Type", it)));
+        let fields = json!({"url": "https://h/", "method": "post", "body": body, "header": header});
+        assert_eq!(
+            parse_notify_document::<Webhook>(fields).request(&letter).unwrap().body,
+            expected
+        );
+    }
 }
 
 #[test]
@@ -197,6 +242,8 @@ struct NotifySim {
     ranked: Vec<NodeId>,
     /// The nodes that cannot reach the target.
     failing: BTreeSet<NodeId>,
+    /// The server's answer to every node, if it refuses.
+    refusal: Option<FailureKind>,
     /// Which of the next messages are lost.
     losses: Vec<bool>,
     deliveries: Vec<(NodeId, String)>,
@@ -250,12 +297,20 @@ impl NotifySim {
             }
             Step::Send(mut batch) => {
                 self.attempts += 1;
-                batch.retain(|_| !self.failing.contains(&node));
+                batch.retain(|_| !self.failing.contains(&node) && self.refusal.is_none());
                 let sent: Vec<_> = batch.iter().map(|(_, one)| one.id).collect();
                 self.deliveries
                     .extend(batch.iter().map(|(_, n)| (node, format!("{} {}", n.kind, n.node))));
                 self.outbox(node).on_send_result(&sent, now);
                 self.ranked.clone().into_iter().for_each(|other| self.send_ack(other, &sent, now));
+                let refusals = self.outbox(node).refusals();
+                if let Some(pause) =
+                    self.refusal.and_then(|kind| Pause::after("ops", kind, refusals))
+                {
+                    self.nodes
+                        .values_mut()
+                        .for_each(|(_, it)| it.on_pause(node, pause.clone(), now));
+                }
             }
         }
     }

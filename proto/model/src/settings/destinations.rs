@@ -39,17 +39,21 @@ const DESTINATIONS: &[(&str, &[&str])] = &[
         "notify",
         &[
             "body",
+            "chat-id",
             "from-address",
             "header",
             "method",
             "mode",
             "port",
             "server",
+            "topic",
             "type",
             "url",
             "username",
         ],
     ),
+    // The proxy sees the secrets of other documents in plain-HTTP requests.
+    ("options", &["http_proxy"]),
     (
         "storage",
         &[
@@ -99,8 +103,8 @@ mod tests {
         ("acme/accounts", "comment contact deactivated eab-kid limits tos_url url"),
         (
             "acme/plugins",
-            "alias comment disable listen nameservers nodes path port resolvers self-check \
-             self-check-timeout validation-delay",
+            "alias comment disable follow-cname listen nameservers nodes parallel path port \
+             resolvers self-check self-check-timeout validation-delay",
         ),
         ("ca", "certificate comment cross-certificate next-certificate next-permitted permitted"),
         (
@@ -140,7 +144,8 @@ mod tests {
 
     #[test]
     fn every_field_beside_a_secret_is_classified() {
-        for (name, destinations) in DESTINATIONS {
+        // `options` has no secrets of its own.
+        for (name, destinations) in DESTINATIONS.iter().filter(|(name, _)| *name != "options") {
             let section = Section::of(name).unwrap();
             let plain = all_field_rules(section).into_iter().filter(|rule| !rule.secret);
             let plain: BTreeSet<&str> = plain.map(|rule| rule.name).collect();

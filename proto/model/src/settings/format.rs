@@ -301,6 +301,33 @@ pub(super) const NAME_SERVER: &Form = &Form { ..*SOCKET }.spelled(spelling::name
 /// The URL of a request that peerage sends.
 pub(super) const REQUEST_URL: &Form = &Form { ..*URL }.usable_if(usable::request_url);
 
+pub(super) const PROXY_EXCEPTION: &Form =
+    &Form::new("a domain, an IP address or a network", "example.org", |text| {
+        let (host, prefix) = text.split_once('/').unwrap_or((text, "0"));
+        let domain = text.strip_prefix('.').unwrap_or(text);
+        (host.parse::<IpAddr>().is_ok() && prefix.parse::<u8>().is_ok_and(|bits| bits <= 128))
+            || domain.parse::<HostName>().is_ok()
+    })
+    .spelled(|text| spelling::trim(text).trim_start_matches("*.").to_ascii_lowercase());
+
+/// A URL that is itself a secret, such as that of a chat service's incoming webhook.
+pub(super) const SECRET_URL: &Form =
+    &Form { example: "https://example.org/hooks/x", ..*REQUEST_URL };
+
+pub(super) const NTFY_TOPIC: &Form =
+    &Form::new("1 to 64 letters, digits, _ and -", "alerts", |text| {
+        (1..=64).contains(&text.len())
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
+    });
+
+pub(super) const CHAT_ID: &Form =
+    &Form::new("a chat's number, or a channel as @NAME", "@alerts", |text| {
+        let is_name = |name: &str| {
+            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        };
+        text.parse::<i64>().is_ok() || text.strip_prefix('@').is_some_and(is_name)
+    });
+
 pub(super) const URL_PATH: &Form =
     &Form { example: "/v1/metrics", ..*DIRECTORY }.spelled(spelling::url_path);
 
@@ -339,7 +366,11 @@ pub(super) const MOUNT_POINT_FLAG: &Form =
 
 /// All formats whose example is a complete, valid value.
 #[cfg(test)]
-static ALL: [&Form; 42] = [
+static ALL: [&Form; 46] = [
+    CHAT_ID,
+    NTFY_TOPIC,
+    PROXY_EXCEPTION,
+    SECRET_URL,
     PASSWORD,
     TOKEN_OR_FILE,
     TSIG_KEY,

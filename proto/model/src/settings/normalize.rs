@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::check::{Fields, TYPE};
-use super::{Kind, Rule, Section, spelling};
+use super::{Kind, Rule, Section, plugin_spelling, spelling};
 
 /// The integer fields that count seconds, and so accept a duration such as `90 days`.
 const SECONDS_FIELDS: [&str; 11] = [
@@ -39,6 +39,9 @@ pub fn normalize_fields(path: &str, stored: &Fields, set: &mut BTreeMap<String, 
     if let Some(Value::String(name)) = set.get_mut(TYPE).filter(|_| !section.types.is_empty()) {
         let types = Vec::from_iter(section.types.iter().map(|one| one.name));
         *name = normalize_choice(&types, name);
+    }
+    if section.name == "acme/plugins" {
+        plugin_spelling::normalize_plugin(stored, set);
     }
     let type_name = set.get(TYPE).or(stored.get(TYPE).copied()).and_then(Value::as_str);
     let rules = section.rules(type_name.and_then(|name| section.of_type(name)));

@@ -7,7 +7,9 @@ use peerage_api::certs::{
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::Replica;
 use peerage_model::access::Caller;
-use peerage_model::certs::{ACCOUNTS, Account, DIRECTORIES, KeyType};
+use peerage_model::certs::{
+    ACCOUNTS, Account, DIRECTORIES, KeyType, check_ca_is_open, open_directories,
+};
 use peerage_services::acme::{AccountKey, Client, ExternalAccountBinding};
 use peerage_services::certs::{OrderError, x509};
 use serde_json::{Value, json};
@@ -118,11 +120,12 @@ fn resolve_directory_url(request: &AddAccount, before: Option<&Account>) -> ApiR
         .find(|(name, _)| *name == name_or_url)
         .map_or(name_or_url, |(_, url)| url);
     if !url.starts_with("https://") {
-        let known = DIRECTORIES.map(|(name, _)| name).join(", ");
+        let known = Vec::from_iter(open_directories()).join(", ");
         return Err(bad_request(format!(
             "{url:.80} is no CA: name one of {known}, or a URL with https://"
         )));
     }
+    check_ca_is_open(url).map_err(bad_request)?;
     if before.is_some_and(|account| account.directory != url || account.deactivated) {
         return Err(refused_error(format!(
             "the account {} is deactivated or of another CA",

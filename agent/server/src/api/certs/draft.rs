@@ -128,7 +128,7 @@ impl Draft {
         let cases = slots.iter().filter_map(|slot| fleet.case_with(slot, spec));
         let verdicts = cases.map(|case| match spec.issuer {
             Issuer::Manual => case.names.map(drop),
-            _ => case.source().map(drop),
+            _ => case.source().and_then(|_| fleet.check_names_with_ca(spec, &case.names?)),
         });
         verdicts.reduce(Result::or).unwrap_or(Ok(()))
     }

@@ -157,8 +157,8 @@ const TYPES: &[Type] = &[
     ),
     document_type(
         "dns",
-        "As exec, with the field names of Proxmox VE",
-        "同 exec，欄位名稱與 Proxmox VE 相同",
+        "A DNS record, set through a provider's API",
+        "透過 DNS 服務商的 API 寫入記錄",
         &[DNS],
     ),
 ];
@@ -199,6 +199,7 @@ const RFC2136: &[Rule] = &[
         .required()
         .secret(),
     ALIAS,
+    FOLLOW_CNAME,
     DELAY,
 ];
 
@@ -211,7 +212,9 @@ const EXEC: &[Rule] = &[
     )
     .required(),
     DATA,
+    PARALLEL,
     ALIAS,
+    FOLLOW_CNAME,
     DELAY,
 ];
 
@@ -219,19 +222,21 @@ const DNS: &[Rule] = &[
     Rule::new(
         "api",
         Kind::Text(HOOK),
-        "The provider: the name of a hook in helper.toml",
-        "服務商；即 helper.toml 中的名稱",
+        "The provider: a built-in one such as cloudflare, or a hook in helper.toml",
+        "服務商；內建者（如 cloudflare）或 helper.toml 中的名稱",
     )
     .required(),
     DATA,
+    PARALLEL,
     ALIAS,
+    FOLLOW_CNAME,
     DELAY.with_default("30"),
 ];
 
 const DATA: Rule = Rule::new(
     "data",
     Kind::Named(&Kind::Text(TOKEN_OR_FILE)),
-    "Data that the provider requires, such as a token",
+    "Data that the provider requires, such as CF_Token=…",
     "服務商所需的資料，例如權杖",
 )
 .secret();
@@ -241,6 +246,21 @@ const ALIAS: Rule = Rule::new(
     Kind::Text(DOMAIN),
     "The alias domain for the records; CNAMEs are followed if unset",
     "寫入記錄的網域；未設定時依 CNAME",
+);
+
+const FOLLOW_CNAME: Rule = Rule::new(
+    "follow-cname",
+    Kind::Choice(&["auto", "always", "never"]),
+    "Whether the record is written where a CNAME points; auto ignores a wildcard CNAME",
+    "是否將記錄寫到 CNAME 指向之處；auto 會忽略萬用字元 CNAME",
+)
+.with_default("auto");
+
+const PARALLEL: Rule = Rule::new(
+    "parallel",
+    Kind::Switch,
+    "Whether orders may run at the same time; if unset, only with providers known to allow it",
+    "是否允許同時申請；未設定時僅限已知可行的服務商",
 );
 
 const DELAY: Rule = Rule::new(

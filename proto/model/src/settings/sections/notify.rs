@@ -1,7 +1,8 @@
 //! Schema of notification targets and matchers.
 
 use super::super::format::{
-    EMAIL, HOST, ID, LINE, MATCH, PASSWORD, PROSE, REQUEST_URL, TOKEN_OR_FILE,
+    CHAT_ID, EMAIL, HOST, ID, LINE, MATCH, NTFY_TOPIC, PASSWORD, PROSE, REQUEST_URL, SECRET_URL,
+    TOKEN_OR_FILE,
 };
 use super::{COMMENT, DISABLE, Kind, PORT, Rule, Section, Type, document_type, help};
 
@@ -13,9 +14,11 @@ pub(super) const NOTIFY: Section = Section {
     types: TYPES,
 };
 
-const TARGETS: &[&str] = &["sendmail", "smtp", "gotify", "webhook"];
+const TARGETS: &[&str] =
+    &["sendmail", "smtp", "gotify", "webhook", "ntfy", "slack", "discord", "telegram"];
 
 const TYPES: &[Type] = &[
+    document_type("discord", "A Discord channel", "Discord 頻道", &[CHAT_WEBHOOK, SENDERS]),
     document_type("gotify", "A Gotify server", "Gotify 伺服器", &[GOTIFY, SENDERS]),
     document_type(
         "matcher",
@@ -23,18 +26,21 @@ const TYPES: &[Type] = &[
         "哪些通知傳送到哪些目標",
         &[MATCHER],
     ),
+    document_type("ntfy", "An ntfy topic", "ntfy 主題", &[NTFY, SENDERS]),
     document_type(
         "sendmail",
         "Mail through the node's sendmail",
         "以節點的 sendmail 寄信",
         &[MAIL, SENDERS],
     ),
+    document_type("slack", "A Slack channel", "Slack 頻道", &[CHAT_WEBHOOK, SENDERS]),
     document_type(
         "smtp",
         "Mail through an SMTP server",
         "以郵件伺服器寄信",
         &[SMTP, MAIL, SENDERS],
     ),
+    document_type("telegram", "A Telegram chat", "Telegram 聊天室", &[TELEGRAM, SENDERS]),
     document_type("webhook", "An HTTP request", "HTTP 請求", &[WEBHOOK, SENDERS]),
 ];
 
@@ -47,7 +53,12 @@ const SENDERS: &[Rule] = &[Rule::new(
 
 const MAIL: &[Rule] = &[
     Rule::new("mailto", Kind::List(&Kind::Text(EMAIL)), "The recipients", "收件者").required(),
-    Rule::new("from-address", Kind::Text(EMAIL), "The sender", "寄件者"),
+    Rule::new(
+        "from-address",
+        Kind::Text(EMAIL),
+        "The sender; email_from of the options if unset",
+        "寄件者；未設定時使用 options 的 email_from",
+    ),
     Rule::new("author", Kind::Text(LINE), "The name of the sender", "寄件者名稱")
         .with_default("peerage"),
 ];
@@ -77,6 +88,43 @@ const GOTIFY: &[Rule] = &[
     Rule::new("token", Kind::Text(PASSWORD), "The token of the application", "應用程式權杖")
         .required()
         .secret(),
+];
+
+const NTFY: &[Rule] = &[
+    Rule::new("server", Kind::Text(REQUEST_URL), "The address of the server", "伺服器網址")
+        .with_default("https://ntfy.sh"),
+    Rule::new("topic", Kind::Text(NTFY_TOPIC), "The topic", "主題").required(),
+    Rule::new(
+        "token",
+        Kind::Text(PASSWORD),
+        "The access token, if the topic needs one",
+        "存取權杖（若主題需要）",
+    )
+    .secret(),
+];
+
+const CHAT_WEBHOOK: &[Rule] = &[Rule::new(
+    "webhook",
+    Kind::Text(SECRET_URL),
+    "The URL of the channel's webhook",
+    "頻道的 Webhook 網址",
+)
+.required()
+.secret()];
+
+const TELEGRAM: &[Rule] = &[
+    Rule::new("token", Kind::Text(PASSWORD), "The token of the bot", "機器人權杖")
+        .required()
+        .secret(),
+    Rule::new(
+        "chat-id",
+        Kind::Text(CHAT_ID),
+        "The chat that the bot writes to",
+        "機器人傳送訊息的聊天室",
+    )
+    .required(),
+    Rule::new("server", Kind::Text(REQUEST_URL), "The address of the Bot API", "Bot API 網址")
+        .with_default("https://api.telegram.org"),
 ];
 
 const WEBHOOK: &[Rule] = &[

@@ -1,6 +1,8 @@
 //! Schema of the cluster-wide options.
 
-use super::super::format::{COLORS, EMAIL, LINE, MAC_PREFIX, NETWORK, PROSE, TAG, URL};
+use super::super::format::{
+    COLORS, EMAIL, LINE, MAC_PREFIX, NETWORK, PROSE, PROXY_EXCEPTION, TAG, URL,
+};
 use super::{Kind, Rule, Section, help};
 
 pub(super) const OPTIONS: Section = Section {
@@ -29,10 +31,21 @@ pub(super) const OPTIONS: Section = Section {
         Rule::new(
             "http_proxy",
             Kind::Text(URL),
-            "The proxy for downloads",
-            "下載時使用的代理伺服器",
+            "The proxy for requests to CAs, DNS providers, webhooks and metric servers",
+            "連線至憑證機構、DNS 服務商、Webhook 與指標伺服器時使用的代理伺服器",
         ),
-        Rule::new("email_from", Kind::Text(EMAIL), "The sender of mails", "郵件的寄件者"),
+        Rule::new(
+            "no_proxy",
+            Kind::List(&Kind::Text(PROXY_EXCEPTION)),
+            "The domains, addresses and networks that are reached without the proxy",
+            "不經代理伺服器連線的網域、位址與網段",
+        ),
+        Rule::new(
+            "email_from",
+            Kind::Text(EMAIL),
+            "The sender of mails whose target has no from-address",
+            "未設定 from-address 時的寄件者",
+        ),
         Rule::new(
             "console",
             Kind::Choice(&["html5", "xtermjs", "vv", "applet"]),

@@ -1,0 +1,143 @@
+//! The form for a built-in DNS provider: its credentials, each in an input of its own.
+
+use std::collections::BTreeMap;
+
+use axum::extract::{Form, Path, Query};
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::certs::SetPlugin;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::certs::{DnsProvider, ProviderVariable};
+use peerage_model::settings::{TYPE, is_provider_variable};
+use serde_json::json;
+
+use super::draft::CertEditQuery;
+use super::plugins::find_plugin;
+use super::{PLUGINS, render_form_page};
+use crate::page::render_field;
+use crate::view::View;
+
+/// The path prefix of the form. The provider's name follows.
+pub(super) const FORM: &str = "/acme/providers";
+
+/// The contents of the form.
+struct ProviderForm {
+    provider: DnsProvider,
+    name: String,
+    is_new: bool,
+    data: BTreeMap<String, String>,
+}
+
+/// Shows the form for a new plugin, or for replacing the credentials of the plugin `name`.
+pub(super) async fn show_provider_form(
+    view: View,
+    Path(provider): Path<String>,
+    Query(CertEditQuery { name, .. }): Query<CertEditQuery>,
+) -> Response {
+    let Some(provider) = DnsProvider::from_name(&provider) else { return unknown_provider(&view) };
+    let (is_new, name) = (name.is_none(), name.unwrap_or_else(|| provider.name().to_owned()));
+    ProviderForm { provider, name, is_new, data: BTreeMap::new() }.render(&view, None)
+}
+
+pub(super) async fn save_provider(
+    view: View,
+    Path(provider): Path<String>,
+    Form(mut data): Form<BTreeMap<String, String>>,
+) -> Response {
+    let Some(provider) = DnsProvider::from_name(&provider) else { return unknown_provider(&view) };
+    data.values_mut().for_each(|value| *value = value.trim().to_owned());
+    let (name, is_new) = (data.remove("name").unwrap_or_default(), data.contains_key("new"));
+    data.retain(|field, value| is_provider_variable(field) && !value.is_empty());
+    let form = ProviderForm { provider, name, is_new, data };
+    match form.save(&view).await {
+        Ok(()) => Redirect::to(PLUGINS).into_response(),
+        Err(error) => form.render(&view, Some(&error)),
+    }
+}
+
+/// Renders a link to the form of each provider.
+pub(super) fn render_provider_list(view: &View, current: Option<DnsProvider>) -> Markup {
+    let labels = &view.messages().certs;
+    html! {
+        section.panel #providers {
+            header { h2 { (labels.provider) } span.age { (labels.provider_how) } }
+            div.body { div.acts {
+                @for provider in DnsProvider::ALL {
+                    @let is_current = current == Some(provider);
+                    a.btn.primary[is_current] href={ (FORM) "/" (provider.name()) }
+                        aria-current=[is_current.then_some("page")] { (provider.title()) }
+                }
+            } }
+        }
+    }
+}
+
+fn unknown_provider(view: &View) -> Response {
+    view.render_error_page(&ApiError::new(ErrorCode::NotFound, "there is no such DNS provider"))
+}
+
+impl ProviderForm {
+    async fn save(&self, view: &View) -> Result<(), ApiError> {
+        let checked = self.provider.check_data(&self.data);
+        checked.map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))?;
+        let mut fields = BTreeMap::from([("data".to_owned(), json!(self.data))]);
+        if self.is_new {
+            if find_plugin(view, &self.name).await.is_some() {
+                let message = format!("the name {} is taken", self.name);
+                return Err(ApiError::new(ErrorCode::Refused, message).hint("choose another name"));
+            }
+            fields.insert(TYPE.to_owned(), self.provider.name().into());
+        }
+        view.call(SetPlugin { name: self.name.clone(), fields, unset: Vec::new() }).await.map(drop)
+    }
+
+    fn render(&self, view: &View, error: Option<&ApiError>) -> Response {
+        let labels = &view.messages().certs;
+        // The first variable is the usual credential, even where there is an alternative to it.
+        let (usual, rare): (Vec<_>, Vec<_>) = self
+            .provider
+            .variables()
+            .iter()
+            .enumerate()
+            .partition(|(at, it)| *at == 0 || it.is_required);
+        let content = html! {
+            @if self.is_new { (render_provider_list(view, Some(self.provider))) }
+            form.panel #draft method="post" action={ (FORM) "/" (self.provider.name()) } {
+                header { h2 { (self.provider.title()) } }
+                div.body.fields.two {
+                    (render_field("name", labels.name, labels.name_help, &html! {
+                        input #name name="name" value=(self.name) required readonly[!self.is_new] autocomplete="off";
+                    }))
+                    @for (_, variable) in usual { (self.render_input(variable)) }
+                }
+                @if !rare.is_empty() {
+                    details open[rare.iter().any(|(_, it)| self.data.contains_key(it.name))] {
+                        summary.foot { (labels.more_fields) }
+                        div.body.fields.two { @for (_, variable) in rare { (self.render_input(variable)) } }
+                    }
+                }
+                div.foot {
+                    @if self.is_new { input type="hidden" name="new" value="true"; }
+                    button.btn.primary { (labels.save) }
+                    a.btn href=(PLUGINS) { (view.messages().shell.cancel) }
+                }
+            }
+        };
+        render_form_page(
+            view,
+            if self.is_new { labels.add_plugin } else { &self.name },
+            error,
+            &content,
+        )
+    }
+
+    fn render_input(&self, variable: &ProviderVariable) -> Markup {
+        let ProviderVariable { name, label, is_required, is_secret, .. } = *variable;
+        let input = html! {
+            input.mono id=(name) name=(name) type=(if is_secret { "password" } else { "text" })
+                value=[self.data.get(name)] required[is_required] spellcheck="false"
+                autocomplete=(if is_secret { "new-password" } else { "off" });
+        };
+        html! { div lang="en" { (render_field(name, label, &format!("`{name}`"), &input)) } }
+    }
+}
