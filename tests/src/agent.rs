@@ -45,8 +45,8 @@ pub struct Agent {
     config: String,
     /// The network namespace to run the agent in, or `None` for that of the test process.
     network: Option<Arc<Namespace>>,
-    /// A file to mount over `/etc/hosts`.
-    hosts_file: Option<PathBuf>,
+    /// Files and directories to mount, each with the path at which the agent sees it.
+    mounts: Vec<(PathBuf, PathBuf)>,
     child: Option<Child>,
     /// A binary to run instead of the one under test.
     binary: Option<PathBuf>,
@@ -68,7 +68,7 @@ impl Agent {
             listen_host: "127.0.0.1".to_owned(),
             config: String::new(),
             network: None,
-            hosts_file: None,
+            mounts: Vec::new(),
             child: None,
             binary: None,
             args: Vec::new(),
@@ -133,8 +133,14 @@ impl Agent {
     /// Mounts `file` as the agent's `/etc/hosts`; later writes to it are visible too. Requires
     /// root, like a [`Lab`](crate::Lab).
     #[must_use]
-    pub fn with_hosts(mut self, file: &Path) -> Self {
-        self.hosts_file = Some(file.to_owned());
+    pub fn with_hosts(self, file: &Path) -> Self {
+        self.with_mount(file, "/etc/hosts")
+    }
+
+    /// Mounts `path` at `seen_as` for the agent alone. Requires root.
+    #[must_use]
+    pub fn with_mount(mut self, path: &Path, seen_as: &str) -> Self {
+        self.mounts.push((path.to_owned(), seen_as.into()));
         self
     }
 
@@ -457,8 +463,8 @@ impl Agent {
         if self.binary.is_none() && !self.config.contains("[guests]") {
             command.env("PEERAGE_GUESTS", "off");
         }
-        if let Some(hosts) = &self.hosts_file {
-            Namespace::bind_mount(&mut command, hosts, Path::new("/etc/hosts"));
+        for (path, seen_as) in &self.mounts {
+            Namespace::bind_mount(&mut command, path, seen_as);
         }
         match &self.network {
             Some(network) => network.enter_on_spawn(&mut command),

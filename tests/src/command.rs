@@ -20,10 +20,12 @@ pub fn command_for_binary(binary: &Path) -> Command {
     command
 }
 
-/// Removes inherited `PEERAGE_*` variables, so that only those set by the test apply.
+/// Removes inherited `PEERAGE_*` and proxy variables, so that only those set by the test apply.
 pub fn remove_inherited_env(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("PEERAGE_") {
+        if name.to_string_lossy().starts_with("PEERAGE_")
+            || name.to_string_lossy().to_lowercase().ends_with("_proxy")
+        {
             command.env_remove(name);
         }
     }

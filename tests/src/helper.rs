@@ -50,6 +50,11 @@ impl HelperProcess {
         helper
     }
 
+    /// Returns what the helper has logged.
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.config.with_extension("log")).unwrap_or_default()
+    }
+
     /// Replaces the allowlist.
     pub fn set_allowlist(&self, allowlist: &str) {
         let new = self.config.with_extension("new");
@@ -66,7 +71,9 @@ impl HelperProcess {
         let _ = fs::remove_file(&self.socket);
         let mut helper = command::peerage_command();
         helper.arg("helper").arg("--config").arg(&self.config).arg("--listen").arg(&self.socket);
-        helper.stdin(Stdio::null());
+        let log =
+            fs::File::options().create(true).append(true).open(self.config.with_extension("log"));
+        helper.stdin(Stdio::null()).stderr(log.expect("a folder of the test can be written"));
         if let Some(host) = &self.host {
             host.network.enter_on_spawn(&mut helper);
             Namespace::bind_mount(&mut helper, &host.folder, &host.mount_point);
@@ -87,6 +94,9 @@ impl HelperProcess {
 
 impl Drop for HelperProcess {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("--- the log of the helper:\n{}", self.log());
+        }
         self.kill();
     }
 }

@@ -8,6 +8,7 @@ use std::thread;
 
 use data_encoding::BASE64_MIME;
 use flate2::read::GzDecoder;
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
@@ -44,6 +45,9 @@ pub struct RecordingServer {
 struct Shared {
     tls: Arc<ServerConfig>,
     received: Mutex<Vec<String>>,
+    /// Replies that replace the usual one once each: the text that a request or SMTP command must
+    /// contain, and the reply.
+    replies: Mutex<Vec<(String, String)>>,
     is_down: AtomicBool,
     is_stopped: AtomicBool,
 }
@@ -54,10 +58,12 @@ impl<T: Read + Write> Stream for T {}
 impl RecordingServer {
     /// Starts a server on a free port.
     pub fn start(protocol: Protocol) -> Self {
-        let made =
-            rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("it is a name");
-        let (der, key) =
-            (made.cert.der().clone(), PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
+        // The certificate has the CA flag, like one from `openssl req -x509`.
+        let mut params = CertificateParams::new(["localhost".to_owned()]).expect("it is a name");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let key = KeyPair::generate().expect("ring makes such keys");
+        let der = params.self_signed(&key).expect("the key signs").der().clone();
+        let key = PrivatePkcs8KeyDer::from(key.serialize_der());
         let certificate = format!(
             "-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n",
             BASE64_MIME.encode(&der)
@@ -68,6 +74,7 @@ impl RecordingServer {
         let shared = Arc::new(Shared {
             tls,
             received: Mutex::default(),
+            replies: Mutex::default(),
             is_down: false.into(),
             is_stopped: false.into(),
         });
@@ -87,6 +94,12 @@ impl RecordingServer {
     /// Simulates an outage, during which new connections are closed immediately.
     pub fn set_down(&self, is_down: bool) {
         self.shared.is_down.store(is_down, SeqCst);
+    }
+
+    /// Sends `reply` to the next HTTP request or SMTP command that contains `text`.
+    pub fn reply_once(&self, text: &str, reply: &str) {
+        let mut replies = self.shared.replies.lock().expect("no thread fails with it");
+        replies.push((text.to_owned(), reply.to_owned()));
     }
 
     /// Returns the data that clients have sent, with one entry per mail, HTTP request or plain-text
@@ -151,8 +164,12 @@ impl Shared {
             true => io::read_to_string(GzDecoder::new(body))?,
             false => io::read_to_string(body)?,
         };
-        self.record(head + &body);
-        stream.get_mut().write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+        let request = head + &body;
+        let reply = self.take_reply(&request);
+        self.record(request);
+        stream
+            .get_mut()
+            .write_all(reply.as_deref().unwrap_or("HTTP/1.1 204 No Content\r\n\r\n").as_bytes())
     }
 
     fn serve_smtp(&self, mut stream: Box<dyn Stream>) -> io::Result<()> {
@@ -161,6 +178,11 @@ impl Shared {
         loop {
             let line = read_up_to(&mut stream, "\r\n")?;
             transcript += &line;
+            if let Some(reply) = self.take_reply(&line) {
+                stream.get_mut().write_all(reply.as_bytes())?;
+                transcript += &reply;
+                continue;
+            }
             let answer = match line.split_whitespace().next().unwrap_or_default() {
                 "EHLO" => "250-localhost\r\n250-STARTTLS\r\n250 AUTH PLAIN\r\n",
                 "STARTTLS" => {
@@ -184,6 +206,12 @@ impl Shared {
             };
             stream.get_mut().write_all(answer.as_bytes())?;
         }
+    }
+
+    fn take_reply(&self, request: &str) -> Option<String> {
+        let mut replies = self.replies.lock().expect("no thread fails with it");
+        let at = replies.iter().position(|(text, _)| request.contains(text))?;
+        Some(replies.remove(at).1)
     }
 
     fn record(&self, transcript: String) {

@@ -31,6 +31,7 @@ topics![
     "monitoring",
     "api",
     "security",
+    "proxies",
     "compromised-host",
     "backup",
     "upgrading",

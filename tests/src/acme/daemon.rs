@@ -11,28 +11,23 @@ use rustix::process::Signal;
 use crate::agent::wait_with_timeout;
 use crate::netlab::Namespace;
 use crate::wait::{LATER, SOON};
-use crate::{eventually, process};
+use crate::{eventually, process, report_skip};
 
 /// A running server. It is stopped on drop, or when the thread that started it exits.
 #[derive(Debug)]
-pub(super) struct Daemon(Child);
+pub struct Daemon(Child);
 
 impl Daemon {
     /// Returns a command that runs `program` and sends it SIGTERM when the spawning thread exits.
     /// SIGKILL is not used, because nginx would leave its workers behind.
-    pub(super) fn command_with_death_signal(program: &str) -> Command {
+    pub fn command_with_death_signal(program: &str) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM", program]);
         command
     }
 
     /// Starts the server in a directory, and waits until it listens on this TCP port.
-    pub(super) fn start(
-        mut command: Command,
-        host: &Arc<Namespace>,
-        folder: &Path,
-        port: u16,
-    ) -> Self {
+    pub fn start(mut command: Command, host: &Arc<Namespace>, folder: &Path, port: u16) -> Self {
         let path = folder.join("log");
         let log = File::create(&path).expect("a folder of the test can be written");
         command.current_dir(folder).stdin(Stdio::null());
@@ -57,8 +52,16 @@ impl Drop for Daemon {
     }
 }
 
+/// Returns a new network namespace whose loopback interface is up, or `None` after reporting a
+/// skip.
+pub fn private_host() -> Option<Arc<Namespace>> {
+    let host = Namespace::new().map_err(|error| report_skip(&error.to_string())).ok()?;
+    host.run_ip("link set lo up").expect("the namespace is the test's");
+    Some(host)
+}
+
 /// Creates a temporary directory with these files.
-pub(super) fn temp_dir_with(files: &[(&str, &str)]) -> tempfile::TempDir {
+pub fn temp_dir_with(files: &[(&str, &str)]) -> tempfile::TempDir {
     let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir();
     let folder = folder.expect("a temporary folder can be made");
     for (name, text) in files {

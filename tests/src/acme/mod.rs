@@ -19,6 +19,7 @@ mod tls;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use challtestsrv::MockDns;
+pub use daemon::{Daemon, private_host, temp_dir_with};
 pub use front::{AcmeFault, AcmeResource, CaFeatures, FaultGuard, Front, LoggedRequest};
 pub use http::Message;
 pub use knot::Knot;

@@ -25,6 +25,9 @@ pub enum AcmeFault {
     HoldRequest,
     /// Delays the CA's response for as long as the fault is active.
     HoldReply,
+    /// Validates nothing, and leaves each challenge pending with an error, as step-ca does when it
+    /// cannot connect (`storeError` in its `acme/challenge.go`).
+    PendingWithError,
 }
 
 /// Keeps an injected fault active until dropped. Requests and responses that the fault has delayed
@@ -88,7 +91,10 @@ impl FaultRule {
         match self.fault {
             AcmeFault::DropRequest | AcmeFault::DropReply => false,
             AcmeFault::HoldRequest | AcmeFault::HoldReply => *self.is_released.wait(),
-            AcmeFault::RateLimit(_) | AcmeFault::Overload(_) | AcmeFault::Html => true,
+            AcmeFault::RateLimit(_)
+            | AcmeFault::Overload(_)
+            | AcmeFault::Html
+            | AcmeFault::PendingWithError => true,
         }
     }
 }

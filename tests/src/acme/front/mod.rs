@@ -159,10 +159,19 @@ impl Proxy {
             if is_early && !survives() {
                 return Ok(());
             }
+            let (call, is_stuck) =
+                (self.state().log[log_index].call, fault == Some(AcmeFault::PendingWithError));
             let mut reply = match fault.and_then(error_response) {
+                _ if is_stuck && call == AcmeResource::Challenge => {
+                    Message::new_response(200, "application/json", "{}")
+                }
                 Some(refusal) => refusal,
                 None => self.state().respond_to_request(log_index, &request, &mut pebble)?,
             };
+            if is_stuck && call == AcmeResource::Authorization {
+                let error = r#""error": {"type": "urn:ietf:params:acme:error:connection", "detail": "no route to the target"}"#;
+                reply.body = reply.body.replace(r#""token""#, &format!(r#"{error}, "token""#));
+            }
             self.state().log[log_index].status = reply.status();
             if !survives() {
                 return Ok(());

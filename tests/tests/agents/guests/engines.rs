@@ -2,7 +2,6 @@
 //! send invalid responses.
 
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::time::Duration;
 
 use peerage_tests::Agent;
@@ -179,55 +178,6 @@ fn ambiguous_guest_name_is_refused_with_both_full_names() {
             ["engine"],
         "lxc"
     );
-}
-
-#[test]
-fn pve_engine_lists_only_the_guests_of_this_host() {
-    let pve = tempfile::tempdir().unwrap();
-    let write = |file: &str, text: &str| {
-        let path = pve.path().join(file);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, text).unwrap();
-    };
-    let entry = |node, kind| json!({"node": node, "type": kind, "version": 1});
-    let ids = json!({"100": entry("a", "qemu"), "101": entry("a", "lxc"), "102": entry("b", "qemu"), "900": entry("a", "qemu")});
-    write(".vmlist", &json!({"version": 9, "ids": ids}).to_string());
-    write(
-        ".rrd",
-        "pve2-node/a:9:x\npve2.3-vm/100:77:mail:running:0:1\npve-vm-9.0/101:0:dns:stopped:0:1\n",
-    );
-    write(
-        "nodes/a/qemu-server/100.conf",
-        "name: mail\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr0\ntags: prod;mx\n[old]\nname: x\n",
-    );
-    write("nodes/a/qemu-server/900.conf", "name: golden\ntemplate: 1\n");
-    write("nodes/a/lxc/101.conf", "hostname: dns\nonboot: 1\n");
-    write("ha/resources.cfg", "vm: 100\n\tstate started\n");
-    symlink("nodes/a", pve.path().join("local")).unwrap();
-    let mut agent = Agent::new("pve-1").with_config(&engines_config(&[("pve", pve.path().into())]));
-    agent.restart();
-
-    wait_for_guest(&agent, "mail", Value::is_object);
-
-    let summary = |it: &Value| {
-        json!([
-            it["key"],
-            it["kind"],
-            it["state"],
-            it["macs"],
-            it["tags"],
-            it["managed_by"]["kind"]
-        ])
-    };
-    assert_eq!(
-        list_guests(&agent, "").iter().map(summary).collect::<Value>(),
-        json!([
-            ["101", "container", "stopped", [], [], "autostart"],
-            ["100", "vm", "running", ["bc:24:11:00:00:01"], ["mx", "prod"], "ha"],
-        ])
-    );
-    write(".rrd", "pve2.3-vm/100:77:mail:paused:0:1\n");
-    wait_for_guest(&agent, "mail", |mail| mail["state"] == "paused");
 }
 
 #[test]

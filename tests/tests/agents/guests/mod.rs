@@ -3,6 +3,7 @@
 mod engines;
 mod maintenance;
 mod power;
+mod proxmox;
 mod sharing;
 #[cfg(feature = "system")]
 mod system;

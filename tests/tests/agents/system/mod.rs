@@ -11,5 +11,7 @@ mod hosts;
 mod hosts_in_namespaces;
 mod mtu_black_holes;
 mod partitions;
+mod reverse_proxies;
+mod trust_store;
 mod two_networks;
 mod versions;

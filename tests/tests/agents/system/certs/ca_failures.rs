@@ -146,3 +146,18 @@ fn ca_outage_causes_no_retry_storm(site: &AcmeSite) {
     drop(outage);
     site.fleet[0].wait_for_renewed_cert(&old);
 }
+
+#[test]
+fn error_on_a_pending_challenge_is_shown() {
+    let Some(site) = AcmeSite::with_nodes(1) else { return };
+    let fault = site.front.fail_always(AcmeFault::PendingWithError);
+
+    site.add_cert("www", json!({"retry": 600}));
+
+    site.fleet[0].wait_for_cert_error("www", CertState::Failing, "no route to the target");
+    drop(fault);
+    site.fleet[0]
+        .run_cli(&["cert", "order", "www"])
+        .assert_exit(0)
+        .assert_stderr_contains(&["not in use"]);
+}

@@ -9,6 +9,7 @@ mod authority;
 mod ca_failures;
 mod crashes;
 mod dns_01;
+mod dns_providers;
 mod http_01;
 mod plugin_tests;
 mod renewals;
