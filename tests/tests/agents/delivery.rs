@@ -62,6 +62,23 @@ fn message_that_the_server_rejects_is_dropped_and_reported() {
 }
 
 #[test]
+fn message_that_a_firewall_refuses_does_not_block_later_ones() {
+    let (fleet, hook) = (Fleet::create(1), RecordingServer::start(Protocol::Http));
+    notify_of_app_changes(&fleet, webhook_target(&hook, "http"));
+    for _ in 0..20 {
+        hook.reply_once("app/bad", "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n");
+    }
+
+    for path in ["app/bad", "app/good"] {
+        fleet[0].set_fields(path, json!({"n": 1}));
+    }
+
+    let why = || fleet[0].reason_not_applied("notify/out").to_string();
+    until("it is dropped", 4 * LATER, why, |why| why.contains("rejected were dropped: 1"));
+    assert!(notified_paths(&hook).contains(&"app/good".into()));
+}
+
+#[test]
 fn refused_recipient_is_reported_and_a_deferred_one_is_retried_alone() {
     let (fleet, mail) = (Fleet::create(1), RecordingServer::start(Protocol::Smtp));
     let mut target = smtp_target(&mail, "insecure");

@@ -1,6 +1,7 @@
 //! Delivers notifications and metrics to the target that a document describes.
 
 use std::collections::BTreeMap;
+use std::slice;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -28,6 +29,9 @@ const SENDMAIL: &str = "sendmail";
 
 /// Maximum number of consecutive messages that a server may reject before an attempt ends.
 const REJECTIONS_MAX: usize = 8;
+
+/// Time after which an attempt starts no further request, so that the timeout does not cut one off.
+const BATCH_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A callback that collects this node's metrics.
 pub type MetricsSource = Arc<dyn Fn() -> BoxFuture<'static, Result<Report, String>> + Send + Sync>;
@@ -122,6 +126,33 @@ impl TargetSender {
         result
     }
 
+    /// Like [`deliver_notifications`](Self::deliver_notifications), after several refusals. The server
+    /// may object to the content of the oldest message only, so the newest is tried too. If that is
+    /// accepted and the oldest is refused again, the oldest is dropped.
+    pub(super) async fn deliver_past_refused(
+        &self,
+        to: &Path,
+        messages: &[NotificationMessage],
+    ) -> DeliveryResult {
+        let is_refused = |result: &DeliveryResult| {
+            let kind = result.error.as_ref().map(|error| error.kind);
+            matches!(kind, Some(FailureKind::Refused | FailureKind::MessageRejected))
+        };
+        let begun = Instant::now();
+        let in_order = self.deliver_notifications(to, messages, None).await;
+        let [oldest, .., newest] = messages else { return in_order };
+        if !is_refused(&in_order) || !in_order.sent.is_empty() || begun.elapsed() > BATCH_TIME_MAX {
+            return in_order;
+        }
+        let mut result = self.deliver_notifications(to, slice::from_ref(newest), None).await;
+        if result.error.is_none() {
+            let again = self.deliver_notifications(to, slice::from_ref(oldest), None).await;
+            result.rejected.extend(is_refused(&again).then_some(oldest.notification.id));
+            result.sent.extend(again.sent);
+        }
+        result
+    }
+
     async fn send_to_target(
         &self,
         to: &Path,
@@ -190,7 +221,8 @@ impl TargetSender {
         result: &mut DeliveryResult,
     ) -> Result<(), DeliveryError> {
         let (mut outcome, mut rejected) = (Ok(()), Vec::new());
-        for message in messages {
+        let begun = Instant::now();
+        for message in messages.iter().take_while(|_| begun.elapsed() < BATCH_TIME_MAX) {
             outcome = self.egress.deliver_request(&request(message)?).await;
             match &outcome {
                 Ok(()) => {

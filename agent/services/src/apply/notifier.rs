@@ -94,6 +94,15 @@ impl Attempt {
             sender.deliver_notifications(&target, &batch.messages, only_to.as_deref()).await;
         Self { target, only_to, batch, result }
     }
+
+    /// Sends the queued notifications to a server that has refused `refusals` attempts in a row.
+    async fn run_queue(sender: TargetSender, target: Path, batch: Backlog, refusals: u32) -> Self {
+        if refusals < 2 {
+            return Self::run(sender, target, None, batch).await;
+        }
+        let result = sender.deliver_past_refused(&target, &batch.messages).await;
+        Self { target, only_to: None, batch, result }
+    }
 }
 
 impl TargetQueue {
@@ -343,11 +352,11 @@ impl Notifier {
                             notification,
                         };
                         let batch = Backlog::new(batch.into_iter().map(letter).collect());
-                        self.deliveries.spawn(Attempt::run(
+                        self.deliveries.spawn(Attempt::run_queue(
                             self.delivery.clone(),
                             target.clone(),
-                            None,
                             batch,
+                            queue.outbox.refusals(),
                         ));
                     }
                 }
