@@ -15,43 +15,12 @@ use hyper::header::{
 };
 use hyper::{HeaderMap, Request, Response, StatusCode, Uri};
 use hyper_util::client::proxy::matcher::Intercept;
-use peerage_base::http::HttpConnection;
 use peerage_model::notify::FailureKind;
 use peerage_types::web_request::WebRequest;
 
+use super::origin::Origin;
 use super::tls::{self, TrustStore};
-use super::{DeliveryError, Egress, Stream, proxy};
-
-/// An HTTP/1.1 client connection. Dropping it closes the connection and ends its response bodies.
-pub type Http = HttpConnection<Full<Bytes>>;
-
-/// The scheme, host and port of a URL.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Origin {
-    pub(super) is_https: bool,
-    pub(super) host: String,
-    pub(super) port: u16,
-}
-
-impl Origin {
-    pub(super) fn of(url: &Uri) -> Result<Self, String> {
-        let is_https = match url.scheme_str() {
-            Some("https") => true,
-            Some("http") => false,
-            _ => return Err("the address does not begin with https:// or http://".to_owned()),
-        };
-        let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        Ok(Self { is_https, host, port: url.port_u16().unwrap_or(if is_https { 443 } else { 80 }) })
-    }
-
-    /// Returns `HOST:PORT`.
-    pub(super) fn authority(&self) -> String {
-        match self.host.contains(':') {
-            true => format!("[{}]:{}", self.host, self.port),
-            false => format!("{}:{}", self.host, self.port),
-        }
-    }
-}
+use super::{DeliveryError, Egress, Http, Stream, proxy};
 
 /// A connection for requests to one origin.
 pub(super) struct Connection {

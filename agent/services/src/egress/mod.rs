@@ -7,6 +7,7 @@
 pub(crate) mod http;
 mod mail;
 mod mail_name;
+mod origin;
 mod proxy;
 mod session;
 mod smtp;
@@ -17,7 +18,10 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::select_ok;
+use http_body_util::Full;
+use peerage_base::http::HttpConnection;
 use peerage_model::notify::FailureKind;
 use peerage_node::replica::ReplicaHandle;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -27,7 +31,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_rustls::client::TlsStream;
 
-pub use http::Http;
 pub use mail::compose;
 pub(crate) use mail_name::default_sender;
 pub use session::Session;
@@ -41,6 +44,9 @@ const LOOKUPS_MAX: usize = 2;
 /// 8305, section 5).
 const ADDRESSES_MAX: usize = 8;
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// An HTTP/1.1 client connection. Dropping it closes the connection and ends its response bodies.
+pub type Http = HttpConnection<Full<Bytes>>;
 
 /// A connection: TCP, a tunnel, or TLS over either.
 type Stream = Box<dyn Io>;

@@ -12,10 +12,11 @@ use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
 use peerage_crdt::{Path, Replica};
 use peerage_model::approval;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::http::{Http, Origin};
-use super::{Egress, Stream};
+use super::origin::Origin;
+use super::{Egress, Http, Stream};
 
 /// The proxy settings that apply to this node.
 #[derive(Debug, Default)]
@@ -50,11 +51,30 @@ impl ProxySettings {
         }
     }
 
-    fn proxy_for(self, url: &Uri) -> Option<Intercept> {
-        let matcher =
-            Matcher::builder().http(self.http).https(self.https).no(self.no_proxy).build();
+    fn proxy_for(self, url: &Uri) -> Result<Option<Intercept>, String> {
+        let proxy = if url.scheme_str() == Some("https") { self.https } else { self.http };
+        let proxy = encode_credentials(proxy.trim());
+        // The matcher ignores a proxy that it cannot parse, which would bypass it.
+        if !proxy.is_empty() && Matcher::builder().all(&proxy).build().intercept(url).is_none() {
+            return Err(
+                "the proxy's address is not valid: write http://[USER:PASSWORD@]HOST:PORT \
+                        in `http_proxy` of the options or in the agent's environment"
+                    .to_owned(),
+            );
+        }
+        let matcher = Matcher::builder().all(proxy).no(self.no_proxy).build();
         // A proxy on another host cannot reach this host's loopback interface.
-        matcher.intercept(url).filter(|proxy| !is_loopback(url) || is_loopback(proxy.uri()))
+        Ok(matcher.intercept(url).filter(|proxy| !is_loopback(url) || is_loopback(proxy.uri())))
+    }
+}
+
+/// Percent-encodes the user and password of a proxy's URL. Existing escapes are kept.
+fn encode_credentials(url: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'%').remove(b':');
+    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    match rest.rsplit_once('@') {
+        Some((user, host)) => format!("{scheme}://{}@{host}", utf8_percent_encode(user, ESCAPED)),
+        None => url.to_owned(),
     }
 }
 
@@ -73,10 +93,7 @@ impl Egress {
                 .map_err(|error| error.to_string())?,
             None => None,
         };
-        Ok(of_cluster
-            .unwrap_or_default()
-            .with_environment(|name| env::var(name).ok())
-            .proxy_for(url))
+        of_cluster.unwrap_or_default().with_environment(|name| env::var(name).ok()).proxy_for(url)
     }
 
     /// Connects to the proxy itself.
@@ -145,12 +162,26 @@ mod tests {
                 "NO_PROXY" => Some(".corp.test".to_owned()),
                 _ => None,
             });
-            settings.proxy_for(&url.parse().unwrap()).map(|proxy| describe(&proxy))
+            settings.proxy_for(&url.parse().unwrap()).unwrap().map(|proxy| describe(&proxy))
         };
         assert_eq!(proxy_for("https://ca.test/").unwrap(), "the proxy own.test:8080");
         assert_eq!(proxy_for("http://hook.test/").unwrap(), "the proxy shared.test:3128");
         for direct in ["a.lab.test", "10.1.2.3:8086", "a.corp.test", "localhost", "[::1]:80"] {
             assert_eq!(proxy_for(&format!("https://{direct}/")), None, "{direct}");
         }
+    }
+
+    #[test]
+    fn proxy_is_never_bypassed_because_of_its_spelling() {
+        let proxy_for = |http: &str| {
+            let settings = ProxySettings { http: http.to_owned(), ..ProxySettings::default() };
+            settings.proxy_for(&Uri::from_static("http://hook.test/"))
+        };
+        for password in ["p^w", "p%5Ew"] {
+            let proxy = proxy_for(&format!("http://u:{password}@proxy.test")).unwrap().unwrap();
+            assert_eq!(proxy.basic_auth().unwrap(), "Basic dTpwXnc=");
+        }
+        assert!(proxy_for("http://u:ä@/@proxy.test").unwrap().is_some());
+        assert!(proxy_for("http://proxy test").unwrap_err().contains("not valid"));
     }
 }

@@ -10,7 +10,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use super::Egress;
-use super::http::{Connection, Origin, build_request, no_response_error, parse_url};
+use super::http::{Connection, build_request, no_response_error, parse_url};
+use super::origin::Origin;
 use super::tls::TrustStore;
 
 /// Maximum size of a response body, in bytes.
