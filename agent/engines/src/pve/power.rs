@@ -34,7 +34,9 @@ pub(crate) async fn apply_power_action(
         // `pct reboot` would kill the container at the timeout (pve-container, `vm_reboot`).
         (Action::Restart, Kind::Container) => {
             let deadline = Instant::now() + order.deadline() + order.grace_period() / 2;
-            run_command(None, &shutdown).await?;
+            run_command(None, &shutdown).await.map_err(|error| {
+                EngineError::failed(format!("{error}; if it shuts down later it stays stopped"))
+            })?;
             wait_for_container_exit(id, deadline).await?;
             &[program, "start", id]
         }

@@ -5,6 +5,7 @@
 //! five minutes (pve-cluster, `status.c`).
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -85,7 +86,12 @@ impl Runtime {
             return Process::NotVisible;
         }
         if kind == Kind::Vm {
-            return find_qemu(&self.pid_dir.join(format!("{id}.pid"))).unwrap_or(Process::Gone);
+            let pid_file = self.pid_dir.join(format!("{id}.pid"));
+            return match fs::read_to_string(&pid_file) {
+                Ok(pid) => find_qemu(&pid, &pid_file).unwrap_or(Process::Gone),
+                Err(error) if error.kind() == ErrorKind::NotFound => Process::Gone,
+                Err(_) => Process::NotVisible,
+            };
         }
         // The monitor's command socket outlives the cgroup, until the container is cleaned up.
         let pid = processes::init_pid(&processes::cgroup_dir(&format!("/lxc/{id}")));
@@ -94,12 +100,12 @@ impl Runtime {
     }
 }
 
-fn find_qemu(pid_file: &Path) -> Option<Process> {
-    let pid: u32 = fs::read_to_string(pid_file).ok()?.trim().parse().ok()?;
+fn find_qemu(pid: &str, pid_file: &Path) -> Option<Process> {
+    let pid: u32 = pid.trim().parse().ok()?;
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
     let process = Process::alive(Some(pid));
-    // A killed QEMU leaves its pid file, and another process can get the pid. The times alone do
-    // not tell, because the clock may have been stepped.
+    // A killed QEMU leaves its pid file, and another process can get the pid. The times alone are
+    // not conclusive, because the clock may have been stepped.
     let written = fs::metadata(pid_file).and_then(|file| file.modified()).ok()?;
     let is_younger = matches!(process, Process::Alive { started: Some(at), .. } if at > written + START_TIME_SLACK);
     (!is_younger || name.trim() == "kvm" || name.starts_with("qemu")).then_some(process)

@@ -243,11 +243,19 @@ impl<'a> Evaluator<'a> {
     /// Prevents privilege escalation through account management. Managing an account allows
     /// impersonating its user, by setting the password or creating tokens. The caller must
     /// therefore have each of the [`ESCALATING_VERBS`] that the account's user has.
+    ///
+    /// Likewise, a rule on a Proxmox VE guest applies on every node that has hosted the guest, so
+    /// the caller needs the right on each of them.
     fn check_escalation(
         &self,
         on: CheckTarget<'_>,
         reason: AllowReason<'a>,
     ) -> Result<AllowReason<'a>, DenyReason<'a>> {
+        if let CheckTarget::At(ResolvedResource::Place(path)) = on {
+            for guest in path.followed_guests(self.policy.access.pve_hosts()) {
+                self.evaluate_on(CheckTarget::At(guest))?;
+            }
+        }
         let CheckTarget::At(ResolvedResource::Account(Some(id))) = on else { return Ok(reason) };
         let has = |principal, verb| {
             Evaluator { policy: self.policy, principal, verb }

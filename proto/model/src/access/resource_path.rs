@@ -167,6 +167,14 @@ impl ResourcePath {
         })
     }
 
+    /// If this path names a Proxmox VE guest, returns that guest on each node that has hosted it.
+    pub(super) fn followed_guests(&self, hosts: &PveHosts) -> Vec<ResolvedResource<'_>> {
+        let guest = self.node().zip(self.text.split_once("/guests/pve/"));
+        let Some((node, (_, vmid))) = guest else { return Vec::new() };
+        let on = |host| ResolvedResource::Guest(Some(host), Engine::Pve.as_str(), vmid);
+        hosts.hosts_of(&node, Engine::Pve, vmid).into_iter().map(on).collect()
+    }
+
     /// Returns the resource that this path denotes.
     pub(super) fn as_resource(&self) -> ResolvedResource<'_> {
         match self.id {

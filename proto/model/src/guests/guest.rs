@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use super::engine::{Engine, Source};
-use super::pve::PveDetails;
+use super::hash::stable_hash;
+use super::pve_details::PveDetails;
 
 /// Maximum length of a name, ID or image name, in bytes.
 const TEXT_BYTES_MAX: usize = 255;
@@ -382,9 +382,4 @@ pub fn machine_id_hash(uuid: &str) -> Option<u64> {
     let is_id = digits.len() == 32 && digits.bytes().all(|b| b.is_ascii_hexdigit());
     (is_id && digits.bytes().any(|b| b != b'0'))
         .then(|| stable_hash(format!("guest {digits}").as_bytes()))
-}
-
-/// Returns a hash that is stable across nodes and versions.
-pub(super) fn stable_hash(bytes: &[u8]) -> u64 {
-    u64::from_be_bytes(*Sha256::digest(bytes).first_chunk().expect("SHA-256 has 32 bytes"))
 }

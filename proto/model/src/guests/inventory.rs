@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 
 use super::engine::{Engine, Health, Source, SourceStatus};
-use super::guest::{Guest, GuestKey, Kind, State, mac, sanitize_text, stable_hash};
+use super::guest::{Guest, GuestKey, Kind, State, mac, sanitize_text};
+use super::hash::stable_hash;
 
 /// Maximum number of guests per node.
 pub const GUESTS_MAX: usize = 2_000;

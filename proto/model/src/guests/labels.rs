@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::engine::Engine;
-use super::guest::{GuestKey, sanitize_text, stable_hash};
+use super::guest::{GuestKey, sanitize_text};
+use super::hash::stable_hash;
 use crate::settings::is_tag;
 
 /// Maximum number of tags on a node or guest.

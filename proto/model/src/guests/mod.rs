@@ -11,12 +11,14 @@ mod drain;
 mod engine;
 mod exchange;
 mod guest;
+mod hash;
 mod inventory;
 mod labels;
 mod nesting;
 mod placement;
 mod power;
 mod pve;
+mod pve_details;
 #[cfg(test)]
 mod tests;
 
@@ -35,7 +37,10 @@ pub use placement::{
     replica_holders,
 };
 pub use power::{
-    Action, DEADLINE, DEADLINE_MAX, PVE_CONTAINER_PAUSE_REFUSAL, PowerOrder, PowerOutcome,
-    PowerRequirement,
+    Action, DEADLINE, PVE_CONTAINER_PAUSE_REFUSAL, PowerOrder, PowerOutcome, PowerRequirement,
 };
-pub use pve::{PveDetails, PveHosts};
+pub use pve::PveHosts;
+pub use pve_details::PveDetails;
+
+/// Maximum timeout for a power action.
+pub const DEADLINE_MAX: std::time::Duration = std::time::Duration::from_secs(3600);

@@ -6,14 +6,12 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::DEADLINE_MAX;
 use super::engine::{Engine, Source};
 use super::guest::{Guest, Kind, Manager, State};
 
 /// Default timeout for a power action.
 pub const DEADLINE: Duration = Duration::from_secs(60);
-
-/// Maximum timeout for a power action.
-pub const DEADLINE_MAX: Duration = Duration::from_secs(3600);
 
 /// Suffix of the engine's status string for a container terminated by SIGKILL (its exit code).
 const SIGKILL_SUFFIX: &str = "(137)";

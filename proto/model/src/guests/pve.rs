@@ -1,4 +1,4 @@
-//! What Proxmox VE adds to a guest: a startup order, and an identity that survives migration.
+//! The identity of a Proxmox VE guest, which survives migration.
 //!
 //! A VMID is unique within one Proxmox VE cluster, but a peerage cluster can span several of them.
 //! Each node therefore records in `@pve/NODE` which Proxmox VE cluster it belongs to and which VMIDs
@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use peerage_crdt::{Edit, Field, Path, Replica};
 use peerage_types::id::NodeId;
@@ -16,58 +15,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::engine::Engine;
-use super::guest::{Guest, stable_hash};
+use super::guest::Guest;
 use super::inventory::GUESTS_MAX;
-use super::power::DEADLINE_MAX;
 
 const ROOT: &str = "@pve/";
 const HOSTED: &str = "hosted";
-
-/// The properties that only a Proxmox VE guest has.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct PveDetails {
-    /// A hash that identifies the Proxmox VE cluster. `None` on a standalone host.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cluster: Option<u64>,
-    /// The position in the startup order. Guests shut down in reverse order.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub order: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    up_s: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    down_s: Option<u32>,
-}
-
-impl PveDetails {
-    /// Builds the details from a guest's `startup` option, `[order=]N[,up=N][,down=N]`. `cluster` is
-    /// any text that is the same on all hosts of a Proxmox VE cluster, and different elsewhere.
-    pub fn new(cluster: Option<&str>, startup: &str) -> Self {
-        let number = |key: &str| {
-            let mut options =
-                startup.split(',').map(|it| it.split_once('=').unwrap_or(("order", it)));
-            options.rfind(|(name, _)| name.trim() == key)?.1.trim().parse().ok()
-        };
-        Self {
-            cluster: cluster.map(|text| stable_hash(text.as_bytes())),
-            order: number("order"),
-            up_s: number("up"),
-            down_s: number("down"),
-        }
-    }
-
-    /// Returns how long to wait after starting this guest before the next one starts.
-    pub fn startup_delay(&self) -> Duration {
-        Duration::from_secs(self.up_s.unwrap_or(0).into()).min(DEADLINE_MAX)
-    }
-
-    /// Returns the guest's own shutdown timeout, if it has one.
-    pub fn shutdown_timeout(&self) -> Option<Duration> {
-        let seconds = self.down_s.filter(|seconds| *seconds > 0)?;
-        Some(Duration::from_secs(seconds.into()).min(DEADLINE_MAX))
-    }
-}
 
 /// The Proxmox VE guests that each node has hosted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -75,7 +27,7 @@ pub struct PveHosts(BTreeMap<NodeId, Arc<HostedGuests>>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct HostedGuests {
-    /// [`PveDetails::cluster`], in hexadecimal.
+    /// [`PveDetails::cluster`](super::PveDetails::cluster), in hexadecimal.
     cluster: String,
     vmids: BTreeSet<u32>,
 }
@@ -131,7 +83,7 @@ impl PveHosts {
         if before.is_some_and(|before| before.vmids.is_superset(&vmids)) {
             return None;
         }
-        // When the record is full, former guests make room for current ones.
+        // When the record is full, current guests replace former ones.
         let former = before.iter().flat_map(|before| before.vmids.difference(&vmids)).copied();
         let former: Vec<u32> = former.take(GUESTS_MAX.saturating_sub(vmids.len())).collect();
         vmids.extend(former);

@@ -175,6 +175,17 @@ fn tags_and_permissions_follow_a_migration_within_one_proxmox_cluster() {
     assert_eq!(list_guests(&fleet[0], "tag:prod").len(), 1);
     admin("guest tag pve-2/g100 --remove prod");
     assert_eq!(list_guests(&fleet[0], "tag:prod").len(), 0);
+
+    // The administrator of its former node cannot hand out rights on it.
+    admin("user add bob");
+    admin("grant add --to user:bob --role Administrator --path /nodes/pve-1");
+    let token = admin("token create own --user bob --scope Administrator@/nodes/pve-1");
+    let grant_on = |vmid: u32| {
+        let path = format!("/nodes/pve-1/guests/pve/{vmid}");
+        let body = json!({"to": "user:bob", "role": "GuestOperator", "path": path}).to_string();
+        request_with_token(&fleet[0], token.trim(), "POST /api/v1/access/grants", &body).0
+    };
+    assert_eq!((grant_on(100), grant_on(200)), (403, 200));
 }
 
 #[cfg(feature = "system")]
