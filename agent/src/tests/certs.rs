@@ -21,7 +21,7 @@ async fn cert_is_deployed_renewed_on_one_node_and_removed() {
     assert!(first.run_cli_ok("ca export").await.out.starts_with("-----BEGIN CERTIFICATE-----"));
 
     let added = first.run_cli_ok("cert add db {node}.db.internal --ca internal").await;
-    assert!(added.out.is_empty() && added.err.contains("on 2 of 2 nodes"), "{added:?}");
+    assert!(added.out.is_empty() && added.err.contains("issued, not in use"), "{added:?}");
     let before = first.run_cli_ok("cert show db").await.out;
     assert!(before.contains("pve-2.db.internal") && before.contains("all done"), "{before}");
     let renewed = first.run_cli_ok("cert renew db --on pve-2 --json").await.json();

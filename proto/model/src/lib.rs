@@ -5,6 +5,7 @@ pub mod access;
 pub mod approval;
 pub mod certs;
 mod compat;
+mod dns_provider;
 pub mod guests;
 pub mod helper;
 pub mod metrics;

@@ -263,7 +263,14 @@ fn hosts_time_and_ca_settings_are_applied_if_root_allows() {
             .all(|line| now.contains(line))
     };
     until("the names are there", LATER, || read_or_empty(&hosts), has_all_lines);
-    wait_for_content(&trusted.join("peerage-corp.crt"), certificate);
+    let file_of = |id: &str| {
+        let files = fs::read_dir(&trusted).into_iter().flatten().flatten();
+        let mut names = files.filter_map(|file| file.file_name().into_string().ok());
+        names.find(|name| name.starts_with(&format!("peerage-{id}.")) && name.ends_with(".crt"))
+    };
+    let [corp, old] =
+        ["corp", "old"].map(|id| until(id, LATER, || file_of(id), Option::is_some).unwrap());
+    wait_for_content(&trusted.join(&corp), certificate);
     wait_for_content(&agent.temp_file_path("time/sources"), "server 10.0.0.1 iburst prefer\n");
     until("it is in force", SOON, || agent.reason_not_applied("trust/corp"), Value::is_null);
     fs::write(trusted.join("own.crt"), certificate).expect("it can be written");
@@ -272,12 +279,10 @@ fn hosts_time_and_ca_settings_are_applied_if_root_allows() {
         agent.run_cli(&["settings", "unset", path]).assert_exit(0);
     }
     wait_for_content(&hosts, "127.0.0.1 localhost\n");
-    let left = || {
-        trusted.join("peerage-old.crt").exists() || agent.temp_file_path("time/sources").exists()
-    };
+    let left = || trusted.join(&old).exists() || agent.temp_file_path("time/sources").exists();
     until("what is gone is taken away", LATER, left, |left| !left);
-    let ran = "peerage-corp.crt\npeerage-old.crt\nown.crt\npeerage-corp.crt\n";
-    wait_for_content(&agent.temp_file_path("ran"), ran);
+    let ran = format!("{corp}\n{old}\nown.crt\n{corp}\n");
+    wait_for_content(&agent.temp_file_path("ran"), &ran);
 }
 
 #[test]

@@ -165,7 +165,9 @@ fn collect_module_dirs(
         all.extend(sources.iter().map(|(path, text)| (below(path), text.clone())));
     }
     if let Some(parent) = parent {
-        folders.push(Folder::new(name, module, &parent, files));
+        if !module.contains(&"tests") {
+            folders.push(Folder::new(name, module, &parent, files));
+        }
         all.push((Vec::new(), parent));
     }
     all

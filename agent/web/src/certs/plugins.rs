@@ -9,6 +9,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_model::certs::{DnsProvider, PLUGINS as ROOT};
 
 use super::draft::{CertEditQuery, Draft};
+use super::provider::find_plugin;
 use super::status::render_preflight_results;
 use super::{
     CERTS, CertConfirmation, PLUGINS, item_path, modify_privilege, provider, render_certs_tab,
@@ -89,10 +90,6 @@ pub(super) async fn remove_plugin(view: View, Path(name): Path<String>) -> Respo
         Ok(_) => Redirect::to(PLUGINS).into_response(),
         Err(error) => render_plugins_page(&view, Some(&error), &Markup::default()).await,
     }
-}
-
-pub(super) async fn find_plugin(view: &View, name: &str) -> Option<AcmePlugin> {
-    view.visible_items(ListPlugins {}).await.into_iter().find(|plugin| plugin.name == name)
 }
 
 fn render_plugin_form(view: &View, draft: &Draft, error: Option<&ApiError>) -> Response {

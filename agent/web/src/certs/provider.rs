@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use axum::extract::{Form, Path, Query};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use peerage_api::certs::SetPlugin;
+use peerage_api::certs::{AcmePlugin, ListPlugins, SetPlugin};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::certs::{DnsProvider, ProviderVariable};
 use peerage_model::settings::{TYPE, is_provider_variable};
 use serde_json::json;
 
 use super::draft::CertEditQuery;
-use super::plugins::find_plugin;
 use super::{PLUGINS, render_form_page};
 use crate::page::render_field;
 use crate::view::View;
@@ -70,6 +69,10 @@ pub(super) fn render_provider_list(view: &View, current: Option<DnsProvider>) ->
             } }
         }
     }
+}
+
+pub(super) async fn find_plugin(view: &View, name: &str) -> Option<AcmePlugin> {
+    view.visible_items(ListPlugins {}).await.into_iter().find(|plugin| plugin.name == name)
 }
 
 fn unknown_provider(view: &View) -> Response {

@@ -18,7 +18,6 @@ mod pause;
 mod plan;
 mod plugin;
 mod progress;
-mod provider;
 mod queue;
 mod reconcile;
 mod record;
@@ -30,6 +29,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use crate::dns_provider::{API_URL, DnsProvider, ProviderDataError, ProviderVariable};
 pub use account::{Account, DIRECTORIES, Limits, check_ca_is_open, open_directories};
 pub use authority::Authority;
 pub use budget::{Bucket, Limit, RateLimitUsage};
@@ -39,7 +39,6 @@ pub use fleet::Fleet;
 pub use pause::{CaRequestKind, Pauses};
 pub use plan::{Cost, Plan};
 pub use plugin::{Challenge, Finding, FollowCname, Method, Plugin, SelfCheck};
-pub use provider::{API_URL, DnsProvider, ProviderDataError, ProviderVariable};
 pub use queue::{OrderBlocker, OrderBlockers, QueuedOrder};
 pub use reconcile::{CertCase, NextAction, Reason};
 pub use record::{

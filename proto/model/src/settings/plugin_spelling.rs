@@ -7,7 +7,7 @@ use data_encoding::BASE64;
 use serde_json::{Map, Value};
 
 use super::check::{Fields, TYPE};
-use crate::certs::DnsProvider;
+use crate::dns_provider::DnsProvider;
 
 const DATA: &str = "data";
 
