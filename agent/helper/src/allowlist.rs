@@ -37,6 +37,8 @@ pub(super) struct Allowlist {
     sections: BTreeMap<String, SectionTarget>,
     /// The directories in which storages are allowed. `None` if this host sets up no storages.
     pub(super) storage: Option<AllowedStorage>,
+    /// `None` if this host applies no network settings.
+    pub(super) network: Option<AllowedNetwork>,
     /// The port on which the agent is allowed to listen for ACME http-01 challenges. `None` forbids
     /// listening.
     #[serde(rename = "http-01")]
@@ -51,6 +53,11 @@ pub(super) struct Allowlist {
     #[serde(skip)]
     source: PathBuf,
 }
+
+/// The `[network]` table, which has no keys.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AllowedNetwork {}
 
 /// A directory in which files may be written, including its subdirectories.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 /// The TOML keys whose arrays are concatenated when both allowlist files define them.
-const SET_KEYS: [&str; 4] = ["folder", "folders", "list", "power"];
+const SET_KEYS: [&str; 5] = ["folder", "folders", "list", "power", "types"];
 
 /// Returns the path of the legacy file that is read together with `path`, if there is one.
 pub(super) fn legacy_path(path: &Path) -> Option<PathBuf> {

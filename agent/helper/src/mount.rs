@@ -41,6 +41,11 @@ pub(super) struct AllowedStorage {
     /// The directories in which storages are allowed. A storage must be a direct child of one. This
     /// prevents nesting a storage in another, whose server could redirect root with a symlink.
     pub(super) folders: Vec<PathBuf>,
+    /// The allowed storage types. If unset, those that version 0.1 set up.
+    pub(super) types: Option<Vec<String>>,
+    /// Whether storages may be defined as libvirt pools.
+    #[serde(default)]
+    pub(super) libvirt: bool,
 }
 
 impl AllowedStorage {

@@ -18,6 +18,7 @@ mod schema;
 mod sections;
 mod spelling;
 mod stored;
+mod stored_only;
 mod strict;
 mod usable;
 mod violation;

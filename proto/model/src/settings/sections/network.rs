@@ -4,7 +4,7 @@ use super::super::format::{
     HOST, ID, INTERFACE, IP, IPV4, IPV4_IN_NETWORK, IPV6, IPV6_IN_NETWORK, LINE, NETWORK as CIDR,
     VLAN_RANGES,
 };
-use super::{COMMENT, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
+use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 
 pub(super) const NETWORK: Section = Section {
     name: "network",
@@ -13,7 +13,7 @@ pub(super) const NETWORK: Section = Section {
         "區域、虛擬網路與節點的網路介面",
     ),
     id: Some(ID),
-    fields: &[NODES, COMMENT],
+    fields: &[NODES, DISABLE, COMMENT],
     types: TYPES,
 };
 
@@ -70,7 +70,12 @@ const TYPES: &[Type] = &[
     ),
 ];
 
-const ZONE: &[Rule] = &[Rule::new("mtu", MTU, "The MTU, in bytes", "最大封包（位元組）")];
+const ZONE: &[Rule] = &[Rule::new(
+    "mtu",
+    MTU,
+    "The MTU, in bytes; derived from the underlying network if unset",
+    "最大封包（位元組）；未設定時依下層網路而定",
+)];
 
 const MTU: Kind = Kind::Whole(1280, 65_520);
 
@@ -97,7 +102,7 @@ const VXLAN: &[Rule] = &[
     Rule::new(
         "peers",
         Kind::List(&Kind::Text(HOST)),
-        "The tunnel peers; all nodes if unset",
+        "The tunnel peers; the nodes of the zone if unset",
         "通道另一端；未設定時為所有節點",
     ),
     Rule::new("vxlan-port", PORT, "The UDP port", "UDP 連接埠").with_default("4789"),
@@ -161,6 +166,12 @@ const RANGE: &[Rule] = &[
 ];
 
 const INTERFACES: &[Rule] = &[
+    Rule::new(
+        "iface",
+        Kind::Text(INTERFACE),
+        "The name of the device; the document's name if unset",
+        "裝置名稱；未設定時為文件名稱",
+    ),
     Rule::new("cidr", Kind::Text(IPV4_IN_NETWORK), "Its IPv4 address", "IPv4 位址"),
     Rule::new("cidr6", Kind::Text(IPV6_IN_NETWORK), "Its IPv6 address", "IPv6 位址"),
     Rule::new("gateway", Kind::Text(IPV4), "The IPv4 gateway", "IPv4 閘道"),

@@ -38,34 +38,39 @@ const TYPES: &[Type] = &[
         "btrfs",
         "A directory on a local Btrfs",
         "本機 Btrfs 上的資料夾",
-        &[PATH, SHARED, BTRFS, MOUNT_POINT, RETENTION],
+        &[PATH, LIBVIRT, SHARED, BTRFS, MOUNT_POINT, RETENTION],
     ),
     document_type(
         "cephfs",
         "A CephFS file system",
         "Ceph 檔案系統",
-        &[PATH, CEPHFS, CEPH, DIRECTORIES, RETENTION],
+        &[MOUNT_PATH, LIBVIRT, CEPHFS, CEPH, DIRECTORIES, RETENTION],
     ),
     document_type(
         "cifs",
         "An SMB/CIFS share",
         "Windows 或 Samba（SMB）共用",
-        &[PATH, SERVER, CIFS, MOUNT_OPTIONS, DIRECTORIES, RETENTION],
+        &[MOUNT_PATH, LIBVIRT, SERVER, CIFS, MOUNT_OPTIONS, DIRECTORIES, RETENTION],
     ),
     document_type(
         "dir",
         "A directory on the host",
         "主機上的資料夾",
-        &[PATH, SHARED, MOUNT_POINT, DIRECTORIES, RETENTION],
+        &[PATH, LIBVIRT, SHARED, MOUNT_POINT, DIRECTORIES, RETENTION],
     ),
     document_type("iscsi", "An iSCSI target", "iSCSI 目標", &[ISCSI]),
-    document_type("lvm", "An LVM volume group", "LVM 磁碟區群組", &[VOLUME_GROUP, SHARED, LVM]),
+    document_type(
+        "lvm",
+        "An LVM volume group",
+        "LVM 磁碟區群組",
+        &[VOLUME_GROUP, LIBVIRT, SHARED, LVM],
+    ),
     document_type("lvmthin", "An LVM-Thin pool", "LVM 精簡集區", &[VOLUME_GROUP, THIN_POOL]),
     document_type(
         "nfs",
         "An NFS export",
         "NFS 伺服器的匯出",
-        &[PATH, SERVER, NFS, MOUNT_OPTIONS, DIRECTORIES, RETENTION],
+        &[MOUNT_PATH, LIBVIRT, SERVER, NFS, MOUNT_OPTIONS, DIRECTORIES, RETENTION],
     ),
     document_type(
         "pbs",
@@ -81,6 +86,23 @@ const PATH: &[Rule] =
     &[Rule::new("path", Kind::Text(DIRECTORY), "The directory on the node", "節點上的資料夾")
         .required()
         .immutable()];
+
+/// The path of a network storage. Every write fills it in, because version 0.1 requires it.
+const MOUNT_PATH: &[Rule] = &[Rule::new(
+    "path",
+    Kind::Text(DIRECTORY),
+    "The directory on the node; /mnt/ID if unset",
+    "節點上的資料夾；未設定時為 /mnt/ID",
+)
+.immutable()];
+
+const LIBVIRT: &[Rule] = &[Rule::new(
+    "libvirt",
+    Kind::Switch,
+    "Offer it to libvirt as the storage pool peerage-ID",
+    "以儲存集區 peerage-ID 提供給 libvirt",
+)
+.with_default("false")];
 
 const SERVER: &[Rule] =
     &[Rule::new("server", Kind::Text(HOST), "The server", "伺服器").required().immutable()];

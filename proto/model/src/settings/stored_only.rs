@@ -1,0 +1,40 @@
+//! The types and fields that peerage stores and validates, but does not act on. They exist so that
+//! settings from Proxmox VE survive an import, and for users' own templates and hooks.
+
+use super::Section;
+
+/// The section and the name of each type whose documents have no effect.
+const TYPES: [(&str, &str); 2] = [("network", "eth"), ("network", "evpn")];
+
+/// The fields without effect: their section, their types (empty for all), and their names.
+const FIELDS: [(&str, &str, &str); 10] = [
+    ("network", "vnet", "alias"),
+    ("options", "", "bwlimit console keyboard location mac_prefix migration next-id replication"),
+    ("storage", "", "bwlimit format max-protected-backups prune-backups"),
+    ("storage", "btrfs dir", "nocow shared"),
+    ("storage", "btrfs iscsi lvm lvmthin pbs rbd zfspool", "content"),
+    ("storage", "cephfs", "fuse"),
+    ("storage", "lvm", "base saferemove saferemove_throughput tagged_only"),
+    ("storage", "pbs rbd", "data-pool encryption-key krbd master-pubkey namespace"),
+    ("storage", "zfspool", "blocksize mountpoint sparse"),
+    ("time", "", "zone"),
+];
+
+impl Section {
+    /// Returns whether documents of this type have no effect at all.
+    pub fn is_type_stored_only(&self, type_name: &str) -> bool {
+        TYPES.contains(&(self.name, type_name))
+    }
+
+    /// Returns whether a field has no effect in documents of this type. Without a type, returns
+    /// whether it has none in any type.
+    pub fn is_field_stored_only(&self, type_name: Option<&str>, field: &str) -> bool {
+        let has = |words: &str, word: &str| words.split(' ').any(|it| it == word);
+        type_name.is_some_and(|name| self.is_type_stored_only(name))
+            || FIELDS.iter().any(|(section, types, fields)| {
+                *section == self.name
+                    && has(fields, field)
+                    && (types.is_empty() || type_name.is_some_and(|name| has(types, name)))
+            })
+    }
+}
