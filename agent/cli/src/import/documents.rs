@@ -1,0 +1,316 @@
+//! Writes imported settings documents, without changing those that exist.
+//!
+//! The agent validates them in dry runs, so its rules are not repeated here. If it rejects a
+//! document, the optional fields are tried one by one, and only the rejected ones are left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_api::apply::{Applied, ApplyDocuments};
+use peerage_api::schema::{FieldInfo, SectionInfo};
+use peerage_api::settings::{Document, Fields, ListDocuments};
+use peerage_api::{ApiError, ErrorCode};
+use serde_json::Value;
+
+use super::report::{Outcome, Report};
+use crate::Client;
+
+/// The only document that is merged, because a cluster has just one.
+pub(super) const OPTIONS: &str = "options";
+
+/// Optional fields that a document is not imported without: they limit where it applies, or its
+/// required fields depend on them.
+const ESSENTIAL_FIELDS: [&str; 4] = ["type", "nodes", "tag", "secret"];
+
+/// Fields whose loss does not change what a document does.
+const COSMETIC_FIELDS: [&str; 2] = ["comment", "author"];
+
+/// Fields that may contain a credential, which the agent's errors would quote.
+const UNQUOTED_FIELDS: [&str; 3] = ["http_proxy", "url", "header"];
+
+/// The fields that name other documents of the same section.
+const REFERENCE_FIELDS: [&str; 3] = ["target", "zone", "vnet"];
+
+/// A document to import.
+#[derive(Debug)]
+pub(super) struct Draft {
+    pub(super) path: String,
+    pub(super) fields: Fields,
+    /// Why the import disables the document, if it does.
+    disabled_because: Option<&'static str>,
+}
+
+impl Draft {
+    pub(super) fn new(path: String, fields: Fields) -> Self {
+        Self { path, fields, disabled_because: None }
+    }
+
+    pub(super) fn set(&mut self, field: &str, value: impl Into<Value>) {
+        self.fields.insert(field.to_owned(), value.into());
+    }
+
+    pub(super) fn set_default(&mut self, field: &str, value: impl Into<Value>) {
+        self.fields.entry(field.to_owned()).or_insert_with(|| value.into());
+    }
+
+    /// Removes a field and returns its text.
+    pub(super) fn take(&mut self, field: &str) -> Option<String> {
+        self.fields.remove(field)?.as_str().map(str::to_owned)
+    }
+
+    pub(super) fn disable(&mut self, reason: &'static str) {
+        self.set("disable", true);
+        self.disabled_because.get_or_insert(reason);
+    }
+
+    /// Returns the name of a field in the report.
+    pub(super) fn item(&self, field: &str) -> String {
+        format!("{} {field}", self.path)
+    }
+}
+
+/// Adds drafts to the cluster. A draft must come after those that it refers to.
+pub(super) struct DocumentWriter<'a> {
+    client: &'a Client,
+    members: &'a BTreeSet<String>,
+    existing: BTreeMap<String, Fields>,
+    /// The paths of the documents that were added or found unchanged.
+    imported: BTreeSet<String>,
+    /// The documents that a dry run would have added. Later drafts may refer to them.
+    unwritten: Vec<Document>,
+}
+
+impl<'a> DocumentWriter<'a> {
+    pub(super) async fn new(
+        client: &'a Client,
+        members: &'a BTreeSet<String>,
+    ) -> Result<Self, ApiError> {
+        let documents = client.call(&ListDocuments::default()).await?;
+        let existing = documents.into_iter().map(|it| (it.path, it.fields)).collect();
+        Ok(Self { client, members, existing, imported: BTreeSet::new(), unwritten: Vec::new() })
+    }
+
+    /// Returns whether the document at `path` is the imported one.
+    pub(super) fn is_imported(&self, path: &str) -> bool {
+        self.imported.contains(path)
+    }
+
+    /// Imports a draft and reports the outcome. Returns whether it added anything.
+    ///
+    /// # Errors
+    /// Only those that end the import.
+    pub(super) async fn write(
+        &mut self,
+        mut draft: Draft,
+        report: &mut Report,
+    ) -> Result<bool, ApiError> {
+        let path = draft.path.clone();
+        let Some(schema) = schema_of(&draft) else {
+            let kind = draft.take("type").unwrap_or_default();
+            report.skip(&path, &format!("peerage has no type {kind}"));
+            return Ok(false);
+        };
+        for field in Vec::from_iter(draft.fields.keys().cloned()) {
+            if field != "type" && !schema.iter().any(|known| known.name == field) {
+                report.skip(&draft.item(&field), "peerage has no such field");
+                draft.fields.remove(&field);
+            }
+        }
+        if !self.retain_resolvable(&mut draft, report) {
+            return Ok(false);
+        }
+        let outcome = if path == OPTIONS {
+            self.merge(draft, report).await
+        } else {
+            self.create(draft, &schema, report).await
+        };
+        outcome.or_else(|error| report.reject(&path, error).map(|()| false))
+    }
+
+    /// Sets the fields that the document lacks.
+    async fn merge(&self, draft: Draft, report: &mut Report) -> Result<bool, ApiError> {
+        let mut has_added = false;
+        for (field, value) in &draft.fields {
+            let is_set = self.existing.get(&draft.path).is_some_and(|it| it.contains_key(field));
+            let (item, fields) = (draft.item(field), [(field.clone(), value.clone())].into());
+            match self.apply(&draft.path, &fields, is_set || report.is_dry_run()).await {
+                Err(error) => report.reject(&item, error)?,
+                Ok(applied) if applied.changed == 0 => report.record(Outcome::Unchanged, &item, ""),
+                Ok(_) if is_set => report.record(Outcome::Kept, &item, "it has another value"),
+                Ok(_) => {
+                    report.record(Outcome::Added, &item, "");
+                    has_added = true;
+                }
+            }
+        }
+        Ok(has_added)
+    }
+
+    async fn create(
+        &mut self,
+        mut draft: Draft,
+        schema: &[FieldInfo],
+        report: &mut Report,
+    ) -> Result<bool, ApiError> {
+        let path = draft.path.clone();
+        if self.existing.contains_key(&path) {
+            self.compare(draft, schema, report).await?;
+            return Ok(false);
+        }
+        self.retain_valid(&mut draft, schema, report).await?;
+        if report.is_dry_run() {
+            let (path, fields) = (path.clone(), draft.fields);
+            self.unwritten.push(Document { path, fields, ..Document::default() });
+        } else {
+            self.apply(&path, &draft.fields, false).await?;
+        }
+        let reason = draft.disabled_because.map(|reason| format!("disabled: {reason}"));
+        report.record(Outcome::Added, &path, &reason.unwrap_or_default());
+        self.imported.insert(path);
+        Ok(true)
+    }
+
+    /// Reports whether the existing document equals the draft. `disable` does not count, because
+    /// users are expected to change it.
+    async fn compare(
+        &mut self,
+        mut draft: Draft,
+        schema: &[FieldInfo],
+        report: &mut Report,
+    ) -> Result<(), ApiError> {
+        let path = draft.path.clone();
+        draft.fields.remove("disable");
+        let compared = async {
+            self.retain_valid(&mut draft, schema, report).await?;
+            draft.fields.remove("disable");
+            self.apply(&path, &draft.fields, true).await
+        };
+        let reason = match compared.await {
+            Ok(applied) => match applied.changes.into_iter().find(|change| change.path == path) {
+                Some(change) => {
+                    let fields = Vec::from_iter(change.set.into_keys()).join(", ");
+                    format!("it exists and differs in {fields}")
+                }
+                None => {
+                    report.record(Outcome::Unchanged, &path, "");
+                    self.imported.insert(path);
+                    return Ok(());
+                }
+            },
+            Err(error) if error.code == ErrorCode::BadRequest => "it exists and differs".to_owned(),
+            Err(error) => return Err(error),
+        };
+        report.record(Outcome::Kept, &path, &reason);
+        Ok(())
+    }
+
+    /// Removes the optional fields that the agent rejects, and disables the draft if that changes
+    /// what it does.
+    ///
+    /// # Errors
+    /// The agent rejects the draft even without its optional fields.
+    async fn retain_valid(
+        &self,
+        draft: &mut Draft,
+        schema: &[FieldInfo],
+        report: &mut Report,
+    ) -> Result<(), ApiError> {
+        match self.apply(&draft.path, &draft.fields, true).await {
+            Err(error) if error.code == ErrorCode::BadRequest => {}
+            other => return other.map(drop),
+        }
+        let is_essential = |(name, value): &(String, Value)| {
+            ESSENTIAL_FIELDS.contains(&name.as_str())
+                || (name == "disable" && value.is_boolean())
+                || schema.iter().any(|field| field.required && field.name == *name)
+        };
+        let optional: Fields;
+        (draft.fields, optional) =
+            std::mem::take(&mut draft.fields).into_iter().partition(is_essential);
+        self.apply(&draft.path, &draft.fields, true).await?;
+        let mut is_incomplete = false;
+        for (field, value) in optional {
+            draft.set(&field, value);
+            if let Err(error) = self.apply(&draft.path, &draft.fields, true).await {
+                draft.fields.remove(&field);
+                report.reject(&draft.item(&field), error)?;
+                is_incomplete |= !COSMETIC_FIELDS.contains(&field.as_str());
+            }
+        }
+        if is_incomplete {
+            draft.disable("a field is missing");
+        }
+        Ok(())
+    }
+
+    /// Removes the nodes that are not members and the documents that were not imported. Returns
+    /// false if a field has none left: without `nodes`, a document would apply to all of them.
+    fn retain_resolvable(&self, draft: &mut Draft, report: &mut Report) -> bool {
+        let section = draft.path.split('/').next().unwrap_or_default().to_owned();
+        let references = if section == "storage" { &[][..] } else { &REFERENCE_FIELDS[..] };
+        for field in references.iter().chain(&["nodes"]) {
+            let item = draft.item(field);
+            let mut resolves = |name: &Value| {
+                let name = name.as_str().unwrap_or_default();
+                let path = format!("{section}/{name}");
+                let problem = if *field == "nodes" {
+                    (!self.members.contains(name)).then(|| format!("{name} is not a member"))
+                } else {
+                    // A comparison writes nothing, so it may refer to an edited document.
+                    let is_compared =
+                        [&draft.path, &path].iter().all(|it| self.existing.contains_key(*it));
+                    (!is_compared && !self.is_imported(&path))
+                        .then(|| format!("{path} was not imported"))
+                };
+                problem.inspect(|problem| report.skip(&item, problem)).is_none()
+            };
+            let is_left = match draft.fields.get_mut(*field) {
+                None => true,
+                Some(Value::Array(names)) => {
+                    names.retain(&mut resolves);
+                    !names.is_empty()
+                }
+                Some(name) => resolves(name),
+            };
+            if !is_left {
+                report.skip(&draft.path, &format!("nothing is left of its field {field}"));
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn apply(&self, path: &str, fields: &Fields, dry_run: bool) -> Result<Applied, ApiError> {
+        let section = path.split('/').next().unwrap_or_default();
+        let has_references = REFERENCE_FIELDS.iter().any(|field| fields.contains_key(*field));
+        let is_needed = |other: &&Document| has_references && other.path.starts_with(section);
+        let mut documents = Vec::from_iter(self.unwritten.iter().filter(is_needed).cloned());
+        let document =
+            Document { path: path.to_owned(), fields: fields.clone(), ..Document::default() };
+        documents.push(document);
+        let request = ApplyDocuments { documents, dry_run, ..ApplyDocuments::default() };
+        self.client.call(&request).await.map_err(|error| redact_error(error, path))
+    }
+}
+
+/// Returns the fields that the draft's type has, or `None` if there is no such type.
+fn schema_of(draft: &Draft) -> Option<Vec<FieldInfo>> {
+    let SectionInfo { mut fields, types, .. } = SectionInfo::at(&draft.path)?;
+    if !types.is_empty() {
+        let name = draft.fields.get("type")?;
+        fields.extend(types.into_iter().find(|known| *name == known.name)?.fields);
+    }
+    Some(fields)
+}
+
+/// Removes the path, which the report shows anyway, and values that may contain a credential.
+fn redact_error(mut error: ApiError, path: &str) -> ApiError {
+    if error.code == ErrorCode::BadRequest {
+        let message = error.message.strip_prefix(&format!("{path}: ")).unwrap_or(&error.message);
+        let is_about = |field: &&str| message.split("; ").any(|part| part.starts_with(*field));
+        error.message = match UNQUOTED_FIELDS.into_iter().find(is_about) {
+            Some(field) => format!("peerage does not accept the value of {field}"),
+            None => message.to_owned(),
+        };
+    }
+    error
+}
