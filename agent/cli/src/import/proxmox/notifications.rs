@@ -1,0 +1,174 @@
+//! Maps notifications.cfg, and the secrets in priv/notifications.cfg, to `notify/`.
+
+use serde_json::{Map, Value};
+
+use super::ConfigDir;
+use super::access::UserConfig;
+use super::syntax::{Section, decode_base64, parse_sections, split_properties};
+use crate::import::documents::Draft;
+use crate::import::report::Report;
+
+const SECRETS_FILE: &str = "priv/notifications.cfg";
+
+/// The target that Proxmox VE has even if the file lacks it.
+const DEFAULT_TARGET: &str = "mail-to-root";
+
+/// Returns the targets, followed by the matchers that refer to them.
+pub(super) fn map_notifications(
+    dir: &ConfigDir,
+    users: &UserConfig,
+    report: &mut Report,
+) -> Vec<Draft> {
+    let sections = dir.sections("notifications.cfg", report).into_iter();
+    let (matchers, mut targets): (Vec<_>, Vec<_>) = sections.partition(|it| it.kind == "matcher");
+    if matchers.iter().any(|matcher| matcher.list("target").contains(&DEFAULT_TARGET))
+        && targets.iter().all(|target| target.id != DEFAULT_TARGET)
+    {
+        let entries = vec![("mailto-user".to_owned(), "root@pam".to_owned())];
+        targets.push(Section { kind: "sendmail".into(), id: DEFAULT_TARGET.into(), entries });
+    }
+    let mut drafts = Vec::new();
+    for mut target in targets {
+        if target.kind != "sendmail" {
+            let item = format!("notify/{}", target.id);
+            let Some(text) = dir.read_for(&item, SECRETS_FILE, report) else { continue };
+            let secrets = parse_sections(SECRETS_FILE, &text, report).into_iter();
+            let own = secrets.filter(|it| (&it.kind, &it.id) == (&target.kind, &target.id));
+            let entries = Vec::from_iter(own.flat_map(|it| it.entries));
+            target.entries.extend(entries);
+        }
+        drafts.push(map_target(&target, users, report));
+    }
+    drafts.extend(matchers.iter().map(|matcher| map_matcher(matcher, report)));
+    // This only records whether Proxmox VE or a user created the entry.
+    drafts.iter_mut().for_each(|draft| drop(draft.take("origin")));
+    drafts
+}
+
+fn map_target(target: &Section, users: &UserConfig, report: &mut Report) -> Draft {
+    let mut draft = target.to_draft("notify");
+    let mut recipients = target.list("mailto");
+    draft.take("mailto-user");
+    for user in target.list("mailto-user") {
+        match users.mail_of(user) {
+            Some(mail) if recipients.contains(&mail) => {}
+            Some(mail) => recipients.push(mail),
+            None => report.skip(&draft.item("mailto-user"), &format!("{user} has no address")),
+        }
+    }
+    if !recipients.is_empty() {
+        draft.set("mailto", recipients);
+    }
+    let mut missing = Vec::new();
+    let has = |key| !target.values(key).is_empty();
+    match target.kind.as_str() {
+        "smtp" if has("username") && !has("password") => {
+            missing.push(("password", "it is not in priv/notifications.cfg"));
+        }
+        "webhook" => {
+            let malformed = map_webhook(target, &mut draft).into_iter();
+            missing.extend(malformed.map(|field| (field, "a value is not text in base64")));
+        }
+        _ => {}
+    }
+    for (field, reason) in missing {
+        report.skip(&draft.item(field), reason);
+        draft.disable("a field is missing");
+    }
+    draft
+}
+
+/// Decodes the fields of a webhook. Returns those that are malformed.
+fn map_webhook(webhook: &Section, draft: &mut Draft) -> Vec<&'static str> {
+    let mut malformed = Vec::new();
+    if let Some(url) = draft.take("url") {
+        draft.set("url", convert_template(&url));
+    }
+    match draft.take("body").map(|body| decode_base64(&body)) {
+        Some(Some(body)) => draft.set("body", convert_template(&body)),
+        Some(None) => malformed.push("body"),
+        None => {}
+    }
+    for field in ["header", "secret"] {
+        draft.take(field);
+        let mut values = Map::new();
+        for text in webhook.values(field) {
+            let get = |key| split_properties(text, "").find(|(it, _)| *it == key).map(|it| it.1);
+            match get("name").zip(get("value").and_then(decode_base64)) {
+                Some((name, value)) => {
+                    let value = if field == "header" { convert_template(&value) } else { value };
+                    values.insert(name.to_owned(), value.into());
+                }
+                None => malformed.push(field),
+            }
+        }
+        if !values.is_empty() {
+            draft.set(field, values);
+        }
+    }
+    malformed
+}
+
+/// Rewrites Handlebars expressions as placeholders. The agent rejects any that are left.
+fn convert_template(mut template: &str) -> String {
+    let mut converted = String::new();
+    while let Some((before, rest)) = template.split_once("{{")
+        && let Some((expression, rest)) = rest.split_once("}}")
+    {
+        let (name, filter) = match expression.split_whitespace().collect::<Vec<_>>()[..] {
+            // peerage escapes each value for its place anyway.
+            [name] | ["escape", name] => (name, ""),
+            ["json", name] => (name, "|tojson"),
+            ["url-encode", name] => (name, "|urlencode"),
+            _ => (expression, ""),
+        };
+        let name = if name == "fields.hostname" { "node" } else { name };
+        converted.extend([before, "{{", name, filter, "}}"]);
+        template = rest;
+    }
+    converted + template
+}
+
+/// Maps a matcher. One that loses a condition would match other events, so it is disabled.
+fn map_matcher(matcher: &Section, report: &mut Report) -> Draft {
+    let mut draft = matcher.to_draft("notify");
+    draft.set("target", matcher.list("target"));
+    if draft.take("match-severity").is_some() {
+        let mut severities = matcher.list("match-severity");
+        // Each line is a condition of its own.
+        if matcher.values("mode") != ["any"] {
+            let lines = matcher.values("match-severity");
+            severities.retain(|severity| lines.iter().all(|line| line.contains(severity)));
+        }
+        severities.sort_unstable();
+        severities.dedup();
+        match severities.is_empty() {
+            true => draft.disable("no severity matches all its conditions"),
+            false => draft.set("match-severity", severities),
+        }
+    }
+    draft.take("match-field");
+    let mut conditions = Vec::<Value>::new();
+    for condition in matcher.values("match-field") {
+        match condition.split_once('=') {
+            Some(("exact:hostname", names)) => {
+                conditions.push(format!("exact:node={names}").into())
+            }
+            Some(("regex:hostname", regex)) => {
+                conditions.push(format!("regex:node={regex}").into())
+            }
+            _ => {
+                let reason = format!("peerage's events have nothing like {condition}");
+                report.skip(&draft.item("match-field"), &reason);
+                draft.disable("a condition is missing");
+            }
+        }
+    }
+    if !conditions.is_empty() {
+        draft.set("match-field", conditions);
+    }
+    if draft.fields.contains_key("match-calendar") {
+        draft.disable("a condition is missing");
+    }
+    draft
+}

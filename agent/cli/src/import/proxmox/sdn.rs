@@ -1,0 +1,70 @@
+//! Maps the zones, vnets and subnets in sdn/ to `network/`.
+
+use serde_json::Value;
+
+use super::syntax::{Section, split_properties};
+use super::{ConfigDir, MANAGED_BY_PVE};
+use crate::import::documents::Draft;
+use crate::import::report::Report;
+
+pub(super) fn map_networks(dir: &ConfigDir, report: &mut Report) -> Vec<Draft> {
+    let [zones, vnets, subnets, controllers] = ["zones", "vnets", "subnets", "controllers"]
+        .map(|name| dir.sections(&format!("sdn/{name}.cfg"), report));
+    // Zones and vnets share one namespace here. A vnet keeps its name, which is that of its bridge.
+    let zone_name = |id: &str| match vnets.iter().any(|vnet| vnet.id == id) {
+        true => format!("{id}-zone"),
+        false => id.to_owned(),
+    };
+    let mut drafts = Vec::new();
+    for zone in &zones {
+        let mut draft = map_zone(zone, &controllers);
+        draft.path = format!("network/{}", zone_name(&zone.id));
+        drafts.push(draft);
+    }
+    for vnet in &vnets {
+        let mut draft = vnet.to_draft("network");
+        if let Some(zone) = draft.take("zone") {
+            draft.set("zone", zone_name(&zone));
+        }
+        drafts.push(draft);
+    }
+    drafts.extend(subnets.iter().map(map_subnet));
+    for controller in &controllers {
+        let reason = "peerage has no controllers; an evpn zone takes only their asn and peers";
+        report.skip(&format!("controller {}", controller.id), reason);
+    }
+    drafts.iter_mut().for_each(|draft| draft.disable(MANAGED_BY_PVE));
+    drafts
+}
+
+fn map_zone(zone: &Section, controllers: &[Section]) -> Draft {
+    let mut draft = zone.to_draft("network");
+    // The value names the DHCP server's implementation.
+    if draft.take("dhcp").is_some() {
+        draft.set("dhcp", true);
+    }
+    let name = draft.take("controller");
+    if let Some(controller) = controllers.iter().find(|it| Some(&it.id) == name.as_ref()) {
+        let fields = controller.to_draft("network").fields.into_iter();
+        draft.fields.extend(fields.filter(|(field, _)| field == "asn" || field == "peers"));
+    }
+    draft
+}
+
+fn map_subnet(subnet: &Section) -> Draft {
+    let mut draft = subnet.to_draft("network");
+    // The ID is ZONE-ADDRESS-PREFIX. A document's name cannot have the colons of IPv6.
+    draft.path = draft.path.replace(':', ".");
+    if let [prefix, address, _] = subnet.id.rsplitn(3, '-').collect::<Vec<_>>()[..] {
+        draft.set("cidr", format!("{address}/{prefix}"));
+    }
+    let to_range = |text| {
+        let bounds = split_properties(text, "");
+        Value::from_iter(bounds.map(|(key, address)| (key.trim_end_matches("-address"), address)))
+    };
+    if draft.take("dhcp-range").is_some() {
+        let ranges = subnet.values("dhcp-range").into_iter().map(to_range);
+        draft.set("dhcp-range", Value::from_iter(ranges));
+    }
+    draft
+}
