@@ -1,0 +1,152 @@
+//! Plans the grants for the ACL entries.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::acl::{Acl, AclRole, AclRoles, Principal, SUPERUSER, is_below};
+use super::privileges::{ALL, Privileges, TargetRole, UNMAPPED};
+use super::scopes::Scope;
+use super::user_cfg::UserConfig;
+use crate::import::report::Report;
+
+/// A grant that the ACL justifies.
+#[derive(Debug)]
+pub(super) struct PlannedGrant<'a> {
+    /// `user:NAME` or `group:NAME`.
+    pub(super) to: String,
+    pub(super) role: &'static TargetRole,
+    pub(super) scope: &'a Scope,
+}
+
+/// The users and groups that may receive grants.
+#[derive(Debug, Default)]
+pub(super) struct Grantees {
+    pub(super) users: BTreeSet<String>,
+    pub(super) groups: BTreeSet<String>,
+}
+
+/// Returns the grants that give each grantee as much as possible of what they had, and no more.
+pub(super) fn plan_grants<'a>(
+    config: &'a UserConfig,
+    scopes: &'a [Scope],
+    grantees: &'a Grantees,
+    report: &mut Report,
+) -> Vec<PlannedGrant<'a>> {
+    let to_principal = |name: &'a String| {
+        let groups = config.groups.iter().filter(|(_, group)| group.users.contains(name));
+        let groups = groups.map(|(group, _)| format!("@{group}")).collect();
+        (name.as_str(), Principal { name: name.clone(), groups })
+    };
+    let users: BTreeMap<_, _> = grantees.users.iter().map(to_principal).collect();
+    let mut planner = Planner { acl: &config.acl, scopes, grantees, grants: BTreeMap::new() };
+    if let Some(root) = users.get(SUPERUSER) {
+        let role = AclRole { privileges: Some(ALL), propagate: true };
+        let roles = AclRoles::from([("Administrator".to_owned(), role)]);
+        planner.plan_entry("/", SUPERUSER, &roles, &[root], report);
+    }
+    for (path, subjects) in &config.acl.entries {
+        for (subject, roles) in subjects {
+            let is_holder =
+                |user: &&Principal| user.name == *subject || user.groups.contains(subject);
+            let holders = Vec::from_iter(users.values().filter(is_holder));
+            let is_group = subject.strip_prefix('@').is_some_and(|it| grantees.groups.contains(it));
+            if holders.is_empty() && !is_group {
+                let reason = "it is for a token, or for nobody who is imported and enabled";
+                report.skip(&format!("acl {path} {subject}"), reason);
+            } else {
+                planner.plan_entry(path, subject, roles, &holders, report);
+            }
+        }
+    }
+    planner.grants.into_values().flatten().collect()
+}
+
+struct Planner<'a> {
+    acl: &'a Acl,
+    scopes: &'a [Scope],
+    grantees: &'a Grantees,
+    /// The grants so far, by grantee.
+    grants: BTreeMap<String, Vec<PlannedGrant<'a>>>,
+}
+
+impl<'a> Planner<'a> {
+    fn plan_entry(
+        &mut self,
+        path: &str,
+        subject: &str,
+        roles: &AclRoles,
+        holders: &[&Principal],
+        report: &mut Report,
+    ) {
+        let item = format!("acl {path} {subject}");
+        let group = subject.strip_prefix('@').filter(|name| self.grantees.groups.contains(*name));
+        // A group's grant also goes to whoever joins it later.
+        let newcomer = Principal { name: String::new(), groups: vec![subject.to_owned()] };
+        let mut is_mapped = false;
+        for scope in self.scopes {
+            let offered = self.offered_privileges(path, roles, scope);
+            let Some(offered_role) = scope.role_for(offered) else { continue };
+            is_mapped = true;
+            let role_of = |user: &Principal| {
+                let held = scope.covered.iter().map(|it| self.acl.effective_privileges(user, it));
+                scope.role_for(held.fold(offered, |common, held| common & held))
+            };
+            let held = Vec::from_iter(holders.iter().map(|user| (*user, role_of(user))));
+            let shared = group.zip(role_of(&newcomer)).filter(|(_, role)| {
+                held.iter().all(|(_, own)| own.is_some_and(|own| implies(own, role)))
+            });
+            let mut wanted = Vec::new();
+            wanted.extend(shared.map(|(name, role)| (vec![format!("group:{name}")], role)));
+            for (user, role) in held {
+                if role != Some(offered_role) {
+                    let reason = format!("other entries restrict {}, who gets less", user.name);
+                    report.skip(&item, &reason);
+                }
+                let groups = user.groups.iter().map(|group| group.replacen('@', "group:", 1));
+                let names = [format!("user:{}", user.name)].into_iter().chain(groups);
+                wanted.extend(role.map(|role| (names.collect(), role)));
+            }
+            for (names, role) in wanted {
+                if names.iter().any(|name| self.has_grant(name, role, scope)) {
+                    continue;
+                }
+                match &scope.problem {
+                    Some(problem) => report.skip(&item, problem),
+                    None => {
+                        let grant = PlannedGrant { to: names[0].clone(), role, scope };
+                        self.grants.entry(grant.to.clone()).or_default().push(grant);
+                    }
+                }
+            }
+        }
+        let names = Vec::from_iter(roles.keys().map(String::as_str)).join(", ");
+        let privileges = roles.values().filter_map(|role| role.privileges).fold(0, |a, b| a | b);
+        if roles.contains_key("NoAccess") {
+            report.skip(&item, "NoAccess needs no deny rule: the grants leave out what it hides");
+        } else if !is_mapped {
+            report.skip(&item, &format!("{names} has no equivalent on this path"));
+        } else if privileges & UNMAPPED != 0 && (privileges != ALL || path != "/") {
+            report.skip(&item, &format!("some privileges of {names} have no equivalent"));
+        }
+    }
+
+    /// Returns the privileges that an entry on `path` gives in `scope`, unless others replace it.
+    fn offered_privileges(&self, path: &str, roles: &AclRoles, scope: &Scope) -> Privileges {
+        let applies = |role: &&AclRole| {
+            let mut targets = self.acl.pools_of(&scope.source).chain([&scope.source]);
+            targets.any(|target| target == path || (role.propagate && is_below(target, path)))
+        };
+        roles.values().filter(applies).filter_map(|role| role.privileges).fold(0, |a, b| a | b)
+    }
+
+    /// Returns whether a planned grant already gives `role` in `scope`.
+    fn has_grant(&self, to: &str, role: &TargetRole, scope: &Scope) -> bool {
+        self.grants.get(to).into_iter().flatten().any(|grant| {
+            let is_inside = grant.scope.propagate && is_below(&scope.path, &grant.scope.path);
+            (is_inside || grant.scope.path == scope.path) && implies(grant.role, role)
+        })
+    }
+}
+
+fn implies(stronger: &TargetRole, weaker: &TargetRole) -> bool {
+    stronger.requires & weaker.requires == weaker.requires
+}

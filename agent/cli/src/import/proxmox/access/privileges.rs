@@ -1,0 +1,95 @@
+//! The privileges of Proxmox VE that have an equivalent, and the roles that they map to.
+
+/// A set of Proxmox VE's privileges, as a bit mask.
+pub(super) type Privileges = u8;
+
+const VM_AUDIT: Privileges = 1;
+const VM_POWER: Privileges = 1 << 1;
+const SYS_AUDIT: Privileges = 1 << 2;
+const STORAGE_AUDIT: Privileges = 1 << 3;
+const STORAGE_ALLOCATE: Privileges = 1 << 4;
+const SDN_AUDIT: Privileges = 1 << 5;
+/// Stands for any privilege without an equivalent.
+pub(super) const UNMAPPED: Privileges = 1 << 6;
+/// Only the role Administrator has the highest bit.
+pub(super) const ALL: Privileges = Privileges::MAX;
+
+const AUDIT: Privileges = VM_AUDIT | SYS_AUDIT | STORAGE_AUDIT | SDN_AUDIT;
+
+pub(super) fn parse_privilege(name: &str) -> Privileges {
+    match name {
+        "VM.Audit" => VM_AUDIT,
+        "VM.PowerMgmt" => VM_POWER,
+        "Sys.Audit" => SYS_AUDIT,
+        "Datastore.Audit" => STORAGE_AUDIT,
+        "Datastore.Allocate" => STORAGE_ALLOCATE,
+        "SDN.Audit" => SDN_AUDIT,
+        _ => UNMAPPED,
+    }
+}
+
+/// Returns the privileges of a role that Proxmox VE has built in.
+pub(super) fn built_in_role(name: &str) -> Option<Privileges> {
+    Some(match name {
+        "Administrator" => ALL,
+        "NoAccess" => 0,
+        "PVEAuditor" => AUDIT,
+        "PVEAdmin" => AUDIT | VM_POWER | STORAGE_ALLOCATE | UNMAPPED,
+        "PVEVMAdmin" | "PVEVMUser" => VM_AUDIT | VM_POWER | UNMAPPED,
+        "PVETemplateUser" => VM_AUDIT | UNMAPPED,
+        "PVESysAdmin" => SYS_AUDIT | UNMAPPED,
+        "PVEDatastoreAdmin" => STORAGE_AUDIT | STORAGE_ALLOCATE | UNMAPPED,
+        "PVEDatastoreUser" => STORAGE_AUDIT | UNMAPPED,
+        "PVESDNAdmin" | "PVESDNUser" => SDN_AUDIT | UNMAPPED,
+        "PVEUserAdmin" | "PVEPoolAdmin" | "PVEPoolUser" | "PVEMappingAdmin" | "PVEMappingUser" => {
+            UNMAPPED
+        }
+        _ => return None,
+    })
+}
+
+/// A role of peerage, with the privileges of Proxmox VE that justify it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct TargetRole {
+    pub(super) name: &'static str,
+    pub(super) requires: Privileges,
+    /// The privileges to create the role with. Empty for a built-in role.
+    pub(super) rights: &'static [&'static str],
+}
+
+const fn role(
+    name: &'static str,
+    requires: Privileges,
+    rights: &'static [&'static str],
+) -> TargetRole {
+    TargetRole { name, requires, rights }
+}
+
+// The roles for each kind of scope, the strongest first.
+pub(super) const ROOT_ROLES: &[TargetRole] =
+    &[role("Administrator", ALL, &[]), role("Auditor", AUDIT, &[])];
+
+pub(super) const CLUSTER_ROLES: &[TargetRole] =
+    &[role("PVEClusterAuditor", SYS_AUDIT, &["dc.audit"])];
+
+pub(super) const NODE_ROLES: &[TargetRole] =
+    &[role("PVENodeAuditor", SYS_AUDIT, &["member.audit", "node.audit"])];
+
+pub(super) const GUEST_ROLES: &[TargetRole] = &[
+    role("GuestOperator", VM_AUDIT | VM_POWER, &[]),
+    role("PVEGuestAuditor", VM_AUDIT, &["guest.audit"]),
+    role("PVEGuestPower", VM_POWER, &["guest.power"]),
+];
+
+pub(super) const ALL_STORAGE_ROLES: &[TargetRole] =
+    &[role("SettingsEditor", STORAGE_ALLOCATE | STORAGE_AUDIT, &[]), STORAGE_AUDITOR];
+
+/// Proxmox VE lets a user edit a storage's configuration only with Datastore.Allocate on /storage.
+pub(super) const STORAGE_ROLES: &[TargetRole] = &[STORAGE_AUDITOR];
+
+/// Whoever may edit a zone's document could replace it with a host interface, which SDN.Allocate
+/// does not allow.
+pub(super) const ZONE_ROLES: &[TargetRole] =
+    &[role("PVESettingsAuditor", SDN_AUDIT, &["settings.audit"])];
+
+const STORAGE_AUDITOR: TargetRole = role("PVESettingsAuditor", STORAGE_AUDIT, &["settings.audit"]);

@@ -1,0 +1,132 @@
+//! The paths that grants can be given on, each with the paths of Proxmox VE that it covers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::acl::{Acl, is_below};
+use super::privileges::{
+    ALL_STORAGE_ROLES, CLUSTER_ROLES, GUEST_ROLES, NODE_ROLES, Privileges, ROOT_ROLES,
+    STORAGE_ROLES, TargetRole, ZONE_ROLES,
+};
+
+/// What exists to give grants on.
+#[derive(Debug)]
+pub(in crate::import::proxmox) struct Inventory {
+    /// The nodes of the Proxmox VE cluster, each with the IDs of its guests.
+    pub(in crate::import::proxmox) nodes: BTreeMap<String, BTreeSet<String>>,
+    /// The names of our members.
+    pub(in crate::import::proxmox) members: BTreeSet<String>,
+    /// The paths of the imported storages and zones.
+    pub(in crate::import::proxmox) resources: Vec<String>,
+}
+
+/// A path to give grants on.
+#[derive(Debug)]
+pub(super) struct Scope {
+    pub(super) path: String,
+    pub(super) propagate: bool,
+    /// The corresponding path of Proxmox VE. A last segment `*` stands for any child.
+    pub(super) source: String,
+    /// The paths of Proxmox VE on which a holder must have had the privileges.
+    pub(super) covered: Vec<String>,
+    roles: &'static [TargetRole],
+    /// Why no grant can be given here, if so.
+    pub(super) problem: Option<String>,
+}
+
+impl Scope {
+    fn single(path: String, source: String, roles: &'static [TargetRole]) -> Self {
+        Self { path, propagate: false, covered: vec![source.clone()], source, roles, problem: None }
+    }
+
+    /// Creates the scope for all children of `parent`.
+    fn subtree(path: String, parent: &str, roles: &'static [TargetRole], acl: &Acl) -> Self {
+        let any_child = |path: &str| format!("{}/*", path.trim_end_matches('/'));
+        let mut scope = Self { propagate: true, ..Self::single(path, any_child(parent), roles) };
+        for path in acl.paths().into_iter().filter(|path| is_below(path, parent)) {
+            scope.covered.push(path.to_owned());
+        }
+        // A role that does not propagate can hide a restriction on the children.
+        let parents = acl.entries.keys().filter(|path| is_below(path, parent));
+        let has_children = |path: &&String| !is_below(path, "/vms") && !is_below(path, "/storage");
+        scope.covered.extend(parents.filter(has_children).map(|path| any_child(path)));
+        scope
+    }
+
+    fn covering(mut self, path: &str) -> Self {
+        self.covered.push(path.to_owned());
+        self
+    }
+
+    fn with_problem(self, problem: Option<String>) -> Self {
+        Self { problem, ..self }
+    }
+
+    /// Returns the strongest role that these privileges justify here.
+    pub(super) fn role_for(&self, privileges: Privileges) -> Option<&'static TargetRole> {
+        self.roles.iter().find(|role| privileges & role.requires == role.requires)
+    }
+}
+
+/// Returns all scopes, each before those that it contains.
+pub(super) fn list_scopes(inventory: &Inventory, acl: &Acl) -> Vec<Scope> {
+    let named_below = |parent: &'static str| {
+        let ids = acl.paths().into_iter().filter_map(move |path| path.strip_prefix(parent));
+        Vec::from_iter(ids.filter(|id| !id.contains('/')))
+    };
+    let check_member =
+        |node: &str| (!inventory.members.contains(node)).then(|| format!("{node} is not a member"));
+    let mut scopes = vec![
+        Scope::subtree("/".into(), "/", ROOT_ROLES, acl).covering("/"),
+        Scope::single("/".into(), "/".into(), CLUSTER_ROLES),
+        Scope::subtree("/settings/storage".into(), "/storage", ALL_STORAGE_ROLES, acl)
+            .covering("/storage"),
+    ];
+
+    // A grant on a node does not propagate, because here the node's guests are below it.
+    let nodes = inventory.nodes.keys().map(String::as_str).chain(named_below("/nodes/"));
+    for node in BTreeSet::from_iter(nodes) {
+        let path = format!("/nodes/{node}");
+        scopes.push(Scope::single(path.clone(), path, NODE_ROLES).with_problem(check_member(node)));
+    }
+
+    // Other members may belong to another Proxmox VE cluster, where the same IDs mean other guests.
+    let all_guests =
+        |node: &str| Scope::subtree(format!("/nodes/{node}/guests/pve"), "/vms", GUEST_ROLES, acl);
+    for node in inventory.nodes.keys() {
+        scopes.push(all_guests(node).with_problem(check_member(node)));
+    }
+    if inventory.nodes.is_empty() {
+        let problem = "the directory has neither nodes/ nor .vmlist to locate guests";
+        scopes.push(all_guests("?").with_problem(Some(problem.to_owned())));
+    }
+    let guests = inventory.nodes.values().flatten().map(String::as_str).chain(named_below("/vms/"));
+    for id in BTreeSet::from_iter(guests) {
+        let (node, problem) = match inventory.nodes.iter().find(|(_, ids)| ids.contains(id)) {
+            Some((node, _)) => (node.as_str(), check_member(node)),
+            None => ("?", Some(format!("guest {id} is in neither nodes/ nor .vmlist"))),
+        };
+        let path = format!("/nodes/{node}/guests/pve/{id}");
+        scopes.push(Scope::single(path, format!("/vms/{id}"), GUEST_ROLES).with_problem(problem));
+    }
+
+    for (section, parent, roles) in
+        [("storage/", "/storage/", STORAGE_ROLES), ("network/", "/sdn/zones/", ZONE_ROLES)]
+    {
+        let imported = inventory.resources.iter().filter_map(|path| path.strip_prefix(section));
+        // Proxmox VE's zone IDs have no hyphen, so this suffix is one that the import added.
+        let source_id = |id: &str| match section {
+            "network/" => id.trim_end_matches("-zone").to_owned(),
+            _ => id.to_owned(),
+        };
+        let imported = BTreeMap::from_iter(imported.map(|id| (source_id(id), id)));
+        let ids = imported.keys().map(String::as_str);
+        let named: Vec<&str> = named_below(parent);
+        for id in BTreeSet::from_iter(ids.chain(named)) {
+            let name = imported.get(id);
+            let problem = name.is_none().then(|| format!("{section}{id} was not imported"));
+            let path = format!("/settings/{section}{}", name.copied().unwrap_or(id));
+            scopes.push(Scope::single(path, format!("{parent}{id}"), roles).with_problem(problem));
+        }
+    }
+    scopes
+}

@@ -1,0 +1,127 @@
+//! Parses user.cfg, which has one record a line, with fields that end in colons.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::acl::{Acl, AclRole};
+use super::privileges::{Privileges, UNMAPPED, built_in_role, parse_privilege};
+use crate::import::proxmox::syntax::{decode_percent, split_list};
+use crate::import::report::Report;
+
+#[derive(Debug)]
+pub(super) struct PveUser {
+    pub(super) enabled: bool,
+    /// The expiry in Unix seconds, or 0 for never.
+    pub(super) expires: u64,
+    pub(super) mail: String,
+    /// The full name and the comment.
+    pub(super) comment: String,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct PveGroup {
+    pub(super) users: BTreeSet<String>,
+    pub(super) comment: String,
+}
+
+/// The contents of user.cfg.
+#[derive(Debug, Default)]
+pub(in crate::import::proxmox) struct UserConfig {
+    pub(super) users: BTreeMap<String, PveUser>,
+    pub(super) groups: BTreeMap<String, PveGroup>,
+    pub(super) acl: Acl,
+    roles: BTreeMap<String, Privileges>,
+}
+
+impl UserConfig {
+    pub(in crate::import::proxmox) fn parse(text: &str, report: &mut Report) -> Self {
+        let mut config = Self::default();
+        for (number, line) in (1..).zip(text.lines()) {
+            let mut fields = line.split(':').map(str::trim);
+            let kind = fields.next().unwrap_or_default();
+            let fields: [&str; 7] = std::array::from_fn(|_| fields.next().unwrap_or_default());
+            let is_valid = match kind {
+                _ if line.trim().is_empty() || kind.starts_with('#') => true,
+                _ if kind != "acl" && fields[0].is_empty() => false,
+                "user" => config.add_user(fields),
+                "acl" => config.add_acl_entries(fields, report),
+                _ => config.add_record(kind, fields, report),
+            };
+            if !is_valid {
+                report.skip(&format!("user.cfg:{number}"), "the record is malformed or unknown");
+            }
+        }
+        config
+    }
+
+    pub(in crate::import::proxmox) fn mail_of(&self, user: &str) -> Option<&str> {
+        Some(self.users.get(user)?.mail.as_str()).filter(|mail| !mail.is_empty())
+    }
+
+    fn add_user(
+        &mut self,
+        [name, enabled, expires, first, last, mail, comment]: [&str; 7],
+    ) -> bool {
+        let expires = if expires.is_empty() { Ok(0) } else { expires.parse() };
+        let (Ok(expires), true) = (expires, name.contains('@')) else { return false };
+        let mut parts = vec![format!("{first} {last}").trim().to_owned(), comment.to_owned()];
+        parts.retain(|part| !part.is_empty());
+        let comment = decode_percent(&parts.join(": "));
+        let user = PveUser { enabled: enabled == "1", expires, mail: mail.to_owned(), comment };
+        self.users.insert(name.to_owned(), user);
+        true
+    }
+
+    fn add_record(&mut self, kind: &str, fields: [&str; 7], report: &mut Report) -> bool {
+        let [name, second, third, fourth, ..] = fields;
+        let item = format!("{kind} {name}");
+        match kind {
+            "group" => {
+                let group = self.groups.entry(name.to_owned()).or_default();
+                group.users.extend(split_list(second).map(str::to_owned));
+                group.comment = decode_percent(third);
+            }
+            "role" => {
+                let privileges = self.roles.entry(name.to_owned()).or_default();
+                *privileges |= split_list(second).map(parse_privilege).fold(0, |all, it| all | it);
+                let unmapped = split_list(second).filter(|it| parse_privilege(it) == UNMAPPED);
+                let unmapped = Vec::from_iter(unmapped).join(", ");
+                let mut reason = "its holders get the roles that match its privileges".to_owned();
+                if !unmapped.is_empty() {
+                    reason += &format!("; none matches {unmapped}");
+                }
+                report.skip(&item, &reason);
+            }
+            "pool" => {
+                let guests = split_list(third).map(|id| format!("/vms/{id}"));
+                for path in guests.chain(split_list(fourth).map(|id| format!("/storage/{id}"))) {
+                    self.acl.add_pool_member(name, path);
+                }
+                report.skip(&item, "peerage has no pools; its permissions go to its members");
+            }
+            "token" => report.skip(&item, "its secret cannot be imported: peerage token create"),
+            _ => return false,
+        }
+        true
+    }
+
+    fn add_acl_entries(&mut self, fields: [&str; 7], report: &mut Report) -> bool {
+        let [propagate, path, subjects, roles, ..] = fields;
+        if path.is_empty() || subjects.is_empty() || roles.is_empty() {
+            return false;
+        }
+        let segments = Vec::from_iter(path.split('/').filter(|segment| !segment.is_empty()));
+        let path = format!("/{}", segments.join("/"));
+        for name in split_list(roles) {
+            let privileges = built_in_role(name).or_else(|| self.roles.get(name).copied());
+            let role = AclRole { privileges, propagate: !matches!(propagate, "" | "0") };
+            for subject in split_list(subjects) {
+                if privileges.is_none() {
+                    let reason = format!("the role {name} is unknown");
+                    report.skip(&format!("acl {path} {subject}"), &reason);
+                }
+                self.acl.add_role(&path, subject, name, role);
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,337 @@
+//! Adds the planned users, groups, roles and grants that the cluster lacks.
+//!
+//! A user or group of the same name may be somebody else's, so it receives grants only if its
+//! comment shows that an import created it.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
+
+use peerage_api::access::{
+    AddGrant, AddGroup, AddRole, AddUser, Grant, Group, ListGrants, ListGroups, ListRoles,
+    ListUsers, Role, SetUser, User,
+};
+use peerage_api::{ApiError, FiniteResponse, Operation, Span};
+
+use super::grants::{Grantees, PlannedGrant, plan_grants};
+use super::privileges::TargetRole;
+use super::scopes::{Inventory, list_scopes};
+use super::user_cfg::{PveUser, UserConfig};
+use crate::Client;
+use crate::import::report::{Outcome, Report};
+
+/// Ends the comment of everything that the import creates.
+const MARK: &str = "(from Proxmox VE)";
+
+/// Maximum length of an imported comment, in characters. With the mark, the agent accepts it.
+const COMMENT_CHARS_MAX: usize = 400;
+
+/// Maximum length of the name of a user or group, in characters.
+const NAME_CHARS_MAX: usize = 64;
+
+const PASSWORD_STEP: &str = "Passwords cannot be imported. Set one for each user who signs in: \
+                             peerage user passwd NAME";
+
+const NAME_TAKEN: &str = "the name is taken by one that was not imported";
+
+/// Imports the users, groups and permissions.
+///
+/// # Errors
+/// Only those that end the import.
+pub(in crate::import::proxmox) async fn import_access(
+    config: &UserConfig,
+    inventory: &Inventory,
+    client: &Client,
+    report: &mut Report,
+) -> Result<(), ApiError> {
+    if config.users.is_empty() && config.groups.is_empty() && config.acl.entries.is_empty() {
+        return Ok(());
+    }
+    let mut writer = match AccessWriter::new(config, client, report).await {
+        Ok(writer) => writer,
+        Err(error) => return report.reject("user.cfg", error),
+    };
+    let mut grantees = Grantees::default();
+    writer.add_groups(&mut grantees).await?;
+    writer.add_users(&mut grantees).await?;
+    let scopes = list_scopes(inventory, &config.acl);
+    let plan = plan_grants(config, &scopes, &grantees, writer.report);
+    writer.add_memberships(&grantees, &plan).await?;
+    writer.add_grants(&grantees, &plan).await
+}
+
+struct AccessWriter<'a> {
+    config: &'a UserConfig,
+    client: &'a Client,
+    report: &'a mut Report,
+    // What the cluster had before the import.
+    users: Vec<User>,
+    groups: Vec<Group>,
+    roles: Vec<Role>,
+    grants: Vec<Grant>,
+}
+
+impl<'a> AccessWriter<'a> {
+    async fn new(
+        config: &'a UserConfig,
+        client: &'a Client,
+        report: &'a mut Report,
+    ) -> Result<Self, ApiError> {
+        let (users, groups) =
+            (client.call(&ListUsers {}).await?, client.call(&ListGroups {}).await?);
+        let (roles, grants) =
+            (client.call(&ListRoles {}).await?, client.call(&ListGrants {}).await?);
+        Ok(Self { config, client, report, users, groups, roles, grants })
+    }
+
+    async fn add_groups(&mut self, grantees: &mut Grantees) -> Result<(), ApiError> {
+        let mut taken = BTreeSet::from_iter(self.groups.iter().map(|it| it.name.to_lowercase()));
+        for (name, group) in &self.config.groups {
+            let item = format!("group {name}");
+            let is_usable = if self.group(name).is_some_and(|it| is_marked(&it.comment)) {
+                self.report.record(Outcome::Unchanged, &item, "");
+                true
+            } else {
+                let comment = Some(mark_comment(&group.comment));
+                let request = AddGroup { name: name.clone(), comment, groups: Vec::new() };
+                self.claim_name(&item, name, &mut taken) && self.add(&item, "", &request).await?
+            };
+            grantees.groups.extend(is_usable.then(|| name.clone()));
+            for user in group.users.iter().filter(|user| !self.config.users.contains_key(*user)) {
+                self.report.skip(&item, &format!("its member {user} is not in user.cfg"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_users(&mut self, grantees: &mut Grantees) -> Result<(), ApiError> {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let mut taken = BTreeSet::from_iter(self.users.iter().map(|it| it.name.to_lowercase()));
+        for (name, user) in &self.config.users {
+            let item = format!("user {name}");
+            let is_active = user.enabled && (user.expires == 0 || user.expires > now);
+            let existing = self.user(name).filter(|it| is_marked(&it.comment));
+            let is_imported = match existing.map(|it| it.enabled) {
+                Some(true) if !is_active => {
+                    let reason = "it is enabled here, but disabled or expired in Proxmox VE";
+                    self.report.record(Outcome::Kept, &item, reason);
+                    true
+                }
+                Some(_) => {
+                    self.report.record(Outcome::Unchanged, &item, "");
+                    true
+                }
+                None => {
+                    self.claim_name(&item, name, &mut taken)
+                        && self.add_user(name, user, is_active, now).await?
+                }
+            };
+            grantees.users.extend((is_imported && is_active).then(|| name.clone()));
+        }
+        Ok(())
+    }
+
+    async fn add_user(
+        &mut self,
+        name: &str,
+        user: &PveUser,
+        is_active: bool,
+        now: u64,
+    ) -> Result<bool, ApiError> {
+        let item = format!("user {name}");
+        let request = AddUser {
+            name: name.to_owned(),
+            comment: Some(mark_comment(&user.comment)),
+            mail: Some(user.mail.clone()).filter(|mail| !mail.is_empty()),
+            expires: (user.expires > now).then(|| Span::seconds(user.expires - now)),
+            ..AddUser::default()
+        };
+        let note =
+            if is_active { "" } else { "disabled, without groups or grants: it is inactive" };
+        if !self.add(&item, note, &request).await? {
+            return Ok(false);
+        }
+        if is_active {
+            self.report.add_next_step(PASSWORD_STEP);
+        } else {
+            let request =
+                SetUser { user: request.name, enabled: Some(false), ..SetUser::default() };
+            self.call(&item, &request).await?;
+        }
+        Ok(true)
+    }
+
+    /// Adds users to groups if either is new. Otherwise an administrator may have removed them.
+    async fn add_memberships(
+        &mut self,
+        grantees: &Grantees,
+        plan: &[PlannedGrant<'_>],
+    ) -> Result<(), ApiError> {
+        for name in &grantees.groups {
+            let to = format!("group:{name}");
+            let is_extra = |grant: &Grant| {
+                grant.to == to && !grant.forbid && !plan.iter().any(|it| is_same(it, grant))
+            };
+            let gives_more = self.grants.iter().any(is_extra)
+                || self.group(name).is_some_and(|group| !group.groups.is_empty());
+            for user in self.config.groups[name].users.intersection(&grantees.users) {
+                let item = format!("member {user} of {name}");
+                match self.group(name).filter(|_| self.user(user).is_some()) {
+                    Some(group) if group.users.contains(user) => {
+                        self.report.record(Outcome::Unchanged, &item, "");
+                    }
+                    Some(_) => self.report.skip(&item, "an import does not regroup existing users"),
+                    None if gives_more => {
+                        self.report.skip(&item, "the group has more privileges than in Proxmox VE");
+                    }
+                    None => {
+                        let (user, join) = (user.clone(), vec![name.clone()]);
+                        self.add(&item, "", &SetUser { user, join, ..SetUser::default() }).await?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_grants(
+        &mut self,
+        grantees: &Grantees,
+        plan: &[PlannedGrant<'_>],
+    ) -> Result<(), ApiError> {
+        let mut usable_roles = BTreeMap::new();
+        for planned in plan {
+            let PlannedGrant { to, role, scope } = planned;
+            let item = format!("grant {to} {} {}", role.name, scope.path);
+            if let Entry::Vacant(entry) = usable_roles.entry(role.name) {
+                entry.insert(self.add_role(role).await?);
+            }
+            if self.grants.iter().any(|grant| is_same(planned, grant)) {
+                self.report.record(Outcome::Unchanged, &item, "");
+            } else if !usable_roles[role.name] {
+                self.report.skip(&item, "its role was not imported");
+            } else if self.has_other_members(to, grantees) {
+                self.report.skip(&item, "the group has members that it lacks in Proxmox VE");
+            } else {
+                let request = AddGrant {
+                    to: to.clone(),
+                    role: role.name.to_owned(),
+                    path: scope.path.clone(),
+                    propagate: scope.propagate,
+                    until: None,
+                    reason: Some(MARK.to_owned()),
+                    forbid: false,
+                };
+                self.add(&item, "", &request).await?;
+            }
+        }
+        for grant in self.grants.iter().filter(|grant| is_marked(&grant.reason)) {
+            if !plan.iter().any(|planned| is_same(planned, grant)) {
+                let item = format!("grant {} {} {}", grant.to, grant.role, grant.path);
+                let reason =
+                    format!("this import would not add it: peerage grant remove {}", grant.id);
+                self.report.record(Outcome::Kept, &item, &reason);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a role unless it exists. Returns whether it has the expected privileges.
+    async fn add_role(&mut self, role: &TargetRole) -> Result<bool, ApiError> {
+        if role.rights.is_empty() {
+            return Ok(true);
+        }
+        let item = format!("role {}", role.name);
+        let rights = BTreeSet::from_iter(role.rights.iter().map(|right| (*right).to_owned()));
+        let Some(existing) = self.roles.iter().find(|it| it.name.eq_ignore_ascii_case(role.name))
+        else {
+            let (name, comment) = (role.name.to_owned(), Some(MARK.to_owned()));
+            let request = AddRole { name, comment, rights: rights.into_iter().collect() };
+            return self.add(&item, "", &request).await;
+        };
+        let is_equal = BTreeSet::from_iter(existing.rights.iter().cloned()) == rights;
+        match is_equal {
+            true => self.report.record(Outcome::Unchanged, &item, ""),
+            false => self.report.record(Outcome::Kept, &item, "it exists with other privileges"),
+        }
+        Ok(is_equal)
+    }
+
+    /// Returns whether `to` is a group with a member that the plan did not consider.
+    fn has_other_members(&self, to: &str, grantees: &Grantees) -> bool {
+        to.strip_prefix("group:").and_then(|name| self.group(name)).is_some_and(|group| {
+            let expected = &self.config.groups[&group.name].users;
+            group.users.iter().any(|it| !expected.contains(it) || !grantees.users.contains(it))
+        })
+    }
+
+    /// Reserves a name, or reports why it cannot be used. Unlike Proxmox VE, peerage ignores case.
+    fn claim_name(&mut self, item: &str, name: &str, taken: &mut BTreeSet<String>) -> bool {
+        let is_valid = name.starts_with(char::is_alphanumeric)
+            && name.chars().count() <= NAME_CHARS_MAX
+            && name.chars().all(|c| c.is_alphanumeric() || "._-+@".contains(c));
+        if !is_valid {
+            self.report.skip(item, "a name has at most 64 letters, digits and . _ - + @");
+            return false;
+        }
+        let is_free = taken.insert(name.to_lowercase());
+        if !is_free {
+            self.report.record(Outcome::Kept, item, NAME_TAKEN);
+        }
+        is_free
+    }
+
+    fn user(&self, name: &str) -> Option<&User> {
+        self.users.iter().find(|user| user.name == name)
+    }
+
+    fn group(&self, name: &str) -> Option<&Group> {
+        self.groups.iter().find(|group| group.name == name)
+    }
+
+    /// Sends a request that adds `item`, and reports it. Returns whether it succeeded.
+    async fn add<O: Operation<Answer: FiniteResponse>>(
+        &mut self,
+        item: &str,
+        note: &str,
+        request: &O,
+    ) -> Result<bool, ApiError> {
+        let is_added = self.call(item, request).await?;
+        if is_added {
+            self.report.record(Outcome::Added, item, note);
+        }
+        Ok(is_added)
+    }
+
+    /// Sends a request, except in a dry run, and reports a rejection. Returns whether it succeeded.
+    async fn call<O: Operation<Answer: FiniteResponse>>(
+        &mut self,
+        item: &str,
+        request: &O,
+    ) -> Result<bool, ApiError> {
+        if self.report.is_dry_run() {
+            return Ok(true);
+        }
+        match self.client.call(request).await {
+            Ok(_) => Ok(true),
+            Err(error) => self.report.reject(item, error).map(|()| false),
+        }
+    }
+}
+
+fn mark_comment(comment: &str) -> String {
+    let comment = comment.chars().map(|c| if c.is_control() { ' ' } else { c });
+    let comment = String::from_iter(comment.take(COMMENT_CHARS_MAX));
+    format!("{comment} {MARK}").trim_start().to_owned()
+}
+
+fn is_marked(comment: &Option<String>) -> bool {
+    comment.as_ref().is_some_and(|comment| comment.ends_with(MARK))
+}
+
+/// Compares grants, ignoring expiry and suspension, which an import must not undo.
+fn is_same(planned: &PlannedGrant<'_>, grant: &Grant) -> bool {
+    (&grant.to, &grant.path, grant.propagate, grant.forbid)
+        == (&planned.to, &planned.scope.path, planned.scope.propagate, false)
+        && grant.role.eq_ignore_ascii_case(planned.role.name)
+}
