@@ -20,6 +20,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "leave",
             "backup",
             "restore",
+            "import",
         ],
     ),
     (

@@ -24,6 +24,7 @@ mod guests;
 mod guide;
 mod help;
 mod helper;
+mod import;
 mod inspect;
 mod inventory;
 mod invite;
@@ -172,6 +173,9 @@ pub enum Command {
     /// Read and write the cluster's settings
     #[command(subcommand)]
     Settings(settings::SettingsCommand),
+    /// Import the configuration of Proxmox VE
+    #[command(subcommand)]
+    Import(import::ImportCommand),
     /// Order, renew and deploy certificates
     #[command(subcommand, after_help = certs::cert::EXAMPLES)]
     Cert(certs::cert::CertCommand),
@@ -303,6 +307,7 @@ pub async fn run(
         Command::Settings(command) => {
             settings::run_settings_command(command, &client, console).await
         }
+        Command::Import(command) => import::run_import_command(command, &client, console).await,
         Command::Cert(command) => certs::cert::run_cert_command(command, &client, console).await,
         Command::Acme(command) => certs::run_acme_command(command, &client, console).await,
         Command::Ca(command) => certs::ca::run_ca_command(command, &client, console).await,

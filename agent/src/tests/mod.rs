@@ -11,6 +11,7 @@ mod example;
 mod following;
 mod guide;
 mod https;
+mod import_proxmox;
 mod input;
 mod joining;
 mod membership;

@@ -1,0 +1,71 @@
+//! The import from Proxmox VE. Each mapper turns one of its files into drafts of documents.
+
+mod access;
+mod acme;
+mod config_dir;
+mod datacenter;
+mod metrics;
+mod notifications;
+mod sdn;
+mod storage;
+mod syntax;
+
+use std::collections::BTreeSet;
+
+use peerage_api::ApiError;
+use peerage_api::members::ListMembers;
+
+use super::documents::DocumentWriter;
+use super::report::Report;
+use crate::Client;
+
+pub(super) use config_dir::ConfigDir;
+
+/// Why storage and networks are imported as disabled.
+const MANAGED_BY_PVE: &str = "Proxmox VE manages it";
+
+const ENABLE_STEP: &str = "Storage and networks are disabled. Once Proxmox VE no longer manages \
+                           one, enable it: peerage settings set PATH disable=false";
+
+/// Imports everything in `dir`.
+///
+/// # Errors
+/// The agent cannot be used. Problems with single items go to the report.
+pub(super) async fn import(
+    dir: &ConfigDir,
+    client: &Client,
+    report: &mut Report,
+) -> Result<(), ApiError> {
+    let members = client.call(&ListMembers {}).await?;
+    let members = BTreeSet::from_iter(members.into_iter().map(|member| member.name));
+    let mut writer = DocumentWriter::new(client, &members).await?;
+    let users = access::UserConfig::parse(&dir.read_or_report("user.cfg", report), report);
+
+    let mut managed = storage::map_storage(dir, report);
+    managed.extend(sdn::map_networks(dir, report));
+    let mut resources = Vec::new();
+    for draft in managed {
+        let path = draft.path.clone();
+        let zone_types = ["simple", "vlan", "qinq", "vxlan", "evpn"];
+        let is_zone = zone_types.iter().any(|kind| draft.fields["type"] == *kind);
+        if writer.write(draft, report).await? {
+            report.add_next_step(ENABLE_STEP);
+        }
+        if writer.is_imported(&path) && (is_zone || path.starts_with("storage/")) {
+            resources.push(path);
+        }
+    }
+
+    let mut drafts = vec![datacenter::map_options(dir, report)];
+    drafts.extend(notifications::map_notifications(dir, &users, report));
+    drafts.extend(metrics::map_metric_servers(dir, report));
+    drafts.extend(acme::map_plugins(dir, report));
+    for draft in drafts {
+        writer.write(draft, report).await?;
+    }
+
+    let inventory = access::Inventory { nodes: dir.guests_by_node(report), members, resources };
+    access::import_access(&users, &inventory, client, report).await?;
+    dir.report_unsupported_files(report);
+    Ok(())
+}

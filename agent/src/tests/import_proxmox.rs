@@ -1,0 +1,393 @@
+//! Tests of `peerage import proxmox`. Every server in the fixtures is a listener of the test itself,
+//! because imported targets are live.
+
+use std::fs;
+use std::net::TcpListener;
+
+use data_encoding::BASE64;
+use peerage_proto::api::Exit;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::agent::Agent;
+
+/// Part of every secret in the fixtures.
+const SECRET: &str = "hush";
+
+/// A directory like /etc/pve.
+struct PveDir {
+    dir: TempDir,
+    server: TcpListener,
+}
+
+impl PveDir {
+    fn new() -> Self {
+        Self { dir: TempDir::new().unwrap(), server: TcpListener::bind("127.0.0.1:0").unwrap() }
+    }
+
+    /// Writes a file. `PORT` becomes the listener's port, and `<TEXT>` becomes TEXT in base64.
+    fn write(&self, name: &str, text: &str) -> &Self {
+        let text = text.replace("PORT", &self.server.local_addr().unwrap().port().to_string());
+        let encode = |(at, part): (usize, &str)| match at % 2 {
+            0 => part.to_owned(),
+            _ => BASE64.encode(part.as_bytes()),
+        };
+        let path = self.dir.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, String::from_iter(text.split(['<', '>']).enumerate().map(encode))).unwrap();
+        self
+    }
+
+    fn command(&self, options: &str) -> String {
+        format!("import proxmox {} {options}", self.dir.path().display())
+    }
+
+    async fn import(&self, agent: &Agent, options: &str) -> Value {
+        let output = agent.run_cli_ok(&self.command(&format!("--json {options}"))).await;
+        assert!(!output.out.contains(SECRET) && !output.err.contains(SECRET), "{output:?}");
+        output.json()
+    }
+}
+
+#[track_caller]
+fn assert_outcome(report: &Value, outcome: &str, item: &str) {
+    let mut items = report["items"].as_array().unwrap().iter();
+    let is_listed = items.any(|it| it["outcome"] == outcome && it["item"] == item);
+    assert!(is_listed, "{item} is not {outcome}: {report:#}");
+}
+
+async fn fields_of(agent: &Agent, path: &str) -> Value {
+    let reply = agent.request(&format!("GET /api/v1/settings/{path}?reveal=true"), "").await;
+    reply.json()["fields"].take()
+}
+
+/// Returns the imported grants, sorted, as `TO ROLE PATH`.
+async fn imported_grants(agent: &Agent) -> Vec<String> {
+    let grants = agent.run_cli_ok("grant list --json").await.json();
+    let grants = grants.as_array().unwrap().iter().filter(|it| it["reason"].is_string());
+    let describe =
+        |it: &Value| ["to", "role", "path"].map(|key| it[key].as_str().unwrap()).join(" ");
+    let mut grants = Vec::from_iter(grants.map(describe));
+    grants.sort();
+    grants
+}
+
+async fn can(agent: &Agent, question: &str) -> bool {
+    agent.run_cli(&format!("user can {question} --json")).await.json()["allowed"] == true
+}
+
+fn settings_fixture() -> PveDir {
+    let pve = PveDir::new();
+    pve.write(
+        "storage.cfg",
+        "cifs: scans\n\tserver 127.0.0.1\n\tshare Scan Inbox\n\tusername scanner\n\
+         \tpath /mnt/pve/scans\n\tcontent iso,backup\n\tbwlimit default=500,move=900\n\
+         \tmaxfiles 4\n\tpreallocation full\n\tsmbversion 1.0\n\tnodes pve-1,pve-9\n\n\
+         rbd: blocks\n\tmonhost 127.0.0.1:6789\n\tkrbd\n\n\
+         pbs: vault\n\tserver 127.0.0.1\n\tdatastore main\n\tencryption-key 00:11\n\n\
+         dir: remote\n\tpath /srv/remote\n\tnodes pve-9\n\n\
+         nfs: partial\n\tserver 127.0.0.1\n\n\
+         esxi: legacy\n\tserver 127.0.0.1\n\nhush stray line\n",
+    )
+    .write("priv/storage/scans.pw", "password=hush smb\n")
+    .write("priv/storage/vault.enc", "{\"data\":\"hush\"}")
+    .write("priv/ceph/blocks.keyring", "[client.admin]\n\tkey = hush\n")
+    .write(
+        "datacenter.cfg",
+        "#Rack 4%3A caf%C3%A9\nlanguage: kr\nkeyboard: klingon\nfencing: watchdog\n\
+         migration: insecure,network=10.9.0.0/24\nconsent-text: <Staff only>\n\
+         tag-style: color-map=db:112233:ffffff;web:445566,shape=dense\n\
+         location: name=Cellar,latitude=1\nhttp_proxy: http://me:hush@127.0.0.1:PORT\n",
+    )
+    .write("user.cfg", "user:ida@pve:1:0:Ida::ida@example.test:::\n")
+    .write(
+        "notifications.cfg",
+        "matcher: urgent\n\tmatch-severity error\n\tmatch-field exact:hostname=pve-1\n\
+         \ttarget post\n\ttarget push\n\n\
+         matcher: nightly\n\tmatch-calendar 0-6\n\ttarget hook\n\n\
+         smtp: post\n\tserver 127.0.0.1\n\tport PORT\n\tusername bot\n\tmailto-user ida@pve\n\
+         \tfrom-address bot@example.test\n\n\
+         gotify: push\n\tserver http://127.0.0.1:PORT\n\n\
+         webhook: hook\n\turl http://127.0.0.1:PORT/{{ secrets.key }}\n\tmethod put\n\
+         \tbody <{{ escape message }} at {{ fields.hostname }}>\n\
+         \theader name=X-Kind,value=<pve>\n\n\
+         webhook: odd\n\turl http://127.0.0.1:PORT/\n\tmethod post\n\tbody <{{#if title}}x{{/if}}>\n\n\
+         webhook: login\n\turl http://me:hush@127.0.0.1:PORT/\n\tmethod post\n",
+    )
+    .write(
+        "priv/notifications.cfg",
+        "smtp: post\n\tpassword hush mail\n\nwebhook: hook\n\tsecret name=key,value=<hush-key>\n",
+    )
+    .write(
+        "status.cfg",
+        "influxdb: flux\n\tserver 127.0.0.1\n\tport PORT\n\tinfluxdbproto http\n\n\
+         opentelemetry: traces\n\tdisable\n\tserver 127.0.0.1\n\tport PORT\n\
+         \totel-headers <{\"X-Key\":\"hush\"}>\n",
+    )
+    .write("priv/metricserver/flux.pw", "hush-flux\n")
+    .write(
+        "priv/acme/plugins.cfg",
+        "standalone: standalone\n\ndns: flare\n\tdisable\n\tapi cf\n\tdata <CF_Token=hush-cf\n>\n",
+    )
+    .write("sdn/zones.cfg", "simple: lab\n\tdhcp dnsmasq\n\tipam pve\n\nevpn: far\n\tcontroller bgp1\n\tvrf-vxlan 70\n")
+    .write("sdn/controllers.cfg", "evpn: bgp1\n\tasn 65001\n\tpeers 127.0.0.1\n")
+    .write("sdn/vnets.cfg", "vnet: lab\n\tzone lab\n\nvnet: lost\n\tzone gone\n")
+    .write(
+        "sdn/subnets.cfg",
+        "subnet: lab-10.8.0.0-24\n\tvnet lab\n\tgateway 10.8.0.1\n\tsnat 1\n\
+         \tdhcp-range start-address=10.8.0.10,end-address=10.8.0.20\n\n\
+         subnet: lab-fd00:8::-64\n\tvnet lab\n",
+    );
+    pve
+}
+
+#[tokio::test]
+async fn import_maps_settings_with_their_secrets() {
+    let (agent, pve) = (Agent::start_with_cluster().await, settings_fixture());
+    let report = pve.import(&agent, "").await;
+    for (path, field, expected) in [
+        ("storage/scans", "disable", json!(true)),
+        ("storage/scans", "password", json!("hush smb")),
+        ("storage/scans", "share", json!("Scan Inbox")),
+        ("storage/scans", "bwlimit", json!(500)),
+        ("storage/scans", "prune-backups", json!({"keep-last": 4})),
+        ("storage/scans", "nodes", json!(["pve-1"])),
+        ("storage/blocks", "monhost", json!(["127.0.0.1"])),
+        ("storage/blocks", "krbd", json!(true)),
+        ("storage/blocks", "keyring", json!("[client.admin]\n\tkey = hush\n")),
+        ("storage/vault", "encryption-key", json!("{\"data\":\"hush\"}")),
+        ("storage/local", "disable", json!(true)),
+        ("options", "description", json!("Rack 4: café")),
+        ("options", "language", json!("ko")),
+        ("options", "consent-text", json!("Staff only")),
+        ("options", "migration", json!({"type": "insecure", "network": "10.9.0.0/24"})),
+        ("options", "location", json!({"name": "Cellar"})),
+        (
+            "options",
+            "tag-style",
+            json!({"shape": "dense", "color-map": {"db": "112233:ffffff", "web": "445566"}}),
+        ),
+        ("notify/post", "mailto", json!(["ida@example.test"])),
+        ("notify/post", "password", json!("hush mail")),
+        ("notify/hook", "body", json!("{{message}} at {{node}}")),
+        ("notify/hook", "secret", json!({"key": "hush-key"})),
+        ("notify/odd", "disable", json!(true)),
+        ("notify/urgent", "target", json!(["post"])),
+        ("notify/urgent", "match-field", json!(["exact:node=pve-1"])),
+        ("notify/urgent", "disable", Value::Null),
+        ("notify/nightly", "disable", json!(true)),
+        ("metrics/flux", "token", json!("hush-flux")),
+        ("metrics/flux", "bucket", json!("proxmox")),
+        ("metrics/traces", "otel-headers", json!({"X-Key": "hush"})),
+        ("acme/plugins/flare", "data", json!({"CF_Token": "hush-cf"})),
+        ("network/lab-zone", "dhcp", json!(true)),
+        ("network/far", "asn", json!(65001)),
+        ("network/lab", "zone", json!("lab-zone")),
+        ("network/lab", "disable", json!(true)),
+        (
+            "network/lab-10.8.0.0-24",
+            "dhcp-range",
+            json!([{"start": "10.8.0.10", "end": "10.8.0.20"}]),
+        ),
+        ("network/lab-fd00.8..-64", "cidr", json!("fd00:8::/64")),
+    ] {
+        assert_eq!(fields_of(&agent, path).await[field], expected, "{path} {field}: {report:#}");
+    }
+    for item in [
+        "storage.cfg:32",
+        "storage/scans bwlimit.move",
+        "storage/scans nodes",
+        "storage/scans preallocation",
+        "storage/scans smbversion",
+        "storage/remote",
+        "storage/partial",
+        "storage/legacy",
+        "options keyboard",
+        "options fencing",
+        "options http_proxy",
+        "options location.latitude",
+        "notify/push",
+        "notify/login",
+        "notify/odd body",
+        "notify/nightly match-calendar",
+        "network/lab-zone ipam",
+        "network/lost",
+    ] {
+        assert_outcome(&report, "skipped", item);
+    }
+}
+
+#[tokio::test]
+async fn dry_run_predicts_the_import_and_writes_nothing() {
+    let (agent, pve) = (Agent::start_with_cluster().await, settings_fixture());
+    pve.write(
+        "user.cfg",
+        "user:ida@pve:1:0::::::\ngroup:ops:ida@pve::\nacl:1:/storage:@ops:PVEAuditor:\n",
+    );
+    let lists = async || {
+        let mut lists = Vec::new();
+        for noun in ["settings", "user", "group", "role", "grant"] {
+            lists.push(agent.run_cli_ok(&format!("{noun} list --json")).await.out);
+        }
+        lists
+    };
+    let before = lists().await;
+    let planned = pve.import(&agent, "--dry-run").await;
+    let table = agent.run_cli_ok(&pve.command("--dry-run")).await;
+    assert!(table.out.contains("to add") && !format!("{table:?}").contains(SECRET), "{table:?}");
+    assert!(table.err.contains("peerage user passwd"), "{table:?}");
+    assert_eq!(lists().await, before);
+    assert_eq!(planned["items"], pve.import(&agent, "").await["items"]);
+}
+
+#[tokio::test]
+async fn second_import_changes_nothing_and_keeps_edits() {
+    let (agent, pve) = (Agent::start_with_cluster().await, settings_fixture());
+    pve.import(&agent, "").await;
+    agent.run_cli_ok("settings set storage/local disable=false").await;
+    let report = pve.import(&agent, "").await;
+    assert_eq!(report["changed"], 0, "{report:#}");
+    assert!(!report.to_string().contains("\"kept\""), "{report:#}");
+    assert_outcome(&report, "unchanged", "storage/local");
+    assert_eq!(fields_of(&agent, "storage/local").await["disable"], false);
+
+    agent.run_cli_ok("settings set options language=fr").await;
+    agent.run_cli_ok("settings set storage/scans bwlimit=7").await;
+    let output = agent.run_cli_ok(&pve.command("")).await;
+    assert!(
+        output.err.starts_with("nothing changed") && output.err.contains("2 kept"),
+        "{output:?}"
+    );
+    assert_eq!(fields_of(&agent, "options").await["language"], "fr");
+    assert_eq!(fields_of(&agent, "storage/scans").await["bwlimit"], 7);
+}
+
+/// Returns a directory with the guests 100 to 102 on `pve-1`, and these users and other records.
+fn access_fixture(users: &[&str], records: &str) -> PveDir {
+    let pve = PveDir::new();
+    let users = String::from_iter(users.iter().map(|name| format!("user:{name}:1:0::::::\n")));
+    pve.write("user.cfg", &(users + &records.replace(' ', "\n")))
+        .write("storage.cfg", "dir: local\n\tpath /var/lib/vz\n")
+        .write("nodes/pve-1/qemu-server/100.conf", "")
+        .write("nodes/pve-1/lxc/101.conf", "")
+        .write(".vmlist", r#"{"ids": {"102": {"node": "pve-1"}, "900": {"node": "pve-9"}}}"#);
+    pve
+}
+
+#[tokio::test]
+async fn grants_never_exceed_the_effective_privileges() {
+    let agent = Agent::start_with_cluster().await;
+    let users =
+        ["root@pam", "al@pve", "bo@pve", "cy@pve", "di@pve", "ed@pve", "fay@pve", "gus@pve"];
+    let pve = access_fixture(
+        &users,
+        "user:off@pve:0:0:::::: user:old@pve:1:1000:::::: token:al@pve!ci:0:0:: \
+         group:admins:al@pve,bo@pve,off@pve,old@pve:: group:dev:cy@pve,di@pve:: \
+         group:watch:gus@pve:: pool:test::101,102:: role:Switch:VM.PowerMgmt,VM.Console: \
+         acl:1:/:@admins:Administrator: acl:1:/vms/100:bo@pve:NoAccess: \
+         acl:1:/pool/test:@dev:PVEVMUser: acl:1:/pool/test:di@pve:PVETemplateUser: \
+         acl:1:/nodes/pve-1:ed@pve:Administrator: acl:0:/vms:ed@pve:PVEVMAdmin: \
+         acl:1:/storage/local:ed@pve:PVEDatastoreAdmin: acl:1:/vms/900:ed@pve:PVEVMUser: \
+         acl:1:/vms:fay@pve:Switch: acl:1:/vms/101:fay@pve:Future: \
+         acl:1:/:@watch,al@pve!ci:PVEAuditor:",
+    );
+    let report = pve.import(&agent, "").await;
+    let expected = [
+        "group:admins PVEClusterAuditor /",
+        "group:admins PVENodeAuditor /nodes/pve-1",
+        "group:admins SettingsEditor /settings/storage",
+        "group:admins GuestOperator /nodes/pve-1/guests/pve/101",
+        "group:admins GuestOperator /nodes/pve-1/guests/pve/102",
+        "group:watch Auditor /",
+        "user:al@pve Administrator /",
+        "user:cy@pve GuestOperator /nodes/pve-1/guests/pve/101",
+        "user:cy@pve GuestOperator /nodes/pve-1/guests/pve/102",
+        "user:di@pve PVEGuestAuditor /nodes/pve-1/guests/pve/101",
+        "user:di@pve PVEGuestAuditor /nodes/pve-1/guests/pve/102",
+        "user:ed@pve PVENodeAuditor /nodes/pve-1",
+        "user:ed@pve PVESettingsAuditor /settings/storage/local",
+        "user:fay@pve PVEGuestPower /nodes/pve-1/guests/pve/100",
+        "user:fay@pve PVEGuestPower /nodes/pve-1/guests/pve/102",
+        "user:root@pam Administrator /",
+    ];
+    let mut expected = expected.to_vec();
+    expected.sort_unstable();
+    assert_eq!(imported_grants(&agent).await, expected, "{report:#}");
+    for (question, is_allowed) in [
+        ("bo@pve guest.power /nodes/pve-1/guests/pve/101", true),
+        ("bo@pve guest.audit /nodes/pve-1/guests/pve/100", false),
+        ("bo@pve access.modify /", false),
+        ("di@pve guest.power /nodes/pve-1/guests/pve/101", false),
+        ("ed@pve node.audit /nodes/pve-1", true),
+        ("ed@pve guest.audit /nodes/pve-1/guests/pve/100", false),
+        ("off@pve dc.audit /", false),
+        ("old@pve dc.audit /", false),
+    ] {
+        assert_eq!(can(&agent, question).await, is_allowed, "{question}");
+    }
+    for item in ["token al@pve!ci", "acl / al@pve!ci", "acl /vms ed@pve", "acl /vms/900 ed@pve"] {
+        assert_outcome(&report, "skipped", item);
+    }
+    let again = pve.import(&agent, "").await;
+    assert!(again["changed"] == 0 && !again.to_string().contains("\"kept\""), "{again:#}");
+}
+
+#[tokio::test]
+async fn unrelated_objects_of_the_same_name_gain_nothing() {
+    let agent = Agent::start_with_cluster().await;
+    agent.request("POST /api/v1/access/users", r#"{"name": "AL@pve"}"#).await;
+    for command in [
+        "group add ops",
+        "grant add --to group:ops --role Operator --path /",
+        "role add PVEGuestAuditor access.modify",
+        "settings set storage/local type=dir path=/srv/other",
+    ] {
+        agent.run_cli_ok(command).await;
+    }
+    let pve = access_fixture(
+        &["al@pve", "bo@pve"],
+        "group:ops:al@pve,bo@pve:: acl:1:/:al@pve:Administrator: acl:1:/vms/100:@ops:PVEVMUser: \
+         acl:1:/vms/101:bo@pve:PVETemplateUser: acl:1:/storage/local:bo@pve:PVEDatastoreUser:",
+    );
+    let report = pve.import(&agent, "").await;
+    for item in ["user al@pve", "group ops", "role PVEGuestAuditor", "storage/local"] {
+        assert_outcome(&report, "kept", item);
+    }
+    let expected = ["user:bo@pve GuestOperator /nodes/pve-1/guests/pve/100"];
+    assert_eq!(imported_grants(&agent).await, expected);
+    assert!(!can(&agent, "bo@pve settings.audit /settings/options").await);
+    assert_eq!(fields_of(&agent, "storage/local").await["path"], "/srv/other");
+}
+
+#[tokio::test]
+async fn later_import_does_not_widen_an_edited_group() {
+    let agent = Agent::start_with_cluster().await;
+    access_fixture(&["al@pve"], "group:ops:al@pve:: acl:1:/vms/100:@ops:PVEVMUser:")
+        .import(&agent, "")
+        .await;
+    // Proxmox VE has since replaced both the member and the permission.
+    let pve = access_fixture(&["al@pve", "bo@pve"], "group:ops:bo@pve:: acl:1:/:@ops:PVEAuditor:");
+    let report = pve.import(&agent, "").await;
+    assert_outcome(&report, "skipped", "member bo@pve of ops");
+    assert_outcome(&report, "skipped", "grant group:ops Auditor /");
+    assert_outcome(&report, "kept", "grant group:ops GuestOperator /nodes/pve-1/guests/pve/100");
+    assert!(!can(&agent, "al@pve dc.audit /").await);
+    assert!(!can(&agent, "bo@pve guest.power /nodes/pve-1/guests/pve/100").await);
+}
+
+#[tokio::test]
+async fn unreadable_input_is_an_error() {
+    let (agent, pve) = (Agent::start_with_cluster().await, PveDir::new());
+    let output = agent.run_cli(&pve.command("")).await;
+    assert!(output.exit == Exit::NotFound && output.err.contains("no configuration"), "{output:?}");
+    let output = agent.run_cli(&format!("import proxmox {}/none", pve.dir.path().display())).await;
+    assert!(output.exit == Exit::NotFound && output.err.contains("/none"), "{output:?}");
+
+    // A directory in place of a file is unreadable even for root.
+    pve.write("storage.cfg", "cifs: scans\n\tserver 127.0.0.1\n\tshare scans\n")
+        .write("priv/storage/scans.pw/file", "");
+    let output = agent.run_cli(&pve.command("--json")).await;
+    assert_eq!(output.exit, Exit::Failed, "{output:?}");
+    assert_outcome(&output.json(), "failed", "storage/scans");
+    assert_outcome(&output.json(), "added", "storage/local");
+}
