@@ -27,6 +27,7 @@ topics![
     "certificates",
     "guests",
     "permissions",
+    "proxmox",
     "troubleshooting",
     "monitoring",
     "api",
