@@ -77,10 +77,20 @@ impl Allowlist {
     /// A message that describes what is wrong with a file.
     pub(super) fn read(path: &Path) -> Result<Self, String> {
         let text = read_root_owned_file(path)?;
-        let current = Self::parse(&text, path)?;
-        let Some(legacy_path) = legacy_path(path) else { return Ok(current) };
+        let Some(legacy_path) = legacy_path(path) else { return Self::parse(&text, path) };
         let legacy_text = read_root_owned_file(&legacy_path)?;
-        let legacy = Self::parse(&legacy_text, &legacy_path)?;
+        Self::parse_with_legacy(&text, path, Some((&legacy_text, &legacy_path)))
+    }
+
+    /// Parses and merges the contents of the file at `path` and of the legacy file.
+    pub(super) fn parse_with_legacy(
+        text: &str,
+        path: &Path,
+        legacy: Option<(&str, &Path)>,
+    ) -> Result<Self, String> {
+        let current = Self::parse(text, path)?;
+        let Some((legacy_text, legacy_path)) = legacy else { return Ok(current) };
+        let legacy = Self::parse(legacy_text, legacy_path)?;
         if legacy.is_empty() {
             return Ok(current);
         }
@@ -89,7 +99,7 @@ impl Allowlist {
         if current.is_empty() {
             return Ok(legacy);
         }
-        let merged = merge_toml(&legacy_text, &text).map_err(|error| {
+        let merged = merge_toml(legacy_text, text).map_err(|error| {
             format!("cannot combine {} and {}: {error}", legacy_path.display(), path.display())
         })?;
         Self::parse(&merged, path)
@@ -179,7 +189,8 @@ impl Allowlist {
     pub(super) fn http01_port(&self) -> Result<&Http01Port, String> {
         self.port.as_ref().ok_or_else(|| {
             format!(
-                "this node does not let the agent listen on port 80: root allows it with [http-01] in {}",
+                "this node does not let the agent listen on port 80: root allows it with \
+                 `peerage helper allow http-01`, which adds [http-01] to {}",
                 self.source.display()
             )
         })

@@ -72,7 +72,8 @@ impl AllowedEngines {
         };
         if !is_listed {
             return Err(format!(
-                "root allows it with `{key} = [\"{engine}\"]` in [guests] of {file}"
+                "root allows it with `peerage helper allow guests`, or with \
+                 `{key} = [\"{engine}\"]` in [guests] of {file}"
             ));
         }
         match configured_path {

@@ -8,9 +8,11 @@
 //! hooks. For guests, it talks to allowlisted engines.
 
 mod allowlist;
+mod allowlist_edit;
 mod allowlist_file;
 mod attributes;
 mod bundle;
+mod capability;
 mod client;
 mod compat;
 mod deploy;
@@ -27,10 +29,13 @@ mod probe;
 mod server;
 #[cfg(test)]
 mod tests;
+mod toml_text;
 mod webroot;
 mod write;
 
 pub use allowlist::FILE;
+pub use allowlist_edit::{AllowlistEditor, AllowlistError};
+pub use capability::{Capability, CapabilityStatus};
 pub use client::{EngineReports, HelperClient};
 pub use probe::{PROBE, probe_main};
 pub use server::{Options, serve};

@@ -2,6 +2,7 @@
 
 mod challenges;
 mod deploy;
+mod editing;
 mod legacy_file;
 
 use std::fs::{self, Permissions};

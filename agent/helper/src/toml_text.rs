@@ -1,0 +1,89 @@
+//! Line-based edits of a TOML file that leave its comments and layout unchanged.
+//!
+//! The edits do not cover every way of spelling a table, such as one inside an inline table. The
+//! caller parses the result and checks that it has the intended meaning.
+
+use toml::{Table, Value};
+
+/// A table header, a key with its value, a comment or a blank line.
+struct Statement<'t> {
+    /// The statement's whole lines.
+    text: &'t str,
+    /// The full key that it defines. Empty for a comment or a blank line.
+    key: Vec<String>,
+    is_header: bool,
+}
+
+/// Splits a valid TOML document into statements. A statement ends at the first line break at which
+/// it parses, so the parser decides what is inside a multi-line string or array.
+fn split_statements(text: &str) -> Vec<Statement<'_>> {
+    let (mut statements, mut header, mut start, mut end) = (Vec::new(), Vec::new(), 0, 0);
+    for line in text.split_inclusive('\n') {
+        end += line.len();
+        let text = &text[start..end];
+        let Ok(parsed) = text.parse::<Table>() else { continue };
+        start = end;
+        let is_header = text.trim_start_matches(['\u{feff}', ' ', '\t']).starts_with('[');
+        let mut key = dotted_key(&parsed);
+        if is_header {
+            header.clone_from(&key);
+        } else if !key.is_empty() {
+            key = [header.clone(), key].concat();
+        }
+        statements.push(Statement { text, key, is_header });
+    }
+    statements
+}
+
+/// Returns the keys that lead through nested tables with one entry each.
+fn dotted_key(table: &Table) -> Vec<String> {
+    let Some((key, value)) = table.iter().next().filter(|_| table.len() == 1) else {
+        return Vec::new();
+    };
+    let inner = value.as_table().map(dotted_key).unwrap_or_default();
+    [vec![key.clone()], inner].concat()
+}
+
+/// Puts `marker`, which starts a comment, before each line that defines a part of `table`. Lines
+/// that already have the marker become ordinary comments.
+pub(super) fn comment_out(text: &str, table: &[&str], marker: &str) -> String {
+    let mut edited = String::new();
+    for Statement { text, key, .. } in split_statements(text) {
+        if key.get(..table.len()).is_some_and(|start| start == table) {
+            edited.extend(text.split_inclusive('\n').flat_map(|line| [marker, line]));
+        } else if let Some(rest) = text.strip_prefix(marker) {
+            edited.extend(["# ", rest]);
+        } else {
+            edited += text;
+        }
+    }
+    edited
+}
+
+/// Reverses [`comment_out`].
+pub(super) fn uncomment(text: &str, marker: &str) -> String {
+    let statements = split_statements(text).into_iter();
+    statements.map(|Statement { text, .. }| text.strip_prefix(marker).unwrap_or(text)).collect()
+}
+
+/// Adds entries to `table`, after its last key. A table without a header is appended to the file.
+pub(super) fn add_entries(text: &str, table: &[&str], entries: &[(&str, Value)]) -> String {
+    let statements = split_statements(text);
+    let header = statements.iter().position(|it| it.is_header && it.key == table);
+    let end = header.map_or(statements.len(), |header| {
+        let body = statements[header + 1..].iter().take_while(|it| !it.is_header);
+        let keys = body.enumerate().filter(|(_, it)| !it.key.is_empty());
+        header + 1 + keys.last().map_or(0, |(index, _)| index + 1)
+    });
+    let mut edited: String = statements[..end].iter().map(|it| it.text).collect();
+    if !edited.is_empty() && !edited.ends_with('\n') {
+        edited.push('\n');
+    }
+    if header.is_none() {
+        let gap = if edited.is_empty() { "" } else { "\n" };
+        edited += &format!("{gap}[{}]\n", table.join("."));
+    }
+    edited.extend(entries.iter().map(|(key, value)| format!("{key} = {value}\n")));
+    edited.extend(statements[end..].iter().map(|it| it.text));
+    edited
+}
