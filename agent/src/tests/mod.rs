@@ -15,6 +15,7 @@ mod import_proxmox;
 mod input;
 mod joining;
 mod membership;
+mod options;
 mod over_http;
 mod pages;
 mod permissions;

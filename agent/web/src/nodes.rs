@@ -12,6 +12,7 @@ use super::datacenter::Tab;
 use super::filter::Filter;
 use super::identicon::render_node_link;
 use super::page::{to_sentence, with_inline_code};
+use super::tag_style::render_tags;
 use super::view::View;
 
 /// Filter keys that this page handles itself. All other terms are passed to the API's node
@@ -144,7 +145,7 @@ fn render_node_row(view: &View, member: &Member, selectable: bool) -> Markup {
                     }
                 }
             }
-            td.lead-c { (render_node_link(&member.id, &member.name)) @for tag in &member.tags { " " span.tag { (tag) } } }
+            td.lead-c { (render_node_link(&member.id, &member.name)) (render_tags(view, &member.tags)) }
             td { (view.render_member_state(&member.state)) @if member.maintenance.is_some() { " " span.tag { (view.messages().guests.maintenance) } } }
             td.num data-th=(labels.heard) {
                 @if let Some(seen_s) = member.seen_s.filter(|_| !member.is_self) { (view.render_age(seen_s)) }

@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use super::identicon::render_identicon;
 use super::impersonate;
+use super::markdown::render_untrusted_markdown;
 use super::page::{Width, render_field, to_sentence};
 use super::view::View;
 
@@ -150,6 +151,7 @@ fn render_sign_in_page(
     let link = html! {
         input.mono #link name="link" required autocomplete="off" spellcheck="false";
     };
+    let consent = view.options.get("consent-text").and_then(|text| text.as_str());
     let content = html! {
         div.stack {
             header.head {
@@ -158,6 +160,9 @@ fn render_sign_in_page(
                     h1 { (labels.title) }
                     p.soft { (datacenter.unwrap_or_default()) " " ((labels.on)(&node)) }
                 }
+            }
+            @if let Some(text) = consent.filter(|text| !text.trim().is_empty()) {
+                section.panel #consent { div.body { (render_untrusted_markdown(text)) } }
             }
             @match error {
                 // Show this as information rather than an error: the session ended because the node

@@ -8,10 +8,12 @@ use peerage_api::guests::Summary;
 use peerage_api::members::{ListMembers, MemberState};
 use peerage_api::node::Status;
 use peerage_api::text::url_encoded;
+use peerage_model::access::{Area, Resource, Verb};
 use peerage_types::notice::NoticeKind;
 
 use super::certs::CertAlerts;
 use super::datacenter::{Tab, time_of_day};
+use super::markdown::render_untrusted_markdown;
 use super::page::{render_notice_items, render_panel, short_id, to_sentence, with_inline_code};
 use super::start::StartPageInput;
 use super::state::{member_state_class, render_state_icon};
@@ -48,6 +50,7 @@ pub(super) async fn show_front_page(view: View) -> Response {
     let content = html! {
         div.grid.even {
             (render_health_panel(&view, status, &certs))
+            (render_notes_panel(&view))
             (render_nodes_panel(&view))
             (render_settings_panel(&view, status))
             (render_guests_panel(&view))
@@ -55,6 +58,15 @@ pub(super) async fn show_front_page(view: View) -> Response {
         }
     };
     view.render_tab_page(Tab::Summary, &facts, &content).await
+}
+
+/// Renders the description of the Data Center, for a user who may read the `options` setting.
+fn render_notes_panel(view: &View) -> Markup {
+    let right = Verb::audit(Area::Settings).on(Resource::Setting("options"));
+    let text = view.options.get("description").and_then(|text| text.as_str());
+    let text = text.filter(|text| !text.trim().is_empty() && view.denial_reason(right).is_none());
+    let notes = text.map(render_untrusted_markdown);
+    notes.map(|notes| render_panel(view.messages().summary.notes, &notes)).unwrap_or_default()
 }
 
 /// Renders the Health panel: notices from all nodes, unresponsive members, certificate problems and

@@ -10,6 +10,7 @@ use axum::http::request::Parts;
 use peerage_api::guests::Branch;
 use peerage_api::members::Member;
 use peerage_api::node::{GetStatus, Status};
+use peerage_api::settings::Fields;
 use peerage_api::{Item, Listed, Operation};
 use peerage_model::access::{Caller, Right, decide};
 use peerage_server::api::{Agent, ApiResult, List, Reply, ReplyShape, Serve, VisibilityFilter};
@@ -52,6 +53,8 @@ pub(super) struct View {
     /// The user who actually signed in. Set only while that user is impersonating another user.
     pub(super) impersonator: Option<Arc<Caller>>,
     pub(super) language: Language,
+    /// The fields of the `options` setting that the web UI uses, whether or not the user may read it.
+    pub(super) options: Arc<Fields>,
     /// The theme that the user chose, or `None` to follow the browser's light or dark setting.
     pub(super) theme: Option<Theme>,
     /// The path and the query of the page.
@@ -76,13 +79,18 @@ impl FromRequestParts<Agent> for View {
         let accepted = parts.headers.get(ACCEPT_LANGUAGE).and_then(|value| value.to_str().ok());
         let (request_context, impersonator) =
             impersonate::effective_caller(request_context, agent, &parts.headers);
+        let revision = agent.state_revision();
+        let options = agent.ui_options().await;
+        let default = || Language::from_option(options.get("language")?.as_str()?);
         Ok(Self {
-            revision: agent.state_revision(),
+            revision,
             agent: agent.clone(),
             request_context,
             impersonator,
             language: chosen
+                .or_else(default)
                 .unwrap_or_else(|| Language::from_accept_language(accepted.unwrap_or_default())),
+            options,
             theme: cookie_value(&parts.headers, THEME).and_then(Theme::parse),
             current_url: parts.uri.path_and_query().map_or("/", |here| here.as_str()).to_owned(),
             is_form_response: parts.method != Method::GET,

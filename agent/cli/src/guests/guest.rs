@@ -7,6 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use peerage_api::guests::{
     Action, GetGuest, Guest, GuestDetail, PowerGuest, PowerRequirement, TagGuest,
 };
+use peerage_api::settings::GetDocument;
 use peerage_api::{ApiError, ErrorCode, Span};
 use serde_json::json;
 
@@ -16,7 +17,8 @@ use crate::table::Table;
 use crate::text::{format_count, or_unknown, to_single_line};
 use crate::{CliResult, Client, Console};
 
-/// Maximum number of start, stop and other power requests in flight at once.
+/// Maximum number of start, stop and other power requests in flight at once. `max_workers` in
+/// the `options` setting can lower it.
 const CONCURRENCY: usize = 8;
 
 pub(crate) const EXAMPLES: &str = "\
@@ -209,9 +211,10 @@ async fn run_power_action(
         console.print_info(format_args!("{}: {}", powered.guest, powered.message));
         return if console.wants_json() { console.print_json(&powered) } else { Ok(()) };
     }
+    let concurrency = fetch_concurrency(client).await;
     let mut outcomes = stream::iter(&guests)
         .map(async |guest| (guest, send_request(guest).await))
-        .buffer_unordered(CONCURRENCY);
+        .buffer_unordered(concurrency);
     let (mut results, mut failed) = (Vec::new(), 0);
     while let Some((guest, outcome)) = console.with_progress(&doing, outcomes.next()).await {
         let name = guest.full_name();
@@ -243,6 +246,20 @@ async fn run_power_action(
             format!("the {action} failed for {failed} of {} guests", guests.len()),
         )
         .into()),
+    }
+}
+
+/// Returns how many power requests may be in flight at once.
+async fn fetch_concurrency(client: &Client) -> usize {
+    let request = GetDocument { path: "options".to_owned(), ..GetDocument::default() };
+    match client.call(&request).await {
+        Ok(options) => {
+            let limit = options.fields.get("max_workers").and_then(serde_json::Value::as_u64);
+            limit.map_or(CONCURRENCY, |limit| limit.clamp(1, CONCURRENCY as u64) as usize)
+        }
+        Err(error) if error.code == ErrorCode::NotFound => CONCURRENCY,
+        // The caller may not read the limit, and one at a time is within any limit.
+        Err(_) => 1,
     }
 }
 

@@ -1,8 +1,9 @@
 //! The shared state of the API handlers.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode, Operation};
 use peerage_host::links::LinksHandle;
 use peerage_model::access::Caller;
@@ -37,6 +38,8 @@ pub struct Agent {
     pub(super) fan_out_permits: Arc<Semaphore>,
     /// Limits concurrent backups.
     pub(super) backup_permits: Arc<Semaphore>,
+    /// The options for the web UI, as they were last read.
+    pub(super) ui_options: Arc<Mutex<Arc<Fields>>>,
 }
 
 /// The state of the HTTPS listener, which serves the web UI and the API.
@@ -68,7 +71,18 @@ impl Agent {
     ) -> Self {
         let fan_out_permits = Arc::new(Semaphore::new(FAN_OUTS_MAX));
         let backup_permits = Arc::new(Semaphore::new(BACKUPS_MAX));
-        Self { node, links, sign_in, web, programs, certs, guests, fan_out_permits, backup_permits }
+        Self {
+            node,
+            links,
+            sign_in,
+            web,
+            programs,
+            certs,
+            guests,
+            fan_out_permits,
+            backup_permits,
+            ui_options: Arc::default(),
+        }
     }
 
     /// Returns the ID of this node.

@@ -27,6 +27,7 @@ mod links;
 mod members;
 mod monitoring;
 mod offline;
+mod options;
 mod partition_guard;
 mod quota;
 mod redaction;

@@ -8,6 +8,7 @@ use peerage_api::text::url_encoded;
 use crate::identicon::render_node_link;
 use crate::page::{to_sentence, with_inline_code};
 use crate::state::{guest_state_class, guest_url};
+use crate::tag_style::render_tags;
 use crate::view::View;
 
 /// The topic of the guide that explains these pages.
@@ -116,7 +117,7 @@ fn render_guest_row(view: &View, guest: &Guest, selectable: bool) -> Markup {
             }
             td.lead-c {
                 a.break href=(guest_url(guest)) { b { (guest.name) } }
-                @for tag in &guest.tags { " " span.tag { (tag) } }
+                (render_tags(view, &guest.tags))
             }
             td {
                 (render_state_badge(view, guest))

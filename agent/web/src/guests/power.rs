@@ -25,7 +25,7 @@ use crate::view::View;
 pub(super) const PATH: &str = "/guests/power";
 
 /// Maximum number of guests per bulk action. [`CONCURRENCY`] is the number of them that are handled
-/// at the same time.
+/// at the same time, unless `max_workers` in the `options` setting is lower.
 const GUESTS_MAX: usize = 500;
 const CONCURRENCY: usize = 8;
 
@@ -190,7 +190,9 @@ pub(super) async fn run_power_action(
         let _ = sender.try_send(outcome);
         async {}
     };
-    tokio::spawn(stream::iter(pending).buffer_unordered(CONCURRENCY).for_each(report));
+    let limit = view.options.get("max_workers").and_then(serde_json::Value::as_u64);
+    let concurrency = limit.map_or(CONCURRENCY, |it| it.clamp(1, CONCURRENCY as u64) as usize);
+    tokio::spawn(stream::iter(pending).buffer_unordered(concurrency).for_each(report));
     let (deadline, mut outcomes) = (Instant::now() + wait_max, BTreeMap::new());
     while let Ok(Some((at, outcome))) = timeout_at(deadline, ended.recv()).await {
         outcomes.insert(at, outcome);

@@ -9,6 +9,7 @@ use peerage_model::access::{Area, Resource, Verb};
 use serde::Deserialize;
 
 use crate::page::{render_field, render_panel};
+use crate::tag_style::render_named_tags;
 use crate::view::View;
 
 /// The tags form. Only the difference is submitted to the API, so a concurrently added tag is
@@ -43,7 +44,7 @@ pub(super) fn render_tags_form(
 ) -> Markup {
     let (labels, text) = (&view.messages().guests, tags.join(" "));
     if view.denial_reason(Verb::modify(Area::Node).on(resource)).is_some() {
-        return html! { @if !tags.is_empty() { (render_panel(labels.tags, &html! { p { @for tag in tags { span.tag { (tag) } " " } } })) } };
+        return html! { @if !tags.is_empty() { (render_panel(labels.tags, &html! { p { (render_named_tags(view, tags)) } })) } };
     }
     html! {
         form.panel #tagging method="post" action={ (path) "/tags" } {

@@ -83,6 +83,16 @@ impl Language {
         Self::ALL.into_iter().find(|language| language.tag().eq_ignore_ascii_case(tag))
     }
 
+    /// Returns the language for a value of `language` in the `options` setting, if there is a
+    /// translation.
+    pub(super) fn from_option(value: &str) -> Option<Self> {
+        match value {
+            "en" => Some(Self::English),
+            "zh_TW" => Some(Self::Chinese),
+            _ => None,
+        }
+    }
+
     /// Returns the browser's preferred language according to `Accept-Language` (RFC 9110, section
     /// 12.5.4).
     pub(super) fn from_accept_language(header: &str) -> Self {

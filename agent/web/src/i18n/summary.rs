@@ -7,6 +7,7 @@ texts! {
             |count| if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") },
             |count| format!("{count} 個節點");
         id: "id", "識別碼";
+        notes: "Notes", "備註";
         needs_you: "Health", "需要處理";
         nothing: "All nodes are online, and there are no notices.", "沒有需要處理的事項：所有節點都有回應，也沒有通知。";
         is_down(&str, &str):
