@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use clap::{Arg, Command, CommandFactory};
-use peerage_proto::api::schema::{FieldInfo, SectionInfo};
+use peerage_proto::api::schema::FieldInfo;
 use peerage_proto::notice::NoticeKind;
 use peerage_proto::settings::SECTIONS;
 
+use crate::api::describe_section;
 use crate::cli::CommandLine;
 use crate::guide::{TOPICS, Topic};
 use crate::monitoring::{METRICS, Metric};
@@ -175,7 +176,7 @@ fn the_guide_lists_the_fields_of_every_section() {
         "# All sections of the settings\n\nWhich fields the documents of each section have; \
          `peerage settings schema` shows the same. [Settings](settings.md) says how to write them.\n"
             .to_owned();
-    for section in SECTIONS.iter().map(SectionInfo::of) {
+    for section in SECTIONS.iter().map(describe_section) {
         let path = match &section.id {
             Some(_) => format!("{}/NAME", section.name),
             None => section.name.clone(),

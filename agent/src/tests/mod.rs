@@ -24,6 +24,7 @@ mod secrets;
 mod sections;
 mod settings;
 mod sign_in;
+mod stored_only;
 mod totp;
 mod trials;
 mod unauthenticated;

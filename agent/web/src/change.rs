@@ -11,6 +11,7 @@ use peerage_api::settings::{
 };
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
+use peerage_model::settings::{Section, TYPE};
 use peerage_server::api::{ApiResult, Lazy};
 use serde::Deserialize;
 
@@ -115,6 +116,7 @@ pub(super) async fn render_write_confirmation(
         (None, false) if change.tried_until.is_some() => (labels.is_tried)(path),
         (None, false) => (labels.saved)(path),
     };
+    let stored_only = stored_only_names(view, path, &change.set).await;
     Some(html! {
         section.panel.receipt aria-live="polite" {
             header {
@@ -130,11 +132,25 @@ pub(super) async fn render_write_confirmation(
                 }
             }
             div.body {
+                @if let Some(names) = stored_only { p { b { ((labels.saved_without_effect)(&names)) } } }
                 (view.render_replication_status())
                 @if change.tried_until.is_none() { p.small.soft { (labels.no_need_to_stay) } }
             }
         }
     })
+}
+
+/// Lists the written fields that are stored only, or names the type if the whole document is.
+async fn stored_only_names(view: &View, path: &str, written: &Fields) -> Option<String> {
+    let section = Section::of(path)?;
+    let document = fetch_document(view, path).await.ok()??;
+    let of_type = document.fields.get(TYPE).and_then(|name| name.as_str());
+    if let Some(name) = of_type.filter(|name| section.is_type_stored_only(name)) {
+        return Some(format!("{TYPE} {name}"));
+    }
+    let fields = written.keys().map(String::as_str);
+    let fields = Vec::from_iter(fields.filter(|it| section.is_field_stored_only(of_type, it)));
+    (!fields.is_empty()).then(|| fields.join(", "))
 }
 
 /// The form of an undo or a revert.

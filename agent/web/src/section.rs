@@ -22,6 +22,7 @@ const IN_FORCE_CHARS_MAX: usize = 4_000;
 /// The fields that a document form offers.
 pub(super) struct FormSchema {
     section: &'static Section,
+    type_name: Option<&'static str>,
     rules: Vec<&'static Rule>,
     /// Whether the document's `type` field is still unset. The other fields depend on it, so it
     /// must be chosen first.
@@ -36,7 +37,7 @@ impl FormSchema {
         let of_type = type_of.and_then(|name| section.of_type(name));
         let lacks_type = !section.types.is_empty() && type_of.is_none_or(str::is_empty);
         let rules = if lacks_type { Vec::new() } else { section.rules(of_type).collect() };
-        Some(Self { section, rules, lacks_type })
+        Some(Self { section, type_name: of_type.map(|one| one.name), rules, lacks_type })
     }
 
     /// Returns the field names in form order.
@@ -59,7 +60,9 @@ impl FormSchema {
         let labels = &view.messages().settings;
         html! {
             p.help {
-                (with_inline_code(localized_help(rule.help, view.language))) (labels.stop)
+                (with_inline_code(localized_help(rule.help, view.language)))
+                @if self.section.is_field_stored_only(self.type_name, field) { (labels.stored_only) }
+                (labels.stop)
                 @if let Some(default) = rule.default { " " ((labels.default)(default)) }
                 @if rule.fixed { " " (labels.fixed) }
             }
@@ -78,10 +81,12 @@ impl FormSchema {
             let types = self.section.types.iter();
             types
                 .map(|one| {
-                    (
-                        one.name,
-                        format!("{} ({})", localized_help(one.help, view.language), one.name),
-                    )
+                    let help = localized_help(one.help, view.language);
+                    let mark = match self.section.is_type_stored_only(one.name) {
+                        true => view.messages().settings.stored_only,
+                        false => "",
+                    };
+                    (one.name, format!("{help} ({}){mark}", one.name))
                 })
                 .collect()
         } else {

@@ -63,8 +63,11 @@ pub(super) async fn edit_document(
                 EditorContent::Merged => {}
             }
         }
+        let mut written = Fields::new();
         let saved = match parse_toml_fields(&path, &edited) {
             Ok(edited_fields) => {
+                written.clone_from(&edited_fields);
+                written.retain(|field, value| last_read.fields.get(field) != Some(value));
                 lag::with_replication_progress(
                     save_edit(&mut last_read, edited_fields, &wait, client),
                     client,
@@ -75,7 +78,12 @@ pub(super) async fn edit_document(
             Err(error) => Err(EditSaveError { error, merged: None }),
         };
         let EditSaveError { error, merged } = match saved {
-            Ok(Some(outcome)) => return print_write_outcome(&outcome, console),
+            Ok(Some(outcome)) => {
+                let printed = print_write_outcome(&outcome, console);
+                super::effect::warn_if_stored_only(&outcome.path, &written, client, console).await;
+                super::effect::warn_if_not_in_effect(&[outcome.path], client, console).await;
+                return printed;
+            }
             Ok(None) => {
                 console.print_info(format_args!("{path}: nothing to change"));
                 return Ok(());

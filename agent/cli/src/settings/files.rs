@@ -12,7 +12,7 @@ use peerage_api::{ApiError, ErrorCode, to_nfc};
 
 use super::super::text::{format_value, to_single_line};
 use super::input::{read_documents, too_large_error};
-use super::{CliResult, Client, Console, WaitArgs, check_replication_reached, lag};
+use super::{CliResult, Client, Console, WaitArgs, check_replication_reached, effect, lag};
 
 /// Print all documents in a form that `apply` reads back.
 #[derive(Debug, Args)]
@@ -130,10 +130,17 @@ pub(super) async fn apply_documents(
         }
         console.print_info(summarize_apply_result(&applied));
     }
-    match dry_run {
-        true => Ok(()),
-        false => check_replication_reached("what was applied", &applied.wait),
+    if dry_run {
+        return Ok(());
     }
+    let changed = &applied.paths[..applied.changed.min(applied.paths.len())];
+    let changed_paths = BTreeSet::from_iter(changed);
+    let marks = effect::StoredOnly::fetch("", client).await;
+    for document in documents.iter().filter(|document| changed_paths.contains(&document.path)) {
+        marks.warn(&document.path, &document.fields, client, console).await;
+    }
+    effect::warn_if_not_in_effect(changed, client, console).await;
+    check_replication_reached("what was applied", &applied.wait)
 }
 
 /// Rejects a file that lists a document twice. With `--parts`, the later entry would otherwise

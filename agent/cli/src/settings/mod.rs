@@ -5,6 +5,7 @@ mod assignment;
 mod audit;
 mod compact;
 mod edit;
+mod effect;
 mod files;
 mod input;
 mod lag;

@@ -3,10 +3,11 @@
 
 use clap::Args;
 use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget};
+use peerage_api::settings::GetDocument;
 
 use super::super::table::Table;
 use super::super::text::{UNKNOWN, or_unknown};
-use super::{CliResult, Client, Console};
+use super::{CliResult, Client, Console, effect};
 
 #[derive(Debug, Args)]
 pub struct StatusArgs {
@@ -36,6 +37,11 @@ pub(super) async fn print_apply_status(
         unused => format!("; on {unused} of them nothing uses it"),
     };
     console.print_info(format_args!("applied on {good} of {} nodes{files}", statuses.len()));
+    if let Ok(document) =
+        client.call(&GetDocument { path: request.path, ..GetDocument::default() }).await
+    {
+        effect::warn_if_stored_only(&document.path, &document.fields, client, console).await;
+    }
     Ok(())
 }
 

@@ -14,7 +14,8 @@ use super::assignment::{
     Assignment, parse_literal, read_assignments, secret_fields, warn_of_secret_argument,
 };
 use super::{
-    CliError, CliResult, Client, Console, WaitArgs, audit, check_replication_reached, lag, rollback,
+    CliError, CliResult, Client, Console, WaitArgs, audit, check_replication_reached, effect, lag,
+    rollback,
 };
 use crate::local_time::TimeArg;
 
@@ -53,7 +54,10 @@ pub(super) async fn set_fields(args: SetArgs, client: &Client, console: &mut Con
         timeout: Some(args.wait.timeout),
         ..SetFields::default()
     };
-    write_and_check_replication(&request, client, console).await
+    let outcome = write_and_print(&request, client, console).await?;
+    effect::warn_if_stored_only(&outcome.path, &request.set, client, console).await;
+    effect::warn_if_not_in_effect(std::slice::from_ref(&outcome.path), client, console).await;
+    check_replication_reached(&outcome.path, &outcome.wait)
 }
 
 /// Set fields of a document temporarily. They are reverted unless you confirm them.
@@ -105,6 +109,7 @@ pub(super) async fn set_fields_on_trial(
              {path}"
         ));
     }
+    effect::warn_if_stored_only(&outcome.path, &request.set, client, console).await;
     check_replication_reached(&outcome.path, &outcome.wait)
 }
 

@@ -7,7 +7,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Document, Path, Replica};
 use peerage_model::access::Caller;
 use peerage_model::approval;
-use peerage_model::settings::TYPE;
+use peerage_model::settings::{Section, TYPE};
 
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::redaction::HIDDEN;
@@ -102,6 +102,14 @@ impl Serve<TestTarget> for Agent {
     }
 }
 
+/// Returns whether a document has fields, and none of them has an effect.
+fn is_stored_only(path: &Path, document: &Document) -> bool {
+    let Some(section) = Section::of(path.as_str()) else { return false };
+    let of_type = document.value(TYPE).and_then(|name| name.as_str());
+    let mut fields = document.fields().map(|(field, ..)| field.as_str()).peekable();
+    fields.peek().is_some() && fields.all(|field| section.is_field_stored_only(of_type, field))
+}
+
 impl Agent {
     async fn local_apply_status(&self, path: &Path) -> ApiResult<NodeApplyStatus> {
         let (at, roster) = (path.clone(), require_membership(&self.node)?.roster());
@@ -109,9 +117,11 @@ impl Agent {
             let document = replica.document(&at);
             let problems = document.map(|document| stored_problems(&at, document, &roster));
             let stamp = document.and_then(Document::stamp);
-            (stamp, document.is_some_and(Document::exists), approval::check(replica, &at), problems)
+            let exists = document.is_some_and(Document::exists);
+            let is_stored_only = document.is_some_and(|document| is_stored_only(&at, document));
+            (stamp, exists, approval::check(replica, &at), problems, is_stored_only)
         };
-        let (stamp, exists, approved, problems) =
+        let (stamp, exists, approved, problems, is_stored_only) =
             require_membership(&self.node)?.replica.read(look).await.map_err(write_error_to_api)?;
         let mut uses = self.programs.uses(path, stamp, exists);
         // Report here if the destination of the document's secrets is not approved. The programs
@@ -129,6 +139,11 @@ impl Agent {
                 let (by, at) = ("validation".to_owned(), "the document".to_owned());
                 uses.push(Use { by, at, stamp: None, why: Some(why) });
             }
+        }
+        if is_stored_only {
+            let (by, at) = ("schema".to_owned(), "the document".to_owned());
+            let why = Some("it is stored only, without any effect".to_owned());
+            uses.push(Use { by, at, stamp: None, why });
         }
         Ok(NodeApplyStatus {
             name: self.node.name(),

@@ -53,6 +53,7 @@ pub use monitoring::{MetricsSnapshot, NotReadyError};
 pub use offline::{inspect_backup, query_backup};
 pub use peerage_node::feed::FeedEvent;
 pub use rights::{VisibilityFilter, authorize, authorize_operation};
+pub use schema::describe_section;
 pub use serve::{
     ApiResult, FileDownload, ItemStream, Reply, ReplyShape, Serve, StreamLimits, StreamStep,
 };

@@ -40,6 +40,10 @@ texts! {
         default(&str): |value| format!("Default: {value}."), |value| format!("預設值：{value}。");
         /// The punctuation that ends a sentence.
         stop: ".", "。";
+        stored_only: " (stored only)", "（僅儲存）";
+        saved_without_effect(&str):
+            |names| format!("Stored only, without any effect: {names}"),
+            |names| format!("僅儲存，不會生效：{names}");
         fixed: "It cannot be changed later.", "建立後無法變更。";
         required: "required", "必填";
         choose_type: "Choose the type first. Then its fields appear.", "請先選擇類型，再填寫欄位。";

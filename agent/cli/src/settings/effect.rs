@@ -1,0 +1,221 @@
+//! Warnings for a write that is saved but has no effect: stored-only fields, and storages and
+//! networks that a node does not apply. They never change the exit code or stdout.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus};
+use peerage_api::schema::{ListSections, SectionInfo};
+use peerage_api::settings::{Document, Fields, GetDocument, ListDocuments};
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::super::text::to_single_line;
+use super::{Client, Console};
+
+/// The sections whose apply status is awaited after a write.
+const AWAITED_SECTIONS: [&str; 2] = ["storage/", "network/"];
+
+/// How long to wait for the nodes to apply a write, and the polling interval.
+const APPLY_WAIT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Extra time for the last query. The agent itself waits two seconds for a silent member.
+const QUERY_GRACE: Duration = Duration::from_millis(300);
+
+/// Maximum number of documents whose status is awaited. Each query goes to every member.
+const AWAITED_DOCUMENTS_MAX: usize = 8;
+
+/// The reasons that a node gives while it is still applying a document.
+const PENDING_REASONS: [&str; 2] = ["it is about to be done", "it is being done"];
+
+/// The longest chain of network documents: a subnet, its vnet and their zone.
+const NETWORK_DEPTH_MAX: usize = 3;
+
+/// Returns the value of the `type` field.
+pub(crate) fn document_type(fields: &Fields) -> Option<&str> {
+    fields.get("type")?.as_str()
+}
+
+/// Returns whether a document should take effect on a node: it is not disabled, stored only or for
+/// other nodes, and neither are its vnet and zone, which are looked up in `all`.
+pub(crate) fn is_meant_for_node(
+    document: &Document,
+    all: &[Document],
+    marks: &StoredOnly,
+    (name, id): (&str, &str),
+) -> bool {
+    let chain = std::iter::successors(Some(document), |child| {
+        let parent = child.fields.get("vnet").or(child.fields.get("zone"))?.as_str()?;
+        all.iter().find(|it| it.path.strip_prefix("network/") == Some(parent))
+    });
+    chain.take(NETWORK_DEPTH_MAX).all(|Document { path, fields, .. }| {
+        let nodes = fields.get("nodes").and_then(Value::as_array);
+        !marks.has_type(path, document_type(fields))
+            && fields.get("disable") != Some(&Value::Bool(true))
+            && nodes.is_none_or(|nodes| nodes.iter().any(|node| node == name || node == id))
+    })
+}
+
+/// The stored-only marks in the agent's schema.
+pub(crate) struct StoredOnly(Vec<SectionInfo>);
+
+impl StoredOnly {
+    /// Fetches the marks of the section that contains `path`, or of all if it is empty. There are
+    /// none for a free-form document, or from an older agent.
+    pub(crate) async fn fetch(path: &str, client: &Client) -> Self {
+        Self(client.call(&ListSections { section: path.to_owned() }).await.unwrap_or_default())
+    }
+
+    fn marks_at(&self, path: &str) -> Option<&Value> {
+        let section = self.0.iter().find(|section| {
+            let rest = path.strip_prefix(&section.name);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        });
+        section?.json_schema.get("x-stored-only")
+    }
+
+    fn has_type(&self, path: &str, of_type: Option<&str>) -> bool {
+        self.marks_at(path).zip(of_type).is_some_and(|(marks, name)| lists(&marks["types"], name))
+    }
+
+    /// Warns if the document's type, or any of the `written` fields, is stored only.
+    pub(super) async fn warn(
+        &self,
+        path: &str,
+        written: &Fields,
+        client: &Client,
+        console: &mut Console,
+    ) {
+        let Some(marks) = self.marks_at(path) else { return };
+        let mut of_type = document_type(written).map(str::to_owned);
+        if of_type.is_none() && marks["fields"].get("").is_none() {
+            let request = GetDocument { path: path.to_owned(), ..GetDocument::default() };
+            let stored = client.call(&request).await.ok();
+            of_type = stored.and_then(|stored| document_type(&stored.fields).map(str::to_owned));
+        }
+        let of_type = of_type.unwrap_or_default();
+        let fields = written.keys().map(String::as_str);
+        let fields = Vec::from_iter(fields.filter(|it| lists(&marks["fields"][&of_type], it)));
+        let subject = match &fields[..] {
+            _ if lists(&marks["types"], &of_type) => format!("the type {of_type} is"),
+            [] => return,
+            [field] => format!("{field} is"),
+            _ => format!("{} are", fields.join(", ")),
+        };
+        console.warn(to_single_line(&format!("{path}: {subject} stored only, without any effect")));
+    }
+}
+
+fn lists(list: &Value, name: &str) -> bool {
+    list.as_array().is_some_and(|list| list.iter().any(|listed| listed == name))
+}
+
+/// Warns if one document's type, or any of its `written` fields, is stored only.
+pub(super) async fn warn_if_stored_only(
+    path: &str,
+    written: &Fields,
+    client: &Client,
+    console: &mut Console,
+) {
+    StoredOnly::fetch(path, client).await.warn(path, written, client, console).await;
+}
+
+/// Waits for the nodes to apply the storages and networks among `paths`, and warns about each node
+/// on which one is not in effect.
+pub(super) async fn warn_if_not_in_effect(
+    paths: &[String],
+    client: &Client,
+    console: &mut Console,
+) {
+    let deadline = Instant::now() + APPLY_WAIT;
+    let awaited = paths.iter().filter_map(|path| {
+        Some((path, AWAITED_SECTIONS.into_iter().find(|section| path.starts_with(section))?))
+    });
+    let unchecked = awaited.clone().count().saturating_sub(AWAITED_DOCUMENTS_MAX);
+    let checks = awaited
+        .take(AWAITED_DOCUMENTS_MAX)
+        .map(|(path, section)| await_warnings(path, section, deadline, client));
+    for warning in join_all(checks).await.into_iter().flatten().flatten() {
+        console.warn(to_single_line(&warning));
+    }
+    if unchecked > 0 {
+        console.warn(format_args!(
+            "{unchecked} more storages and networks were not checked: `peerage settings status \
+             PATH` shows whether one is in effect"
+        ));
+    }
+}
+
+/// Polls a document's status until every node has a result, or until the deadline. Returns `None`
+/// if the caller cannot read the status.
+async fn await_warnings(
+    path: &str,
+    section: &str,
+    deadline: Instant,
+    client: &Client,
+) -> Option<Vec<String>> {
+    let request = ListDocuments { prefix: section.to_owned(), ..ListDocuments::default() };
+    let all = timeout_at(deadline, client.call(&request)).await.ok()?.ok()?;
+    let document = all.iter().find(|document| document.path == path)?;
+    let marks = timeout_at(deadline, StoredOnly::fetch(path, client)).await.ok()?;
+    let request = ListApplyStatus { path: path.to_owned() };
+    let mut warnings = vec![format!(
+        "whether {path} is in effect is not known yet: `peerage settings status {path}`"
+    )];
+    while let Ok(statuses) = timeout_at(deadline + QUERY_GRACE, client.call(&request)).await {
+        let statuses = statuses.ok()?;
+        let latest = statuses.iter().filter_map(|status| status.stamp.as_ref()).max();
+        let (mut nodes_by_reason, mut is_pending) = (BTreeMap::<&str, Vec<&str>>::new(), false);
+        for status in &statuses {
+            if is_meant_for_node(document, &all, &marks, (&status.name, &status.id))
+                && let Some(problem) = node_problem(status, path, latest)
+            {
+                nodes_by_reason.entry(problem.reason).or_default().push(&status.name);
+                is_pending |= problem.is_pending;
+            }
+        }
+        warnings = Vec::from_iter(nodes_by_reason.iter().map(|(reason, nodes)| {
+            format!("{path} is not in effect on {}: {reason}", nodes.join(", "))
+        }));
+        if !is_pending || Instant::now() + POLL_INTERVAL >= deadline {
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Some(warnings)
+}
+
+/// Why a document is not in effect on a node.
+struct NodeProblem<'s> {
+    reason: &'s str,
+    /// Whether waiting may resolve it.
+    is_pending: bool,
+}
+
+fn node_problem<'s>(
+    status: &'s NodeApplyStatus,
+    path: &str,
+    latest: Option<&String>,
+) -> Option<NodeProblem<'s>> {
+    let problem = |reason, is_pending| Some(NodeProblem { reason, is_pending });
+    if !status.answered {
+        return problem("the node does not answer", false);
+    }
+    if status.stamp.as_ref() != latest {
+        return problem("the change has not arrived yet", true);
+    }
+    // The mirror, templates and hooks only pass the document on to other programs.
+    let uses = status.uses.iter().filter(|usage| {
+        usage.by == path
+            || usage.by != "mirror"
+                && !["templates/", "hooks/"].iter().any(|it| usage.by.starts_with(it))
+    });
+    if uses.clone().next().is_none() {
+        return problem("nothing applies it yet", true);
+    }
+    let reasons = uses.filter_map(|usage| usage.why.as_deref());
+    let reason = reasons.min_by_key(|reason| PENDING_REASONS.contains(reason))?;
+    problem(reason, PENDING_REASONS.contains(&reason))
+}
