@@ -131,7 +131,9 @@ fn run_command(line: CommandLine) -> Exit {
         Some(command) => {
             let socket = config::client_socket(line.socket, &environment);
             let node = line.through.as_deref();
-            let command_future = cli::run(command, &socket, node, daemon::BACKUPS, &mut console);
+            let client = cli::Client::new(&socket).through(node).with_backups(daemon::BACKUPS);
+            let client = client.with_allowlist(daemon::open_allowlist);
+            let command_future = cli::run_with_client(command, client, &mut console);
             // A CLI command does one thing at a time, so a single-threaded runtime is enough.
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime.block_on(command_future),

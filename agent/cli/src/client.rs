@@ -20,6 +20,7 @@ use serde_json::{Map, Value};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::allowlist_file::OpenAllowlist;
 use super::connect_error::connect_error;
 use super::offline::Backups;
 use super::peer_process::{AgentPeerProcess, HANGING_HINT, invalid_response_error};
@@ -44,6 +45,8 @@ pub struct Client {
     node: Option<String>,
     /// The functions that read backup files.
     backups: Option<Backups>,
+    /// The function that opens the helper's allowlist.
+    open_allowlist: Option<OpenAllowlist>,
     /// The backup file to query instead of an agent.
     file: Option<Arc<BackupInput>>,
 }
@@ -51,7 +54,13 @@ pub struct Client {
 impl Client {
     /// Creates a client for the agent on this socket. Does not connect yet.
     pub fn new(socket: &Path) -> Self {
-        Self { socket: socket.to_owned(), node: None, backups: None, file: None }
+        Self {
+            socket: socket.to_owned(),
+            node: None,
+            backups: None,
+            open_allowlist: None,
+            file: None,
+        }
     }
 
     /// Enables reading backup files.
@@ -73,10 +82,27 @@ impl Client {
         self.backups.ok_or_else(none)
     }
 
+    /// Enables editing the helper's allowlist.
+    #[must_use]
+    pub fn with_allowlist(self, open: OpenAllowlist) -> Self {
+        Self { open_allowlist: Some(open), ..self }
+    }
+
+    /// Returns the function that opens the allowlist, or an error if none was set.
+    pub(super) fn allowlist_opener(&self) -> Result<OpenAllowlist, ApiError> {
+        let none = || ApiError::new(ErrorCode::Internal, "this program cannot edit the allowlist");
+        self.open_allowlist.ok_or_else(none)
+    }
+
     /// Makes the agent forward requests to `node`.
     #[must_use]
     pub fn through(self, node: Option<&str>) -> Self {
         Self { node: node.map(str::to_owned), ..self }
+    }
+
+    /// Returns whether requests are forwarded to another node.
+    pub(super) fn is_forwarding(&self) -> bool {
+        self.node.is_some()
     }
 
     /// Calls an operation and waits for the response, up to the operation's timeout.

@@ -3,7 +3,8 @@
 use clap::Args;
 use peerage_api::node::CreateDataCenter;
 
-use super::{CliResult, Client, Console};
+use super::allowlist::AllowArgs;
+use super::{CliError, CliResult, Client, Console};
 
 /// Create a cluster on this node.
 #[derive(Debug, Args)]
@@ -14,6 +15,8 @@ pub struct CreateArgs {
     /// cannot read settings, users or sessions
     #[arg(long)]
     private: bool,
+    #[command(flatten)]
+    allow: AllowArgs,
 }
 
 pub(super) async fn create_cluster(
@@ -21,8 +24,22 @@ pub(super) async fn create_cluster(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
+    args.allow.check(client)?;
     let request = CreateDataCenter { name: args.name, private: args.private };
-    let created = console.with_progress("creating", client.call(&request)).await?;
+    let printed = create_and_print(&request, client, console).await;
+    if matches!(printed, Ok(()) | Err(CliError::PipeClosed)) {
+        // A new cluster has no documents that could take effect, so there is nothing to confirm.
+        args.allow.apply(true, client, console).await?;
+    }
+    printed
+}
+
+async fn create_and_print(
+    request: &CreateDataCenter,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let created = console.with_progress("creating", client.call(request)).await?;
     if console.wants_json() {
         return console.print_json(&created);
     }

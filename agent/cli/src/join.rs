@@ -4,9 +4,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use peerage_api::invites::{Inspect, Inspection};
-use peerage_api::node::{CheckJoin, Join, JoinChecks};
+use peerage_api::node::{CheckJoin, Join, JoinChecks, Joined};
 use peerage_api::{ApiError, ErrorCode, text};
 
+use super::allowlist::AllowArgs;
 use super::inspect::inspection_table;
 use super::table::Table;
 use super::text::format_count;
@@ -36,6 +37,8 @@ pub struct JoinArgs {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
+    #[command(flatten)]
+    allow: AllowArgs,
 }
 
 pub(super) async fn join_cluster(
@@ -43,6 +46,7 @@ pub(super) async fn join_cluster(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
+    args.allow.check(client)?;
     let token = read_token(args.token.as_deref(), args.file.as_deref(), console)?;
     let inspection = client.call(&Inspect { token: token.clone() }).await?;
     // Do not prompt for unusable Join Information: the agent rejects it with a full explanation.
@@ -69,8 +73,14 @@ pub(super) async fn join_cluster(
     }
     let request = Join { token, name: args.name, password, replace: args.replace };
     let joined = console.with_progress(&doing, client.call(&request)).await?;
+    let printed = print_joined(&joined, console);
+    args.allow.apply(args.yes, client, console).await?;
+    printed
+}
+
+fn print_joined(joined: &Joined, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.print_json(&joined);
+        return console.print_json(joined);
     }
     let (datacenter, node, seed) = (&joined.datacenter.name, &joined.node.name, &joined.seed);
     if joined.already {

@@ -5,6 +5,8 @@
 //! JSON object on stderr. [`Exit`] lists the exit codes.
 
 mod agent;
+mod allowlist;
+mod allowlist_file;
 mod api_token;
 mod backup;
 mod certs;
@@ -59,6 +61,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use peerage_api::{ApiError, ErrorCode, Exit};
 
 pub use agent::AgentArgs;
+pub use allowlist_file::{AllowlistEntry, AllowlistFile, OpenAllowlist};
 pub use client::Client;
 pub use completion::handle_shell_completion;
 pub use console::{Console, Terminal};
@@ -207,8 +210,11 @@ pub enum Command {
     /// Read the guide
     Guide(GuideArgs),
     /// Run the privileged helper, which performs root-only operations for the agent
-    #[command(name = "helper", alias = "hands")]
+    #[command(name = "helper", alias = "hands", subcommands = allowlist::AllowlistCommand::definitions())]
     Hands(HelperArgs),
+    /// A subcommand of `peerage helper`. Only [`CommandLine::read`] produces it.
+    #[command(skip)]
+    Allowlist(allowlist::AllowlistCommand),
     /// Run a demo cluster of real agents on this host
     Demo(DemoArgs),
     /// Show the agent's configuration
@@ -243,7 +249,7 @@ impl CommandLine {
         }
         let mut command = help::with_command_groups(Self::command()).version(version);
         let parsed = command.try_get_matches_from_mut(&arguments).and_then(|mut matches| {
-            Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+            Self::from_matches(&mut matches).map_err(|error| error.format(&mut command))
         });
         parsed.map_err(|error| {
             if !error.use_stderr() {
@@ -263,6 +269,12 @@ impl CommandLine {
             Exit::Usage
         })
     }
+
+    fn from_matches(matches: &mut clap::ArgMatches) -> Result<Self, clap::Error> {
+        let allowlist = allowlist::AllowlistCommand::from_root_matches(matches)?;
+        let line = Self::from_arg_matches_mut(matches)?;
+        Ok(Self { command: allowlist.map(Command::Allowlist).or(line.command), ..line })
+    }
 }
 
 /// Runs a command against the agent on `socket`. Commands that need no agent (`agent`, `demo`,
@@ -277,7 +289,11 @@ pub async fn run(
     backups: Backups,
     console: &mut Console,
 ) -> Exit {
-    let client = Client::new(socket).through(node).with_backups(backups);
+    run_with_client(command, Client::new(socket).through(node).with_backups(backups), console).await
+}
+
+/// Like [`run`], with a client that the caller has set up, for example to edit the allowlist.
+pub async fn run_with_client(command: Command, client: Client, console: &mut Console) -> Exit {
     let outcome = match command {
         Command::Create(args) => create::create_cluster(args, &client, console).await,
         Command::Invite(args) => invite::run_invite_command(args, &client, console).await,
@@ -318,6 +334,9 @@ pub async fn run(
         Command::Role(command) => group::run_role_command(command, &client, console).await,
         Command::Grant(command) => grant::run_grant_command(command, &client, console).await,
         Command::Token(command) => api_token::run_token_command(command, &client, console).await,
+        Command::Allowlist(command) => {
+            allowlist::run_allowlist_command(command, &client, console).await
+        }
         Command::Agent(_)
         | Command::Hands(_)
         | Command::Demo(_)

@@ -1,6 +1,7 @@
 //! The agent process: creates all components, connects them and runs them until shutdown. No other
 //! module depends on this one.
 
+mod allowlist;
 mod assembly;
 mod label;
 mod listen;
@@ -50,6 +51,7 @@ use crate::peer_auth::unattended;
 use crate::store::{DataDir, Folder, Store};
 use crate::web;
 
+pub use allowlist::open_allowlist;
 pub use assembly::{AssembledAgent, HostEnv, assemble};
 pub use offline::{become_owner, become_owner_with, reset_identity, restore_identity};
 

@@ -2,6 +2,7 @@
 //! with in-memory disks and a loopback network.
 
 mod agent;
+mod allowlist;
 mod audit;
 mod calls;
 mod certs;
@@ -39,7 +40,7 @@ use peerage_proto::api::Exit;
 
 use crate::access::HostUser;
 use crate::cli::{self, CommandLine, Console, Terminal};
-use crate::daemon::BACKUPS;
+use crate::daemon::{BACKUPS, open_allowlist};
 
 /// Timeout for every wait in these tests.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -71,7 +72,9 @@ async fn run_cli_on_socket(
     let mut console =
         Console::new(line.json, Box::new(out.clone()), Box::new(err.clone()), input, terminal);
     let command = line.command.expect("a command");
-    let running = cli::run(command, socket, line.through.as_deref(), BACKUPS, &mut console);
+    let client = cli::Client::new(socket).through(line.through.as_deref()).with_backups(BACKUPS);
+    let running =
+        cli::run_with_client(command, client.with_allowlist(open_allowlist), &mut console);
     let exit = tokio::time::timeout(DEADLINE, running).await.expect("it ends in time");
     CliOutput { exit, out: out.text(), err: err.text() }
 }

@@ -21,6 +21,7 @@ use peerage_api::schema::sections_help;
 use peerage_api::{ApiError, ErrorCode, Span, Wait, WaitOutcome};
 
 pub(super) use self::assignment::{Assignment, read_assignments};
+pub(super) use self::effect::{StoredOnly, document_type, is_meant_for_node};
 use super::{CliError, CliResult, Client, Console};
 
 /// Read and write the cluster's settings.

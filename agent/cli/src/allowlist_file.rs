@@ -1,0 +1,62 @@
+//! The interface through which commands edit the helper's allowlist. The caller supplies it, because
+//! the file's format is defined in the helper's crate, on which the CLI does not depend.
+
+use std::path::Path;
+
+use peerage_api::ApiError;
+use serde::Serialize;
+
+/// The helper's allowlist on this host, with edits that are not yet saved.
+pub trait AllowlistFile {
+    /// Returns the path of the file.
+    fn path(&self) -> &Path;
+
+    /// Returns the state of each name, including unsaved edits.
+    fn entries(&self) -> Vec<AllowlistEntry>;
+
+    /// Allows or denies a name, without saving.
+    ///
+    /// # Errors
+    /// If its table cannot be edited.
+    fn set_allowed(&mut self, name: &str, is_allowed: bool) -> Result<(), ApiError>;
+
+    /// Returns the files that have been edited.
+    fn changed_paths(&self) -> Vec<&Path>;
+
+    /// Checks, without writing, that the edits can be saved.
+    ///
+    /// # Errors
+    /// If the result is invalid, or this user cannot write it.
+    fn check_saveable(&self) -> Result<(), ApiError>;
+
+    /// Saves the edits.
+    ///
+    /// # Errors
+    /// If the result is invalid, or cannot be written.
+    fn save(&self) -> Result<(), ApiError>;
+}
+
+/// Opens the allowlist at a path, or the default one.
+pub type OpenAllowlist = fn(Option<&Path>) -> Result<Box<dyn AllowlistFile>, ApiError>;
+
+/// A row of `peerage helper list`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct AllowlistEntry {
+    /// The name, such as `storage`.
+    pub name: &'static str,
+    /// Whether any of it is allowed.
+    pub allowed: bool,
+    /// Whether it is allowed for fewer storage types, engines or actions than by default.
+    pub limited: bool,
+    /// The values in effect, on one line.
+    pub details: String,
+    /// The allowed storage types. Empty for other names.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub types: Vec<String>,
+    /// The settings section that takes effect with it, if there is one.
+    #[serde(skip)]
+    pub section: Option<&'static str>,
+    /// What root must still do on this host before it has an effect.
+    #[serde(skip)]
+    pub manual_step: Option<&'static str>,
+}

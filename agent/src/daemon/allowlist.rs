@@ -1,0 +1,68 @@
+//! Gives the CLI, which does not depend on the helper's crate, an editor for the allowlist.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use peerage_cli::{AllowlistEntry, AllowlistFile};
+use peerage_helper::{AllowlistEditor, AllowlistError, Capability, CapabilityStatus, FILE};
+use peerage_proto::api::{ApiError, ErrorCode};
+
+/// Opens the helper's allowlist for editing: the file at `path`, or else the default one.
+///
+/// # Errors
+/// If it is unreadable or invalid.
+pub fn open_allowlist(path: Option<&Path>) -> Result<Box<dyn AllowlistFile>, ApiError> {
+    let editor = AllowlistEditor::open(path.unwrap_or(Path::new(FILE))).map_err(to_api_error)?;
+    Ok(Box::new(LocalAllowlist(editor)))
+}
+
+struct LocalAllowlist(AllowlistEditor);
+
+impl AllowlistFile for LocalAllowlist {
+    fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    fn entries(&self) -> Vec<AllowlistEntry> {
+        let entry = |capability: Capability| {
+            let CapabilityStatus { name, allowed, limited, details, types, .. } =
+                self.0.status(capability);
+            let (section, manual_step) = (capability.section(), self.0.manual_step(capability));
+            AllowlistEntry { name, allowed, limited, details, types, section, manual_step }
+        };
+        Capability::ALL.map(entry).into()
+    }
+
+    fn set_allowed(&mut self, name: &str, is_allowed: bool) -> Result<(), ApiError> {
+        let unknown = || ApiError::new(ErrorCode::BadRequest, format!("cannot allow {name:?}"));
+        let capability =
+            Capability::ALL.into_iter().find(|it| it.name() == name).ok_or_else(unknown)?;
+        if is_allowed { self.0.allow(capability) } else { self.0.deny(capability) }
+            .map_err(to_api_error)
+    }
+
+    fn changed_paths(&self) -> Vec<&Path> {
+        self.0.changed_paths()
+    }
+
+    fn check_saveable(&self) -> Result<(), ApiError> {
+        self.0.check_saveable().map_err(to_api_error)
+    }
+
+    fn save(&self) -> Result<(), ApiError> {
+        self.0.save().map_err(to_api_error)
+    }
+}
+
+fn to_api_error(error: AllowlistError) -> ApiError {
+    let (code, hint) = match &error {
+        AllowlistError::Write { error, .. } if error.kind() == ErrorKind::PermissionDenied => {
+            (ErrorCode::Refused, "run this command as root")
+        }
+        AllowlistError::Write { .. } => {
+            (ErrorCode::Failed, "`peerage helper list` shows what is allowed")
+        }
+        _ => (ErrorCode::Failed, "nothing was changed; as root, correct the file in an editor"),
+    };
+    ApiError::new(code, error.to_string()).hint(hint)
+}
