@@ -9,6 +9,7 @@ mod dns_provider;
 pub mod guests;
 pub mod helper;
 pub mod metrics;
+pub mod network;
 pub mod node_meta;
 pub mod notify;
 pub mod settings;

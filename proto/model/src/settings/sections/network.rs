@@ -122,7 +122,12 @@ const EVPN: &[Rule] = &[
 
 const VNET: &[Rule] = &[
     Rule::new("zone", Kind::Document("network", ZONES), "The zone", "區域").required(),
-    Rule::new("tag", VNI, "Its VLAN or VXLAN ID", "VLAN 或 VXLAN 編號"),
+    Rule::new(
+        "tag",
+        VNI,
+        "Its VLAN or VXLAN ID; not used in a simple zone",
+        "VLAN 或 VXLAN 編號；simple 區域不使用",
+    ),
     Rule::new("alias", Kind::Text(LINE), "Another name", "別名"),
     Rule::new(
         "vlanaware",

@@ -1,0 +1,157 @@
+//! Finds network documents that cannot take effect, alone or beside another.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::documents::{Document, Documents, Kind, Parsed, SECTION, parse};
+use super::plan::LinkName;
+
+/// A reason why a document cannot take effect.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Conflict {
+    /// The document's ID.
+    pub document: String,
+    /// The ID of the document that it conflicts with.
+    pub other: Option<String>,
+    /// What is wrong. If there is another document, that is the subject of this text.
+    pub reason: String,
+}
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.other {
+            Some(other) => write!(f, "{SECTION}{other} {}", self.reason),
+            None => f.write_str(&self.reason),
+        }
+    }
+}
+
+/// Returns the conflicts of the enabled documents. One between two documents is listed for both.
+pub fn find_conflicts(documents: &Documents) -> Vec<Conflict> {
+    conflicts_of(&parse(documents))
+}
+
+pub(super) fn conflicts_of(all: &Parsed<'_>) -> Vec<Conflict> {
+    let mut found = Vec::new();
+    let mut claims: BTreeMap<String, Vec<(&str, &Document)>> = BTreeMap::new();
+    let mut subnets = Vec::new();
+    for (id, document) in all {
+        let checked = document.as_ref().map_err(String::clone).and_then(|it| check(id, it, all));
+        found.extend(checked.err().map(|reason| Conflict {
+            document: (*id).to_owned(),
+            other: None,
+            reason,
+        }));
+        let Ok(document) = document else { continue };
+        for claim in exclusive_claims(id, document, all) {
+            claims.entry(claim).or_default().push((id, document));
+        }
+        if let Kind::Subnet(subnet) = &document.kind {
+            subnets.push((subnet.cidr.0, *id, document));
+        }
+    }
+    let mut report = |one: (&str, &Document), other: (&str, &Document), reason: &str| {
+        if share_a_node(one.1, other.1, all) {
+            found.extend([(one.0, other.0), (other.0, one.0)].map(|(document, other)| Conflict {
+                document: document.to_owned(),
+                other: Some(other.to_owned()),
+                reason: reason.to_owned(),
+            }));
+        }
+    };
+    for (claim, claimants) in &claims {
+        for (at, one) in claimants.iter().enumerate() {
+            for other in claimants[at + 1..].iter().filter(|other| other.0 != one.0) {
+                report(*one, *other, &format!("also uses {claim}: choose another, or other nodes"));
+            }
+        }
+    }
+    // In sorted order, the subnets inside a subnet follow it directly.
+    subnets.sort_by_key(|(cidr, ..)| *cidr);
+    for (at, (cidr, id, document)) in subnets.iter().enumerate() {
+        for other in subnets[at + 1..].iter().take_while(|other| cidr.contains(&other.0)) {
+            let reason = "has an overlapping subnet: choose another cidr, or other nodes";
+            report((id, document), (other.1, other.2), reason);
+        }
+    }
+    found
+}
+
+fn check(id: &str, document: &Document, all: &Parsed<'_>) -> Result<(), String> {
+    let name = document.device_name(id).map(|name| LinkName::try_from(name.to_owned()));
+    let name = name.transpose().map_err(|why| match document.interface() {
+        Some(_) => format!("{why}; `iface` sets the name"),
+        None => format!("{why}; a vnet's bridge is named as the vnet"),
+    })?;
+    if name.is_some_and(|name| document.ports().contains(&name)) {
+        return Err("a device cannot be its own port".to_owned());
+    }
+    if let Some(interface) = document.interface() {
+        let has_one_node = document.nodes.as_ref().is_some_and(|nodes| nodes.len() == 1);
+        if interface.cidr.or(interface.cidr6).is_some() && !has_one_node {
+            return Err("it has an address, so `nodes` must name exactly one node".to_owned());
+        }
+        for (gateway, cidr) in
+            [(interface.gateway, interface.cidr), (interface.gateway6, interface.cidr6)]
+        {
+            let Some(gateway) = gateway else { continue };
+            let is_link_local =
+                matches!(gateway, std::net::IpAddr::V6(ip) if ip.is_unicast_link_local());
+            if !is_link_local && !cidr.is_some_and(|cidr| cidr.0.contains(&gateway)) {
+                return Err(format!("the gateway {gateway} is outside the network of its address"));
+            }
+        }
+    }
+    match (&document.kind, document.parent(all).map(|parent| &parent.kind)) {
+        (Kind::Bond { primary: Some(primary), slaves, .. }, _) if !slaves.contains(primary) => {
+            Err(format!("bond-primary {primary} is not one of its slaves"))
+        }
+        (Kind::Bond { primary: Some(_), bond_mode, .. }, _)
+            if !["active-backup", "balance-tlb", "balance-alb"].contains(&&*bond_mode.0) =>
+        {
+            Err(format!(
+                "the mode {bond_mode} has no primary: unset bond-primary, or use active-backup"
+            ))
+        }
+        (Kind::Vnet(vnet), Some(Kind::Vlan { .. } | Kind::Vxlan { .. })) if vnet.tag.is_none() => {
+            Err("tag is missing: a vnet in a vlan or vxlan zone needs one".to_owned())
+        }
+        (Kind::Vnet(vnet), Some(Kind::Vlan { .. } | Kind::Qinq { .. }))
+            if vnet.tag > Some(4094) =>
+        {
+            Err("tag must be a VLAN from 1 to 4094 in a vlan or qinq zone".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Describes what no other document may use on the same node.
+fn exclusive_claims(id: &str, document: &Document, all: &Parsed<'_>) -> Vec<String> {
+    let vlan = |parent: &LinkName, tag: u32| format!("VLAN {tag} on {parent}");
+    let tagged = match (&document.kind, document.parent(all).map(|parent| &parent.kind)) {
+        (Kind::VlanInterface { vlan_raw_device, vlan_id, .. }, _) => {
+            Some(vlan(vlan_raw_device, *vlan_id))
+        }
+        (Kind::Qinq { bridge, tag, .. }, _) => Some(vlan(bridge, *tag)),
+        (Kind::Vnet(vnet), Some(Kind::Vlan { bridge })) => vnet.tag.map(|tag| vlan(bridge, tag)),
+        (Kind::Vnet(vnet), Some(Kind::Vxlan { .. })) => {
+            vnet.tag.map(|tag| format!("the VXLAN tag {tag}"))
+        }
+        (Kind::Vnet(vnet), Some(Kind::Qinq { .. })) => Some(match vnet.tag {
+            Some(tag) => format!("the tag {tag} in its zone {}", vnet.zone),
+            None => format!("the untagged network of its zone {}", vnet.zone),
+        }),
+        _ => None,
+    };
+    let name = document.device_name(id).map(|name| format!("the device name {name}"));
+    let ports = document.ports().iter().map(|port| format!("the port {port}"));
+    name.into_iter().chain(ports).chain(tagged).collect()
+}
+
+fn share_a_node(one: &Document, other: &Document, all: &Parsed<'_>) -> bool {
+    match (one.effective_nodes(all), other.effective_nodes(all)) {
+        (Some(one), Some(other)) => one.iter().any(|node| other.contains(node)),
+        (Some(nodes), None) | (None, Some(nodes)) => !nodes.is_empty(),
+        (None, None) => true,
+    }
+}

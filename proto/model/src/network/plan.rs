@@ -1,0 +1,248 @@
+//! The desired network state of one node.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+/// The device group (ip-link(8)) of the bridges, bonds and VLAN interfaces that peerage created.
+pub const HOST_GROUP: u32 = 4747;
+
+/// The device group of the vnets' bridges and their uplinks.
+pub const VNET_GROUP: u32 = 4748;
+
+/// The devices of one node. Each comes after those that it is built on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    /// The devices.
+    pub links: Vec<Link>,
+}
+
+/// A device that peerage owns.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Link {
+    /// The ID of the document under which problems are reported.
+    pub document: String,
+    /// The device's name.
+    pub name: LinkName,
+    /// The device's type.
+    pub kind: LinkKind,
+    /// Whether it belongs to a vnet.
+    pub is_of_vnet: bool,
+    /// Whether to bring it up. If not, its state is left to the administrator.
+    pub autostart: bool,
+    /// The MTU; derived from the underlying network if `None`.
+    pub mtu: Option<u32>,
+    /// A fixed MAC address.
+    pub mac: Option<[u8; 6]>,
+    /// The devices to enslave.
+    pub ports: Vec<LinkName>,
+    /// The host's addresses on it.
+    pub addresses: Vec<Cidr>,
+    /// The host's default gateways on it.
+    pub gateways: Vec<IpAddr>,
+    /// The subnets for which this host is the gateway.
+    pub subnets: Vec<Subnet>,
+    /// Whether other nodes have the same gateway and MAC address on this network.
+    pub is_anycast: bool,
+    /// Whether the guests on this node's bridge are kept from reaching each other.
+    pub isolates_ports: bool,
+}
+
+impl Link {
+    /// Creates a device without ports and addresses.
+    pub(super) fn new(document: &str, name: LinkName, kind: LinkKind) -> Self {
+        Self {
+            document: document.to_owned(),
+            name,
+            kind,
+            is_of_vnet: false,
+            autostart: true,
+            mtu: None,
+            mac: None,
+            ports: Vec::new(),
+            addresses: Vec::new(),
+            gateways: Vec::new(),
+            subnets: Vec::new(),
+            is_anycast: false,
+            isolates_ports: false,
+        }
+    }
+
+    /// Returns the devices that must exist before this one is complete.
+    pub fn lower_devices(&self) -> impl Iterator<Item = &LinkName> {
+        let parent = match &self.kind {
+            LinkKind::Vlan { parent, .. } => Some(parent),
+            _ => None,
+        };
+        parent.into_iter().chain(&self.ports)
+    }
+}
+
+/// The type of a device, with its parameters.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum LinkKind {
+    /// A bridge.
+    Bridge {
+        /// The ranges of VLANs that its ports carry, if it filters VLANs.
+        vlans: Option<Vec<(u16, u16)>>,
+    },
+    /// A bond.
+    Bond {
+        /// The bonding mode.
+        mode: Keyword,
+        /// The transmit hash policy.
+        hash_policy: Keyword,
+        /// The preferred port.
+        primary: Option<LinkName>,
+    },
+    /// A VLAN interface.
+    Vlan {
+        /// The underlying device.
+        parent: LinkName,
+        /// The VLAN.
+        id: u32,
+        /// `802.1q` or `802.1ad`.
+        protocol: Keyword,
+        /// Whether the parent adds a second tag.
+        is_nested: bool,
+    },
+    /// A VXLAN tunnel endpoint.
+    Vxlan {
+        /// The VXLAN network identifier.
+        vni: u32,
+        /// The UDP port.
+        port: u16,
+        /// Whether the tunnel runs over IPv6.
+        is_ipv6: bool,
+        /// The endpoints that get broadcasts. The helper skips the host's own addresses.
+        peers: Vec<IpAddr>,
+    },
+}
+
+/// A subnet whose gateway is on this host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subnet {
+    /// The ID of its document.
+    pub document: String,
+    /// The gateway's address, with the subnet's prefix.
+    pub gateway: Cidr,
+    /// Whether traffic to other networks is masqueraded.
+    pub snat: bool,
+    /// The ranges that this host serves by DHCP.
+    pub dhcp_ranges: Vec<DhcpRange>,
+    /// The DNS server to announce; the gateway if `None`.
+    pub dns_server: Option<IpAddr>,
+}
+
+/// A range of addresses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DhcpRange {
+    /// The first address.
+    pub start: IpAddr,
+    /// The last address.
+    pub end: IpAddr,
+}
+
+/// An address with a prefix length.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Cidr(pub(super) IpNet);
+
+impl Cidr {
+    /// Returns the address.
+    pub fn address(&self) -> IpAddr {
+        self.0.addr()
+    }
+
+    /// Returns whether its network and that of `address/prefix_len` have addresses in common.
+    pub fn overlaps(&self, address: IpAddr, prefix_len: u8) -> bool {
+        IpNet::new(address, prefix_len)
+            .is_ok_and(|other| self.0.contains(&other) || other.contains(&self.0))
+    }
+
+    /// Returns the prefix length.
+    pub fn prefix_len(&self) -> u8 {
+        self.0.prefix_len()
+    }
+}
+
+impl TryFrom<String> for Cidr {
+    type Error = ipnet::AddrParseError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse().map(Self)
+    }
+}
+
+impl From<Cidr> for String {
+    fn from(cidr: Cidr) -> Self {
+        cidr.to_string()
+    }
+}
+
+impl fmt::Display for Cidr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The name of a device. It is safe as a command's argument, a file name and a quoted nftables string.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct LinkName(String);
+
+impl LinkName {
+    /// Returns the name.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for LinkName {
+    type Error = String;
+
+    fn try_from(name: String) -> Result<Self, String> {
+        let is_valid = name.len() <= 15
+            && name.starts_with(|c: char| c.is_ascii_alphabetic())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+            && !["all", "default", "lo"].contains(&name.as_str());
+        match is_valid {
+            true => Ok(Self(name)),
+            false => Err(format!(
+                "{name:.80?} cannot be the name of a device: use at most 15 letters, digits and \
+                 . _ -, and not all, default or lo"
+            )),
+        }
+    }
+}
+
+impl fmt::Display for LinkName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// The value of an option of `ip`, such as `802.3ad`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Keyword(pub(super) String);
+
+impl TryFrom<String> for Keyword {
+    type Error = &'static str;
+
+    fn try_from(word: String) -> Result<Self, Self::Error> {
+        let is_valid = word.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && word.chars().all(|c| c.is_ascii_alphanumeric() || ".+-".contains(c));
+        is_valid.then_some(Self(word)).ok_or("it is not a single word")
+    }
+}
+
+impl fmt::Display for Keyword {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}

@@ -1,0 +1,126 @@
+use serde_json::{Value, json};
+
+use super::*;
+
+fn documents(all: Value) -> Documents {
+    serde_json::from_value(all).unwrap()
+}
+
+fn plan_of_a(all: Value) -> NodePlan {
+    let hosts = [("a", "10.0.0.1 fd00::1"), ("b", "fd00::2 10.0.0.2"), ("c", "10.0.0.3")];
+    let hosts = hosts.map(|(name, addresses)| Host {
+        name: name.to_owned(),
+        addresses: addresses.split(' ').map(|it| it.parse().unwrap()).collect(),
+    });
+    plan_for_host(&documents(all), &hosts, "a")
+}
+
+#[test]
+fn tunnel_peers_are_the_other_nodes_of_the_vnet() {
+    let peers_with = |zone: Value| {
+        let planned = plan_of_a(json!({"z": zone, "lan": {"type": "vnet", "zone": "z", "tag": 7}}));
+        let LinkKind::Vxlan { peers, .. } = &planned.plan.links[0].kind else {
+            panic!("{planned:?}")
+        };
+        (json!(peers), planned.problems.len())
+    };
+    assert_eq!(peers_with(json!({"type": "vxlan"})), (json!(["10.0.0.2", "10.0.0.3"]), 0));
+    assert_eq!(peers_with(json!({"type": "vxlan", "nodes": ["a", "c"]})), (json!(["10.0.0.3"]), 0));
+    let listed = json!({"type": "vxlan", "peers": ["b", "fd00::9", "c", "fd00::8"]});
+    assert_eq!(peers_with(listed), (json!(["fd00::2", "fd00::8", "fd00::9"]), 1));
+}
+
+#[test]
+fn devices_come_after_those_they_are_built_on() {
+    let planned = plan_of_a(json!({
+        "a-net": {"type": "vnet", "zone": "zone", "tag": 5},
+        "br0": {"type": "bridge", "bridge_ports": ["lag"], "bridge_vlan_aware": true},
+        "lag": {"type": "bond", "slaves": ["eth1", "eth2"], "bond_mode": "active-backup"},
+        "zone": {"type": "qinq", "bridge": "br0", "tag": 100},
+        "off": {"type": "bridge", "disable": true},
+        "of-b": {"type": "bridge", "nodes": ["b"]},
+        "card": {"type": "eth"},
+    }));
+    let order = Vec::from_iter(planned.plan.links.iter().map(|link| link.document.as_str()));
+    assert_eq!(order, ["lag", "br0", "zone", "a-net", "a-net"], "{planned:?}");
+    assert_eq!(Vec::from_iter(planned.documents), ["a-net", "br0", "lag", "zone"]);
+}
+
+#[test]
+fn gateway_is_on_the_host_unless_the_network_is_physical() {
+    let bridge_with = |zone: &str, nodes: Value| {
+        let mut subnet =
+            json!({"type": "subnet", "vnet": "lan", "cidr": "10.9.0.0/24", "gateway": "10.9.0.1"});
+        subnet["nodes"] = nodes;
+        let all = json!({
+            "z": {"type": zone, "bridge": "br0"},
+            "lan": {"type": "vnet", "zone": "z", "tag": 7},
+            "s": subnet,
+        });
+        let bridge = plan_of_a(all).plan.links.pop().unwrap();
+        (bridge.addresses.len(), bridge.is_anycast)
+    };
+    assert_eq!(bridge_with("simple", Value::Null), (1, false));
+    assert_eq!(bridge_with("vxlan", Value::Null), (1, true));
+    assert_eq!(bridge_with("vxlan", json!(["a"])), (1, false));
+    assert_eq!(bridge_with("vlan", Value::Null), (0, false));
+    assert_eq!(bridge_with("vlan", json!(["a"])), (1, false));
+    let zone_of_one_node = plan_of_a(json!({
+        "z": {"type": "vlan", "bridge": "br0", "nodes": ["a"]},
+        "lan": {"type": "vnet", "zone": "z", "tag": 7},
+        "s": {"type": "subnet", "vnet": "lan", "cidr": "10.9.0.0/24", "gateway": "10.9.0.1"},
+    }));
+    assert!(zone_of_one_node.plan.links.iter().all(|link| link.addresses.is_empty()));
+}
+
+#[test]
+fn conflicts_are_found_only_on_shared_nodes() {
+    let stored = json!({
+        "z": {"type": "vlan", "bridge": "br0", "nodes": ["a", "b"]},
+        "other": {"type": "simple"},
+        "lan": {"type": "vnet", "zone": "z", "tag": 7},
+        "dmz": {"type": "vnet", "zone": "other"},
+        "s": {"type": "subnet", "vnet": "lan", "cidr": "10.9.0.0/16"},
+        "br0": {"type": "bridge", "bridge_ports": ["eth1"], "nodes": ["a"]},
+    });
+    for (new, expected) in [
+        (json!({"type": "vnet", "zone": "z", "tag": 7}), "network/lan also uses VLAN 7 on br0"),
+        (json!({"type": "vnet", "zone": "z"}), "tag is missing"),
+        (json!({"type": "vnet", "zone": "z", "tag": 5000}), "from 1 to 4094"),
+        (json!({"type": "subnet", "vnet": "dmz", "cidr": "10.9.4.0/24"}), "overlapping"),
+        (json!({"type": "subnet", "vnet": "dmz", "cidr": "10.0.0.0/8"}), "overlapping"),
+        (json!({"type": "subnet", "vnet": "dmz", "cidr": "10.9.4.0/24", "nodes": ["c"]}), ""),
+        (json!({"type": "bridge", "iface": "lan"}), "also uses the device name lan"),
+        (json!({"type": "bridge", "iface": "br0", "nodes": ["b"]}), ""),
+        (json!({"type": "bridge", "iface": "a:b"}), "cannot be the name of a device"),
+        (json!({"type": "bond", "slaves": ["eth1"]}), "also uses the port eth1"),
+        (json!({"type": "bond", "slaves": ["eth2"], "bond-primary": "eth2"}), "has no primary"),
+        (json!({"type": "bond", "slaves": ["eth1"], "disable": true}), ""),
+        (json!({"type": "bridge", "cidr": "10.1.0.5/24"}), "exactly one node"),
+        (
+            json!({"type": "bridge", "cidr": "10.1.0.5/24", "gateway": "10.2.0.1", "nodes": ["a"]}),
+            "outside",
+        ),
+    ] {
+        let mut all = stored.clone();
+        all["new"] = new.clone();
+        let conflicts = find_conflicts(&documents(all));
+        let found = conflicts.iter().find(|it| it.document == "new").map(ToString::to_string);
+        let found = found.unwrap_or_default();
+        assert!(
+            found.contains(expected) && found.is_empty() == expected.is_empty(),
+            "{new}: {found}"
+        );
+    }
+}
+
+#[test]
+fn plan_cannot_carry_commands_or_rules() {
+    let plan = plan_of_a(json!({"lag": {"type": "bond", "slaves": ["eth1"]}})).plan;
+    let text = serde_json::to_string(&plan).unwrap();
+    assert_eq!(serde_json::from_str::<Plan>(&text).unwrap(), plan);
+    for (from, to) in [("eth1", "a\\\" accept"), ("eth1", "-x"), ("eth1", "a/b"), ("layer2", "a b")]
+    {
+        assert!(serde_json::from_str::<Plan>(&text.replace(from, to)).is_err(), "{to}");
+    }
+}
