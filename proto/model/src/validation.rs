@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::certs::{Issuer, Shape, Spec, check_ca_is_open};
-use crate::helper::Storage;
+use crate::helper::{Storage, Volume};
 use crate::notify::{EVENT_KINDS, Matcher, Webhook};
 use crate::settings::{self, Condition, Fields, Section, TYPE, deserialize_document};
 
@@ -70,6 +70,7 @@ fn check_storage(path: &str, fields: &Fields) -> Result<(), String> {
     if text(fields, "share").is_some_and(|share| share.starts_with(['/', '\\'])) {
         return Err("share must be the name of the share alone, without \\\\SERVER\\".to_owned());
     }
+    parse::<Volume>(path, fields).map_or(Ok(()), |volume| volume.check())?;
     let Some(storage) = parse::<Storage>(path, fields) else { return Ok(()) };
     storage.layout("storage", Path::new("/credentials")).map(drop)
 }

@@ -3,8 +3,10 @@
 
 mod certs;
 mod files;
+mod host;
 mod section;
 mod storage;
+mod volume;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,8 +17,10 @@ use crate::guests::{PowerOrder, PowerOutcome, Source};
 
 pub use certs::{CertFiles, DnsChange, check_webroot_file};
 pub use files::{FileAttributes, FilesOutcome, FilesRequest, GeneratedFile};
+pub use host::{HostRequest, HostResponse};
 pub use section::HostConfigKind;
 pub use storage::{Layout, MOUNT_SECONDS, MountUnit, Storage};
+pub use volume::{Usage, Volume, ceph_key};
 
 /// Maximum size of a request, in bytes.
 pub const REQUEST_BYTES_MAX: u64 = 16 * 1024 * 1024;

@@ -1,4 +1,4 @@
-//! Storages of type nfs, cifs and dir, and the systemd units that mount them (systemd.mount(5)).
+//! Storages that are directories, and the systemd units that mount them (systemd.mount(5)).
 //!
 //! The helper generates units from the settings as root, so every part is validated here: no value
 //! can inject a line into the unit, refer to a host file, or enable setuid programs on the share.
@@ -8,6 +8,8 @@ use std::path::Path;
 
 use peerage_types::address::bracketed;
 use serde::{Deserialize, Serialize};
+
+use super::volume::{ceph_key, check_word};
 
 /// Prefix of the first line of generated units. The storage name follows.
 const UNIT_HEADER: &str = "# peerage writes this unit for the document storage/";
@@ -40,7 +42,9 @@ pub struct Storage {
     /// The storage's directory on the host.
     pub path: String,
     /// Whether to create that directory if it is missing.
+    #[serde(default)]
     pub create_base_path: bool,
+    #[serde(default)]
     create_subdirs: bool,
     #[serde(default)]
     content: Vec<String>,
@@ -57,6 +61,18 @@ pub struct Storage {
 enum Source {
     Dir {
         is_mountpoint: String,
+    },
+    Btrfs {
+        is_mountpoint: String,
+    },
+    Cephfs {
+        #[serde(default)]
+        monhost: Vec<String>,
+        username: String,
+        keyring: Option<String>,
+        #[serde(rename = "fs-name")]
+        fs_name: Option<String>,
+        subdir: Option<String>,
     },
     Nfs {
         server: String,
@@ -107,8 +123,32 @@ impl MountUnit {
 }
 
 impl Storage {
-    /// The storage types that a host can set up.
+    /// The storage types that version 0.1 set up. A `[storage]` table allows these unless it lists
+    /// others.
     pub const TYPES: [&str; 3] = ["cifs", "dir", "nfs"];
+
+    /// Returns the name of its type.
+    pub fn type_name(&self) -> &'static str {
+        match self.source {
+            Source::Dir { .. } => "dir",
+            Source::Btrfs { .. } => "btrfs",
+            Source::Cephfs { .. } => "cephfs",
+            Source::Nfs { .. } => "nfs",
+            Source::Cifs { .. } => "cifs",
+        }
+    }
+
+    /// Returns the host and the TCP port of its NFS or SMB server.
+    pub fn server(&self) -> Option<(&str, u16)> {
+        let (server, usual_port) = match &self.source {
+            Source::Nfs { server, .. } => (server, 2049),
+            Source::Cifs { server, .. } => (server, 445),
+            _ => return None,
+        };
+        let port =
+            self.options.split(',').find_map(|it| it.trim().strip_prefix("port=")?.parse().ok());
+        Some((server, port.unwrap_or(usual_port)))
+    }
 
     /// Returns the host layout of the storage `id`. `credentials` is the path of its credentials
     /// file.
@@ -121,11 +161,13 @@ impl Storage {
         }
         let path = format!("/{}", validate_path("path", &self.path)?);
         let mount_point = match &self.source {
-            Source::Dir { is_mountpoint } => match is_mountpoint.as_str() {
-                "no" | "false" | "0" => None,
-                "yes" | "true" | "1" => Some(path.clone()),
-                other => Some(format!("/{}", validate_path("is_mountpoint", other)?)),
-            },
+            Source::Dir { is_mountpoint } | Source::Btrfs { is_mountpoint } => {
+                match is_mountpoint.as_str() {
+                    "no" | "false" | "0" => None,
+                    "yes" | "true" | "1" => Some(path.clone()),
+                    other => Some(format!("/{}", validate_path("is_mountpoint", other)?)),
+                }
+            }
             _ => Some(path.clone()),
         };
         let kinds =
@@ -155,8 +197,24 @@ impl Storage {
         let given = self.options.split(',').map(str::trim).filter(|one| !one.is_empty());
         let mut options: Vec<_> = given.map(validate_option).collect::<Result<_, _>>()?;
         let mut credentials = None;
+        let mut monitors = String::new();
         let (kind, what) = match &self.source {
-            Source::Dir { .. } => return Ok(None),
+            Source::Dir { .. } | Source::Btrfs { .. } => return Ok(None),
+            Source::Cephfs { monhost, username, keyring, fs_name, subdir } => {
+                monhost.iter().try_for_each(|host| check_word("monhost", host, ":"))?;
+                monitors = Vec::from_iter(monhost.iter().map(|host| bracketed(host))).join(",");
+                for (field, option, value) in
+                    [("username", "name", Some(username)), ("fs-name", "fs", fs_name.as_ref())]
+                {
+                    if let Some(value) = value {
+                        check_word(field, value, "")?;
+                        options.push(format!("{option}={value}"));
+                    }
+                }
+                credentials = keyring.as_deref().map(|keyring| ceph_key(keyring).to_owned());
+                options.extend(keyring.as_ref().map(|_| format!("secretfile={}", file.display())));
+                ("ceph", format!(":{}", subdir.as_deref().unwrap_or("/")))
+            }
             Source::Nfs { server, export } => ("nfs", format!("{}:{export}", bracketed(server))),
             Source::Cifs { server, share, subdir, username, password, domain, smbversion } => {
                 if smbversion != "default" {
@@ -189,7 +247,7 @@ impl Storage {
         let (what, options) = (what.replace('$', "$$").replace('%', "%%"), options.join(","));
         let text = format!(
             "{UNIT_HEADER}{id}\n[Unit]\nDescription=peerage storage {id}\n\n\
-             [Mount]\nWhat={what}\nWhere={path}\nType={kind}\nOptions={options}\nTimeoutSec={MOUNT_SECONDS}\n\n\
+             [Mount]\nWhat={monitors}{what}\nWhere={path}\nType={kind}\nOptions={options}\nTimeoutSec={MOUNT_SECONDS}\n\n\
              [Install]\nWantedBy=remote-fs.target\n"
         );
         // Derive the unit name from the path, as in systemd.unit(5), "String Escaping for Inclusion
@@ -289,6 +347,16 @@ mod tests {
         }
         let unit = cifs_layout_with(json!({"share": "R&D (%m)"})).unwrap().unit.unwrap();
         assert!(unit.text.contains("\nWhat=//nas/R&D (%%m)\n"), "{}", unit.text);
+    }
+
+    #[test]
+    fn cephfs_renders_the_options_of_mount_ceph() {
+        let more = json!({"type": "cephfs", "monhost": ["m1", "fd00::2"], "fs-name": "fs1", "keyring": "key = AQ=="});
+        let MountUnit { text, credentials, .. } = cifs_layout_with(more).unwrap().unit.unwrap();
+        let mount = "What=m1,[fd00::2]:/\nWhere=/mnt/nas-1\nType=ceph\nOptions=name=admin,fs=fs1,secretfile=/c,";
+        assert!(text.contains(mount), "{text}");
+        assert_eq!(credentials.unwrap(), "AQ==");
+        assert!(cifs_layout_with(json!({"type": "cephfs", "username": "a,suid"})).is_err());
     }
 
     fn cifs_layout_with(extra_fields: Value) -> Result<Layout, String> {

@@ -74,6 +74,12 @@ pub(super) const LINE: &Form =
     })
     .split_by(spelling::split_commas);
 
+/// Lines that programs take as names. Only new writes are checked for that.
+pub(super) const OBJECT_NAME: &Form = &Form { example: "data", ..*LINE };
+pub(super) const USER_NAME: &Form = &Form { example: "admin", ..*LINE };
+pub(super) const PORTAL: &Form = &Form { example: "10.0.0.9:3260", ..*LINE };
+pub(super) const ISCSI_NAME: &Form = &Form { example: "iqn.2026-01.org.example:disks", ..*LINE };
+
 pub(super) const PROSE: &Form =
     &Form::new("a text of at most 64 KiB", "Bought in 2024.", |text| text.len() <= PROSE_MAX)
         .spelled(str::to_owned);

@@ -1,8 +1,8 @@
 //! Schema of storages for guests, images and backups.
 
 use super::super::format::{
-    DIRECTORY, FINGERPRINT, HOST, ID, LINE, MOUNT_POINT_FLAG, OPTION_LIST, PASSWORD, SECRET,
-    SUBDIRECTORY,
+    DIRECTORY, FINGERPRINT, HOST, ID, ISCSI_NAME, LINE, MOUNT_POINT_FLAG, OBJECT_NAME, OPTION_LIST,
+    PASSWORD, PORTAL, SECRET, SUBDIRECTORY, USER_NAME,
 };
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 
@@ -211,7 +211,7 @@ const CIFS: &[Rule] = &[
     Rule::new("subdir", Kind::Text(DIRECTORY), "A subdirectory of the share", "共用中的資料夾"),
     Rule::new(
         "username",
-        Kind::Text(LINE),
+        Kind::Text(USER_NAME),
         "The user name; guest access if unset",
         "登入的使用者；未設定時為訪客",
     ),
@@ -233,12 +233,13 @@ const CEPH: &[Rule] = &[
         "The monitors of the Ceph cluster",
         "Ceph 叢集的監控節點",
     ),
-    Rule::new("username", Kind::Text(LINE), "The Ceph user", "Ceph 使用者").with_default("admin"),
+    Rule::new("username", Kind::Text(USER_NAME), "The Ceph user", "Ceph 使用者")
+        .with_default("admin"),
     Rule::new("keyring", Kind::Text(SECRET), "The key of the user", "使用者的金鑰").secret(),
 ];
 
 const CEPHFS: &[Rule] = &[
-    Rule::new("fs-name", Kind::Text(LINE), "The name of the file system", "檔案系統名稱"),
+    Rule::new("fs-name", Kind::Text(OBJECT_NAME), "The name of the file system", "檔案系統名稱"),
     Rule::new(
         "subdir",
         Kind::Text(DIRECTORY),
@@ -250,7 +251,7 @@ const CEPHFS: &[Rule] = &[
 ];
 
 const RBD: &[Rule] = &[
-    Rule::new("pool", Kind::Text(LINE), "The pool", "集區").with_default("rbd"),
+    Rule::new("pool", Kind::Text(OBJECT_NAME), "The pool", "集區").with_default("rbd"),
     Rule::new(
         "data-pool",
         Kind::Text(LINE),
@@ -263,7 +264,7 @@ const RBD: &[Rule] = &[
 ];
 
 const VOLUME_GROUP: &[Rule] =
-    &[Rule::new("vgname", Kind::Text(LINE), "The volume group", "磁碟區群組")
+    &[Rule::new("vgname", Kind::Text(OBJECT_NAME), "The volume group", "磁碟區群組")
         .required()
         .immutable()];
 
@@ -297,13 +298,17 @@ const LVM: &[Rule] = &[
     .with_default("false"),
 ];
 
-const THIN_POOL: &[Rule] =
-    &[Rule::new("thinpool", Kind::Text(LINE), "The thin pool in the group", "群組中的精簡集區")
-        .required()
-        .immutable()];
+const THIN_POOL: &[Rule] = &[Rule::new(
+    "thinpool",
+    Kind::Text(OBJECT_NAME),
+    "The thin pool in the group",
+    "群組中的精簡集區",
+)
+.required()
+.immutable()];
 
 const ZFS: &[Rule] = &[
-    Rule::new("pool", Kind::Text(LINE), "The pool or dataset", "集區或資料集")
+    Rule::new("pool", Kind::Text(OBJECT_NAME), "The pool or dataset", "集區或資料集")
         .required()
         .immutable(),
     Rule::new(
@@ -325,24 +330,29 @@ const ZFS: &[Rule] = &[
 const ISCSI: &[Rule] = &[
     Rule::new(
         "portal",
-        Kind::Text(LINE),
+        Kind::Text(PORTAL),
         "The portal, as a host with a port if it is not 3260",
         "入口，主機與連接埠（預設 3260）",
     )
     .required()
     .immutable(),
-    Rule::new("target", Kind::Text(LINE), "The name of the target", "目標名稱")
+    Rule::new("target", Kind::Text(ISCSI_NAME), "The name of the target", "目標名稱")
         .required()
         .immutable(),
 ];
 
 const PBS: &[Rule] = &[
-    Rule::new("datastore", Kind::Text(LINE), "The datastore on the server", "伺服器上的資料存放區")
-        .required()
-        .immutable(),
+    Rule::new(
+        "datastore",
+        Kind::Text(OBJECT_NAME),
+        "The datastore on the server",
+        "伺服器上的資料存放區",
+    )
+    .required()
+    .immutable(),
     Rule::new("namespace", Kind::Text(LINE), "The namespace in it", "其中的命名空間"),
     Rule::new("port", PORT, "The port of the server", "伺服器的連接埠").with_default("8007"),
-    Rule::new("username", Kind::Text(LINE), "The user name", "登入的使用者"),
+    Rule::new("username", Kind::Text(USER_NAME), "The user name", "登入的使用者"),
     Rule::new(
         "password",
         Kind::Text(PASSWORD),

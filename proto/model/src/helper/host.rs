@@ -1,0 +1,60 @@
+//! The requests that set up this host's storage and network.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::storage::Storage;
+use super::volume::{Usage, Volume};
+use crate::network::Plan;
+
+/// A request to the helper. It shares the socket with [`Request`](super::Request), and is answered
+/// with a [`HostResponse`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum HostRequest {
+    /// Report whether network changes are allowed.
+    CheckNetwork,
+    /// Make the host's network match the plan, and restore it at boot.
+    ApplyNetwork(Plan),
+    /// Report whether storages of this type are allowed.
+    CheckStorageType(String),
+    /// Mount or check a storage that is a directory.
+    ActivateDirectory {
+        /// The storage's name.
+        id: String,
+        /// Its settings.
+        storage: Box<Storage>,
+        /// Whether to offer it to libvirt.
+        libvirt: bool,
+    },
+    /// Find a storage that is not a directory, and report its usage.
+    ActivateVolume {
+        /// The storage's name.
+        id: String,
+        /// Its settings.
+        volume: Box<Volume>,
+        /// Whether to offer it to libvirt.
+        libvirt: bool,
+        /// Whether it was found before. Its volumes are then left as they are.
+        is_active: bool,
+    },
+}
+
+/// The response to a [`HostRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum HostResponse {
+    /// The allowlist permits it, or it is done and there is nothing to report.
+    Allowed,
+    /// The allowlist does not permit it. Nothing was changed.
+    NotAllowed,
+    /// The plan was applied, except for these problems, by document ID.
+    Network(BTreeMap<String, String>),
+    /// The storage is active.
+    Active(Usage),
+    /// The request failed, for the given reason.
+    Failed(String),
+}
