@@ -27,6 +27,14 @@ fn main() -> ExitCode {
         helper::probe_main();
         return ExitCode::SUCCESS;
     }
+    if std::env::args_os().nth(1).is_some_and(|word| word == helper::HOST_TASK) {
+        helper::host_task_main();
+        return ExitCode::SUCCESS;
+    }
+    if std::env::args_os().nth(1).is_some_and(|word| word == helper::RESTORE_NETWORK) {
+        let restored = helper::restore_network_main().inspect_err(|why| eprintln!("{why}"));
+        return if restored.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
     cli::handle_shell_completion(config::client_socket(None, &read_environment()));
     let exit = match CommandLine::read_with_version(std::env::args_os(), VERSION) {
         Ok(line) => run_command(line),

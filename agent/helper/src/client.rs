@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use peerage_model::guests::{PowerOrder, PowerOutcome, Report, Source};
-use peerage_model::helper::{FilesOutcome, FilesRequest};
+use peerage_model::helper::{FilesOutcome, FilesRequest, HostRequest, HostResponse};
 use peerage_model::helper::{HelperResponse, REPORT_BYTES_MAX, RESPONSE_BYTES_MAX, Request};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -99,6 +99,33 @@ impl HelperClient {
             .unwrap_or_else(|| Err(NOT_RUNNING_MESSAGE.to_owned())))
     }
 
+    /// Sends a request about the host's storage or network.
+    ///
+    /// # Errors
+    /// A message that says why the request failed. It may have been partly executed.
+    pub async fn request_host(&self, request: &HostRequest) -> Result<HostResponse, String> {
+        let exchange = async {
+            let (stream, mut line) = (self.connect_and_send(request).await?, Vec::new());
+            BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
+            Ok(serde_json::from_slice(&line)?)
+        };
+        let is_network =
+            matches!(request, HostRequest::CheckNetwork | HostRequest::ApplyNetwork(_));
+        match with_response_timeout(exchange).await? {
+            None => Err(helper_absent_message(if is_network { "network" } else { "storage" })),
+            Some(HostResponse::Failed(why)) => Err(why),
+            Some(response) => Ok(response),
+        }
+    }
+
+    /// Returns whether the allowlist permits what `check` asks about.
+    ///
+    /// # Errors
+    /// If the helper does not run, or cannot read the allowlist.
+    pub async fn is_allowed(&self, check: &HostRequest) -> Result<bool, String> {
+        Ok(self.request_host(check).await? == HostResponse::Allowed)
+    }
+
     /// Sends a request for a feature that is disabled unless the allowlist has this `table`. If it
     /// is disabled, returns a message that says how to enable it.
     ///
@@ -109,11 +136,16 @@ impl HelperClient {
         request: &Request,
         table: &str,
     ) -> Result<Option<String>, String> {
+        let name = table.strip_prefix("follow.").unwrap_or(table);
+        let has_command = ["hosts", "storage", "time", "trust"].contains(&name);
+        let off = format!("it is off here: root turns it on with [{table}] in {FILE}");
         match self.call(request).await? {
+            None if has_command => Ok(Some(helper_absent_message(name))),
             None => Ok(Some(NOT_RUNNING_MESSAGE.to_owned())),
-            Some(HelperResponse::Off) => {
-                Ok(Some(format!("it is off here: root turns it on with [{table}] in {FILE}")))
+            Some(HelperResponse::Off) if has_command => {
+                Ok(Some(format!("{off}, which `peerage helper allow {name}` adds")))
             }
+            Some(HelperResponse::Off) => Ok(Some(off)),
             Some(HelperResponse::Failed(why)) => Err(why),
             Some(HelperResponse::Done { .. } | HelperResponse::Taken(_)) => Ok(None),
         }
@@ -229,9 +261,16 @@ async fn with_response_timeout<T>(
 /// A response, and the socket that was passed with it, if any.
 type HelperReply = (HelperResponse, Option<OwnedFd>);
 
+fn helper_absent_message(capability: &str) -> String {
+    format!(
+        "the helper does not run on this node: root runs `peerage helper allow {capability}` and \
+         `systemctl enable --now peerage-hands.socket`"
+    )
+}
+
 fn not_running_message(source: Source, key: &str) -> String {
     format!(
-        "root allows it with `{key} = [\"{}\"]` in [guests] of {FILE}, and `systemctl enable --now peerage-hands.socket`",
+        "root allows it with `peerage helper allow guests`, or `{key} = [\"{}\"]` in [guests] of {FILE}, and `systemctl enable --now peerage-hands.socket`",
         source.engine
     )
 }

@@ -20,7 +20,7 @@ use super::mask::SecretMask;
 const TIMEOUT_SECONDS: u64 = 60;
 
 /// Search path for programs.
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Placeholder in a command's arguments for the file that it validates.
 pub(super) const FILE_PLACEHOLDER: &str = "{file}";
@@ -171,7 +171,7 @@ async fn write_stdin_and_wait(
 }
 
 /// Terminates a command that timed out, together with its process group.
-async fn terminate_process_group(child: &mut Child, id: Option<u32>) {
+pub(super) async fn terminate_process_group(child: &mut Child, id: Option<u32>) {
     let Some(group) = id.and_then(|id| Pid::from_raw(id.cast_signed())) else { return };
     let _ = kill_process_group(group, Signal::TERM);
     let _ = timeout(KILL_GRACE, child.wait()).await;

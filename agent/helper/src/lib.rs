@@ -5,7 +5,7 @@
 //! The allowlist is a local file that only root can write ([`FILE`]). Settings can refer to
 //! directories and commands but never define them, so permission to write settings does not give
 //! root on a node. For certificates, the helper also deploys files, opens port 80 and runs DNS
-//! hooks. For guests, it talks to allowlisted engines.
+//! hooks. For guests, it talks to allowlisted engines. It also sets up networks and activates volumes.
 
 mod allowlist;
 mod allowlist_edit;
@@ -21,15 +21,22 @@ mod exec;
 mod guests;
 mod host_config;
 mod install;
+mod libvirt_pool;
 mod listen;
 mod mask;
 mod mount;
+mod mount_errors;
+mod network;
 mod nofollow;
+mod pool_records;
 mod probe;
+mod program;
 mod server;
 #[cfg(test)]
 mod tests;
 mod toml_text;
+mod unconfined;
+mod volume;
 mod webroot;
 mod write;
 
@@ -39,3 +46,4 @@ pub use capability::{Capability, CapabilityStatus};
 pub use client::{EngineReports, HelperClient};
 pub use probe::{PROBE, probe_main};
 pub use server::{Options, serve};
+pub use unconfined::{HOST_TASK, RESTORE_NETWORK, host_task_main, restore_network_main};

@@ -9,18 +9,22 @@ use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use peerage_model::helper::{Layout, MOUNT_SECONDS, MountUnit, NewFile, Storage};
+use peerage_model::helper::{Layout, MOUNT_SECONDS, MountUnit, NewFile, Storage, Usage};
 use rustix::fs::{Dir, IFlags, Mode, fchmod, ioctl_getflags, ioctl_setflags};
 use serde::Deserialize;
+use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use super::exec::{Command, RunOptions, run_command};
 use super::host_config::{install_if_changed, remove_if_exists};
+use super::mount_errors::{with_remedy, without_systemctl_output};
 use super::nofollow;
 use super::probe::{StorageProbe, is_mounted, probe_storage, resolve_storage_dir};
+use super::program::require_installed;
 use super::write::FileDraft;
 
 /// Directory of the mount units. systemd mounts them at boot, even without the agent.
@@ -28,11 +32,14 @@ const UNIT_DIR: &str = "/etc/systemd/system";
 
 /// Directory for credentials, and for the record of the options with which each storage was
 /// mounted.
-const STATE_DIR: &str = "/etc/peerage/storage";
+pub(super) const STATE_DIR: &str = "/etc/peerage/storage";
 
 /// Extension of a marker file that keeps a mount point from being removed with its storage. It is
 /// written if root, not peerage, created the mount point.
 const KEEP: &str = "keep";
+
+/// Time for which a reload of systemd waits for further storages.
+const RELOAD_DELAY: Duration = Duration::from_millis(300);
 
 /// The `[storage]` table of the allowlist.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -49,6 +56,13 @@ pub(super) struct AllowedStorage {
 }
 
 impl AllowedStorage {
+    pub(super) fn allows_type(&self, name: &str) -> bool {
+        match &self.types {
+            Some(types) => types.iter().any(|listed| listed == name),
+            None => Storage::TYPES.contains(&name),
+        }
+    }
+
     /// Returns the layout of a storage, if its location is allowed.
     pub(super) fn checked_layout(&self, id: &str, storage: &Storage) -> Result<Layout, String> {
         let layout = storage.layout(id, &state_file_path(&storage.path, "credentials"))?;
@@ -56,28 +70,30 @@ impl AllowedStorage {
         match self.folders.iter().any(|listed| listed == above) {
             true => Ok(layout),
             false => Err(format!(
-                "this node allows no storage in {}: root can list it in helper.toml, in `folders` \
-                 of [storage]",
+                "this node allows no storage in {}: choose another path, or root can list it in \
+                 helper.toml, in `folders` of [storage]",
                 above.display()
             )),
         }
     }
 }
 
-/// Mounts a storage if necessary, creates its directories, and checks that it responds.
+/// Mounts a storage if necessary, creates its directories, and returns its usage.
 pub(super) async fn set_up_storage(
     id: &str,
     layout: Layout,
-    create_missing: bool,
-) -> Result<(), String> {
+    storage: &Storage,
+) -> Result<Usage, String> {
     let Layout { path, unit, mount_point, folders } = layout;
+    let (create_missing, type_name) = (storage.create_base_path, storage.type_name().to_owned());
     let is_up_to_date = match &unit {
         Some(unit) => install_and_start_mount_unit(id, &path, unit, create_missing).await?,
         None => true,
     };
-    probe_storage(&StorageProbe { path, creates: create_missing, mount_point, folders }).await?;
+    let probe = StorageProbe { path, creates: create_missing, mount_point, folders, type_name };
+    let usage = probe_storage(&probe).await?;
     match unit.filter(|_| !is_up_to_date) {
-        None => Ok(()),
+        None => Ok(usage),
         Some(MountUnit { name, .. }) => Err(format!(
             "it is still mounted with its earlier options: when nothing uses it, root runs `systemctl restart '{name}'`"
         )),
@@ -126,13 +142,16 @@ async fn install_and_start_mount_unit(
         && unit_property(name, "NeedDaemonReload").await? == "no"
         && unit_property(name, "UnitFileState").await? == "enabled";
     if !is_known {
-        // Enabling the unit also makes systemd reload it.
-        run_systemctl(&["enable", "--quiet", name]).await?;
+        run_systemctl(&["enable", "--quiet", "--no-reload", name]).await?;
+        reload_systemd().await?;
     }
     if !is_up {
+        // Without its mount program, the kernel's error would name no cause.
+        let file_system = unit.text.lines().find_map(|line| line.strip_prefix("Type="));
+        require_installed(&format!("mount.{}", file_system.unwrap_or_default()))?;
         let begun = SystemTime::now();
         if run_systemctl(&["start", name]).await.is_err() {
-            return Err(mount_failure_message("mounted", name, begun).await);
+            return Err(with_remedy(mount_failure_message("mounted", name, begun).await));
         }
         info!("mounted storage/{id} at {path}");
     }
@@ -175,7 +194,7 @@ impl ManagedMount {
     }
 
     /// Unmounts the storage unless it is in use, then removes its unit, credentials and empty mount
-    /// point.
+    /// point. The caller must then [reload systemd](reload_systemd).
     pub(super) async fn unmount_and_clean_up(&self) -> Result<(), String> {
         let (Self { id, path, unit }, begun) = (self, SystemTime::now());
         run_systemctl(&["disable", "--quiet", "--no-reload", unit]).await?;
@@ -207,8 +226,23 @@ impl ManagedMount {
         // Ignore the error: `reset-failed` fails unless the unit is in the failed state.
         let _ = run_systemctl(&["reset-failed", unit]).await;
         info!("unmounted storage/{id} at {path}");
-        run_systemctl(&["daemon-reload"]).await.map(drop)
+        Ok(())
     }
+}
+
+/// Makes systemd read the unit files again. Concurrent callers share one reload, because it can take
+/// seconds.
+pub(super) async fn reload_systemd() -> Result<(), String> {
+    static LAST_BEGUN: Mutex<Option<Instant>> = Mutex::const_new(None);
+    let asked = Instant::now();
+    let mut last_begun = LAST_BEGUN.lock().await;
+    if last_begun.is_none_or(|begun| begun <= asked) {
+        sleep(RELOAD_DELAY).await;
+        let begun = Instant::now();
+        run_systemctl(&["daemon-reload"]).await?;
+        *last_begun = Some(begun);
+    }
+    Ok(())
 }
 
 /// Prepares a mount point so that no program can write into it while nothing is mounted.
@@ -250,7 +284,11 @@ fn state_file_path(folder: &str, extension: &str) -> PathBuf {
 }
 
 /// Writes `text` to a file, or removes the file if it is `None`. Returns whether anything changed.
-async fn write_or_remove(file: PathBuf, text: Option<String>, mode: u32) -> Result<bool, String> {
+pub(super) async fn write_or_remove(
+    file: PathBuf,
+    text: Option<String>,
+    mode: u32,
+) -> Result<bool, String> {
     run_blocking(file, move |path| match text {
         Some(text) => install_if_changed(FileDraft::new(
             Path::new("/"),
@@ -278,7 +316,13 @@ async fn mount_failure_message(desired_state: &str, unit: &str, since: SystemTim
     let (since, of_unit) = (format!("--since=@{since:.3}"), format!("_SYSTEMD_UNIT={unit}"));
     let _ = system("journalctl", &["--sync"]).await;
     let output = system("journalctl", &["--quiet", "--output=cat", &since, &of_unit]).await;
-    match output.unwrap_or_default().as_str() {
+    let has_timed_out = unit_property(unit, "Result").await.is_ok_and(|it| it == "timeout");
+    match without_systemctl_output(&output.unwrap_or_default()).as_str() {
+        "" if has_timed_out => {
+            format!(
+                "it cannot be {desired_state}: the server did not answer within {MOUNT_SECONDS} s"
+            )
+        }
         "" => format!("it cannot be {desired_state}: `systemctl status '{unit}'` shows why"),
         output => format!("it cannot be {desired_state}: {output}"),
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
+use peerage_model::helper::Usage;
 use rustix::fs::fstatfs;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,12 @@ pub const PROBE: &str = "@probe";
 /// Timeout for a probe, in seconds.
 const PROBE_TIMEOUT_SECONDS: u64 = 10;
 
+/// The type of a Btrfs file system (statfs(2)).
+const BTRFS_SUPER_MAGIC: u32 = 0x9123_683e;
+
+const ROOT_SQUASH_REMEDY: &str = "; the export probably maps root to nobody (root_squash): export it \
+    with no_root_squash, create the directory on the server, or set create-subdirs=false";
+
 /// The input of the probe subprocess.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StorageProbe {
@@ -28,10 +35,12 @@ pub(super) struct StorageProbe {
     pub(super) mount_point: Option<String>,
     /// Subdirectories to create in the storage.
     pub(super) folders: Vec<String>,
+    /// The storage's type.
+    pub(super) type_name: String,
 }
 
-/// Creates a storage's directories and checks that it responds.
-pub(super) async fn probe_storage(probe: &StorageProbe) -> Result<(), String> {
+/// Creates a storage's directories checks that it responds, and returns its usage.
+pub(super) async fn probe_storage(probe: &StorageProbe) -> Result<Usage, String> {
     let input = serde_json::to_string(probe).map_err(|error| error.to_string())?;
     let command = Command {
         run: vec!["/proc/self/exe".into(), PROBE.into()],
@@ -39,23 +48,27 @@ pub(super) async fn probe_storage(probe: &StorageProbe) -> Result<(), String> {
     };
     let with = RunOptions { input: &input, is_quiet: true, ..RunOptions::default() };
     match run_command("that probes it", &command, with).await {
-        Ok(output) if output.is_empty() => Ok(()),
-        Ok(output) => Err(format!("{}: {output}", probe.path)),
-        Err(why) => Err(format!("{} does not answer: {why}", probe.path)),
+        Ok(output) => {
+            serde_json::from_str(&output).map_err(|_| format!("{}: {output}", probe.path))
+        }
+        Err(why) => {
+            Err(format!("{} does not answer: {why}; check its server or its disk", probe.path))
+        }
     }
 }
 
-/// Runs the probe described on standard input. Prints nothing on success.
+/// Runs the probe described on standard input. Prints the usage as JSON, or an error message.
 pub fn probe_main() {
     let probe = serde_json::from_reader(io::stdin().lock()).map_err(io::Error::from);
-    if let Err(error) = probe.and_then(check_storage) {
-        println!("{error}");
+    match probe.and_then(check_storage) {
+        Ok(usage) => println!("{}", serde_json::json!(usage)),
+        Err(error) => println!("{error}"),
     }
 }
 
 fn check_storage(
-    StorageProbe { path, creates: create_missing, mount_point, folders }: StorageProbe,
-) -> io::Result<()> {
+    StorageProbe { path, creates: create_missing, mount_point, folders, type_name }: StorageProbe,
+) -> io::Result<Usage> {
     let must_be_mounted = || match &mount_point {
         Some(at) if !is_mounted(at)? => Err(io::Error::other(format!(
             "nothing is mounted at {at}, so nothing is written there"
@@ -68,14 +81,29 @@ fn check_storage(
     // unmounted after this check.
     must_be_mounted()?;
     // `fstatfs` always reaches the server; it is not served from a cache.
-    fstatfs(&storage)?;
+    let statistics = fstatfs(&storage)?;
+    // The field is signed on some architectures.
+    if type_name == "btrfs" && statistics.f_type as u32 != BTRFS_SUPER_MAGIC {
+        return Err(io::Error::other("it is not on Btrfs: mount one there, or use the type dir"));
+    }
     for folder in folders {
         let made = open_descendant_dir(storage.try_clone()?, Path::new(&folder), true);
         made.map_err(|error| {
-            io::Error::other(format!("its directory {folder} cannot be created: {error}"))
+            let remedy = match (type_name.as_str(), error.kind()) {
+                ("nfs", io::ErrorKind::PermissionDenied) => ROOT_SQUASH_REMEDY,
+                (_, io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem) => {
+                    "; allow writing there, or set create-subdirs=false"
+                }
+                _ => "",
+            };
+            io::Error::other(format!("its directory {folder} cannot be created: {error}{remedy}"))
         })?;
     }
-    Ok(())
+    let bytes = |blocks: u64| blocks.saturating_mul(statistics.f_frsize as u64);
+    Ok(Usage::new(
+        bytes(statistics.f_blocks),
+        bytes(statistics.f_blocks.saturating_sub(statistics.f_bfree)),
+    ))
 }
 
 /// Returns whether `path` is a mount point. Reads only the mount table, so it cannot hang on a file

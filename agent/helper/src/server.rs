@@ -1,5 +1,7 @@
 //! The helper's server: the root process that executes allowlisted requests.
 
+mod host_requests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
@@ -16,8 +18,8 @@ use peerage_engines::EngineSite;
 use peerage_model::certs::DnsProvider;
 use peerage_model::guests::Source;
 use peerage_model::helper::{
-    FileAttributes, FilesOutcome, FilesRequest, GeneratedFile, HelperResponse, NewFile,
-    REQUEST_BYTES_MAX, Request,
+    FileAttributes, FilesOutcome, FilesRequest, GeneratedFile, HelperResponse, HostRequest,
+    HostResponse, NewFile, REQUEST_BYTES_MAX, Request,
 };
 use rustix::fs::Mode;
 use rustix::process::umask;
@@ -33,7 +35,8 @@ use super::allowlist::Allowlist;
 use super::exec::{RunOptions, run_command};
 use super::guests::{self, EngineAccess};
 use super::install::{self, check_path_characters, run_blocking_at};
-use super::mount::{ManagedMount, set_up_storage};
+use super::mount::{ManagedMount, reload_systemd};
+use super::pool_records::remove_pools_except;
 use super::{deploy, listen, webroot};
 
 /// Idle time after which a socket-activated process exits. systemd starts it again for the next
@@ -159,6 +162,12 @@ impl HelperServer {
                 Err(why) => respond(&mut stream, &HelperResponse::Failed(why)).await,
             };
         }
+        if let Some(request) = line.as_ref().ok().and_then(|line| serde_json::from_slice(line).ok())
+        {
+            let outcome = self.execute_host_request(request, &stream).await;
+            let outcome = outcome.inspect_err(|why| warn!("not done: {why}"));
+            return respond(&mut stream, &outcome.unwrap_or_else(HostResponse::Failed)).await;
+        }
         let request = line.and_then(|line| {
             serde_json::from_slice(&line)
                 .map_err(|error| format!("the request cannot be parsed: {error}"))
@@ -280,21 +289,27 @@ impl HelperServer {
             }
             Request::Mounts => false,
             Request::Mount { id, storage } => {
-                let Some(mounts) = &allowlist.storage else { return Ok(HelperResponse::Off) };
-                let layout = mounts.checked_layout(&id, &storage)?;
-                let _lock = self.lock_storage(&layout.path, stream).await?;
-                set_up_storage(&id, layout, storage.create_base_path).await?;
+                let request = HostRequest::ActivateDirectory { id, storage, libvirt: false };
+                if self.execute_host_request(request, stream).await? == HostResponse::NotAllowed {
+                    return Ok(HelperResponse::Off);
+                }
                 true
             }
             Request::Unmount { but } => {
-                let mut outcome = Ok(false);
+                let mut outcome = remove_pools_except(&but).await.map(|()| false);
+                let mut needs_reload = false;
                 for gone in ManagedMount::list_except(but).await? {
                     let taking = async {
                         let _lock = self.lock_storage(&gone.path, stream).await?;
                         gone.unmount_and_clean_up().await
                     };
                     // A busy mount must not block the others.
-                    outcome = outcome.and(taking.await.map(|()| true));
+                    let taken = taking.await;
+                    needs_reload |= taken.is_ok();
+                    outcome = outcome.and(taken.map(|()| true));
+                }
+                if needs_reload {
+                    reload_systemd().await?;
                 }
                 outcome?
             }

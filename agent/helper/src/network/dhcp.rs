@@ -1,0 +1,87 @@
+//! Runs one dnsmasq for each bridge that has DHCP ranges.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{env, fs, thread};
+
+use peerage_model::network::{Link, Plan, dnsmasq_options};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{Problems, observe, report};
+use crate::program::{require_installed, run_with};
+
+const CONFIG: &str = "conf";
+
+pub(super) fn reconcile(
+    plan: &Plan,
+    state_dir: &Path,
+    problems: &mut Problems,
+) -> Result<(), String> {
+    let mut served = BTreeSet::new();
+    for link in plan.links.iter().filter(|link| dnsmasq_options(link).is_some()) {
+        let config = state_dir.join(format!("{}.{CONFIG}", link.name));
+        let outcome = start(link, &config);
+        for subnet in link.subnets.iter().filter(|subnet| !subnet.dhcp_ranges.is_empty()) {
+            report(problems, &subnet.document, outcome.clone());
+        }
+        served.insert(config);
+    }
+    let files = fs::read_dir(state_dir).map_err(|error| error.to_string())?.flatten();
+    let is_unused =
+        |it: &PathBuf| it.extension().is_some_and(|it| it == CONFIG) && !served.contains(it);
+    for config in files.map(|entry| entry.path()).filter(is_unused) {
+        stop(&config);
+        // The leases stay, in case the ranges come back.
+        let _ = fs::remove_file(config.with_extension("pid"));
+        let _ = fs::remove_file(config);
+    }
+    Ok(())
+}
+
+fn start(link: &Link, config: &Path) -> Result<(), String> {
+    require_installed("dnsmasq")?;
+    let device = observe::device(&link.name).ok().filter(observe::Device::is_owned);
+    let device = device.ok_or("its vnet is not applied")?;
+    let options =
+        dnsmasq_options(&Link { mtu: Some(device.mtu), ..link.clone() }).unwrap_or_default();
+    // The index is included so that dnsmasq restarts when the bridge is recreated.
+    let text = format!(
+        "# device index {}\npid-file={}\ndhcp-leasefile={}\n{}\n",
+        device.ifindex,
+        config.with_extension("pid").display(),
+        config.with_extension("leases").display(),
+        options.join("\n")
+    );
+    if running(config).is_some() && fs::read_to_string(config).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
+    stop(config);
+    fs::write(config, text).map_err(|error| format!("{}: {error}", config.display()))?;
+    // In a systemd unit, the daemon needs a scope of its own to outlive this process.
+    let description = format!("--description=peerage DHCP server for {}", link.name);
+    let scope = ["systemd-run", "--scope", "--collect", "--quiet", &description];
+    let scope = if env::var_os("INVOCATION_ID").is_some() { &scope[..] } else { &[] };
+    run_with(&[scope, &["dnsmasq", &config_argument(config)]].concat(), "", &[]).map(drop)
+}
+
+fn stop(config: &Path) {
+    if let Some(pid) = running(config) {
+        let _ = kill_process(pid, Signal::TERM);
+        // Its successor needs its ports.
+        for _ in (0..100).take_while(|_| running(config).is_some()) {
+            thread::sleep(Duration::from_millis(50));
+        }
+    }
+}
+
+/// Returns the process in the pid file, if it is the dnsmasq for this configuration.
+fn running(config: &Path) -> Option<Pid> {
+    let pid: i32 = fs::read_to_string(config.with_extension("pid")).ok()?.trim().parse().ok()?;
+    let command_line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+    Pid::from_raw(pid).filter(|_| command_line.split('\0').any(|it| it == config_argument(config)))
+}
+
+fn config_argument(config: &Path) -> String {
+    format!("--conf-file={}", config.display())
+}

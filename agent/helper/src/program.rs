@@ -1,0 +1,77 @@
+//! Runs the host's administration programs and returns their output. For use in the subprocess of
+//! [`unconfined`](super::unconfined), whose parent enforces the timeout.
+
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::thread;
+
+use super::exec::PATH;
+
+/// Maximum length of a program's error output in a message, in characters.
+const MESSAGE_CHARS_MAX: usize = 400;
+
+/// The Debian package of each program.
+const PACKAGES: [(&str, &str); 10] = [
+    ("bridge ip", "iproute2"),
+    ("ceph mount.ceph", "ceph-common"),
+    ("dnsmasq", "dnsmasq-base (dnsmasq)"),
+    ("iscsiadm", "open-iscsi (iscsi-initiator-utils)"),
+    ("lvchange lvs vgchange vgs", "lvm2"),
+    ("mount.cifs", "cifs-utils"),
+    ("mount.nfs", "nfs-common (nfs-utils)"),
+    ("nft", "nftables"),
+    ("virsh", "libvirt-clients"),
+    ("zfs zpool", "zfsutils-linux"),
+];
+
+pub(super) fn is_installed(program: &str) -> bool {
+    PATH.split(':').any(|folder| Path::new(folder).join(program).exists())
+}
+
+/// Fails with the name of the package if a program is not installed.
+pub(super) fn require_installed(program: &str) -> Result<(), String> {
+    if is_installed(program) {
+        return Ok(());
+    }
+    let package = PACKAGES.iter().find(|(programs, _)| programs.split(' ').any(|it| it == program));
+    let package = package.map_or(program, |(_, package)| package);
+    Err(format!("{program} is missing on this host: install the package {package}"))
+}
+
+/// Runs a command line whose words are separated by spaces. Every value in it must have been
+/// validated to be one word.
+pub(super) fn run(line: &str) -> Result<String, String> {
+    run_with(&Vec::from_iter(line.split_whitespace()), "", &[])
+}
+
+/// Runs a program with standard input and environment variables. Returns its standard output.
+pub(super) fn run_with(
+    argv: &[&str],
+    input: &str,
+    variables: &[(&str, &str)],
+) -> Result<String, String> {
+    let [program, args @ ..] = argv else { return Err("no program is named".to_owned()) };
+    require_installed(program)?;
+    let mut command = Command::new(program);
+    command.args(args).env_clear().envs([("PATH", PATH), ("LC_ALL", "C")]);
+    command.envs(variables.iter().copied()).current_dir("/");
+    let failed = |error: io::Error| format!("{program} cannot be run: {error}");
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().map_err(failed)?;
+    let stdin = child.stdin.take();
+    let output = thread::scope(|scope| {
+        scope.spawn(|| stdin.map(|mut stdin| stdin.write_all(input.as_bytes())));
+        child.wait_with_output()
+    });
+    let output = output.map_err(failed)?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let printed = String::from_utf8_lossy(&output.stderr);
+    let printed = Vec::from_iter(printed.split_whitespace()).join(" ");
+    Err(match printed.is_empty() {
+        true => format!("{program} failed ({})", output.status),
+        false => format!("{program}: {printed:.MESSAGE_CHARS_MAX$}"),
+    })
+}

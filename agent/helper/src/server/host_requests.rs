@@ -1,0 +1,82 @@
+//! Serves the requests about the host's storage and network.
+
+use peerage_model::helper::{HostRequest, HostResponse, Volume};
+use tokio::net::UnixStream;
+
+use super::{HelperServer, has_hung_up};
+use crate::allowlist::Allowlist;
+use crate::libvirt_pool::Pool;
+use crate::mount::set_up_storage;
+use crate::network;
+use crate::pool_records::reconcile_pool;
+use crate::unconfined::HostTask;
+
+impl HelperServer {
+    pub(super) async fn execute_host_request(
+        &self,
+        request: HostRequest,
+        stream: &UnixStream,
+    ) -> Result<HostResponse, String> {
+        let allowlist = self.read_allowlist().await?;
+        let storage_of =
+            |type_name: &str| allowlist.storage.as_ref().filter(|it| it.allows_type(type_name));
+        match request {
+            HostRequest::CheckNetwork if allowlist.network.is_some() => Ok(HostResponse::Allowed),
+            HostRequest::CheckStorageType(name) if storage_of(&name).is_some() => {
+                Ok(HostResponse::Allowed)
+            }
+            HostRequest::ApplyNetwork(plan) if allowlist.network.is_some() => {
+                let _lock = self.lock_resource("network".to_owned()).await;
+                if has_hung_up(stream) {
+                    return Err("network: the agent that asked is gone".to_owned());
+                }
+                HostTask::Network { plan, state_dir: network::state_dir(&self.allowlist_path) }
+                    .run()
+                    .await
+            }
+            HostRequest::ActivateDirectory { id, storage, libvirt } => {
+                let Some(allowed) = storage_of(storage.type_name()) else {
+                    return Ok(HostResponse::NotAllowed);
+                };
+                let layout = allowed.checked_layout(&id, &storage)?;
+                let _lock = self.lock_storage(&layout.path, stream).await?;
+                let pool = libvirt.then(|| Pool::Directory(layout.path.clone()));
+                let usage = set_up_storage(&id, layout, &storage).await?;
+                offer_to_libvirt(&id, pool, &allowlist).await.map(|()| HostResponse::Active(usage))
+            }
+            HostRequest::ActivateVolume { id, volume, libvirt, is_active }
+                if storage_of(volume.type_name()).is_some() =>
+            {
+                let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+                if !id.chars().all(is_plain) {
+                    return Err(format!("{id:.80?} is not a valid storage name"));
+                }
+                let _lock = self.lock_storage(&format!("storage/{id}"), stream).await?;
+                let pool = match &*volume {
+                    Volume::Lvm { vgname, .. } if libvirt => {
+                        Some(Pool::VolumeGroup(vgname.clone()))
+                    }
+                    _ => None,
+                };
+                let response = HostTask::Volume { volume, is_active }.run().await?;
+                offer_to_libvirt(&id, pool, &allowlist).await.map(|()| response)
+            }
+            _ => Ok(HostResponse::NotAllowed),
+        }
+    }
+}
+
+async fn offer_to_libvirt(
+    id: &str,
+    pool: Option<Pool>,
+    allowlist: &Allowlist,
+) -> Result<(), String> {
+    match allowlist.storage.as_ref().is_some_and(|storage| storage.libvirt) {
+        true => reconcile_pool(id, pool).await,
+        false if pool.is_none() => Ok(()),
+        false => {
+            Err("this node does not allow libvirt pools: root runs `peerage helper allow storage`"
+                .to_owned())
+        }
+    }
+}

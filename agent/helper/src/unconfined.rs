@@ -1,0 +1,121 @@
+//! Runs work on network devices and volumes in a subprocess, which is killed if it hangs.
+//!
+//! The helper's sandbox has no access to devices and may not change the network. It stays that way on
+//! hosts that allow neither: the subprocess gets a transient systemd unit of its own.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+use std::{env, io};
+
+use peerage_model::helper::{HostResponse, Volume};
+use peerage_model::network::Plan;
+use rustix::process::geteuid;
+use rustix::thread::{CapabilitySet, capabilities};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::allowlist::{Allowlist, FILE};
+use super::exec::terminate_process_group;
+use super::libvirt_pool::{self, Pool};
+use super::{network, volume};
+
+/// The first argument that selects the subprocess.
+pub const HOST_TASK: &str = "@host-task";
+
+/// The first argument with which `peerage-network.service` restores the network at boot.
+pub const RESTORE_NETWORK: &str = "@restore-network";
+
+const TASK_TIMEOUT: Duration = Duration::from_secs(100);
+
+/// The input of the subprocess.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum HostTask {
+    Network { plan: Plan, state_dir: PathBuf },
+    Volume { volume: Box<Volume>, is_active: bool },
+    DefinePool { id: String, pool: Pool },
+    UndefinePool { id: String, pool: Pool },
+}
+
+impl HostTask {
+    pub(super) async fn run(&self) -> Result<HostResponse, String> {
+        let failed = |error: io::Error| format!("the helper's subprocess failed: {error}");
+        let mut command = subprocess_command().map_err(failed)?;
+        command.arg(HOST_TASK).env_remove("INVOCATION_ID").process_group(0);
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(failed)?;
+        let pipes = child.stdin.take().zip(child.stdout.take());
+        let exchange = async {
+            let (mut stdin, mut stdout) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
+            stdin.write_all(&serde_json::to_vec(self)?).await?;
+            drop(stdin);
+            let mut output = Vec::new();
+            stdout.read_to_end(&mut output).await?;
+            Ok(serde_json::from_slice(&output)?)
+        };
+        match timeout(TASK_TIMEOUT, exchange).await {
+            Ok(Ok(HostResponse::Failed(why))) => Err(why),
+            Ok(response) => response.map_err(failed),
+            Err(_) => {
+                let id = child.id();
+                terminate_process_group(&mut child, id).await;
+                Err(format!("there was no answer within {} s", TASK_TIMEOUT.as_secs()))
+            }
+        }
+    }
+
+    fn execute(self) -> Result<HostResponse, String> {
+        match self {
+            Self::Network { plan, state_dir } => {
+                network::apply(&plan, &state_dir).map(HostResponse::Network)
+            }
+            Self::Volume { volume, is_active } => {
+                volume::activate(&volume, is_active).map(HostResponse::Active)
+            }
+            Self::DefinePool { id, pool } => {
+                libvirt_pool::define(&id, &pool).map(|()| HostResponse::Allowed)
+            }
+            Self::UndefinePool { id, pool } => {
+                libvirt_pool::undefine(&id, &pool).map(|()| HostResponse::Allowed)
+            }
+        }
+    }
+}
+
+fn subprocess_command() -> io::Result<Command> {
+    let is_confined = geteuid().is_root()
+        && !capabilities(None)?.effective.contains(CapabilitySet::NET_ADMIN)
+        && Path::new("/run/systemd/system").exists();
+    if !is_confined {
+        return Ok(Command::new("/proc/self/exe"));
+    }
+    let mut command = Command::new("systemd-run");
+    command.args(["--pipe", "--wait", "--collect", "--quiet", "--description=peerage host task"]);
+    command.arg(format!("--property=RuntimeMaxSec={}", TASK_TIMEOUT.as_secs()));
+    command.arg(env::current_exe()?);
+    Ok(command)
+}
+
+/// Runs the task on standard input, and prints the response.
+pub fn host_task_main() {
+    let task = serde_json::from_reader(io::stdin().lock()).map_err(|error| error.to_string());
+    let response = task.and_then(HostTask::execute).unwrap_or_else(HostResponse::Failed);
+    println!("{}", serde_json::to_string(&response).unwrap_or_default());
+}
+
+/// Applies the saved network plan, if the allowlist still permits it. Problems with single documents
+/// are printed; the agent reports and retries them.
+///
+/// # Errors
+/// The allowlist cannot be read, or no part of the plan can be applied.
+pub fn restore_network_main() -> Result<(), String> {
+    if Allowlist::read(Path::new(FILE))?.network.is_some() {
+        let state_dir = network::state_dir(Path::new(FILE));
+        for (document, problem) in network::apply(&network::saved_plan(&state_dir), &state_dir)? {
+            eprintln!("network/{document}: {problem}");
+        }
+    }
+    Ok(())
+}
