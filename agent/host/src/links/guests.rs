@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use peerage_model::network::VNET_GROUP;
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{
@@ -36,6 +37,7 @@ const REQUEST_DUMP: u16 = 0x301;
 const INTERFACE_LEN: usize = 16;
 const IFLA_MASTER: u16 = 10;
 const IFLA_LINKINFO: u16 = 18;
+const IFLA_GROUP: u16 = 27;
 const IFLA_INFO_KIND: u16 = 1;
 
 /// The mask of an attribute's type: the two highest bits are flags and not part of the type.
@@ -52,13 +54,24 @@ struct Interface {
     master: Option<u32>,
     /// The link kind. `None` for a physical NIC.
     kind: Option<Vec<u8>>,
+    /// Whether it is a device of a vnet.
+    is_of_vnet: bool,
 }
 
-/// Returns the interface indexes of the bridges whose only ports lead to local VMs or containers.
+/// The indexes of the interfaces that exist for guests.
+#[derive(Debug, Default)]
+pub(super) struct GuestInterfaces {
+    /// The bridges whose only ports lead to local VMs or containers.
+    pub(super) guest_only_bridges: BTreeSet<u32>,
+    /// The devices of the Data Center's vnets.
+    pub(super) of_vnets: BTreeSet<u32>,
+}
+
+/// Asks the kernel for the interfaces that exist for guests.
 ///
 /// # Errors
 /// The netlink request failed.
-pub(super) fn query_guest_only_bridges() -> io::Result<BTreeSet<u32>> {
+pub(super) fn query_guest_interfaces() -> io::Result<GuestInterfaces> {
     let flags = SocketFlags::CLOEXEC;
     let socket = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, None)?;
     set_socket_timeout(&socket, Timeout::Recv, Some(RESPONSE_TIMEOUT))?;
@@ -77,7 +90,8 @@ pub(super) fn query_guest_only_bridges() -> io::Result<BTreeSet<u32>> {
             break;
         }
     }
-    Ok(guest_only_bridges(&interfaces))
+    let of_vnets = interfaces.iter().filter(|it| it.is_of_vnet).map(|it| it.index).collect();
+    Ok(GuestInterfaces { guest_only_bridges: guest_only_bridges(&interfaces), of_vnets })
 }
 
 fn guest_only_bridges(interfaces: &[Interface]) -> BTreeSet<u32> {
@@ -117,6 +131,7 @@ fn parse_interface(message: &[u8]) -> Option<Interface> {
         index: number(&fixed[4..8])?,
         master: find_attribute(attributes, IFLA_MASTER).and_then(number),
         kind: find_attribute(info, IFLA_INFO_KIND).and_then(text),
+        is_of_vnet: find_attribute(attributes, IFLA_GROUP).and_then(number) == Some(VNET_GROUP),
     })
 }
 
@@ -147,7 +162,7 @@ mod tests {
 
     fn test_interface(index: u32, master: u32, kind: &str) -> Interface {
         let kind = (!kind.is_empty()).then(|| kind.into());
-        Interface { index, master: (master > 0).then_some(master), kind }
+        Interface { index, master: (master > 0).then_some(master), kind, is_of_vnet: false }
     }
 
     #[test]
@@ -173,7 +188,7 @@ mod tests {
 
     #[test]
     fn netlink_query_works_on_this_host() {
-        query_guest_only_bridges().expect("the kernel answers");
+        query_guest_interfaces().expect("the kernel answers");
     }
 
     proptest! {

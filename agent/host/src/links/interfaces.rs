@@ -14,7 +14,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use peerage_swim::isolation::{Network, NetworkCard};
 use peerage_types::links::{ADDRESSES_MAX, is_reserved};
 
-use super::guests::query_guest_only_bridges;
+use super::guests::query_guest_interfaces;
 
 /// Name prefixes of interfaces that serve only local guests. Many hosts use the same addresses on
 /// them.
@@ -108,17 +108,22 @@ fn network_state_from_addresses(addresses_found: Vec<HostAddress>) -> Network {
 }
 
 fn list_addresses(ipv6_flags: &BTreeMap<IpAddr, u8>) -> io::Result<Vec<HostAddress>> {
-    let bridges = query_guest_only_bridges().unwrap_or_default();
+    let for_guests = query_guest_interfaces().unwrap_or_default();
     let address = |interface: if_addrs::Interface| HostAddress {
         ip: interface.ip().to_canonical(),
-        is_guest_bridge: interface.index.is_some_and(|index| bridges.contains(&index)),
+        is_guest_bridge: interface
+            .index
+            .is_some_and(|index| for_guests.guest_only_bridges.contains(&index)),
         index: interface.index.unwrap_or(u32::MAX),
         tunnel: interface.is_p2p(),
         flags: ipv6_flags.get(&interface.ip()).copied().unwrap_or(0),
         is_up: interface.is_oper_up(),
         interface: interface.name,
     };
-    Ok(if_addrs::get_if_addrs()?.into_iter().map(address).collect())
+    // A vnet's gateway address is on other nodes too, and its tunnel runs over this host's links.
+    let mut all = if_addrs::get_if_addrs()?;
+    all.retain(|interface| interface.index.is_none_or(|it| !for_guests.of_vnets.contains(&it)));
+    Ok(all.into_iter().map(address).collect())
 }
 
 fn filter_and_sort_addresses(

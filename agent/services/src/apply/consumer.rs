@@ -2,13 +2,13 @@
 //! retried with backoff.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerage_crdt::{Path, Stamp};
-use peerage_model::helper::HostConfigKind;
-use peerage_model::metrics;
+use peerage_model::helper::{HostConfigKind, Usage};
 use peerage_model::settings::deserialize_document;
+use peerage_model::{metrics, network};
 use peerage_types::backoff::Backoff;
 use rand::RngExt;
 use serde::Deserialize;
@@ -19,11 +19,12 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::context::ApplyContext;
 use super::file_group::RenderPermit;
 use super::hook::Hook;
+use super::network::{NETWORK, NetworkConsumer};
 use super::queue::DirtyPaths;
 use super::section;
 use super::snapshot::Fields;
 use super::status::{ConsumerDescription, ConsumerStatus};
-use super::storage::{self, PROBE_INTERVAL, STORAGES, SWEEP};
+use super::storage::{self, PROBE_INTERVAL, STORAGES, SWEEP, StorageConsumer};
 use super::template::Template;
 
 /// Path prefix of hook documents.
@@ -39,8 +40,8 @@ enum ConsumerKind {
     Hook(Hook),
     Template(Template),
     Section(HostConfigKind),
-    /// Sets up one storage. Holds the error if the server has rejected the password.
-    Storage(OnceLock<String>),
+    Storage(StorageConsumer),
+    Network(NetworkConsumer),
     /// Unmounts storages that were removed.
     Sweep,
     /// Sends this node's metrics to a server.
@@ -58,7 +59,9 @@ impl ConsumerKind {
         } else if path.as_str() == SWEEP {
             Ok(Self::Sweep)
         } else if path.begins_with(STORAGES) {
-            Ok(Self::Storage(OnceLock::new()))
+            Ok(Self::Storage(StorageConsumer::new(fields)))
+        } else if path.as_str() == NETWORK {
+            Ok(Self::Network(NetworkConsumer::default()))
         } else if path.begins_with(metrics::SECTION) {
             Ok(Self::Metrics(deserialize_document(path.as_str(), fields.clone())?))
         } else if path.begins_with(HOOKS) {
@@ -83,6 +86,15 @@ impl ConsumerKind {
         }
     }
 
+    /// Waits until the host may no longer match the settings, though they have not changed.
+    async fn wait_for_drift(&self, context: &ApplyContext) {
+        match self {
+            Self::Storage(storage) => storage.wait_for_server_change(context).await,
+            Self::Network(network) => network.wait_for_drift().await,
+            _ => std::future::pending().await,
+        }
+    }
+
     async fn apply_once(
         &self,
         consumer_path: &Path,
@@ -100,7 +112,8 @@ impl ConsumerKind {
             Self::Section(followed) => {
                 section::apply_section(*followed, consumer_path, context).await
             }
-            Self::Storage(denied) => storage::mount_storage(consumer_path, denied, context).await,
+            Self::Storage(storage) => storage.activate(consumer_path, context).await,
+            Self::Network(network) => network.apply(context).await,
             Self::Sweep => storage::unmount_removed_storages(context).await,
             Self::Metrics(_) => context
                 .sender
@@ -137,7 +150,7 @@ pub(super) struct Consumer {
 
 impl Consumer {
     /// Creates the consumer that a document describes. If the consumer that it replaces had failed,
-    /// it keeps that status until its own first run.
+    /// it keeps that status until its own first run. A storage does not, because a mount can take long.
     pub(super) fn new(
         path: Path,
         description: ConsumerDescription,
@@ -163,6 +176,7 @@ impl Consumer {
         };
         let status = match (&kind, previous_status) {
             (Err(why), _) => ConsumerStatus::Failed(Arc::clone(why)),
+            (Ok(ConsumerKind::Storage(_)), _) => ConsumerStatus::Pending,
             (Ok(_), Some(ConsumerStatus::Failed(why))) => ConsumerStatus::Failed(why),
             (Ok(_), _) => ConsumerStatus::Pending,
         };
@@ -204,6 +218,7 @@ impl Consumer {
             Ok(ConsumerKind::Template(template)) => template.watches(path),
             Ok(ConsumerKind::Section(followed)) => section::section_contains(*followed, path),
             Ok(ConsumerKind::Sweep) => path.begins_with(STORAGES),
+            Ok(ConsumerKind::Network(_)) => path.begins_with(network::SECTION),
             Ok(ConsumerKind::Storage(_) | ConsumerKind::Metrics(_)) | Err(_) => false,
         }
     }
@@ -216,8 +231,14 @@ impl Consumer {
         match &self.kind {
             Ok(ConsumerKind::Hook(hook)) => hook.destination().to_owned(),
             Ok(ConsumerKind::Template(template)) => template.destination(),
-            Ok(ConsumerKind::Section(_) | ConsumerKind::Sweep) => "this host".to_owned(),
-            Ok(ConsumerKind::Storage(_)) => field("path"),
+            Ok(ConsumerKind::Section(_) | ConsumerKind::Sweep | ConsumerKind::Network(_)) => {
+                "this host".to_owned()
+            }
+            Ok(ConsumerKind::Storage(_)) => {
+                let mut sources =
+                    ["path", "vgname", "target", "datastore", "pool"].map(field).into_iter();
+                sources.find(|source| !source.is_empty()).unwrap_or_else(|| "this host".to_owned())
+            }
             Ok(ConsumerKind::Metrics(_)) => field("server"),
             Err(_) => String::new(),
         }
@@ -235,6 +256,28 @@ impl Consumer {
         self.lock_status().clone()
     }
 
+    /// Returns the status of the document at `path`, whose latest change is `stamp`.
+    pub(super) fn status_of(&self, path: &Path, stamp: Option<Stamp>) -> ConsumerStatus {
+        match &self.kind {
+            Ok(ConsumerKind::Network(network)) => network.status_of(path, stamp),
+            _ => self.status(),
+        }
+    }
+
+    /// Returns the paths under which `settings status` shows its failures.
+    pub(super) fn failed_paths(&self) -> Vec<String> {
+        match (&self.kind, self.status()) {
+            (Ok(ConsumerKind::Network(network)), _) => network.failed_paths(),
+            (_, ConsumerStatus::Failed(_)) => vec![self.path.to_string()],
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the usage of a storage that has been active.
+    pub(super) fn usage(&self) -> Option<Usage> {
+        if let Ok(ConsumerKind::Storage(storage)) = &self.kind { storage.usage() } else { None }
+    }
+
     /// Applies changes in a loop until the task is aborted.
     pub(super) async fn run_apply_loop(&self, context: &ApplyContext) {
         let Ok(kind) = &self.kind else { return };
@@ -248,7 +291,11 @@ impl Consumer {
                 .repeat_interval()
                 .filter(|_| !matches!(self.status(), ConsumerStatus::Off(_)))
                 .unwrap_or(Duration::MAX);
-            let is_due = timeout(period, self.wait_until_due()).await.is_ok();
+            let is_due = tokio::select! {
+                biased;
+                waited = timeout(period, self.wait_until_due()) => waited.is_ok(),
+                () = kind.wait_for_drift(context) => false,
+            };
             let permit = group.clone().acquire().await;
             let is_retry = failures > 0 || is_woken_by_group;
             if !std::mem::take(&mut is_woken_by_group) {
@@ -276,6 +323,7 @@ impl Consumer {
                     // the failure.
                     tokio::select! {
                         () = self.wakeup.notified() => failures = 0,
+                        () = kind.wait_for_drift(context) => {}
                         () = group.retry.notified() => is_woken_by_group = true,
                         () = sleep(RETRY_BACKOFF.wait(failures).min(period)) => failures += 1,
                     }

@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path as File;
 use std::ptr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use peerage_cluster::roster::Member;
 use peerage_crdt::{Path, Replica};
+use peerage_helper::HelperClient;
 use peerage_model::helper::HostConfigKind;
 use peerage_model::settings::effective_fields_for_node;
 use peerage_model::{metrics, notify};
@@ -29,15 +30,18 @@ use super::delivery::TargetSender;
 use super::file_group::FileGroups;
 use super::mirror::Mirror;
 use super::queue::{DirtyPaths, query_replica};
-use super::section;
 use super::status::{ConsumerDescription, ConsumerStatus};
 use super::storage::{self, STORAGES, STORAGES_MAX};
+use super::{network, section};
 
 /// Time for which changes are coalesced into one batch.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
 
 /// Interval between full reconciliations, which repair files that were edited manually.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Interval at which the allowlist is checked for changes while a consumer cannot do its work.
+const ALLOWLIST_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Maximum number of hooks, templates and metrics targets per node. Without a limit, any user who
 /// can write settings could start any number of tasks.
@@ -109,6 +113,18 @@ impl Consumers {
         concerned.map(|(own, running)| (own.clone(), running.consumer.clone())).collect()
     }
 
+    /// Returns the consumer that the document at `path` defines.
+    pub(super) fn get(&self, path: &str) -> Option<Arc<Consumer>> {
+        self.lock_running().get(path).map(|running| running.consumer.clone())
+    }
+
+    /// Returns whether a consumer might be waiting for root to allow it.
+    fn has_blocked_consumer(&self) -> bool {
+        let is_blocked =
+            |status| matches!(status, ConsumerStatus::Failed(_) | ConsumerStatus::Off(Some(_)));
+        self.lock_running().values().any(|running| is_blocked(running.consumer.status()))
+    }
+
     /// Counts the consumers by status.
     pub(super) fn counts(&self) -> ConsumerCounts {
         let mut counts = ConsumerCounts {
@@ -153,6 +169,9 @@ impl Consumers {
         let mut reconcile_timer = interval(RECONCILE_INTERVAL);
         reconcile_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         reconcile_timer.reset();
+        let mut allowlist_timer = interval(ALLOWLIST_POLL_INTERVAL);
+        allowlist_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut allowlist_times = modification_times(&context.helper);
         let mut seen = views.borrow_and_update().clone();
         let (mut failing, mut units) = (BTreeSet::new(), self.units.subscribe());
         let mut due = DirtyPaths { all: true, ..DirtyPaths::default() };
@@ -173,6 +192,7 @@ impl Consumers {
             }
             due = DirtyPaths::default();
             failing = self.report_failures(node, &failing);
+            let is_blocked = self.has_blocked_consumer();
             tokio::select! {
                 _ = grown.changed() => {}
                 changed = views.changed() => {
@@ -186,6 +206,10 @@ impl Consumers {
                 () = context.changed.notified() => {}
                 _ = units.changed() => {}
                 _ = reconcile_timer.tick() => due.all = true,
+                _ = allowlist_timer.tick(), if is_blocked => {
+                    let now = modification_times(&context.helper);
+                    due.all = now != std::mem::replace(&mut allowlist_times, now.clone());
+                }
             }
             if due.all || position < feed.count() {
                 sleep(BATCH_DELAY).await;
@@ -220,7 +244,7 @@ impl Consumers {
         let built_in = HostConfigKind::ALL
             .map(section::consumer_path)
             .into_iter()
-            .chain([storage::unmount_task_path()]);
+            .chain([storage::unmount_task_path(), network::consumer_path()]);
         definitions.extend(built_in.map(|path| (path, ConsumerDescription::default())));
         context.checkpoints.retain(definitions.keys()).await;
         let mut running = self.lock_running();
@@ -245,12 +269,8 @@ impl Consumers {
     /// Returns all failed consumers.
     fn report_failures(&self, node: &Node, before: &BTreeSet<String>) -> BTreeSet<String> {
         let running = self.lock_running();
-        let failing = running
-            .iter()
-            .filter(|(_, one)| matches!(one.consumer.status(), ConsumerStatus::Failed(_)));
-        let failing = BTreeSet::from_iter(
-            failing.map(|(path, _)| path.to_string()).chain(self.units.awaited_secret_paths()),
-        );
+        let failing = running.values().flat_map(|one| one.consumer.failed_paths());
+        let failing = BTreeSet::from_iter(failing.chain(self.units.awaited_secret_paths()));
         let state = failure_notice(&failing).map(|(what, hint)| NoticeText::new(what, hint));
         node.notices().set(NoticeKind::Consumers, state);
         if let Some((what, hint)) =
@@ -264,6 +284,11 @@ impl Consumers {
     fn lock_running(&self) -> MutexGuard<'_, BTreeMap<Path, RunningConsumer>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns when the helper's allowlist and socket last changed.
+fn modification_times(helper: &HelperClient) -> Vec<Option<SystemTime>> {
+    helper.paths_to_watch().iter().map(|path| path.metadata().ok()?.modified().ok()).collect()
 }
 
 /// Returns the notice message and hint if any consumer has failed.

@@ -139,10 +139,10 @@ impl TargetSender {
             matches!(kind, Some(FailureKind::Refused | FailureKind::MessageRejected))
         };
         let begun = Instant::now();
-        let in_order = self.deliver_notifications(to, messages, None).await;
-        let [oldest, .., newest] = messages else { return in_order };
-        if !is_refused(&in_order) || !in_order.sent.is_empty() || begun.elapsed() > BATCH_TIME_MAX {
-            return in_order;
+        let attempt = self.deliver_notifications(to, messages, None).await;
+        let [oldest, .., newest] = messages else { return attempt };
+        if !is_refused(&attempt) || !attempt.sent.is_empty() || begun.elapsed() > BATCH_TIME_MAX {
+            return attempt;
         }
         let mut result = self.deliver_notifications(to, slice::from_ref(newest), None).await;
         if result.error.is_none() {

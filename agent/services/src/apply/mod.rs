@@ -17,6 +17,8 @@ mod folder;
 mod hook;
 mod jinja;
 mod mirror;
+mod network;
+mod network_change;
 mod notifier;
 mod permissions;
 mod queue;
@@ -33,6 +35,7 @@ use std::path::{Path as File, PathBuf};
 use std::sync::Arc;
 
 use peerage_api::apply_status::{TestTarget, Use};
+use peerage_api::storage::{StorageOnNode, StorageState};
 use peerage_crdt::{Path, Stamp};
 use peerage_helper::HelperClient;
 use peerage_host::config::MirrorConfig;
@@ -207,7 +210,7 @@ impl Programs {
             why: shown.why,
         });
         let given = self.consumers.for_document(path).into_iter().filter_map(|(own, consumer)| {
-            let why = match consumer.status() {
+            let why = match consumer.status_of(path, stamp) {
                 ConsumerStatus::Off(why) => Some(why.filter(|_| exists)?),
                 ConsumerStatus::Done(latest) if stamp <= consumer.applied_stamp(path, latest) => {
                     None
@@ -228,6 +231,27 @@ impl Programs {
             .chain(notified)
             .chain(self.consumers.units.unit_statuses(path, stamp))
             .collect()
+    }
+
+    /// Returns the state of the storage at `path` on this node, whose name is `node`.
+    pub fn storage_status(&self, path: &str, node: String) -> StorageOnNode {
+        let consumer = self.consumers.get(path);
+        let usage = consumer.as_ref().and_then(|it| it.usage()).unwrap_or_default();
+        let pending = StorageOnNode::new(node, StorageState::Pending, None);
+        match consumer.map(|it| (it.status(), it.usage().is_some())) {
+            Some((ConsumerStatus::Failed(why), _)) => StorageOnNode {
+                state: StorageState::Failed,
+                reason: Some(why.to_string()),
+                ..pending
+            },
+            Some((_, true)) => StorageOnNode {
+                state: StorageState::Active,
+                total: usage.total,
+                used: usage.used,
+                ..pending
+            },
+            _ => pending,
+        }
     }
 
     /// Returns the document counts of the mirror directory, or `None` if it is disabled.

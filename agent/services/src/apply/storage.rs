@@ -2,18 +2,22 @@
 //! would block it. It sends requests to the helper, with a timeout.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Path, Replica};
-use peerage_model::helper::{MOUNT_SECONDS, Request, Storage};
+use peerage_model::helper::{
+    HostRequest, HostResponse, MOUNT_SECONDS, Request, Storage, Usage, Volume,
+};
 use peerage_model::settings::{TYPE, effective_fields_for_node};
 use peerage_types::id::NodeId;
-use tokio::time::timeout;
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
 
 use super::context::ApplyContext;
 use super::queue::{query_replica, read_decrypted};
+use super::snapshot::Fields;
 use super::status::{ConsumerDescription, ConsumerStatus};
 
 /// Path prefix of storage documents.
@@ -32,6 +36,10 @@ const ACCESS_DENIED_MESSAGE: &str = "mount error(13)";
 /// root process.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(300);
 
+/// Interval and timeout of the TCP connections that detect when a server stops or returns.
+const SERVER_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+const SERVER_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Maximum number of storages that a host sets up.
 pub(super) const STORAGES_MAX: usize = 256;
 
@@ -47,46 +55,110 @@ pub(super) fn storages_for_node(
 ) -> impl Iterator<Item = (Path, ConsumerDescription)> {
     replica.documents(STORAGES).filter_map(move |(path, document)| {
         let fields = effective_fields_for_node(path, document, roster, me)?;
-        let is_ours = fields.get(TYPE).is_none_or(|of| Storage::TYPES.iter().any(|one| of == one));
-        is_ours.then(|| {
-            (path.clone(), ConsumerDescription { stamp: document.stamp(), fields, rejection: None })
-        })
+        Some((
+            path.clone(),
+            ConsumerDescription { stamp: document.stamp(), fields, rejection: None },
+        ))
     })
 }
 
-/// Mounts a storage or creates its directory, and checks that it responds. A rejected password is
-/// remembered in `auth_error` and not tried again, because retries from all nodes would make the
-/// server lock the account.
-pub(super) async fn mount_storage(
-    path: &Path,
-    auth_error: &OnceLock<String>,
-    context: &ApplyContext,
-) -> Result<ConsumerStatus, String> {
-    if let Some(why) = auth_error.get() {
-        return Err(why.clone());
-    }
-    // First check that mounts are enabled, so that a host that mounts nothing never decrypts the
-    // password.
-    if let off @ Some(_) = context.helper.request_if_enabled(&Request::Mounts, TABLE).await? {
-        return Ok(ConsumerStatus::Off(off));
-    }
-    // Persist that this host has mounted a storage, so that unmounting is still attempted after an
-    // agent restart.
-    let sweep = unmount_task_path();
-    if context.checkpoints.load::<bool>(&sweep).await.is_none() {
-        context.checkpoints.save(&sweep, &true).await;
-    }
-    let request = Request::Mount {
-        id: storage_id(path),
-        storage: read_decrypted(&context.membership, path).await?,
-    };
-    let response = timeout(MOUNT_TIMEOUT, context.helper.request(&request)).await;
-    match response.map_err(|_| "the storage does not answer")? {
-        Err(why) if why.contains(ACCESS_DENIED_MESSAGE) => {
-            let why = format!("{why}; it is not tried again until its document changes");
-            Err(auth_error.get_or_init(|| why).clone())
+/// The consumer of one storage document.
+#[derive(Debug)]
+pub(super) struct StorageConsumer {
+    type_name: String,
+    libvirt: bool,
+    /// The error if the server has rejected the password. It is not tried again, because retries
+    /// from all nodes would make the server lock the account.
+    auth_error: OnceLock<String>,
+    /// The usage at the last successful probe.
+    usage: Mutex<Option<Usage>>,
+    /// The NFS or SMB server, once it is mounted.
+    server: OnceLock<(String, u16)>,
+    /// Whether the server accepted the last connection.
+    is_server_up: Mutex<Option<bool>>,
+}
+
+impl StorageConsumer {
+    pub(super) fn new(fields: &Fields) -> Self {
+        Self {
+            type_name: fields.get(TYPE).and_then(Value::as_str).unwrap_or_default().to_owned(),
+            libvirt: fields.get("libvirt").is_some_and(|it| it == true),
+            auth_error: OnceLock::new(),
+            usage: Mutex::default(),
+            server: OnceLock::new(),
+            is_server_up: Mutex::default(),
         }
-        response => response.map(|_| ConsumerStatus::Done(None)),
+    }
+
+    pub(super) fn usage(&self) -> Option<Usage> {
+        *self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets up the storage, and checks that it responds.
+    pub(super) async fn activate(
+        &self,
+        path: &Path,
+        context: &ApplyContext,
+    ) -> Result<ConsumerStatus, String> {
+        if let Some(why) = self.auth_error.get() {
+            return Err(why.clone());
+        }
+        let type_name = &self.type_name;
+        let not_allowed = || {
+            format!(
+                "this node does not allow {type_name} storage: root runs `peerage helper allow storage`"
+            )
+        };
+        // Ask first, so that a host that sets up nothing never decrypts the password.
+        if !context.helper.is_allowed(&HostRequest::CheckStorageType(type_name.clone())).await? {
+            return Err(not_allowed());
+        }
+        // Persist that this host has set up a storage, so that cleanup is still attempted after an
+        // agent restart.
+        let sweep = unmount_task_path();
+        if context.checkpoints.load::<bool>(&sweep).await.is_none() {
+            context.checkpoints.save(&sweep, &true).await;
+        }
+        let (id, libvirt, mut server) = (storage_id(path), self.libvirt, None);
+        let request = if Volume::TYPES.contains(&type_name.as_str()) {
+            let volume = read_decrypted(&context.membership, path).await?;
+            HostRequest::ActivateVolume { id, volume, libvirt, is_active: self.usage().is_some() }
+        } else {
+            let storage: Box<Storage> = read_decrypted(&context.membership, path).await?;
+            server = storage.server().map(|(host, port)| (host.to_owned(), port));
+            HostRequest::ActivateDirectory { id, storage, libvirt }
+        };
+        let response = timeout(MOUNT_TIMEOUT, context.helper.request_host(&request)).await;
+        match response.map_err(|_| "the storage does not answer")? {
+            Ok(HostResponse::Active(usage)) => {
+                *self.usage.lock().unwrap_or_else(PoisonError::into_inner) = Some(usage);
+                server.into_iter().for_each(|server| drop(self.server.set(server)));
+                Ok(ConsumerStatus::Done(None))
+            }
+            Ok(_) => Err(not_allowed()),
+            Err(why) if why.contains(ACCESS_DENIED_MESSAGE) => {
+                let why = format!("{why}; it is not tried again until its document changes");
+                Err(self.auth_error.get_or_init(|| why).clone())
+            }
+            Err(why) => Err(why),
+        }
+    }
+
+    /// Waits until the server of a mounted share stops or starts accepting connections. That only
+    /// triggers a probe, which decides the status.
+    pub(super) async fn wait_for_server_change(&self, context: &ApplyContext) {
+        let Some((host, port)) = self.server.get() else { return std::future::pending().await };
+        loop {
+            let connected =
+                timeout(SERVER_CHECK_TIMEOUT, context.sender.egress.connect_tcp(host, *port)).await;
+            let is_up = connected.is_ok_and(|stream| stream.is_ok());
+            let before =
+                self.is_server_up.lock().unwrap_or_else(PoisonError::into_inner).replace(is_up);
+            if before.unwrap_or(true) != is_up {
+                return;
+            }
+            sleep(SERVER_CHECK_INTERVAL).await;
+        }
     }
 }
 

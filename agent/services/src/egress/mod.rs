@@ -166,7 +166,7 @@ impl Egress {
         Ok(leaf.ok_or("the server shows no certificate")?.to_vec())
     }
 
-    async fn connect_tcp(&self, host: &str, port: u16) -> Result<TcpStream, String> {
+    pub(crate) async fn connect_tcp(&self, host: &str, port: u16) -> Result<TcpStream, String> {
         let attempt = |(nth, address): (u32, SocketAddr)| {
             Box::pin(async move {
                 sleep(ATTEMPT_DELAY * nth).await;
