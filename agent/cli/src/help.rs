@@ -27,7 +27,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Nodes and guests",
         &["tree", "guests", "guest", "node", "rename", "links", "who-has", "inventory"],
     ),
-    ("Settings", &["settings"]),
+    ("Settings", &["settings", "storage"]),
     ("Certificates", &["cert", "acme", "ca"]),
     ("Access", &["ui", "user", "group", "role", "grant", "token"]),
     ("Service", &["agent", "helper", "config", "reset", "demo", "guide"]),

@@ -46,6 +46,7 @@ mod settings;
 mod source;
 mod sse;
 mod status;
+mod storage;
 mod table;
 mod text;
 mod token;
@@ -157,6 +158,9 @@ pub enum Command {
     Links(links::LinksArgs),
     /// Show which nodes reach each other, as reported by each node
     Reachability(reachability::ReachabilityArgs),
+    /// Show the state and usage of the storages
+    #[command(subcommand)]
+    Storage(storage::StorageCommand),
     /// Rename a member
     Rename(members::RenameArgs),
     /// Remove a member from the cluster permanently
@@ -314,6 +318,7 @@ pub async fn run_with_client(command: Command, client: Client, console: &mut Con
         Command::Reachability(args) => {
             reachability::print_reachability(args, &client, console).await
         }
+        Command::Storage(command) => storage::run_storage_command(command, &client, console).await,
         Command::Rename(args) => members::rename_member_or_cluster(args, &client, console).await,
         Command::Remove(args) => members::remove_member(args, &client, console).await,
         Command::Reset(args) => reset::reset_identity(args, &client, console).await,

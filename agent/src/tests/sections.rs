@@ -107,7 +107,7 @@ async fn schema_is_listed_and_generates_the_web_form() {
     let schema = agent.run_cli("settings schema storage/nas1 --json").await.json();
     let nfs = schema[0]["json_schema"]["oneOf"].as_array().unwrap().iter();
     let nfs = nfs.clone().find(|one| one["properties"]["type"]["const"] == "nfs").unwrap();
-    assert_eq!(nfs["required"], json!(["path", "server", "export", "type"]));
+    assert_eq!(nfs["required"], json!(["server", "export", "type"]));
 
     let who = agent.sign_in_as_root().await;
     let page = agent.request_https("GET /settings/storage/nas1", &[&who], "").await.body;

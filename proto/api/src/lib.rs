@@ -40,6 +40,7 @@ pub mod secrets;
 pub mod settings;
 pub mod since;
 pub mod span;
+pub mod storage;
 mod table;
 pub mod target;
 pub mod wait;

@@ -177,7 +177,13 @@ async fn await_warnings(
             }
         }
         warnings = Vec::from_iter(nodes_by_reason.iter().map(|(reason, nodes)| {
-            format!("{path} is not in effect on {}: {reason}", nodes.join(", "))
+            let nodes = nodes.join(", ");
+            match PENDING_REASONS.contains(reason) {
+                true => format!(
+                    "{path} is still being applied on {nodes}: see `peerage settings status {path}`"
+                ),
+                false => format!("{path} is not in effect on {nodes}: {reason}"),
+            }
         }));
         if !is_pending || Instant::now() + POLL_INTERVAL >= deadline {
             break;

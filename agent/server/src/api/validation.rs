@@ -14,6 +14,7 @@ use peerage_node::replica::Edits;
 use peerage_types::id::NodeId;
 use serde_json::Value;
 
+use super::network_validation::check_network;
 use super::redaction::hidden_document_error;
 use super::write_options::{RevertScope, WriteOptions};
 use super::{ApiResult, VisibilityFilter, secrets};
@@ -87,6 +88,7 @@ pub(super) fn prepare_edits(
         }
     }
     if options.revert != RevertScope::Whole {
+        check_network(replica, &after, visibility)?;
         check_custom_schemas(replica, &edits, options.all_secret)?;
     }
     secrets::encrypt_secrets(replica, edits, options)

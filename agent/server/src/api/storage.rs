@@ -1,0 +1,80 @@
+//! Handler that lists the storages with their state on each node.
+
+use std::collections::BTreeMap;
+
+use peerage_api::storage::{ListStorage, StorageOnNode, StorageState, StorageStatus};
+use peerage_cluster::roster::{Member, Roster};
+use peerage_crdt::{Document, Path, Replica};
+use peerage_model::access::Caller;
+use peerage_model::settings::{TYPE, applies_to_node, effective_fields};
+use peerage_types::id::NodeId;
+
+use super::failure::{require_membership, write_error_to_api};
+use super::{Agent, ApiResult, List, Serve};
+
+const SECTION: &str = "storage/";
+
+impl Serve<ListStorage> for Agent {
+    async fn serve(&self, caller: &Caller, _: ListStorage) -> ApiResult<List<StorageStatus>> {
+        let membership = require_membership(&self.node)?;
+        let (roster, me) = (membership.roster(), membership.me);
+        let only = matches!(caller, Caller::Forwarded(_)).then_some(me);
+        let members = roster.clone();
+        let read = move |replica: &Replica| {
+            let documents = replica.documents(SECTION);
+            Vec::from_iter(
+                documents.filter_map(|(path, it)| unreported_status(path, it, &members, only)),
+            )
+        };
+        let mut storages = membership.replica.read(read).await.map_err(write_error_to_api)?;
+        let mut reports = BTreeMap::new();
+        for (from, storage) in
+            self.list_from_members::<StorageStatus>(caller, "storage", |_| true).await
+        {
+            // A member reports only for itself.
+            let Ok(name) = from.parse().map(|id| roster.name_of(&id)) else { continue };
+            let own = storage.nodes.into_iter().find(|status| status.node == name);
+            reports.extend(own.map(|status| ((storage.id, name), status)));
+        }
+        let own_name = roster.name_of(&me);
+        for storage in &mut storages {
+            for status in storage.nodes.iter_mut().filter(|it| it.state != StorageState::Disabled) {
+                if status.node == own_name {
+                    *status = self.programs.storage_status(&storage.path, own_name.clone());
+                } else if let Some(report) =
+                    reports.remove(&(storage.id.clone(), status.node.clone()))
+                {
+                    *status = report;
+                }
+            }
+        }
+        Ok(List::from_vec(storages))
+    }
+}
+
+/// Returns the row of a storage before any node has reported, for all its nodes or `only` one.
+fn unreported_status(
+    path: &Path,
+    document: &Document,
+    roster: &Roster,
+    only: Option<NodeId>,
+) -> Option<StorageStatus> {
+    let mut fields = effective_fields(path, document, roster);
+    let (state, reason) = match fields.remove("disable").is_some_and(|it| it == true) {
+        true => (StorageState::Disabled, None),
+        false => (StorageState::Unknown, Some("the node does not answer, or runs version 0.1")),
+    };
+    let is_named = |member: &&Member| {
+        only.is_none_or(|only| only == member.id) && applies_to_node(&fields, roster, &member.id)
+    };
+    let status =
+        |member: &Member| StorageOnNode::new(member.name.clone(), state, reason.map(str::to_owned));
+    let mut nodes = Vec::from_iter(roster.current().filter(is_named).map(status));
+    nodes.sort_by(|one, other| one.node.cmp(&other.node));
+    Some(StorageStatus {
+        id: path.as_str().strip_prefix(SECTION)?.to_owned(),
+        type_name: fields.get(TYPE)?.as_str()?.to_owned(),
+        nodes,
+        path: path.to_string(),
+    })
+}
