@@ -129,14 +129,15 @@ fn settings_fixture() -> PveDir {
         "priv/acme/plugins.cfg",
         "standalone: standalone\n\ndns: flare\n\tdisable\n\tapi cf\n\tdata <CF_Token=hush-cf\n>\n",
     )
-    .write("sdn/zones.cfg", "simple: lab\n\tdhcp dnsmasq\n\tipam pve\n\nevpn: far\n\tcontroller bgp1\n\tvrf-vxlan 70\n")
+    .write("sdn/zones.cfg", "simple: lab\n\tdhcp dnsmasq\n\tipam pve\n\nevpn: far\n\tcontroller bgp1\n\tvrf-vxlan 70\n\nvxlan: wide\n")
     .write("sdn/controllers.cfg", "evpn: bgp1\n\tasn 65001\n\tpeers 127.0.0.1\n")
-    .write("sdn/vnets.cfg", "vnet: lab\n\tzone lab\n\nvnet: lost\n\tzone gone\n")
+    .write("sdn/vnets.cfg", "vnet: lab\n\tzone lab\n\nvnet: lost\n\tzone gone\n\nvnet: span\n\tzone wide\n\ttag 9\n")
     .write(
         "sdn/subnets.cfg",
         "subnet: lab-10.8.0.0-24\n\tvnet lab\n\tgateway 10.8.0.1\n\tsnat 1\n\
          \tdhcp-range start-address=10.8.0.10,end-address=10.8.0.20\n\n\
-         subnet: lab-fd00:8::-64\n\tvnet lab\n",
+         subnet: lab-fd00:8::-64\n\tvnet lab\n\n\
+         subnet: wide-10.7.0.0-24\n\tvnet span\n\tgateway 10.7.0.1\n",
     );
     pve
 }
@@ -212,6 +213,7 @@ async fn import_maps_settings_with_their_secrets() {
         "notify/nightly match-calendar",
         "network/lab-zone ipam",
         "network/lost",
+        "gateway of subnet wide-10.7.0.0-24",
     ] {
         assert_outcome(&report, "skipped", item);
     }

@@ -28,7 +28,18 @@ pub(super) fn map_networks(dir: &ConfigDir, report: &mut Report) -> Vec<Draft> {
         }
         drafts.push(draft);
     }
-    drafts.extend(subnets.iter().map(map_subnet));
+    for subnet in &subnets {
+        let mut draft = map_subnet(subnet);
+        let zone = subnet.id.split('-').next().unwrap_or_default();
+        let zone = zones.iter().find(|it| it.id == zone).map(|it| it.to_draft("network"));
+        let is_vxlan = zone.is_some_and(|it| it.fields.get("type").is_some_and(|it| it == "vxlan"));
+        if is_vxlan && draft.take("gateway").is_some() {
+            let reason =
+                "in a vxlan zone it is a router's address, which peerage would give to every node";
+            report.skip(&format!("gateway of subnet {}", subnet.id), reason);
+        }
+        drafts.push(draft);
+    }
     for controller in &controllers {
         let reason = "peerage has no controllers; an evpn zone takes only their asn and peers";
         report.skip(&format!("controller {}", controller.id), reason);
