@@ -111,6 +111,25 @@ impl Namespace {
         self.run_tool("ip", &["-batch", "-"], commands).map(drop)
     }
 
+    /// Runs a shell command and returns its output.
+    ///
+    /// # Errors
+    /// As [`Namespace::run_ip`].
+    pub fn run_shell(self: &Arc<Self>, line: &str) -> Result<String, LabError> {
+        self.run_tool("sh", &["-c", line], "")
+    }
+
+    /// Creates a namespace whose `eth0` is connected to a bridge of this one, by the port `guest`.
+    ///
+    /// # Errors
+    /// As [`Namespace::run_ip`].
+    pub fn attach_guest(self: &Arc<Self>, bridge: &str) -> Result<Arc<Self>, LabError> {
+        let guest = Self::new()?;
+        let peer = format!("peer name eth0 netns {}", guest.path());
+        self.run_ip(&format!("link add name guest master {bridge} up type veth {peer}"))?;
+        guest.run_ip("link set lo up\nlink set eth0 up").map(|()| guest)
+    }
+
     /// Counts the veth interfaces that are up at both ends.
     ///
     /// # Errors

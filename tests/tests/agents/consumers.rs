@@ -230,6 +230,7 @@ fn missing_helper_or_permission_is_reported_with_a_remedy() {
     agent.set_fields("time", json!({"servers": ["10.0.0.1"]}));
     wait_for_apply_error(&agent, "time", "root turns it on with [follow.time]");
     agent.set_fields("hooks/here", json!({"disable": true}));
+    agent.set_fields("storage/local", json!({"disable": true}));
     let is_off = |why: &Value| why == "nothing uses it";
     until("it is off", SOON, || agent.reason_not_applied("hooks/here"), is_off);
     until("no notice is left", SOON, || agent.status()["notices"].clone(), |n| *n == json!([]));

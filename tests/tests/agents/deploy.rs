@@ -169,7 +169,12 @@ mod system {
         for program in ["bin/sh", "usr/bin/peerage"] {
             fs::copy("/bin/true", at(program)).unwrap();
         }
-        let units = ["peerage.service", "peerage-hands.service", "peerage-hands.socket"];
+        let units = [
+            "peerage.service",
+            "peerage-hands.service",
+            "peerage-hands.socket",
+            "peerage-network.service",
+        ];
         for unit in units {
             let to = at("usr/lib/systemd/system").join(unit);
             fs::copy(binary::workspace_root().join("deploy").join(unit), to).unwrap();

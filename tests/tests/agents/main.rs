@@ -42,6 +42,7 @@ mod secret_destinations;
 mod settings;
 mod signals;
 mod socket;
+mod storage_and_network;
 mod streams;
 #[cfg(feature = "system")]
 mod system;

@@ -179,7 +179,7 @@ fn tags_and_permissions_follow_a_migration_within_one_proxmox_cluster() {
     // The administrator of its former node cannot hand out rights on it.
     admin("user add bob");
     admin("grant add --to user:bob --role Administrator --path /nodes/pve-1");
-    let token = admin("token create own --user bob --scope Administrator@/nodes/pve-1");
+    let token = admin("token create bobs --user bob --scope Administrator@/nodes/pve-1");
     let grant_on = |vmid: u32| {
         let path = format!("/nodes/pve-1/guests/pve/{vmid}");
         let body = json!({"to": "user:bob", "role": "GuestOperator", "path": path}).to_string();

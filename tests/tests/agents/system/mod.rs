@@ -10,6 +10,7 @@ mod host_users;
 mod hosts;
 mod hosts_in_namespaces;
 mod mtu_black_holes;
+mod networks;
 mod partitions;
 mod reverse_proxies;
 mod trust_store;

@@ -6,6 +6,7 @@ mod disk;
 mod guests;
 mod helper;
 mod installing;
+mod networks;
 mod package;
 mod recovery;
 mod storages;

@@ -54,7 +54,11 @@ fn killed_helper_resumes_mount_and_unmount() {
     let host = &site[0];
     let set = "peerage settings set storage/win type=cifs server=nas 'share=R&D (old) 5%m $data$' path=/mnt/win username=u password=-";
     host.shell(&format!("printf wrong | {set}"));
-    wait_for_storage_status(host, "win", "mount error(13): no Refer to it; it is not tried again");
+    wait_for_storage_status(
+        host,
+        "win",
+        "mount error(13): no Refer to it; the server refuses the user or the password",
+    );
     host.shell(&format!("rm /srv/asked && touch /srv/slow && printf hunter2 | {set}"));
     wait_for_command_success(host, "grep -F '//nas/R&D (old) 5%m $data$ /mnt/win' /srv/asked");
     host.shell("systemctl kill --signal=KILL peerage-hands && rm /srv/slow");
