@@ -23,6 +23,8 @@ topics![
     "nodes",
     "settings",
     "using-settings",
+    "storage",
+    "network",
     "notifications",
     "certificates",
     "guests",
