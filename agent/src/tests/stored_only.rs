@@ -1,4 +1,4 @@
-//! Tests that the user is told about settings that have no effect.
+//! Tests the warnings about settings that have no effect.
 
 use super::agent::Agent;
 

@@ -69,6 +69,9 @@ fn can_keep(device: &Device, link: &Link) -> bool {
 fn alias(link: &Link) -> String {
     let parameters = match &link.kind {
         LinkKind::Bridge { vlans } => format!("bridge vlans {vlans:?}"),
+        kind @ LinkKind::Bond { primary: Some(port), .. } => {
+            format!("{} primary {port}", type_arguments(kind))
+        }
         kind => type_arguments(kind),
     };
     format!("peerage: {parameters:.200}")
@@ -76,10 +79,8 @@ fn alias(link: &Link) -> String {
 
 fn type_arguments(kind: &LinkKind) -> String {
     match kind {
-        LinkKind::Bond { mode, hash_policy, primary } => {
-            let primary =
-                primary.as_ref().map(|name| format!(" # primary {name}")).unwrap_or_default();
-            format!("type bond mode {mode} miimon 100 xmit_hash_policy {hash_policy}{primary}")
+        LinkKind::Bond { mode, hash_policy, .. } => {
+            format!("type bond mode {mode} miimon 100 xmit_hash_policy {hash_policy}")
         }
         LinkKind::Vlan { parent, id, protocol, .. } => {
             format!("link {parent} type vlan protocol {protocol} id {id}")
@@ -195,7 +196,6 @@ impl Host {
         }
         let group = if link.is_of_vnet { VNET_GROUP } else { HOST_GROUP };
         let arguments = type_arguments(&link.kind);
-        let arguments = arguments.split(" #").next().unwrap_or_default();
         run(&format!("ip link add name {name} group {group} {arguments}"))
             .map_err(|why| format!("cannot create {name} ({arguments}): {why}"))?;
         self.refresh(name)

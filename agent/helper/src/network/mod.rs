@@ -53,9 +53,9 @@ pub(super) fn apply(plan: &Plan, state_dir: &Path) -> Result<Problems, String> {
     guest_ports::record(plan, &previous, state_dir)?;
     links::reconcile(plan, &previous, &mut problems)?;
     guest_ports::reattach(state_dir)?;
-    let in_effect = in_effect(plan)?;
-    firewall::reconcile(&in_effect, &previous, &mut problems);
-    dhcp::reconcile(&in_effect, state_dir, &mut problems)?;
+    let applied = applied_part(plan)?;
+    firewall::reconcile(&applied, &previous, &mut problems);
+    dhcp::reconcile(&applied, state_dir, &mut problems)?;
     if *plan != previous {
         save_plan(plan, state_dir).map_err(failed)?;
     }
@@ -64,7 +64,7 @@ pub(super) fn apply(plan: &Plan, state_dir: &Path) -> Result<Problems, String> {
 
 /// Returns the plan without the devices and gateways that were refused. Their rules would affect the
 /// host's own networks.
-fn in_effect(plan: &Plan) -> Result<Plan, String> {
+fn applied_part(plan: &Plan) -> Result<Plan, String> {
     let (devices, mut plan) = (observe::devices()?, plan.clone());
     plan.links.retain_mut(|link| {
         let device = devices.iter().find(|it| it.is_owned() && it.ifname == link.name.as_str());

@@ -14,7 +14,7 @@ use super::Agent;
 const UI_FIELDS: [&str; 5] =
     ["consent-text", "description", "language", "max_workers", "tag-style"];
 
-/// Timeout for reading the replica. A stalled disk must not block the pages that report it.
+/// Timeout for reading the replica. A stalled disk must not block the web UI, which reports it.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Agent {

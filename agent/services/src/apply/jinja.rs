@@ -62,7 +62,7 @@ pub(super) fn environment() -> Result<Environment<'static>, Error> {
 /// Fails if the value, or anything inside it, is missing.
 fn require_defined(value: &Value, environment: &Environment) -> Result<(), Error> {
     match value.kind() {
-        // The result of `a if false` is undefined too, but not missing. Only minijinja can tell.
+        // The result of `a if false` is undefined too, but not missing. Only minijinja distinguishes them.
         ValueKind::Undefined => environment.empty_state().format(value.clone()).map(drop),
         ValueKind::Seq | ValueKind::Iterable => {
             value.try_iter()?.try_for_each(|item| require_defined(&item, environment))

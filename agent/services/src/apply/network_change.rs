@@ -80,8 +80,8 @@ impl<'c> NetworkChange<'c> {
             && before.plan.links.is_empty()
             && !self.checkpoint.is_trying;
         let outcome = if is_unused { Ok(Problems::new()) } else { self.try_change(&before).await };
-        let in_effect = self.plan(&self.checkpoint.confirmed);
-        let links = in_effect.plan.links.iter().filter(|_| outcome.is_ok());
+        let after = self.plan(&self.checkpoint.confirmed);
+        let links = after.plan.links.iter().filter(|_| outcome.is_ok());
         let devices = links.flat_map(|link| link.lower_devices().chain([&link.name]));
         let devices = devices.map(ToString::to_string).collect();
         let mut problems = outcome.unwrap_or_else(|why| {
@@ -94,8 +94,7 @@ impl<'c> NetworkChange<'c> {
                  tries again when one of these changes: {:.300}",
                 rejected.join(", ")
             );
-            let held_back =
-                rejected.iter().chain(wanted.documents.difference(&in_effect.documents));
+            let held_back = rejected.iter().chain(wanted.documents.difference(&after.documents));
             problems.extend(held_back.map(|id| (id.clone(), why.clone())));
         }
         problems.extend(wanted.problems);
