@@ -95,6 +95,7 @@ impl Examples {
             }
             "user" => json!("alice"),
             "group" => json!("ops"),
+            "section" => json!("network"),
             "role" if operation == "access/grants" => json!("Auditor"),
             "role" => json!("reader"),
             "rights" => json!(["settings.audit", "settings.modify"]),

@@ -68,6 +68,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "confirm/{*path}", "settings.modify", "/settings/x"),
     ("GET", "effects/{*path}", "settings.audit", "/settings/x"),
     ("POST", "test/{*path}", "settings.modify", "/settings/x"),
+    ("GET", "section-status/{*section}", "settings.audit", "any"),
     ("GET", "storage", "settings.audit", "any"),
     ("POST", "apply", "settings.modify", "any"),
     ("POST", "revert/{*path}", "settings.modify", "/settings/x"),

@@ -70,6 +70,18 @@ pub struct Use {
     pub why: Option<String>,
 }
 
+impl Use {
+    /// The reason of a use that the node has yet to apply.
+    pub const QUEUED: &str = "it is about to be done";
+    /// The reason of a use that the node is applying.
+    pub const RUNNING: &str = "it is being done";
+
+    /// Returns whether the node will apply the document without anyone's help.
+    pub fn is_pending(&self) -> bool {
+        matches!(self.why.as_deref(), Some(Self::QUEUED | Self::RUNNING))
+    }
+}
+
 impl NodeApplyStatus {
     /// Returns whether every consumer has applied the node's current version.
     pub fn is_in_force(&self) -> bool {

@@ -37,6 +37,7 @@ mod params;
 pub mod rollback;
 pub mod schema;
 pub mod secrets;
+pub mod section_status;
 pub mod settings;
 pub mod since;
 pub mod span;

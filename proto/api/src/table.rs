@@ -72,6 +72,7 @@ macro_rules! operations {
             $crate::commit_confirm::ConfirmTrial,
             $crate::apply_status::ListApplyStatus,
             $crate::apply_status::TestTarget,
+            $crate::section_status::ListSectionStatus,
             $crate::storage::ListStorage,
             $crate::apply::ApplyDocuments,
             $crate::settings::Revert,

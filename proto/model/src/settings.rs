@@ -13,6 +13,7 @@ mod format;
 mod normalize;
 mod pem;
 mod plugin_spelling;
+mod presentation;
 mod references;
 mod schema;
 mod sections;
@@ -34,6 +35,7 @@ pub use custom_schema::{
 pub use format::Form;
 pub use normalize::normalize_fields;
 pub use plugin_spelling::is_provider_variable;
+pub use presentation::{FieldGroup, Widget};
 #[expect(deprecated, reason = "it is a released item")]
 pub use references::secrets_given;
 pub use references::{Reference, map_node_refs, nodes, references};

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use peerage_api::apply_status::Use;
 use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus};
 use peerage_api::schema::{ListSections, SectionInfo};
 use peerage_api::settings::{Document, Fields, GetDocument, ListDocuments};
@@ -28,7 +29,7 @@ const QUERY_GRACE: Duration = Duration::from_millis(300);
 const AWAITED_DOCUMENTS_MAX: usize = 8;
 
 /// The reasons that a node gives while it is still applying a document.
-const PENDING_REASONS: [&str; 2] = ["it is about to be done", "it is being done"];
+const PENDING_REASONS: [&str; 2] = [Use::QUEUED, Use::RUNNING];
 
 /// The longest chain of network documents: a subnet, its vnet and their zone.
 const NETWORK_DEPTH_MAX: usize = 3;

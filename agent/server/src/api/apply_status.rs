@@ -15,6 +15,9 @@ use super::settings::no_document_error;
 use super::validation::stored_problems;
 use super::{Agent, ApiResult, List, Serve, VisibilityFilter};
 
+/// The `by` of the use which says that a document has no effect.
+pub(super) const STORED_ONLY: &str = "schema";
+
 impl Serve<ListApplyStatus> for Agent {
     async fn serve(
         &self,
@@ -60,7 +63,11 @@ impl Serve<ListApplyStatus> for Agent {
 
 /// Redacts the names of documents that the caller cannot read from one apply-status entry. Such a
 /// name can appear as the consumer of the setting, or at the start of the error message.
-fn redact_hidden_documents(usage: &mut Use, replica: &Replica, visibility: &VisibilityFilter) {
+pub(super) fn redact_hidden_documents(
+    usage: &mut Use,
+    replica: &Replica,
+    visibility: &VisibilityFilter,
+) {
     let is_hidden = |text: &str| {
         let is_document = Path::setting(text).is_ok_and(|path| replica.document(&path).is_some());
         is_document && !visibility.can_read(text)
@@ -111,7 +118,7 @@ fn is_stored_only(path: &Path, document: &Document) -> bool {
 }
 
 impl Agent {
-    async fn local_apply_status(&self, path: &Path) -> ApiResult<NodeApplyStatus> {
+    pub(super) async fn local_apply_status(&self, path: &Path) -> ApiResult<NodeApplyStatus> {
         let (at, roster) = (path.clone(), require_membership(&self.node)?.roster());
         let look = move |replica: &Replica| {
             let document = replica.document(&at);
@@ -141,7 +148,7 @@ impl Agent {
             }
         }
         if is_stored_only {
-            let (by, at) = ("schema".to_owned(), "the document".to_owned());
+            let (by, at) = (STORED_ONLY.to_owned(), "the document".to_owned());
             let why = Some("it is stored only, without any effect".to_owned());
             uses.push(Use { by, at, stamp: None, why });
         }

@@ -226,7 +226,34 @@ async fn set_fields(
     visibility: &VisibilityFilter,
     request: SetFields,
 ) -> ApiResult<WriteOutcome> {
-    let SetFields { path, set, unset, if_match, wait, timeout, try_for, secret } = request;
+    let (wait, timeout, secret) = (request.wait, request.timeout, request.secret);
+    let edit = parse_edit(node, request).await?;
+    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+        let options = WriteOptions { all_secret: secret, ..WriteOptions::new(visibility) };
+        validation::prepare_edits(replica, vec![edit], options)
+    };
+    single_write_outcome(commit_and_wait(node, visibility, wait, timeout, decide).await?)
+}
+
+impl Agent {
+    /// Authorizes and validates a write, without committing it.
+    ///
+    /// # Errors
+    /// The write would be rejected.
+    pub async fn validate_write(&self, caller: &Caller, request: SetFields) -> ApiResult<()> {
+        super::rights::authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
+        let (visibility, secret) = (self.visibility_filter(caller), request.secret);
+        let edit = parse_edit(&self.node, request).await?;
+        let validate = move |replica: &Replica| {
+            let options = WriteOptions { all_secret: secret, ..WriteOptions::new(&visibility) };
+            validation::prepare_edits(replica, vec![edit], options).map(drop)
+        };
+        require_membership(&self.node)?.replica.read(validate).await.map_err(write_error_to_api)?
+    }
+}
+
+async fn parse_edit(node: &Node, request: SetFields) -> ApiResult<(Path, replica::Edit)> {
+    let SetFields { path, set, unset, if_match, try_for, .. } = request;
     if set.is_empty() && unset.is_empty() {
         return Err(ApiError::new(ErrorCode::BadRequest, "no field to set or to unset was given"));
     }
@@ -246,11 +273,7 @@ async fn set_fields(
     }
     let path = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
     check_templates(node, [(&path, &edit)]).await?;
-    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
-        let options = WriteOptions { all_secret: secret, ..WriteOptions::new(visibility) };
-        validation::prepare_edits(replica, vec![(path, edit)], options)
-    };
-    single_write_outcome(commit_and_wait(node, visibility, wait, timeout, decide).await?)
+    Ok((path, edit))
 }
 
 /// Validates the requested duration of a trial.

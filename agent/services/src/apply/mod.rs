@@ -215,10 +215,8 @@ impl Programs {
                 ConsumerStatus::Done(latest) if stamp <= consumer.applied_stamp(path, latest) => {
                     None
                 }
-                ConsumerStatus::Done(_) | ConsumerStatus::Pending => {
-                    Some("it is about to be done".to_owned())
-                }
-                ConsumerStatus::Running => Some("it is being done".to_owned()),
+                ConsumerStatus::Done(_) | ConsumerStatus::Pending => Some(Use::QUEUED.to_owned()),
+                ConsumerStatus::Running => Some(Use::RUNNING.to_owned()),
                 ConsumerStatus::Failed(why) => Some(why.to_string()),
             };
             let stamp = stamp.filter(|_| why.is_none()).map(|stamp| stamp.to_string());

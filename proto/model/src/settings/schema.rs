@@ -9,9 +9,9 @@ use super::{Kind, Rule, Section, Type};
 /// version may define them.
 pub fn json_schema(section: &'static Section) -> Value {
     let mut schema = match section.types {
-        [] => object_schema(section.rules(None), None),
+        [] => document_schema(section, None),
         types => {
-            let of_type = |one: &'static Type| object_schema(section.rules(Some(one)), Some(one));
+            let of_type = |one: &'static Type| document_schema(section, Some(one));
             json!({ "oneOf": types.iter().map(of_type).collect::<Vec<_>>() })
         }
     };
@@ -19,6 +19,20 @@ pub fn json_schema(section: &'static Section) -> Value {
     named.insert("$schema".into(), "https://json-schema.org/draft/2020-12/schema".into());
     named.insert("title".into(), section.name.into());
     named.insert("description".into(), section.help.english.into());
+    schema
+}
+
+/// Returns the schema of one type of document, annotated for forms.
+fn document_schema(section: &Section, of_type: Option<&'static Type>) -> Value {
+    let (mut schema, type_name) =
+        (object_schema(section.rules(of_type), of_type), of_type.map(|one| one.name));
+    for rule in section.rules(of_type) {
+        let property = &mut schema["properties"][rule.name];
+        property["title"] =
+            section.field_label(type_name, rule.name).map_or(rule.name, |it| it.english).into();
+        property["x-group"] = section.field_group(type_name, rule).as_str().into();
+        property["x-widget"] = rule.widget().as_str().into();
+    }
     schema
 }
 

@@ -20,10 +20,10 @@ use crate::api::{Agent, ApiResult, members};
 const AUDIT: Verb = Verb::audit(Area::Guest);
 
 /// A node of the tree, without its guests.
-pub(super) struct TreeNode {
-    pub(super) id: NodeId,
-    name: String,
-    state: MemberState,
+pub(in crate::api) struct TreeNode {
+    pub(in crate::api) id: NodeId,
+    pub(in crate::api) name: String,
+    pub(in crate::api) state: MemberState,
 }
 
 impl Agent {
@@ -69,7 +69,7 @@ impl Agent {
         })
     }
 
-    pub(super) fn matching_nodes(&self, target: &Target) -> Vec<TreeNode> {
+    pub(in crate::api) fn matching_nodes(&self, target: &Target) -> Vec<TreeNode> {
         let me = self.node.id();
         let mut tree_nodes =
             vec![TreeNode { id: me, name: self.node.name(), state: MemberState::Alive }];

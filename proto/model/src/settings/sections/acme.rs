@@ -8,7 +8,7 @@ use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, document_t
 
 pub(super) const ACCOUNTS: Section = Section {
     name: "acme/accounts",
-    help: help("Accounts at certificate authorities (ACME)", "憑證機構的帳戶（ACME）"),
+    help: help("Accounts at certificate authorities (ACME)", "憑證機構的帳號（ACME）"),
     id: Some(ID),
     fields: &[
         Rule::new(
@@ -30,13 +30,13 @@ pub(super) const ACCOUNTS: Section = Section {
             "eab-kid",
             Kind::Text(LINE),
             "The key ID for external account binding, if the CA requires it",
-            "外部帳戶識別碼",
+            "外部帳號識別碼",
         ),
         Rule::new(
             "eab-hmac-key",
             Kind::Text(PASSWORD),
             "The HMAC key for external account binding",
-            "外部帳戶金鑰",
+            "外部帳號金鑰",
         )
         .secret(),
         Rule::new(
@@ -55,7 +55,7 @@ pub(super) const ACCOUNTS: Section = Section {
             "key",
             Kind::Text(SECRET),
             "The account key; peerage writes it",
-            "帳戶金鑰；由 peerage 寫入",
+            "帳號金鑰；由 peerage 寫入",
         )
         .secret(),
         Rule::new(
@@ -69,13 +69,13 @@ pub(super) const ACCOUNTS: Section = Section {
             "url",
             Kind::Text(URL),
             "The account URL; peerage writes it",
-            "帳戶網址；由 peerage 寫入",
+            "帳號網址；由 peerage 寫入",
         ),
         Rule::new(
             "deactivated",
             Kind::Switch,
             "Whether the account is closed; peerage writes it",
-            "帳戶是否已停用；由 peerage 寫入",
+            "帳號是否已停用；由 peerage 寫入",
         )
         .with_default("false"),
         COMMENT,

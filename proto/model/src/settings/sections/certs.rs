@@ -108,7 +108,7 @@ pub(super) const CERTS: Section = Section {
 };
 
 const ACME: &[Rule] = &[
-    Rule::new("account", Kind::Document("acme/accounts", &[]), "The account", "帳戶").required(),
+    Rule::new("account", Kind::Document("acme/accounts", &[]), "The account", "帳號").required(),
     Rule::new("plugin", Kind::Document("acme/plugins", &[]), "The plugin", "外掛").required(),
     Rule::new(
         "profile",

@@ -1,0 +1,74 @@
+//! Finds the nodes that the web UI shows to a user who may not list the members, and renamed nodes.
+
+use peerage_api::members::MemberState;
+use peerage_api::target::Target;
+use peerage_cluster::roster::member_path;
+use peerage_crdt::{Field, Replica};
+use peerage_model::access::{Area, Caller, Resource, Verb, decide};
+
+use super::Agent;
+
+/// The identity and state of a node, which any privilege on that node reveals.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeOutline {
+    /// The ID, in hexadecimal.
+    pub id: String,
+    /// The current name.
+    pub name: String,
+    /// The state.
+    pub state: MemberState,
+}
+
+impl Agent {
+    /// Returns the nodes on which the caller has any privilege, or may see a guest, sorted by name.
+    pub fn permitted_nodes(&self, caller: &Caller) -> Vec<NodeOutline> {
+        let policy = self.sign_in.rights().policy();
+        let verbs = Verb::ALL
+            .into_iter()
+            .filter(|verb| matches!(verb.area, Area::Node | Area::Member | Area::Guest));
+        let is_permitted = |id: &str| {
+            verbs.clone().any(|verb| decide(&policy, caller, verb.on(Resource::Node(id))).allows())
+        };
+        let nodes = self.matching_nodes(&Target::default()).into_iter();
+        let nodes = nodes.map(|node| NodeOutline {
+            id: node.id.to_string(),
+            name: node.name,
+            state: node.state,
+        });
+        let nodes = Vec::from_iter(nodes.map(|node| (is_permitted(&node.id), node)));
+        let branches = match nodes.iter().all(|(is_permitted, _)| *is_permitted) {
+            true => Vec::new(),
+            false => self.cached_tree(caller, &Target::default()),
+        };
+        let visible = nodes.into_iter().filter(|(is_permitted, node)| {
+            *is_permitted || branches.iter().any(|it| it.id == node.id)
+        });
+        visible.map(|(_, node)| node).collect()
+    }
+
+    /// Returns the ID of the member that last had this name, as far as the history reaches. Returns
+    /// `None` if a member has the name now, or the caller may not see the member.
+    pub async fn find_renamed_node(&self, caller: &Caller, name: &str) -> Option<String> {
+        let membership = self.node.membership()?;
+        let (roster, name) = (membership.roster(), name.to_owned());
+        if roster.all().any(|member| member.name.eq_ignore_ascii_case(&name)) {
+            return None;
+        }
+        let find = move |replica: &Replica| {
+            let field = Field::named("name").ok()?;
+            let named = roster.current().filter_map(|member| {
+                let changes =
+                    replica.document(&member_path(&member.id))?.history().map(|(change, _)| change);
+                let had_name = changes.filter(|change| {
+                    let given = change.set.get(&field).and_then(|it| it.as_str());
+                    given.is_some_and(|given| given.eq_ignore_ascii_case(&name))
+                });
+                Some((had_name.map(|change| change.stamp()).max()?, member.id))
+            });
+            named.max().map(|(_, id)| id.to_string())
+        };
+        let id = membership.replica.read(find).await.ok()??;
+        self.permitted_nodes(caller).iter().any(|node| node.id == id).then_some(id)
+    }
+}

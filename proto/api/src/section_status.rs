@@ -1,0 +1,75 @@
+//! A summary of where the documents of one section are in effect.
+
+use peerage_model::access::{Area, Resource, Right, Verb};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Item, Listed, Method, Operation};
+
+/// Lists the documents of a section, with their state on each node that they name. A node that does
+/// not respond within two seconds is listed as `unknown`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListSectionStatus {
+    /// The name of the section.
+    #[schemars(example = &"network")]
+    pub section: String,
+}
+
+impl Operation for ListSectionStatus {
+    type Answer = Listed<DocumentStatus>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "section-status/{*section}";
+    const VERB: Verb = Verb::audit(Area::Settings);
+    const ASKS_OTHERS: bool = true;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Anywhere
+    }
+}
+
+/// A document with its state on each node that it names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DocumentStatus {
+    /// The path of the document.
+    pub path: String,
+    /// Its state on each node, sorted by name.
+    pub nodes: Vec<DocumentOnNode>,
+}
+
+impl Item for DocumentStatus {
+    fn right(&self) -> Option<Right<'_>> {
+        Some(Verb::audit(Area::Settings).on(Resource::Setting(&self.path)))
+    }
+}
+
+/// The state of a document on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DocumentOnNode {
+    /// The name of the node.
+    pub node: String,
+    /// The state.
+    pub state: DocumentState,
+    /// Why it is not active, and what to do.
+    pub reason: Option<String>,
+}
+
+/// Whether a node has applied a document.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum DocumentState {
+    /// It is in effect.
+    Active,
+    /// The node is about to apply it.
+    Pending,
+    /// The node cannot apply it.
+    Failed,
+    /// The document is disabled.
+    Disabled,
+    /// The document has no effect by design.
+    StoredOnly,
+    /// The node did not report.
+    #[serde(other)]
+    Unknown,
+}
