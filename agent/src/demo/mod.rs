@@ -4,6 +4,7 @@
 //! The demo calls them over their sockets like any user. However it ends (a signal, a failed step,
 //! a kill), the agents exit and the directory is removed.
 
+mod examples;
 mod node;
 mod temp_dir;
 
@@ -61,6 +62,10 @@ pub fn run(options: Options) -> anyhow::Result<()> {
     runtime.block_on(async {
         let mut stop = StopSignal::new()?;
         let mut demo = Demo::new(options.nodes)?;
+        // All nodes run on this host, so only one lists its guests.
+        if let Some(first) = demo.nodes.first_mut().filter(|_| !options.once) {
+            first.show_guests();
+        }
         let outcome = tokio::select! {
             outcome = demo.run_steps() => outcome.map(|()| !options.once),
             () = stop.wait_for_signal() => Ok(false),
@@ -223,6 +228,7 @@ impl Demo {
 
     async fn print_usage_instructions(&self) -> anyhow::Result<()> {
         let binary = std::env::current_exe()?;
+        let password = examples::add_examples(&self.nodes[0]).await?;
         print_line(
             "\nThe agents stay up. Open the web UI of any (each link signs you in once, within \
              five minutes;",
@@ -234,7 +240,11 @@ impl Demo {
                 print_line(format_args!("  {}  {}", node.name(), link.url));
             }
         }
-        print_line("or talk to each of them:");
+        print_line(format_args!(
+            "The read-only user {} has the password {password}",
+            examples::USER
+        ));
+        print_line("You can also talk to each agent:");
         for node in &self.nodes {
             let socket = node.socket().display();
             print_line(format_args!("  {} --socket {socket} members", binary.display()));

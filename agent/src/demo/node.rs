@@ -1,5 +1,6 @@
 //! One agent of the demo, as a child process.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
@@ -8,6 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use peerage_host::config::{Config, Flags};
 use peerage_proto::api::members::{ListMembers, Member};
 use peerage_proto::api::node::GetStatus;
 use peerage_proto::api::settings::{Fields, GetDocument};
@@ -33,6 +35,8 @@ pub(super) struct Node {
     /// The listen address. The kernel picks the port at the first start, and restarts reuse it.
     listen: SocketAddr,
     child: Option<Child>,
+    /// The part of its configuration file that says which engines it reads.
+    guests: String,
 }
 
 impl Node {
@@ -43,7 +47,26 @@ impl Node {
             socket: folder.join(format!("{name}.sock")),
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             child: None,
+            guests: "guests = \"off\"\n".to_owned(),
         }
+    }
+
+    /// Makes the agent read the engines of this host, except those that the host's configuration
+    /// turns off. If that cannot be read, the agent reads none.
+    pub(super) fn show_guests(&mut self) {
+        let text = |(name, value): (OsString, OsString)| {
+            name.into_string().ok().zip(value.into_string().ok())
+        };
+        let Ok(config) =
+            Config::load(&Flags::default(), &std::env::vars_os().filter_map(text).collect())
+        else {
+            return;
+        };
+        let line = |(engine, socket): (_, &Option<PathBuf>)| {
+            let socket = socket.as_ref().map_or("off".into(), |path| path.to_string_lossy());
+            format!("guests.{engine} = {}\n", serde_json::Value::from(socket))
+        };
+        self.guests = config.guests.iter().map(line).collect();
     }
 
     pub(super) fn name(&self) -> &str {
@@ -66,7 +89,7 @@ impl Node {
         let config = self.home.join("peerage.toml");
         fs::write(
             &config,
-            format!("helper = {:?}\nguests = \"off\"\n", self.home.join("helper.sock")),
+            format!("helper = {:?}\n{}", self.home.join("helper.sock"), self.guests),
         )?;
         let log = File::options().create(true).append(true).open(self.log_path())?;
         let mut command = Command::new(std::env::current_exe()?);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use peerage_tests::agent::wait_with_timeout;
 use peerage_tests::command;
+use peerage_tests::dockerd::{Dockerd, engines_config};
 use peerage_tests::wait::{LATER, SOON, until};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -43,6 +44,38 @@ fn running_demo_cleans_up_on_a_signal() {
 }
 
 #[test]
+fn running_demo_has_examples_and_the_guests_of_its_host() {
+    let (temp, home, dockerd) = (temp_dir(), temp_dir(), Dockerd::with_containers(&["web"]));
+    let config = home.path().join("peerage.toml");
+    std::fs::write(&config, engines_config(&[("docker", dockerd.socket())])).unwrap();
+    let mut child = spawn_demo_with(&["--nodes", "2"], temp.path(), ("PEERAGE_CONFIG", &config));
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let socket = lines
+        .find_map(|line| Some(line.split_once("--socket ")?.1.split(' ').next()?.to_owned()))
+        .unwrap();
+    let run = |words: &[&str]| {
+        let output =
+            command::peerage_command().args(["--socket", &socket]).args(words).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+
+    until(
+        "the guest is listed once",
+        SOON,
+        || run(&["guests"]),
+        |list| list.matches("web").count() == 1,
+    );
+    assert!(
+        run(&["user", "list"]).contains("ada")
+            && run(&["settings", "list"]).contains("storage/nas1")
+    );
+
+    send_signal(&child, Signal::TERM);
+    wait_with_timeout(&mut child, DEMO_TIMEOUT).expect("the demo ends");
+    assert_cleaned_up(temp.path());
+}
+
+#[test]
 fn killed_demo_leaves_no_agents_or_files() {
     let temp = temp_dir();
     let mut child = spawn_and_wait_ready(temp.path());
@@ -55,8 +88,13 @@ fn killed_demo_leaves_no_agents_or_files() {
 
 /// Starts the demo with its temporary files below `temp`.
 fn spawn_demo(args: &[&str], temp: &Path) -> Child {
+    // Keep the test away from the engines of the machine that runs it.
+    spawn_demo_with(args, temp, ("PEERAGE_GUESTS", "off".as_ref()))
+}
+
+fn spawn_demo_with(args: &[&str], temp: &Path, (variable, value): (&str, &Path)) -> Child {
     let mut command = command::peerage_command();
-    command.arg("demo").args(args).env("TMPDIR", temp);
+    command.arg("demo").args(args).env("TMPDIR", temp).env(variable, value);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
