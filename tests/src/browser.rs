@@ -241,7 +241,10 @@ impl Browser {
     pub fn console_errors(&self) -> Vec<String> {
         let log = self.send_chromium_command("se/log", json!({"type": "browser"}));
         let entries = log.as_array().cloned().unwrap_or_default();
-        let is_severe = |entry: &&Value| entry["level"] == "SEVERE";
+        let is_severe = |entry: &&Value| {
+            // A form that shows a validation error has the status 400, which is not a fault.
+            entry["level"] == "SEVERE" && !entry["message"].to_string().contains("a status of 400")
+        };
         entries.iter().filter(is_severe).map(|entry| entry["message"].to_string()).collect()
     }
 
@@ -298,8 +301,53 @@ impl Browser {
         );
     }
 
+    /// Finds an element by CSS selector. If `css` starts with `//`, it is an XPath expression, and the
+    /// last match that is displayed is returned: a dialog or form follows the button that opens it.
     async fn find_element(&self, css: &str) -> Result<Element, CmdError> {
-        self.client.find(Locator::Css(css)).await
+        if !css.starts_with("//") {
+            return self.client.find(Locator::Css(css)).await;
+        }
+        for element in self.client.find_all(Locator::XPath(css)).await?.into_iter().rev() {
+            if element.is_displayed().await? {
+                return Ok(element);
+            }
+        }
+        Err(CmdError::WaitTimeout)
+    }
+
+    /// Clicks the link, button or label that shows `text`.
+    #[track_caller]
+    pub fn click_text(&self, text: &str) {
+        let is_control = "self::a or self::button or self::summary or self::label";
+        self.click(&format!(
+            "//*[{is_control}][descendant-or-self::*/text()[normalize-space()={text:?}]]"
+        ));
+    }
+
+    /// Replaces the text of the input with this label.
+    #[track_caller]
+    pub fn fill_field(&self, label: &str, text: &str) {
+        self.fill_input(&labelled(label), text);
+    }
+
+    /// Chooses the option that starts with `option` in the list with this label.
+    #[track_caller]
+    pub fn choose_option(&self, label: &str, option: &str) {
+        self.click(&format!("{}/option[starts-with(., {option:?})]", labelled(label)));
+    }
+
+    /// Waits until the field with this label is invalid, has the focus, and shows `text` as its error.
+    #[track_caller]
+    pub fn wait_for_field_error(&self, label: &str, text: &str) {
+        let input = format!("{}[@aria-invalid='true']", labelled(label));
+        self.wait_for_text(
+            &format!("{input}/ancestor::div[contains(@class, 'field')][1]//p[@class='err']"),
+            text,
+        );
+        eventually("the field has the focus", SOON, || {
+            let focused = self.run_script("return document.activeElement.ariaInvalid");
+            if focused == "true" { Ok(()) } else { Err(focused) }
+        });
     }
 
     /// Waits until an element contains `text`, and returns its full text.
@@ -451,4 +499,11 @@ impl Drop for Browser {
 /// Returns the screenshot directory, which git ignores.
 pub fn screenshot_dir() -> PathBuf {
     binary::workspace_root().join("target/pages")
+}
+
+/// Returns an XPath expression for the control with this label. A row of a list has it as `aria-label`.
+fn labelled(label: &str) -> String {
+    format!(
+        "//*[@id=//label[text()[normalize-space()={label:?}]]/@for or (@aria-label={label:?} and @name)]"
+    )
 }

@@ -19,6 +19,7 @@ macro_rules! topics {
 
 topics![
     "first-steps",
+    "web-ui",
     "joining",
     "nodes",
     "settings",
@@ -45,6 +46,10 @@ topics![
     "metrics",
 ];
 
+/// The topics that exist in Traditional Chinese.
+pub const TOPICS_ZH_HANT: &[Topic] =
+    &[Topic { name: "first-steps", text: include_str!("../zh-Hant/first-steps.md") }];
+
 /// Aliases of guide topics, as (name in version 0.1, current name).
 const ALIASES: [(&str, &str); 5] = [
     ("figures", "benchmarks"),
@@ -69,5 +74,24 @@ impl Topic {
     /// Returns a one-line summary: the first sentence of the text.
     pub fn about(self) -> &'static str {
         self.text.lines().skip(1).find(|line| !line.trim().is_empty()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn translations_have_the_sections_and_commands_of_the_original() {
+        let outline = |topic: Topic| {
+            let commands = topic
+                .text
+                .lines()
+                .filter(|line| line.starts_with("peerage ") || line.starts_with("apt "));
+            (topic.text.matches("\n## ").count(), Vec::from_iter(commands))
+        };
+        for translation in TOPICS_ZH_HANT {
+            assert_eq!(outline(*translation), outline(Topic::named(translation.name).unwrap()));
+        }
     }
 }

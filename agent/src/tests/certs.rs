@@ -272,11 +272,11 @@ async fn cert_list_is_paginated_and_names_are_unique() {
     let who = agent.sign_in_as_root().await;
     for (query, rows) in [("", 50), ("page=1", 2), ("page=99", 2), ("q=site-5+state:disabled", 3)] {
         let page = agent.get_page(&format!("/certs?{query}"), &who).await.body;
-        assert_eq!(page.matches("href=\"/certs/site-").count(), rows, "{query}");
+        assert_eq!(page.matches("data-key=\"site-").count(), rows, "{query}");
     }
     let again =
         agent.post_form("/edit-cert", &who, "new=true&type=internal&name=site-1&button=seen").await;
-    assert!(again.body.contains("site-1 is taken"), "{again:?}");
+    assert!(again.body.contains("site-1 already exists"), "{again:?}");
 }
 
 async fn start_agent_with_ca() -> Agent {
@@ -324,7 +324,7 @@ async fn provider_form_asks_for_its_own_credentials_and_stores_them_encrypted() 
     assert!(page("GET /acme/edit-plugin", "").await.body.contains("/acme/providers/ovh"));
     let form = page("GET /acme/providers/cf", "").await.body;
     assert!(
-        form.contains("name=\"CF_Token\" type=\"password\"") && !form.contains("OVH_AK"),
+        form.contains("name=\"CF_Token\" value=\"\" type=\"password\"") && !form.contains("OVH_AK"),
         "{form}"
     );
     assert!(

@@ -3,7 +3,7 @@
 use super::Reply;
 use super::agent::Agent;
 
-const FORM: &str = "content-type: application/x-www-form-urlencoded";
+pub(super) const FORM: &str = "content-type: application/x-www-form-urlencoded";
 
 impl Agent {
     /// Submits a form.
@@ -31,7 +31,7 @@ async fn two_fresh_nodes_form_a_cluster_in_the_web_ui() {
     assert!(nameless.status == 400 && nameless.body.contains("role=\"alert\""), "{nameless:?}");
     assert_eq!(first.post_form("/create", &here, "name=Home+%3Cb%3ELab").await.status, 303);
     let summary = first.get_page("/", &here).await.body;
-    assert!(summary.contains("<h1>Home &lt;b&gt;Lab</h1>"), "{summary}");
+    assert!(summary.contains("<li>Home &lt;b&gt;Lab</li>"), "{summary}");
     let back = first.get_page("/create", &here).await;
     assert!(back.status == 303 && back.head.contains("location: /"), "{back:?}");
 

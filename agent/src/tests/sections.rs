@@ -111,22 +111,23 @@ async fn schema_is_listed_and_generates_the_web_form() {
 
     let who = agent.sign_in_as_root().await;
     let page = agent.request_https("GET /settings/storage/nas1", &[&who], "").await.body;
-    assert!(
-        page.contains("<select") && page.contains("value=\"nfs\"") && !page.contains("/srv/data")
+    assert!(page.contains("/add/storage?type=nfs&amp;id=nas1"), "{page}");
+    assert_eq!(
+        json!([&nfs["properties"]["export"]["title"], &nfs["properties"]["options"]["x-group"]]),
+        json!(["Export", "advanced"])
     );
+    assert_eq!(nfs["properties"]["nodes"]["x-widget"], "node-picker");
+    // The form of version 0.1 is still accepted.
     let form = "content-type: application/x-www-form-urlencoded";
-    let chosen = "field=type&was=&value=nfs&again=true";
-    let page = agent.request_https("POST /settings/storage/nas1", &[form, &who], chosen).await.body;
-    assert!(
-        page.contains("value=\"export\"") && page.contains("placeholder=\"/srv/data\""),
-        "{page}"
-    );
     let filled = "field=type&was=&value=nfs&field=path&was=&value=/mnt/x&field=server&was=&value=nas\
                   &field=export&was=&value=/srv&field=content&was=&value=images,+iso&seen=true";
     let saved = agent.request_https("POST /settings/storage/nas1", &[form, &who], filled).await;
     assert_eq!(saved.status, 303, "{saved:?}");
     let page = agent.request_https("GET /settings/storage/nas1", &[&who], "").await.body;
-    assert!(page.contains("value=\"images, iso\""), "{page}");
+    assert!(
+        page.contains("value=\"images\" checked") && page.contains("value=\"iso\" checked"),
+        "{page}"
+    );
 }
 
 #[tokio::test]

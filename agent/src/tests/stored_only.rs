@@ -18,7 +18,7 @@ async fn schema_and_form_mark_stored_only_fields_and_types() {
     }
     let who = agent.sign_in_as_root().await;
     let form = agent.request_https("GET /settings/options", &[&who], "").await.body;
-    assert!(form.contains("keyboard layout of consoles (stored only)"), "{form}");
+    assert!(form.contains("keyboard layout of consoles. <b>Stored only"), "{form}");
     let chinese = [who.as_str(), "accept-language: zh-TW"];
     assert!(
         agent.request_https("GET /settings/network/a", &chinese, "").await.body.contains("僅儲存")

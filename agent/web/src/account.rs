@@ -10,7 +10,7 @@ use peerage_api::access::{
 use peerage_model::access::Verb;
 use serde::Deserialize;
 
-use super::page::{Width, render_error_notice, render_field, render_panel, with_error_status};
+use super::page::{Width, render_field, render_panel, with_error_status};
 use super::permissions::{own_tokens, render_revoke_tokens_checkbox};
 use super::sessions;
 use super::totp;
@@ -88,7 +88,7 @@ async fn render_account_page(
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
-            @if let Some(error) = error { (render_error_notice(error)) }
+            @if let Some(error) = error { (view.render_error(error)) }
             section.panel {
                 header { h2 { (labels.sessions) } }
                 (sessions::render_sessions_table(view, &sessions, end))
@@ -111,7 +111,7 @@ async fn render_account_page(
     };
     let page = match view.cluster_name().is_empty() {
         true => view.render_page(&title, Width::Wide, &content),
-        false => view.page_with_sidebar(&title, "rights", None, &content),
+        false => view.page_with_sidebar(&title, "permissions", None, &content),
     };
     with_error_status(error, page)
 }
@@ -125,7 +125,7 @@ fn privileges_table(view: &View, myself: &CallerInfo) -> Markup {
         @if myself.rights.is_empty() {
             p { (labels.nothing) }
         } @else if all && myself.rights.len() == Verb::ALL.len() {
-            p { (labels.all_everywhere) span lang="en" { (first) } (view.messages().shell.stop) }
+            p { (labels.all_everywhere) span { (view.render_phrase(first)) } (view.messages().shell.stop) }
         } @else {
             table.cards {
                 thead { tr { th { (labels.right) } th { (labels.at) } th { (labels.why) } } }
@@ -136,7 +136,7 @@ fn privileges_table(view: &View, myself: &CallerInfo) -> Markup {
                             td data-th=(labels.at) {
                                 (if held.everywhere { labels.everywhere } else { labels.in_places })
                             }
-                            td.soft data-th=(labels.why) lang="en" { (held.reason) }
+                            td.soft data-th=(labels.why) { (view.render_phrase(&held.reason)) }
                         }
                     }
                 }

@@ -26,7 +26,26 @@ impl View {
         Some(at.saturating_sub(Duration::from_millis(self.agent.now_ms())).as_secs())
     }
 
-    /// Renders an RFC 3339 time relative to now, with the exact UTC time as a tooltip.
+    /// Renders an RFC 3339 time in UTC. The script converts it to the browser's time zone.
+    pub(super) fn render_time(&self, rfc3339: &str) -> Markup {
+        let utc = rfc3339.get(..19).unwrap_or(rfc3339).replace('T', " ");
+        html! { time datetime=(rfc3339) data-local { (utc) " UTC" } }
+    }
+
+    /// Renders text, and the RFC 3339 times in it as by [`Self::render_time`].
+    pub(super) fn render_with_times(&self, text: &str) -> Markup {
+        let is_separator = |c: char| !c.is_ascii_digit() && !"-:.TZ".contains(c);
+        let words = text.split(is_separator).map(|word| word.trim_matches(['.', ':']));
+        let mut times = words.filter(|word| humantime::parse_rfc3339(word).is_ok());
+        match times.next().and_then(|time| Some((time, text.split_once(time)?))) {
+            Some((time, (before, after))) => {
+                html! { (before) (self.render_time(time)) (self.render_with_times(after)) }
+            }
+            None => html! { (text) },
+        }
+    }
+
+    /// Renders an RFC 3339 time relative to now, with the exact time as a tooltip.
     pub(super) fn render_relative_time(&self, rfc3339: &str) -> Markup {
         let labels = &self.messages().shell;
         let exact = rfc3339.get(..16).map(|minute| minute.replace('T', " ") + " UTC");

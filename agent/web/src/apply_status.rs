@@ -9,8 +9,9 @@ use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, Operation};
 use peerage_model::settings::TYPE;
 
-use super::page::{render_error_notice, with_inline_code};
-use super::settings::{document_url, render_document_breadcrumbs};
+use super::change::home_url;
+use super::page::with_inline_code;
+use super::settings::render_document_breadcrumbs;
 use super::view::View;
 
 pub(super) async fn show_apply_status(view: View, Path(path): Path<String>) -> Response {
@@ -47,7 +48,7 @@ async fn render_apply_status_page(
                         button.btn { (labels.send_test) }
                     }
                 }
-                a.btn href=(document_url(&path)) { (labels.to_form) }
+                a.btn href=(home_url(&view, &path)) { (labels.go_back) }
             }
         }
         div.stack {
@@ -56,7 +57,7 @@ async fn render_apply_status_page(
                     i.g.pass aria-hidden="true" {}
                     div { p { ((labels.test_sent)(&tested.node)) } }
                 },
-                Some(Err(error)) => (render_error_notice(error)),
+                Some(Err(error)) => (view.render_error(error)),
                 None => {}
             }
             section.panel {
@@ -107,11 +108,16 @@ fn render_consumer_status(view: &View, effect: &NodeApplyStatus, usage: &Use) ->
     let labels = &view.messages().settings;
     html! {
         p {
-            @if usage.why.is_none() && usage.stamp == effect.stamp { span.s.pass { code { (usage.at) } } }
+            @if usage.why.is_none() && usage.stamp == effect.stamp { span.s.pass { (render_destination(view, usage)) } }
             @else {
-                span.s.wrap.warn { span { code { (usage.at) } " " (labels.not_as_set) } }
-                @if let Some(why) = &usage.why { span.sub2 lang="en" { (with_inline_code(why)) } }
+                span.s.wrap.warn { span { (render_destination(view, usage)) " " (labels.not_as_set) } }
+                @if let Some(why) = &usage.why { span.sub2 { (view.render_phrase(why)) } }
             }
         }
     }
+}
+
+/// Renders where a document goes: a path as it is, anything else in the user's language.
+fn render_destination(view: &View, usage: &Use) -> Markup {
+    html! { @if usage.at.starts_with('/') { code { (usage.at) } } @else { (view.render_phrase(&usage.at)) } }
 }

@@ -29,7 +29,7 @@ pub(super) async fn render_approval_notice(view: &View, path: &str) -> Markup {
         div.notice.warned {
             i.g.conflict aria-hidden="true" {}
             div {
-                p { (labels.withheld) " " span lang="en" { (pending.secrets.join(", ")) } }
+                p { (labels.withheld) " " span { (pending.secrets.join(", ")) } }
                 dl.kv {
                     @for (field, value) in &pending.destination {
                         dt { code { (field) } }

@@ -17,8 +17,17 @@ pub(super) struct Asset {
 }
 
 /// The stylesheet.
-pub(super) static STYLE: LazyLock<Asset> =
-    LazyLock::new(|| Asset::new("peerage.css", "text/css", include_str!("assets/peerage.css")));
+pub(super) static STYLE: LazyLock<Asset> = LazyLock::new(|| {
+    Asset::new(
+        "peerage.css",
+        "text/css",
+        concat!(
+            include_str!("assets/peerage.css"),
+            include_str!("assets/sections.css"),
+            include_str!("assets/forms.css")
+        ),
+    )
+});
 
 /// The script.
 pub(super) static SCRIPT: LazyLock<Asset> = LazyLock::new(|| {

@@ -12,7 +12,7 @@ use peerage_server::api::{ApiResult, Lazy};
 use serde::Deserialize;
 
 use super::node::render_member_header;
-use super::page::{render_error_notice, render_panel, to_sentence, with_error_status};
+use super::page::{render_panel, with_error_status};
 use super::settings::document_url;
 use super::value::format_inline;
 use super::view::View;
@@ -121,7 +121,7 @@ async fn render_audit_page(
     let content = html! {
         (render_member_header(view, member, &Markup::default()))
         div.stack {
-            @if let Some(error) = error { (render_error_notice(error)) }
+            @if let Some(error) = error { (view.render_error(error)) }
             div.grid {
                 section.panel.w7 {
                     header { h2 { (title) } (render_time_range_links(view, &member.id)) }
@@ -133,10 +133,10 @@ async fn render_audit_page(
                         Err(error) if error.code == ErrorCode::Forbidden => (render_panel(labels.take_back, &html! {
                             div.why {
                                 p { (view.messages().shell.may_not) }
-                                p lang="en" { (to_sentence(&error.message)) }
+                                p { (view.render_message(&error.message)) }
                             }
                         })),
-                        Err(error) => (render_panel(labels.take_back, &render_error_notice(error))),
+                        Err(error) => (render_panel(labels.take_back, &view.render_error(error))),
                         Ok(would) if is_empty_revert(would) => (render_panel(labels.take_back, &html! { p.soft { (labels.nothing) } })),
                         Ok(would) => form.panel method="post" action={ "/nodes/" (member.id) "/audit" } {
                             header { h2 { (labels.take_back) } }
@@ -191,7 +191,7 @@ fn render_audit_entry(view: &View, entry: &AuditEntry) -> Markup {
                 }
                 @if entry.current { " " span.tag { (labels.shows_now) } }
             } @else {
-                span lang="en" { (entry.message) }
+                span { (view.render_phrase(&entry.message)) }
                 @if let Some(command) = &entry.command { br; code { (command) } }
             }
             br;

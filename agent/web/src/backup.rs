@@ -16,7 +16,7 @@ pub(super) const PATH: &str = "/backup";
 pub(super) fn render_backup_panel(view: &View) -> Markup {
     let labels = &view.messages().settings;
     html! {
-        form.panel method="post" action=(PATH) {
+        form.panel #backup method="post" action=(PATH) {
             header { h2 { (labels.backup) } }
             @match view.render_denied_notice(MakeBackup::default().right()) {
                 Some(why) => { div.body { (why) } }

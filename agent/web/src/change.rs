@@ -6,17 +6,19 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::commit_confirm::{ConfirmTrial, UnconfirmedChange};
 use peerage_api::settings::{
-    Fields, GetDocument, GetHistory, HistoryEntry, RemoveDocument, Revert, StampedDocument,
-    WriteOutcome,
+    Fields, GetDocument, GetHistory, HistoryEntry, RemoveDocument, Revert, SetFields,
+    StampedDocument, WriteOutcome,
 };
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::settings::{Section, TYPE};
 use peerage_server::api::{ApiResult, Lazy};
+use peerage_types::sealing::is_sealed;
 use serde::Deserialize;
 
+use super::form::{describe_value, field_label};
+use super::menu::Page;
 use super::settings::{document_url, render_document_breadcrumbs};
-use super::value::format_value;
 use super::view::View;
 
 /// Duration of a trial started from the web UI, in seconds.
@@ -25,16 +27,6 @@ pub(super) const TRY_SECONDS: u64 = 60;
 /// A document's page starts polling when a trial change has at most this many seconds left, so that
 /// it shows the rollback.
 const POLL_WINDOW_SECONDS: u64 = 90;
-
-/// The query parameters after a write.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct AfterWriteQuery {
-    /// The stamp (unique change ID) of the write that was just made.
-    saved: Option<String>,
-    /// Set if the write was an undo.
-    undone: Option<String>,
-}
 
 /// Fetches a document. Returns `None` if it does not exist.
 pub(super) async fn fetch_document(view: &View, path: &str) -> ApiResult<Option<StampedDocument>> {
@@ -48,16 +40,25 @@ pub(super) async fn fetch_document(view: &View, path: &str) -> ApiResult<Option<
     }
 }
 
-/// Redirects to the document's page, with the confirmation of the write.
-pub(super) fn redirect_after_write(path: &str, written: &WriteOutcome) -> Response {
-    let page = document_url(path);
+/// Returns the URL of the list with the document at `path`, or else that of its own page.
+pub(super) fn home_url(view: &View, path: &str) -> String {
+    let list = Page::listing(path).filter(|page| view.can_open(*page));
+    list.map_or_else(|| document_url(path), |page| page.path().to_owned())
+}
+
+/// Redirects to the document's list or page, with the confirmation of the write.
+pub(super) fn redirect_after_write(view: &View, path: &str, written: &WriteOutcome) -> Response {
     // Show no confirmation if the write changed nothing, because the returned stamp then identifies
     // an older change.
-    let url = match written.changed {
-        true => format!("{page}?saved={}", url_encoded(&written.stamp, false)),
-        false => page,
-    };
-    Redirect::to(&url).into_response()
+    match written.changed {
+        true => Redirect::to(&receipt_url(view, path, written)).into_response(),
+        false => Redirect::to(&home_url(view, path)).into_response(),
+    }
+}
+
+fn receipt_url(view: &View, path: &str, written: &WriteOutcome) -> String {
+    let (stamp, open) = (url_encoded(&written.stamp, false), url_encoded(path, false));
+    format!("{}?saved={stamp}&open={open}", home_url(view, path))
 }
 
 /// How to undo a change.
@@ -102,15 +103,15 @@ async fn find_own_change(
 }
 
 /// Renders the confirmation of the user's write, with its replication status.
-pub(super) async fn render_write_confirmation(
-    view: &View,
-    path: &str,
-    written: &AfterWriteQuery,
-) -> Option<Markup> {
-    let stamp = written.saved.as_ref()?;
+pub(super) async fn render_write_confirmation(view: &View, path: &str) -> Option<Markup> {
+    let stamp = &view.query_value("saved")?;
     let (change, undo) = find_own_change(view, path, stamp).await?;
     let labels = &view.messages().settings;
-    let title = match (&written.undone, change.removed) {
+    // The panel of the trial says more.
+    if change.tried_until.is_some() && Page::listing(path).is_some() {
+        return None;
+    }
+    let title = match (view.query_value("undone"), change.removed) {
         (Some(_), _) => (labels.undone)(path),
         (None, true) => (labels.is_removed)(path),
         (None, false) if change.tried_until.is_some() => (labels.is_tried)(path),
@@ -166,6 +167,7 @@ pub(super) struct StampForm {
 #[serde(default)]
 pub(super) struct KeepTrialForm {
     etag: String,
+    roll_back: bool,
 }
 
 /// Undoes a change if it is still the latest.
@@ -190,60 +192,99 @@ pub(super) async fn undo_change(
     };
     match undone {
         Ok(written) => {
-            let stamp = url_encoded(&written.stamp, false);
-            let url = format!("{}?saved={stamp}&undone=true", document_url(&path));
-            Redirect::to(&url).into_response()
+            Redirect::to(&format!("{}&undone=true", receipt_url(&view, &path, &written)))
+                .into_response()
         }
         Err(error) => view.render_error_page(&error),
     }
 }
 
-/// Confirms a document's trial, which makes it permanent.
+/// Makes a document's trial permanent, or ends it early.
 pub(super) async fn confirm_trial(
     view: View,
     Path(path): Path<String>,
-    Form(KeepTrialForm { etag }): Form<KeepTrialForm>,
+    Form(KeepTrialForm { etag, roll_back }): Form<KeepTrialForm>,
 ) -> Response {
-    let request =
-        ConfirmTrial { path: path.clone(), if_match: Some(etag), ..ConfirmTrial::default() };
-    match view.call(request).await {
-        Ok(written) => redirect_after_write(&path, &written),
+    let written = match roll_back {
+        true => roll_back_trial(&view, &path, etag).await,
+        false => {
+            view.call(ConfirmTrial {
+                path: path.clone(),
+                if_match: Some(etag),
+                ..ConfirmTrial::default()
+            })
+            .await
+        }
+    };
+    match written {
+        Ok(written) => redirect_after_write(&view, &path, &written),
         Err(error) => view.render_error_page(&error),
     }
 }
 
-/// Renders a document's active trials: their deadlines, and the values that will be restored.
-pub(super) fn render_trial_notice(view: &View, document: Option<&StampedDocument>) -> Markup {
-    let labels = &view.messages().settings;
-    let Some(document) = document.filter(|document| !document.tried.is_empty()) else {
+/// Renders a document's unconfirmed changes, with the time that is left.
+pub(super) fn render_trial_notice(view: &View, document: &StampedDocument) -> Markup {
+    let (labels, path) = (&view.messages().settings, &document.path);
+    let seconds_left = |tried: &UnconfirmedChange| view.seconds_until(&tried.until);
+    let Some(left) = document.tried.iter().filter_map(seconds_left).min() else {
         return Markup::default();
     };
-    let left = |tried: &UnconfirmedChange| view.seconds_until(&tried.until);
-    let ends_soon = document.tried.iter().filter_map(left).any(|left| left <= POLL_WINDOW_SECONDS);
+    let type_name = document.fields.get(TYPE).and_then(|name| name.as_str());
+    // The previous value of a secret is not known here. It returns when the trial ends.
+    let can_roll_back = document.tried.iter().all(|tried| !tried.before.values().any(is_sealed));
     html! {
         // The page polls, so that it shows the restored values when the trial expires.
-        div.notice.warned data-again[ends_soon] {
-            i.g.pending aria-hidden="true" {}
-            div {
-                @for tried in &document.tried {
-                    p { ((labels.tried_until)(&tried.fields.join(", "), &tried.until)) }
-                    dl.diff {
-                        @for field in &tried.fields {
-                            dt { (field) }
-                            dd {
-                                @if let Some(now) = document.fields.get(field) { del { (format_value(now)) } }
-                                @if let Some(before) = tried.before.get(field) { ins { (format_value(before)) } }
-                            }
-                        }
+        form.panel.pending data-key={ "trial-" (path) } data-again[left <= POLL_WINDOW_SECONDS] method="post" action={ "/confirm/" (url_encoded(path, true)) } {
+            header {
+                h2 {
+                    i.g.due aria-hidden="true" {} " " ((labels.reverts_in)(path))
+                    span role="timer" data-left=(left) { (view.format_duration(left)) } (labels.unless_confirmed)
+                }
+                @if view.can_modify_setting(path) {
+                    div.acts {
+                        input type="hidden" name="etag" value=(document.etag);
+                        button.btn.primary { (labels.keep) }
+                        @if can_roll_back { button.btn name="roll_back" value="true" { (labels.roll_back) } }
                     }
                 }
-                form method="post" action={ "/confirm/" (url_encoded(&document.path, true)) } {
-                    input type="hidden" name="etag" value=(document.etag);
-                    button.btn.primary { (labels.keep) }
+            }
+            dl.body.diff.labelled {
+                @for (tried, field) in document.tried.iter().flat_map(|tried| tried.fields.iter().map(move |field| (tried, field))) {
+                    @let describe = |value| describe_value(view, Section::of(path), field, value);
+                    dt { (field_label(view, Section::of(path), type_name, field)) }
+                    dd {
+                        @if let Some(before) = tried.before.get(field) { del { (describe(before)) } }
+                        @if let Some(now) = document.fields.get(field) { ins { (describe(now)) } }
+                    }
                 }
             }
         }
     }
+}
+
+/// Writes back the values that a document had before its unconfirmed changes.
+async fn roll_back_trial(view: &View, path: &str, etag: String) -> ApiResult<WriteOutcome> {
+    let trials =
+        fetch_document(view, path).await?.map(|document| document.tried).unwrap_or_default();
+    if trials.is_empty() {
+        return Err(ApiError::new(
+            ErrorCode::Changed,
+            "this change was already confirmed or reverted",
+        ));
+    }
+    let (mut set, mut unset) = (Fields::new(), Vec::new());
+    for tried in trials {
+        unset.extend(tried.fields.into_iter().filter(|field| !tried.before.contains_key(field)));
+        set.extend(tried.before);
+    }
+    view.call(SetFields {
+        path: path.to_owned(),
+        set,
+        unset,
+        if_match: Some(etag),
+        ..SetFields::default()
+    })
+    .await
 }
 
 /// Reverts a document to its state after an earlier change.
@@ -253,7 +294,7 @@ pub(super) async fn handle_revert_form(
     Form(StampForm { stamp }): Form<StampForm>,
 ) -> Response {
     match revert_document(&view, &path, stamp, None).await {
-        Ok(written) => redirect_after_write(&path, &written),
+        Ok(written) => redirect_after_write(&view, &path, &written),
         Err(error) => view.render_error_page(&error),
     }
 }
@@ -281,7 +322,7 @@ async fn remove_document(
 pub(super) async fn confirm_or_remove_document(view: View, Path(path): Path<String>) -> Response {
     if view.is_form_response {
         return match remove_document(&view, &path, None).await {
-            Ok(written) => redirect_after_write(&path, &written),
+            Ok(written) => redirect_after_write(&view, &path, &written),
             Err(error) => view.render_error_page(&error),
         };
     }
@@ -292,10 +333,17 @@ pub(super) async fn confirm_or_remove_document(view: View, Path(path): Path<Stri
         header.head { h1 { (title) } }
         div.stack.page-narrow {
             form.panel method="post" action={ "/remove-document/" (url_encoded(&path, true)) } {
-                div.body { p { (labels.remove_means) } }
+                div.body {
+                    p { (labels.remove_means) }
+                    @match Page::listing(&path) {
+                        Some(Page::Storage) => p { (labels.remove_storage_means) },
+                        Some(Page::Network) => p { (labels.remove_network_means) },
+                        _ => {}
+                    }
+                }
                 div.foot {
                     button.btn.danger.primary { (title) }
-                    a.btn href=(document_url(&path)) { (view.messages().shell.cancel) }
+                    a.btn href=(home_url(&view, &path)) autofocus { (view.messages().shell.cancel) }
                 }
             }
         }

@@ -9,8 +9,8 @@ use peerage_model::access::{Area, Resource, Verb};
 use peerage_server::api::{ApiResult, Lazy};
 use serde::Deserialize;
 
-use super::datacenter::Tab;
-use super::page::{render_error_notice, with_error_status};
+use super::menu::Page;
+use super::page::with_error_status;
 use super::settings::document_url;
 use super::value::{format_inline, format_value, truncate};
 use super::view::View;
@@ -44,7 +44,7 @@ pub(super) async fn resolve_conflict(view: View, Form(choice): Form<ConflictForm
         Err(error) => Err(error),
     };
     match settled {
-        Ok(()) => Redirect::to(Tab::Conflicts.path()).into_response(),
+        Ok(()) => Redirect::to(Page::Conflicts.path()).into_response(),
         Err(error) => render_conflicts_page(&view, Some(&error), &choice).await,
     }
 }
@@ -84,7 +84,7 @@ async fn render_conflicts_page(
     let conflicts: Vec<Conflict> = conflicts.take(SHOWN_MAX).collect();
     let labels = &view.messages().settings;
     let content = html! {
-        @if let Some(error) = error { (render_error_notice(error)) }
+        @if let Some(error) = error { (view.render_error(error)) }
         @if conflicts.is_empty() {
             section.panel.nil { h2 { (labels.no_conflicts) } p { (labels.no_conflicts_how) } }
         } @else {
@@ -94,7 +94,7 @@ async fn render_conflicts_page(
     };
     with_error_status(
         error,
-        view.render_tab_page(Tab::Conflicts, &Markup::default(), &content).await,
+        view.render_section_page(Page::Conflicts, &Markup::default(), &Markup::default(), &content),
     )
 }
 
@@ -106,7 +106,7 @@ fn render_conflict_panel(view: &View, conflict: &Conflict, choice: &ConflictForm
     let id = format!("{path} {field}");
     let typed = (choice.path == *path && choice.field == *field).then_some(&choice.value);
     html! {
-        form.panel method="post" action=(Tab::Conflicts.path()) data-key=(id) {
+        form.panel method="post" action=(Page::Conflicts.path()) data-key=(id) {
             header { h2 { span.s.conflict { a href=(document_url(path)) { (path) } " · " (field) } } }
             div.body {
                 input type="hidden" name="path" value=(path);

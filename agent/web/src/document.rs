@@ -1,12 +1,11 @@
-//! The page of one document: its fields as a form, a preview of changes, and the confirmation of
-//! the last write.
+//! The page of a document without a schema: its raw fields as a form, and a preview of changes.
 //!
 //! Only fields that were changed in the form are written, so a concurrent edit of another field is
 //! preserved.
 
 use std::collections::BTreeMap;
 
-use axum::extract::{Form, Path, Query};
+use axum::extract::{Form, Path};
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::settings::{Fields, SetFields, StampedDocument};
@@ -19,14 +18,15 @@ use peerage_server::api::ApiResult;
 use peerage_types::sealing::is_sealed;
 
 use super::change::{
-    AfterWriteQuery, TRY_SECONDS, fetch_document, redirect_after_write, render_trial_notice,
+    TRY_SECONDS, fetch_document, redirect_after_write, render_trial_notice,
     render_write_confirmation,
 };
-use super::datacenter::Tab;
-use super::page::{render_error_notice, render_panel, with_error_status};
-use super::section::{self, FormSchema, format_field, parse_form_value};
+use super::form::describe_field;
+use super::menu::Page;
+use super::page::{render_panel, with_error_status};
+use super::section::{self, format_field, parse_form_value};
 use super::settings::{document_url, render_document_breadcrumbs};
-use super::value::{HIDDEN, truncate};
+use super::value::{HIDDEN, format_value, truncate};
 use super::view::View;
 
 /// Number of blank rows for new fields.
@@ -41,22 +41,18 @@ const LONG_CHARS: usize = 60;
 const ROWS_MAX: usize = 500;
 const VALUES_BYTES_MAX: usize = 256 * 1024;
 
-pub(super) async fn show_document(
-    view: View,
-    Path(path): Path<String>,
-    Query(written): Query<AfterWriteQuery>,
+/// Renders a document as it is stored.
+pub(super) async fn render_stored_document(
+    view: &View,
+    path: &str,
+    document: Option<&StampedDocument>,
 ) -> Response {
-    let document = match fetch_document(&view, &path).await {
-        Ok(document) => document,
-        Err(error) => return view.render_error_page(&error),
-    };
-    let rows = document.iter().flat_map(|document| &document.fields);
-    let row = |(field, value): (&String, _)| {
-        Row::from_stored_value(field, &format_field(&path, field, value))
-    };
-    let rows: Vec<Row> = rows.map(row).collect();
-    let receipt = render_write_confirmation(&view, &path, &written).await.unwrap_or_default();
-    render_document_page(&view, &path, document.as_ref(), &rows, None, &receipt).await
+    let fields = document.iter().flat_map(|document| &document.fields);
+    let rows =
+        Vec::from_iter(fields.map(|(field, value)| {
+            Row::from_stored_value(field, &format_field(path, field, value))
+        }));
+    render_document_page(view, path, document, &rows, None, &Markup::default()).await
 }
 
 /// One row of the form.
@@ -101,17 +97,6 @@ pub(super) fn parse_rows(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<S
     }
     rows.retain(|row| !row.is_blank());
     (rows, others)
-}
-
-/// Returns a row for each field of the schema, in form order, followed by the remaining rows.
-pub(super) fn rows_with_schema(rows: &[Row], schema: &FormSchema) -> Vec<Row> {
-    let of = |name: &str| rows.iter().find(|row| row.field == name).cloned();
-    let named: Vec<Row> = schema
-        .field_names()
-        .map(|name| of(name).unwrap_or(Row::from_stored_value(name, "")))
-        .collect();
-    let others = rows.iter().filter(|row| !named.iter().any(|named| named.field == row.field));
-    named.iter().chain(others).cloned().collect()
 }
 
 /// Returns the fields that the changed rows set and unset.
@@ -188,7 +173,7 @@ pub(super) async fn preview_or_save_document(
     let request =
         SetFields { path: path.clone(), set, unset, if_match, try_for, ..SetFields::default() };
     match view.call(request).await {
-        Ok(written) => redirect_after_write(&path, &written),
+        Ok(written) => redirect_after_write(&view, &path, &written),
         // A concurrent write changed the document. Show the preview again, based on the new values.
         Err(error) if error.code == ErrorCode::Changed => {
             let document = fetch_document(&view, &path).await.ok().flatten();
@@ -206,15 +191,12 @@ async fn render_document_page(
     document: Option<&StampedDocument>,
     rows: &[Row],
     error: Option<&ApiError>,
-    receipt: &Markup,
+    notice: &Markup,
 ) -> Response {
     let labels = &view.messages().settings;
     let may_not =
         view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Setting(path)));
     let contested = view.conflicting_fields(path).await;
-    let can_reveal = document.is_some_and(|document| document.fields.values().any(is_sealed))
-        && view.denial_reason(Verb::audit(Area::Secrets).on(Resource::Setting(path))).is_none();
-    let withheld = super::approval::render_approval_notice(view, path).await;
     let facts = html! {
         @match document {
             Some(document) => {
@@ -230,38 +212,16 @@ async fn render_document_page(
         (render_document_breadcrumbs(view, path))
         header.head {
             div { h1 { (path) } ul.facts { (facts) } }
-            div.acts {
-                @if document.is_some() {
-                    a.btn href={ "/apply-status/" (url_encoded(path, true)) } { (labels.effects) }
-                }
-                @if can_reveal {
-                    form method="post" action={ "/reveal/" (url_encoded(path, true)) } { button.btn { (labels.reveal) } }
-                }
-                a.btn href={ "/history/" (url_encoded(path, true)) } { (labels.history) }
-                @if document.is_some() && may_not.is_none() {
-                    a.btn.danger href={ "/remove-document/" (url_encoded(path, true)) } { (labels.remove) }
-                }
-            }
+            div.acts { (render_document_buttons(view, path, document)) }
         }
         div.stack {
-            (receipt)
-            @if let Some(error) = error { (render_error_notice(error)) }
-            (section::render_violations_notice(view, document))
-            (withheld)
-            (render_trial_notice(view, document))
-            @if !contested.is_empty() {
-                div.notice.warned {
-                    i.g.conflict aria-hidden="true" {}
-                    div {
-                        p { ((labels.contested)(&contested.join(", "))) }
-                        p { a href=(Tab::Conflicts.path()) { (view.messages().shell.conflicts) } }
-                    }
-                }
-            }
+            (notice)
+            @if let Some(error) = error { (view.render_error(error)) }
+            (render_document_notices(view, path, document, &contested).await)
             @match may_not {
-                Some(why) => (render_read_only_fields(view, rows, &why)),
-                None if is_too_large(rows) => {
-                    (render_read_only_fields(view, rows, &html! { p.soft { (labels.too_large) } }))
+                Some(why) => (render_read_only_fields(view, path, document, &why)),
+                None if document.is_some_and(|it| is_too_large(&it.fields)) => {
+                    (render_read_only_fields(view, path, document, &html! { p.soft { (labels.too_large) } }))
                 }
                 None => (render_document_form(view, path, document, rows, &contested)),
             }
@@ -270,22 +230,73 @@ async fn render_document_page(
     with_error_status(error, view.page_with_sidebar(path, "settings", None, &content))
 }
 
+/// Renders the buttons beside the heading of a document.
+pub(super) fn render_document_buttons(
+    view: &View,
+    path: &str,
+    document: Option<&StampedDocument>,
+) -> Markup {
+    let (labels, encoded) = (&view.messages().settings, url_encoded(path, true));
+    let can_reveal = document.is_some_and(|document| document.fields.values().any(is_sealed))
+        && view.denial_reason(Verb::audit(Area::Secrets).on(Resource::Setting(path))).is_none();
+    html! {
+        @if document.is_some() { a.btn href={ "/apply-status/" (encoded) } { (labels.effects) } }
+        @if can_reveal { form method="post" action={ "/reveal/" (encoded) } { button.btn { (labels.reveal) } } }
+        a.btn href={ "/history/" (encoded) } { (labels.history) }
+        @if document.is_some() && view.can_modify_setting(path) {
+            a.btn.danger href={ "/remove-document/" (encoded) } { (labels.remove) }
+        }
+    }
+}
+
+/// Renders the confirmation of the last write, and what keeps a document from taking effect.
+pub(super) async fn render_document_notices(
+    view: &View,
+    path: &str,
+    document: Option<&StampedDocument>,
+    contested: &[String],
+) -> Markup {
+    html! {
+        (render_write_confirmation(view, path).await.unwrap_or_default())
+        (section::render_violations_notice(view, document))
+        (super::approval::render_approval_notice(view, path).await)
+        @if let Some(document) = document { (render_trial_notice(view, document)) }
+        @if !contested.is_empty() {
+            div.notice.warned {
+                i.g.conflict aria-hidden="true" {}
+                div {
+                    p { ((view.messages().settings.contested)(&contested.join(", "))) }
+                    p { a href=(Page::Conflicts.path()) { (view.messages().shell.conflicts) } }
+                }
+            }
+        }
+    }
+}
+
 /// Returns whether a document is too large for a form.
-fn is_too_large(rows: &[Row]) -> bool {
-    let known = || rows.iter().filter_map(|row| row.original.as_ref());
-    known().count() > ROWS_MAX || known().map(String::len).sum::<usize>() > VALUES_BYTES_MAX
+pub(super) fn is_too_large(fields: &Fields) -> bool {
+    fields.len() > ROWS_MAX
+        || fields.values().map(|it| format_value(it).len()).sum::<usize>() > VALUES_BYTES_MAX
 }
 
 /// Renders the fields read-only, with the reason.
-fn render_read_only_fields(view: &View, rows: &[Row], why: &Markup) -> Markup {
-    let labels = &view.messages().settings;
-    render_panel(
-        labels.fields,
-        &html! {
-            dl.kv { @for row in rows { dt { code { (row.field) } } dd { code.break data-mark { (row.value) } } } }
-            (why)
-        },
-    )
+fn render_read_only_fields(
+    view: &View,
+    path: &str,
+    document: Option<&StampedDocument>,
+    why: &Markup,
+) -> Markup {
+    let type_name = document.and_then(|it| it.fields.get(TYPE)?.as_str());
+    let body = html! {
+        dl.kv {
+            @for (name, value) in document.iter().flat_map(|it| &it.fields) {
+                @let (label, value) = describe_field(view, path, type_name, name, value);
+                dt { (label) } dd.lines data-mark { (value) }
+            }
+        }
+        (why)
+    };
+    render_panel(view.messages().settings.fields, &body)
 }
 
 fn render_document_form(
@@ -303,23 +314,17 @@ fn render_document_form(
             false => is_secret(path, field).then_some(labels.secret_new),
         }
     };
-    let type_of = rows.iter().find(|row| row.field == TYPE).map(|row| row.value.as_str());
-    let schema = FormSchema::for_document(path, type_of);
-    let rows = match &schema {
-        Some(schema) => rows_with_schema(rows, schema),
-        None => rows.to_vec(),
-    };
     let further = rows.iter().filter(|row| row.original.is_none());
     let blank = Row::default();
-    let blanks = if schema.is_some() { 0 } else { BLANK_ROWS };
-    let further = further.chain(std::iter::repeat_n(&blank, blanks));
+
+    let further = further.chain(std::iter::repeat_n(&blank, BLANK_ROWS));
     html! {
         form.panel method="post" action=(document_url(path)) {
             header { h2 { (labels.fields) } }
             div.body.fields {
-                @for row in &rows {
+                @for row in rows {
                     @if let Some(was) = &row.original {
-                        (render_field_input(view, row, was, contested.contains(&row.field), schema.as_ref(), secret(&row.field)))
+                        (render_field_input(view, row, was, contested.contains(&row.field), secret(&row.field)))
                     }
                 }
                 @for (index, row) in further.enumerate() {
@@ -330,45 +335,28 @@ fn render_document_form(
                             placeholder=(labels.value) spellcheck="false" autocomplete="off";
                     }
                 }
-                @match &schema {
-                    None => { p.help { (labels.value_help) } }
-                    Some(schema) if schema.lacks_type => { p.help { (labels.choose_type) } }
-                    Some(_) => {}
-                }
+                p.help { (labels.value_help) }
             }
-            div.foot {
-                @let lacks_type = schema.is_some_and(|schema| schema.lacks_type);
-                @if lacks_type { button.btn.primary name="again" value="true" { (labels.next) } }
-                // Offer the preview for an existing document even if its `type` field is missing,
-                // as it can be in old documents.
-                @if !lacks_type || document.is_some() { button.btn.primary { (labels.preview) } }
-            }
+            div.foot { button.btn.primary { (labels.preview) } }
         }
     }
 }
 
-/// Renders the input for an existing or schema-defined field. Live page updates do not overwrite it
+/// Renders the input for an existing field. Live page updates do not overwrite it
 /// while the user types.
-pub(super) fn render_field_input(
+fn render_field_input(
     view: &View,
     row: &Row,
     was: &str,
     is_contested: bool,
-    schema: Option<&FormSchema>,
     secret: Option<&str>,
 ) -> Markup {
     let labels = &view.messages().settings;
     let id = format!("field-{}", row.field);
-    let choices =
-        schema.and_then(|schema| schema.render_choice_input(view, &id, &row.field, &row.value));
-    let has_lines = schema.is_some_and(|schema| schema.is_multiline(&row.field));
-    let example =
-        schema.map(|schema| schema.example_value(&row.field)).filter(|example| !example.is_empty());
     html! {
         div.field data-key=(id) data-whole {
             label for=(id) {
                 code { (row.field) }
-                @if schema.is_some_and(|schema| schema.is_field_required(&row.field)) { " " span.soft { (labels.required) } }
                 @if is_contested { " " span.s.conflict { (labels.in_conflict) } }
             }
             input type="hidden" name="field" value=(row.field);
@@ -377,16 +365,13 @@ pub(super) fn render_field_input(
                 // Browsers drop the first newline in a textarea.
                 textarea.hidden-text id=(id) name="value" rows="2" placeholder=(secret) spellcheck="false"
                     autocomplete="off" { "\n" (row.value) }
-            } @else if let Some(choices) = choices {
-                (choices)
-            } @else if has_lines || row.value.contains('\n') || row.value.chars().count() > LONG_CHARS {
+            } @else if  row.value.contains('\n') || row.value.chars().count() > LONG_CHARS {
                 // Browsers drop the first newline in a textarea.
                 textarea id=(id) name="value" rows="4" spellcheck="false" { "\n" (row.value) }
             } @else {
-                input.mono id=(id) name="value" value=(row.value) placeholder=[example]
+                input.mono id=(id) name="value" value=(row.value)
                     spellcheck="false" autocomplete="off";
             }
-            @if let Some(schema) = schema { (schema.render_field_help(view, &row.field)) }
             p.meanwhile role="status" { span.s.warn { (labels.meanwhile) } }
         }
     }
@@ -420,7 +405,7 @@ async fn render_write_preview(
         (render_document_breadcrumbs(view, path))
         header.head { h1 { (path) } }
         div.stack {
-            @if let Some(error) = error { (render_error_notice(error)) }
+            @if let Some(error) = error { (view.render_error(error)) }
             form.panel method="post" action=(document_url(path)) {
                 header { h2 { (labels.would_change) } }
                 div.body {

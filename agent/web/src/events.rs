@@ -1,7 +1,5 @@
 //! The events page, which lists the events that this node observed.
 
-use std::collections::BTreeMap;
-
 use axum::extract::Query;
 use axum::response::Response;
 use maud::{Markup, html};
@@ -10,9 +8,8 @@ use peerage_api::text::url_encoded;
 use peerage_server::api::FeedEvent;
 use serde::Deserialize;
 
-use super::datacenter::Tab;
 use super::filter::Filter;
-use super::summary::render_event_row;
+use super::menu::Page;
 use super::view::View;
 
 /// The keys that the filter supports.
@@ -58,7 +55,7 @@ pub(super) async fn show_events(view: View, Query(query): Query<EventListQuery>)
     let fits = |event: &FeedEvent| {
         is_in_group(&query.of, event)
             && filter.matches(
-                || format!("{} {}", event.kind, event.message),
+                || format!("{} {} {}", event.kind, event.message, view.translate(&event.message)),
                 |key| match key {
                     "kind" => event.kind.to_owned(),
                     _ => event.node.clone().unwrap_or_default(),
@@ -92,13 +89,13 @@ pub(super) async fn show_events(view: View, Query(query): Query<EventListQuery>)
                 // While the user is reading, the script does not insert new events but shows this
                 // button, which reveals them.
                 button.more-new type="button" hidden data-new=(labels.new) {}
-                div lang="en" { (render_events_by_day(&events)) }
+                ol.ev data-calm { @for event in &events { (render_event_row(&view, event)) } }
             }
             div.foot {
                 span.why { (labels.since) }
                 @if events.len() == most {
                     a.push href={
-                        (Tab::Events.path()) "?q=" (url_encoded(&query.q, false))
+                        (Page::Events.path()) "?q=" (url_encoded(&query.q, false))
                         "&of=" (url_encoded(&query.of, false)) "&most=" (most + PAGE_SIZE)
                     } { (labels.older) }
                 }
@@ -106,7 +103,7 @@ pub(super) async fn show_events(view: View, Query(query): Query<EventListQuery>)
         }
     };
     let facts = html! { li { ((labels.fact)(&view.agent.names().0)) } };
-    view.render_tab_page(Tab::Events, &facts, &content).await
+    view.render_section_page(Page::Events, &facts, &Markup::default(), &content)
 }
 
 fn is_in_group(group: &str, event: &FeedEvent) -> bool {
@@ -131,25 +128,56 @@ fn render_event_group_links(view: &View, query: &EventListQuery) -> Markup {
     html! {
         nav.sub.flat aria-label=(labels.filter_label) {
             @for (group, name) in groups {
-                a href={ (Tab::Events.path()) "?of=" (group) "&q=" (url_encoded(&query.q, false)) }
+                a href={ (Page::Events.path()) "?of=" (group) "&q=" (url_encoded(&query.q, false)) }
                     aria-current=[(query.of == group).then_some("page")] { (name) }
             }
         }
     }
 }
 
-/// Renders events grouped by day, newest first.
-fn render_events_by_day(events: &[Event]) -> Markup {
-    let mut days: BTreeMap<&str, Vec<&Event>> = BTreeMap::new();
-    for event in events {
-        days.entry(event.at.get(..10).unwrap_or_default()).or_default().push(event);
-    }
+/// Renders an event as one line.
+pub(super) fn render_event_row(view: &View, event: &Event) -> Markup {
+    // The ID still leads to a node after a rename.
+    let id =
+        event.data["id"].as_str().filter(|id| view.members().iter().any(|member| member.id == *id));
     html! {
-        @for (day, events) in days.iter().rev() {
-            section data-key=(day) {
-                p.day { (day) " UTC" }
-                ol.ev data-calm { @for event in events { (render_event_row(event)) } }
+        li data-key=(event.id) {
+            (view.render_time(&event.at))
+            i.g.(event_icon_class(event)) aria-hidden="true" {}
+            @match &event.node {
+                Some(node) => { a href={ "/nodes/" (url_encoded(id.unwrap_or(node), false)) } { (node) } }
+                None => { span {} }
+            }
+            p {
+                // Link to the history, which still exists if the document was removed.
+                @match event.data["path"].as_str() {
+                    Some(path) => a href={ "/history/" (url_encoded(path, true)) } { (view.render_phrase(&event.message)) },
+                    None => (view.render_phrase(&event.message)),
+                }
             }
         }
+    }
+}
+
+/// Returns the icon class for an event, by its kind.
+fn event_icon_class(event: &Event) -> &'static str {
+    match &*event.kind {
+        "alive" => "alive",
+        "suspect" => "suspect",
+        "down" | "stopped" => "down",
+        "left" => "left",
+        "removed" => "removed",
+        "settings" | "joined" | "created" | "accepted" | "renamed" | "backup" | "restored" => {
+            "pass"
+        }
+        "guest" | "guest-power"
+            if event.data["state"] == "crashed" || event.data["step"] == "failed" =>
+        {
+            "warn"
+        }
+        "access" | "signed-in" | "certificate" | "guest" | "guest-power" | "maintenance" => "info",
+        "sign-in-failed" => "refuses",
+        _ if event.data["notice"] == "ends" => "pass",
+        _ => "warn",
     }
 }

@@ -1,19 +1,28 @@
-//! The search page, which finds nodes, guests and documents.
+//! The search page, which finds pages, nodes, guests, users, groups, certificates and documents.
 
 use axum::extract::Query;
 use axum::response::Response;
 use maud::html;
+use peerage_api::access::{ListGroups, ListRoles, ListUsers};
+use peerage_api::certs::ListCerts;
 use peerage_api::guests::ListGuests;
 use peerage_api::settings::ListDocuments;
+use peerage_api::text::url_encoded;
+use peerage_guide::TOPICS;
+use peerage_model::settings::SECTIONS;
 use serde::Deserialize;
 use tokio::task::yield_now;
 
 use super::filter::Filter;
+use super::form::{Draft, describe_value, render_summary};
 use super::guests::render_guest_search_results;
-use super::identicon::render_node_link;
+use super::guide::localized;
+use super::i18n::{Language, MessageCatalog};
+use super::lists::add_url;
+use super::menu::{JOIN_INFORMATION, Page};
 use super::page::short_id;
 use super::settings::{document_url, matches_filter};
-use super::value::format_inline;
+use super::state::render_node_link;
 use super::view::View;
 
 /// Maximum number of documents, and of guests, in the results.
@@ -59,6 +68,7 @@ pub(super) async fn show_search_results(view: View, Query(query): Query<SearchQu
             yield_now().await;
         }
     }
+    let links = find_links(&view, &filter).await;
     let labels = &view.messages().events;
     let shell = &view.messages().shell;
     let title = match query.q.is_empty() {
@@ -75,7 +85,7 @@ pub(super) async fn show_search_results(view: View, Query(query): Query<SearchQu
             button.btn { (view.messages().nodes.apply) }
         }
         div.stack {
-            @if !query.q.is_empty() && nodes.is_empty() && guests.is_empty() && documents.is_empty() {
+            @if !query.q.is_empty() && nodes.is_empty() && guests.is_empty() && documents.is_empty() && links.iter().all(|(_, found)| found.is_empty()) {
                 section.panel.nil { h2 { (labels.nothing) } }
             }
             @if !nodes.is_empty() {
@@ -95,6 +105,12 @@ pub(super) async fn show_search_results(view: View, Query(query): Query<SearchQu
                     }
                 }
             }
+            @for (heading, found) in links.iter().filter(|(_, found)| !found.is_empty()) {
+                section.panel {
+                    header { h2 { (heading) } }
+                    table.cards { tbody { @for link in found { tr { td.lead-c { a href=(link.url) { b { (link.name) } } } td.soft.break { (link.note) } } } } }
+                }
+            }
             @if !guests.is_empty() { (render_guest_search_results(&view, &guests)) }
             @if !documents.is_empty() {
                 section.panel {
@@ -104,7 +120,7 @@ pub(super) async fn show_search_results(view: View, Query(query): Query<SearchQu
                             @for document in &documents {
                                 tr {
                                     td.lead-c { a href=(document_url(&document.path)) { b { (document.path) } } }
-                                    td.break { code { (format_inline(&document.fields, 200)) } }
+                                    td.break { (render_summary(&view, &document.path, &document.fields, &[])) }
                                 }
                             }
                         }
@@ -114,4 +130,124 @@ pub(super) async fn show_search_results(view: View, Query(query): Query<SearchQu
         }
     };
     view.page_with_sidebar(&title, "nodes", None, &content)
+}
+
+/// Selects a text from a catalog.
+type Label = fn(&MessageCatalog) -> &'static str;
+
+/// A result that is only a link.
+struct Link {
+    url: String,
+    name: String,
+    note: String,
+    /// Other text by which it is found.
+    keywords: String,
+}
+
+/// Finds the pages, users, groups, roles and certificates, each under its heading.
+async fn find_links(view: &View, filter: &Filter<'_>) -> Vec<(&'static str, Vec<Link>)> {
+    if filter.is_empty() {
+        return Vec::new();
+    }
+    let link = |list: &str, id: &str, name: String, note: Vec<Option<String>>| {
+        let note = Vec::from_iter(note.into_iter().flatten()).join(", ");
+        Link {
+            url: format!("/{list}/{}", url_encoded(id, false)),
+            name,
+            note,
+            keywords: String::new(),
+        }
+    };
+    let users = view
+        .visible_items(ListUsers {})
+        .await
+        .into_iter()
+        .map(|it| link("users", &it.id, it.name, vec![it.mail, it.comment]));
+    let groups = view
+        .visible_items(ListGroups {})
+        .await
+        .into_iter()
+        .map(|it| link("groups", &it.id, it.name, vec![it.comment]));
+    let roles = view
+        .visible_items(ListRoles {})
+        .await
+        .into_iter()
+        .map(|it| link("roles", &it.id, it.name, Vec::new()));
+    let certs = view.visible_items(ListCerts {}).await.into_iter().map(|it| {
+        let names = it.fields.get("names").map(|names| describe_value(view, None, "", names));
+        link("certs", &it.name, it.name.clone(), vec![names])
+    });
+    let labels = &view.messages().permissions;
+    let mut all = vec![
+        (view.messages().events.pages, page_links(view)),
+        (labels.users_panel, users.collect()),
+        (labels.groups, groups.collect()),
+        (labels.roles, roles.collect()),
+        (view.messages().certs.certs, certs.collect()),
+    ];
+    for (_, links) in &mut all {
+        links.retain(|it| {
+            filter.matches(|| format!("{} {} {}", it.name, it.note, it.keywords), |_| String::new())
+        });
+        links.truncate(SHOWN_MAX);
+    }
+    all
+}
+
+/// Returns the pages, the forms that add something, and the guide. English names always find them.
+fn page_links(view: &View) -> Vec<Link> {
+    let (labels, english) = (view.messages(), Language::English.messages());
+    let link = |url: &str, name: &str, note: &str, keywords: &str| Link {
+        url: url.to_owned(),
+        name: name.to_owned(),
+        note: note.to_owned(),
+        keywords: keywords.to_owned(),
+    };
+    let pages = Page::in_menu()
+        .chain([Page::Conflicts, Page::Reachability])
+        .filter(|page| view.can_open(*page));
+    let mut links = Vec::from_iter(pages.map(|page| {
+        link(page.path(), page.label(view.language), "", page.label(Language::English))
+    }));
+    let parts: [(Page, &str, Label); 9] = [
+        (Page::Cluster, JOIN_INFORMATION, |it| it.shell.invite),
+        (Page::Permissions, "/permissions#users", |it| it.permissions.users_panel),
+        (Page::Permissions, "/permissions#groups", |it| it.permissions.groups),
+        (Page::Permissions, "/permissions#roles", |it| it.permissions.roles),
+        (Page::Permissions, "/permissions#tokens", |it| it.permissions.tokens),
+        (Page::Certs, "/acme/accounts", |it| it.certs.accounts),
+        (Page::Certs, "/acme/plugins", |it| it.certs.plugins),
+        (Page::Certs, "/ca", |it| it.certs.ca),
+        (Page::Settings, "/settings#backup", |it| it.settings.backup),
+    ];
+    let parts = parts.into_iter().filter(|(page, ..)| view.can_open(*page));
+    links.extend(parts.map(|(page, url, name)| {
+        link(url, name(labels), page.label(view.language), name(english))
+    }));
+    for section in SECTIONS.iter().filter(|section| {
+        Page::listing(section.name).is_some() && view.can_modify_setting(section.name)
+    }) {
+        for type_name in section
+            .types
+            .iter()
+            .map(|one| Some(one.name))
+            .chain(section.types.is_empty().then_some(None))
+        {
+            let title = Draft::blank(section, type_name, &[]).title(view);
+            let help = type_name
+                .and_then(|name| section.of_type(name))
+                .map_or(section.help, |one| one.help);
+            links.push(link(
+                &add_url(section, type_name),
+                &title,
+                view.language.pick(help),
+                help.english,
+            ));
+        }
+    }
+    let topics = TOPICS.iter().map(|topic| (topic, localized(view, *topic)));
+    links.extend(topics.map(|(topic, shown)| {
+        link(&format!("/guide/{}", topic.name), shown.title(), labels.shell.guide, topic.title())
+    }));
+    links
 }

@@ -6,11 +6,13 @@ use maud::{Markup, html};
 use peerage_api::settings::{Fields, GetDocument, GetHistory, HistoryEntry};
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::settings::Section;
 use peerage_server::api::Lazy;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::page::{render_error_notice, render_panel};
+use super::form::{describe_value, field_label};
+use super::page::render_panel;
 use super::settings::{document_url, render_document_breadcrumbs};
 use super::value::format_value;
 use super::view::View;
@@ -64,7 +66,7 @@ pub(super) async fn show_history(
                 }
             }
             @if let Some(entry) = chosen {
-                div.w7.stack { (render_change_panel(&view, entry)) (render_revert_preview(&view, &path, entry).await) }
+                div.w7.stack { (render_change_panel(&view, &path, entry)) (render_revert_preview(&view, &path, entry).await) }
             }
         }
     };
@@ -83,8 +85,12 @@ fn render_history_entry(
     let is_written_since = |field: &&String| {
         newer.iter().any(|later| later.set.contains_key(*field) || later.unset.contains(field))
     };
-    let shows: Vec<&str> =
-        entry.set.keys().filter(|field| !is_written_since(field)).map(String::as_str).collect();
+    let shows: Vec<&str> = entry
+        .set
+        .keys()
+        .filter(|field| !is_written_since(field))
+        .map(|field| label(view, path, field))
+        .collect();
     let tag = match shows.len() {
         0 => None,
         _ if !entry.current => None,
@@ -93,7 +99,8 @@ fn render_history_entry(
     };
     let url =
         format!("/history/{}?at={}", url_encoded(path, true), url_encoded(&entry.stamp, false));
-    let fields: Vec<&str> = entry.set.keys().chain(&entry.unset).map(String::as_str).collect();
+    let fields: Vec<&str> =
+        entry.set.keys().chain(&entry.unset).map(|field| label(view, path, field)).collect();
     html! {
         li.cur[is_chosen] data-key=(entry.stamp) aria-current=[is_chosen.then_some("true")] {
             a href=(url) { @if entry.removed { (labels.removed) } @else { (fields.join(", ")) } }
@@ -104,7 +111,7 @@ fn render_history_entry(
     }
 }
 
-fn render_change_panel(view: &View, entry: &HistoryEntry) -> Markup {
+fn render_change_panel(view: &View, path: &str, entry: &HistoryEntry) -> Markup {
     let labels = &view.messages().settings;
     render_panel(
         labels.wrote,
@@ -114,8 +121,8 @@ fn render_change_panel(view: &View, entry: &HistoryEntry) -> Markup {
                 dt { (labels.who) } dd { (entry.actor) }
             }
             dl.diff {
-                @for (field, value) in &entry.set { dt { (field) } dd { ins { (format_value(value)) } } }
-                @for field in &entry.unset { dt { (field) } dd { del { (labels.unset) } } }
+                @for (field, value) in &entry.set { dt { (label(view, path, field)) } dd { ins { (describe(view, path, field, value)) } } }
+                @for field in &entry.unset { dt { (label(view, path, field)) } dd { del { (labels.unset) } } }
             }
             @if entry.removed { p { (labels.removed) } }
             @if !entry.left_out.is_empty() {
@@ -134,7 +141,7 @@ async fn render_revert_preview(view: &View, path: &str, entry: &HistoryEntry) ->
     };
     let restored = match read(Some(entry.stamp.clone())).await {
         Ok(restored) => restored,
-        Err(error) => return render_error_notice(&error),
+        Err(error) => return view.render_error(&error),
     };
     let current = read(None).await.unwrap_or_default();
     if current == restored {
@@ -144,7 +151,7 @@ async fn render_revert_preview(view: &View, path: &str, entry: &HistoryEntry) ->
         section.panel {
             header { h2 { (labels.as_then) } }
             div.body {
-                (render_field_diff(&current, &restored))
+                (render_field_diff(view, path, &current, &restored))
                 @match view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Setting(path))) {
                     Some(why) => (why),
                     None => p.small.soft { (labels.revert_means) },
@@ -161,7 +168,7 @@ async fn render_revert_preview(view: &View, path: &str, entry: &HistoryEntry) ->
 }
 
 /// Renders the fields that differ, with their current and their restored values.
-fn render_field_diff(current: &Fields, restored: &Fields) -> Markup {
+fn render_field_diff(view: &View, path: &str, current: &Fields, restored: &Fields) -> Markup {
     let mut names: Vec<&String> = current.keys().chain(restored.keys()).collect();
     names.sort();
     names.dedup();
@@ -169,12 +176,24 @@ fn render_field_diff(current: &Fields, restored: &Fields) -> Markup {
     html! {
         dl.diff {
             @for name in names {
-                dt { (name) }
+                dt { (label(view, path, name)) }
                 dd {
-                    @if let Some(value) = current.get(name) { del { (format_value(value)) } }
-                    @if let Some(value) = restored.get(name) { ins { (format_value(value)) } }
+                    @if let Some(value) = current.get(name) { del { (describe(view, path, name, value)) } }
+                    @if let Some(value) = restored.get(name) { ins { (describe(view, path, name, value)) } }
                 }
             }
         }
     }
+}
+
+fn label<'f>(view: &View, path: &str, field: &'f str) -> &'f str {
+    field_label(view, Section::of(path), None, field)
+}
+
+/// Describes a value. That of a document without a schema keeps its exact type.
+fn describe(view: &View, path: &str, field: &str, value: &Value) -> String {
+    Section::of(path).map_or_else(
+        || format_value(value),
+        |section| describe_value(view, Some(section), field, value),
+    )
 }

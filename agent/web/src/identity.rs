@@ -6,7 +6,7 @@ use peerage_api::ApiError;
 use peerage_api::node::{IdentityReset, ResetIdentity};
 use peerage_model::access::{Area, Resource, Verb};
 
-use super::page::{Width, render_error_notice, with_error_status};
+use super::page::{Width, with_error_status};
 use super::view::View;
 
 /// URL path of the page.
@@ -33,7 +33,7 @@ fn render_reset_confirmation(view: &View, error: Option<&ApiError>) -> Response 
     let labels = &view.messages().start;
     let content = html! {
         div.stack {
-            @if let Some(error) = error { (render_error_notice(error)) }
+            @if let Some(error) = error { (view.render_error(error)) }
             @match view.render_denied_notice(Verb::modify(Area::Node).on(Resource::ThisNode)) {
                 Some(why) => (why),
                 None => {

@@ -8,14 +8,16 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Resource, Verb};
 use serde::Deserialize;
 
-use super::datacenter::{JOIN_INFORMATION as PATH, Tab};
-use super::identicon::render_node_label;
-use super::page::{
-    render_checkbox, render_error_notice, render_field, render_panel, short_id, to_sentence,
-    with_error_status, with_inline_code,
-};
+use super::input::{FieldError, Input};
+use super::layout::Confirmation;
+use super::menu::{JOIN_INFORMATION as PATH, Page};
+use super::page::{render_checkbox, render_field, render_panel, short_id, with_error_status};
 use super::qr::render_qr;
+use super::state::render_node_link;
 use super::view::View;
+
+/// The ID of the dialog that creates Join Information.
+pub(super) const DIALOG: &str = "join-dialog";
 
 /// Number of recently joined members shown.
 const JOINED_MAX: usize = 5;
@@ -43,12 +45,15 @@ impl Default for InviteForm {
 }
 
 impl InviteForm {
-    fn to_request(&self) -> Result<CreateInvite, ApiError> {
-        let bad_request = |error: String| ApiError::new(ErrorCode::BadRequest, error);
+    /// Returns the request, or the field that is wrong and its error.
+    fn to_request(&self, view: &View) -> Result<CreateInvite, (&'static str, ApiError)> {
+        let wrong = |field, message: String| (field, ApiError::new(ErrorCode::BadRequest, message));
         let given = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
-        let ttl = given(&self.ttl).map(|ttl| ttl.parse().map_err(|e| bad_request(format!("{e}"))));
-        let uses =
-            given(&self.uses).map(|uses| uses.parse().map_err(|e| bad_request(format!("{e}"))));
+        let ttl = given(&self.ttl)
+            .map(|ttl| ttl.parse().map_err(|error| wrong("ttl", format!("{error}"))));
+        let uses = given(&self.uses).map(|uses| {
+            uses.parse().map_err(|_| wrong("uses", view.messages().invitations.bad_uses.to_owned()))
+        });
         Ok(CreateInvite {
             ttl: ttl.transpose()?,
             uses: uses.transpose()?.unwrap_or_default(),
@@ -60,13 +65,31 @@ impl InviteForm {
 }
 
 pub(super) async fn create_invitation(view: View, Form(invite_form): Form<InviteForm>) -> Response {
-    let created = match invite_form.to_request() {
-        Ok(request) => view.call(request).await,
-        Err(error) => Err(error),
+    let request = match invite_form.to_request(&view) {
+        Ok(request) => request,
+        Err((field, error)) => {
+            return render_invitations_page(
+                &view,
+                &invite_form,
+                None,
+                Some(&FieldError::at(field, &error)),
+            )
+            .await;
+        }
     };
-    match created {
-        Ok(created) => render_invitations_page(&view, &invite_form, Some(&created), None).await,
-        Err(error) => render_invitations_page(&view, &invite_form, None, Some(&error)).await,
+    match view.call(request).await {
+        Ok(created) => {
+            // The string cannot be fetched again, so updates come from a page that leaves it out.
+            view.refresh_url.get_or_init(|| format!("{PATH}?created={}", created.id));
+            render_invitations_page(&view, &invite_form, Some(&created), None).await
+        }
+        Err(error) => {
+            let error = FieldError::locate(
+                &error,
+                &[("name", "names"), ("pattern", "names"), ("uses", "uses")],
+            );
+            render_invitations_page(&view, &invite_form, None, Some(&error)).await
+        }
     }
 }
 
@@ -82,7 +105,13 @@ pub(super) async fn revoke_invitation(
     match view.call(RevokeInvite { id: revoked.id }).await {
         Ok(_) => Redirect::to(PATH).into_response(),
         Err(error) => {
-            render_invitations_page(&view, &InviteForm::default(), None, Some(&error)).await
+            render_invitations_page(
+                &view,
+                &InviteForm::default(),
+                None,
+                Some(&FieldError::locate(&error, &[])),
+            )
+            .await
         }
     }
 }
@@ -91,27 +120,78 @@ async fn render_invitations_page(
     view: &View,
     invite_form: &InviteForm,
     created: Option<&CreatedInvite>,
-    error: Option<&ApiError>,
+    error: Option<&FieldError<'_>>,
 ) -> Response {
     let invites = match view.call(ListInvites {}).await {
         Ok(invites) => invites.all(),
         Err(error) => return view.render_error_page(&error),
     };
     let labels = &view.messages().invitations;
+    let followed = created.map(|it| it.id.clone()).or_else(|| view.query_value("created"));
+    let followed = invites.iter().find(|invite| Some(&invite.id) == followed.as_ref());
     let content = html! {
+        p.crumb { a href=(Page::Cluster.path()) { (Page::Cluster.label(view.language)) } }
         header.head { div { h1 { (labels.title) } p.lead { (labels.lead) } } }
         div.stack {
-            @if let Some(error) = error { (render_error_notice(error)) }
-            @if let Some(created) = created { (render_panel(labels.paste, &render_created_invite(view, created))) }
+            (FieldError::render_general(view, error))
+            @if let Some(invite) = followed {
+                (render_progress(view, invite))
+                div #created data-keep { @if let Some(created) = created { (render_panel(labels.paste, &render_created_invite(view, created))) } }
+            }
             @match view.render_denied_notice(Verb::INVITE.on(Resource::Root)) {
                 Some(why) => (why),
-                None => (render_panel(labels.new, &render_invite_form(view, invite_form, created.is_some()))),
+                None if followed.is_some() => (render_dialog(view)),
+                None => form.panel method="post" action=(PATH) {
+                    header { h2 { (labels.new) } }
+                    div.body { (render_invite_fields(view, invite_form, error)) }
+                    div.foot { button.btn.primary { (labels.make) } }
+                },
             }
+            (render_recent_members_panel(view))
             (render_open_invites_panel(view, &invites))
-            @if created.is_none() { (render_recent_members_panel(view)) }
         }
     };
-    with_error_status(error, view.page_with_sidebar(labels.title, "joining", None, &content))
+    with_error_status(
+        error.map(|it| it.error),
+        view.page_with_sidebar(labels.title, "joining", None, &content),
+    )
+}
+
+/// Renders which nodes have joined since an invitation was created, and whether it admits more.
+fn render_progress(view: &View, invite: &Invite) -> Markup {
+    let (labels, is_open) = (&view.messages().invitations, invite.state == "open");
+    let mut joined = Vec::from_iter(
+        view.current_members().filter(|member| invite.used > 0 && member.joined >= invite.created),
+    );
+    joined.sort_by(|a, b| b.joined.cmp(&a.joined));
+    html! {
+        div.notice.good[invite.used > 0].spent[!is_open] #progress role="status" {
+            i.g.(if invite.used > 0 { "pass" } else if is_open { "turning" } else { "stopped" }) aria-hidden="true" {}
+            div {
+                @for member in joined.iter().take(JOINED_MAX.min(invite.used as usize)) { p { b { (render_node_link(&member.id, &member.name)) (labels.has_joined) } } }
+                @if is_open { p { (labels.waiting) " " span.soft { (labels.used) " " ((labels.of)(invite.used, invite.uses)) } } }
+                @else {
+                    p { (if invite.state == "used up" { labels.used_up } else { labels.no_longer_valid }) }
+                    p { button.btn popovertarget=(DIALOG) { (labels.new) } }
+                }
+            }
+        }
+    }
+}
+
+/// Renders the dialog that creates Join Information.
+pub(super) fn render_dialog(view: &View) -> Markup {
+    let labels = &view.messages().invitations;
+    let body = html! { p { (labels.dialog_lead) } (render_invite_fields(view, &InviteForm::default(), None)) };
+    Confirmation {
+        id: DIALOG,
+        title: labels.title,
+        action: PATH,
+        body,
+        button: labels.make,
+        is_destructive: false,
+    }
+    .render(view)
 }
 
 /// Renders a newly created invitation with its join string. The string is shown only this once.
@@ -132,11 +212,10 @@ fn render_created_invite(view: &View, created: &CreatedInvite) -> Markup {
             (render_qr(&created.token))
         }
         @for warning in &created.warnings {
-            div.notice.warned { i.g.warn aria-hidden="true" {} div lang="en" { p { (with_inline_code(&to_sentence(warning))) } } }
+            div.notice.warned { i.g.warn aria-hidden="true" {} div { p { (view.render_message(warning)) } } }
         }
-        // Link to the list of joined nodes in a new tab, because this page is a form response and
-        // does not update live.
-        div.acts {
+        // Without script the page does not update, and reloading it would lose the string.
+        div.acts.no-js {
             a.btn href=(PATH) target="_blank" { (labels.see_joined) }
             span.why { (labels.new_tab) }
         }
@@ -147,30 +226,32 @@ fn render_created_invite(view: &View, created: &CreatedInvite) -> Markup {
     }
 }
 
-fn render_invite_form(view: &View, invite_form: &InviteForm, was_created: bool) -> Markup {
+fn render_invite_fields(
+    view: &View,
+    invite_form: &InviteForm,
+    error: Option<&FieldError<'_>>,
+) -> Markup {
     let labels = &view.messages().invitations;
     let ttl = html! {
         select #ttl name="ttl" {
-            @for (value, text) in [("24h", labels.day), ("1h", labels.hour), ("7d", labels.week)] {
+            @for (value, text) in [("1h", labels.hour), ("24h", labels.day), ("7d", labels.week)] {
                 option value=(value) selected[invite_form.ttl == value] { (text) }
             }
         }
+        (FieldError::render_at(view, error, "ttl", "ttl"))
     };
-    let uses = html! { input #uses name="uses" value=(invite_form.uses) autocomplete="off"; };
-    let names = html! {
-        input.mono #names name="names" value=(invite_form.names) autocomplete="off" spellcheck="false";
-    };
+    let (is_strict, is_apart) = (invite_form.strict == Some(true), invite_form.apart == Some(true));
     html! {
-        form method="post" action=(PATH) {
-            div.fields.two {
-                (render_field("ttl", labels.valid_for, "", &ttl))
-                (render_field("uses", labels.uses, labels.uses_help, &uses))
-                (render_field("names", labels.names, labels.names_help, &names))
-                div.field {
-                    (render_checkbox("strict", labels.strict, labels.strict_help, invite_form.strict == Some(true)))
-                    (render_checkbox("apart", labels.apart, labels.apart_help, invite_form.apart == Some(true)))
-                }
-                div.acts { button.btn.(if was_created { "" } else { "primary" }) { (labels.make) } }
+        div.fields.two {
+            (Input::new("uses", labels.uses, &invite_form.uses).help(labels.uses_help).render(view, error))
+            (render_field("ttl", labels.valid_for, "", &ttl))
+        }
+        details open[is_strict || is_apart || !invite_form.names.is_empty()] {
+            summary { (view.messages().forms.advanced) }
+            div.fields {
+                (Input::new("names", labels.names, &invite_form.names).help(labels.names_help).render(view, error))
+                (render_checkbox("strict", labels.strict, labels.strict_help, is_strict))
+                (render_checkbox("apart", labels.apart, labels.apart_help, is_apart))
             }
         }
     }
@@ -230,13 +311,13 @@ fn render_recent_members_panel(view: &View) -> Markup {
     members.sort_by(|a, b| b.joined.cmp(&a.joined));
     html! {
         section.panel {
-            header { h2 { (labels.joined) } a href=(Tab::Nodes.path()) { (view.messages().shell.nodes) } }
+            header { h2 { (labels.joined) } a href=(Page::Cluster.path()) { (view.messages().shell.nodes) } }
             table.cards.rows {
                 thead { tr { th { (labels.node) } th { (labels.state) } th { (labels.since) } } }
                 tbody {
                     @for member in members.into_iter().take(JOINED_MAX) {
                         tr data-key=(member.id) {
-                            td.lead-c { a href={ "/nodes/" (member.name) } { (render_node_label(&member.id, &member.name)) } }
+                            td.lead-c { (render_node_link(&member.id, &member.name)) }
                             td data-th=(labels.state) { (view.render_member_state(&member.state)) }
                             td data-th=(labels.since) {
                                 (view.render_relative_time(member.joined.as_deref().unwrap_or_default()))

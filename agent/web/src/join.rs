@@ -13,11 +13,10 @@ use peerage_api::node::{CheckJoin, GetStatus, Join, JoinCheck, JoinChecks, JoinS
 use peerage_server::api::ApiResult;
 use tokio::time::timeout;
 
-use super::identicon::render_node_label;
 use super::own_addresses::OwnAddresses;
 use super::page::{
-    Width, render_checkbox, render_error_notice, render_field, render_panel,
-    render_validation_error, short_id, to_sentence, with_error_status, with_inline_code,
+    Width, render_checkbox, render_field, render_panel, render_validation_error, short_id,
+    with_error_status, with_inline_code,
 };
 use super::start::{self, StartPageInput};
 use super::token_input;
@@ -38,12 +37,16 @@ struct JoinForm {
     addresses: OwnAddresses,
     /// Whether the user has reviewed the invitation and pressed Join.
     is_confirmed: bool,
+    /// Whether the script submitted a paste. It asks for the checks itself, which can take seconds.
+    is_pasted: bool,
 }
 
 /// The outcome of the pre-join checks.
 enum JoinCheckOutcome {
     /// The checks were not run, because the form is incomplete.
     NotYet,
+    /// The script is about to ask for the checks.
+    Deferred,
     /// The checks timed out.
     TimedOut,
     Done(ApiResult<JoinChecks>),
@@ -69,6 +72,7 @@ impl JoinForm {
                 ("shown", Some(address)) => join_form.addresses.record_shown_address(address),
                 ("replace", Some(_)) => join_form.replace = true,
                 ("join", Some(_)) => join_form.is_confirmed = true,
+                ("pasted", Some(_)) => join_form.is_pasted = true,
                 _ => {}
             }
         }
@@ -118,10 +122,10 @@ pub(super) async fn handle_join_form(
     let is_ready = inspection.valid
         && input_error.is_none()
         && (inspection.secret || join_form.password.is_some());
-    let checks = if is_ready {
-        run_pre_join_checks(&view, &join_form).await
-    } else {
-        JoinCheckOutcome::NotYet
+    let checks = match (is_ready, join_form.is_pasted) {
+        (true, false) => run_pre_join_checks(&view, &join_form).await,
+        (true, true) => JoinCheckOutcome::Deferred,
+        (false, _) => JoinCheckOutcome::NotYet,
     };
     render_join_page(
         &view,
@@ -196,14 +200,15 @@ fn render_join_page(
                 }
                 section.panel.w5 {
                     header { h2 { (labels.checks) } }
-                    (render_checklist(view, join_form, checks))
+                    div #checks aria-live="polite" { (render_checklist(view, join_form, checks)) }
                     @if let Some(message) = inspection.message.as_ref().filter(|_| !inspection.valid) {
                         div.body {
                             div.notice.warned {
                                 i.g.warn aria-hidden="true" {}
                                 div {
                                     p { b { (labels.unusable) } }
-                                    p lang="en" { (with_inline_code(&to_sentence(message))) }
+                                    p { (view.render_message(message)) }
+                                    p { (with_inline_code(labels.invitation_hint)) }
                                 }
                             }
                         }
@@ -228,16 +233,16 @@ fn render_failure_notice(view: &View, failure: &JoinFailure, checks: &JoinCheckO
     let is_shown_at_check = match checks {
         JoinCheckOutcome::Done(Ok(checks)) => !checks.passes,
         JoinCheckOutcome::Done(Err(_)) => true,
-        JoinCheckOutcome::NotYet | JoinCheckOutcome::TimedOut => false,
+        JoinCheckOutcome::NotYet | JoinCheckOutcome::Deferred | JoinCheckOutcome::TimedOut => false,
     };
     html! {
         div.notice.bad role="alert" {
             i.g.fail aria-hidden="true" {}
             div {
                 p { b { (labels.not_joined) } }
-                p lang="en" { (with_inline_code(&to_sentence(&failure.error.message))) }
+                p { (view.render_message(&failure.error.message)) }
                 @if is_shown_at_check { p { (labels.see_checks) } }
-                @else if let Some(hint) = &failure.error.hint { p lang="en" { (with_inline_code(&to_sentence(hint))) } }
+                @else if let Some(hint) = &failure.error.hint { p { (view.render_message(hint)) } }
                 @if failure.has_addresses { p { (labels.has_addresses) } }
             }
         }
@@ -265,7 +270,7 @@ fn render_invitation_panel(view: &View, inspection: &Inspection) -> Markup {
                 tbody {
                     @for seed in &inspection.seeds {
                         tr {
-                            td.lead-c { span title=(seed.id) { (render_node_label(&seed.id, short_id(&seed.id))) } }
+                            td.lead-c { span title=(seed.id) { b { (short_id(&seed.id)) } } }
                             td data-th=(labels.addresses) {
                                 @for address in &seed.addresses { code { (address) } " " }
                             }
@@ -304,9 +309,12 @@ fn render_checklist(view: &View, join_form: &JoinForm, checks: &JoinCheckOutcome
     let labels = &view.messages().join;
     let checks = match checks {
         JoinCheckOutcome::NotYet => return html! { div.body { p.soft { (labels.not_checked) } } },
+        JoinCheckOutcome::Deferred => {
+            return html! { div.body data-deferred { p { span.s.turning { (labels.checking) } } } };
+        }
         JoinCheckOutcome::TimedOut => return html! { div.body { p.soft { (labels.slow) } } },
         JoinCheckOutcome::Done(Err(error)) => {
-            return html! { div.body { (render_error_notice(error)) } };
+            return html! { div.body { (view.render_error(error)) } };
         }
         JoinCheckOutcome::Done(Ok(checks)) => checks,
     };
@@ -342,10 +350,10 @@ fn render_checklist(view: &View, join_form: &JoinForm, checks: &JoinCheckOutcome
                     div {
                         b { (name(check)) }
                         @if let Some(message) = &check.message {
-                            p lang="en" { (with_inline_code(&to_sentence(message))) }
+                            p { (view.render_message(message)) }
                             @if let Some(to_do) = to_do(check) { p { (with_inline_code(to_do)) } }
                             @else if let Some(hint) = &check.hint {
-                                p lang="en" { (with_inline_code(&to_sentence(hint))) }
+                                p { (view.render_message(hint)) }
                             }
                         }
                     }
@@ -372,7 +380,7 @@ pub(super) async fn show_join_progress(view: View) -> Response {
             @for step in taken.iter().flatten() {
                 li {
                     i.g.pass aria-hidden="true" {}
-                    div { b { (name(step)) } " " (step.detail) }
+                    div { b { (name(step)) } " " (view.render_phrase(&step.detail)) }
                     small { (step.after_ms) "\u{a0}ms" }
                 }
             }

@@ -5,6 +5,7 @@
 //! updates live: it fetches itself again and patches the differences.
 
 mod account;
+mod administrator;
 mod age;
 mod all_settings;
 mod apply_status;
@@ -14,23 +15,31 @@ mod audit;
 mod backup;
 mod certs;
 mod change;
+mod cluster;
 mod conflicts;
-mod datacenter;
 mod document;
+mod editor;
 mod events;
 mod filter;
 mod find;
+mod form;
+mod gauge;
 mod guests;
 mod guide;
 mod history;
 mod i18n;
-mod identicon;
+mod icons;
 mod identity;
 mod impersonate;
+mod input;
 mod invitations;
 mod join;
+mod layout;
+mod lists;
 mod markdown;
 mod membership;
+mod menu;
+mod message;
 mod node;
 mod nodes;
 mod operations;
@@ -50,6 +59,7 @@ mod sign_in;
 mod start;
 mod state;
 mod summary;
+mod table;
 mod tag_style;
 mod token_input;
 mod totp;
@@ -66,6 +76,7 @@ use axum::routing::{get, post};
 use peerage_api::text::url_encoded;
 use peerage_server::api::Agent;
 use peerage_services::access::RequestContext;
+use peerage_types::id::NodeId;
 
 use self::all_settings::{checks, import, rollback};
 
@@ -97,10 +108,40 @@ async fn require_cluster(State(agent): State<Agent>, request: Request, next: Nex
     }
 }
 
+/// Middleware that redirects a URL with a node's former name to the node.
+async fn follow_renames(
+    State(agent): State<Agent>,
+    Extension(context): Extension<RequestContext>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let url = request.uri().path_and_query().map_or("/", |url| url.as_str()).to_owned();
+    let name = ["/nodes/", "/guests/"]
+        .iter()
+        .find_map(|start| url.strip_prefix(start)?.split(['/', '?']).next());
+    // Pages link to nodes by ID, which needs no lookup.
+    let name =
+        name.filter(|name| request.method() == Method::GET && name.parse::<NodeId>().is_err());
+    if let (Some(name), Ok(caller)) = (name, &context.who)
+        && let Some(id) = agent.find_renamed_node(caller, name).await
+    {
+        return Redirect::temporary(&url.replacen(&format!("s/{name}"), &format!("s/{id}"), 1))
+            .into_response();
+    }
+    next.run(request).await
+}
+
 /// Returns the routes that require cluster membership.
 fn cluster_routes(agent: &Agent) -> Router<Agent> {
     Router::new()
-        .route("/nodes", get(nodes::show_node_list))
+        .route(menu::Page::Cluster.path(), get(cluster::show_cluster))
+        .route("/nodes", get(cluster::show_cluster))
+        .route(
+            administrator::PATH,
+            get(administrator::show_form).post(administrator::add_administrator),
+        )
+        .route("/add/{*section}", get(editor::show_new_form))
+        .route("/edit/{*section}", get(editor::show_new_form).post(editor::review_or_save))
         .route("/nodes/{node}", get(node::show_node))
         .route(
             "/nodes/{node}/rename",
@@ -120,7 +161,7 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         .route("/settings", get(settings::show_settings_list))
         .route(
             "/settings/{*path}",
-            get(document::show_document).post(document::preview_or_save_document),
+            get(editor::show_document).post(document::preview_or_save_document),
         )
         .route(
             "/remove-document/{*path}",
@@ -152,18 +193,24 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         .route("/permissions", get(permissions::show_permissions_overview))
         .route("/permissions/{what}", post(permissions::handle_permissions_form).get(redirect_home))
         .route("/permissions/{what}/{id}", get(permissions::show_confirmation))
+        .route(
+            "/guests/{node}/{engine}/{key}/permissions",
+            get(permissions::show_guest_permissions),
+        )
         .route("/users/{id}", get(permissions::show_user))
         .route("/groups/{id}", get(permissions::show_group))
         .route("/roles/{id}", get(permissions::show_role))
         .route("/events", get(events::show_events))
         .route("/find", get(find::show_search_results))
         .route(
-            datacenter::JOIN_INFORMATION,
+            menu::JOIN_INFORMATION,
             get(invitations::show_invitations).post(invitations::create_invitation),
         )
         .route("/join-information/revoke", post(invitations::revoke_invitation).get(redirect_home))
         .merge(certs::routes())
         .merge(guests::routes())
+        .merge(lists::routes())
+        .route_layer(from_fn_with_state(agent.clone(), follow_renames))
         .route_layer(from_fn_with_state(agent.clone(), require_cluster))
 }
 

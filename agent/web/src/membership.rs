@@ -13,12 +13,10 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_server::http::session_cookie;
 use serde::Deserialize;
 
-use super::datacenter::Tab;
-use super::identicon::render_node_label;
+use super::menu::Page;
 use super::node::render_member_header;
 use super::page::{
-    Width, render_checkbox, render_error_notice, render_field, render_notice_items,
-    render_validation_error, with_error_status,
+    Width, render_checkbox, render_field, render_validation_error, with_error_status,
 };
 use super::view::View;
 
@@ -63,7 +61,7 @@ fn render_rename_member_page(
     let content = html! {
         (render_member_header(view, member, &Markup::default()))
         div.stack.page-narrow {
-            @if let Some(error) = error { (render_error_notice(error)) }
+            @if let Some(error) = error { (view.render_error(error)) }
             form.panel method="post" action={ "/nodes/" (member.id) "/rename" } {
                 header { h2 { (title) } }
                 div.body { (render_field("name", labels.new_name, "", &name)) p.soft { (labels.rename_means) } }
@@ -86,7 +84,7 @@ pub(super) async fn accept_member(view: View, Path(node): Path<String>) -> Respo
 
 pub(super) async fn confirm_member_removal(view: View, Path(node): Path<String>) -> Response {
     match view.call(RemoveMember { node, confirm: true, ..RemoveMember::default() }).await {
-        Ok(_) => Redirect::to(Tab::Nodes.path()).into_response(),
+        Ok(_) => Redirect::to(Page::Cluster.path()).into_response(),
         Err(error) => view.render_error_page(&error),
     }
 }
@@ -98,7 +96,7 @@ pub(super) async fn show_rename_cluster_form(view: View) -> Response {
 
 pub(super) async fn rename_cluster(view: View, Form(renaming): Form<RenameForm>) -> Response {
     match view.call(RenameDataCenter { name: renaming.name.clone() }).await {
-        Ok(_) => Redirect::to(Tab::Summary.path()).into_response(),
+        Ok(_) => Redirect::to(Page::Summary.path()).into_response(),
         Err(error) => render_rename_cluster_page(&view, Some(&renaming.name), Some(&error)),
     }
 }
@@ -116,7 +114,7 @@ fn render_rename_cluster_page(
     let content = html! {
         header.head { h1 { (title) } }
         div.stack.page-narrow {
-            @if let Some(error) = error { (render_error_notice(error)) }
+            @if let Some(error) = error { (view.render_error(error)) }
             form.panel method="post" action="/rename" {
                 div.body { (render_field("name", labels.new_name, "", &name)) p.soft { (labels.rename_whole_means) } }
                 div.foot {
@@ -159,7 +157,7 @@ pub(super) async fn remove_members(view: View, Form(fields): Form<RemovalFields>
             return render_removal_page(&view, &nodes[done..], Some(&error));
         }
     }
-    Redirect::to(Tab::Nodes.path()).into_response()
+    Redirect::to(Page::Cluster.path()).into_response()
 }
 
 /// Renders an error. Form validation errors are localized, API errors are in English.
@@ -172,10 +170,10 @@ fn render_error(view: &View, error: &ApiError) -> Markup {
         // Replace the API's hint, which names the CLI's `--force` flag, with a pointer to this
         // page's checkbox.
         ErrorCode::NeedsForce => html! {
-            (render_error_notice(&ApiError { hint: None, ..error.clone() }))
+            (view.render_error(&ApiError { hint: None, ..error.clone() }))
             p { (labels.tick_below) }
         },
-        _ => render_error_notice(error),
+        _ => view.render_error(error),
     }
 }
 
@@ -193,7 +191,7 @@ fn render_removal_page(view: &View, nodes: &[String], error: Option<&ApiError>) 
             let content = html! {
                 div.stack.page-narrow {
                     (render_validation_error(labels.nothing_selected))
-                    a.btn href=(Tab::Nodes.path()) { (view.messages().shell.nodes) }
+                    a.btn href=(Page::Cluster.path()) { (view.messages().shell.nodes) }
                 }
             };
             return view.page_with_sidebar(labels.nothing_selected, "nodes", None, &content);
@@ -220,7 +218,7 @@ fn render_removal_page(view: &View, nodes: &[String], error: Option<&ApiError>) 
                     ul.count {
                         @for member in &members {
                             li {
-                                (render_node_label(&member.id, &member.name)) "\u{a0}" (view.render_member_state(&member.state))
+                                b { (member.name) } "\u{a0}" (view.render_member_state(&member.state))
                                 input type="hidden" name="node" value=(member.id);
                             }
                         }
@@ -240,7 +238,7 @@ fn render_removal_page(view: &View, nodes: &[String], error: Option<&ApiError>) 
                     button.btn.danger.primary {
                         @match &members[..] { [member] => ((labels.remove)(&member.name)), _ => (title) }
                     }
-                    a.btn href=(Tab::Nodes.path()) { (view.messages().shell.cancel) }
+                    a.btn href=(Page::Cluster.path()) { (view.messages().shell.cancel) }
                 }
             }
         }
@@ -289,7 +287,7 @@ fn render_leave_result(view: &View, departure: &Departure) -> Response {
                 }
                 div.foot { a.btn.primary href="/" { (labels.go_on) } }
             }
-            @if let Some(notice) = &departure.notice { ul.todo.panel { (render_notice_items(from_ref(notice))) } }
+            @if let Some(notice) = &departure.notice { ul.todo.panel { (view.render_notice_items(from_ref(notice))) } }
         }
     };
     let mut response = view.render_page(&title, Width::Narrow, &content);

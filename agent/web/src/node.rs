@@ -1,18 +1,19 @@
 //! The page of one cluster member: its status, the age of that information, and its events.
 
 use axum::extract::Path;
-use axum::response::Response;
+use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::ByteSize;
 use peerage_api::links::SetLinks;
 use peerage_api::members::{Member, MemberState};
-use peerage_api::{ApiError, ErrorCode, HumanDuration, Operation as _};
+use peerage_api::{HumanDuration, Operation as _};
 use peerage_model::access::{Area, Resource, Verb};
 
-use super::datacenter::Tab;
-use super::identicon::{hue_class, render_identicon, render_sprite_icon};
-use super::page::{short_id, to_sentence, with_inline_code};
-use super::summary::render_event_row;
+use super::events::render_event_row;
+use super::icons::Icon;
+use super::layout::Confirmation;
+use super::menu::Page;
+use super::page::short_id;
 use super::view::View;
 use super::{guests, own_links};
 
@@ -25,7 +26,19 @@ const CLOCK_TOLERANCE_MS: u64 = 100;
 pub(super) async fn show_node(view: View, Path(name): Path<String>) -> Response {
     let member = match view.find_member(&name) {
         Ok(member) => member,
-        Err(error) => return view.render_error_page(&error),
+        // A user who may only see the node's guests gets those.
+        Err(error) => {
+            return match view.find_node(&name) {
+                Ok(node) if view.can_open(Page::Guests) => {
+                    Redirect::to(&format!("/nodes/{}/guests", node.id)).into_response()
+                }
+                Ok(node) => {
+                    let content = html! { header.head { h1 { (node.name) " " (view.render_member_state(&node.state)) } } };
+                    view.page_with_sidebar(&node.name, "nodes", Some(&node.id), &content)
+                }
+                Err(_) => view.render_error_page(&error),
+            };
+        }
     };
     let guests = guests::render_guest_and_tag_panels(&view, member).await;
     let content = html! {
@@ -35,7 +48,7 @@ pub(super) async fn show_node(view: View, Path(name): Path<String>) -> Response 
                 @let is_down = member.state == MemberState::Down;
                 div.notice.(if is_down { "bad" } else { "warned" }) {
                     i.g.(if is_down { "down" } else { "warn" }) aria-hidden="true" {}
-                    div lang="en" { p { (with_inline_code(&to_sentence(message))) } }
+                    div { p { (view.render_message(message)) } }
                 }
             }
             div.grid.even {
@@ -50,22 +63,7 @@ pub(super) async fn show_node(view: View, Path(name): Path<String>) -> Response 
     view.page_with_sidebar(&member.name, "nodes", Some(&member.id), &content)
 }
 
-impl View {
-    /// Looks up a member by name or ID.
-    pub(super) fn find_member(&self, name: &str) -> Result<&Member, ApiError> {
-        let same = |member: &&Member| member.id == name || member.name.eq_ignore_ascii_case(name);
-        self.members().iter().find(same).ok_or_else(|| {
-            ApiError::new(
-                ErrorCode::NotFound,
-                format!("there is no node {name:?} that you may look at"),
-            )
-            .hint("the page Nodes lists those that there are")
-        })
-    }
-}
-
-/// Renders the header of a page about a member, in the member's colour so that it is not mistaken
-/// for another.
+/// Renders the header of a page about a member.
 pub(super) fn render_member_header(
     view: &View,
     member: &Member,
@@ -73,10 +71,7 @@ pub(super) fn render_member_header(
 ) -> Markup {
     let labels = &view.messages().nodes;
     html! {
-        div.plate.(hue_class(&member.id)) {
-            p.crumb { a href="/" { (view.cluster_name()) } a href=(Tab::Nodes.path()) { (view.messages().shell.nodes) } }
-            header.head {
-                (render_identicon(&member.id, true))
+        header.head {
                 div {
                     h1 { (member.name) " " (view.render_member_state(&member.state)) }
                     ul.facts {
@@ -95,7 +90,6 @@ pub(super) fn render_member_header(
                     }
                 }
                 div.acts { (action_buttons) }
-            }
         }
     }
 }
@@ -104,33 +98,31 @@ fn render_action_buttons(view: &View, member: &Member) -> Markup {
     let labels = &view.messages().nodes;
     let to = |what: &str| format!("/nodes/{}/{what}", member.id);
     let modifies = Verb::modify(Area::Member).on(Resource::Node(&member.name));
-    let leaves = Verb::modify(Area::Node).on(Resource::ThisNode);
+    let may_modify = view.denial_reason(modifies).is_none() && member.state != MemberState::Removed;
+    let may_leave = member.is_self
+        && view.denial_reason(Verb::modify(Area::Node).on(Resource::ThisNode)).is_none();
     html! {
         @if let Some(web) = member.web.as_ref().filter(|_| !member.is_self && member.state == MemberState::Alive) {
-            a.btn href=(web) { (render_sprite_icon("out", "")) ((labels.open_on)(&member.name)) }
+            a.btn href=(web) { (Icon::OUT) ((labels.open_on)(&member.name)) }
         }
         (guests::render_maintenance_buttons(view, member))
-        a.btn href=(to("audit")) { (view.messages().audit.link) }
-        @match view.render_denied_notice(modifies) {
-            Some(why) => (why),
-            None if member.state == MemberState::Removed => {}
-            None => {
-                @if !member.accepted {
-                    form method="post" action=(to("accept")) { button.btn { ((labels.accept)(&member.name)) } }
-                }
-                @if member.unconfirmed.is_some() {
-                    form method="post" action=(to("confirm")) {
-                        button.btn.danger { ((labels.confirm)(&member.name)) }
-                    }
-                }
-                @if !member.state.is_gone() { a.btn href=(to("rename")) { (labels.rename) } }
-                @if !member.is_self {
-                    a.btn.danger href={ "/remove?node=" (member.id) } { ((labels.remove_ask)(&member.name)) }
+        @if may_modify && !member.accepted {
+            form method="post" action=(to("accept")) { button.btn { ((labels.accept)(&member.name)) } }
+        }
+        @if may_modify && member.unconfirmed.is_some() {
+            @let title = (labels.confirm)(&member.name);
+            button.btn.danger popovertarget="confirm-removal" { (title) }
+            (Confirmation { id: "confirm-removal", title: &title, action: &to("confirm"), body: html! { p { (labels.stays_out) } }, button: view.messages().lists.remove, is_destructive: true }.render(view))
+        }
+        @if may_modify || may_leave {
+            details.pop {
+                summary.btn.caret { (view.messages().shell.more) }
+                div {
+                    @if may_modify && !member.state.is_gone() { a href=(to("rename")) { (labels.rename) } }
+                    @if may_modify && !member.is_self { a href={ "/remove?node=" (member.id) } { ((labels.remove_ask)(&member.name)) } }
+                    @if may_leave { a href="/leave" { (labels.leave) } }
                 }
             }
-        }
-        @if member.is_self && view.denial_reason(leaves).is_none() {
-            a.btn.danger href="/leave" { (labels.leave) }
         }
     }
 }
@@ -159,9 +151,7 @@ fn render_status_panel(view: &View, member: &Member) -> Markup {
                 @if let (Some(used), Some(all)) = (member.memory_used_bytes, member.memory_bytes) {
                     (vital(labels.memory, html! { (ByteSize(used).to_binary_units()) " " small { ((labels.of_memory)(&ByteSize(all).to_binary_units())) } }))
                 }
-                @if let Some(uptime_s) = member.uptime_s {
-                    (vital(labels.uptime, view.render_age(uptime_s as f64)))
-                }
+
                 @if let Some(ahead_ms) = member.clock_ahead_ms {
                     (vital(labels.clock, html! { small { (clock_offset_text(view, ahead_ms)) } }))
                 }
@@ -245,13 +235,12 @@ fn render_events_panel(view: &View, member: &Member) -> Markup {
         section.panel {
             header {
                 h2 { (labels.events) }
-                span.age { "UTC" }
-                a href={ (Tab::Events.path()) "?q=node:" (member.name) } { (view.messages().summary.all_events) }
+                a href={ (Page::Events.path()) "?q=node:" (member.name) } { (view.messages().summary.all_events) }
             }
             @if latest.is_empty() {
                 div.body { p.soft { (labels.no_events) } }
             } @else {
-                ul.ev lang="en" { @for event in &latest { (render_event_row(event)) } }
+                ul.ev { @for event in &latest { (render_event_row(view, event)) } }
             }
         }
     }

@@ -1,17 +1,16 @@
 //! The member list, filtered by the query string, with bulk actions.
 
-use axum::extract::Query;
-use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::target::Target;
 use peerage_model::access::{Area, Resource, Verb};
 use serde::Deserialize;
 
-use super::datacenter::Tab;
 use super::filter::Filter;
-use super::identicon::render_node_link;
-use super::page::{to_sentence, with_inline_code};
+use super::menu::Page;
+use super::page::with_inline_code;
+use super::state::render_node_link;
+use super::table::{Column, SortKey};
 use super::tag_style::render_tags;
 use super::view::View;
 
@@ -29,7 +28,7 @@ pub(super) struct NodeListQuery {
     former: Option<String>,
 }
 
-pub(super) async fn show_node_list(view: View, Query(query): Query<NodeListQuery>) -> Response {
+pub(super) fn render_node_list(view: &View, query: &NodeListQuery) -> Markup {
     let labels = &view.messages().nodes;
     let (own, terms): (Vec<&str>, Vec<&str>) =
         query.q.split_whitespace().partition(|term| term.starts_with("path:"));
@@ -48,16 +47,10 @@ pub(super) async fn show_node_list(view: View, Query(query): Query<NodeListQuery
             && filter.matches(String::new, |_| member.path.clone())
     };
     let all = view.members().iter().filter(|m| query.former.is_some() || !m.state.is_gone());
-    let matching: Vec<&Member> = all.clone().filter(|member| fits(member)).collect();
-    let states = [MemberState::Alive, MemberState::Suspect, MemberState::Down];
-    let facts = html! {
-        @for state in states {
-            @let count = view.current_members().filter(|member| member.state == state).count();
-            @if count > 0 { li { ((labels.states)(view.state_label(&state), count)) } }
-        }
-    };
-    let content = html! {
-        section.panel {
+    let mut matching: Vec<&Member> = all.clone().filter(|member| fits(member)).collect();
+    sort_members(view, &mut matching);
+    html! {
+        section.panel aria-label=(view.messages().shell.nodes) {
             form.tools role="search" {
                 div.query {
                     input type="search" name="q" value=(query.q) placeholder=(labels.filter)
@@ -73,15 +66,14 @@ pub(super) async fn show_node_list(view: View, Query(query): Query<NodeListQuery
             @if matching.is_empty() {
                 div.nil {
                     h2 { (labels.none_fits) }
-                    @if let Err(why) = &target { p.soft lang="en" { (to_sentence(why)) } }
-                    a.btn href=(Tab::Nodes.path()) { (labels.take_off) }
+                    @if let Err(why) = &target { p.soft { (view.render_message(why)) } }
+                    a.btn href=(Page::Cluster.path()) { (labels.take_off) }
                 }
             } @else {
-                (render_node_table(&view, &matching))
+                (render_node_table(view, &matching))
             }
         }
-    };
-    view.render_tab_page(Tab::Nodes, &facts, &content).await
+    }
 }
 
 fn render_node_table(view: &View, members: &[&Member]) -> Markup {
@@ -89,6 +81,16 @@ fn render_node_table(view: &View, members: &[&Member]) -> Markup {
     let modifies = Verb::modify(Area::Member).on(Resource::Anywhere);
     let may_not = view.render_denied_notice(modifies);
     let selectable = may_not.is_none();
+    let columns = [
+        Column::new("node", labels.node),
+        Column::new("state", labels.state),
+        Column::new("address", labels.addresses),
+        Column::new("", labels.path).class("wide"),
+        Column::new("latency", labels.round_trip).class("num"),
+        Column::new("version", labels.version),
+        Column::new("", view.messages().cluster.settings).class("wide"),
+        Column::new("seen", labels.heard).class("num"),
+    ];
     html! {
         form action="/remove" {
             table.cards.rows {
@@ -99,9 +101,7 @@ fn render_node_table(view: &View, members: &[&Member]) -> Markup {
                                 input.js-only type="checkbox" data-all="node" aria-label=(labels.select_all);
                             }
                         }
-                        th { (labels.node) } th { (labels.state) } th.num { (labels.heard) } th { (labels.path) }
-                        th.num { (labels.round_trip) } th.wide { (labels.version) } th.num.wide { (labels.uptime) }
-                        th.num.wide { (labels.load) } th { (labels.addresses) }
+                        (view.render_headings(&columns))
                     }
                 }
                 tbody data-calm {
@@ -110,7 +110,7 @@ fn render_node_table(view: &View, members: &[&Member]) -> Markup {
                         @if let Some(message) = &member.message {
                             tr.note data-key={ (member.id) "-note" } {
                                 @if selectable { td {} }
-                                td colspan="9" lang="en" { (with_inline_code(&to_sentence(message))) }
+                                td colspan="8" { (view.render_message(message)) }
                             }
                         }
                     }
@@ -132,9 +132,7 @@ fn render_node_table(view: &View, members: &[&Member]) -> Markup {
 
 fn render_node_row(view: &View, member: &Member, selectable: bool) -> Markup {
     let labels = &view.messages().nodes;
-    // Hide the load of a node that is not online, because the value is outdated.
-    let is_alive = member.state == MemberState::Alive;
-    let load = member.load.filter(|_| is_alive);
+
     html! {
         tr data-key=(member.id) {
             @if selectable {
@@ -145,23 +143,35 @@ fn render_node_row(view: &View, member: &Member, selectable: bool) -> Markup {
                     }
                 }
             }
-            td.lead-c { (render_node_link(&member.id, &member.name)) (render_tags(view, &member.tags)) }
+            td.lead-c { (render_node_link(&member.id, &member.name)) @if member.is_self { " " span.tag { (view.messages().state.itself) } } (render_tags(view, &member.tags)) }
             td { (view.render_member_state(&member.state)) @if member.maintenance.is_some() { " " span.tag { (view.messages().guests.maintenance) } } }
+            td data-th=(labels.addresses) { @for address in &member.addresses { code { (address) } " " } }
+            td.wide data-th=(labels.path) { @if !member.is_self { (view.describe_network_path(member)) } }
+            td.num data-th=(labels.round_trip) { @if let Some(rtt) = member.rtt_ms { (format!("{rtt:.1}\u{a0}ms")) } }
+            td data-th=(labels.version) { (member.version.as_deref().unwrap_or_default()) }
+            td.wide data-th=(view.messages().cluster.settings) { @if !member.state.is_gone() { (view.render_sync_state(member)) } }
             td.num data-th=(labels.heard) {
-                @if let Some(seen_s) = member.seen_s.filter(|_| !member.is_self) { (view.render_age(seen_s)) }
-            }
-            td data-th=(labels.path) { (view.describe_network_path(member)) }
-            td.num data-th=(labels.round_trip) {
-                @if let Some(rtt) = member.rtt_ms { (format!("{rtt:.1}\u{a0}ms")) }
-            }
-            td.wide data-th=(labels.version) { (member.version.as_deref().unwrap_or_default()) }
-            td.num.wide data-th=(labels.uptime) {
-                @if let Some(uptime_s) = member.uptime_s { (view.render_age(uptime_s as f64)) }
-            }
-            td.num.wide data-th=(labels.load) { @if let Some(load) = load { (format!("{load:.1}")) } }
-            td data-th=(labels.addresses) {
-                @for address in &member.addresses { code { (address) } " " }
+                @if let Some(seen_s) = member.seen_s.filter(|_| !member.is_self) { (view.render_age(seen_s)) (view.messages().shell.ago) }
             }
         }
     }
+}
+
+/// Sorts members by the column in the URL, or else by name with former members last.
+pub(super) fn sort_members(view: &View, members: &mut [&Member]) {
+    members.sort_by_cached_key(|member| (member.state.is_gone(), SortKey::text(&member.name)));
+    view.sort_rows(members, |member, column| {
+        Some(match column {
+            "node" => SortKey::text(&member.name),
+            "state" => SortKey::text(view.state_label(&member.state)),
+            "address" => SortKey::text(member.addresses.first()?),
+            "latency" => SortKey::number(member.rtt_ms),
+            "version" => SortKey::text(member.version.as_ref()?),
+            "seen" => SortKey::number(member.seen_s),
+            "guests" => SortKey::number(
+                member.guests.map(|it| f64::from(it.vms) + f64::from(it.containers)),
+            ),
+            _ => return None,
+        })
+    });
 }

@@ -12,8 +12,8 @@ use peerage_types::links::Priority;
 use serde::Deserialize;
 
 use super::change::TRY_SECONDS;
-use super::datacenter::Tab;
-use super::page::{render_error_notice, render_field, with_error_status, with_inline_code};
+use super::menu::Page;
+use super::page::{render_field, with_error_status, with_inline_code};
 use super::view::View;
 
 /// URL path of the page.
@@ -100,11 +100,11 @@ async fn render_links_page(view: &View, rejected: Option<(&str, &ApiError)>) -> 
     let content = html! {
         p.crumb {
             a href="/" { (view.cluster_name()) }
-            a href=(Tab::Nodes.path()) { (view.messages().shell.nodes) }
+            a href=(Page::Cluster.path()) { (view.messages().shell.nodes) }
         }
         header.head { h1 { (title) } }
         div.stack.page-narrow {
-            @if let Some((_, error)) = rejected { (render_error_notice(error)) }
+            @if let Some((_, error)) = rejected { (view.render_error(error)) }
             @if let Some(until) = &links.tried_until {
                 // The page polls, so that it shows the restored links when the trial expires.
                 div.notice.warned data-again[view.seconds_until(until).is_some_and(|left| left <= TRY_SECONDS)] {

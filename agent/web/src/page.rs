@@ -6,13 +6,13 @@ use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 use peerage_api::ApiError;
 use peerage_api::guests::Phase;
-use peerage_api::node::Notice;
 use peerage_guide::TOPICS;
 use peerage_model::access::Right;
 
 use super::assets::{ICON, SCRIPT, STYLE};
 use super::i18n::Language;
-use super::identicon::{SPRITE, render_identicon, render_sprite_icon};
+use super::icons::Icon;
+use super::icons::render_logo;
 use super::view::{LANGUAGE, THEME, Theme, View};
 
 /// Maximum number of nodes listed in the maintenance banner.
@@ -49,7 +49,9 @@ impl View {
     fn is_live(&self) -> bool {
         let is_still =
             ["/guide", "/api", "/account"].iter().any(|still| self.current_url.starts_with(still));
-        !self.is_form_response && !is_still && self.request_context.who.is_ok()
+        (!self.is_form_response || self.refresh_url.get().is_some())
+            && !is_still
+            && self.request_context.who.is_ok()
     }
 
     /// Renders a complete HTML document.
@@ -58,7 +60,7 @@ impl View {
         let edition = self.is_live().then_some(&self.revision);
         let markup = html! {
             (DOCTYPE)
-            html lang=(self.language.tag()) data-theme=[self.theme.map(Theme::as_str)]
+            html lang=(self.language.tag()) data-source=[self.refresh_url.get()] data-theme=[self.theme.map(Theme::as_str)]
                 data-units=(labels.units) data-edition=[edition]
             {
                 head {
@@ -70,7 +72,6 @@ impl View {
                     script type="module" src=(SCRIPT.path()) {}
                 }
                 body class=(class) {
-                    svg.sprite aria-hidden="true" { (SPRITE) }
                     a.skip href="#main" { (labels.skip) }
                     (body)
                 }
@@ -84,8 +85,8 @@ impl View {
         let ((node, datacenter), labels) = (self.agent.names(), &self.messages().shell);
         let is_member = datacenter.is_some() && self.request_context.who.is_ok();
         let seat = html! {
-            (render_identicon(&self.agent.id(), false))
-            span { small { (if is_member { labels.seen_from } else { labels.this_is }) } " " (node) }
+            i.g.alive aria-hidden="true" {}
+            span { small { (labels.connected_to) } " " (node) }
         };
         html! {
             header.bar {
@@ -93,7 +94,7 @@ impl View {
                     button.icon.menu popovertarget="tree" aria-label=(labels.show_tree) {}
                 }
                 a.brand href="/" {
-                    (render_sprite_icon("mark", "mark"))
+                    (render_logo())
                     span { (datacenter.as_deref().unwrap_or("peerage")) }
                 }
                 @if is_member {
@@ -104,7 +105,7 @@ impl View {
                     // Without JavaScript, offer a reload link.
                     @if self.is_live() {
                         span.live #live {
-                            a.no-js href=(self.current_url) { (labels.reload) }
+                            @if !self.is_form_response { a.no-js href=(self.current_url) { (labels.reload) } }
                             span.s.alive.js-only data-old=(labels.old) { (labels.live) }
                         }
                     }
@@ -237,7 +238,7 @@ impl View {
         let content = html! {
             header.head { h1 { (labels.not_shown) } }
             div.stack.page-narrow {
-                (render_error_notice(error))
+                (self.render_error(error))
                 div.acts {
                     @if self.current_url != "/" { a.btn href="/" { (labels.summary) } }
                     @if self.request_context.who.is_ok() { a.btn href="/account" { (labels.account) } }
@@ -254,7 +255,7 @@ impl View {
         Some(html! {
             div.why {
                 p { (self.messages().shell.may_not) }
-                p lang="en" { (to_sentence(&reason)) }
+                p { (self.render_message(&reason)) }
             }
         })
     }
@@ -265,7 +266,7 @@ impl View {
         let labels = &self.messages().shell;
         html! {
             button.btn.js-only type="button" data-copy=(element_id) data-done=(labels.copied) {
-                (render_sprite_icon("copy", "")) (labels.copy)
+                (Icon::COPY) (labels.copy)
             }
         }
     }
@@ -280,19 +281,6 @@ pub(super) fn with_error_status(error: Option<&ApiError>, mut page: Response) ->
     page
 }
 
-/// Renders an API error and its hint, marked as English.
-pub(super) fn render_error_notice(error: &ApiError) -> Markup {
-    html! {
-        div.notice.bad role="alert" {
-            i.g.fail aria-hidden="true" {}
-            div lang="en" {
-                p { b { (with_inline_code(&to_sentence(&error.message))) } }
-                @if let Some(hint) = &error.hint { p { (with_inline_code(&to_sentence(hint))) } }
-            }
-        }
-    }
-}
-
 /// Renders a localized validation error.
 pub(super) fn render_validation_error(message: &str) -> Markup {
     html! {
@@ -303,48 +291,11 @@ pub(super) fn render_validation_error(message: &str) -> Markup {
     }
 }
 
-/// First words of API messages that are safe to capitalize, since they are not names.
-const CAPITALIZABLE_WORDS: [&str; 24] = [
-    "a", "all", "an", "another", "as", "check", "choose", "either", "if", "it", "its", "look",
-    "make", "no", "nothing", "only", "open", "set", "that", "the", "there", "this", "wait", "you",
-];
-
-/// Formats an API message as a sentence: capitalizes it unless it starts with a name, and adds a
-/// full stop.
-pub(super) fn to_sentence(message: &str) -> String {
-    let first = message.split([' ', ',']).next().unwrap_or_default();
-    let mut sentence = message.to_owned();
-    if CAPITALIZABLE_WORDS.contains(&first)
-        && let Some(letter) = sentence.get_mut(..1)
-    {
-        letter.make_ascii_uppercase();
-    }
-    if !sentence.ends_with(['.', '!', '?', ':']) {
-        sentence.push('.');
-    }
-    sentence
-}
-
 /// Renders text in which backticks mark inline code.
 pub(super) fn with_inline_code(text: &str) -> Markup {
     html! {
         @for (index, part) in text.split('`').enumerate() {
             @if index % 2 == 0 { (part) } @else { code { (part) } }
-        }
-    }
-}
-
-/// Renders a node's notices as list items.
-pub(super) fn render_notice_items(notices: &[Notice]) -> Markup {
-    html! {
-        @for notice in notices {
-            li {
-                i.g.warn aria-hidden="true" {}
-                div lang="en" {
-                    p.say { (with_inline_code(&to_sentence(&notice.message))) }
-                    @if let Some(hint) = &notice.hint { p { (with_inline_code(&to_sentence(hint))) } }
-                }
-            }
         }
     }
 }

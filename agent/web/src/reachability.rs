@@ -10,9 +10,10 @@ use maud::{Markup, html};
 use peerage_api::links::{ListReach, Reach, Reached};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::text::url_encoded;
+use peerage_server::api::{ApiResult, List};
 use serde::Deserialize;
 
-use super::datacenter::Tab;
+use super::menu::Page;
 use super::view::View;
 
 /// Number of nodes per page.
@@ -95,16 +96,36 @@ pub(super) async fn show_reachability(
     if query.measure && asked.is_ok() {
         // Redirect to the URL without `measure` now that the connections exist. An open page
         // reloads its URL periodically, and would otherwise measure every time.
-        let page = format!("{}?after={}", Tab::Reachability.path(), url_encoded(&after, false));
+        let page = format!("{}?after={}", Page::Reachability.path(), url_encoded(&after, false));
         return Redirect::to(&page).into_response();
     }
-    let rows = match asked.and_then(|rows| Ok((rows.all(), view.visibility_filter()?))) {
-        Ok((rows, visibility)) => {
-            rows.into_iter().filter(|row| visibility.is_visible(row)).collect::<Vec<_>>()
-        }
-        Err(error) => return view.render_error_page(&error),
-    };
-    let nodes = view.current_members().filter(|member| member.name > after);
+    match render_connectivity(&view, &after, asked) {
+        Ok(content) => view.render_section_page(
+            Page::Reachability,
+            &html! { li { (view.messages().reachability.fact) } },
+            &Markup::default(),
+            &content,
+        ),
+        Err(error) => view.render_error_page(&error),
+    }
+}
+
+/// Renders the connectivity of the first nodes, or nothing if the user may not see it.
+pub(super) async fn render_first_page(view: &View) -> Markup {
+    let asked = view
+        .call(ListReach { after: None, limit: NonZeroU32::new(PAGE_SIZE), measure: false })
+        .await;
+    render_connectivity(view, "", asked).unwrap_or_default()
+}
+
+fn render_connectivity(
+    view: &View,
+    after: &str,
+    asked: ApiResult<List<Reach>>,
+) -> ApiResult<Markup> {
+    let visibility = view.visibility_filter()?;
+    let rows = Vec::from_iter(asked?.all().into_iter().filter(|row| visibility.is_visible(row)));
+    let nodes = view.current_members().filter(|member| *member.name > *after);
     let nodes: Vec<&Member> = nodes.take(PAGE_SIZE as usize).collect();
     let cells = rows.iter().flat_map(|Reach { id, to, .. }| {
         to.iter().map(|to| ((id.clone(), to.id.clone()), ReachabilityCell::from_report(to)))
@@ -112,34 +133,33 @@ pub(super) async fn show_reachability(
     let map = ReachabilityMatrix { cells: cells.collect(), nodes };
     let labels = &view.messages().reachability;
     let is_more =
-        view.current_members().filter(|member| member.name > after).count() > map.nodes.len();
-    let content = html! {
+        view.current_members().filter(|member| *member.name > *after).count() > map.nodes.len();
+    Ok(html! {
         div.stack {
-            (render_connectivity_problems(&view, &map))
+            (render_connectivity_problems(view, &map))
             section.panel {
                 header {
                     h2 { (labels.matrix) }
                     span.acts {
                         @if map.is_partly_unmeasured() {
-                            a.btn.s-btn href={ (Tab::Reachability.path()) "?measure=true&after=" (url_encoded(&after, false)) } {
+                            a.btn.s-btn href={ (Page::Reachability.path()) "?measure=true&after=" (url_encoded(after, false)) } {
                                 (labels.measure)
                             }
                         }
                         @if !after.is_empty() {
-                            a.btn.s-btn href=(Tab::Reachability.path()) { (labels.first) }
+                            a.btn.s-btn href=(Page::Reachability.path()) { (labels.first) }
                         }
                         @if let Some(last) = map.nodes.last().filter(|_| is_more) {
-                            a.btn.s-btn href={ (Tab::Reachability.path()) "?after=" (url_encoded(&last.name, false)) } {
+                            a.btn.s-btn href={ (Page::Reachability.path()) "?after=" (url_encoded(&last.name, false)) } {
                                 (labels.next)
                             }
                         }
                     }
                 }
-                div.body { (render_matrix(&view, &map)) }
+                div.body { (render_matrix(view, &map)) }
             }
         }
-    };
-    view.render_tab_page(Tab::Reachability, &html! { li { (labels.fact) } }, &content).await
+    })
 }
 
 /// Renders the connectivity problems. Nodes that are offline for everyone are reported on other

@@ -36,6 +36,18 @@ impl View {
                 .any(|member| sync_state(member, local_digest) == MemberSyncState::Syncing)
     }
 
+    /// Renders whether a member has the same settings as this node.
+    pub(super) fn render_sync_state(&self, member: &Member) -> Markup {
+        let digest = self.local_settings_digest();
+        match sync_state(member, digest) {
+            MemberSyncState::InSync => html! { span.s.pass { (self.messages().cluster.in_sync) } },
+            MemberSyncState::Syncing if digest.is_some() => {
+                html! { span.s.turning { (self.messages().cluster.syncing) } }
+            }
+            _ => html! { span.s.stale { (self.messages().lists.unknown) } },
+        }
+    }
+
     fn local_settings_digest(&self) -> Option<&str> {
         self.current_members().find(|member| member.is_self)?.digest.as_deref()
     }
@@ -75,7 +87,7 @@ impl View {
                                 span {
                                     b { (member.name) } " "
                                     (if absent { labels.offline } else { labels.taking })
-                                    @for notice in &member.notices { ". " span lang="en" { (notice.message) } }
+                                    @for notice in &member.notices { ". " span { (self.render_phrase(&notice.message)) } }
                                 }
                             }
                         }

@@ -30,7 +30,7 @@ pub(super) async fn reveal_secrets(view: View, Path(path): Path<String>) -> Resp
             @for (field, value) in &document.fields {
                 dt { code { (field) } }
                 @match document.unopened.get(field) {
-                    Some(why) => dd lang="en" { span.s.wrap.warn { (why) } },
+                    Some(why) => dd { span.s.wrap.warn { (view.render_phrase(why)) } },
                     None => dd { code.break { (format_value(value)) } },
                 }
             }

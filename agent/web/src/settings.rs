@@ -10,24 +10,21 @@ use peerage_api::settings::{Conflict, Document, ListConflicts, ListDocuments};
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Area, Resource, Verb};
 use peerage_model::certs::{ACCOUNTS, AUTHORITY};
-use peerage_model::settings::SECTIONS;
 use peerage_server::api::Lazy;
 use serde::Deserialize;
 use tokio::task::yield_now;
 
-use super::datacenter::Tab;
 use super::filter::Filter;
+use super::form::render_summary;
+use super::menu::Page;
 use super::page::{render_field, with_inline_code};
-use super::section::localized_help;
+use super::table::{Column, SortKey};
 use super::value::format_inline;
 use super::view::View;
 use super::{all_settings, backup};
 
 /// Maximum number of documents shown.
 const SHOWN_MAX: usize = 500;
-
-/// Maximum number of characters shown of a document's fields.
-const FIELDS_CHARS_MAX: usize = 160;
 
 /// Maximum number of characters searched in a document's fields.
 const SEARCHED_CHARS_MAX: usize = 4000;
@@ -46,17 +43,29 @@ pub(super) struct SettingsListQuery {
 
 /// Returns the URL of a document's page.
 pub(super) fn document_url(path: &str) -> String {
-    format!("{}/{}", Tab::Settings.path(), url_encoded(path, true))
+    format!("{}/{}", Page::Settings.path(), url_encoded(path, true))
 }
 
 /// Renders the breadcrumbs of a document's page.
 pub(super) fn render_document_breadcrumbs(view: &View, path: &str) -> Markup {
-    let section = section_of_path(path);
+    let (section, list) =
+        (section_of_path(path), Page::listing(path).filter(|page| view.can_open(*page)));
     html! {
         p.crumb {
-            a href="/" { (view.cluster_name()) }
-            a href=(Tab::Settings.path()) { (view.messages().shell.settings) }
-            a href={ (Tab::Settings.path()) "?section=" (url_encoded(section, false)) } { (section) }
+            @let page = list.unwrap_or(Page::Settings);
+            a href=(page.path()) { (page.label(view.language)) }
+            @if list.is_none() { a href={ (page.path()) "?section=" (url_encoded(section, false)) } { (section) } }
+        }
+    }
+}
+
+/// Renders the Edit and Remove buttons of a document in a list, if the user may change it.
+pub(super) fn render_row_buttons(view: &View, path: &str) -> Markup {
+    let labels = &view.messages().lists;
+    html! {
+        @if view.can_modify_setting(path) {
+            a.btn.quiet.s-btn href=(document_url(path)) aria-label={ (labels.edit) " " (path) } { (labels.edit) }
+            a.btn.quiet.s-btn href={ "/remove-document/" (url_encoded(path, true)) } aria-label={ (labels.remove) " " (path) } { (labels.remove) }
         }
     }
 }
@@ -111,7 +120,20 @@ pub(super) async fn show_settings_list(
             }
         }
     }
-    let contested = view.list_conflicts().await.map(|(path, _)| path).collect();
+    view.sort_rows(&mut shown, |document, column| match column {
+        "changed" => document
+            .meta
+            .iter()
+            .flat_map(|meta| meta.values())
+            .map(|it| SortKey::text(&it.stamp))
+            .max(),
+        _ => Some(SortKey::text(&document.path)),
+    });
+    let contested: BTreeSet<_> = view.list_conflicts().await.map(|(path, _)| path).collect();
+    let buttons = html! {
+        a.btn href=(Page::Conflicts.path()) { (view.messages().shell.conflicts) @if !contested.is_empty() { span.n.rift { (contested.len()) } } }
+        @if view.denial_reason(Verb::modify(Area::Settings).on(Resource::Anywhere)).is_none() { a.btn.primary href="#path" { (view.messages().forms.add) } }
+    };
     let facts = html! { li { ((labels.documents)(all)) } };
     let content = html! {
         @if all > 0 { (render_section_nav(&view, &query, &sections, all)) }
@@ -146,7 +168,7 @@ pub(super) async fn show_settings_list(
             (backup::render_backup_panel(&view))
         }
     };
-    view.render_tab_page(Tab::Settings, &facts, &content).await
+    view.render_section_page(Page::Settings, &facts, &buttons, &content)
 }
 
 /// Renders a warning about secrets that former members still know.
@@ -217,11 +239,11 @@ fn render_section_nav(
     let current = |is: bool| is.then_some("page");
     html! {
         nav.sub aria-label=(view.messages().shell.settings) {
-            a href=(Tab::Settings.path()) aria-current=[current(query.section.is_empty())] {
+            a href=(Page::Settings.path()) aria-current=[current(query.section.is_empty())] {
                 (labels.everything) " " small { (all) }
             }
             @for (section, count) in sections.iter().take(24) {
-                a href={ (Tab::Settings.path()) "?section=" (url_encoded(section, false)) }
+                a href={ (Page::Settings.path()) "?section=" (url_encoded(section, false)) }
                     aria-current=[current(*section == query.section)]
                 { (section) " " small { (count) } }
             }
@@ -237,7 +259,7 @@ fn render_document_table(
     let labels = &view.messages().settings;
     html! {
         table.cards.rows {
-            thead { tr { th { (labels.document) } th { (labels.fields) } th { (labels.changed) } } }
+            thead { tr { (view.render_headings(&[Column::new("path", labels.document), Column::new("", labels.fields), Column::new("changed", labels.changed), Column::actions(view)])) } }
             tbody data-calm {
                 @for document in documents {
                     @let latest = document.meta.iter().flat_map(|meta| meta.values());
@@ -248,11 +270,12 @@ fn render_document_table(
                             @if contested.contains(&document.path) { " " span.s.conflict { (labels.in_conflict) } }
                         }
                         td.break data-th=(labels.fields) {
-                            code data-mark { (format_inline(&document.fields, FIELDS_CHARS_MAX)) }
+                            (render_summary(view, &document.path, &document.fields, &[]))
                         }
                         td.soft data-th=(labels.changed) {
                             @if let Some(latest) = latest { ((labels.by_on)(&latest.actor, &latest.writer)) }
                         }
+                        td.do { (render_row_buttons(view, &document.path)) }
                     }
                 }
             }
@@ -263,27 +286,17 @@ fn render_document_table(
 fn render_new_document_form(view: &View) -> Markup {
     let labels = &view.messages().settings;
     let path = html! {
-        input.mono #path name="path" required autocomplete="off" spellcheck="false" placeholder="storage/nas1";
+        input.mono #path name="path" required autocomplete="off" spellcheck="false" placeholder="apps/shop";
     };
     html! {
-        form.panel action=(Tab::Settings.path()) {
+        form.panel action=(Page::Settings.path()) {
             header { h2 { (labels.new) } }
             @match view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
                 Some(why) => { div.body { (why) } }
                 None => {
                     div.body {
                         (render_field("path", labels.path, labels.new_help, &path))
-                        p.help { (labels.sections) }
-                        ul.help {
-                            @for section in SECTIONS {
-                                @let single = section.id.is_none();
-                                li {
-                                    code { (section.name) @if !single { "/" } } " "
-                                    (localized_help(section.help, view.language))
-                                }
-                            }
                         }
-                    }
                     div.foot { button.btn { (labels.open) } }
                 }
             }

@@ -10,10 +10,9 @@ use peerage_server::http::{expired_session_cookie, session_cookie};
 use peerage_services::access::{SignInError, UnauthenticatedReason};
 use serde::Deserialize;
 
-use super::identicon::render_identicon;
 use super::impersonate;
 use super::markdown::render_untrusted_markdown;
-use super::page::{Width, render_field, to_sentence};
+use super::page::{Width, render_field};
 use super::view::View;
 
 /// Maximum length of the redirect target, in bytes.
@@ -155,7 +154,6 @@ fn render_sign_in_page(
     let content = html! {
         div.stack {
             header.head {
-                (render_identicon(&view.agent.id(), true))
                 div {
                     h1 { (labels.title) }
                     p.soft { (datacenter.unwrap_or_default()) " " ((labels.on)(&node)) }
@@ -173,7 +171,7 @@ fn render_sign_in_page(
                 Some(why) => {
                     div.notice.bad role="alert" {
                         i.g.fail aria-hidden="true" {}
-                        div lang="en" { p { (to_sentence(&why.to_string())) } }
+                        div { p { (view.render_message(&why.to_string())) } }
                     }
                 }
                 None => {}

@@ -3,17 +3,17 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use peerage_api::ApiError;
 use peerage_api::node::{CreateDataCenter, GetStatus, Status};
+use peerage_api::{ApiError, ErrorCode};
 use serde::Deserialize;
 
-use super::identicon::render_identicon;
-use super::identity;
+use super::input::{FieldError, Input};
 use super::page::{
-    Width, render_checkbox, render_error_notice, render_field, render_notice_items, render_panel,
-    render_validation_error, short_id, with_error_status, with_inline_code,
+    Width, render_checkbox, render_field, render_panel, short_id, with_error_status,
+    with_inline_code,
 };
 use super::view::View;
+use super::{administrator, identity};
 
 /// The input of the forms on the start page.
 #[derive(Default)]
@@ -41,21 +41,20 @@ pub(super) async fn render_start_page(
         Err(error) => return view.render_error_page(&error),
     };
     let labels = &view.messages().start;
+    let is_about_name = submitted.token.is_empty()
+        && submitted.mistake.is_none()
+        && error.is_some_and(|it| it.code == ErrorCode::BadRequest);
+    let name_error = error.filter(|_| is_about_name).map(|error| FieldError::at("name", error));
     let content = html! {
         header.head {
-            (render_identicon(&status.node.id, true))
             div { h1 { ((labels.alone)(&status.node.name)) } p.lead { (labels.lead) } }
         }
         div.stack {
-            @match (submitted.mistake, error) {
-                (Some(mistake), _) => (render_validation_error(mistake)),
-                (None, Some(error)) => (render_error_notice(error)),
-                (None, None) => {}
-            }
+            @if let Some(error) = error.filter(|_| submitted.mistake.is_none() && !is_about_name) { (view.render_error(error)) }
             @if !status.notices.is_empty() {
                 section.panel {
                     header { h2 { (view.messages().summary.needs_you) } }
-                    ul.todo { (render_notice_items(&status.notices)) }
+                    ul.todo { (view.render_notice_items(&status.notices)) }
                     // Offer an identity reset if the node's key was permanently removed from its
                     // cluster, or is in use by another host.
                     @if matches!(&*status.node.state, "removed" | "refused") {
@@ -66,24 +65,27 @@ pub(super) async fn render_start_page(
                     }
                 }
             }
-            div.two-ways { (render_create_cluster_form(view, submitted.name, submitted.private)) (render_join_form(view, submitted.token)) }
+            div.two-ways { (render_create_cluster_form(view, submitted.name, submitted.private, name_error.as_ref())) (render_join_form(view, submitted.token, submitted.mistake)) }
             (render_panel(labels.this_host, &render_host_details(view, &status)))
         }
     };
     with_error_status(error, view.render_page(labels.title, Width::Wide, &content))
 }
 
-fn render_create_cluster_form(view: &View, submitted: &str, private: bool) -> Markup {
+fn render_create_cluster_form(
+    view: &View,
+    submitted: &str,
+    private: bool,
+    error: Option<&FieldError<'_>>,
+) -> Markup {
     let labels = &view.messages().start;
-    let name = html! {
-        input #name name="name" value=(submitted) required maxlength="64" autocomplete="off";
-    };
+
     html! {
         form.panel method="post" action="/create" {
             header { h2 { (labels.create) } }
             div.body {
                 p.soft { (labels.for_first) }
-                (render_field("name", labels.name, labels.name_help, &name))
+                (Input::new("name", labels.name, submitted).help(labels.name_help).required().render(view, error))
                 (render_checkbox("private", labels.private, labels.private_help, private))
                 ul.dots.small { li { (labels.no_quorum) } li { (labels.no_role) } }
                 p.soft.small { (with_inline_code(labels.from_backup)) }
@@ -93,12 +95,12 @@ fn render_create_cluster_form(view: &View, submitted: &str, private: bool) -> Ma
     }
 }
 
-fn render_join_form(view: &View, submitted: &str) -> Markup {
+fn render_join_form(view: &View, submitted: &str, mistake: Option<&str>) -> Markup {
     let labels = &view.messages().start;
     let token = html! {
-        textarea #token name="token" rows="4" required spellcheck="false" autocomplete="off" data-sends {
-            (submitted)
-        }
+        textarea #token name="token" rows="4" required spellcheck="false" autocomplete="off" data-sends
+            autofocus[mistake.is_some()] aria-invalid=[mistake.map(|_| "true")] { (submitted) }
+        @if let Some(mistake) = mistake { p.err role="alert" { i.g.fail aria-hidden="true" {} (mistake) } }
     };
     html! {
         form.panel method="post" action="/join" {
@@ -135,7 +137,7 @@ pub(super) struct CreateClusterForm {
 pub(super) async fn create_cluster(view: View, Form(form): Form<CreateClusterForm>) -> Response {
     let CreateClusterForm { name, private } = form;
     match view.call(CreateDataCenter { name: name.clone(), private }).await {
-        Ok(_) => Redirect::to("/").into_response(),
+        Ok(_) => Redirect::to(administrator::PATH).into_response(),
         Err(error) => {
             render_start_page(
                 &view,

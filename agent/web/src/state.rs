@@ -1,5 +1,4 @@
-//! Renders member and guest states as an icon, a label and a colour. Also renders the status strip,
-//! a row with one coloured mark per member.
+//! Renders member and guest states as an icon, a label and a colour.
 
 use maud::{Markup, html};
 use peerage_api::guests::{Guest, State};
@@ -53,21 +52,6 @@ impl View {
             None => String::new(),
         }
     }
-
-    /// Renders a row with one mark per member, coloured by its state, in the order of the sidebar
-    /// tree.
-    pub(super) fn render_status_strip(&self) -> Markup {
-        let alive =
-            self.current_members().filter(|member| member.state == MemberState::Alive).count();
-        let output = (self.messages().state.roll)(alive, self.current_members().count());
-        html! {
-            div.roll.big role="img" aria-label=(output) {
-                @for member in self.current_members() {
-                    @if member.state == MemberState::Alive { i {} } @else { i.(member_state_class(&member.state)) {} }
-                }
-            }
-        }
-    }
 }
 
 /// Returns the CSS class of a member state. A state from a newer version is styled as unknown.
@@ -95,4 +79,9 @@ pub(super) fn guest_url(guest: &Guest) -> String {
 /// Renders the icon of a state.
 pub(super) fn render_state_icon(state: &MemberState) -> Markup {
     html! { i.g.(member_state_class(state)) aria-hidden="true" {} }
+}
+
+/// Renders a node's name as a link to its page.
+pub(super) fn render_node_link(id: &str, name: &str) -> Markup {
+    html! { a.named href={ "/nodes/" (id) } { (name) } }
 }

@@ -7,7 +7,7 @@ use peerage_api::ApiError;
 use peerage_api::access::{CallerInfo, SetTotp, TotpStatus};
 use serde::Deserialize;
 
-use super::page::{Width, render_error_notice, render_field, render_panel, with_error_status};
+use super::page::{Width, render_field, render_panel, with_error_status};
 use super::qr::render_qr;
 use super::view::View;
 
@@ -87,7 +87,7 @@ fn render_enrollment_page(view: &View, key: &str, url: &str, error: Option<&ApiE
     let content = html! {
         header.head { h1 { (labels.codes) } }
         div.stack {
-            @if let Some(error) = error { (render_error_notice(error)) }
+            @if let Some(error) = error { (view.render_error(error)) }
             form.panel method="post" action=(PATH) {
                 div.body {
                     input type="hidden" name="key" value=(key);
@@ -113,7 +113,7 @@ fn render_enrollment_page(view: &View, key: &str, url: &str, error: Option<&ApiE
             }
         }
     };
-    with_error_status(error, view.page_with_sidebar(labels.codes, "rights", None, &content))
+    with_error_status(error, view.page_with_sidebar(labels.codes, "permissions", None, &content))
 }
 
 /// Renders the recovery codes, which are shown only once.

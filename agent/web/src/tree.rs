@@ -6,9 +6,11 @@ use maud::{Markup, html};
 use peerage_api::guests::{Branch, Guest};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::target::Target;
+use peerage_server::api::NodeOutline;
 
-use super::identicon::render_sprite_icon;
+use super::icons::render_logo;
 use super::state::{guest_state_class, guest_url, member_state_class, render_state_icon};
+use super::table::SortKey;
 use super::view::View;
 
 /// Cluster size above which the sidebar tree is compacted: adjacent healthy members are collapsed
@@ -26,9 +28,9 @@ const GUESTS_MAX: usize = 30;
 /// An entry of the tree.
 enum SidebarEntry<'m> {
     /// One member.
-    Leaf(&'m Member),
+    Leaf(&'m NodeOutline),
     /// Adjacent healthy members, collapsed into one entry.
-    Run(&'m [&'m Member]),
+    Run(&'m [&'m NodeOutline]),
 }
 
 /// The data from which the tree of one page is rendered.
@@ -36,6 +38,8 @@ struct Tree<'t> {
     view: &'t View,
     /// The id of the member that the page is about.
     current: Option<&'t str>,
+    /// The members that the user may see in full, by id.
+    members: BTreeMap<&'t str, &'t Member>,
     /// The guests of the expanded nodes, by node id.
     open: BTreeMap<&'t str, &'t [Guest]>,
 }
@@ -43,25 +47,30 @@ struct Tree<'t> {
 impl View {
     /// Renders the tree. `current` is the id of the member that the page is about.
     pub(super) fn render_sidebar_tree(&self, current: Option<&str>) -> Markup {
-        let (labels, count) = (&self.messages().shell, self.current_members().count());
+        let (labels, count) = (&self.messages().shell, self.permitted_nodes().len());
         let branches = self.branches.get_or_init(|| self.cached_branches(current, count));
         let is_small = count <= COLLAPSE_THRESHOLD
             && branches.iter().map(|it| it.guests.len()).sum::<usize>() <= OPEN_MAX;
         let open = branches.iter().filter(|branch| is_small || current == Some(&branch.id));
-        let open =
-            open.filter(|branch| self.current_members().any(|member| member.id == branch.id));
+        let open = open
+            .filter(|branch| self.permitted_nodes().iter().any(|member| member.id == branch.id));
         let tree = Tree {
             view: self,
             current,
+            members: self.current_members().map(|member| (member.id.as_str(), member)).collect(),
             open: open.map(|it| (it.id.as_str(), &it.guests[..])).collect(),
         };
         let shown = tree.open.values().flat_map(|guests| guests.iter().take(GUESTS_MAX));
         let inside: BTreeSet<&str> = shown.filter_map(|guest| guest.member.as_deref()).collect();
-        let members: Vec<&Member> =
-            self.current_members().filter(|member| !inside.contains(&*member.name)).collect();
-        let is_healthy = |member: &Member| {
+        let mut members: Vec<&NodeOutline> = self
+            .permitted_nodes()
+            .iter()
+            .filter(|member| !inside.contains(&*member.name))
+            .collect();
+        members.sort_by_cached_key(|member| SortKey::text(&member.name));
+        let is_healthy = |member: &NodeOutline| {
             member.state == MemberState::Alive
-                && member.maintenance.is_none()
+                && tree.members.get(&*member.id).is_none_or(|it| it.maintenance.is_none())
                 && current != Some(&member.id)
         };
         html! {
@@ -70,9 +79,9 @@ impl View {
                     aria-label=(labels.filter_tree) data-filters="branches";
                 ul {
                     li {
-                        a href="/" aria-current=[current.is_none().then_some("page")] {
-                            (render_sprite_icon("mark", "mark"))
-                            span { (self.cluster_name()) }
+                        a href="/" aria-current=[current.is_none().then_some("true")] {
+                            (render_logo())
+                            span { (labels.datacenter) }
                             small { (count) }
                         }
                         ul #branches {
@@ -112,21 +121,22 @@ impl View {
 }
 
 impl Tree<'_> {
-    fn render_node(&self, member: &Member) -> Markup {
+    fn render_node(&self, member: &NodeOutline) -> Markup {
         let (view, guests) = (self.view, self.open.get(&*member.id).copied().unwrap_or_default());
+        let details = self.members.get(&*member.id);
         let is_here = self.current == Some(&member.id) && !view.current_url.starts_with("/guests/");
         html! {
             li data-key=(member.id) {
-                a href={ "/nodes/" (member.id) } aria-current=[is_here.then_some("page")] {
+                a href={ "/nodes/" (member.id) } aria-current=[is_here.then_some("true")] {
                     i.g.(member_state_class(&member.state)) role="img" aria-label=(view.state_label(&member.state)) {}
                     span { (member.name) }
-                    @if member.maintenance.is_some() {
+                    @if details.is_some_and(|it| it.maintenance.is_some()) {
                         small { (view.messages().guests.maintenance) }
                     } @else if member.state != MemberState::Alive {
                         small.(if member.state == MemberState::Down { "bad-t" } else { "warn-t" }) {
                             (view.state_label(&member.state))
                         }
-                    } @else if let Some(summary) = member.guests.filter(|_| guests.is_empty()) {
+                    } @else if let Some(summary) = details.and_then(|it| it.guests).filter(|_| guests.is_empty()) {
                         small title=(view.messages().guests.guests) { (summary.vms + summary.containers) }
                     }
                 }
@@ -146,12 +156,12 @@ impl Tree<'_> {
         let (view, page) = (self.view, guest_url(guest));
         html! {
             li data-key=(page) {
-                a href=(page) aria-current=[(view.current_url == page).then_some("page")] {
+                a href=(page) aria-current=[(view.current_path().strip_suffix("/permissions").unwrap_or(view.current_path()) == page).then_some("true")] {
                     i.g.(if guest.age_s.is_some() { "stale" } else { guest_state_class(guest.state) }) role="img" aria-label=(view.guest_state_label(guest.state)) {}
                     span { (guest.name) }
                     small { @match guest.age_s { Some(age_s) => { (view.render_age(age_s)) (view.messages().shell.ago) } None => (guest.engine) } }
                 }
-                @if let Some(inside) = view.current_members().find(|member| Some(&member.name) == guest.member.as_ref()) {
+                @if let Some(inside) = view.permitted_nodes().iter().find(|member| Some(&member.name) == guest.member.as_ref()) {
                     ul.inside { (self.render_node(inside)) }
                 }
             }
@@ -161,8 +171,8 @@ impl Tree<'_> {
 
 /// Splits the members into tree entries. In a large cluster, runs of healthy members are collapsed.
 fn group_entries<'m>(
-    members: &'m [&'m Member],
-    is_healthy: impl Fn(&Member) -> bool,
+    members: &'m [&'m NodeOutline],
+    is_healthy: impl Fn(&NodeOutline) -> bool,
 ) -> Vec<SidebarEntry<'m>> {
     if members.len() <= COLLAPSE_THRESHOLD {
         return members.iter().map(|member| SidebarEntry::Leaf(member)).collect();

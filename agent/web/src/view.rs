@@ -3,20 +3,22 @@
 use std::sync::{Arc, OnceLock};
 
 use axum::extract::rejection::ExtensionRejection;
-use axum::extract::{Extension, FromRequestParts};
+use axum::extract::{Extension, FromRequestParts, Query};
 use axum::http::Method;
 use axum::http::header::ACCEPT_LANGUAGE;
 use axum::http::request::Parts;
 use peerage_api::guests::Branch;
 use peerage_api::members::Member;
 use peerage_api::node::{GetStatus, Status};
-use peerage_api::settings::Fields;
-use peerage_api::{Item, Listed, Operation};
-use peerage_model::access::{Caller, Right, decide};
-use peerage_server::api::{Agent, ApiResult, List, Reply, ReplyShape, Serve, VisibilityFilter};
+use peerage_api::settings::{Fields, SetFields};
+use peerage_api::text::url_encoded;
+use peerage_api::{ApiError, ErrorCode, Item, Listed, Operation};
+use peerage_model::access::{Area, Caller, Resource, Right, Verb, decide};
+use peerage_server::api::{
+    Agent, ApiResult, List, NodeOutline, Reply, ReplyShape, Serve, VisibilityFilter,
+};
 use peerage_server::http::{cookie_value, require_caller};
 use peerage_services::access::RequestContext;
-use tokio::sync::OnceCell;
 
 use super::i18n::{Language, MessageCatalog};
 use super::impersonate;
@@ -66,8 +68,11 @@ pub(super) struct View {
     /// The nodes and guests to show in the sidebar tree. A page that has already loaded all guests
     /// caches them here.
     pub(super) branches: OnceLock<Vec<Branch>>,
+    /// For a response to a form that updates live: the page from which the script takes updates.
+    pub(super) refresh_url: OnceLock<String>,
     members: OnceLock<Vec<Member>>,
-    status: OnceCell<Option<Status>>,
+    permitted_nodes: OnceLock<Vec<NodeOutline>>,
+    status: Option<Status>,
 }
 
 impl FromRequestParts<Agent> for View {
@@ -82,7 +87,7 @@ impl FromRequestParts<Agent> for View {
         let revision = agent.state_revision();
         let options = agent.ui_options().await;
         let default = || Language::from_option(options.get("language")?.as_str()?);
-        Ok(Self {
+        let mut view = Self {
             revision,
             agent: agent.clone(),
             request_context,
@@ -96,8 +101,12 @@ impl FromRequestParts<Agent> for View {
             is_form_response: parts.method != Method::GET,
             branches: OnceLock::new(),
             members: OnceLock::new(),
-            status: OnceCell::new(),
-        })
+            refresh_url: OnceLock::new(),
+            permitted_nodes: OnceLock::new(),
+            status: None,
+        };
+        view.status = view.call(GetStatus {}).await.ok();
+        Ok(view)
     }
 }
 
@@ -131,6 +140,11 @@ impl View {
         let (agent, caller) =
             (self.agent.clone(), self.authorized_caller(O::METHOD.is_read_only()));
         async move { agent.serve_authorized(&*caller?, operation).await }
+    }
+
+    /// Checks whether a write would be accepted, without making it.
+    pub(super) async fn validate_write(&self, request: SetFields) -> ApiResult<()> {
+        self.agent.validate_write(&*self.authorized_caller(false)?, request).await
     }
 
     fn authorized_caller(&self, read_only: bool) -> ApiResult<Arc<Caller>> {
@@ -173,6 +187,16 @@ impl View {
         (!decision.allows()).then(|| decision.reason(&policy))
     }
 
+    /// Returns whether the user may read the document or section at `path`.
+    pub(super) fn can_read_setting(&self, path: &str) -> bool {
+        self.denial_reason(Verb::audit(Area::Settings).on(Resource::Setting(path))).is_none()
+    }
+
+    /// Returns whether the user may change the document or section at `path`.
+    pub(super) fn can_modify_setting(&self, path: &str) -> bool {
+        self.denial_reason(Verb::modify(Area::Settings).on(Resource::Setting(path))).is_none()
+    }
+
     /// Returns the cluster members that the user may see, sorted by name, with former members last.
     pub(super) fn members(&self) -> &[Member] {
         self.members.get_or_init(|| {
@@ -181,10 +205,57 @@ impl View {
         })
     }
 
-    /// Returns the status of this node, or `None` if the user may not see it.
-    pub(super) async fn status(&self) -> Option<&Status> {
-        let ask = async || self.call(GetStatus {}).await.ok();
-        self.status.get_or_init(ask).await.as_ref()
+    /// Returns the status of this node when the request arrived, or `None` if the user may not see it.
+    pub(super) fn status(&self) -> Option<&Status> {
+        self.status.as_ref()
+    }
+
+    /// Returns the nodes on which the user has any privilege, sorted by name.
+    pub(super) fn permitted_nodes(&self) -> &[NodeOutline] {
+        self.permitted_nodes.get_or_init(|| {
+            let caller = self.request_context.who.as_ref();
+            caller.map(|caller| self.agent.permitted_nodes(caller)).unwrap_or_default()
+        })
+    }
+
+    /// Looks up a member by name or ID.
+    pub(super) fn find_member(&self, name: &str) -> ApiResult<&Member> {
+        let same = |member: &&Member| member.id == name || member.name.eq_ignore_ascii_case(name);
+        self.members().iter().find(same).ok_or_else(|| unknown_node_error(name))
+    }
+
+    /// Looks up a node on which the user has any privilege, by name or ID.
+    pub(super) fn find_node(&self, name: &str) -> ApiResult<&NodeOutline> {
+        let same = |node: &&NodeOutline| node.id == name || node.name.eq_ignore_ascii_case(name);
+        self.permitted_nodes().iter().find(same).ok_or_else(|| unknown_node_error(name))
+    }
+
+    /// Returns the value of a parameter in the page's query string.
+    pub(super) fn query_value(&self, name: &str) -> Option<String> {
+        self.query_pairs().into_iter().find(|pair| pair.0 == name).map(|pair| pair.1)
+    }
+
+    /// Returns the page's URL without the parameters in `removed`, and with `added` if it is given.
+    pub(super) fn url_with(&self, removed: &[&str], added: Option<(&str, &str)>) -> String {
+        let pairs = self.query_pairs();
+        let kept = pairs
+            .iter()
+            .map(|(name, value)| (&**name, &**value))
+            .filter(|pair| !removed.contains(&pair.0));
+        let pairs = kept.chain(added).map(|(name, value)| {
+            format!("{}={}", url_encoded(name, false), url_encoded(value, false))
+        });
+        format!("{}?{}", self.current_path(), Vec::from_iter(pairs).join("&"))
+    }
+
+    /// Returns the page's URL without its query string.
+    pub(super) fn current_path(&self) -> &str {
+        self.current_url.split('?').next().unwrap_or_default()
+    }
+
+    fn query_pairs(&self) -> Vec<(String, String)> {
+        let query = self.current_url.parse().ok().and_then(|uri| Query::try_from_uri(&uri).ok());
+        query.map(|Query(pairs)| pairs).unwrap_or_default()
     }
 
     /// Returns the members that have neither left nor been removed.
@@ -196,4 +267,9 @@ impl View {
     pub(super) fn cluster_name(&self) -> String {
         self.agent.names().1.unwrap_or_default()
     }
+}
+
+fn unknown_node_error(name: &str) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("there is no node {name:?} that you may look at"))
+        .hint("the page Cluster lists the nodes")
 }

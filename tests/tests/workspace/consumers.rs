@@ -37,7 +37,7 @@ const CONSUMERS: &[(&str, &[&str])] = &[
             "agent/services/src/apply/delivery.rs",
             "agent/services/src/egress/proxy.rs",
             "agent/web/src/sign_in.rs",
-            "agent/web/src/summary.rs",
+            "agent/web/src/summary/mod.rs",
             "agent/web/src/tag_style.rs",
             "agent/web/src/view.rs",
             "proto/model/src/guests/labels.rs",

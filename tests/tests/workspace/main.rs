@@ -5,3 +5,5 @@ mod consumers;
 mod cycles;
 mod imports;
 mod manifests;
+mod messages;
+mod translations;

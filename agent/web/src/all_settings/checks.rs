@@ -35,7 +35,7 @@ async fn render_checks_page(view: &View, verified: Option<ApiResult<Verified>>) 
                 @if let Some(Ok(Verified { changes, wrong, .. })) = &verified {
                     @if wrong.is_empty() { p role="status" { span.s.wrap.pass { ((labels.verified)(*changes)) } } }
                     @for change in wrong {
-                        p lang="en" { span.s.wrap.warn { (change.path) ", " (change.writer) ": " (change.why) } }
+                        p { span.s.wrap.warn { (change.path) ", " (change.writer) ": " (view.render_phrase(&change.why)) } }
                     }
                 }
             }
@@ -60,7 +60,7 @@ fn render_lag_table(view: &View, members: &[Lag]) -> Markup {
                         }
                         td data-th=(labels.behind) { @if let Some(behind) = member.behind { (behind) } }
                         td data-th=(labels.since) { @if let Some(since) = &member.since { (view.render_relative_time(since)) } }
-                        td data-th=(labels.why) lang="en" { (member.message.as_deref().unwrap_or_default()) }
+                        td data-th=(labels.why) { (view.render_phrase(member.message.as_deref().unwrap_or_default())) }
                     }
                 }
             }

@@ -9,8 +9,8 @@ use maud::{Markup, html};
 use peerage_api::ApiError;
 use peerage_api::settings::Fields;
 
-use super::datacenter::Tab;
-use super::page::{render_error_notice, with_error_status};
+use super::menu::Page;
+use super::page::with_error_status;
 use super::value::format_inline;
 use super::view::View;
 
@@ -44,10 +44,10 @@ fn render_all_settings_page(
     let content = html! {
         p.crumb {
             a href="/" { (view.cluster_name()) }
-            a href=(Tab::Settings.path()) { (view.messages().shell.settings) }
+            a href=(Page::Settings.path()) { (view.messages().shell.settings) }
         }
         header.head { h1 { (title) } }
-        div.stack { @if let Some(error) = error { (render_error_notice(error)) } (panels) }
+        div.stack { @if let Some(error) = error { (view.render_error(error)) } (panels) }
     };
     with_error_status(error, view.page_with_sidebar(title, "settings", None, &content))
 }

@@ -25,7 +25,27 @@ function updateAges() {
     const text = formatDuration(Number(time.dataset.age) + secondsSince(renderedAt));
     if (time.textContent !== text) time.textContent = text;
   }
+  for (const timer of document.querySelectorAll('[data-left]')) {
+    timer.textContent = formatDuration(Math.max(0, Number(timer.dataset.left) - secondsSince(renderedAt)));
+  }
 }
+
+// --- Times: rendered by the server in UTC, shown here in the browser's zone. --------------------------
+
+const localTime = new Intl.DateTimeFormat(root.lang, { month: 'short', day: '2-digit', hour: '2-digit', minute: '2-digit', second: '2-digit', hourCycle: 'h23' });
+const exactTime = new Intl.DateTimeFormat(root.lang, { dateStyle: 'medium', timeStyle: 'long', hourCycle: 'h23' });
+
+function localizeTimes(page) {
+  for (const time of page.querySelectorAll('time[datetime]')) {
+    const date = new Date(time.dateTime);
+    if (Number.isNaN(date.getTime())) continue;
+    time.title = exactTime.format(date);
+    const isThisYear = date.getFullYear() === new Date().getFullYear();
+    if (time.dataset.local !== undefined) time.textContent = isThisYear ? localTime.format(date) : time.title;
+  }
+}
+
+localizeTimes(document);
 
 // --- DOM patching. ------------------------------------------------------------------------------------
 
@@ -36,20 +56,22 @@ const isListInUse = (list) => list.dataset?.calm !== undefined && (list.matches(
 let deferredCount = 0; // new items deferred while their list is hovered or focused
 
 // Attributes that hold user state and survive a patch: expanded elements and filtered tree items.
-const isUserState = (element, name) => name === 'open' || (name === 'hidden' && element.closest('.tree'));
+const isUserState = (element, name) => name === 'open' || (name === 'hidden' && element.closest('.tree, .picker'));
 
 const EDITABLE = 'input:not([type=hidden], [type=checkbox], [type=radio]), textarea, select';
 const isDirty = (field) => field.matches(EDITABLE) && (field.options
   ? [...field.options].some((option) => option.selected !== option.defaultSelected)
   : field.value !== field.defaultValue);
-const hasDirtyField = (node) => node.nodeType === 1 && (isDirty(node) || [...node.querySelectorAll(EDITABLE)].some(isDirty));
-const baseValueOf = (row) => row.querySelector('[name=was]')?.value;
+const hasDirtyField = (node) => node.nodeType === 1 && (node.dataset.touched !== undefined || isDirty(node) || [...node.querySelectorAll(EDITABLE)].some(isDirty));
+const baseValueOf = (row) => row.querySelector('[name=was], [name^="_was."]')?.value;
 
 function patchNode(current, incoming) {
   if (current.nodeType !== 1) {
     if (current.nodeValue !== incoming.nodeValue) current.nodeValue = incoming.nodeValue;
     return;
   }
+  // The server cannot send this content again.
+  if (current.dataset.keep !== undefined) return;
   if (current.dataset.whole !== undefined && hasDirtyField(current)) {
     // The user is editing this field. Keep it, and flag it if the server's value has changed.
     current.classList.toggle('overtaken', baseValueOf(current) !== baseValueOf(incoming));
@@ -126,7 +148,7 @@ async function refresh() {
   if (isRefreshing) return scheduleRefresh();
   isRefreshing = true;
   try {
-    const response = await fetch(location.href, { headers: { accept: 'text/html', 'x-refresh': '1' }, signal: AbortSignal.timeout(30_000) });
+    const response = await fetch(root.dataset.source ?? location.href, { headers: { accept: 'text/html', 'x-refresh': '1' }, signal: AbortSignal.timeout(30_000) });
     if (response.redirected) return response.url.includes('/sign-in') ? handleSignOut() : location.replace(response.url);
     const page = new DOMParser().parseFromString(await response.text(), 'text/html');
     // Ignore temporary error responses, which have no revision.
@@ -136,6 +158,7 @@ async function refresh() {
     deferredCount = 0;
     lastSeenAt = renderedAt = performance.now();
     document.title = page.title;
+    localizeTimes(page);
     patchNode(document.body, page.body);
     const newItemsButton = document.querySelector('[data-new]');
     if (newItemsButton) {
@@ -253,6 +276,29 @@ const closeMenus = (except) => {
   for (const menu of document.querySelectorAll('.pop[open]')) if (!menu.contains(except)) menu.open = false;
 };
 
+// Protects a field of a form from live updates, after an edit that leaves no text behind.
+const markTouched = (control) => control.closest('[data-whole]')?.setAttribute('data-touched', '');
+
+function clearRow(row) {
+  for (const input of row.querySelectorAll('input, textarea')) {
+    input.value = '';
+    input.removeAttribute('aria-invalid');
+  }
+}
+
+// Adds and removes the rows of a list. Without script, the server adds a row and drops empty ones.
+document.addEventListener('click', (event) => {
+  const button = event.target.closest('[name="_row"], [data-remove-row]');
+  if (!button) return;
+  event.preventDefault();
+  markTouched(button);
+  const rows = button.closest('fieldset').querySelector('.input-rows');
+  if (button.name) clearRow(rows.appendChild(rows.lastElementChild.cloneNode(true)));
+  else if (rows.children.length > 1) button.parentElement.remove();
+  else clearRow(rows);
+  rows.lastElementChild.firstElementChild.focus();
+});
+
 document.addEventListener('click', async ({ target }) => {
   const copyButton = target.closest('[data-copy]');
   if (copyButton) {
@@ -271,6 +317,7 @@ document.addEventListener('click', async ({ target }) => {
 });
 
 document.addEventListener('change', ({ target }) => {
+  if (target.matches('[type=checkbox], [type=radio]')) markTouched(target);
   if (target.dataset.all) checkboxesNamed(target.dataset.all).forEach((checkbox) => { checkbox.checked = target.checked; });
   updateSelectionCounts();
 });
@@ -287,10 +334,28 @@ document.addEventListener('input', ({ target }) => {
   for (const details of list?.querySelectorAll('details') ?? []) details.open = query !== '';
 });
 
-// Submit on paste. The timeout lets the browser insert the text first.
-document.addEventListener('paste', ({ target }) => {
-  if (target.dataset?.sends !== undefined) setTimeout(() => target.form.requestSubmit());
+// Pasted Join Information opens the join form at once. That page then fetches its own checks.
+document.addEventListener('input', ({ target, inputType, data }) => {
+  const isPasted = /^insertFrom/.test(inputType) || data?.length > 40;
+  if (target.dataset.sends === undefined || !isPasted) return;
+  target.form.append(Object.assign(document.createElement('input'), { type: 'hidden', name: 'pasted', value: 'true' }));
+  target.form.requestSubmit();
 });
+
+async function loadJoinChecks(form) {
+  const checks = document.getElementById('checks');
+  try {
+    const response = await fetch('/join', { method: 'POST', body: new URLSearchParams(new FormData(form)) });
+    const page = new DOMParser().parseFromString(await response.text(), 'text/html');
+    checks.replaceChildren(...page.getElementById('checks').childNodes);
+  } catch {
+    // The button that repeats the checks shows what went wrong.
+    checks.replaceChildren();
+  }
+}
+
+const deferredChecks = document.querySelector('[data-deferred]');
+if (deferredChecks) loadJoinChecks(deferredChecks.closest('form'));
 
 document.addEventListener('submit', ({ target, submitter }) => {
   if (!target.dataset.steps || submitter?.name !== 'join') return;

@@ -5,8 +5,8 @@ use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::certs::{
-    AccountState, AcmeAccount, AddAccount, DIRECTORIES, DeactivateAccount, ListAccounts,
-    RemoveAccount, RolloverAccount, UpdateAccount,
+    AccountState, AcmeAccount, AddAccount, DeactivateAccount, ListAccounts, RemoveAccount,
+    RolloverAccount, UpdateAccount,
 };
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
@@ -18,8 +18,17 @@ use super::{
     ACCOUNTS, CERTS, CertConfirmation, item_path, modify_privilege, render_certs_tab,
     render_form_page, split_values,
 };
+use crate::icons::Icon;
+use crate::input::{FieldError, Input};
 use crate::page::render_field;
+use crate::page::with_error_status;
+use crate::table::{Column, SortKey};
 use crate::view::View;
+
+pub(super) const FORM: &str = "/acme/add-account";
+
+/// The choice of a directory that is not built in.
+const CUSTOM: &str = "custom";
 
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -36,6 +45,8 @@ pub(super) enum AcmeAccountAction {
 pub(super) struct AcmeAccountForm {
     name: String,
     directory: String,
+    /// The directory URL, if `directory` is [`CUSTOM`].
+    custom: String,
     contact: String,
     eab_kid: String,
     eab_hmac_key: String,
@@ -50,31 +61,36 @@ pub(super) async fn show_accounts(view: View) -> Response {
 
 pub(super) async fn add_account(view: View, Form(submitted): Form<AcmeAccountForm>) -> Response {
     let given = |text: &str| Some(text.trim().replace('\r', "")).filter(|text| !text.is_empty());
-    let agree = submitted.agreed.as_ref() == Some(&submitted.directory);
+    let agree = submitted.agreed.as_deref() == Some(submitted.chosen_directory());
     let request = AddAccount {
         name: submitted.name.trim().to_owned(),
-        directory: given(&submitted.directory),
+        directory: if submitted.directory == CUSTOM {
+            Some(submitted.custom.trim().to_owned())
+        } else {
+            given(&submitted.directory)
+        },
         contact: split_values(&submitted.contact),
         agree,
         eab_kid: given(&submitted.eab_kid),
         eab_hmac_key: given(&submitted.eab_hmac_key),
         ca: given(&submitted.ca),
     };
-    let title = view.messages().certs.add_account;
     match view.call(request).await {
         Ok(_) => Redirect::to(ACCOUNTS).into_response(),
-        Err(error) if error.code == ErrorCode::NeedsForce => render_form_page(
-            &view,
-            title,
-            None,
-            &render_new_account_form(&view, &submitted, Some(&error.message)),
-        ),
-        Err(error) => render_form_page(
-            &view,
-            title,
-            Some(&error),
-            &render_new_account_form(&view, &submitted, None),
-        ),
+        Err(error) if error.code == ErrorCode::NeedsForce => {
+            render_account_form(&view, &submitted, Some(&error.message), None)
+        }
+        Err(error) => render_account_form(&view, &submitted, None, Some(&error)),
+    }
+}
+
+pub(super) async fn show_account_form(view: View) -> Response {
+    render_account_form(&view, &AcmeAccountForm::default(), None, None)
+}
+
+impl AcmeAccountForm {
+    fn chosen_directory(&self) -> &str {
+        if self.directory == CUSTOM { &self.custom } else { &self.directory }
     }
 }
 
@@ -104,7 +120,13 @@ pub(super) async fn show_action_confirmation(
     let labels = &view.messages().certs;
     let (title, means) = match account_action {
         AcmeAccountAction::Update | AcmeAccountAction::Rollover => {
-            return Redirect::to(ACCOUNTS).into_response();
+            return match view.visible_items(ListAccounts {}).await.iter().find(|it| it.name == name)
+            {
+                Some(account) => {
+                    render_form_page(&view, &name, None, &render_account_panel(&view, account))
+                }
+                None => Redirect::to(ACCOUNTS).into_response(),
+            };
         }
         AcmeAccountAction::Deactivate => (labels.deactivate_named, labels.deactivate_means),
         AcmeAccountAction::Remove => (labels.remove_named, labels.remove_account_means),
@@ -120,25 +142,65 @@ pub(super) async fn show_action_confirmation(
 }
 
 async fn render_accounts_page(view: &View, error: Option<&ApiError>) -> Response {
-    let accounts = view.visible_items(ListAccounts {}).await;
+    let (mut accounts, labels) =
+        (view.visible_items(ListAccounts {}).await, &view.messages().certs);
+    view.sort_rows(&mut accounts, |it, column| {
+        Some(SortKey::text(if column == "directory" { &it.directory } else { &it.name }))
+    });
+    let may_not = view.render_denied_notice(modify_privilege(""));
+    let columns = [
+        Column::new("name", labels.name),
+        Column::new("directory", labels.directory),
+        Column::new("", labels.contact),
+        Column::new("", labels.used_by),
+        Column::new("", labels.state),
+        Column::actions(view),
+    ];
     let content = html! {
-        @for account in &accounts { (render_account_panel(view, account)) }
-        @match view.render_denied_notice(modify_privilege("")) {
-            Some(why) => { @if accounts.is_empty() { p { (view.messages().certs.no_accounts) } } (why) }
-            None => (render_new_account_form(view, &AcmeAccountForm::default(), None)),
+        section.panel {
+            @if accounts.is_empty() { div.nil { h2 { (labels.no_accounts) } p { (labels.shares) } } } @else {
+                table.list.cards {
+                    thead { tr { (view.render_headings(&columns)) } }
+                    tbody {
+                        @for account in &accounts {
+                            @let path = item_path(ACCOUNTS, &account.name);
+                            tr data-key=(account.name) {
+                                td.lead-c { a href={ (path) "/update" } { b { (account.name) } } }
+                                td.break { (account.directory) }
+                                td.break { (account.contact.join(", ")) }
+                                td { a href={ (CERTS) "?q=account:" (url_encoded(&account.name, false)) } { ((labels.count)(account.certs.len())) } }
+                                td { (render_account_state(view, account)) }
+                                td.do {
+                                    @if may_not.is_none() {
+                                        a.btn.quiet.s-btn href={ (path) "/update" } { (view.messages().lists.edit) }
+                                        a.btn.quiet.s-btn href={ (path) "/remove" } { (view.messages().lists.remove) }
+                                    }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+            @if let Some(why) = &may_not { div.foot { (why) } }
         }
     };
-    render_certs_tab(view, ACCOUNTS, error, &content).await
+    let add = html! { @if may_not.is_none() { a.btn.primary href=(FORM) { (Icon::PLUS) (view.messages().forms.add) } } };
+    render_certs_tab(view, ACCOUNTS, error, &add, &content)
 }
 
-fn render_account_panel(view: &View, account: &AcmeAccount) -> Markup {
-    let (labels, path) = (&view.messages().certs, item_path(ACCOUNTS, &account.name));
+fn render_account_state(view: &View, account: &AcmeAccount) -> Markup {
+    let labels = &view.messages().certs;
     let (class, word) = match account.state {
         AccountState::Registering => ("turning", labels.registering),
         AccountState::Valid => ("pass", labels.valid),
         AccountState::RollingOver => ("turning", labels.rolling_over),
         AccountState::Deactivated => ("removed", labels.deactivated),
     };
+    html! { span.s.(class) { (word) } }
+}
+
+fn render_account_panel(view: &View, account: &AcmeAccount) -> Markup {
+    let (labels, path) = (&view.messages().certs, item_path(ACCOUNTS, &account.name));
     let contact = account.contact.join(", ");
     let facts = [
         (labels.directory, Some(&account.directory)),
@@ -151,7 +213,7 @@ fn render_account_panel(view: &View, account: &AcmeAccount) -> Markup {
     html! {
         section.panel data-key=(account.name) {
             header {
-                h2 { (account.name) } span.s.(class) { (word) }
+                h2 { (render_account_state(view, account)) }
                 a href={ (CERTS) "?q=account:" (url_encoded(&account.name, false)) } { ((labels.count)(account.certs.len())) }
             }
             div.body {
@@ -177,50 +239,79 @@ fn render_account_panel(view: &View, account: &AcmeAccount) -> Markup {
     }
 }
 
-/// Renders the form for a new ACME account. If the CA requires agreement to its terms of service,
-/// `terms` is the API error message that contains their URL.
-fn render_new_account_form(
+/// Renders the form. `terms` is the CA's request to accept its terms of service.
+fn render_account_form(
     view: &View,
     submitted: &AcmeAccountForm,
     terms: Option<&str>,
-) -> Markup {
+    rejection: Option<&ApiError>,
+) -> Response {
     let labels = &view.messages().certs;
-    html! {
+    let directory = if submitted.directory == CUSTOM { "custom" } else { "directory" };
+    let keywords = [
+        ("contact", "contact"),
+        ("binding", "eab_kid"),
+        ("CA", directory),
+        ("name", "name"),
+        ("account", "name"),
+    ];
+    let located = rejection.map(|error| match error.message.starts_with("https://") {
+        true => FieldError::at(directory, error),
+        false => FieldError::locate(error, &keywords),
+    });
+    let error = located.as_ref();
+    let is_open = !submitted.eab_kid.is_empty()
+        || !submitted.ca.is_empty()
+        || FieldError::is_about(error, "eab_kid");
+    let directories = html! {
+        select #directory name="directory" {
+            @for name in open_directories() { option value=(name) selected[submitted.directory == name] { (directory_title(name)) } }
+            option value=(CUSTOM) selected[submitted.directory == CUSTOM] { (labels.custom) }
+        }
+        (FieldError::render_at(view, error, "directory", "directory"))
+    };
+    let form = html! {
+        (FieldError::render_general(view, error))
         form.panel #register method="post" action=(ACCOUNTS) {
-            header { h2 { (labels.new_account) } }
             div.body.fields.two {
-                (render_field("name", labels.name, labels.name_help, &html! { input #name name="name" value=(submitted.name) required; }))
-                (render_field("directory", labels.directory, labels.directory_help, &html! {
-                    input #directory name="directory" value=(submitted.directory) list="directories" placeholder=(DIRECTORIES[0].0);
-                    datalist #directories { @for name in open_directories() { option value=(name) {} } }
-                }))
-                (render_field("contact", labels.contact, "", &html! {
-                    input #contact type="email" multiple name="contact" value=(submitted.contact);
-                }))
+                (Input::new("name", labels.name, &submitted.name).help(labels.name_help).required().render(view, error))
+                (Input::new("contact", labels.contact, &submitted.contact).help(labels.contact_help).render(view, error))
+                (render_field("directory", labels.directory, "", &directories))
+                div.if-custom { (Input::new("custom", labels.custom_directory, &submitted.custom).help(labels.custom_directory_help).render(view, error)) }
             }
-            details {
-                summary.foot { (labels.binding) }
+            details.advanced open[is_open] {
+                summary { b { (labels.more_fields) } " " small { (labels.binding) } }
                 div.body.fields.two {
-                    (render_field("kid", labels.eab_kid, "", &html! { input #kid name="eab_kid" value=(submitted.eab_kid); }))
-                    (render_field("key", labels.eab_key, "", &html! {
-                        input #key type="password" name="eab_hmac_key" value=(submitted.eab_hmac_key) autocomplete="new-password";
-                    }))
+                    (Input::new("eab_kid", labels.eab_kid, &submitted.eab_kid).render(view, error))
+                    (Input::new("eab_hmac_key", labels.eab_key, &submitted.eab_hmac_key).secret().render(view, error))
                     (render_field("ca", labels.roots, "", &html! { textarea #ca name="ca" rows="4" spellcheck="false" { (submitted.ca) } }))
                 }
             }
             @if let Some(terms) = terms {
                 div.body #terms {
+                    p role="alert" { b { (labels.accept_terms) } }
                     @match terms.split_whitespace().find(|word| word.starts_with("https://")) {
                         Some(url) => {
                             @let url = url.trim_end_matches([',', '.', ':', ';', ')']);
                             p { a.break href=(url) target="_blank" rel="noreferrer" { (url) } }
                         }
-                        None => (render_error_paragraph(Some(terms))),
+                        None => (render_error_paragraph(view, Some(terms))),
                     }
-                    label.check { input type="checkbox" name="agreed" value=(submitted.directory) required; span { (labels.agree) } }
+                    label.check { input type="checkbox" name="agreed" value=(submitted.chosen_directory()) required autofocus; span { (labels.agree) } }
                 }
             }
-            div.foot { button.btn.primary { (labels.add_account) } p.why { (labels.shares) } }
+            div.foot { button.btn.primary { (labels.add_account) } a.btn href=(ACCOUNTS) { (view.messages().shell.cancel) } }
         }
+    };
+    with_error_status(rejection, render_form_page(view, labels.add_account, None, &form))
+}
+
+fn directory_title(name: &str) -> &str {
+    match name {
+        "letsencrypt" => "Let's Encrypt",
+        "letsencrypt-staging" => "Let's Encrypt (staging)",
+        "zerossl" => "ZeroSSL",
+        "google" => "Google Trust Services",
+        other => other,
     }
 }

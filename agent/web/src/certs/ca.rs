@@ -101,7 +101,7 @@ async fn render_ca_page(view: &View, submitted: &CaForm, error: Option<&ApiError
         }
         Err(refused) => return view.render_error_page(&refused),
     };
-    render_certs_tab(view, CA, error, &content).await
+    render_certs_tab(view, CA, error, &Markup::default(), &content)
 }
 
 fn render_create_ca_form(view: &View, submitted: &CaForm) -> Markup {

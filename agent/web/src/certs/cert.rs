@@ -20,7 +20,7 @@ use super::{
     CERTS, CertConfirmation, TOPIC, edit, item_path, modify_privilege, render_breadcrumbs,
 };
 use crate::page::with_inline_code;
-use crate::page::{render_error_notice, render_field, with_error_status};
+use crate::page::{render_field, with_error_status};
 use crate::view::View;
 
 /// Maximum number of nodes listed on a certificate's page. Nodes that lack the certificate are
@@ -144,9 +144,9 @@ async fn render_cert_page(
         }
         div.stack {
             @if let Some(error) = error {
-                (render_error_notice(error))
+                (view.render_error(error))
             } @else if cert.why.is_some() && !is_shown_at_step {
-                div.notice.warned { i.g.warn aria-hidden="true" {} div { (render_error_paragraph(cert.why.as_deref())) } }
+                div.notice.warned { i.g.warn aria-hidden="true" {} div { (render_error_paragraph(view, cert.why.as_deref())) } }
             }
             @if let Some(instance) = shown {
                 div.grid.even { (render_order_panel(view, &cert, instance)) (render_leaf_cert_panel(view, &cert, instance)) }
@@ -245,7 +245,7 @@ fn render_nodes_panel(view: &View, cert: &Cert) -> Markup {
                             td data-th=(labels.serial) { code.break { (on.serial.as_deref().unwrap_or_default()) } }
                         }
                         @if on.fault.is_some() {
-                            tr.note data-key={ (on.node) "/note" } { td colspan="3" { (render_error_paragraph(on.fault.as_deref())) } }
+                            tr.note data-key={ (on.node) "/note" } { td colspan="3" { (render_error_paragraph(view, on.fault.as_deref())) } }
                         }
                     }
                 }

@@ -4,16 +4,16 @@
 use axum::extract::{Form, Query};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use peerage_api::ApiError;
 use peerage_api::certs::{
     Cost, GetCa, GetCert, Limit, ListAccounts, ListPlugins, Plan, PlanCert, SetCert,
 };
 use peerage_model::certs::CERTS as ROOT;
-use peerage_server::api::ApiResult;
 
-use super::draft::{CertEditQuery, Draft};
 use super::status::render_error_paragraph;
-use super::{ACCOUNTS, CA, CERTS, PLUGINS, item_path, modify_privilege, render_form_page};
+use super::submission::{CertEditQuery, read_form, section_of};
+use super::{ACCOUNTS, CA, CERTS, PLUGINS, item_path, modify_privilege};
+use crate::form::{Button, Draft, FormErrors, FormPage, render_changes};
+use crate::menu::Page;
 use crate::view::View;
 
 pub(super) const PATH: &str = "/edit-cert";
@@ -21,87 +21,79 @@ pub(super) const PATH: &str = "/edit-cert";
 pub(super) async fn show_cert_form(view: View, Query(subject): Query<CertEditQuery>) -> Response {
     let draft = match subject.name {
         None => {
-            let draft = Draft::blank(ROOT, subject.kind.as_deref().unwrap_or("acme"));
-            // Suggest the web UI as the certificate's use, if this user may choose that.
-            match view.denial_reason(modify_privilege("")) {
-                None => draft.suggesting("web", "true"),
-                Some(_) => draft,
-            }
+            let kind = subject.kind.as_deref().filter(|kind| *kind == "internal").unwrap_or("acme");
+            // Only a user who manages all certificates may replace that of the web UI.
+            let web = view
+                .denial_reason(modify_privilege(""))
+                .is_none()
+                .then(|| ("web".to_owned(), "true".to_owned()));
+            Draft::blank(section_of(ROOT), Some(kind), web.as_slice())
         }
         Some(name) => match view.call(GetCert { name }).await {
-            Ok(cert) => Draft::from_stored_fields(ROOT, &cert.name, &cert.fields),
+            Ok(cert) => Draft::editing(section_of(ROOT), &cert.name, &cert.fields),
             Err(error) => return view.render_error_page(&error),
         },
     };
-    render_cert_form(&view, &draft, None).await
+    form_page(&view, &draft).await.render(&view, &draft, &FormErrors::default()).await
 }
 
 pub(super) async fn handle_cert_form(
     view: View,
-    Form(form_fields): Form<Vec<(String, String)>>,
+    Form(pairs): Form<Vec<(String, String)>>,
 ) -> Response {
-    let (draft, button) = Draft::from_form(ROOT, form_fields);
-    let answer = match button.as_str() {
-        "back" => return render_cert_form(&view, &draft, None).await,
-        button => preview_or_save_cert(&view, &draft, button == "seen").await,
+    let (mut draft, button) = read_form(ROOT, pairs, Button::Review);
+    let (page, name) = (form_page(&view, &draft).await, draft.id.clone());
+    let current =
+        view.call(GetCert { name: name.clone() }).await.map(|cert| cert.fields).unwrap_or_default();
+    let changes = draft.changes(&current);
+    let errors = match button {
+        Button::Edit => FormErrors::default(),
+        _ => FormErrors::check(&view, &draft, &changes, &current),
     };
-    match answer {
+    if button == Button::Edit || !errors.is_empty() {
+        return page.render(&view, &draft, &errors).await;
+    }
+    let (mut fields, unset) = (changes.set.clone(), changes.unset.clone());
+    let outcome = if button == Button::Save {
+        view.call(SetCert { name, fields, unset })
+            .await
+            .map(|cert| Redirect::to(&item_path(CERTS, &cert.name)).into_response())
+    } else {
+        fields.extend(unset.into_iter().map(|field| (field, serde_json::Value::Null)));
+        view.call(PlanCert { name, fields, count: None }).await.map(|plan| {
+            let changes = render_changes(&view, &mut draft, &changes, &current);
+            page.render_around(&view, &draft, true, &render_plan_panel(&view, &changes, &plan))
+        })
+    };
+    match outcome {
         Ok(response) => response,
-        Err(error) => render_cert_form(&view, &draft, Some(&error)).await,
+        Err(error) => page.render(&view, &draft, &FormErrors::rejected(&draft, error)).await,
     }
 }
 
-async fn preview_or_save_cert(
-    view: &View,
-    draft: &Draft,
-    is_confirmed: bool,
-) -> ApiResult<Response> {
-    let name = draft.name.clone();
-    let (mut fields, unset) =
-        draft.field_changes(view.call(GetCert { name: name.clone() }).await.is_ok())?;
-    if is_confirmed {
-        let cert = view.call(SetCert { name, fields, unset }).await?;
-        return Ok(Redirect::to(&item_path(CERTS, &cert.name)).into_response());
-    }
-    fields.extend(unset.into_iter().map(|field| (field, serde_json::Value::Null)));
-    let plan = view.call(PlanCert { name, fields, count: None }).await?;
-    Ok(render_form_page(view, &draft.name, None, &render_plan_panel(view, draft, &plan)))
-}
-
-async fn render_cert_form(view: &View, draft: &Draft, error: Option<&ApiError>) -> Response {
-    let labels = &view.messages().certs;
-    let (accounts, plugins) =
-        (view.visible_items(ListAccounts {}).await, view.visible_items(ListPlugins {}).await);
-    let has_ca = view.call(GetCa {}).await.is_ok();
-    let lacking = match draft.kind.as_str() {
-        // Suggest no missing prerequisite to a user with privileges on single certificates only,
-        // who can see neither the ACME accounts nor the CA.
+/// Returns the page of the form, with a notice if something else must be added first.
+async fn form_page(view: &View, draft: &Draft) -> FormPage {
+    let (labels, mut page) = (&view.messages().certs, FormPage::new(Page::Certs, PATH, CERTS));
+    let lacking = match draft.type_name {
         _ if view.denial_reason(modify_privilege("")).is_some() => None,
-        "acme" if accounts.is_empty() => Some((ACCOUNTS, labels.add_account)),
-        "acme" if plugins.is_empty() => Some((PLUGINS, labels.add_plugin)),
-        "internal" if !has_ca => Some((CA, labels.init)),
+        Some("acme") if view.visible_items(ListAccounts {}).await.is_empty() => {
+            Some((labels.needs_account, ACCOUNTS, labels.accounts))
+        }
+        Some("acme") if view.visible_items(ListPlugins {}).await.is_empty() => {
+            Some((labels.needs_account, PLUGINS, labels.plugins))
+        }
+        Some("internal") if view.call(GetCa {}).await.is_err() => {
+            Some((labels.first, CA, labels.init))
+        }
         _ => None,
     };
-    let choices = [
-        ("account", accounts.into_iter().map(|account| account.name).collect()),
-        ("plugin", plugins.into_iter().map(|plugin| plugin.name).collect()),
-    ];
-    let foot = html! { button.btn.primary { (labels.see_plan) } a.btn href=(CERTS) { (view.messages().shell.cancel) } };
-    let content = html! {
-        @if let Some((path, step)) = lacking {
-            div.notice.warned { i.g.warn aria-hidden="true" {} div { p { (labels.first) } p { a href=(path) { (step) } } } }
-        }
-        (draft.render_form(view, PATH, &choices, &foot))
-    };
-    render_form_page(
-        view,
-        if draft.is_new { labels.add_cert } else { &draft.name },
-        error,
-        &content,
-    )
+    if let Some((why, path, step)) = lacking {
+        page.notices = html! { div.notice.warned { i.g.warn aria-hidden="true" {} div { p { (why) } p { a href=(path) { (step) } } } } };
+    }
+    page
 }
 
-fn render_plan_panel(view: &View, draft: &Draft, plan: &Plan) -> Markup {
+fn render_plan_panel(view: &View, changes: &Markup, plan: &Plan) -> Markup {
     let (labels, is_slow) = (&view.messages().certs, plan.seconds > 0);
     html! {
         form.panel method="post" action=(PATH) {
@@ -114,17 +106,17 @@ fn render_plan_panel(view: &View, draft: &Draft, plan: &Plan) -> Markup {
                         p { code.break { (plan.example.join(", ")) } }
                     }
                     @if plan.cheaper.is_some() {
-                        li.good-plan { h3 { span.s.pass { (labels.cheaper) } } (render_error_paragraph(plan.cheaper.as_deref())) }
+                        li.good-plan { h3 { span.s.pass { (labels.cheaper) } } (render_error_paragraph(view, plan.cheaper.as_deref())) }
                     }
                 }
-                (draft.render_diff())
+                (changes)
             }
             @if !plan.costs.is_empty() { (render_rate_limit_table(view, &plan.costs)) }
             div.foot {
-                button.btn.primary[plan.cheaper.is_none()] name="button" value="seen" {
+                button.btn.primary[plan.cheaper.is_none()] name="_do" value="save" {
                     (if plan.orders > 0 { labels.save_and_order } else { labels.save })
                 }
-                button.btn.primary[plan.cheaper.is_some()] name="button" value="back" { (view.messages().settings.go_back) }
+                button.btn.primary[plan.cheaper.is_some()] name="_do" value="back" { (view.messages().settings.go_back) }
             }
         }
     }

@@ -7,15 +7,20 @@ use maud::{Markup, html};
 use peerage_api::certs::{Cert, GetCa, ListCerts};
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::certs::CERTS as ROOT;
 use serde::Deserialize;
 
+use super::modify_privilege;
 use super::status::{
     describe_use, format_cert_names, issuer_label, render_error_paragraph, render_relative_time,
     render_state_badge, state_class_and_label, string_field,
 };
+use super::submission::section_of;
 use super::{CA, CERTS, ca, edit, item_path, render_certs_tab};
 use crate::filter::Filter;
+use crate::lists::{render_add_menu, render_type_links};
 use crate::page::with_inline_code;
+use crate::table::{Column, SortKey};
 use crate::value::truncate;
 use crate::view::View;
 
@@ -56,7 +61,7 @@ impl CertAlerts {
         urgent.sort_by_key(|cert| cert.state);
         let items = html! {
             @if let Some(task) = &task {
-                li { (task) div.acts { a.btn.s-btn href=(CA) { (labels.ca) } } }
+                li { (task) div.acts { a.btn.quiet.s-btn href=(CA) { (labels.ca) } } }
             }
             @for cert in urgent.iter().take(INBOX_ROWS) {
                 @let (class, word) = match cert.state.needs_attention() {
@@ -68,16 +73,16 @@ impl CertAlerts {
                     div {
                         p.say { ((labels.cert_is)(&cert.name, word)) }
                         @if cert.until_ms.is_some() { p { (labels.ends) " " (render_relative_time(view, cert.until_ms)) } }
-                        (render_error_paragraph(cert.why.as_deref()))
+                        (render_error_paragraph(view, cert.why.as_deref()))
                     }
-                    div.acts { a.btn.s-btn href=(item_path(CERTS, &cert.name)) { (look_at(&cert.name)) } }
+                    div.acts { a.btn.quiet.s-btn href=(item_path(CERTS, &cert.name)) { (look_at(&cert.name)) } }
                 }
             }
             @if urgent.len() > INBOX_ROWS {
                 li {
                     i.g.warn aria-hidden="true" {}
                     div { p.say { ((labels.more)(urgent.len() - INBOX_ROWS)) } }
-                    div.acts { a.btn.s-btn href={ (CERTS) "#all" } { (labels.certs) } }
+                    div.acts { a.btn.quiet.s-btn href={ (CERTS) "#all" } { (labels.certs) } }
                 }
             }
         };
@@ -89,8 +94,7 @@ pub(super) async fn show_cert_list(view: View, Query(query): Query<CertListQuery
     let (certs, labels) = (view.visible_items(ListCerts {}).await, &view.messages().certs);
     let inbox = CertAlerts::collect_alerts(&view, &certs).await;
     let may_not = view.render_denied_notice(Verb::modify(Area::Cert).on(Resource::Anywhere));
-    let add =
-        html! { @if may_not.is_none() { a.btn.primary href=(edit::PATH) { (labels.add_cert) } } };
+    let add = html! { @if may_not.is_none() { (render_add_menu(&view, &render_type_links(&view, section_of(ROOT), ""))) } };
     let content = html! {
         @if inbox.count > 0 {
             section.panel #inbox {
@@ -100,28 +104,31 @@ pub(super) async fn show_cert_list(view: View, Query(query): Query<CertListQuery
         }
         section.panel #all {
             @if certs.is_empty() {
-                div.nil { h2 { (labels.no_certs) } p { (with_inline_code(labels.no_certs_how)) } (add) }
+                div.nil { h2 { (labels.no_certs) } p { (with_inline_code(labels.no_certs_how)) } }
             } @else {
-                (render_paginated_table(&view, &certs, &query, &add))
+                (render_paginated_table(&view, &certs, &query))
             }
             @if let Some(why) = may_not { div.foot { (why) } }
         }
     };
-    render_certs_tab(&view, CERTS, None, &content).await
+    render_certs_tab(&view, CERTS, None, &add, &content)
 }
 
-fn render_paginated_table(
-    view: &View,
-    certs: &[Cert],
-    query: &CertListQuery,
-    add: &Markup,
-) -> Markup {
+fn render_paginated_table(view: &View, certs: &[Cert], query: &CertListQuery) -> Markup {
     let (labels, of_lists) = (&view.messages().certs, &view.messages().nodes);
     let filter = Filter::parse(&query.q, &KEYS);
-    let matching: Vec<_> = certs.iter().filter(|cert| matches_filter(&filter, cert)).collect();
+    let mut matching: Vec<_> = certs.iter().filter(|cert| matches_filter(&filter, cert)).collect();
+    view.sort_rows(&mut matching, |cert, column| {
+        Some(match column {
+            "state" => SortKey::text(state_class_and_label(view, cert.state).1),
+            "expires" => SortKey::number(cert.until_ms.map(|ms| ms as f64)),
+            "issuer" => SortKey::text(issuer_label(view, cert)),
+            _ => SortKey::text(&cert.name),
+        })
+    });
     let last = matching.len().saturating_sub(1) / PAGE_ROWS;
     let page = query.page.min(last);
-    let link = |page: usize| format!("{CERTS}?q={}&page={page}", url_encoded(&query.q, false));
+    let link = |page: usize| view.url_with(&["page"], Some(("page", &page.to_string())));
     html! {
         form.tools role="search" {
             div.query {
@@ -130,14 +137,12 @@ fn render_paginated_table(
             }
             button.btn { (of_lists.apply) }
             span role="status" { ((of_lists.matching)(matching.len(), certs.len())) }
-            span.push { (add) }
         }
         @if let Some(rows) = matching.chunks(PAGE_ROWS).nth(page) {
             table.cards.rows {
                 thead {
                     tr {
-                        th { (labels.cert) } th { (labels.state) } th { (labels.ends) } th { (labels.next_order) }
-                        th { (labels.served_by) } th { (labels.issuer) }
+                        (view.render_headings(&[Column::new("name", labels.cert), Column::new("state", labels.state), Column::new("expires", labels.ends), Column::new("", labels.next_order), Column::new("", labels.served_by), Column::new("issuer", labels.issuer), Column::actions(view)]))
                     }
                 }
                 tbody data-calm { @for cert in rows { (render_cert_row(view, cert)) } }
@@ -176,9 +181,15 @@ fn render_cert_row(view: &View, cert: &Cert) -> Markup {
             td data-th=(labels.next_order) { (render_relative_time(view, cert.instances.first().and_then(|worst| worst.next_ms))) }
             td data-th=(labels.served_by) { (describe_use(view, cert)) }
             td data-th=(labels.issuer) { (issuer_label(view, cert)) }
+            td.do {
+                @if view.denial_reason(modify_privilege(&cert.name)).is_none() {
+                    a.btn.quiet.s-btn href={ (edit::PATH) "?name=" (url_encoded(&cert.name, false)) } { (view.messages().lists.edit) }
+                    a.btn.quiet.s-btn href={ (item_path(CERTS, &cert.name)) "/remove" } { (view.messages().lists.remove) }
+                }
+            }
         }
         @if cert.why.is_some() {
-            tr.note data-key={ (cert.name) "/note" } { td colspan="6" { (render_error_paragraph(cert.why.as_deref())) } }
+            tr.note data-key={ (cert.name) "/note" } { td colspan="7" { (render_error_paragraph(view, cert.why.as_deref())) } }
         }
     }
 }

@@ -3,12 +3,12 @@
 mod accounts;
 mod ca;
 mod cert;
-mod draft;
 mod edit;
 mod list;
 mod plugins;
 mod provider;
 mod status;
+mod submission;
 
 use axum::Router;
 use axum::response::Response;
@@ -21,8 +21,8 @@ use peerage_model::access::{Area, Resource, Right, Verb};
 pub(super) use self::list::CertAlerts;
 use peerage_server::api::Agent;
 
-use super::datacenter::Tab;
-use super::page::{render_error_notice, with_error_status};
+use super::menu::Page;
+use super::page::with_error_status;
 use super::view::View;
 
 /// The topic of the guide that explains these pages.
@@ -47,6 +47,7 @@ pub(super) fn routes() -> Router<Agent> {
             "/acme/accounts/{name}/{deed}",
             get(accounts::show_action_confirmation).post(accounts::run_account_action),
         )
+        .route(accounts::FORM, get(accounts::show_account_form))
         .route(PLUGINS, get(plugins::show_plugins))
         .route(
             &format!("{}/{{provider}}", provider::FORM),
@@ -80,10 +81,11 @@ fn split_values(text: &str) -> Vec<String> {
 }
 
 /// Renders one of the four pages of the Certificates tab.
-async fn render_certs_tab(
+fn render_certs_tab(
     view: &View,
     current_path: &str,
     error: Option<&ApiError>,
+    buttons: &Markup,
     content: &Markup,
 ) -> Response {
     let labels = &view.messages().certs;
@@ -101,14 +103,14 @@ async fn render_certs_tab(
                 }
             }
         }
-        div.stack { @if let Some(error) = error { (render_error_notice(error)) } (content) }
+        div.stack { @if let Some(error) = error { (view.render_error(error)) } (content) }
     };
     let facts = html! { li { (labels.set_once) } };
-    with_error_status(error, view.render_tab_page(Tab::Certs, &facts, &content).await)
+    with_error_status(error, view.render_section_page(Page::Certs, &facts, buttons, &content))
 }
 
 fn render_breadcrumbs(view: &View) -> Markup {
-    html! { p.crumb { a href="/" { (view.cluster_name()) } a href=(CERTS) { (view.messages().certs.certs) } } }
+    html! { p.crumb {  a href=(CERTS) { (view.messages().certs.certs) } } }
 }
 
 /// Renders a page that contains a single form.
@@ -116,7 +118,7 @@ fn render_form_page(view: &View, title: &str, error: Option<&ApiError>, form: &M
     let content = html! {
         (render_breadcrumbs(view))
         header.head { h1.break { (title) } }
-        div.stack.page-narrow { @if let Some(error) = error { (render_error_notice(error)) } (form) }
+        div.stack.page-narrow { @if let Some(error) = error { (view.render_error(error)) } (form) }
     };
     with_error_status(error, view.page_with_sidebar(title, TOPIC, None, &content))
 }
@@ -138,7 +140,7 @@ impl CertConfirmation<'_> {
                 div.body { (self.explanation) }
                 div.foot {
                     button.btn.danger.primary { (self.title) }
-                    a.btn href=(self.back) { (view.messages().shell.cancel) }
+                    a.btn href=(self.back) autofocus { (view.messages().shell.cancel) }
                 }
             }
         };

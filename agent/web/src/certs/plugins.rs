@@ -8,15 +8,19 @@ use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::certs::{DnsProvider, PLUGINS as ROOT};
 
-use super::draft::{CertEditQuery, Draft};
 use super::provider::find_plugin;
 use super::status::render_preflight_results;
+use super::submission::{CertEditQuery, read_form, section_of};
 use super::{
     CERTS, CertConfirmation, PLUGINS, item_path, modify_privilege, provider, render_certs_tab,
-    render_form_page,
 };
+use crate::form::{Button, Draft, FormErrors, FormPage, render_review, render_summary, type_label};
+use crate::input::Input;
+use crate::layout::Confirmation;
+use crate::lists::{render_add_menu, render_type_links};
+use crate::menu::Page;
 use crate::page::render_validation_error;
-use crate::value::format_value;
+use crate::table::{Column, SortKey};
 use crate::view::View;
 
 pub(super) const FORM: &str = "/acme/edit-plugin";
@@ -46,10 +50,11 @@ pub(super) async fn test_plugin(
 }
 
 pub(super) async fn show_plugin_form(view: View, Query(subject): Query<CertEditQuery>) -> Response {
-    let draft = match subject.name {
-        None => Draft::blank(ROOT, subject.kind.as_deref().unwrap_or("standalone")),
-        Some(name) => match find_plugin(&view, &name).await {
-            Some(plugin) => Draft::from_stored_fields(ROOT, &name, &plugin.fields),
+    let (section, page) = (section_of(ROOT), FormPage::new(Page::Certs, FORM, PLUGINS));
+    let draft = match &subject.name {
+        None => Draft::blank(section, subject.kind.as_deref(), &[]),
+        Some(name) => match find_plugin(&view, name).await {
+            Some(plugin) => Draft::editing(section, name, &plugin.fields),
             None => {
                 return view.render_error_page(&ApiError::new(
                     ErrorCode::NotFound,
@@ -58,23 +63,45 @@ pub(super) async fn show_plugin_form(view: View, Query(subject): Query<CertEditQ
             }
         },
     };
-    render_plugin_form(&view, &draft, None)
+    match draft.type_name {
+        None => page.render_around(
+            &view,
+            &draft,
+            false,
+            &html! { div.panel.body.type-links { (render_plugin_types(&view)) } },
+        ),
+        Some(_) => page.render(&view, &draft, &FormErrors::default()).await,
+    }
 }
 
-pub(super) async fn save_plugin(
-    view: View,
-    Form(submitted): Form<Vec<(String, String)>>,
-) -> Response {
-    let (draft, _) = Draft::from_form(ROOT, submitted);
-    let saved = async {
-        let (fields, unset) =
-            draft.field_changes(find_plugin(&view, &draft.name).await.is_some())?;
-        view.call(SetPlugin { name: draft.name.clone(), fields, unset }).await
-    };
-    match saved.await {
-        Ok(_) => Redirect::to(PLUGINS).into_response(),
-        Err(error) => render_plugin_form(&view, &draft, Some(&error)),
+fn render_plugin_types(view: &View) -> Markup {
+    html! { (render_type_links(view, section_of(ROOT), "")) (provider::render_provider_links(view)) }
+}
+
+pub(super) async fn save_plugin(view: View, Form(pairs): Form<Vec<(String, String)>>) -> Response {
+    let ((mut draft, button), page) =
+        (read_form(ROOT, pairs, Button::Save), FormPage::new(Page::Certs, FORM, PLUGINS));
+    if button == Button::Edit {
+        return page.render(&view, &draft, &FormErrors::default()).await;
     }
+    let current =
+        find_plugin(&view, &draft.id).await.map(|plugin| plugin.fields).unwrap_or_default();
+    let changes = draft.changes(&current);
+    let mut errors = FormErrors::check(&view, &draft, &changes, &current);
+    if errors.is_empty() && button == Button::Review {
+        let review = render_review(&view, FORM, &mut draft, &changes, &current, false);
+        return page.render_around(&view, &draft, true, &review);
+    }
+    if errors.is_empty() {
+        match view
+            .call(SetPlugin { name: draft.id.clone(), fields: changes.set, unset: changes.unset })
+            .await
+        {
+            Ok(_) => return Redirect::to(PLUGINS).into_response(),
+            Err(error) => errors = FormErrors::rejected(&draft, error),
+        }
+    }
+    page.render(&view, &draft, &errors).await
 }
 
 pub(super) async fn show_removal_confirmation(view: View, Path(name): Path<String>) -> Response {
@@ -92,54 +119,75 @@ pub(super) async fn remove_plugin(view: View, Path(name): Path<String>) -> Respo
     }
 }
 
-fn render_plugin_form(view: &View, draft: &Draft, error: Option<&ApiError>) -> Response {
-    let labels = &view.messages().certs;
-    let foot = html! { button.btn.primary { (labels.save) } a.btn href=(PLUGINS) { (view.messages().shell.cancel) } };
-    let title = if draft.is_new { labels.add_plugin } else { &draft.name };
-    let content = html! {
-        @if draft.is_new { (provider::render_provider_list(view, None)) }
-        (draft.render_form(view, FORM, &[], &foot))
-    };
-    render_form_page(view, title, error, &content)
-}
-
 async fn render_plugins_page(view: &View, error: Option<&ApiError>, result: &Markup) -> Response {
-    let (plugins, labels) = (view.visible_items(ListPlugins {}).await, &view.messages().certs);
-    let add = view
-        .render_denied_notice(modify_privilege(""))
-        .unwrap_or_else(|| html! { a.btn.primary href=(FORM) { (labels.add_plugin) } });
+    let (mut plugins, labels) = (view.visible_items(ListPlugins {}).await, &view.messages().certs);
+    view.sort_rows(&mut plugins, |plugin, column| {
+        Some(SortKey::text(if column == "type" {
+            describe_type(view, plugin)
+        } else {
+            &plugin.name
+        }))
+    });
+    let may_not = view.render_denied_notice(modify_privilege(""));
+    let columns = [
+        Column::new("name", labels.name),
+        Column::new("type", labels.kind),
+        Column::new("", view.messages().lists.details),
+        Column::new("", labels.used_by),
+        Column::actions(view),
+    ];
     let content = html! {
         (result)
-        @if plugins.is_empty() {
-            section.panel { div.nil { h2 { (labels.no_plugins) } p { (labels.no_plugins_how) } (add) } }
-        } @else {
-            @for plugin in &plugins { (render_plugin_panel(view, plugin)) }
-            div.acts { (add) }
+        section.panel {
+            @if plugins.is_empty() {
+                div.nil { h2 { (labels.no_plugins) } p { (labels.no_plugins_how) } }
+            } @else {
+                table.list.cards {
+                    thead { tr { (view.render_headings(&columns)) } }
+                    tbody { @for plugin in &plugins { (render_plugin_row(view, plugin, may_not.is_none())) } }
+                }
+            }
+            @if let Some(why) = &may_not { div.foot { (why) } }
         }
     };
-    render_certs_tab(view, PLUGINS, error, &content).await
+    let add =
+        html! { @if may_not.is_none() { (render_add_menu(view, &render_plugin_types(view))) } };
+    render_certs_tab(view, PLUGINS, error, &add, &content)
 }
 
-fn render_plugin_panel(view: &View, plugin: &AcmePlugin) -> Markup {
-    let (labels, path) = (&view.messages().certs, item_path(PLUGINS, &plugin.name));
-    let name = url_encoded(&plugin.name, false);
-    let built_in = plugin.fields.get("api").and_then(|api| DnsProvider::from_name(api.as_str()?));
+fn built_in_provider(plugin: &AcmePlugin) -> Option<DnsProvider> {
+    DnsProvider::from_name(plugin.fields.get("api")?.as_str()?)
+}
+
+fn describe_type<'p>(view: &View, plugin: &'p AcmePlugin) -> &'p str {
+    let name = plugin.fields.get("type").and_then(|name| name.as_str()).unwrap_or_default();
+    built_in_provider(plugin)
+        .map_or_else(|| type_label(view, section_of(ROOT), name), |provider| provider.title())
+}
+
+fn render_plugin_row(view: &View, plugin: &AcmePlugin, may_modify: bool) -> Markup {
+    let (labels, path, name) = (
+        &view.messages().certs,
+        item_path(PLUGINS, &plugin.name),
+        url_encoded(&plugin.name, false),
+    );
+    let dialog = format!("test-{}", plugin.name);
     html! {
-        section.panel data-key=(plugin.name) {
-            header {
-                h2 { (plugin.name) } span.tag { (plugin.challenge) }
-                a href={ (CERTS) "?q=plugin:" (name) } { ((labels.count)(plugin.certs.len())) }
-            }
-            div.body { dl.kv { @for (field, value) in &plugin.fields { dt { (field) } dd { code { (format_value(value)) } } } } }
-            @if view.denial_reason(modify_privilege("")).is_none() {
-                form.foot method="post" action={ (path) "/test" } {
-                    div.query { input name="domain" required placeholder=(labels.test_with) aria-label=(labels.test_with); }
-                    button.btn { (labels.test) }
-                    a.btn.push href={ (FORM) "?name=" (name) } { (labels.edit) }
-                    @if let Some(built_in) = built_in {
-                        a.btn href={ (provider::FORM) "/" (built_in.name()) "?name=" (name) } { (labels.replace_credentials) }
+        tr data-key=(plugin.name) {
+            td.lead-c { b { (plugin.name) } }
+            td { (describe_type(view, plugin)) span.sub2 { (plugin.challenge) } }
+            td.line { (render_summary(view, &format!("{ROOT}{}", plugin.name), &plugin.fields, &["type"])) }
+            td { a href={ (CERTS) "?q=plugin:" (name) } { ((labels.count)(plugin.certs.len())) } }
+            td.do {
+                @if may_modify {
+                    button.btn.quiet.s-btn popovertarget=(dialog) { (view.messages().lists.test) }
+                    a.btn.quiet.s-btn href={ (FORM) "?name=" (name) } { (view.messages().lists.edit) }
+                    @if let Some(built_in) = built_in_provider(plugin) {
+                        a.btn.quiet.s-btn href={ (provider::FORM) "/" (built_in.name()) "?name=" (name) } { (labels.replace_credentials) }
                     }
-                    a.btn.danger href={ (path) "/remove" } { (labels.remove) }
+                    a.btn.quiet.s-btn href={ (path) "/remove" } { (view.messages().lists.remove) }
+                    @let body = Input { id: &format!("domain-{}", plugin.name), ..Input::new("domain", labels.test_with, "") }.required().render(view, None);
+                    (Confirmation { id: &dialog, title: labels.test, action: &format!("{path}/test"), body, button: view.messages().lists.test, is_destructive: false }.render(view))
                 }
             }
         }

@@ -11,9 +11,10 @@ use peerage_model::certs::{DnsProvider, ProviderVariable};
 use peerage_model::settings::{TYPE, is_provider_variable};
 use serde_json::json;
 
-use super::draft::CertEditQuery;
+use super::submission::CertEditQuery;
 use super::{PLUGINS, render_form_page};
-use crate::page::render_field;
+use crate::input::{FieldError, Input};
+use crate::page::with_error_status;
 use crate::view::View;
 
 /// The path prefix of the form. The provider's name follows.
@@ -54,19 +55,12 @@ pub(super) async fn save_provider(
     }
 }
 
-/// Renders a link to the form of each provider.
-pub(super) fn render_provider_list(view: &View, current: Option<DnsProvider>) -> Markup {
-    let labels = &view.messages().certs;
+/// Renders a link to the form of each built-in provider.
+pub(super) fn render_provider_links(view: &View) -> Markup {
     html! {
-        section.panel #providers {
-            header { h2 { (labels.provider) } span.age { (labels.provider_how) } }
-            div.body { div.acts {
-                @for provider in DnsProvider::ALL {
-                    @let is_current = current == Some(provider);
-                    a.btn.primary[is_current] href={ (FORM) "/" (provider.name()) }
-                        aria-current=[is_current.then_some("page")] { (provider.title()) }
-                }
-            } }
+        section {
+            h2 { (view.messages().certs.providers) }
+            @for provider in DnsProvider::ALL { a href={ (FORM) "/" (provider.name()) } { (provider.title()) } }
         }
     }
 }
@@ -94,8 +88,13 @@ impl ProviderForm {
         view.call(SetPlugin { name: self.name.clone(), fields, unset: Vec::new() }).await.map(drop)
     }
 
-    fn render(&self, view: &View, error: Option<&ApiError>) -> Response {
+    fn render(&self, view: &View, rejection: Option<&ApiError>) -> Response {
         let labels = &view.messages().certs;
+        let keywords = Vec::from_iter(
+            self.provider.variables().iter().map(|it| (it.name, it.name)).chain([("name", "name")]),
+        );
+        let located = rejection.map(|error| FieldError::locate(error, &keywords));
+        let error = located.as_ref();
         // The first variable is the usual credential, even where there is an alternative to it.
         let (usual, rare): (Vec<_>, Vec<_>) = self
             .provider
@@ -104,19 +103,17 @@ impl ProviderForm {
             .enumerate()
             .partition(|(at, it)| *at == 0 || it.is_required);
         let content = html! {
-            @if self.is_new { (render_provider_list(view, Some(self.provider))) }
+            (FieldError::render_general(view, error))
             form.panel #draft method="post" action={ (FORM) "/" (self.provider.name()) } {
                 header { h2 { (self.provider.title()) } }
                 div.body.fields.two {
-                    (render_field("name", labels.name, labels.name_help, &html! {
-                        input #name name="name" value=(self.name) required readonly[!self.is_new] autocomplete="off";
-                    }))
-                    @for (_, variable) in usual { (self.render_input(variable)) }
+                    (Input { is_read_only: !self.is_new, ..Input::new("name", labels.name, &self.name) }.help(labels.name_help).required().render(view, error))
+                    @for (_, variable) in usual { (self.render_input(view, variable, error)) }
                 }
                 @if !rare.is_empty() {
-                    details open[rare.iter().any(|(_, it)| self.data.contains_key(it.name))] {
+                    details open[rare.iter().any(|(_, it)| self.data.contains_key(it.name) || FieldError::is_about(error, it.name))] {
                         summary.foot { (labels.more_fields) }
-                        div.body.fields.two { @for (_, variable) in rare { (self.render_input(variable)) } }
+                        div.body.fields.two { @for (_, variable) in rare { (self.render_input(view, variable, error)) } }
                     }
                 }
                 div.foot {
@@ -126,21 +123,29 @@ impl ProviderForm {
                 }
             }
         };
-        render_form_page(
-            view,
-            if self.is_new { labels.add_plugin } else { &self.name },
-            error,
-            &content,
+        with_error_status(
+            rejection,
+            render_form_page(
+                view,
+                if self.is_new { labels.add_plugin } else { &self.name },
+                None,
+                &content,
+            ),
         )
     }
 
-    fn render_input(&self, variable: &ProviderVariable) -> Markup {
+    fn render_input(
+        &self,
+        view: &View,
+        variable: &ProviderVariable,
+        error: Option<&FieldError<'_>>,
+    ) -> Markup {
         let ProviderVariable { name, label, is_required, is_secret, .. } = *variable;
-        let input = html! {
-            input.mono id=(name) name=(name) type=(if is_secret { "password" } else { "text" })
-                value=[self.data.get(name)] required[is_required] spellcheck="false"
-                autocomplete=(if is_secret { "new-password" } else { "off" });
-        };
-        html! { div lang="en" { (render_field(name, label, &format!("`{name}`"), &input)) } }
+        let (label, help, password) =
+            (view.translate(label), format!("`{name}`"), is_secret.then_some("new-password"));
+        let value = self.data.get(name).map_or("", String::as_str);
+        Input { is_required, password, ..Input::new(name, &label, value) }
+            .help(&help)
+            .render(view, error)
     }
 }

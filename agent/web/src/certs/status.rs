@@ -4,7 +4,6 @@ use maud::{Markup, html};
 use peerage_api::Since;
 use peerage_api::certs::{Cert, CertInstance, CertState, Finding, Step};
 
-use crate::page::{to_sentence, with_inline_code};
 use crate::view::View;
 
 /// Returns the CSS class and the label of a state.
@@ -33,10 +32,9 @@ pub(super) fn render_relative_time(view: &View, at_ms: Option<u64>) -> Markup {
     at_ms.map(|at_ms| view.render_relative_time(&Since::At(at_ms).to_string())).unwrap_or_default()
 }
 
-/// Renders an error message from the API or the CA as a paragraph. It is marked `lang="en"` because
-/// such messages are not translated.
-pub(super) fn render_error_paragraph(why: Option<&str>) -> Markup {
-    html! { @if let Some(why) = why { p.break lang="en" { (with_inline_code(&to_sentence(why))) } } }
+/// Renders an error message from the API or the CA as a paragraph.
+pub(super) fn render_error_paragraph(view: &View, why: Option<&str>) -> Markup {
+    html! { @if let Some(why) = why { p.break { (view.render_message(why)) } } }
 }
 
 /// Says on how many nodes a certificate is in use.
@@ -88,7 +86,7 @@ pub(super) fn render_order_steps(view: &View, cert: &Cert, instance: &CertInstan
                 };
                 li.failing[is_next && instance.state.needs_attention()].waiting[!is_done && !is_next] {
                     i.g.(class) role="img" aria-label=(word) {}
-                    div { (step_name(view, step)) @if is_next { (render_error_paragraph(instance.why.as_deref())) } }
+                    div { (step_name(view, step)) @if is_next { (render_error_paragraph(view, instance.why.as_deref())) } }
                 }
             }
         }
@@ -130,7 +128,7 @@ pub(super) fn render_preflight_results(view: &View, findings: &[Finding]) -> Mar
                                 @else { span.s.pass { (labels.passes) } }
                             }
                         }
-                        @if fault.is_some() { tr.note { td colspan="4" { (render_error_paragraph(fault.as_deref())) } } }
+                        @if fault.is_some() { tr.note { td colspan="4" { (render_error_paragraph(view, fault.as_deref())) } } }
                     }
                 }
             }

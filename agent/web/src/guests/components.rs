@@ -5,9 +5,9 @@ use peerage_api::ByteSize;
 use peerage_api::guests::{Action, Branch, Guest, Kind};
 use peerage_api::text::url_encoded;
 
-use crate::identicon::render_node_link;
-use crate::page::{to_sentence, with_inline_code};
+use crate::state::render_node_link;
 use crate::state::{guest_state_class, guest_url};
+use crate::table::{Column, SortKey};
 use crate::tag_style::render_tags;
 use crate::view::View;
 
@@ -61,7 +61,7 @@ pub(super) fn render_problems_notice(view: &View, branches: &[Branch]) -> Markup
                 continue;
             };
             all.push(html! {
-                span lang="en" { (with_inline_code(&to_sentence(&problem))) }
+                span { (view.render_message(&problem)) }
                 @if let Some(age_s) = engine.age_s { " " (labels.as_they_were) (view.render_age(age_s)) (view.messages().shell.ago) }
             });
         }
@@ -81,7 +81,7 @@ pub(super) fn render_problems_notice(view: &View, branches: &[Branch]) -> Markup
 
 /// Renders the guests in search results.
 pub(crate) fn render_guest_search_results(view: &View, guests: &[Guest]) -> Markup {
-    html! { section.panel { header { h2 { (view.messages().guests.guests) } } (render_guest_table(view, guests.iter(), false)) } }
+    html! { section.panel { header { h2 { (view.messages().guests.guests) } } (render_guest_table(view, sorted_guests(view, guests.iter()).into_iter(), false)) } }
 }
 
 /// Renders a table of guests. If `selectable` is set, each row has a checkbox.
@@ -91,14 +91,23 @@ pub(super) fn render_guest_table<'g>(
     selectable: bool,
 ) -> Markup {
     let labels = &view.messages().guests;
+    let columns = [
+        Column::new("guest", labels.guest),
+        Column::new("state", labels.state),
+        Column::new("", labels.engine_word).class("wide"),
+        Column::new("engine", labels.engine),
+        Column::new("node", labels.node),
+        Column::new("cpu", labels.cpu).class("num"),
+        Column::new("memory", labels.memory).class("num"),
+        Column::new("address", labels.address),
+        Column::new("", labels.managed_by).class("wide"),
+    ];
     html! {
         table.cards.rows {
             thead {
                 tr {
                     @if selectable { th.pick { input.js-only type="checkbox" data-all="guest" aria-label=(labels.select_page); } }
-                    th { (labels.guest) } th { (labels.state) } th.wide { (labels.engine_word) } th { (labels.engine) }
-                    th { (labels.node) } th.num { (labels.cpu) } th.num { (labels.memory) } th { (labels.address) }
-                    th.wide { (labels.managed_by) }
+                    (view.render_headings(&columns))
                 }
             }
             tbody data-calm { @for guest in guests { (render_guest_row(view, guest, selectable)) } }
@@ -123,13 +132,34 @@ fn render_guest_row(view: &View, guest: &Guest, selectable: bool) -> Markup {
                 (render_state_badge(view, guest))
                 @if let Some(age_s) = guest.age_s { " " small.aged { (view.render_age(age_s)) (view.messages().shell.ago) } }
             }
-            td.wide data-th=(labels.engine_word) lang="en" { span.aged[guest.age_s.is_some()] { (guest.engine_state) } }
+            td.wide data-th=(labels.engine_word) { span.aged[guest.age_s.is_some()] { (guest.engine_state) } }
             td data-th=(labels.engine) { (guest.engine) " " span.soft { (kind_label(view, guest.kind)) } }
             td data-th=(labels.node) { (render_node_link(&guest.node_id, &guest.node)) }
             td.num data-th=(labels.cpu) { @if let Some(cpu) = guest.cpu_percent { (format!("{cpu:.0}\u{a0}%")) } }
             td.num data-th=(labels.memory) { @if let Some(bytes) = guest.memory_bytes { (ByteSize(bytes).to_binary_units()) } }
             td data-th=(labels.address) { @if let Some(address) = guest.addresses.first() { code { (address) } } }
-            td.wide data-th=(labels.managed_by) lang="en" { @if let Some(manager) = &guest.managed_by { (manager) } }
+            td.wide data-th=(labels.managed_by) { @if let Some(manager) = &guest.managed_by { (view.render_phrase(&manager.to_string())) } }
         }
     }
+}
+
+/// Returns guests in the order of the column in the URL.
+pub(super) fn sorted_guests<'g>(
+    view: &View,
+    guests: impl Iterator<Item = &'g Guest>,
+) -> Vec<&'g Guest> {
+    let mut guests = Vec::from_iter(guests);
+    view.sort_rows(&mut guests, |guest, column| {
+        Some(match column {
+            "guest" => SortKey::text(&guest.name),
+            "state" => SortKey::text(view.guest_state_label(guest.state)),
+            "engine" => SortKey::text(&guest.engine.to_string()),
+            "node" => SortKey::text(&guest.node),
+            "cpu" => SortKey::number(guest.cpu_percent),
+            "memory" => SortKey::number(guest.memory_bytes.map(|bytes| bytes as f64)),
+            "address" => SortKey::text(guest.addresses.first()?),
+            _ => return None,
+        })
+    });
+    guests
 }

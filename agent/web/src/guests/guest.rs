@@ -7,17 +7,17 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::ApiError;
 use peerage_api::ByteSize;
-use peerage_api::guests::{Action, Engine, GetGuest, Guest, GuestDetail, PowerRequirement, Sample};
+use peerage_api::guests::{Action, Engine, GetGuest, GuestDetail, PowerRequirement, Sample};
 use peerage_model::access::Verb;
 use peerage_model::guests::SAMPLES_MAX;
 use serde::Deserialize;
 
-use super::components::{TOPIC, action_label, guest_form_value, kind_label, render_state_badge};
+use super::components::{action_label, kind_label, render_state_badge};
 use super::{power, tags};
-use crate::datacenter::Tab;
-use crate::identicon::{hue_class, render_identicon};
-use crate::page::{render_error_notice, to_sentence, with_error_status, with_inline_code};
+use crate::layout::Confirmation;
+use crate::page::with_error_status;
 use crate::state::guest_url;
+use crate::state::render_node_link;
 use crate::view::View;
 
 /// How long the page waits for an action. After that, live updates and the guest's events show the
@@ -72,32 +72,26 @@ fn render_guest_page(view: &View, detail: &GuestDetail, error: Option<&ApiError>
     let (labels, guest) = (&view.messages().guests, &detail.guest);
     let may_not = view.render_denied_notice(Verb::POWER.on(guest.resource()));
     let content = html! {
-        div.plate.(hue_class(&guest.node_id)) {
-            p.crumb {
-                a href="/" { (view.cluster_name()) } a href=(Tab::Guests.path()) { (labels.guests) }
-                a href={ "/nodes/" (guest.node_id) } { (guest.node) }
-            }
-            header.head {
-                (render_identicon(&guest.node_id, true))
+        header.head {
                 div {
                     h1.break { (guest.name) " " (render_state_badge(view, guest)) }
                     ul.facts {
+                        li { (render_node_link(&guest.node_id, &guest.node)) }
                         li { (guest.engine) " " (kind_label(view, guest.kind)) }
-                        li { (labels.engine_word) " " code lang="en" { (guest.engine_state) } }
+                        li { (labels.engine_word) " " code { (guest.engine_state) } }
                         @if let Some(since) = &guest.since { li { (labels.since) " " (view.render_relative_time(since)) } }
                     }
                 }
-                @if may_not.is_none() { (render_power_buttons(view, guest)) }
-            }
+                @if may_not.is_none() { (render_power_buttons(view, detail)) }
         }
         div.stack {
-            @if let Some(error) = error { (render_error_notice(error)) }
+            @if let Some(error) = error { (view.render_error(error)) }
             @if let Some(age_s) = guest.age_s {
                 div.notice.warned #troubles {
                     i.g.slow aria-hidden="true" {}
                     div {
                         p { b { (labels.as_it_was) (view.render_age(age_s)) (view.messages().shell.ago) } }
-                        @if let Some(problem) = &detail.trouble { p lang="en" { (with_inline_code(&to_sentence(problem))) } }
+                        @if let Some(problem) = &detail.trouble { p { (view.render_message(problem)) } }
                     }
                 }
             }
@@ -105,36 +99,48 @@ fn render_guest_page(view: &View, detail: &GuestDetail, error: Option<&ApiError>
                 (render_load_panel(view, detail))
                 (render_details_panel(view, detail))
                 (render_events_panel(view, detail))
-                @if may_not.is_none() { (render_action_help_panel(view, detail)) }
+
                 (tags::render_tags_form(view, &guest_url(guest), guest.resource(), &guest.tags))
             }
             @if let Some(why) = may_not { (why) }
         }
     };
-    with_error_status(
-        error,
-        view.page_with_sidebar(&guest.name, TOPIC, Some(&guest.node_id), &content),
-    )
+    with_error_status(error, view.render_guest_layout(guest, &content))
 }
 
-/// Renders buttons for the power actions that the guest's state allows. The button for a forced
-/// stop opens a confirmation page first.
-fn render_power_buttons(view: &View, guest: &Guest) -> Markup {
-    let fits = |action: &Action| {
+/// Renders a button for each action that is possible now. Those that interrupt the guest ask first.
+fn render_power_buttons(view: &View, GuestDetail { guest, effects, .. }: &GuestDetail) -> Markup {
+    let (labels, url) = (&view.messages().guests, guest_url(guest));
+    let is_possible = |action: &Action| {
         action.requirement(guest.engine, guest.kind, guest.state) == PowerRequirement::Engine
     };
+    let mut actions = Vec::from_iter(Action::ALL.into_iter().filter(is_possible));
+    actions.sort_by_key(|action| *action == Action::Kill);
     html! {
-        div.acts {
-            form.acts #power method="post" action=(guest_url(guest)) {
-                input type="hidden" name="operation" value=(power::new_operation_id());
-                @for action in Action::ALL.into_iter().filter(|action| *action != Action::Kill && fits(action)) {
-                    button.btn #(action) name="action" value=(action) { (action_label(view, action)) }
-                }
-            }
-            @if fits(&Action::Kill) {
-                form #killing method="post" action=(power::PATH) {
-                    input type="hidden" name="guest" value=(guest_form_value(guest));
-                    button.btn.danger name="action" value=(Action::Kill) { (action_label(view, Action::Kill)) "…" }
+        div.acts #power {
+            @for action in actions {
+                @let label = action_label(view, action);
+                @let inputs = html! {
+                    input type="hidden" name="operation" value=(power::new_operation_id());
+                    input type="hidden" name="action" value=(action);
+                };
+                @let consequence = match action {
+                    Action::Stop => Some(labels.stop_means),
+                    Action::Restart => Some(labels.restart_means),
+                    Action::Kill => Some(labels.kill_means),
+                    _ => None,
+                };
+                @if let Some(consequence) = consequence {
+                    @let id = format!("confirm-{action}");
+                    @let body = html! {
+                        p { (consequence(&guest.name, &guest.node)) }
+                        @if let Some(effect) = effects.get(action.as_str()) { p.soft { (view.render_message(effect)) } }
+                        (inputs)
+                    };
+                    button.btn.danger[action == Action::Kill] #(action) popovertarget=(id) { (label) }
+                    (Confirmation { id: &id, title: &(labels.confirm)(label, &guest.name), action: &url, body, button: label, is_destructive: action == Action::Kill }.render(view))
+                } @else {
+                    form method="post" action=(url) data-key=(action) { (inputs) button.btn #(action) { (label) } }
                 }
             }
         }
@@ -196,7 +202,7 @@ fn render_details_panel(view: &View, GuestDetail { guest, path, .. }: &GuestDeta
                     (codes(labels.address, &guest.addresses))
                     (codes(labels.mac, &guest.macs))
                     (codes(labels.image, guest.image.as_slice()))
-                    @if let Some(manager) = &guest.managed_by { dt { (labels.managed_by) } dd lang="en" { (manager) } }
+                    @if let Some(manager) = &guest.managed_by { dt { (labels.managed_by) } dd { (view.render_phrase(&manager.to_string())) } }
                     @if let Some(member) = &guest.member { dt { (labels.is_member) } dd { a href={ "/nodes/" (member) } { (member) } } }
                     (codes(labels.id, std::slice::from_ref(&guest.id)))
                     (codes(labels.rights_on, std::slice::from_ref(path)))
@@ -218,25 +224,9 @@ fn render_events_panel(view: &View, detail: &GuestDetail) -> Markup {
                     @for moment in &detail.events {
                         li {
                             i.g.info aria-hidden="true" {}
-                            div lang="en" { (with_inline_code(&to_sentence(&moment.message))) }
+                            div { (view.render_message(&moment.message)) }
                             time { (view.render_age(now_ms.saturating_sub(moment.at_ms) as f64 / 1e3)) (view.messages().shell.ago) }
                         }
-                    }
-                }
-            }
-        }
-    }
-}
-
-fn render_action_help_panel(view: &View, detail: &GuestDetail) -> Markup {
-    html! {
-        section.panel {
-            header { h2 { (view.messages().guests.buttons) } }
-            div.body {
-                dl.kv {
-                    @for action in Action::ALL {
-                        dt { b { (action_label(view, action)) } }
-                        dd lang="en" { (to_sentence(detail.effects.get(action.as_str()).map_or("", String::as_str))) }
                     }
                 }
             }

@@ -10,9 +10,7 @@ use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
 use super::components::TOPIC;
-use crate::page::{
-    render_checkbox, render_error_notice, render_field, to_sentence, with_inline_code,
-};
+use crate::page::{render_checkbox, render_field};
 use crate::view::View;
 
 #[derive(Default, Deserialize)]
@@ -87,9 +85,9 @@ fn render_plan_page(
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
-            @if let Err(error) = plan { (render_error_notice(error)) }
+            @if let Err(error) = plan { (view.render_error(error)) }
             @for engine in plan.iter().flat_map(|plan| &plan.unseen) {
-                div.notice.warned { i.g.warn aria-hidden="true" {} div lang="en" { p { (with_inline_code(&to_sentence(engine))) } } }
+                div.notice.warned { i.g.warn aria-hidden="true" {} div { p { (view.render_message(engine)) } } }
             }
             form.panel #plan method="post" action=(view.current_url) {
                 div.body { p { (means) } @if plan.as_ref().is_ok_and(|plan| plan.steps.is_empty()) { p.soft { (labels.no_steps) } } }
@@ -101,7 +99,7 @@ fn render_plan_page(
                                     td.lead-c { b { (step.name) } " " span.soft { (step.engine) } }
                                     td {
                                         @if step.outcome == StepOutcome::Left { span.tag { (labels.left_out) } " " }
-                                        span lang="en" { (with_inline_code(&to_sentence(&step.message))) }
+                                        span { (view.render_message(&step.message)) }
                                     }
                                 }
                             }

@@ -27,6 +27,7 @@ pub(super) fn routes() -> Router<Agent> {
             "/guests/{node}/{engine}/{key}/tags",
             post(tags::save_guest_tags).get(guest::show_guest),
         )
+        .route("/nodes/{node}/guests", get(list::show_node_guests))
         .route("/nodes/{node}/tags", post(tags::save_node_tags).get(list::show_guest_list))
         .route(
             "/nodes/{node}/drain",

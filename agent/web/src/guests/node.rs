@@ -5,7 +5,7 @@ use peerage_api::guests::{GetTree, Health, Phase};
 use peerage_api::members::Member;
 use peerage_model::access::{Area, Resource, Verb};
 
-use super::components::{guest_list_url, render_guest_table, render_problems_notice};
+use super::components::{render_guest_table, render_problems_notice, sorted_guests};
 use super::tags;
 use crate::view::View;
 
@@ -17,7 +17,7 @@ pub(crate) async fn render_guest_and_tag_panels(view: &View, member: &Member) ->
     if member.state.is_gone() {
         return Markup::default();
     }
-    let (labels, filter) = (&view.messages().guests, format!("node:{}", member.name));
+    let (labels, list_url) = (&view.messages().guests, format!("/nodes/{}/guests", member.id));
     let tree =
         view.visible_items(GetTree { target: format!("node:{}", member.id), bare: false }).await;
     html! {
@@ -27,19 +27,19 @@ pub(crate) async fn render_guest_and_tag_panels(view: &View, member: &Member) ->
                     h2 { (labels.guests) }
                     span.age {
                         @for engine in &branch.engines {
-                            span.s.(if engine.health == Health::Ok { "pass" } else { "stale" }) lang="en" title=[&engine.message] {
-                                (engine.engine) @if engine.health != Health::Ok { ": " (engine.health.as_str()) }
+                            span.s.(if engine.health == Health::Ok && branch.age_s.is_none() { "pass" } else { "stale" }) title=[engine.message.as_ref().map(|it| view.translate(it))] {
+                                (engine.engine) @if engine.health != Health::Ok { ": " (view.translate(engine.health.as_str())) }
                             }
                             " "
                         }
                     }
-                    a href=(guest_list_url(&filter)) { ((labels.count)(branch.guests.len())) }
+                    a href=(list_url) { ((labels.count)(branch.guests.len())) }
                 }
                 @let problems = render_problems_notice(view, &tree);
                 @if !problems.0.is_empty() { div.body { (problems) } }
-                @if !branch.guests.is_empty() { (render_guest_table(view, branch.guests.iter().take(SHOWN_MAX), false)) }
+                @if !branch.guests.is_empty() { (render_guest_table(view, sorted_guests(view, branch.guests.iter()).into_iter().take(SHOWN_MAX), false)) }
                 @if branch.guests.len() > SHOWN_MAX {
-                    div.foot { a href=(guest_list_url(&filter)) { ((labels.more)(branch.guests.len() - SHOWN_MAX)) } }
+                    div.foot { a href=(list_url) { ((labels.more)(branch.guests.len() - SHOWN_MAX)) } }
                 }
             }
         }

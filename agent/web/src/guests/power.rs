@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use super::components::{
     TOPIC, action_label, guest_form_value, guest_list_url, render_guest_table,
 };
-use crate::page::{render_validation_error, to_sentence, with_inline_code};
+use crate::page::render_validation_error;
 use crate::state::guest_url;
 use crate::view::View;
 
@@ -81,9 +81,9 @@ fn render_bulk_preview(view: &View, action: Action, guests: Vec<Guest>, filter: 
             (None, PowerRequirement::Engine) => chosen.push(guest),
             (None, PowerRequirement::Nothing) => left.push((guest, html! { (labels.as_wanted) })),
             (None, PowerRequirement::Impossible(why)) => {
-                left.push((guest, html! { span lang="en" { (to_sentence(why)) } }))
+                left.push((guest, html! { span { (view.render_message(why)) } }))
             }
-            (Some(why), _) => left.push((guest, html! { span lang="en" { (to_sentence(&why)) } })),
+            (Some(why), _) => left.push((guest, html! { span { (view.render_message(&why)) } })),
         }
     }
     let title = (labels.do_to)(action_label(view, action), chosen.len());
@@ -104,7 +104,7 @@ fn render_bulk_preview(view: &View, action: Action, guests: Vec<Guest>, filter: 
                     @if is_ready {
                         button.btn.primary.danger[action == Action::Kill] name="action" value=(action) { (title) }
                     }
-                    a.btn href=(guest_list_url(filter)) { (view.messages().shell.cancel) }
+                    a.btn href=(guest_list_url(filter)) autofocus { (view.messages().shell.cancel) }
                 }
             }
             @if !left.is_empty() {
@@ -141,10 +141,10 @@ async fn run_and_render_outcomes(
                         tr {
                             td.lead-c { a href=(guest_url(guest)) { b { (guest.full_name()) } } }
                             @match outcomes.get(&at) {
-                                Some(Ok(powered)) => { td { span.s.pass { (labels.done) } } td lang="en" { (to_sentence(&powered.message)) } }
+                                Some(Ok(powered)) => { td { span.s.pass { (labels.done) } } td { (view.render_message(&powered.message)) } }
                                 Some(Err(error)) => {
                                     td { span.s.fail { (labels.failed) } }
-                                    td lang="en" { (to_sentence(&error.message)) " " (with_inline_code(&error.hint.as_deref().map(to_sentence).unwrap_or_default())) }
+                                    td { (view.render_message(&error.message)) " " (view.render_message(error.hint.as_deref().unwrap_or_default())) }
                                 }
                                 None => td colspan="2" { span.s.wrap.turning { (labels.goes_on) } },
                             }

@@ -8,12 +8,12 @@ texts! {
             |count| format!("{count} 張憑證");
         certs: "Certificates", "憑證";
         cert: "Certificate", "憑證";
-        accounts: "Accounts", "帳戶";
-        plugins: "Plugins", "外掛";
+        accounts: "ACME Accounts", "ACME 帳號";
+        plugins: "Challenge Plugins", "驗證外掛";
         ca: "Internal CA", "自有憑證機構";
         set_once:
             "Accounts and plugins are configured once and used by every node",
-            "帳戶與外掛只需設定一次，每個節點都能用來申請";
+            "帳號與外掛只需設定一次，每個節點都能用來申請";
         name: "Name", "名稱";
         name_help: "The name used within peerage.", "在 peerage 中使用的名稱。";
         names: "Names", "網域與位址";
@@ -41,10 +41,6 @@ texts! {
         unused_how:
             "Turn on `web` to use it for the web UI, or set `folder` to write it to files for other programs.",
             "開啟 `web` 以用於網頁介面，或設定 `folder` 寫成檔案供其他程式使用。";
-        provider: "DNS provider", "DNS 服務商";
-        provider_how:
-            "Built in: nothing needs to be installed on the hosts.",
-            "內建支援，主機上無須安裝任何東西。";
         replace_credentials: "Replace credentials", "更換認證資料";
         due: "due for renewal", "待更新";
         waiting: "waiting", "等待中";
@@ -62,7 +58,7 @@ texts! {
         no_certs_how:
             "Nodes obtain them with an ACME account and a plugin, or from the internal CA. \
              `peerage cert import` imports them from certbot, acme.sh and Proxmox VE.",
-            "節點可透過帳戶與外掛申請，或由自有憑證機構簽發。`peerage cert import` 可接手 certbot、acme.sh 與 Proxmox VE 的憑證。";
+            "節點可透過帳號與外掛申請，或由自有憑證機構簽發。`peerage cert import` 可接手 certbot、acme.sh 與 Proxmox VE 的憑證。";
         filter: "Filter the certificates", "篩選憑證";
         none_fits: "No certificate matches the filter", "沒有符合篩選條件的憑證";
         previous: "Previous page", "上一頁";
@@ -114,10 +110,8 @@ texts! {
         superseded: "Superseded", "已由其他憑證取代";
         cessation: "Cessation of operation", "不再使用這些名稱";
 
-        add_cert: "Add a certificate", "新增憑證";
         first: "A certificate of this type needs another step first.", "此類型的憑證需要先完成另一個步驟。";
         more_fields: "Advanced", "更多欄位";
-        see_plan: "Review", "檢視計畫";
         plan: "Plan", "計畫";
         nothing_sent: "nothing sent yet", "尚未送出";
         to_order(u64, u64):
@@ -126,7 +120,7 @@ texts! {
         at_once: "No wait", "無須等待";
         cheaper: "Faster alternative", "更快的做法";
         limit: "Rate limit", "速率限制";
-        limit_orders: "Orders per account", "帳戶的申請次數";
+        limit_orders: "Orders per account", "帳號的申請次數";
         limit_domain: "New certificates per domain", "網域的新憑證";
         limit_set: "Certificates with the same names", "名稱相同的憑證";
         needed: "Needed", "需要";
@@ -134,24 +128,22 @@ texts! {
         save: "Save", "儲存";
         save_and_order: "Save and order", "儲存並申請";
 
-        no_accounts: "There are no accounts yet.", "尚無帳戶。";
-        new_account: "New account", "新帳戶";
-        add_account: "Register an account", "註冊帳戶";
+        no_accounts: "There are no accounts yet.", "尚無帳號。";
+        add_account: "Register an account", "註冊帳號";
         shares:
             "All nodes share the account and its authorizations: once one has validated a name, \
              any node can get a certificate for it.",
-            "所有節點共用此帳戶及其授權：一個節點驗證名稱後，任何節點都能取得該名稱的憑證。";
+            "所有節點共用此帳號及其授權：一個節點驗證名稱後，任何節點都能取得該名稱的憑證。";
         directory: "Directory", "目錄網址";
-        directory_help: "The name of a known CA, or the URL of a directory.", "已知憑證機構的名稱，或目錄網址。";
-        url: "URL", "帳戶網址";
+        url: "URL", "帳號網址";
         thumbprint: "Thumbprint", "金鑰指紋";
         contact: "Contact", "聯絡信箱";
         terms: "Terms", "服務條款";
         agree: "I agree to these terms of the CA", "我同意憑證機構的這份服務條款";
         agreed_by: "Agreed by", "同意者";
-        binding: "External account binding, private CA", "外部帳戶綁定、私有憑證機構";
-        eab_kid: "EAB key id", "外部帳戶識別碼";
-        eab_key: "EAB key", "外部帳戶金鑰";
+        binding: "External account binding, private CA", "外部帳號綁定、私有憑證機構";
+        eab_kid: "EAB key id", "外部帳號識別碼";
+        eab_key: "EAB key", "外部帳號金鑰";
         roots: "Root certificates of the CA's server (PEM)", "憑證機構伺服器的根憑證（PEM）";
         registering: "registering", "註冊中";
         rolling_over: "key rollover", "金鑰輪替中";
@@ -163,8 +155,8 @@ texts! {
         deactivate_means:
             "The CA closes the account permanently. Its certificates stay valid, but are not \
              renewed.",
-            "憑證機構將永久關閉此帳戶。其憑證仍然有效，但不再更新。";
-        remove_account_means: "The account is removed from all nodes. The CA is not notified.", "所有節點將移除此帳戶，但不會通知憑證機構。";
+            "憑證機構將永久關閉此帳號。其憑證仍然有效，但不再更新。";
+        remove_account_means: "The account is removed from all nodes. The CA is not notified.", "所有節點將移除此帳號，但不會通知憑證機構。";
 
         no_plugins: "There are no plugins yet", "尚無外掛";
         no_plugins_how:
@@ -230,5 +222,13 @@ texts! {
         exposed_account(&str):
             |name| format!("Run `peerage acme account rollover {name}`."),
             |name| format!("請執行 `peerage acme account rollover {name}`。");
+        custom: "Custom", "自訂";
+        custom_directory: "Directory URL", "目錄網址";
+        custom_directory_help: "The ACME directory of your own CA.", "您自己的憑證機構的 ACME 目錄。";
+        contact_help: "The CA may send notices here.", "憑證機構可能會寄送通知到此信箱。";
+        accept_terms: "This CA has terms of service. Read and accept them, then register again.", "此憑證機構有服務條款。請閱讀並同意後再次註冊。";
+        used_by: "Used by", "使用對象";
+        providers: "DNS providers", "DNS 服務商";
+        needs_account: "An ACME certificate needs an account and a challenge plugin. Add them first.", "ACME 憑證需要帳號與驗證外掛，請先新增。";
     }
 }

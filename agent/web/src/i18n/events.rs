@@ -16,10 +16,9 @@ texts! {
         older: "Older", "更早";
         new: "new since you started reading", "則新事件";
         found(&str): |text| format!("Results for “{text}”"), |text| format!("「{text}」的搜尋結果");
-        find_what:
-            "Names, ids and addresses of nodes and guests; paths, fields and values of settings.",
-            "節點與客體的名稱、識別碼與位址；設定的路徑、欄位與值。";
+        find_what: "Search finds pages, nodes, guests, users, groups, certificates and settings.", "可搜尋頁面、節點、客體、使用者、群組、憑證與設定。";
         nothing: "Nothing was found", "沒有找到";
         documents: "Documents", "文件";
+        pages: "Pages", "頁面";
     }
 }

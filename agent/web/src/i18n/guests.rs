@@ -14,13 +14,13 @@ texts! {
             |vms, containers| format!("{vms} 台虛擬機，{containers} 個容器");
         vm: "VM", "虛擬機";
         container: "container", "容器";
-        running: "running", "執行中";
-        starting: "starting", "啟動中";
-        stopping: "stopping", "停止中";
-        stopped: "stopped", "已停止";
-        paused: "paused", "已暫停";
-        crashed: "crashed", "已當機";
-        unknown: "unknown", "不明";
+        running: "Running", "執行中";
+        starting: "Starting", "啟動中";
+        stopping: "Stopping", "停止中";
+        stopped: "Stopped", "已停止";
+        paused: "Paused", "已暫停";
+        crashed: "Crashed", "已當機";
+        unknown: "Unknown", "不明";
         state: "State", "狀態";
         engine_word: "Status detail", "引擎回報";
         engine: "Engine", "引擎";
@@ -89,7 +89,6 @@ texts! {
         now: "Now", "目前";
         last_minutes: "charts of the last 10 minutes", "圖表為最近 10 分鐘";
         facts: "Details", "詳細資料";
-        buttons: "What the actions do for this guest", "各按鈕在此的作用";
         latest: "Recent events", "最近事件";
         no_events: "No events since the agent on its node started.", "自該節點的代理程式啟動以來沒有事件。";
         tags: "Tags", "標籤";
@@ -112,7 +111,7 @@ texts! {
         mark_only: "Leave guests as they are", "不變更客體";
         mark_only_help: "Only sets or clears the maintenance flag. The node does not have to be online.", "只設定或移除標示，節點不需在線上。";
         in_maintenance(&str): |nodes| format!("In maintenance: {nodes}."), |nodes| format!("維護中：{nodes}。");
-        maintenance: "maintenance", "維護中";
+        maintenance: "Maintenance", "維護中";
         marked: "No guest was stopped.", "未停止任何客體。";
         draining: "Its guests are being stopped.", "正在停止客體。";
         drained: "Its guests are stopped.", "客體已停止。";
@@ -121,5 +120,17 @@ texts! {
             "Some guests did not change state, or the operation was interrupted. Drain again, or \
              end the maintenance.",
             "部分客體未完成，或作業已中斷。請再次進入維護，或結束維護。";
+        of_which_unknown(usize): |count| format!(", {count} unknown"), |count| format!("，{count} 個未知");
+        running_of(usize, usize): |running, all| format!("{running} of {all} running"), |running, all| format!("{all} 個中 {running} 個執行中");
+        confirm(&str, &str): |action, guest| format!("{action} {guest}?"), |action, guest| format!("要將 {guest} {action}嗎？");
+        stop_means(&str, &str):
+            |guest, node| format!("{guest} on {node} is asked to shut down, and its services stop."),
+            |guest, node| format!("將要求 {node} 上的 {guest} 關機，其服務會停止。");
+        restart_means(&str, &str):
+            |guest, node| format!("{guest} on {node} is unavailable until it has started again."),
+            |guest, node| format!("{node} 上的 {guest} 在重新啟動完成前無法使用。");
+        kill_means(&str, &str):
+            |guest, node| format!("{guest} on {node} is ended immediately, and loses what it has not saved."),
+            |guest, node| format!("{node} 上的 {guest} 會立即終止，尚未儲存的資料將會遺失。");
     }
 }

@@ -6,7 +6,7 @@ texts! {
         title(&str): |datacenter| format!("Join {datacenter}"), |datacenter| format!("加入 {datacenter}");
         says: "Join Information details", "加入資訊的內容";
         another: "Paste another", "貼上另一份";
-        datacenter: "Cluster", "資料中心";
+        datacenter: "Cluster", "叢集";
         made_by: "Created by", "發出者";
         ends: "Expires", "到期";
         admits: "Valid for", "可加入";
@@ -29,13 +29,13 @@ texts! {
         seed: "Seed", "種子節點";
         addresses: "Addresses", "位址";
         this_node: "This node", "本節點";
-        name: "Node name in the cluster", "在資料中心的名稱";
+        name: "Node name in the cluster", "在叢集的名稱";
         password: "Password", "密碼";
         password_help: "Ask the person who created the Join Information.", "請向產生加入資訊的人索取。";
         replace: "Replace an offline member that has this name", "沿用某個離線成員的這個名稱";
         replace_help: "For a reinstalled host. The old member is removed.", "適用於重新安裝的主機。原成員會被移除。";
         join_it: "Join", "加入";
-        takes: "This takes a few seconds. The page then shows the cluster.", "需要幾秒鐘，完成後本頁會顯示資料中心。";
+        takes: "This takes a few seconds. The page then shows the cluster.", "需要幾秒鐘，完成後本頁會顯示叢集。";
         unusable: "It cannot be used", "無法使用";
         paste: "Paste", "貼上";
         check_step: "Check", "檢查";
@@ -44,7 +44,7 @@ texts! {
         not_checked: "Nothing is checked yet. Fill in the form first.", "尚未檢查。請先填寫表單。";
         slow:
             "The cluster has not responded yet. Check again in a moment.",
-            "資料中心尚未回應。請稍後重新檢查。";
+            "叢集尚未回應。請稍後重新檢查。";
         reached_at: "Addresses of this node", "其他節點的連線位址";
         reached_at_help:
             "The seed node connects to these addresses before it admits this node, to detect a \
@@ -65,8 +65,8 @@ texts! {
              Then check again.",
             "請校正有誤的時鐘，例如在該主機執行 `timedatectl set-ntp true`，然後重新檢查。";
         invitation_hint:
-            "Create new Join Information on another node of the cluster, and paste it here.",
-            "請在資料中心的另一個節點產生新的加入資訊，再貼到這裡。";
+            "Create new Join Information on any node of the cluster, under Cluster > Join Information. Enter the number of nodes that will use it.",
+            "請在叢集任一節點的「叢集 > 加入資訊」產生新的加入資訊，並填入要使用它的節點數量。";
         name_hint:
             "Choose another name on this page. If the old node with this name is offline and this \
              host replaces it, tick the box to replace it.",
@@ -74,7 +74,7 @@ texts! {
         replace_hint:
             "Choose another name on this page, or first remove the old node on the cluster's Nodes \
              page.",
-            "請在本頁改用其他名稱，或先在資料中心的「節點」頁面移除舊節點。";
+            "請在本頁改用其他名稱，或先在叢集的「節點」頁面移除舊節點。";
         way_back_hint:
             "Choose another address on this page, or open the UDP port of this host in the firewall.",
             "請在本頁選擇其他位址，或在防火牆開放這台主機的 UDP 連接埠。";
@@ -108,5 +108,6 @@ texts! {
         welcome: "Admitted by", "同意加入：";
         settings: "Received the settings", "已接收設定";
         admitted: "Admitted", "已加入";
+        checking: "Checking the connection to the cluster…", "正在檢查與叢集的連線…";
     }
 }

@@ -1,6 +1,6 @@
 //! The message catalogs of the web UI. All languages share the same tables, so a missing
-//! translation is a compile error. API output (messages, hints, reasons) and the API page are in
-//! English only.
+//! translation is a compile error. Messages of the agent, such as errors and events, are translated by
+//! [`translator`].
 
 /// Declares a message table. Each entry has a key, the English text and the Traditional Chinese
 /// text. An entry with parameters is a function.
@@ -27,10 +27,13 @@ mod account;
 mod all_settings;
 mod audit;
 mod certs;
+mod cluster;
 mod events;
+mod forms;
 mod guests;
 mod invitations;
 mod join;
+mod lists;
 mod nodes;
 mod permissions;
 mod reachability;
@@ -40,6 +43,12 @@ mod sign_in;
 mod start;
 mod state;
 mod summary;
+mod template;
+mod translator;
+
+use peerage_model::settings::Help;
+
+use self::translator::Translation;
 
 /// A language of the web UI.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -75,6 +84,22 @@ impl Language {
         match self {
             Self::English => &ENGLISH,
             Self::Chinese => &CHINESE,
+        }
+    }
+
+    /// Translates a message of the agent.
+    pub(super) fn translate(self, english: &str) -> Translation {
+        match self {
+            Self::English => Translation::unchanged(english),
+            Self::Chinese => translator::CHINESE.translate(english),
+        }
+    }
+
+    /// Returns a text of the settings schema in this language.
+    pub(super) fn pick(self, text: Help) -> &'static str {
+        match self {
+            Self::English => text.english,
+            Self::Chinese => text.chinese,
         }
     }
 
@@ -115,6 +140,9 @@ pub(super) struct MessageCatalog {
     pub(super) all_settings: all_settings::AllSettings,
     pub(super) certs: certs::Certs,
     pub(super) audit: audit::Audit,
+    pub(super) cluster: cluster::Cluster,
+    pub(super) forms: forms::Forms,
+    pub(super) lists: lists::Lists,
     pub(super) events: events::Events,
     pub(super) guests: guests::Guests,
     pub(super) invitations: invitations::Invitations,
@@ -135,6 +163,9 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     all_settings: all_settings::ENGLISH,
     certs: certs::ENGLISH,
     audit: audit::ENGLISH,
+    cluster: cluster::ENGLISH,
+    forms: forms::ENGLISH,
+    lists: lists::ENGLISH,
     events: events::ENGLISH,
     guests: guests::ENGLISH,
     invitations: invitations::ENGLISH,
@@ -155,6 +186,9 @@ static CHINESE: MessageCatalog = MessageCatalog {
     all_settings: all_settings::CHINESE,
     certs: certs::CHINESE,
     audit: audit::CHINESE,
+    cluster: cluster::CHINESE,
+    forms: forms::CHINESE,
+    lists: lists::CHINESE,
     events: events::CHINESE,
     guests: guests::CHINESE,
     invitations: invitations::CHINESE,

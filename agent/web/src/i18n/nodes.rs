@@ -3,9 +3,6 @@
 texts! {
     /// Messages for the node list, the page of one node and the node actions.
     Nodes {
-        states(&str, usize):
-            |state, count| format!("{count} {state}"),
-            |state, count| format!("{count} 個{state}");
         filter:
             "state:down, tag:rack1, version:0.1, path:via, a name or an address",
             "state:down、tag:rack1、version:0.1、path:via、名稱或位址";
@@ -25,6 +22,7 @@ texts! {
         path: "Path", "路徑";
         round_trip: "Latency", "往返";
         version: "Version", "版本";
+        #[expect(dead_code)]
         uptime: "Uptime", "運作時間";
         load: "Load", "負載";
         addresses: "Addresses", "位址";
@@ -136,11 +134,11 @@ texts! {
             |node, datacenter| format!("{node} 已離開 {datacenter}");
         departed_means:
             "It is now standalone. It can create a cluster, or join one with new Join Information.",
-            "它現在是獨立節點，可以建立資料中心，或用新的加入資訊加入。";
+            "它現在是獨立節點，可以建立叢集，或用新的加入資訊加入。";
         former_data: "Old data", "舊資料";
         signs_out:
             "You were signed in as a user of that cluster. To continue on this node, sign in again.",
-            "您原本以該資料中心的使用者登入。若要繼續使用本節點，請重新登入。";
+            "您原本以該叢集的使用者登入。若要繼續使用本節點，請重新登入。";
         go_on: "Continue", "繼續";
         leave_it(&str): |node| format!("Take {node} out of the cluster"), |node| format!("讓 {node} 離開");
     }

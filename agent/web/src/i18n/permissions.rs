@@ -32,7 +32,6 @@ texts! {
         granted_by(&str): |who| format!("granted by {who}"), |who| format!("由 {who} 授予");
         forbidden: "denied", "禁止";
         end_it: "Remove", "終止";
-        end_ask: "Remove…", "終止…";
         apart:
             "A partitioned node applies the old permissions until it receives the change.",
             "網路分割另一側的節點在收到變更前，仍會沿用舊的授權。";
@@ -152,7 +151,6 @@ texts! {
         may: "Scope", "用途";
         used: "Last used", "最近使用";
         never: "never", "從未";
-        revoke: "Revoke", "撤銷";
         revoke_ask: "Revoke…", "撤銷…";
         revoke_title(&str): |token| format!("Revoke the token {token}"), |token| format!("撤銷權杖 {token}");
         revoke_means(&str):

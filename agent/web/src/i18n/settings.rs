@@ -24,8 +24,8 @@ texts! {
         none_fits: "No matching documents", "沒有符合的文件";
         new: "New document", "新文件";
         new_help:
-            "A path such as storage/nas1. The part before the first / is the section.",
-            "路徑，例如 storage/nas1；第一個 / 之前的部分用來分組。";
+            "A free-form document for your own programs, such as apps/shop. Storage, networks and the other built-in settings have their own pages.",
+            "供您的程式使用的自由格式文件，例如 apps/shop。儲存、網路等內建設定請使用各自的頁面。";
         open: "Set its fields…", "設定欄位…";
         path: "Path", "路徑";
         is_new: "This document does not exist yet. It is created when you save it.", "此文件尚不存在，儲存後才會建立。";
@@ -37,7 +37,6 @@ texts! {
             "可解析為 JSON 的值（3、true、[1, 2]）視為 JSON，其餘視為文字。留空會移除該欄位；\"\" 表示空字串。";
         too_large: "This document is too large for a form. Change it through the API or the command line.", "此文件太大，無法以表單編輯，請改用程式或命令變更。";
         another: "Another field", "新增欄位";
-        default(&str): |value| format!("Default: {value}."), |value| format!("預設值：{value}。");
         /// The punctuation that ends a sentence.
         stop: ".", "。";
         stored_only: " (stored only)", "（僅儲存）";
@@ -45,10 +44,6 @@ texts! {
             |names| format!("Stored only, without any effect: {names}"),
             |names| format!("僅儲存，不會生效：{names}");
         fixed: "It cannot be changed later.", "建立後無法變更。";
-        required: "required", "必填";
-        choose_type: "Choose the type first. Then its fields appear.", "請先選擇類型，再填寫欄位。";
-        next: "Show its fields", "顯示欄位";
-        sections: "Fields are checked in documents whose path begins with one of these. Other documents may have any fields:", "下列開頭屬於各個區段，欄位會經過檢查；其他路徑可自由使用：";
         unfit: "This document does not match the schema of its section:", "此文件不符合所屬區段的格式：";
         in_force: "The last valid state:", "最近一次符合格式的內容：";
         nothing_in_force: "No valid state is known.", "已知的內容皆不符合格式。";
@@ -77,11 +72,7 @@ texts! {
             "具有 secrets.audit 權限的人可以核准；重新設定機密也有同樣效果。";
         reveal: "Show secrets", "顯示機密";
         try_out: "Try it for a minute", "先試一分鐘";
-        tried_until(&str, &str):
-            |fields, until| format!("{fields} is on trial. Unless you keep it, every node reverts automatically at \
-                 {until}:"),
-            |fields, until| format!("{fields} 目前只是試行。若不保留，所有節點會在 {until} 自行還原：");
-        keep: "Keep it", "保留";
+        keep: "Confirm", "確認";
         go_back: "Back", "繼續修改";
         meanwhile: "This field was changed since you opened the page.", "您開啟本頁後，已有人變更此欄位。";
         in_conflict: "in conflict", "衝突";
@@ -159,5 +150,10 @@ texts! {
             "`peerage restore FILE` creates a new cluster from it.",
             "執行 `peerage restore FILE` 可以用它建立新的資料中心。";
         backup_save: "Download backup", "下載備份";
+        reverts_in(&str): |path| format!("The change of {path} reverts in "), |path| format!("{path} 的變更將在 ");
+        unless_confirmed: " unless you confirm it", "後復原，除非您確認";
+        roll_back: "Roll back", "立即復原";
+        remove_storage_means: "The nodes unmount it, so guests that use it lose access. No data is deleted.", "節點會卸載此儲存，使用它的客體將無法存取。資料不會被刪除。";
+        remove_network_means: "The nodes remove its devices, so guests that use them lose their connection.", "節點會移除相關裝置，使用這些裝置的客體將會斷線。";
     }
 }

@@ -4,8 +4,7 @@ texts! {
     /// Messages for the layout that all pages share.
     Shell {
         skip: "Skip to the content", "跳到內容";
-        this_is: "this is", "本機";
-        seen_from: "seen from", "來自";
+        connected_to: "Connected to", "已連線到";
         account: "My permissions and sessions", "我的權限與工作階段";
         programs: "API", "API 說明";
         guide: "Guide", "使用指南";
@@ -44,9 +43,9 @@ texts! {
             |user| format!("You are viewing the web UI as {user}, in read-only mode."),
             |user| format!("您正以 {user} 的身分檢視頁面，期間無法變更任何內容。");
         own_view: "Back to my own view", "回到我的檢視";
-        find: "Find a node or a setting", "尋找節點或設定";
+        find: "Search", "搜尋";
         show_tree: "Show the tree", "顯示樹狀目錄";
-        tree: "Data Center", "資料中心";
+        tree: "Resources", "資源";
         filter_tree: "Filter the tree", "篩選樹狀目錄";
         alive_more(usize): |count| format!("{count} online"), |count| format!("{count} 個線上");
         activity: "Activity", "活動";
@@ -56,12 +55,25 @@ texts! {
         no_activity: "No changes since this agent started.", "此代理程式啟動後尚無任何變更。";
         summary: "Summary", "摘要";
         nodes: "Nodes", "節點";
-        settings: "Settings", "設定";
+        settings: "All Settings", "所有設定";
         conflicts: "Conflicts", "衝突";
-        reachability: "Reachability", "連通性";
+        reachability: "Connectivity", "連線狀態";
         permissions: "Permissions", "權限";
         events: "Events", "事件";
         invite: "Join Information", "加入資訊";
         may_not: "You have read-only access here.", "您可以檢視，但無法變更。";
+        datacenter: "Data Center", "資料中心";
+        sections: "Sections", "功能選單";
+        alerts: "alerts", "個警示";
+        cluster: "Cluster", "叢集";
+        options: "Options", "選項";
+        storage: "Storage", "儲存";
+        network: "Network", "網路";
+        certificates: "Certificates (ACME)", "憑證（ACME）";
+        notifications: "Notifications", "通知";
+        metric_servers: "Metric Servers", "監控指標伺服器";
+        files: "Files & Hooks", "檔案與掛鉤";
+        more: "More", "更多";
+        guide_in_english: "Most topics exist only in English.", "除了「快速入門」，其他主題目前只有英文版。";
     }
 }

@@ -26,7 +26,7 @@ texts! {
         elsewhere:
             "You were signed out because this node is no longer in the same cluster. Sign in again \
              to continue.",
-            "本節點已不在原來的資料中心，因此您已登出。請重新登入以繼續。";
+            "本節點已不在原來的叢集，因此您已登出。請重新登入以繼續。";
         link: "The link, or the part after the #", "連結，或其中 # 之後的部分";
         link_help: "It is valid for five minutes.", "五分鐘內有效。";
         by_link: "Sign in with the link", "以連結登入";

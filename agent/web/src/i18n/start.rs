@@ -8,8 +8,8 @@ texts! {
         lead:
             "This node is not in a cluster yet. Create one, or join an existing one. Neither \
              erases anything on this host.",
-            "這台主機還不屬於任何資料中心。您可以建立一個，或加入現有的。無論哪一種，主機上的資料都不會清除。";
-        create: "Create Cluster", "建立資料中心";
+            "這台主機還不屬於任何叢集。您可以建立一個，或加入現有的。無論哪一種，主機上的資料都不會清除。";
+        create: "Create Cluster", "建立叢集";
         for_first:
             "For the first host. The others join afterwards, and all nodes are then equal.",
             "適用於第一台主機。其他主機隨後加入，此後所有節點一律平等。";
@@ -32,17 +32,16 @@ texts! {
         from_backup:
             "Have a backup? Run `peerage restore FILE` on this host to create a cluster with its \
              settings and users.",
-            "您有備份嗎？在這台主機上執行 `peerage restore FILE`，即可用備份中的設定與使用者建立資料中心。";
-        join: "Join Cluster", "加入資料中心";
+            "您有備份嗎？在這台主機上執行 `peerage restore FILE`，即可用備份中的設定與使用者建立叢集。";
+        join: "Join Cluster", "加入叢集";
         for_others:
             "For every other host. Paste the Join Information. This node then checks with the \
              cluster whether it may join. Nothing changes in the cluster until you confirm.",
-            "適用於其他所有主機。請貼上加入資訊，本節點會先詢問資料中心是否允許加入。在您確認之前，資料中心不會有任何變更。";
+            "適用於其他所有主機。請貼上加入資訊，本節點會先詢問叢集是否允許加入。在您確認之前，叢集不會有任何變更。";
         information: "Join Information", "加入資訊";
         where_from:
-            "Create it on any node of the cluster: on the Join Information page, or with `peerage \
-             invite`.",
-            "資料中心的任一節點都能產生：開啟「加入資訊」頁面，或執行 `peerage invite`。";
+            "Get it on any node of the cluster, under Cluster > Join Information, or with `peerage invite`.",
+            "請在叢集任一節點的「叢集 > 加入資訊」取得，或執行 `peerage invite`。";
         read_it: "Continue", "讀取內容";
         next: "Next: review the details", "下一步：顯示內容";
         new_identity: "Reset identity…", "取得新的身分…";

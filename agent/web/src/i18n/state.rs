@@ -3,18 +3,15 @@
 texts! {
     /// Messages for member states and replication status.
     State {
-        alive: "online", "線上";
-        suspect: "suspect", "待確認";
-        down: "offline", "離線";
-        left: "left", "已離開";
-        removed: "removed", "已移除";
+        alive: "Online", "線上";
+        suspect: "Suspect", "待確認";
+        down: "Offline", "離線";
+        left: "Left", "已離開";
+        removed: "Removed", "已移除";
         itself: "this node", "本節點";
         direct: "direct", "直接";
         unmeasured: "not measured", "未測量";
         via(&str): |node| format!("via {node}"), |node| format!("經由 {node}");
-        roll(usize, usize):
-            |alive, all| format!("{alive} of {all} nodes are online"),
-            |alive, all| format!("{all} 個節點中 {alive} 個線上");
         held_roll(usize, usize):
             |held, all| format!("{held} of {all} nodes have the latest settings"),
             |held, all| format!("{all} 個節點中 {held} 個持有最新設定");

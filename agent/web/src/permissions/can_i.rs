@@ -7,7 +7,6 @@ use serde::Deserialize;
 
 use super::choices::{PATHS, RIGHTS, USERS};
 use crate::impersonate::resolve_user_id;
-use crate::page::{render_error_notice, with_inline_code};
 use crate::view::View;
 
 /// The query parameters of the check.
@@ -80,7 +79,7 @@ fn render_verdict(view: &View, verdict: &ApiResult<Verdict>) -> Markup {
     let labels = &view.messages().permissions;
     let verdict = match verdict {
         Ok(verdict) => verdict,
-        Err(error) => return render_error_notice(error),
+        Err(error) => return view.render_error(error),
     };
     html! {
         div.notice.(if verdict.allowed { "good" } else { "bad" }) role="status" {
@@ -88,9 +87,9 @@ fn render_verdict(view: &View, verdict: &ApiResult<Verdict>) -> Markup {
             div {
                 p {
                     b { (if verdict.allowed { labels.yes } else { labels.no }) } " "
-                    span lang="en" { (with_inline_code(&verdict.reason)) }
+                    span { (view.render_phrase(&verdict.reason)) }
                 }
-                @if let Some(hint) = &verdict.hint { p.small lang="en" { (with_inline_code(hint)) } }
+                @if let Some(hint) = &verdict.hint { p.small { (view.render_phrase(hint)) } }
             }
         }
     }

@@ -13,7 +13,6 @@ use crate::view::View;
 /// The HTML element IDs of the `<datalist>` suggestion lists.
 pub(super) const USERS: &str = "users";
 pub(super) const RIGHTS: &str = "rights";
-pub(super) const GRANTEES: &str = "grantees";
 pub(super) const PATHS: &str = "paths";
 
 /// Maximum number of members whose paths are suggested.
@@ -37,19 +36,37 @@ pub(super) fn render_privilege_suggestions() -> Markup {
     render_datalist(RIGHTS, Verb::ALL.map(|verb| verb.to_string()))
 }
 
-/// Renders the suggestions for grantees.
-pub(super) async fn render_grantee_suggestions(view: &View) -> Markup {
+/// Returns the value and the label of everyone who can be granted a role.
+pub(super) async fn list_grantees(view: &View) -> Vec<(String, String)> {
+    let (labels, colon) = (&view.messages().permissions, view.messages().forms.colon);
+    let choice = |kind: &str, label: &str, name: String| {
+        (format!("{kind}:{name}"), format!("{label}{colon}{name}"))
+    };
     let users = view
         .visible_items(ListUsers {})
         .await
         .into_iter()
-        .map(|user| format!("user:{}", user.name));
-    let groups = view.visible_items(ListGroups {}).await;
-    let groups = groups.into_iter().map(|group| format!("group:{}", group.name));
-    let tokens = view.visible_items(ListTokens {}).await;
-    let tokens = tokens.into_iter().map(|token| format!("token:{}", token.name));
-    let local = ["local:others", "local:group", "local:root"].map(str::to_owned);
-    render_datalist(GRANTEES, users.chain(groups).chain(local).chain(tokens))
+        .map(|it| choice("user", labels.user, it.name));
+    let groups = view
+        .visible_items(ListGroups {})
+        .await
+        .into_iter()
+        .map(|it| choice("group", labels.group, it.name));
+    let tokens = view
+        .visible_items(ListTokens {})
+        .await
+        .into_iter()
+        .map(|it| choice("token", labels.token, it.name));
+    let local = [
+        ("local:others", labels.all_others),
+        ("local:group", labels.all_groups),
+        ("local:root", labels.all_roots),
+    ];
+    users
+        .chain(groups)
+        .chain(tokens)
+        .chain(local.map(|(value, label)| (value.to_owned(), label.to_owned())))
+        .collect()
 }
 
 /// Renders the suggestions for paths on which roles are commonly granted.

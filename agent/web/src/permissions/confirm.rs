@@ -5,8 +5,8 @@ use maud::{Markup, html};
 use peerage_api::ApiError;
 
 use super::return_to::PermissionsPage;
-use crate::datacenter::Tab;
-use crate::page::{render_error_notice, with_error_status};
+use crate::menu::Page;
+use crate::page::with_error_status;
 use crate::view::View;
 
 /// The content of a confirmation page.
@@ -34,7 +34,7 @@ pub(super) fn render_confirmation(
         (render_breadcrumbs(view))
         header.head { h1 { (confirmation.title) } }
         div.stack.page-narrow {
-            @if let Some(error) = error { (render_error_notice(error)) }
+            @if let Some(error) = error { (view.render_error(error)) }
             form.panel method="post" action={ "/permissions/" (action_name) } {
                 div.body { (confirmation.explanation) }
                 div.foot {
@@ -44,20 +44,23 @@ pub(super) fn render_confirmation(
                         button.btn.primary name="try" value="true" { (trial) }
                     }
                     button.btn.danger.primary[confirmation.trial.is_none()] { (confirmation.button) }
-                    a.btn href=(return_page.path()) { (view.messages().shell.cancel) }
+                    a.btn href=(return_page.path()) autofocus { (view.messages().shell.cancel) }
                 }
             }
         }
     };
-    with_error_status(error, view.page_with_sidebar(&confirmation.title, "rights", None, &content))
+    with_error_status(
+        error,
+        view.page_with_sidebar(&confirmation.title, "permissions", None, &content),
+    )
 }
 
 /// Renders the breadcrumbs of the Permissions pages.
 pub(super) fn render_breadcrumbs(view: &View) -> Markup {
     html! {
         p.crumb {
-            a href="/" { (view.cluster_name()) }
-            a href=(Tab::Permissions.path()) { (view.messages().shell.permissions) }
+
+            a href=(Page::Permissions.path()) { (view.messages().shell.permissions) }
         }
     }
 }

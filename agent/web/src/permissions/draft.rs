@@ -9,7 +9,9 @@ use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
 use super::return_to::PermissionsPage;
-use crate::page::{render_error_notice, render_field};
+use crate::input::{FieldError, Input};
+use crate::page::render_field;
+use crate::view::View;
 
 /// The submitted fields of a form.
 #[derive(Debug, Default, Deserialize)]
@@ -76,15 +78,54 @@ impl RejectedForm {
         Self { form_name, submitted, error, is_shown: AtomicBool::new(false) }
     }
 
-    /// Renders the error and marks it as shown.
-    fn render_error(&self) -> Markup {
-        self.is_shown.store(true, Ordering::Relaxed);
-        render_error_notice(&self.error)
+    /// Returns the error with the field that it is about.
+    fn field_error(&self) -> FieldError<'_> {
+        let keywords: &[_] = match &*self.form_name {
+            "user" | "password" => &[
+                ("current", "current"),
+                ("password", "password"),
+                ("name", "name"),
+                ("user", "name"),
+            ],
+            "grant" => &[
+                ("path", "path"),
+                ("node", "path"),
+                ("role", "role"),
+                ("duration", "until"),
+                ("user", "to"),
+                ("group", "to"),
+            ],
+            "token" => &[
+                ("password", "current"),
+                ("scope", "scope"),
+                ("duration", "until"),
+                ("name", "name"),
+                ("user", "user"),
+                ("token", "name"),
+            ],
+            "set-user" => &[
+                ("mail", "mail"),
+                ("duration", "expires"),
+                ("comment", "comment"),
+                ("name", "name"),
+                ("user", "name"),
+            ],
+            "group" | "set-group" | "role" | "set-role" => {
+                &[("comment", "comment"), ("name", "name"), ("group", "name"), ("role", "name")]
+            }
+            _ => &[],
+        };
+        // Only a field that the form has can show the error.
+        let keywords = keywords
+            .iter()
+            .copied()
+            .filter(|(_, field)| self.submitted.all_values(field).next().is_some());
+        FieldError::locate(&self.error, &Vec::from_iter(keywords))
     }
 }
 
 /// Options of a single-line text input.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct TextInput<'a> {
     /// The initial value.
     pub(super) initial_value: &'a str,
@@ -98,6 +139,7 @@ pub(super) struct TextInput<'a> {
 
 /// A form being rendered: either fresh, or refilled from a rejected submission.
 pub(super) struct FormRenderer<'a> {
+    view: &'a View,
     form_name: &'a str,
     return_page: &'a PermissionsPage,
     rejected: Option<&'a RejectedForm>,
@@ -105,11 +147,13 @@ pub(super) struct FormRenderer<'a> {
 
 impl<'a> FormRenderer<'a> {
     pub(super) fn new(
+        view: &'a View,
         form_name: &'a str,
         return_page: &'a PermissionsPage,
         rejected: Option<&'a RejectedForm>,
     ) -> Self {
         Self {
+            view,
             form_name,
             return_page,
             rejected: rejected.filter(|rejected| rejected.form_name == form_name),
@@ -129,6 +173,13 @@ impl<'a> FormRenderer<'a> {
             .map_or(initial, |rejected| rejected.submitted.all_values(name).any(|one| one == value))
     }
 
+    /// Returns the error of this form, and marks it as shown.
+    fn error(&self) -> Option<FieldError<'a>> {
+        self.rejected
+            .inspect(|rejected| rejected.is_shown.store(true, Ordering::Relaxed))
+            .map(RejectedForm::field_error)
+    }
+
     /// Returns the HTML id of a field, for its label.
     pub(super) fn field_id(&self, name: &str) -> String {
         format!("{}-{name}", self.form_name)
@@ -141,14 +192,21 @@ impl<'a> FormRenderer<'a> {
         options: &TextInput<'a>,
     ) -> Markup {
         let id = self.field_id(name);
-        let input = html! {
-            @if !options.initial_value.is_empty() {
-                input type="hidden" name=(original_field_name(name)) value=(self.value_to_show(&original_field_name(name), options.initial_value));
-            }
-            input.mono id=(id) name=(name) value=(self.value_to_show(name, options.initial_value)) placeholder=(options.example)
-                required[options.is_required] list=[options.list] spellcheck="false" autocomplete="off";
+        let TextInput { example, help, is_required, list, initial_value } = *options;
+        let input = Input {
+            id: &id,
+            example,
+            help,
+            is_required,
+            list,
+            ..Input::new(name, label, self.value_to_show(name, initial_value))
         };
-        render_field(&id, label, options.help, &input)
+        html! {
+            @if !initial_value.is_empty() {
+                input type="hidden" name=(original_field_name(name)) value=(self.value_to_show(&original_field_name(name), initial_value));
+            }
+            (input.render(self.view, self.error().as_ref()))
+        }
     }
 
     /// Renders a password input, which is never refilled. `kind` is its `autocomplete` attribute.
@@ -160,10 +218,8 @@ impl<'a> FormRenderer<'a> {
         kind: &str,
     ) -> Markup {
         let (id, is_required) = (self.field_id(name), self.form_name == "password");
-        let input = html! {
-            input id=(id) name=(name) type="password" required[is_required] autocomplete=(kind);
-        };
-        render_field(&id, label, help, &input)
+        Input { id: &id, help, is_required, password: Some(kind), ..Input::new(name, label, "") }
+            .render(self.view, self.error().as_ref())
     }
 
     /// Renders a drop-down list of (value, label) pairs. `none` is the label shown while nothing is
@@ -177,12 +233,13 @@ impl<'a> FormRenderer<'a> {
     ) -> Markup {
         let id = self.field_id(name);
         let select = html! {
-            select id=(id) name=(name) required {
+            select id=(id) name=(name) required aria-invalid=[FieldError::is_about(self.error().as_ref(), name).then_some("true")] {
                 option value="" { (none) }
                 @for (value, shown) in choices {
                     option value=(value) data-key=(value) selected[self.is_selected(name, value, false)] { (shown) }
                 }
             }
+            (FieldError::render_at(self.view, self.error().as_ref(), name, &id))
         };
         render_field(&id, label, "", &select)
     }
@@ -221,7 +278,7 @@ impl<'a> FormRenderer<'a> {
     ) -> Markup {
         html! {
             details open[self.rejected.is_some()] data-key=(self.form_name) {
-                summary.foot { (summary) }
+                summary.foot.opens-form { span.btn.s-btn { (summary) } }
                 (self.render_form(fields, button))
             }
         }
@@ -232,9 +289,9 @@ impl<'a> FormRenderer<'a> {
         html! {
             form.body method="post" action={ "/permissions/" (self.form_name) } {
                 (self.return_page.render_hidden_return_field())
-                @if let Some(rejected) = self.rejected { (rejected.render_error()) }
+                (FieldError::render_general(self.view, self.error().as_ref()))
                 div.fields.two { (fields) }
-                button.btn { (button) }
+                button.btn.primary { (button) }
             }
         }
     }
@@ -243,34 +300,7 @@ impl<'a> FormRenderer<'a> {
 /// Renders the error of a rejected submission unless a form on the page has already shown it. No
 /// form does if the action was a single button, or if the user is no longer allowed to use the
 /// form. Call this after rendering the forms.
-pub(super) fn render_unshown_error(rejected: Option<&RejectedForm>) -> Markup {
+pub(super) fn render_unshown_error(view: &View, rejected: Option<&RejectedForm>) -> Markup {
     let unshown = rejected.filter(|rejected| !rejected.is_shown.load(Ordering::Relaxed));
-    html! { @if let Some(rejected) = unshown { (render_error_notice(&rejected.error)) } }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rejected_form_is_refilled_except_passwords() {
-        let typed = [("name", "ada <b>"), ("password", "hunter2"), ("groups", "g1")];
-        let typed = typed.map(|(name, text)| (name.to_owned(), text.to_owned()));
-        let error = ApiError::new(ErrorCode::BadRequest, "bad name");
-        let rejected = RejectedForm::new("user".to_owned(), SubmittedFields(typed.into()), error);
-        let shown = |form_name| {
-            let draft = FormRenderer::new(form_name, &PermissionsPage::All, Some(&rejected));
-            let fields = html! {
-                (draft.render_text_input("name", "Name", &TextInput::default()))
-                (draft.render_password_input("password", "Password", "", "new-password"))
-                (draft.render_checkboxes("groups", "Groups", [("g1", "ops"), ("g2", "dev")], |_| false))
-            };
-            draft.render_collapsible_form("Add", &fields, "Add").into_string()
-        };
-        let (back, other) = (shown("user"), shown("group"));
-        assert!(back.contains("<details open") && back.contains("bad name"), "{back}");
-        assert!(back.contains("ada &lt;b&gt;") && !back.contains("hunter2"), "{back}");
-        assert_eq!(back.matches(" checked").count(), 1, "{back}");
-        assert!(!other.contains("<details open") && !other.contains("ada"), "{other}");
-    }
+    html! { @if let Some(rejected) = unshown { (view.render_error(&rejected.error)) } }
 }

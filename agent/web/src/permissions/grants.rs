@@ -4,11 +4,13 @@ use maud::{Markup, html};
 use peerage_api::access::{Grant, ListRoles};
 use peerage_model::access::{Area, Resource, Verb};
 
-use super::choices::{GRANTEES, PATHS};
+use super::choices::{PATHS, list_grantees};
 use super::confirm::AccessConfirmation;
 use super::draft::{FormRenderer, RejectedForm, TextInput};
 use super::return_to::PermissionsPage;
-use crate::page::{render_checkbox, render_field};
+use super::roles::describe_role;
+use crate::page::render_checkbox;
+use crate::table::{Column, SortKey};
 use crate::view::View;
 
 /// Renders the panel for these grants. On the page of a user or group, the form grants to that user
@@ -19,6 +21,17 @@ pub(super) async fn render_grants_panel(
     grants: &[Grant],
     rejected: Option<&RejectedForm>,
 ) -> Markup {
+    render_grants_on(view, current_page, grants, rejected, "/").await
+}
+
+/// Renders the panel, with `path` as the default for a new permission.
+pub(super) async fn render_grants_on(
+    view: &View,
+    current_page: &PermissionsPage,
+    grants: &[Grant],
+    rejected: Option<&RejectedForm>,
+    path: &str,
+) -> Markup {
     let labels = &view.messages().permissions;
     let may_not = view.render_denied_notice(Verb::modify(Area::Access).on(Resource::Anywhere));
     html! {
@@ -28,7 +41,7 @@ pub(super) async fn render_grants_panel(
             @else { (render_grants_table(view, current_page, grants)) div.body { p.small.soft { (labels.apart) } } }
             @match may_not {
                 Some(why) => { div.foot { (why) } }
-                None => (render_add_grant_form(view, current_page, rejected).await),
+                None => (render_add_grant_form(view, current_page, rejected, path).await),
             }
         }
     }
@@ -37,12 +50,21 @@ pub(super) async fn render_grants_panel(
 fn render_grants_table(view: &View, current_page: &PermissionsPage, grants: &[Grant]) -> Markup {
     let labels = &view.messages().permissions;
     let may = |id| view.denial_reason(Verb::modify(Area::Access).on(Resource::Grant(id))).is_none();
+    let mut grants = Vec::from_iter(grants);
+    view.sort_rows(&mut grants, |grant, column| {
+        Some(SortKey::text(match column {
+            "to" => &grant.to,
+            "role" => &grant.role,
+            "path" => &grant.path,
+            "until" => grant.until.as_ref()?,
+            _ => return None,
+        }))
+    });
     html! {
         table.cards.rows {
             thead {
                 tr {
-                    th { (labels.to) } th { (labels.role) } th { (labels.on) } th { (labels.until) }
-                    th { (labels.because) } th { span.vh { (labels.end_it) } }
+                    (view.render_headings(&[Column::new("to", labels.to), Column::new("role", labels.role), Column::new("path", labels.on), Column::new("until", labels.until), Column::new("", labels.because), Column::actions(view)]))
                 }
             }
             tbody {
@@ -74,10 +96,11 @@ fn render_grants_table(view: &View, current_page: &PermissionsPage, grants: &[Gr
                             } }
                         }
                         td data-th=(labels.because) {
-                            (grant.reason.as_deref().unwrap_or_default())
-                            @if let Some(by) = &grant.by { span.sub2 { ((labels.granted_by)(by)) } }
+                            @let reason = grant.reason.as_deref().unwrap_or_default();
+                            @if grant.id.starts_with("default:") { (view.render_phrase(reason)) } @else { (reason) }
+                            @if let Some(by) = &grant.by { span.sub2 { ((labels.granted_by)(&view.translate(by))) } }
                         }
-                        td.num { @if may(&grant.id) { (current_page.render_confirmation_link("end", &grant.id, labels.end_ask)) } }
+                        td.num { @if may(&grant.id) { (current_page.render_confirmation_link("end", &grant.id, view.messages().lists.remove)) } }
                     }
                 }
             }
@@ -89,53 +112,38 @@ async fn render_add_grant_form(
     view: &View,
     current_page: &PermissionsPage,
     rejected: Option<&RejectedForm>,
+    path: &str,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let draft = FormRenderer::new("grant", current_page, rejected);
-    let roles = view.visible_items(ListRoles {}).await;
-    let role = html! {
-        select id=(draft.field_id("role")) name="role" required {
-            option value="" { (labels.choose) }
-            @for role in &roles {
-                option value=(role.id) data-key=(role.id) lang=[role.built_in.then_some("en")]
-                    selected[draft.is_selected("role", &role.id, false)] {
-                    (role.name) @if let Some(comment) = &role.comment { " – " (comment) }
-                }
-            }
-        }
+    let draft = FormRenderer::new(view, "grant", current_page, rejected);
+    let roles = Vec::from_iter(view.visible_items(ListRoles {}).await.into_iter().map(|role| {
+        let description = Some(describe_role(view, &role)).filter(|text| !text.is_empty());
+        (role.id, description.map_or(role.name.clone(), |text| format!("{} – {text}", role.name)))
+    }));
+    let grantees = list_grantees(view).await;
+    let path = TextInput {
+        initial_value: path,
+        help: labels.path_help,
+        list: Some(PATHS),
+        is_required: true,
+        ..TextInput::default()
     };
-    let (whom, path) = (
-        TextInput {
-            example: "user:ada",
-            help: labels.to_help,
-            list: Some(GRANTEES),
-            ..TextInput::default()
-        },
-        TextInput {
-            example: "/",
-            help: labels.path_help,
-            list: Some(PATHS),
-            ..TextInput::default()
-        },
-    );
-    let until = TextInput { help: labels.until_help, ..TextInput::default() };
+    let required =
+        |example, help| TextInput { example, help, is_required: true, ..TextInput::default() };
+    // A user who manages the permissions of one path may be unable to list users and roles.
+    let can_list = view.denial_reason(Verb::audit(Area::Access).on(Resource::Access)).is_none();
     let fields = html! {
         @match current_page {
-            // Identify the grantee by ID, because the name can change while the page is open.
             PermissionsPage::User(_) | PermissionsPage::Group(_) => { input type="hidden" name="to" value=(current_page.to_form_value()); }
-            _ => (draft.render_text_input("to", labels.to, &TextInput { is_required: true, ..whom })),
+            _ if can_list => (draft.render_select("to", labels.to, labels.choose, grantees.iter().map(|(value, label)| (&**value, &**label)))),
+            _ => (draft.render_text_input("to", labels.to, &required("user:ada", labels.to_help))),
         }
-        // A user who is allowed to grant only on some paths cannot list the roles, so show a text
-        // input instead of a list.
-        @if roles.is_empty() {
-            (draft.render_text_input("role", labels.role, &TextInput { example: "Auditor", is_required: true, ..TextInput::default() }))
-        } @else { (render_field(&draft.field_id("role"), labels.role, "", &role)) }
-        (draft.render_text_input("path", labels.on, &TextInput { is_required: true, ..path }))
-        (draft.render_text_input("until", labels.until, &until))
+        @if roles.is_empty() { (draft.render_text_input("role", labels.role, &required("Auditor", ""))) }
+        @else { (draft.render_select("role", labels.role, labels.choose, roles.iter().map(|(id, label)| (&**id, &**label)))) }
+        (draft.render_text_input("path", labels.on, &path))
+        (draft.render_text_input("until", labels.until, &TextInput { help: labels.until_help, ..TextInput::default() }))
         (draft.render_text_input("reason", labels.because, &TextInput::default()))
-        div.field {
-            (render_checkbox("forbid", labels.forbid, labels.forbid_help, draft.is_selected("forbid", "true", false)))
-        }
+        div.field { (render_checkbox("forbid", labels.forbid, labels.forbid_help, draft.is_selected("forbid", "true", false))) }
     };
     draft.render_collapsible_form(labels.grant, &fields, labels.grant_it)
 }

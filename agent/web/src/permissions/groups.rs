@@ -11,6 +11,7 @@ use super::draft::{FormRenderer, RejectedForm, TextInput, render_unshown_error};
 use super::return_to::PermissionsPage;
 use super::{choices, grants};
 use crate::page::with_error_status;
+use crate::table::{Column, SortKey};
 use crate::view::View;
 
 /// Returns whether the user may change groups. This needs the privilege on `/`, because group
@@ -25,20 +26,24 @@ pub(super) fn render_groups_panel(
     groups: &[Group],
     rejected: Option<&RejectedForm>,
 ) -> Markup {
-    let (labels, draft) =
-        (&view.messages().permissions, FormRenderer::new("group", &PermissionsPage::All, rejected));
+    let (labels, draft) = (
+        &view.messages().permissions,
+        FormRenderer::new(view, "group", &PermissionsPage::All, rejected),
+    );
     let name = TextInput { example: "operators", is_required: true, ..TextInput::default() };
     let fields = html! {
         (draft.render_text_input("name", labels.name, &name))
         (draft.render_text_input("comment", labels.comment, &TextInput::default()))
     };
+    let mut groups = Vec::from_iter(groups);
+    view.sort_rows(&mut groups, |it, column| (column == "group").then(|| SortKey::text(&it.name)));
     html! {
-        section.panel {
+        section.panel #groups {
             header { h2 { (labels.groups) } }
             @if groups.is_empty() { div.body { p.soft { (labels.no_groups) } } }
             @else {
                 table.cards {
-                    thead { tr { th { (labels.name) } th { (labels.users_panel) } th { (labels.comment) } } }
+                    thead { tr { (view.render_headings(&[Column::new("group", labels.name), Column::new("", labels.users_panel), Column::new("", labels.comment), Column::actions(view)])) } }
                     tbody {
                         @for group in groups {
                             tr data-key=(group.id) {
@@ -47,6 +52,7 @@ pub(super) fn render_groups_panel(
                                 }
                                 td data-th=(labels.users_panel) { (group.users.join(", ")) }
                                 td data-th=(labels.comment) { (group.comment.as_deref().unwrap_or_default()) }
+                                td.do { @if can_modify_groups(view) { (PermissionsPage::Group(group.id.clone()).render_row_buttons(view)) } }
                             }
                         }
                     }
@@ -73,7 +79,7 @@ pub(super) async fn render_group_page(
     let users = view.visible_items(ListUsers {}).await;
     let mut granted = view.visible_items(ListGrants {}).await;
     granted.retain(|grant| grant.to.strip_prefix("group:") == Some(&group.name));
-    let draft = FormRenderer::new("set-group", &current_page, rejected);
+    let draft = FormRenderer::new(view, "set-group", &current_page, rejected);
     let line = |now| TextInput { initial_value: now, ..TextInput::default() };
     let fields = html! {
         (draft.render_text_input("name", labels.name, &TextInput { is_required: true, ..line(&group.name) }))
@@ -102,10 +108,10 @@ pub(super) async fn render_group_page(
                 div.acts { (current_page.render_confirmation_link("remove-group", &group.id, labels.remove)) }
             }
         }
-        div.stack { (render_unshown_error(rejected)) (panels) }
+        div.stack { (render_unshown_error(view, rejected)) (panels) }
     };
     let error = rejected.map(|rejected| &rejected.error);
-    with_error_status(error, view.page_with_sidebar(&group.name, "rights", None, &content))
+    with_error_status(error, view.page_with_sidebar(&group.name, "permissions", None, &content))
 }
 
 fn render_members_panel(
@@ -116,7 +122,8 @@ fn render_members_panel(
     rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let (may, draft) = (can_modify_groups(view), FormRenderer::new("join", current_page, rejected));
+    let (may, draft) =
+        (can_modify_groups(view), FormRenderer::new(view, "join", current_page, rejected));
     let is_direct = |user: &User| user.groups.contains(&group.name);
     let inside = users.iter().filter(|user| group.users.contains(&user.name));
     let outside = users.iter().filter(|user| !is_direct(user));
@@ -156,7 +163,8 @@ fn render_nested_groups_panel(
     rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let (may, draft) = (can_modify_groups(view), FormRenderer::new("nest", current_page, rejected));
+    let (may, draft) =
+        (can_modify_groups(view), FormRenderer::new(view, "nest", current_page, rejected));
     let others = groups.iter().filter(|other| other.id != group.id);
     let (inside, outside): (Vec<&Group>, Vec<&Group>) =
         others.partition(|other| other.groups.contains(&group.name));

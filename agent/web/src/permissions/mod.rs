@@ -20,8 +20,9 @@ mod users;
 use axum::extract::{Form, Path, Query};
 use axum::http::header::SET_COOKIE;
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::html;
+use maud::{Markup, html};
 use peerage_api::access::{ListGrants, ListGroups, ListRoles, ListTokens, ListUsers};
+use peerage_api::guests::GetGuest;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Area, Resource, Verb};
 use serde::Deserialize;
@@ -33,8 +34,8 @@ use self::return_to::PermissionsPage;
 pub(super) use self::tokens::{
     render_own_tokens_panel as own_tokens, render_revoke_tokens_checkbox,
 };
-use super::datacenter::Tab;
 use super::impersonate;
+use super::menu::Page;
 use super::page::with_error_status;
 use super::view::View;
 
@@ -80,7 +81,7 @@ pub(super) async fn handle_permissions_form(
         // Return to the overview after a removal, because the page of the removed item no longer
         // exists.
         Ok(()) if action.starts_with("remove-") => {
-            Redirect::to(Tab::Permissions.path()).into_response()
+            Redirect::to(Page::Permissions.path()).into_response()
         }
         Ok(()) => Redirect::to(&return_page.path()).into_response(),
         Err(error) if actions::NEEDS_CONFIRMATION.contains(&action.as_str()) => {
@@ -203,6 +204,7 @@ async fn render_permissions_page(
         (PermissionsPage::User(id), _) => user::render_user_page(view, id, rejected).await,
         (PermissionsPage::Group(id), _) => groups::render_group_page(view, id, rejected).await,
         (PermissionsPage::Role(id), _) => roles::render_role_page(view, id, rejected).await,
+        (PermissionsPage::Guest(guest), _) => render_guest_permissions(view, guest, rejected).await,
         (PermissionsPage::Own, Some(rejected)) => {
             tokens::render_rejected_token_form(view, rejected)
         }
@@ -227,24 +229,64 @@ async fn render_overview(
         html! { li { ((labels.users)(users.len())) } li { ((labels.grants)(grants.len())) } };
     let may_look = view.denial_reason(Verb::audit(Area::Access).on(Resource::Access)).is_none();
     let panels = html! {
-        (can_i::render_permission_check_panel(view, check_query).await)
+        (users::render_users_panel(view, &users, &groups, rejected))
         (grants::render_grants_panel(view, &PermissionsPage::All, &grants, rejected).await)
-        div.grid {
-            div.w6.stack {
-                (users::render_users_panel(view, &users, &groups, rejected))
-                @if may_look { (groups::render_groups_panel(view, &groups, rejected)) }
-            }
-            div.w6.stack {
-                (tokens::render_tokens_panel(view, &PermissionsPage::All, &tokens, None, rejected))
-                @if may_look { (roles::render_roles_panel(view, &roles, rejected)) }
-            }
-        }
-        (choices::render_user_suggestions(view).await) (choices::render_grantee_suggestions(view).await)
+        @if may_look { (groups::render_groups_panel(view, &groups, rejected)) }
+        (tokens::render_tokens_panel(view, &PermissionsPage::All, &tokens, None, rejected))
+        @if may_look { (roles::render_roles_panel(view, &roles, rejected)) }
+        (can_i::render_permission_check_panel(view, check_query).await)
+        (choices::render_user_suggestions(view).await)
         (choices::render_privilege_suggestions()) (choices::render_path_suggestions(view).await)
     };
     let content = html! {
-        div.stack { (draft::render_unshown_error(rejected)) (panels) }
+        div.stack { (draft::render_unshown_error(view, rejected)) (panels) }
     };
     let error = rejected.map(|rejected| &rejected.error);
-    with_error_status(error, view.render_tab_page(Tab::Permissions, &facts, &content).await)
+    with_error_status(
+        error,
+        view.render_section_page(Page::Permissions, &facts, &Markup::default(), &content),
+    )
+}
+
+pub(super) async fn show_guest_permissions(
+    view: View,
+    Path((node, engine, key)): Path<(String, String, String)>,
+) -> Response {
+    render_guest_permissions(&view, &format!("{node}/{engine}/{key}"), None).await
+}
+
+/// Renders the permissions that apply to a guest, given as `NODE/ENGINE/KEY`.
+async fn render_guest_permissions(
+    view: &View,
+    guest: &str,
+    rejected: Option<&RejectedForm>,
+) -> Response {
+    let mut parts = guest.splitn(3, '/').map(str::to_owned);
+    let (Some(node), Some(Ok(engine)), Some(key)) =
+        (parts.next(), parts.next().map(|it| serde_json::from_value(it.into())), parts.next())
+    else {
+        return view.render_error_page(&ApiError::new(
+            ErrorCode::NotFound,
+            "there is no such thing any more",
+        ));
+    };
+    let detail = match view.call(GetGuest { node, engine, key }).await {
+        Ok(detail) => detail,
+        Err(error) => return view.render_error_page(&error),
+    };
+    let mut grants = view.visible_items(ListGrants {}).await;
+    grants.retain(|it| {
+        it.path == detail.path
+            || (it.propagate
+                && detail.path.starts_with(&format!("{}/", it.path.trim_end_matches('/'))))
+    });
+    let page = PermissionsPage::Guest(guest.to_owned());
+    let content = html! {
+        header.head { div { h1 { (Page::Permissions.label(view.language)) } ul.facts { li { code.break { (detail.path) } } } } }
+        div.stack { (grants::render_grants_on(view, &page, &grants, rejected, &detail.path).await) (draft::render_unshown_error(view, rejected)) }
+    };
+    with_error_status(
+        rejected.map(|it| &it.error),
+        view.render_guest_layout(&detail.guest, &content),
+    )
 }

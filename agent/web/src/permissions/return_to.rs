@@ -4,7 +4,8 @@
 use maud::{Markup, html};
 use peerage_api::text::url_encoded;
 
-use crate::datacenter::Tab;
+use crate::menu::Page;
+use crate::view::View;
 
 /// A page with permission forms. Users, groups and roles are identified by id, so that a rename
 /// does not affect a form that is already open.
@@ -20,6 +21,8 @@ pub(super) enum PermissionsPage {
     Group(String),
     /// The page of a role.
     Role(String),
+    /// The permissions of a guest, given as `NODE/ENGINE/KEY`.
+    Guest(String),
 }
 
 impl PermissionsPage {
@@ -29,6 +32,7 @@ impl PermissionsPage {
             Some(("user", id)) => Self::User(id.to_owned()),
             Some(("group", id)) => Self::Group(id.to_owned()),
             Some(("role", id)) => Self::Role(id.to_owned()),
+            Some(("guest", guest)) => Self::Guest(guest.to_owned()),
             _ if form_value == "own" => Self::Own,
             _ => Self::All,
         }
@@ -43,17 +47,33 @@ impl PermissionsPage {
             Self::User(id) => format!("user:{id}"),
             Self::Group(id) => format!("group:{id}"),
             Self::Role(id) => format!("role:{id}"),
+            Self::Guest(guest) => format!("guest:{guest}"),
         }
     }
 
     /// Returns the URL path of the page.
     pub(super) fn path(&self) -> String {
         match self {
-            Self::All => Tab::Permissions.path().to_owned(),
+            Self::All => Page::Permissions.path().to_owned(),
             Self::Own => "/account".to_owned(),
+            Self::Guest(guest) => {
+                let segments =
+                    Vec::from_iter(guest.splitn(3, '/').map(|part| url_encoded(part, false)));
+                format!("/guests/{}/permissions", segments.join("/"))
+            }
             Self::User(id) => format!("/users/{}", url_encoded(id, false)),
             Self::Group(id) => format!("/groups/{}", url_encoded(id, false)),
             Self::Role(id) => format!("/roles/{}", url_encoded(id, false)),
+        }
+    }
+
+    /// Renders the Edit and Remove links for the user, group or role of this page.
+    pub(super) fn render_row_buttons(&self, view: &View) -> Markup {
+        let (labels, value) = (&view.messages().lists, self.to_form_value());
+        let (kind, id) = value.split_once(':').unwrap_or_default();
+        html! {
+            a.btn.quiet.s-btn href=(self.path()) { (labels.edit) }
+            (Self::All.render_confirmation_link(&format!("remove-{kind}"), id, labels.remove))
         }
     }
 

@@ -12,20 +12,17 @@ use super::draft::{
 };
 use super::return_to::PermissionsPage;
 use crate::page::with_error_status;
+use crate::table::{Column, SortKey};
 use crate::view::View;
 
 fn can_modify_roles(view: &View) -> bool {
     view.denial_reason(Verb::modify(Area::Access).on(Resource::Root)).is_none()
 }
 
-/// Renders the description of a role. Descriptions of built-in roles are marked as English because
-/// they are not translated.
-fn render_role_description(role: &Role) -> Markup {
-    html! {
-        @if let Some(comment) = &role.comment {
-            span lang=[role.built_in.then_some("en")] { (comment) }
-        }
-    }
+/// Returns the comment of a role. That of a built-in role is translated.
+pub(super) fn describe_role(view: &View, role: &Role) -> String {
+    let comment = role.comment.as_deref().unwrap_or_default();
+    if role.built_in { view.translate(comment) } else { comment.to_owned() }
 }
 
 /// Renders the panel that lists all roles.
@@ -34,13 +31,19 @@ pub(super) fn render_roles_panel(
     roles: &[Role],
     rejected: Option<&RejectedForm>,
 ) -> Markup {
-    let (labels, draft) =
-        (&view.messages().permissions, FormRenderer::new("role", &PermissionsPage::All, rejected));
+    let (labels, draft) = (
+        &view.messages().permissions,
+        FormRenderer::new(view, "role", &PermissionsPage::All, rejected),
+    );
+    let mut roles = Vec::from_iter(roles);
+    view.sort_rows(&mut roles, |it, column| {
+        (column == "role-name").then(|| SortKey::text(&it.name))
+    });
     html! {
-        section.panel {
+        section.panel #roles {
             header { h2 { (labels.roles) } }
             table.cards {
-                thead { tr { th { (labels.name) } th { (labels.comment) } } }
+                thead { tr { (view.render_headings(&[Column::new("role-name", labels.name), Column::new("", labels.comment), Column::actions(view)])) } }
                 tbody {
                     @for role in roles {
                         tr data-key=(role.id) {
@@ -48,7 +51,8 @@ pub(super) fn render_roles_panel(
                                 a href=(PermissionsPage::Role(role.id.clone()).path()) { b { (role.name) } }
                                 @if !role.built_in { " " span.tag { (labels.own) } }
                             }
-                            td data-th=(labels.comment) { (render_role_description(role)) }
+                            td data-th=(labels.comment) { (describe_role(view, role)) }
+                                td.do { @if can_modify_roles(view) && !role.built_in { (PermissionsPage::Role(role.id.clone()).render_row_buttons(view)) } }
                         }
                     }
                 }
@@ -92,7 +96,7 @@ pub(super) async fn render_role_page(
     };
     let (labels, current_page) =
         (&view.messages().permissions, PermissionsPage::Role(role.id.clone()));
-    let draft = FormRenderer::new("set-role", &current_page, rejected);
+    let draft = FormRenderer::new(view, "set-role", &current_page, rejected);
     let may_modify = can_modify_roles(view) && !role.built_in;
     let panels = html! {
         section.panel {
@@ -110,15 +114,15 @@ pub(super) async fn render_role_page(
                 h1 { (role.name) }
                 ul.facts {
                     li { (if role.built_in { labels.built_in } else { labels.own }) }
-                    li { (render_role_description(role)) }
+                    li { (describe_role(view, role)) }
                 }
             }
             @if may_modify { div.acts { (current_page.render_confirmation_link("remove-role", &role.id, labels.remove)) } }
         }
-        div.stack { (render_unshown_error(rejected)) (panels) }
+        div.stack { (render_unshown_error(view, rejected)) (panels) }
     };
     let error = rejected.map(|rejected| &rejected.error);
-    with_error_status(error, view.page_with_sidebar(&role.name, "rights", None, &content))
+    with_error_status(error, view.page_with_sidebar(&role.name, "permissions", None, &content))
 }
 
 /// Builds the confirmation for removing a role.

@@ -12,6 +12,7 @@ use super::confirm::AccessConfirmation;
 use super::draft::{FormRenderer, RejectedForm, SubmittedFields, TextInput};
 use super::return_to::PermissionsPage;
 use crate::page::{render_checkbox, render_panel as panel_of, with_error_status};
+use crate::table::{Column, SortKey};
 use crate::view::View;
 
 /// Renders the signed-in user's tokens for the account page.
@@ -43,12 +44,12 @@ pub(super) fn render_tokens_panel(
         None => view.denial_reason(Verb::KEYS.on(Resource::Access)),
     };
     html! {
-        section.panel {
+        section.panel #tokens {
             header { h2 { (labels.tokens) } }
             @if tokens.is_empty() { div.body { p.soft { (labels.no_tokens) } } }
             @else { (render_tokens_table(view, current_page, tokens)) }
             @if may_make.is_none() {
-                (FormRenderer::new("token", current_page, rejected)
+                (FormRenderer::new(view, "token", current_page, rejected)
                     .render_collapsible_form(labels.make_token, &render_token_fields(view, current_page, user, rejected), labels.make_it))
             }
         }
@@ -58,12 +59,18 @@ pub(super) fn render_tokens_panel(
 fn render_tokens_table(view: &View, current_page: &PermissionsPage, tokens: &[Token]) -> Markup {
     let labels = &view.messages().permissions;
     let may = |id| view.denial_reason(Verb::KEYS.on(Resource::Token(id))).is_none();
+    let mut tokens = Vec::from_iter(tokens);
+    view.sort_rows(&mut tokens, |token, column| match column {
+        "token" => Some(SortKey::text(&token.name)),
+        "token-used" => token.used.as_deref().map(SortKey::text),
+        "token-until" => token.expires.as_deref().map(SortKey::text),
+        _ => None,
+    });
     html! {
         table.cards {
             thead {
                 tr {
-                    th { (labels.token) } th { (labels.may) } th { (labels.used) } th { (labels.until) }
-                    th { span.vh { (labels.revoke) } }
+                    (view.render_headings(&[Column::new("token", labels.token), Column::new("", labels.may), Column::new("token-used", labels.used), Column::new("token-until", labels.until), Column::actions(view)]))
                 }
             }
             tbody {
@@ -95,7 +102,7 @@ fn render_token_fields(
     rejected: Option<&RejectedForm>,
 ) -> Markup {
     let (labels, draft) =
-        (&view.messages().permissions, FormRenderer::new("token", current_page, rejected));
+        (&view.messages().permissions, FormRenderer::new(view, "token", current_page, rejected));
     let line = |example, help| TextInput { example, help, ..TextInput::default() };
     html! {
         (draft.render_text_input("name", labels.name, &TextInput { is_required: true, ..line("ci", "") }))
@@ -153,14 +160,14 @@ pub(super) fn render_new_token_page(
             }))
         }
     };
-    view.page_with_sidebar(labels.made_token, "rights", None, &content)
+    view.page_with_sidebar(labels.made_token, "permissions", None, &content)
 }
 
 /// Renders a page with only the form, after a user's request for their own token was rejected.
 pub(super) fn render_rejected_token_form(view: &View, rejected: &RejectedForm) -> Response {
     let (labels, user) = (&view.messages().permissions, rejected.submitted.field_value("user"));
     let fields = render_token_fields(view, &PermissionsPage::Own, Some(user), Some(rejected));
-    let form = FormRenderer::new("token", &PermissionsPage::Own, Some(rejected))
+    let form = FormRenderer::new(view, "token", &PermissionsPage::Own, Some(rejected))
         .render_form(&fields, labels.make_it);
     let content = html! {
         header.head { h1 { (labels.make_token) } }
@@ -168,7 +175,7 @@ pub(super) fn render_rejected_token_form(view: &View, rejected: &RejectedForm) -
     };
     with_error_status(
         Some(&rejected.error),
-        view.page_with_sidebar(labels.make_token, "rights", None, &content),
+        view.page_with_sidebar(labels.make_token, "permissions", None, &content),
     )
 }
 

@@ -76,10 +76,10 @@ pub(super) async fn render_user_page(
                 }
             }
         }
-        div.stack { (render_unshown_error(rejected)) (panels) }
+        div.stack { (render_unshown_error(view, rejected)) (panels) }
     };
     let error = rejected.map(|rejected| &rejected.error);
-    with_error_status(error, view.page_with_sidebar(&user.name, "rights", None, &content))
+    with_error_status(error, view.page_with_sidebar(&user.name, "permissions", None, &content))
 }
 
 fn render_group_memberships(
@@ -93,7 +93,7 @@ fn render_group_memberships(
     let may = view.denial_reason(Verb::modify(Area::Access).on(Resource::Root)).is_none();
     let others = groups.iter().filter(|group| !user.groups.contains(&group.name));
     let mut others = others.map(|group| (group.id.as_str(), group.name.as_str())).peekable();
-    let draft = FormRenderer::new("join", current_page, rejected);
+    let draft = FormRenderer::new(view, "join", current_page, rejected);
     html! {
         section.panel {
             header { h2 { (labels.groups) } }
@@ -158,7 +158,7 @@ fn render_password_form(
     rejected: Option<&RejectedForm>,
 ) -> Markup {
     let (labels, draft) =
-        (&view.messages().permissions, FormRenderer::new("password", current_page, rejected));
+        (&view.messages().permissions, FormRenderer::new(view, "password", current_page, rejected));
     let own = view.request_context.who.as_ref().ok().and_then(|caller| caller.user());
     let is_own = own.is_some_and(|own| own.id.to_string() == user.id);
     let fields = html! {
@@ -178,7 +178,7 @@ fn render_details_form(
     rejected: Option<&RejectedForm>,
 ) -> Markup {
     let (labels, draft) =
-        (&view.messages().permissions, FormRenderer::new("set-user", current_page, rejected));
+        (&view.messages().permissions, FormRenderer::new(view, "set-user", current_page, rejected));
     let line = |now| TextInput { initial_value: now, ..TextInput::default() };
     let (comment, mail) = (user.comment.as_deref(), user.mail.as_deref());
     let fields = html! {

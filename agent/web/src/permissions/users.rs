@@ -7,6 +7,7 @@ use peerage_model::access::{Area, Resource, Verb};
 use super::confirm::AccessConfirmation;
 use super::draft::{FormRenderer, RejectedForm, TextInput};
 use super::return_to::PermissionsPage;
+use crate::table::{Column, SortKey};
 use crate::view::View;
 
 /// Renders the panel of all users that the caller may see.
@@ -18,13 +19,17 @@ pub(super) fn render_users_panel(
 ) -> Markup {
     let labels = &view.messages().permissions;
     let may_add = view.denial_reason(Verb::modify(Area::Access).on(Resource::Access)).is_none();
+    let mut users = Vec::from_iter(users);
+    view.sort_rows(&mut users, |it, column| {
+        (column == "user-name").then(|| SortKey::text(&it.name))
+    });
     html! {
-        section.panel {
+        section.panel #users {
             header { h2 { (labels.users_panel) } }
             @if users.is_empty() { div.body { p.soft { (labels.no_users) } } }
             @else {
                 table.cards {
-                    thead { tr { th { (labels.name) } th { (labels.groups) } th { (labels.standing) } } }
+                    thead { tr { (view.render_headings(&[Column::new("user-name", labels.name), Column::new("", labels.groups), Column::new("", labels.standing), Column::actions(view)])) } }
                     tbody {
                         @for user in users {
                             tr data-key=(user.id) {
@@ -33,6 +38,7 @@ pub(super) fn render_users_panel(
                                 }
                                 td data-th=(labels.groups) { (user.groups.join(", ")) }
                                 td data-th=(labels.standing) { (render_account_status(view, user)) }
+                                td.do { @if may_add { (PermissionsPage::User(user.id.clone()).render_row_buttons(view)) } }
                             }
                         }
                     }
@@ -49,13 +55,15 @@ pub(super) fn render_account_status(view: &View, user: &User) -> Markup {
     html! {
         @if !user.enabled { span.s.refuses { (labels.disabled) } }
         @else if !user.password { span.soft { (labels.no_password) } }
-        @else { (labels.enabled) }
+        @else { span.s.pass { (labels.enabled) } }
     }
 }
 
 fn render_add_user_form(view: &View, groups: &[Group], rejected: Option<&RejectedForm>) -> Markup {
-    let (labels, draft) =
-        (&view.messages().permissions, FormRenderer::new("user", &PermissionsPage::All, rejected));
+    let (labels, draft) = (
+        &view.messages().permissions,
+        FormRenderer::new(view, "user", &PermissionsPage::All, rejected),
+    );
     let name = TextInput { example: "ada", is_required: true, ..TextInput::default() };
     let groups = groups.iter().map(|group| (group.id.as_str(), group.name.as_str()));
     let fields = html! {

@@ -11,7 +11,7 @@ use super::fleet_with_containers;
 #[test]
 fn web_ui_tracks_and_controls_guests() {
     let many: Vec<String> = (0..120).map(|number| format!("job-{number:03}")).collect();
-    let (fleet, dockerd) = fleet_with_containers(
+    let (mut fleet, dockerd) = fleet_with_containers(
         &[&["db", "web"][..], &many.iter().map(String::as_str).collect::<Vec<_>>()].concat(),
     );
     let browser = Browser::start_signed_in(&fleet[0]);
@@ -20,8 +20,11 @@ fn web_ui_tracks_and_controls_guests() {
     check_live_updates_across_dockerd_restart(&browser, &dockerd);
     check_bulk_stop_with_preview(&browser, &dockerd);
     check_start_and_tag(&browser);
+    check_restart_asks_first(&browser, &dockerd);
     many.iter().for_each(|name| dockerd.set_container_state(name, "exited"));
     check_drain_and_resume(&browser, &dockerd);
+    fleet[1].kill();
+    check_guests_of_dead_node_are_unknown(&browser);
     browser.assert_no_errors();
 }
 
@@ -46,14 +49,14 @@ fn check_live_updates_across_dockerd_restart(browser: &Browser, dockerd: &Docker
     browser.open_page("/guests?q=name:db,web");
     dockerd.stop();
     browser.wait_for_text("#troubles", "docker on pve-2 (absent)");
-    browser.wait_for_text("main tbody", "db unknown");
+    browser.wait_for_text("main tbody", "db Unknown");
     screenshot_and_check_accessibility(browser, "guests");
     dockerd.set_container_state("db", "paused");
     dockerd.start();
-    browser.wait_for_text("main tbody", "db paused");
+    browser.wait_for_text("main tbody", "db Paused");
     assert_eq!(browser.count_elements("#troubles"), 0);
     dockerd.set_container_state("db", "running");
-    browser.wait_for_text("main tbody", "db running");
+    browser.wait_for_text("main tbody", "db Running");
 }
 
 fn check_bulk_stop_with_preview(browser: &Browser, dockerd: &Dockerd) {
@@ -70,9 +73,9 @@ fn check_bulk_stop_with_preview(browser: &Browser, dockerd: &Dockerd) {
 
 fn check_start_and_tag(browser: &Browser) {
     browser.click("#outcomes tbody tr:last-child a");
-    browser.wait_for_text("h1", "web stopped");
+    browser.wait_for_text("h1", "web Stopped");
     browser.click("#start");
-    browser.wait_for_text("h1", "web running");
+    browser.wait_for_text("h1", "web Running");
     browser.wait_for_text("#latest", "asks to start it");
     let points = || {
         browser.run_script("return document.querySelector('#load polyline')?.points.length ?? 0")
@@ -112,5 +115,23 @@ fn check_drain_and_resume(browser: &Browser, dockerd: &Dockerd) {
         || (browser.count_elements("#guests"), browser.count_elements("#maintenance")),
         |it| *it == (1, 0),
     );
-    assert_eq!(dockerd.requested_actions()[3..], ["stop web", "start web"]);
+    assert_eq!(dockerd.requested_actions()[4..], ["stop web", "start web"]);
+}
+
+fn check_restart_asks_first(browser: &Browser, dockerd: &Dockerd) {
+    let before = dockerd.requested_actions().len();
+    browser.click("#restart");
+    browser.wait_for_text("dialog:popover-open", "web on pve-2 is unavailable");
+    assert_eq!(browser.run_script("return document.activeElement.textContent"), "Cancel");
+    screenshot_and_check_accessibility(browser, "guest-confirm");
+    assert_eq!(dockerd.requested_actions().len(), before);
+    browser.click("dialog:popover-open .primary");
+    until("it is restarted", LATER, || dockerd.requested_actions().len(), |now| *now > before);
+    browser.wait_for_text("#latest", "asks to restart it");
+}
+
+fn check_guests_of_dead_node_are_unknown(browser: &Browser) {
+    browser.open_page("/");
+    browser.wait_for_text_within(LATER, "#guest-counts", "122 guests, 122 unknown");
+    screenshot_and_check_accessibility(browser, "summary-offline");
 }

@@ -1,8 +1,9 @@
 //! End-to-end tests of the web UI in a real browser.
 
+mod setup;
+
 use std::time::{Duration, Instant};
 
-use peerage_tests::acme::AcmeSite;
 use peerage_tests::browser::{DisplayMode, screenshot_dir};
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Browser, Fleet};
@@ -10,13 +11,24 @@ use serde_json::json;
 
 /// Names and paths of a member's web UI pages. The first six are checked in every display mode,
 /// even in a short run.
-const PAGES: [(&str, &str); 36] = [
+const PAGES: &[(&str, &str)] = &[
     ("summary", "/"),
-    ("nodes", "/nodes"),
+    ("cluster", "/cluster"),
     ("node", "/nodes/pve-2"),
+    ("storage", "/storage?open=storage/nas2"),
+    ("add-storage", "/add/storage?type=nfs"),
+    ("permissions", "/permissions?user=ada&right=settings.modify&path=/settings/storages"),
+    ("network", "/network"),
+    ("node-network", "/nodes/pve-2/network"),
+    ("node-guests", "/nodes/pve-2/guests"),
+    ("options", "/options"),
+    ("edit-options", "/settings/options?field=tag-style"),
+    ("notifications", "/notifications"),
+    ("files", "/files"),
+    ("add-administrator", "/add-administrator"),
+    ("add-account", "/acme/add-account"),
     ("document", "/settings/storages/nas1"),
     ("conflicts", "/conflicts"),
-    ("permissions", "/permissions?user=ada&right=settings.modify&path=/settings/storages"),
     ("settings", "/settings"),
     ("history", "/history/storages/nas1"),
     ("apply-status", "/apply-status/storages/nas1"),
@@ -53,45 +65,6 @@ const PAGES: [(&str, &str); 36] = [
 const HOSTILE: &str = "<script>document.title='owned'</script>\"'><img src=x onerror=alert(1)>";
 
 const PASSWORD: &str = "violet tram under cheese";
-
-#[test]
-fn ui_creates_and_joins_cluster() {
-    let (first, second) = (Agent::start("pve-1"), Agent::start("pve-2"));
-    let mut browser = Browser::start_signed_in(&first);
-    browser.save_screenshot("start-plain");
-    browser.type_into("#name", "Harbour Lab");
-    browser.click("form[action='/create'] button");
-    browser.wait_for_text("h1", "Harbour Lab");
-    browser.click(".head .btn.primary");
-    browser.click("form[action='/join-information'] button");
-    let token = browser.wait_for_text("#string", "peerage1-");
-    browser.save_screenshot("join-information-made-plain");
-    browser.assert_no_errors();
-
-    browser.sign_in(&second);
-    browser.wait_for_text("h1", "pve-2 is standalone");
-    // Pasting the token submits it for inspection.
-    browser.run_script(&format!(
-        "const field = document.getElementById('token'); field.value = '{token}';
-         field.dispatchEvent(new ClipboardEvent('paste', {{bubbles: true}}));"
-    ));
-    browser.wait_for_text("h1", "Join Harbour Lab");
-    browser.wait_for_text(".checks", "The seed reaches this node");
-    assert_eq!(browser.count_elements(".checks .pass"), 6, "{:?}", browser.element_text(".checks"));
-    browser.save_screenshot("join-plain");
-    browser.fill_input("#name", "pve-9");
-    browser.click("button[name='join']");
-    browser.wait_for_text("h1", "Harbour Lab");
-    browser.wait_for_text(".tree", "pve-9");
-    browser.wait_for_text_within(LATER, ".count", "2 online");
-    browser.assert_no_errors();
-    until(
-        "the first node knows the second",
-        SOON,
-        || first.member_state("pve-9"),
-        |s| s == "alive",
-    );
-}
 
 #[test]
 fn ui_shows_failed_join_checks_before_joining() {
@@ -142,6 +115,11 @@ fn pages_are_accessible_in_every_display_mode() {
         "ca init",
         "cert add db db.internal --ca internal shape=shared folder=/etc/ssl/db --no-wait",
         "acme plugin add http standalone",
+        "settings set storage/nas2 type=nfs server=192.0.2.9 export=/vm content=iso,images",
+        "settings set network/campus type=vxlan",
+        "settings set network/dmz type=vnet zone=campus tag=25",
+        "settings set network/dmz-v4 type=subnet vnet=dmz cidr=10.20.0.0/24 gateway=10.20.0.1",
+        "settings set notify/mail type=sendmail mailto=ops@example.org",
     ] {
         fleet[0].run_cli(&words.split(' ').collect::<Vec<_>>()).assert_exit(0);
     }
@@ -150,7 +128,7 @@ fn pages_are_accessible_in_every_display_mode() {
     let mut faults = Vec::new();
     for mode in DisplayMode::ALL {
         browser.set_display_mode(mode);
-        let pages = if is_full || mode == DisplayMode::Plain { &PAGES[..] } else { &PAGES[..6] };
+        let pages = if is_full || mode == DisplayMode::Plain { PAGES } else { &PAGES[..6] };
         for (name, path) in pages {
             browser.open_page(path);
             browser.save_screenshot(&format!("{name}-{}", mode.as_str()));
@@ -158,8 +136,26 @@ fn pages_are_accessible_in_every_display_mode() {
             faults.extend(found.map(|fault| format!("{name}, {}: {fault}", mode.as_str())));
         }
     }
+    browser.set_display_mode(DisplayMode::Chinese);
+    for (name, path) in PAGES.iter().filter(|(name, _)| !["guide", "for-programs"].contains(name)) {
+        browser.open_page(path);
+        faults.extend(english_prose(&browser).into_iter().map(|text| format!("{name}: {text}")));
+    }
     assert!(faults.is_empty(), "{faults:#?}");
     assert!(screenshot_dir().join("summary-dark.png").exists());
+}
+
+/// Returns the texts of the page that have three English words in a row, outside of commands and of
+/// parts that are marked as English.
+fn english_prose(browser: &Browser) -> Vec<String> {
+    let texts = browser.run_script(
+        "const elements = [...document.querySelectorAll('body *')]
+            .filter((it) => !it.closest('code, textarea, [lang=en]:not([data-untranslated])'));
+         return elements
+            .flatMap((it) => [...it.childNodes].map((node) => node.nodeValue).concat(it.title, it.placeholder, it.ariaLabel))
+            .filter((text) => /[A-Za-z]{2,} [a-z]{2,} [a-z]{2,}/.test(text ?? '') && !text.includes('onerror'))",
+    );
+    serde_json::from_value(texts).unwrap()
 }
 
 /// Returns the XSS, layout and accessibility problems of the current page in the given display
@@ -387,7 +383,7 @@ fn impersonation_is_read_only() {
 }
 
 #[test]
-fn ui_is_keyboard_navigable() {
+fn ui_is_keyboard_navigable_and_shows_local_times() {
     let fleet = Fleet::create(2);
     let browser = Browser::start_signed_in(&fleet[0]);
     let focused = || {
@@ -412,6 +408,15 @@ fn ui_is_keyboard_navigable() {
             .map((stop) => stop.outerHTML.slice(0, 100)).join('; ')",
     );
     assert_eq!(hidden, "");
+
+    let zone = json!({"timezoneId": "Asia/Kathmandu"});
+    browser.send_devtools_command("Emulation.setTimezoneOverride", zone);
+    browser.open_page("/events");
+    let time = browser.run_script(
+        "const it = document.querySelector('.ev time'); return [it.dateTime, it.textContent]",
+    );
+    let minute = (time[0].as_str().unwrap()[14..16].parse::<u32>().unwrap() + 45) % 60;
+    assert!(time[1].as_str().unwrap().contains(&format!(":{minute:02}:")), "at UTC+5:45: {time}");
 }
 
 #[test]
@@ -427,7 +432,7 @@ fn ui_resolves_conflict() {
     fleet[1].set_fields("storages/nas1", json!({"server": "192.0.2.92"}));
     fleet[0].restart();
     let browser = Browser::start_signed_in(&fleet[0]);
-    browser.wait_for_text_within(LATER, ".tabs .n", "1");
+    browser.wait_for_text_within(LATER, ".sections .n", "1");
     browser.open_page("/settings/storages/nas1");
     browser.wait_for_text(".field .conflict", "in conflict");
     browser.open_page("/conflicts");
@@ -456,8 +461,9 @@ fn restricted_editor_starts_on_the_documents_they_can_edit() {
     let mut browser = Browser::start();
     browser.sign_in_with_password(&agent, "ada", PASSWORD);
     browser.wait_for_text(".rows", "storages/nas1");
-    assert_eq!(browser.element_text(".tabs").as_deref(), Some("Settings Conflicts Permissions"));
-    browser.click(".rows a");
+    assert_eq!(browser.element_text(".sections ul:last-child").as_deref(), Some("All Settings"));
+    assert_eq!(browser.count_elements(".sections a"), 2, "the other one is Permissions");
+    browser.click(".rows tbody a");
     browser.fill_input("[id='field-server']", "192.0.2.7");
     browser.click(".foot .btn.primary");
     browser.click("button[name='seen']");
@@ -507,17 +513,17 @@ fn ui_creates_uses_and_rotates_ca() {
     browser.click(".foot .btn.primary");
     browser.wait_for_text(".kv", "lab.example.org");
     browser.open_page("/edit-cert?type=internal");
-    browser.type_into("#name", "db");
-    browser.type_into("#field-names", "{node}.lab.example.org");
+    browser.fill_field("ID", "db");
+    browser.fill_field("Domains", "{node}.lab.example.org");
     browser.click(".foot .btn.primary");
     browser.wait_for_text(".plan", "2 of 2");
     fleet[0].run_cli(&["cert", "show", "db"]).assert_exit(3);
-    browser.click("button[value='seen']");
+    browser.click("button[value='save']");
     browser.wait_for_text("#served", "2 of 2 nodes");
     browser.click("a[href='/edit-cert?name=db']");
-    browser.fill_input("#field-names", "db.lab.example.org");
+    browser.fill_field("Domains", "db.lab.example.org");
     browser.click(".foot .btn.primary");
-    browser.click("button[value='seen']");
+    browser.click("button[value='save']");
     browser.wait_for_text(".kv", "db.lab.example.org");
 
     browser.open_page("/ca");
@@ -528,48 +534,4 @@ fn ui_creates_uses_and_rotates_ca() {
     browser.click("a[href='/ca/finish']");
     browser.click("button.danger");
     browser.wait_for_text("button[value='rotate']", "");
-}
-
-#[test]
-fn ui_registers_acme_account_and_orders_and_revokes_a_cert() {
-    let Some(site) = AcmeSite::with_nodes(2) else { return };
-    let (agent, directory, roots) =
-        (&site.fleet[0], site.directory_url(), &site.pebble.certificate);
-    site.lab.host(0).run_inside(|| {
-        let browser = Browser::start_signed_in(agent);
-        browser.open_page("/acme/accounts");
-        browser.type_into("#name", "by-page");
-        browser.type_into("#directory", &directory);
-        browser.click("#register summary");
-        browser.type_into("#ca", roots);
-        browser.click("#register .btn.primary");
-        browser.click("#terms input");
-        browser.click("#register .btn.primary");
-        browser.wait_for_text_within(LATER, "[data-key='by-page']", "Agreed by");
-        browser.save_screenshot("acme-registered-plain");
-        agent.set_fields("acme/accounts/by-page", json!({"limits": "letsencrypt"}));
-
-        browser.open_page("/acme/plugins");
-        browser.type_into("[name='domain']", "shop.example.test\u{e007}");
-        browser.wait_for_text_within(LATER, ".notice", "usual can validate shop.example.test");
-
-        browser.open_page("/edit-cert");
-        browser.type_into("#name", "shop");
-        browser.type_into("#field-names", "shop.example.test");
-        browser.click("#field-shape [value='shared']");
-        browser.click(".foot .btn.primary");
-        browser.wait_for_text("main", "New certificates per domain example.test");
-        browser.save_screenshot("cert-plan-plain");
-        browser.click("button[value='seen']");
-        browser.wait_for_text_within(LATER, "#served", "2 of 2 nodes");
-        browser.wait_for_text("#findings", "pve-2");
-        browser.save_screenshot("cert-ordered-plain");
-
-        let revoked = browser.wait_for_text("#serial", "");
-        browser.click("a[href$='/revoke']");
-        browser.click("button.danger");
-        let is_new = |serial: &Option<String>| serial.as_ref().is_some_and(|new| *new != revoked);
-        until("another one replaces it", LATER, || browser.element_text("#serial"), is_new);
-        browser.assert_no_errors();
-    });
 }

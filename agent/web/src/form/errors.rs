@@ -1,0 +1,189 @@
+//! Validates a draft, and attributes each error to a field.
+
+use peerage_api::settings::Fields;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::settings::{self, Kind, Violation, ViolationKind, Widget};
+use peerage_model::validation::usability_problems;
+use serde_json::Value;
+
+use super::draft::{Changes, Draft};
+use crate::view::View;
+
+/// The name of the input for a new document's ID.
+pub(super) const ID: &str = "_id";
+
+/// An error in one field.
+#[derive(Debug)]
+pub(super) struct FieldError {
+    /// The name of the field, which can be nested like `prune-backups.keep-last`.
+    pub(super) name: String,
+    pub(super) text: ErrorText,
+}
+
+#[derive(Debug)]
+pub(super) enum ErrorText {
+    /// Text in the user's language.
+    Localized(String),
+    /// A message of the agent.
+    Message(String),
+}
+
+/// The errors of a submitted form.
+#[derive(Debug, Default)]
+pub(crate) struct FormErrors {
+    pub(super) fields: Vec<FieldError>,
+    /// An error that concerns no single field.
+    pub(super) general: Option<ApiError>,
+}
+
+impl FormErrors {
+    /// Checks what a draft would write to a document with the `current` fields.
+    pub(crate) fn check(view: &View, draft: &Draft, changes: &Changes, current: &Fields) -> Self {
+        let (labels, mut errors) = (&view.messages().forms, Self::default());
+        if draft.is_new && draft.section.id.is_some() && !current.is_empty() {
+            errors.add(ID, (labels.id_taken)(&draft.id));
+            return errors;
+        }
+        for rule in draft.rules() {
+            let is_none_picked =
+                changes.set.get(rule.name).and_then(Value::as_array).is_some_and(Vec::is_empty);
+            if rule.widget() == Widget::NodePicker && is_none_picked {
+                errors.add(rule.name, labels.pick_a_node.to_owned());
+            } else if draft.inputs.has_bad_keys(rule.name, rule) {
+                errors.add(rule.name, labels.bad_keys.to_owned());
+            }
+        }
+        let before: settings::Fields =
+            current.iter().map(|(name, value)| (name.as_str(), value)).collect();
+        let mut after = before.clone();
+        after.retain(|name, _| !changes.contains(name));
+        after.extend(changes.set.iter().map(|(name, value)| (name.as_str(), value)));
+        // A new document without any field would otherwise pass for a removal.
+        let violations = match draft.is_new && draft.section.id.is_some() {
+            true => settings::section_violations(&draft.path(), &after),
+            false => settings::new_violations(&draft.path(), &before, &after),
+        };
+        let is_id_wrong = violations.iter().any(|it| it.place.is_empty());
+        for violation in violations {
+            // The default mount point contains the ID.
+            if !(is_id_wrong
+                && violation.place == "path"
+                && draft.inputs.last("path").is_none_or(str::is_empty)
+                && changes.set.contains_key("path"))
+            {
+                errors.add_violation(view, draft, &violation);
+            }
+        }
+        // The server checks documents with stored secrets, because only it can read their names.
+        if errors.is_empty() && draft.is_new {
+            for problem in usability_problems(&draft.path(), &after) {
+                errors.add_api_error(draft, ApiError::new(ErrorCode::BadRequest, problem));
+            }
+        }
+        errors
+    }
+
+    /// Returns the errors for a write that the API rejected.
+    pub(crate) fn rejected(draft: &Draft, error: ApiError) -> Self {
+        let mut errors = Self::default();
+        errors.add_api_error(draft, error);
+        errors
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.fields.is_empty() && self.general.is_none()
+    }
+
+    /// Returns the errors of a top-level field, including those of its parts.
+    pub(super) fn of<'e>(&'e self, field: &'e str) -> impl Iterator<Item = &'e FieldError> {
+        self.fields.iter().filter(move |error| error.name.split('.').next() == Some(field))
+    }
+
+    /// Returns the error that determines the HTTP status.
+    pub(super) fn status(&self) -> Option<ApiError> {
+        let invalid =
+            || (!self.fields.is_empty()).then(|| ApiError::new(ErrorCode::BadRequest, ""));
+        self.general.clone().or_else(invalid)
+    }
+
+    fn add(&mut self, name: &str, text: String) {
+        self.fields.push(FieldError { name: name.to_owned(), text: ErrorText::Localized(text) });
+    }
+
+    fn add_api_error(&mut self, draft: &Draft, error: ApiError) {
+        let message =
+            error.message.strip_prefix(&format!("{}: ", draft.path())).unwrap_or(&error.message);
+        let names = Vec::from_iter(draft.rules().into_iter().map(|rule| (rule.name, rule.name)));
+        let about_id = [("name", ID), ("ID", ID)]
+            .into_iter()
+            .filter(|_| draft.is_new && draft.section.id.is_some());
+        let field = field_named_in(
+            &ApiError::new(error.code, message),
+            &Vec::from_iter(names.into_iter().chain(about_id)),
+        );
+        match field {
+            Some(name) => self.fields.push(FieldError {
+                name: name.to_owned(),
+                text: ErrorText::Message(message.to_owned()),
+            }),
+            None => self.general = Some(error),
+        }
+    }
+
+    fn add_violation(&mut self, view: &View, draft: &Draft, violation: &Violation) {
+        let labels = &view.messages().forms;
+        // `dhcp-range[1].start` becomes `dhcp-range.start`.
+        let name = String::from_iter(violation.place.split(['[', ']']).step_by(2));
+        let (name, kind) = match (draft.rule_at(&name), draft.section.id) {
+            (Some(rule), _) => (name.as_str(), rule.kind),
+            (None, Some(form)) if name.is_empty() => (ID, Kind::Text(form)),
+            (None, _) => {
+                return self.add_api_error(
+                    draft,
+                    ApiError::new(ErrorCode::BadRequest, violation.to_string()),
+                );
+            }
+        };
+        let mut item = kind;
+        while let Kind::List(each) | Kind::Named(each) = item {
+            item = *each;
+        }
+        let remedy = match item {
+            Kind::Choice(_) | Kind::Document(..) | Kind::Switch => labels.choose_one.to_owned(),
+            Kind::Text(form)
+                if form.has_lines() || draft.rule_at(name).is_some_and(|it| it.secret) =>
+            {
+                (labels.enter)(&view.translate(form.expected))
+            }
+            _ => (labels.enter_such_as)(&view.translate(&item.expected()), &item.example()),
+        };
+        let is_row = matches!(kind, Kind::List(_)) || violation.place.contains('[');
+        match &violation.wrong {
+            ViolationKind::Value { found, .. } if is_row => {
+                self.add(name, (labels.not_valid)(found, &remedy))
+            }
+            ViolationKind::Value { .. } | ViolationKind::Missing { .. } => self.add(name, remedy),
+            ViolationKind::Twice { value } => self.add(name, (labels.twice)(value)),
+            _ => self.fields.push(FieldError {
+                name: name.to_owned(),
+                text: ErrorText::Message(violation.to_string()),
+            }),
+        }
+    }
+}
+
+/// Returns the field that an API error is about. `keywords` maps words to fields, and the first such
+/// word in the message decides. API errors carry only text.
+pub(crate) fn field_named_in<'f>(
+    error: &ApiError,
+    keywords: &[(&str, &'f str)],
+) -> Option<&'f str> {
+    let is_about_input =
+        matches!(error.code, ErrorCode::BadRequest | ErrorCode::Refused | ErrorCode::NotFound);
+    let unquoted = error.message.split(['"', '`']).step_by(2).filter(|_| is_about_input);
+    let mut words =
+        unquoted.flat_map(|part| part.split(|c: char| !c.is_alphanumeric() && !"-_/".contains(c)));
+    words
+        .find_map(|word| keywords.iter().find(|(keyword, _)| *keyword == word))
+        .map(|(_, field)| *field)
+}

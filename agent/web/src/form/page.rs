@@ -1,0 +1,182 @@
+//! The page with a form: the essential fields, and the others under Advanced.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_model::settings::{FieldGroup, Rule};
+
+use super::choices::Choices;
+use super::display::{field_label, type_label};
+use super::draft::Draft;
+use super::errors::{FormErrors, ID};
+use super::widgets::Widgets;
+use crate::menu::Page;
+use crate::page::{with_error_status, with_inline_code};
+use crate::view::View;
+
+/// Number of advanced fields that are named while they are collapsed.
+const PREVIEWED_FIELDS: usize = 4;
+
+/// Where a form belongs, and what surrounds it.
+pub(crate) struct FormPage {
+    /// The page of the menu to which it belongs.
+    pub(crate) parent: Page,
+    /// The URL to which it is posted.
+    pub(crate) action: String,
+    /// The URL to which Cancel leads.
+    pub(crate) cancel: String,
+    /// The buttons beside the heading.
+    pub(crate) buttons: Markup,
+    /// The notices above the form.
+    pub(crate) notices: Markup,
+    /// The fields that are in conflict.
+    pub(crate) conflicts: Vec<String>,
+}
+
+impl FormPage {
+    pub(crate) fn new(parent: Page, action: &str, cancel: &str) -> Self {
+        let (action, cancel) = (action.to_owned(), cancel.to_owned());
+        Self {
+            parent,
+            action,
+            cancel,
+            buttons: Markup::default(),
+            notices: Markup::default(),
+            conflicts: Vec::new(),
+        }
+    }
+
+    /// Renders the page with the form of a draft.
+    pub(crate) async fn render(&self, view: &View, draft: &Draft, errors: &FormErrors) -> Response {
+        let (labels, choices) = (&view.messages().forms, Choices::load(view, draft).await);
+        let (essential, advanced): (Vec<&Rule>, Vec<&Rule>) =
+            draft.rules().into_iter().partition(|rule| {
+                draft.section.field_group(draft.type_name, rule) == FieldGroup::Essential
+            });
+        let names = [ID].into_iter().chain(essential.iter().chain(&advanced).map(|rule| rule.name));
+        let wrong: Vec<&str> = names.filter(|name| errors.of(name).next().is_some()).collect();
+        let focus = wrong
+            .first()
+            .copied()
+            .or(draft.focus.as_deref().and_then(|name| name.split('.').next()));
+        let widgets =
+            Widgets { view, draft, errors, choices: &choices, focus, conflicts: &self.conflicts };
+        let label = |name: &'static str| {
+            if name == ID {
+                labels.id
+            } else {
+                field_label(view, Some(draft.section), draft.type_name, name)
+            }
+        };
+        let is_open = advanced.iter().any(|rule| {
+            wrong.contains(&rule.name)
+                || focus == Some(rule.name)
+                || self.conflicts.iter().any(|it| it == rule.name)
+        });
+        let form = html! {
+            (self.notices)
+            @if let Some(error) = &errors.general { (view.render_error(error)) }
+            @if !wrong.is_empty() {
+                div.notice.bad role="alert" {
+                    i.g.fail aria-hidden="true" {}
+                    p { b { ((labels.errors)(wrong.len())) } @for name in &wrong { " " a href={ "#field-" (name) } { (label(name)) } } }
+                }
+            }
+            form.panel.form #draft method="post" action=(self.action) novalidate {
+                // Enter submits with the first button, which must not be one that adds a row.
+                button hidden {}
+                (draft.render_identity())
+                div.body.fields.two {
+                    @if draft.is_new && draft.section.id.is_some() {
+                        div.field {
+                            label for={ "field-" (ID) } { (labels.id) " " em { (labels.required) } }
+                            input id={ "field-" (ID) } name=(ID) value=(draft.id) autofocus[focus.is_none_or(|name| name == ID)] aria-invalid=[wrong.contains(&ID).then_some("true")]
+                                aria-describedby="about-id" spellcheck="false" autocomplete="off";
+                            div #about-id { (widgets.render_errors(ID)) p.help { (labels.id_help) } }
+                        }
+                    } @else {
+                        input type="hidden" name=(ID) value=(draft.id);
+                    }
+                    @for rule in &essential { (widgets.render_field(rule)) }
+                }
+                @if !advanced.is_empty() {
+                    details.advanced open[is_open] {
+                        summary {
+                            b { (labels.advanced) } " "
+                            small { (Vec::from_iter(advanced.iter().take(PREVIEWED_FIELDS).map(|rule| label(rule.name))).join(labels.separator)) @if advanced.len() > PREVIEWED_FIELDS { "…" } }
+                        }
+                        div.body.fields.two { @for rule in &advanced { (widgets.render_field(rule)) } }
+                    }
+                }
+                div.foot {
+                    button.btn.primary { (view.messages().settings.preview) }
+                    a.btn href=(self.cancel) { (view.messages().shell.cancel) }
+                    span.why { (labels.nothing_saved) }
+                }
+            }
+        };
+        with_error_status(errors.status().as_ref(), self.render_around(view, draft, false, &form))
+    }
+
+    /// Renders the heading and the layout around the form or its review.
+    pub(crate) fn render_around(
+        &self,
+        view: &View,
+        draft: &Draft,
+        is_review: bool,
+        content: &Markup,
+    ) -> Response {
+        let (title, of_type) =
+            (draft.title(view), draft.type_name.and_then(|name| draft.section.of_type(name)));
+        let content = html! {
+            p.crumb { a href=(self.cancel) { (self.parent.label(view.language)) } }
+            header.head {
+                div { h1.break { (title) } ul.facts { li { (with_inline_code(view.language.pick(of_type.map_or(draft.section.help, |one| one.help)))) } } }
+                @if !is_review { div.acts { (self.buttons) } }
+                (render_stages(view, is_review))
+            }
+            div.stack.page-form {
+                @if draft.type_name.is_some_and(|name| draft.section.is_type_stored_only(name)) {
+                    div.notice.warned { i.g.warn aria-hidden="true" {} p { (view.messages().forms.type_stored_only) } }
+                }
+                (content)
+            }
+        };
+        view.page_with_sidebar(&title, self.parent.guide_topic(), None, &content)
+    }
+}
+
+/// Renders the two steps of a form.
+fn render_stages(view: &View, is_review: bool) -> Markup {
+    html! {
+        ol.stages {
+            li.did[is_review] data-n="1" aria-current=[(!is_review).then_some("step")] { (view.messages().forms.settings) }
+            li data-n="2" aria-current=[is_review.then_some("step")] { (view.messages().settings.preview) }
+        }
+    }
+}
+
+impl Draft {
+    /// Returns a heading such as "Add NFS Storage".
+    pub(crate) fn title(&self, view: &View) -> String {
+        let (labels, section) = (&view.messages().forms, view.language.pick(self.section.label()));
+        let kind = match self.type_name.map(|name| (name, type_label(view, self.section, name))) {
+            Some((name, label)) if self.section.name == "network" || name == "matcher" => {
+                label.to_owned()
+            }
+            Some((_, label)) => format!("{label} {section}"),
+            None => section.to_owned(),
+        };
+        match self.is_new && self.section.id.is_some() {
+            true => (labels.add_title)(&kind),
+            false => (labels.edit_title)(&kind, &self.id).trim_end().to_owned(),
+        }
+    }
+
+    /// Renders the hidden inputs that say which kind of document this is.
+    pub(super) fn render_identity(&self) -> Markup {
+        html! {
+            input type="hidden" name="_type" value=[self.type_name];
+            @if self.is_new { input type="hidden" name="_new" value="true"; }
+        }
+    }
+}

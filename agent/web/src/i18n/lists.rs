@@ -1,0 +1,43 @@
+//! Messages for the lists of documents.
+
+texts! {
+    /// Messages for the lists of documents.
+    Lists {
+        actions: "Actions", "動作";
+        edit: "Edit", "編輯";
+        edit_raw: "Edit the raw fields", "編輯原始欄位";
+        remove: "Remove", "移除";
+        test: "Test", "測試";
+        kind: "Type", "類型";
+        details: "Details", "詳細資料";
+        usage: "Usage", "用量";
+        status: "Status", "狀態";
+        none_yet: "There are none.", "目前沒有項目。";
+        none_yet_add: "There are none yet. Use Add to create one.", "目前沒有項目。請按「新增」建立。";
+        applies_to(&str): |node| format!("The networks and interfaces that apply to {node}"), |node| format!("套用於 {node} 的網路與介面");
+        local: "Local", "本機";
+        shared: "Shared", "共用";
+        virtual_networks: "Virtual networks: a zone first, then VNets", "虛擬網路：先建立區域，再建立虛擬網路";
+        interfaces: "Interfaces of nodes", "節點的介面";
+        targets: "Targets", "通知目標";
+        rules: "Rules", "規則";
+        add_vnet: "Add VNet", "新增虛擬網路";
+        add_subnet: "Add Subnet", "新增子網路";
+        add_matcher: "Add Matcher", "新增比對規則";
+        active: "Active", "使用中";
+        pending: "Pending", "等待中";
+        failed: "Failed", "失敗";
+        disabled: "Disabled", "已停用";
+        stored_only: "Stored only", "僅儲存";
+        unknown: "Unknown", "未知";
+        unused: "Not used", "未使用";
+        no_matcher: "It gets nothing until a matcher names it", "比對規則指定此目標後才會收到通知";
+        no_nodes: "On no node", "沒有節點";
+        node_is_offline: "The node is offline. It applies this when it returns.", "節點已離線，恢復後會自動套用。";
+        active_on(usize, usize): |active, all| format!("Active on {active} of {all}"), |active, all| format!("{all} 個節點中 {active} 個使用中");
+        state_on(&str, &str, usize):
+            |state, node, more| if more == 0 { format!("{state} on {node}") } else { format!("{state} on {node} and {more} more") },
+            |state, node, more| if more == 0 { format!("{node}：{state}") } else { format!("{node} 及另外 {more} 個：{state}") };
+        used_of(&str, &str): |used, total| format!("{used} of {total}"), |used, total| format!("{used} / {total}");
+    }
+}

@@ -1,0 +1,106 @@
+//! Text inputs for the forms that have no schema, with an API error at the field that it concerns.
+
+use maud::{Markup, html};
+use peerage_api::ApiError;
+
+use super::form::field_named_in;
+use super::page::with_inline_code;
+use super::view::View;
+
+/// An API error, and the field that it is about.
+#[derive(Clone, Copy)]
+pub(super) struct FieldError<'e> {
+    field: Option<&'e str>,
+    pub(super) error: &'e ApiError,
+}
+
+impl<'e> FieldError<'e> {
+    pub(super) fn at(field: &'e str, error: &'e ApiError) -> Self {
+        Self { field: Some(field), error }
+    }
+
+    /// Finds the field by the first of `keywords` in the message. They map words to fields.
+    pub(super) fn locate(error: &'e ApiError, keywords: &[(&str, &'e str)]) -> Self {
+        Self { field: field_named_in(error, keywords), error }
+    }
+
+    pub(super) fn is_about(error: Option<&Self>, field: &str) -> bool {
+        error.is_some_and(|error| error.field == Some(field))
+    }
+
+    /// Renders the error if it is about no field.
+    pub(super) fn render_general(view: &View, error: Option<&Self>) -> Markup {
+        error
+            .filter(|it| it.field.is_none())
+            .map(|it| view.render_error(it.error))
+            .unwrap_or_default()
+    }
+
+    /// Renders the error if it is about `field`, as the element `about-ID`.
+    pub(super) fn render_at(view: &View, error: Option<&Self>, field: &str, id: &str) -> Markup {
+        let Some(Self { error, .. }) = error.filter(|it| it.field == Some(field)) else {
+            return Markup::default();
+        };
+        // A hint that names a command is for the CLI.
+        let hint = error
+            .hint
+            .as_deref()
+            .filter(|hint| !hint.contains("`peerage ") && !hint.contains("--"));
+        html! {
+            p.err id={ "about-" (id) } role="alert" {
+                i.g.fail aria-hidden="true" {}
+                span { (view.render_message(&error.message)) @if let Some(hint) = hint { " " (view.render_message(hint)) } }
+            }
+        }
+    }
+}
+
+/// A labelled input of one line.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Input<'i> {
+    pub(super) id: &'i str,
+    pub(super) name: &'i str,
+    pub(super) label: &'i str,
+    pub(super) value: &'i str,
+    pub(super) help: &'i str,
+    pub(super) example: &'i str,
+    /// The ID of a `datalist` with suggestions.
+    pub(super) list: Option<&'i str>,
+    /// For a password, the value of `autocomplete`.
+    pub(super) password: Option<&'i str>,
+    pub(super) is_required: bool,
+    pub(super) is_read_only: bool,
+}
+
+impl<'i> Input<'i> {
+    pub(super) fn new(name: &'i str, label: &'i str, value: &'i str) -> Self {
+        Self { id: name, name, label, value, ..Self::default() }
+    }
+
+    pub(super) fn help(self, help: &'i str) -> Self {
+        Self { help, ..self }
+    }
+
+    pub(super) fn required(self) -> Self {
+        Self { is_required: true, ..self }
+    }
+
+    pub(super) fn secret(self) -> Self {
+        Self { password: Some("new-password"), ..self }
+    }
+
+    pub(super) fn render(&self, view: &View, error: Option<&FieldError<'_>>) -> Markup {
+        let (is_invalid, labels) = (FieldError::is_about(error, self.name), &view.messages().forms);
+        html! {
+            div.field {
+                label for=(self.id) { (self.label) @if self.is_required { " " em { (labels.required) } } }
+                input id=(self.id) name=(self.name) value=(self.value) type=(if self.password.is_some() { "password" } else { "text" })
+                    placeholder=[(!self.example.is_empty()).then(|| (labels.such_as)(self.example))] list=[self.list]
+                    required[self.is_required] readonly[self.is_read_only] spellcheck="false" autocomplete=(self.password.unwrap_or("off"))
+                    autofocus[is_invalid] aria-invalid=[is_invalid.then_some("true")] aria-describedby=[is_invalid.then(|| format!("about-{}", self.id))];
+                (FieldError::render_at(view, error, self.name, self.id))
+                @if !self.help.is_empty() { p.help { (with_inline_code(self.help)) } }
+            }
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! The layout of a member's pages: the tree, the section menu, the content and the activity bar.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::guests::Guest;
+
+use super::menu::Page;
+use super::view::View;
+
+/// Maximum number of events in the activity bar.
+const ACTIVITY_MAX: usize = 6;
+
+/// The event kinds that result from a user's action.
+const ACTIVITY_KINDS: [&str; 14] = [
+    "settings",
+    "access",
+    "created",
+    "joined",
+    "left",
+    "removed",
+    "objected",
+    "renamed",
+    "accepted",
+    "unaccepted",
+    "backup",
+    "restored",
+    "guest-power",
+    "maintenance",
+];
+
+impl View {
+    /// Renders a page of the Data Center, with `facts` below its heading and `buttons` beside it.
+    pub(super) fn render_section_page(
+        &self,
+        page: Page,
+        facts: &Markup,
+        buttons: &Markup,
+        content: &Markup,
+    ) -> Response {
+        let title = page.label(self.language);
+        let content = html! {
+            header.head { div { h1 { (title) } ul.facts { (facts) } } div.acts { (buttons) } }
+            div.content { (content) }
+        };
+        self.page_with_sidebar(title, page.guide_topic(), None, &content)
+    }
+
+    /// Renders a page of the Data Center, or of the node whose ID is `node`.
+    pub(super) fn page_with_sidebar(
+        &self,
+        title: &str,
+        topic: &str,
+        node: Option<&str>,
+        content: &Markup,
+    ) -> Response {
+        let menu =
+            node.map_or_else(|| self.render_datacenter_menu(), |id| self.render_node_menu(id));
+        self.render_layout(title, topic, node, &menu, content)
+    }
+
+    /// Renders a page of a guest.
+    pub(super) fn render_guest_layout(&self, guest: &Guest, content: &Markup) -> Response {
+        let topic = Page::Guests.guide_topic();
+        self.render_layout(
+            &guest.name,
+            topic,
+            Some(&guest.node_id),
+            &self.render_guest_menu(guest),
+            content,
+        )
+    }
+
+    fn render_layout(
+        &self,
+        title: &str,
+        topic: &str,
+        node: Option<&str>,
+        menu: &Markup,
+        content: &Markup,
+    ) -> Response {
+        let title = format!("{title} · {}", self.cluster_name());
+        let body = html! {
+            (self.render_top_bar(Some(topic)))
+            (self.render_sidebar_tree(node))
+            (menu)
+            main #main { (self.render_banners()) (content) }
+            (self.render_activity_bar())
+        };
+        self.render_html_document(&title, "", &body)
+    }
+
+    /// Renders the latest user actions, and how many nodes are in sync.
+    fn render_activity_bar(&self) -> Markup {
+        let labels = &self.messages().shell;
+        let caller = self.request_context.who.as_ref().ok();
+        let actions = caller.and_then(|caller| {
+            self.agent
+                .latest_events(caller, ACTIVITY_MAX, |event| ACTIVITY_KINDS.contains(&event.kind))
+                .ok()
+        });
+        let actions = actions.unwrap_or_default();
+        let (in_sync, all) = self.sync_counts();
+        let glyph = match (in_sync == all, self.is_syncing()) {
+            (true, _) => "pass",
+            (_, true) => "turning",
+            _ => "stale",
+        };
+        html! {
+            details.act {
+                summary {
+                    b { (labels.activity) }
+                    @if all > 0 { span.s.(glyph) { ((labels.in_step)(in_sync, all)) } }
+                    span.latest.soft { @if let Some(latest) = actions.first() { (self.render_phrase(&latest.message)) } }
+                }
+                @if actions.is_empty() {
+                    p.body.soft { (labels.no_activity) }
+                } @else {
+                    table {
+                        tbody {
+                            @for action in &actions {
+                                tr data-key=(action.id) {
+                                    td { (self.render_time(&action.at)) }
+                                    td { (self.render_phrase(&action.message)) }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// A dialog that asks before an action. It opens without script, as a popover.
+pub(super) struct Confirmation<'c> {
+    /// The `popovertarget` of the button that opens it.
+    pub(super) id: &'c str,
+    pub(super) title: &'c str,
+    /// The URL to which its form is posted.
+    pub(super) action: &'c str,
+    /// The text and the inputs of the form.
+    pub(super) body: Markup,
+    pub(super) button: &'c str,
+    pub(super) is_destructive: bool,
+}
+
+impl Confirmation<'_> {
+    pub(super) fn render(&self, view: &View) -> Markup {
+        html! {
+            dialog.slim id=(self.id) popover aria-label=(self.title) {
+                header { h2.break { (self.title) } }
+                form method="post" action=(self.action) {
+                    div.body { (self.body) }
+                    div.foot {
+                        button.btn type="button" popovertarget=(self.id) popovertargetaction="hide" autofocus { (view.messages().shell.cancel) }
+                        button.btn.primary.danger[self.is_destructive] { (self.button) }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The pages that list the documents of sections: Options, Storage, Network, Notifications, Metric
+//! Servers, and Files & Hooks.
+
+mod add_menu;
+mod singleton;
+mod status;
+mod table;
+
+use std::collections::BTreeSet;
+
+use axum::Router;
+use axum::extract::Path;
+use axum::response::Response;
+use axum::routing::get;
+use maud::{Markup, html};
+use peerage_api::settings::{Document, ListDocuments};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::settings::Section;
+use peerage_server::api::Agent;
+
+use self::add_menu::render_add_button;
+pub(super) use self::add_menu::{add_url, render_add_menu, render_type_links};
+use self::status::Statuses;
+use super::change::{fetch_document, render_trial_notice, render_write_confirmation};
+use super::menu::Page;
+use super::view::View;
+
+/// Maximum number of network documents that are checked for an unconfirmed change.
+const TRIALS_CHECKED_MAX: usize = 200;
+
+pub(super) fn routes() -> Router<Agent> {
+    let pages = Page::in_menu().filter(|page| !page.sections().is_empty());
+    let router = Router::new().route("/nodes/{node}/network", get(show_node_network));
+    pages.fold(router, |router, page| {
+        router.route(page.path(), get(move |view| show_page(view, page)))
+    })
+}
+
+async fn load_documents(view: &View, section: &Section) -> Vec<Document> {
+    let mut documents = view
+        .visible_items(ListDocuments {
+            prefix: section.name.to_owned(),
+            ..ListDocuments::default()
+        })
+        .await;
+    documents
+        .retain(|document| Section::of(&document.path).is_some_and(|its| its.name == section.name));
+    documents
+}
+
+async fn show_page(view: View, page: Page) -> Response {
+    let sections = page
+        .sections()
+        .iter()
+        .filter(|name| view.can_read_setting(name))
+        .filter_map(|name| Section::of(name));
+    let sections = Vec::from_iter(sections);
+    if sections.is_empty() {
+        let error = ApiError::new(ErrorCode::Forbidden, "you may not read these settings");
+        return view.render_error_page(&error.hint("All Settings lists those that you may read"));
+    }
+    let load = async |section| {
+        (load_documents(&view, section).await, Statuses::load(&view, section).await)
+    };
+    let loaded = futures_util::future::join_all(sections.iter().map(|section| load(section))).await;
+    let is_single = page.sections().len() == 1;
+    let content = html! {
+        div.stack {
+            (render_changes_in_progress(&view, page, &loaded[0].0).await)
+            @for (section, (documents, statuses)) in sections.iter().zip(&loaded) {
+                section.panel id=(section.name) aria-label=(view.language.pick(section.label())) {
+                    @if section.id.is_none() {
+                        (singleton::render_singleton(&view, section, documents.first(), statuses))
+                    } @else {
+                        @if !is_single {
+                            header.ruled { h2 { (view.language.pick(section.label())) } small { (view.language.pick(section.help)) } (render_add_button(&view, section, "")) }
+                        }
+                        (table::render_documents(&view, section, documents, statuses))
+                    }
+                }
+            }
+        }
+    };
+    let facts = html! { @if is_single { li { (view.language.pick(sections[0].help)) } } };
+    let buttons = html! { @if is_single { (render_add_button(&view, sections[0], "")) } };
+    view.render_section_page(page, &facts, &buttons, &content)
+}
+
+/// Shows the network documents that apply to one node.
+async fn show_node_network(view: View, Path(node): Path<String>) -> Response {
+    let section = Section::of("network").expect("the section exists");
+    let node = match view.find_node(&node) {
+        Ok(node) => node,
+        Err(error) => return view.render_error_page(&error),
+    };
+    let (mut documents, mut statuses) =
+        (load_documents(&view, section).await, Statuses::load(&view, section).await);
+    statuses.keep_node(&node.name);
+    documents.retain(|document| !statuses.of(&document.path).is_empty());
+    let title = Page::Network.label(view.language);
+    let content = html! {
+        header.head {
+            div { h1 { (title) } ul.facts { li { ((view.messages().lists.applies_to)(&node.name)) } } }
+            div.acts { (render_add_button(&view, section, &node.name)) }
+        }
+        div.stack { section.panel aria-label=(title) { (table::render_documents(&view, section, &documents, &statuses)) } }
+    };
+    view.page_with_sidebar(title, Page::Network.guide_topic(), Some(&node.id), &content)
+}
+
+/// Renders the confirmation of the user's last write, and the changes that await confirmation.
+async fn render_changes_in_progress(view: &View, page: Page, documents: &[Document]) -> Markup {
+    let opened = view.query_value("open");
+    let networks = documents
+        .iter()
+        .filter(|_| page == Page::Network)
+        .take(TRIALS_CHECKED_MAX)
+        .map(|it| &it.path);
+    let paths = BTreeSet::from_iter(networks.chain(&opened));
+    html! {
+        @if let Some(path) = &opened { (render_write_confirmation(view, path).await.unwrap_or_default()) }
+        @for path in paths {
+            @if let Ok(Some(document)) = fetch_document(view, path).await { (render_trial_notice(view, &document)) }
+        }
+    }
+}

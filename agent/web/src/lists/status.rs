@@ -1,0 +1,159 @@
+//! The state of each listed document on its nodes.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use peerage_api::members::MemberState;
+use peerage_api::section_status::{DocumentState, ListSectionStatus};
+use peerage_api::storage::{ListStorage, StorageState};
+use peerage_model::settings::Section;
+
+use crate::view::View;
+
+/// Maximum number of nodes in the details of a document.
+const DETAILS_MAX: usize = 50;
+
+/// The state of a document on one node.
+pub(super) struct NodeStatus {
+    pub(super) node: String,
+    state: DocumentState,
+    reason: Option<String>,
+    /// The used and the total bytes of a storage.
+    pub(super) usage: Option<(u64, u64)>,
+}
+
+/// The states of a section's documents, by path.
+pub(super) struct Statuses(BTreeMap<String, Vec<NodeStatus>>);
+
+impl Statuses {
+    /// Asks the nodes. Storage has a report of its own, which includes the usage.
+    pub(super) async fn load(view: &View, section: &Section) -> Self {
+        if section.name != "storage" {
+            let documents =
+                view.visible_items(ListSectionStatus { section: section.name.to_owned() }).await;
+            return Self(BTreeMap::from_iter(documents.into_iter().map(|document| {
+                let nodes = document.nodes.into_iter().map(|it| NodeStatus {
+                    node: it.node,
+                    state: it.state,
+                    reason: it.reason,
+                    usage: None,
+                });
+                (document.path, nodes.collect())
+            })));
+        }
+        Self(BTreeMap::from_iter(view.visible_items(ListStorage {}).await.into_iter().map(
+            |storage| {
+                let nodes = storage.nodes.into_iter().map(|it| {
+                    let state = match it.state {
+                        StorageState::Active => DocumentState::Active,
+                        StorageState::Pending => DocumentState::Pending,
+                        StorageState::Failed => DocumentState::Failed,
+                        StorageState::Disabled => DocumentState::Disabled,
+                        _ => DocumentState::Unknown,
+                    };
+                    NodeStatus {
+                        node: it.node,
+                        state,
+                        reason: it.reason,
+                        usage: it.used.zip(it.total),
+                    }
+                });
+                (storage.path, nodes.collect())
+            },
+        )))
+    }
+
+    pub(super) fn of(&self, path: &str) -> &[NodeStatus] {
+        self.0.get(path).map_or(&[], Vec::as_slice)
+    }
+
+    /// Drops the states on all other nodes.
+    pub(super) fn keep_node(&mut self, name: &str) {
+        self.0.values_mut().for_each(|nodes| nodes.retain(|status| status.node == name));
+    }
+}
+
+impl NodeStatus {
+    /// Returns its rank in a list: failures come first.
+    pub(super) fn severity(&self) -> u8 {
+        match self.state {
+            DocumentState::Failed => 0,
+            DocumentState::Pending => 1,
+            DocumentState::Active => 3,
+            DocumentState::Disabled | DocumentState::StoredOnly => 4,
+            _ => 2,
+        }
+    }
+
+    /// Returns the CSS class and the label of the state.
+    pub(super) fn badge(&self, view: &View) -> (&'static str, &'static str) {
+        let labels = &view.messages().lists;
+        match self.state {
+            DocumentState::Active => ("pass", labels.active),
+            DocumentState::Pending => ("due", labels.pending),
+            DocumentState::Failed => ("fail", labels.failed),
+            DocumentState::Disabled => ("skipped", labels.disabled),
+            DocumentState::StoredOnly => ("skipped", labels.stored_only),
+            _ => ("stale", labels.unknown),
+        }
+    }
+
+    fn is_offline(&self, view: &View) -> bool {
+        self.state == DocumentState::Unknown
+            && view
+                .permitted_nodes()
+                .iter()
+                .any(|it| it.name == self.node && it.state == MemberState::Down)
+    }
+}
+
+/// Renders "Active on 2 of 3", as a link that opens or closes the details.
+pub(super) fn render_status(view: &View, path: &str, nodes: &[NodeStatus]) -> Markup {
+    let labels = &view.messages().lists;
+    let Some(worst) = nodes.iter().min_by_key(|status| status.severity()) else {
+        return html! { span.s.skipped { (labels.no_nodes) } };
+    };
+    let (class, word) = worst.badge(view);
+    if matches!(worst.state, DocumentState::Disabled | DocumentState::StoredOnly) {
+        return html! { span.s.(class) { (word) } };
+    }
+    let count = |state| nodes.iter().filter(|status| status.state == state).count();
+    let is_open = is_open(view, path);
+    html! {
+        a.opener href=(view.url_with(&["open", "saved", "undone"], (!is_open).then_some(("open", path)))) aria-expanded=(is_open)
+            data-again[worst.state == DocumentState::Pending] {
+            span.s.(class) data-mark { ((labels.active_on)(count(DocumentState::Active), nodes.len())) }
+        }
+        @if worst.state != DocumentState::Active {
+            span.sub2 { ((labels.state_on)(word, &worst.node, count(worst.state) - 1)) }
+        }
+    }
+}
+
+/// Returns whether the URL opens the details of this document.
+pub(super) fn is_open(view: &View, path: &str) -> bool {
+    view.query_value("open").as_deref() == Some(path)
+}
+
+/// Renders the state on each node with its reason, failures first.
+pub(super) fn render_details(view: &View, nodes: &[NodeStatus]) -> Markup {
+    let mut nodes = Vec::from_iter(nodes);
+    nodes.sort_by_key(|status| status.severity());
+    html! {
+        ul.per-node {
+            @for status in nodes.iter().take(DETAILS_MAX) {
+                @let (class, word) = status.badge(view);
+                li data-key=(status.node) {
+                    b { (status.node) }
+                    span.s.(class) { (word) }
+                    div.break {
+                        @if status.is_offline(view) { (view.messages().lists.node_is_offline) }
+                        @else if let Some(reason) = &status.reason { (view.render_message(reason)) }
+                        @else if let Some((used, total)) = status.usage { (view.format_share(used, total)) }
+                    }
+                }
+            }
+            @if nodes.len() > DETAILS_MAX { li { ((view.messages().guests.more)(nodes.len() - DETAILS_MAX)) } }
+        }
+    }
+}

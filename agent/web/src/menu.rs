@@ -1,0 +1,306 @@
+//! The section menu beside the tree. Its entries depend on what the tree selects: the Data Center, a
+//! node or a guest.
+
+use std::collections::BTreeSet;
+
+use maud::{Markup, html};
+use peerage_api::Operation;
+use peerage_api::access::ListGrants;
+use peerage_api::certs::ListCerts;
+use peerage_api::events::FollowEvents;
+use peerage_api::guests::{GetTree, Guest};
+use peerage_api::links::ListReach;
+use peerage_api::members::{ListMembers, MemberState};
+use peerage_api::settings::ListDocuments;
+use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::settings::Section;
+use peerage_types::notice::NoticeKind;
+
+use super::i18n::Language;
+use super::icons::Icon;
+use super::state::guest_url;
+use super::view::View;
+
+/// URL path of the page that creates and lists Join Information.
+pub(super) const JOIN_INFORMATION: &str = "/join-information";
+
+/// A page of the Data Center.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Page {
+    Summary,
+    Cluster,
+    Guests,
+    Options,
+    Storage,
+    Network,
+    Permissions,
+    Certs,
+    Notifications,
+    Metrics,
+    Files,
+    Events,
+    Settings,
+    Conflicts,
+    Reachability,
+}
+
+/// The entries of the Data Center's menu, in groups.
+const MENU: [&[(Page, Icon)]; 3] = [
+    &[(Page::Summary, Icon::SUMMARY), (Page::Cluster, Icon::CLUSTER), (Page::Guests, Icon::GUESTS)],
+    &[
+        (Page::Options, Icon::OPTIONS),
+        (Page::Storage, Icon::STORAGE),
+        (Page::Network, Icon::NETWORK),
+        (Page::Permissions, Icon::PERMISSIONS),
+        (Page::Certs, Icon::CERTIFICATES),
+        (Page::Notifications, Icon::NOTIFICATIONS),
+        (Page::Metrics, Icon::METRICS),
+        (Page::Files, Icon::FILES),
+    ],
+    &[(Page::Events, Icon::EVENTS), (Page::Settings, Icon::SETTINGS)],
+];
+
+impl Page {
+    /// Returns the pages that have a menu entry.
+    pub(super) fn in_menu() -> impl Iterator<Item = Self> {
+        MENU.into_iter().flatten().map(|(page, _)| *page)
+    }
+
+    pub(super) fn path(self) -> &'static str {
+        match self {
+            Self::Summary => "/",
+            Self::Cluster => "/cluster",
+            Self::Guests => "/guests",
+            Self::Options => "/options",
+            Self::Storage => "/storage",
+            Self::Network => "/network",
+            Self::Permissions => "/permissions",
+            Self::Certs => "/certs",
+            Self::Notifications => "/notifications",
+            Self::Metrics => "/metric-servers",
+            Self::Files => "/files",
+            Self::Events => "/events",
+            Self::Settings => "/settings",
+            Self::Conflicts => "/conflicts",
+            Self::Reachability => "/reachability",
+        }
+    }
+
+    pub(super) fn label(self, language: Language) -> &'static str {
+        let labels = &language.messages().shell;
+        match self {
+            Self::Summary => labels.summary,
+            Self::Cluster => labels.cluster,
+            Self::Guests => language.messages().guests.guests,
+            Self::Options => labels.options,
+            Self::Storage => labels.storage,
+            Self::Network => labels.network,
+            Self::Permissions => labels.permissions,
+            Self::Certs => labels.certificates,
+            Self::Notifications => labels.notifications,
+            Self::Metrics => labels.metric_servers,
+            Self::Files => labels.files,
+            Self::Events => labels.events,
+            Self::Settings => labels.settings,
+            Self::Conflicts => labels.conflicts,
+            Self::Reachability => labels.reachability,
+        }
+    }
+
+    /// Returns the names of the settings sections that the page lists.
+    pub(super) fn sections(self) -> &'static [&'static str] {
+        match self {
+            Self::Options => &["options", "hosts", "time", "trust"],
+            Self::Storage => &["storage"],
+            Self::Network => &["network"],
+            Self::Notifications => &["notify"],
+            Self::Metrics => &["metrics"],
+            Self::Files => &["templates", "hooks", "credentials"],
+            _ => &[],
+        }
+    }
+
+    /// Returns the page that lists the document at `path`, unless that is All Settings.
+    pub(super) fn listing(path: &str) -> Option<Self> {
+        let section = Section::of(path)?;
+        Self::in_menu().find(|page| page.sections().contains(&section.name))
+    }
+
+    /// Returns the topic of the guide that explains the page.
+    pub(super) fn guide_topic(self) -> &'static str {
+        match self {
+            Self::Summary | Self::Cluster => "nodes",
+            Self::Options | Self::Settings | Self::Conflicts => "settings",
+            Self::Guests => "guests",
+            Self::Storage => "storage",
+            Self::Network => "network",
+            Self::Permissions => "permissions",
+            Self::Certs => "certificates",
+            Self::Notifications => "notifications",
+            Self::Files => "using-settings",
+            Self::Events | Self::Metrics => "monitoring",
+            Self::Reachability => "troubleshooting",
+        }
+    }
+
+    /// Returns the menu entry to which a URL path belongs.
+    fn owning(url_path: &str) -> Option<Self> {
+        let (first, rest) = url_path[1..].split_once('/').unwrap_or((&url_path[1..], ""));
+        Some(match first {
+            "nodes" | "rename" | "remove" | "leave" | "reachability" | "join-information" => {
+                Self::Cluster
+            }
+            "users" | "groups" | "roles" | "add-administrator" => Self::Permissions,
+            "acme" | "ca" | "edit-cert" => Self::Certs,
+            "add" | "edit" | "settings" | "history" | "apply-status" | "effects"
+            | "remove-document" | "reveal" => Self::listing(rest).unwrap_or(Self::Settings),
+            "conflicts" | "import" | "earlier" | "checks" => Self::Settings,
+            _ => return Self::in_menu().find(|page| page.path()[1..] == *first),
+        })
+    }
+}
+
+/// An entry of the menu.
+struct Entry {
+    url: String,
+    label: &'static str,
+    icon: Icon,
+    is_current: bool,
+    /// The number of problems on its page.
+    alerts: usize,
+}
+
+impl View {
+    /// Returns whether the user may open a page.
+    pub(super) fn can_open(&self, page: Page) -> bool {
+        let verb = match page {
+            Page::Summary | Page::Cluster => ListMembers::VERB,
+            Page::Settings | Page::Conflicts => ListDocuments::VERB,
+            Page::Guests => GetTree::VERB,
+            Page::Certs => ListCerts::VERB,
+            Page::Reachability => ListReach::VERB,
+            Page::Permissions => ListGrants::VERB,
+            Page::Events => FollowEvents::VERB,
+            _ => return page.sections().iter().any(|section| self.can_read_setting(section)),
+        };
+        self.denial_reason(verb.on(Resource::Anywhere)).is_none()
+    }
+
+    /// Renders the menu of the Data Center.
+    pub(super) fn render_datacenter_menu(&self) -> Markup {
+        let current = Page::owning(self.current_path())
+            .map(|page| if self.can_open(page) { page } else { Page::Settings });
+        let entry = |&(page, icon): &(Page, Icon)| Entry {
+            url: page.path().to_owned(),
+            label: page.label(self.language),
+            icon,
+            is_current: current == Some(page),
+            alerts: self.count_alerts(page),
+        };
+        let groups = MENU.map(|group| {
+            group.iter().filter(|(page, _)| self.can_open(*page)).map(entry).collect()
+        });
+        self.render_menu(self.messages().shell.datacenter, &self.cluster_name(), &groups)
+    }
+
+    /// Renders the menu of the node with this ID.
+    pub(super) fn render_node_menu(&self, id: &str) -> Markup {
+        let (labels, member) =
+            (&self.messages().shell, self.members().iter().find(|member| member.id == id));
+        let name = member
+            .map(|it| &it.name)
+            .or_else(|| Some(&self.permitted_nodes().iter().find(|it| it.id == id)?.name));
+        let is_current = member.is_none_or(|member| !member.state.is_gone());
+        let entries = [
+            ("", labels.summary, Icon::SUMMARY, true),
+            (
+                "guests",
+                self.messages().guests.guests,
+                Icon::GUESTS,
+                is_current && self.can_open(Page::Guests),
+            ),
+            ("network", labels.network, Icon::NETWORK, is_current && self.can_open(Page::Network)),
+            ("audit", self.messages().audit.link, Icon::AUDIT, member.is_some()),
+        ];
+        let entries = self.object_entries(&format!("/nodes/{id}"), &entries);
+        self.render_menu(self.messages().nodes.node, name.map_or("", String::as_str), &[entries])
+    }
+
+    /// Renders the menu of a guest.
+    pub(super) fn render_guest_menu(&self, guest: &Guest) -> Markup {
+        let labels = &self.messages().shell;
+        let may_see_grants =
+            self.denial_reason(Verb::audit(Area::Access).on(guest.resource())).is_none();
+        let entries = [
+            ("", labels.summary, Icon::SUMMARY, true),
+            ("permissions", labels.permissions, Icon::PERMISSIONS, may_see_grants),
+        ];
+        self.render_menu(
+            self.messages().guests.guest,
+            &guest.name,
+            &[self.object_entries(&guest_url(guest), &entries)],
+        )
+    }
+
+    /// Returns the entries below `base` that are shown. The first is current unless another is.
+    fn object_entries(
+        &self,
+        base: &str,
+        entries: &[(&str, &'static str, Icon, bool)],
+    ) -> Vec<Entry> {
+        let segment =
+            self.current_path().split('/').nth(base.split('/').count()).unwrap_or_default();
+        let current = entries.iter().position(|entry| entry.0 == segment).unwrap_or_default();
+        let shown = entries.iter().enumerate().filter(|(_, entry)| entry.3);
+        let entry = |(at, &(segment, label, icon, _)): (usize, &(&str, _, _, _))| {
+            let url =
+                if segment.is_empty() { base.to_owned() } else { format!("{base}/{segment}") };
+            Entry { url, label, icon, is_current: at == current, alerts: 0 }
+        };
+        shown.map(entry).collect()
+    }
+
+    fn count_alerts(&self, page: Page) -> usize {
+        let notices = || self.current_members().flat_map(|member| &member.notices);
+        let of_kind = |kind: NoticeKind| notices().filter(|it| it.kind == kind.as_str()).count();
+        let failures =
+            notices().filter(|it| it.kind == NoticeKind::Consumers.as_str()).map(|it| &it.message);
+        let local =
+            self.status().into_iter().flat_map(|status| &status.notices).map(|it| &it.message);
+        let words = failures.chain(local).flat_map(|message| message.split([' ', ',', '`']));
+        match page {
+            Page::Cluster => self
+                .current_members()
+                .filter(|it| it.state == MemberState::Down && it.maintenance.is_none())
+                .count(),
+            Page::Settings => self.status().map_or(0, |status| status.settings.conflicts as usize),
+            Page::Certs => of_kind(NoticeKind::Certificates).min(1),
+            Page::Notifications => of_kind(NoticeKind::Notify),
+            _ => BTreeSet::from_iter(
+                words.filter(|word| word.contains('/') && Page::listing(word) == Some(page)),
+            )
+            .len(),
+        }
+    }
+
+    fn render_menu(&self, kind: &str, name: &str, groups: &[Vec<Entry>]) -> Markup {
+        let labels = &self.messages().shell;
+        html! {
+            nav.sections aria-label=(labels.sections) {
+                p { small { (kind) } b { (name) } }
+                @for entries in groups.iter().filter(|entries| !entries.is_empty()) {
+                    ul {
+                        @for entry in entries {
+                            li {
+                                a href=(entry.url) aria-current=[entry.is_current.then_some("page")] {
+                                    (entry.icon) (entry.label)
+                                    @if entry.alerts > 0 { span.n.bad { (entry.alerts) span.vh { " " (labels.alerts) } } }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Renders the agent's messages in the user's language: errors, notices and events.
+
+use maud::{Markup, html};
+use peerage_api::ApiError;
+use peerage_api::node::Notice;
+
+use super::i18n::Language;
+use super::view::View;
+
+/// First words of API messages that are safe to capitalize, since they are not names.
+const CAPITALIZABLE_WORDS: [&str; 24] = [
+    "a", "all", "an", "another", "as", "check", "choose", "either", "if", "it", "its", "look",
+    "make", "no", "nothing", "only", "open", "set", "that", "the", "there", "this", "wait", "you",
+];
+
+impl View {
+    /// Translates a message or a word, for use as plain text.
+    pub(super) fn translate(&self, english: &str) -> String {
+        self.language.translate(english).text
+    }
+
+    /// Renders a message without changing its punctuation.
+    pub(super) fn render_phrase(&self, english: &str) -> Markup {
+        let translation = self.language.translate(english);
+        self.render_translation(&translation.text, english, translation.has_english)
+    }
+
+    /// Renders a message as a sentence.
+    pub(super) fn render_message(&self, english: &str) -> Markup {
+        let translation = self.language.translate(english);
+        let sentence = match self.language {
+            _ if english.is_empty() => String::new(),
+            Language::Chinese if !translation.text.is_ascii() => {
+                format!("{}。", translation.text.trim_end_matches(['。', '.']))
+            }
+            _ => to_sentence(&translation.text),
+        };
+        let sentence = if sentence.ends_with("？。") {
+            &sentence[..sentence.len() - '。'.len_utf8()]
+        } else {
+            &sentence
+        };
+        self.render_translation(sentence, &to_sentence(english), translation.has_english)
+    }
+
+    /// Renders text in which backticks mark code, with RFC 3339 times in the browser's zone.
+    fn render_translation(&self, text: &str, original: &str, has_english: bool) -> Markup {
+        let rendered = html! {
+            @for (index, part) in text.split('`').enumerate() {
+                @if index % 2 == 0 { (self.render_with_times(part)) } @else { code { (part) } }
+            }
+        };
+        match has_english {
+            true => {
+                html! { span lang=[(text == original).then_some("en")] data-untranslated { (rendered) } }
+            }
+            false => rendered,
+        }
+    }
+
+    /// Renders an API error and its hint.
+    pub(super) fn render_error(&self, error: &ApiError) -> Markup {
+        html! {
+            div.notice.bad role="alert" {
+                i.g.fail aria-hidden="true" {}
+                div {
+                    p { b { (self.render_message(&error.message)) } }
+                    @if let Some(hint) = &error.hint { p { (self.render_message(hint)) } }
+                }
+            }
+        }
+    }
+
+    /// Renders a node's notices as list items.
+    pub(super) fn render_notice_items(&self, notices: &[Notice]) -> Markup {
+        html! {
+            @for notice in notices {
+                li {
+                    i.g.warn aria-hidden="true" {}
+                    div {
+                        p.say { (self.render_message(&notice.message)) }
+                        @if let Some(hint) = &notice.hint { p { (self.render_message(hint)) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Capitalizes a message unless it starts with a name, and adds a full stop.
+fn to_sentence(message: &str) -> String {
+    let first = message.split([' ', ',']).next().unwrap_or_default();
+    let mut sentence = message.to_owned();
+    if CAPITALIZABLE_WORDS.contains(&first)
+        && let Some(letter) = sentence.get_mut(..1)
+    {
+        letter.make_ascii_uppercase();
+    }
+    if !sentence.ends_with(['.', '!', '?', ':']) {
+        sentence.push('.');
+    }
+    sentence
+}

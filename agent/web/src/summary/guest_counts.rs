@@ -1,0 +1,77 @@
+//! Counts the guests of the cluster. Those of an offline node are unknown, not gone.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use peerage_api::guests::GetTree;
+use peerage_api::members::{Member, MemberState};
+use tokio::time::timeout;
+
+use crate::view::View;
+
+/// Maximum number of offline nodes whose stored inventory is fetched for one page.
+const FETCHED_MAX: usize = 16;
+
+/// How long the page waits for those inventories.
+const FETCH_TIMEOUT: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct GuestCounts {
+    pub(super) all: usize,
+    pub(super) running: usize,
+    pub(super) crashed: usize,
+    pub(super) unknown: usize,
+}
+
+/// The counts of each node, by its ID.
+pub(super) struct ClusterGuests(BTreeMap<String, GuestCounts>);
+
+impl ClusterGuests {
+    /// Takes the counts from the node metadata. That of an offline node expires, and the copy of its
+    /// inventory on other nodes then takes its place.
+    pub(super) async fn count(view: &View) -> Self {
+        let unknown = |all| GuestCounts { all, unknown: all, ..GuestCounts::default() };
+        let mut counts = BTreeMap::from_iter(view.current_members().filter_map(|member| {
+            let summary = member.guests?;
+            let all = summary.vms as usize + summary.containers as usize;
+            let counts = match member.state {
+                MemberState::Down => unknown(all),
+                _ => GuestCounts {
+                    all,
+                    running: summary.running as usize,
+                    crashed: summary.crashed as usize,
+                    unknown: 0,
+                },
+            };
+            Some((member.id.clone(), counts))
+        }));
+        let lacking = view
+            .current_members()
+            .filter(|it| it.state == MemberState::Down && it.vitals_age_s.is_none());
+        let fetch = |member: &Member| {
+            timeout(
+                FETCH_TIMEOUT,
+                view.visible_items(GetTree { target: format!("node:{}", member.id), bare: false }),
+            )
+        };
+        let branches =
+            join_all(lacking.take(FETCHED_MAX).map(fetch)).await.into_iter().flatten().flatten();
+        counts.extend(branches.map(|branch| (branch.id, unknown(branch.guests.len()))));
+        Self(counts)
+    }
+
+    pub(super) fn of(&self, member: &Member) -> GuestCounts {
+        self.0.get(&member.id).copied().unwrap_or_default()
+    }
+
+    pub(super) fn total(&self) -> GuestCounts {
+        let sum = |of: fn(&GuestCounts) -> usize| self.0.values().map(of).sum();
+        GuestCounts {
+            all: sum(|it| it.all),
+            running: sum(|it| it.running),
+            crashed: sum(|it| it.crashed),
+            unknown: sum(|it| it.unknown),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The Health panel: offline nodes, notices from all nodes, certificate problems and conflicts.
+
+use maud::{Markup, html};
+use peerage_api::access::ListUsers;
+use peerage_api::certs::ListCerts;
+use peerage_api::members::{Member, MemberState};
+use peerage_api::text::url_encoded;
+use peerage_model::access::{Area, Resource, Verb};
+use peerage_types::notice::NoticeKind;
+
+use super::guest_counts::ClusterGuests;
+use crate::administrator;
+use crate::certs::CertAlerts;
+use crate::menu::{JOIN_INFORMATION, Page};
+use crate::state::render_state_icon;
+use crate::view::View;
+
+/// Maximum number of problems listed.
+const ITEMS_MAX: usize = 30;
+
+pub(super) async fn render_health_panel(view: &View, guests: &ClusterGuests) -> Markup {
+    let labels = &view.messages().summary;
+    let certs = CertAlerts::collect_alerts(view, &view.visible_items(ListCerts {}).await).await;
+    let (offline, unsure): (Vec<_>, Vec<_>) = view
+        .current_members()
+        .filter(|member| member.state != MemberState::Alive && member.maintenance.is_none())
+        .partition(|member| member.state == MemberState::Down);
+    let mut items = Vec::from_iter(
+        offline
+            .iter()
+            .chain(&unsure)
+            .map(|member| render_silent_node(view, member, guests.of(member).unknown)),
+    );
+    items.extend(notice_items(view, certs.count > 0));
+    let conflicts = view.status().map_or(0, |status| status.settings.conflicts);
+    items.extend((conflicts > 0).then(|| {
+        let text = html! { p.say { ((labels.conflicts)(conflicts)) } p { (labels.one_shows) } };
+        render_item("conflict", &text, Page::Conflicts.path(), labels.settle)
+    }));
+    let (errors, warnings) = (offline.len(), items.len() + certs.count - offline.len());
+    html! {
+        section.panel #health {
+            header.ruled {
+                h2 { (labels.needs_you) }
+                @if errors > 0 { span.n.bad { ((labels.errors)(errors)) } }
+                @if warnings > 0 { span.n.warned { ((labels.warnings)(warnings)) } }
+                span { @if errors + warnings == 0 { span.s.pass { (labels.nothing) } } }
+            }
+            ul.todo {
+                @for item in items.iter().take(ITEMS_MAX) { (item) }
+                @if items.len() > ITEMS_MAX { (render_item("warn", &html! { p { ((view.messages().guests.more)(items.len() - ITEMS_MAX)) } }, Page::Cluster.path(), view.messages().shell.nodes)) }
+                (certs.items)
+                (render_first_steps(view).await)
+            }
+        }
+    }
+}
+
+fn render_item(icon: &str, text: &Markup, url: &str, link: &str) -> Markup {
+    html! { li { i.g.(icon) aria-hidden="true" {} div { (text) } div.acts { a.btn.quiet.s-btn href=(url) { (link) } } } }
+}
+
+fn render_silent_node(view: &View, member: &Member, unknown_guests: usize) -> Markup {
+    let labels = &view.messages().summary;
+    html! {
+        li data-key=(member.id) {
+            (render_state_icon(&member.state))
+            div {
+                p.say {
+                    ((labels.is_down)(&member.name, &view.state_label(&member.state).to_lowercase()))
+                    @if let Some(seen_s) = member.seen_s { (labels.last_heard) (view.render_age(seen_s)) (view.messages().shell.ago) }
+                }
+                p {
+                    @if unknown_guests > 0 { ((labels.guests_unknown)(unknown_guests)) " " }
+                    @if let Some(message) = &member.message { (view.render_message(message)) }
+                }
+            }
+            div.acts { a.btn.quiet.s-btn href={ "/nodes/" (member.id) } { ((labels.look_at)(&member.name)) } }
+        }
+    }
+}
+
+/// Returns an item for each notice. Those about certificates are left out if `has_cert_alerts`,
+/// because they would repeat them.
+fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
+    let is_listed = |kind: &str| !has_cert_alerts || kind != NoticeKind::Certificates.as_str();
+    let item = |member: &Member, message: &str, hint: Option<&str>| {
+        let text = html! {
+            p { b.say { (member.name) } " " span.say { (view.render_message(message)) } }
+            @if let Some(hint) = hint { p { (view.render_message(hint)) } }
+        };
+        // A notice about a setting leads to that setting's status.
+        let named = message
+            .split([' ', ',', ':'])
+            .filter(|word| word.contains('/'))
+            .find_map(|path| Some((Page::listing(path)?, path)));
+        match named.filter(|(page, _)| view.can_open(*page)) {
+            Some((page, path)) => render_item(
+                "warn",
+                &text,
+                &format!("{}?open={}", page.path(), url_encoded(path, false)),
+                page.label(view.language),
+            ),
+            None => render_item(
+                "warn",
+                &text,
+                &format!("/nodes/{}", member.id),
+                &(view.messages().summary.look_at)(&member.name),
+            ),
+        }
+    };
+    let mut items = Vec::new();
+    for member in view.current_members() {
+        // Only this node's own status has the hints.
+        match view.status().filter(|_| member.is_self) {
+            Some(status) => {
+                let notices =
+                    status.notices.iter().filter(|it| it.kind.as_deref().is_none_or(is_listed));
+                items.extend(notices.map(|it| item(member, &it.message, it.hint.as_deref())));
+            }
+            None => items.extend(
+                member
+                    .notices
+                    .iter()
+                    .filter(|it| is_listed(&it.kind))
+                    .map(|it| item(member, &it.message, None)),
+            ),
+        }
+        items.extend(
+            member
+                .unaccepted
+                .as_deref()
+                .filter(|_| !member.accepted)
+                .map(|why| item(member, why, None)),
+        );
+    }
+    items
+}
+
+/// Renders what an administrator of a new cluster has yet to do.
+async fn render_first_steps(view: &View) -> Markup {
+    let (labels, cluster) = (&view.messages().summary, &view.messages().cluster);
+    if view.denial_reason(Verb::modify(Area::Access).on(Resource::Root)).is_some() {
+        return Markup::default();
+    }
+    let has_password = view.visible_items(ListUsers {}).await.iter().any(|user| user.password);
+    html! {
+        @if !has_password { (render_item("info", &html! { p { (cluster.no_administrator) } }, administrator::PATH, cluster.add_administrator)) }
+        @if view.current_members().count() == 1 { (render_item("info", &html! { p { (labels.first_steps_how) } }, JOIN_INFORMATION, view.messages().shell.invite)) }
+    }
+}

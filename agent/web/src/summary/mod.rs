@@ -1,0 +1,152 @@
+//! The Summary page of the Data Center: health problems first, then the overall status.
+
+mod guest_counts;
+mod health;
+
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::members::{ListMembers, Member, MemberState};
+use peerage_model::access::{Area, Resource, Verb};
+
+use self::guest_counts::{ClusterGuests, GuestCounts};
+use super::cluster::render_state_counts;
+use super::events::render_event_row;
+use super::markdown::render_untrusted_markdown;
+use super::menu::Page;
+use super::nodes::sort_members;
+use super::page::render_panel;
+use super::start::{StartPageInput, render_start_page};
+use super::state::render_node_link;
+use super::table::Column;
+use super::view::View;
+
+/// Maximum number of recent events shown.
+const EVENTS_MAX: usize = 8;
+
+/// Maximum number of nodes in the table. Those that are not online come first.
+const NODES_MAX: usize = 100;
+
+/// Renders the front page: the start page on a standalone node, otherwise the summary.
+pub(super) async fn show_front_page(view: View) -> Response {
+    if view.agent.names().1.is_none() {
+        return render_start_page(&view, StartPageInput::default(), None).await;
+    }
+    // Report an error only if the user can see no member at all. Being unable to view this node
+    // itself does not prevent the summary.
+    if view.members().is_empty()
+        && let Err(error) = view.call(ListMembers {}).await
+    {
+        let node = view.permitted_nodes().first().map(|node| format!("/nodes/{}", node.id));
+        // Everyone may open Permissions, to see their own.
+        let page = Page::in_menu()
+            .filter(|page| view.can_open(*page))
+            .min_by_key(|page| *page == Page::Permissions);
+        return match node.as_deref().or(page.map(Page::path)) {
+            Some(url) => Redirect::to(url).into_response(),
+            None => view.render_error_page(&error),
+        };
+    }
+    let guests = ClusterGuests::count(&view).await;
+    let facts = html! { li { (view.cluster_name()) } li { ((view.messages().summary.nodes)(view.current_members().count())) } };
+    let content = html! {
+        div.stack {
+            (health::render_health_panel(&view, &guests).await)
+            (render_tiles(&view, guests.total()))
+            (render_notes_panel(&view))
+            (render_nodes_panel(&view, &guests))
+            (render_events_panel(&view))
+        }
+    };
+    view.render_section_page(Page::Summary, &facts, &Markup::default(), &content)
+}
+
+/// Renders the description of the Data Center, for a user who may read the `options` setting.
+fn render_notes_panel(view: &View) -> Markup {
+    let right = Verb::audit(Area::Settings).on(Resource::Setting("options"));
+    let text = view.options.get("description").and_then(|text| text.as_str());
+    let text = text.filter(|text| !text.trim().is_empty() && view.denial_reason(right).is_none());
+    let notes = text.map(render_untrusted_markdown);
+    notes.map(|notes| render_panel(view.messages().summary.notes, &notes)).unwrap_or_default()
+}
+
+fn render_tiles(view: &View, guests: GuestCounts) -> Markup {
+    let (labels, words) = (&view.messages().summary, &view.messages().guests);
+    let online = view.current_members().filter(|member| member.state == MemberState::Alive).count();
+    let link = |state: &str, class: &str, count: usize, word: &str| {
+        html! {
+            @if count > 0 { li { a href={ "/guests?q=state:" (state) } { span.s.(class) { (count) " " (word.to_lowercase()) } } } }
+        }
+    };
+    html! {
+        section.panel.tiles aria-label=(labels.current_status) {
+            div.tile {
+                div {
+                    h2 { (view.messages().shell.nodes) }
+                    p.value { (online) " " small { ((labels.of_online)(view.current_members().count())) } }
+                    (render_state_counts(view))
+                }
+            }
+            @if view.can_open(Page::Guests) {
+                div.tile #guest-counts {
+                    div {
+                        h2 { (words.guests) }
+                        p.value { ((words.count)(guests.all)) @if guests.unknown > 0 { ((words.of_which_unknown)(guests.unknown)) } }
+                        ul.count { (link("running", "running", guests.running, words.running)) (link("crashed", "crashed", guests.crashed, words.crashed)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_nodes_panel(view: &View, guests: &ClusterGuests) -> Markup {
+    let (labels, mut members) = (&view.messages().nodes, Vec::from_iter(view.current_members()));
+    sort_members(view, &mut members);
+    if view.query_value("sort").is_none() && members.len() > NODES_MAX {
+        members.sort_by_key(|member| member.state == MemberState::Alive);
+    }
+    let columns = [
+        Column::new("node", labels.node),
+        Column::new("state", labels.state),
+        Column::new("guests", view.messages().guests.guests),
+    ];
+    html! {
+        section.panel {
+            header.ruled { h2 { (view.messages().shell.nodes) } a href=(Page::Cluster.path()) { (Page::Cluster.label(view.language)) } }
+            table.list.cards {
+                thead { tr { (view.render_headings(&columns)) } }
+                tbody { @for member in members.iter().take(NODES_MAX) { (render_node_row(view, member, guests.of(member))) } }
+            }
+            @if members.len() > NODES_MAX { div.foot { a href=(Page::Cluster.path()) { ((view.messages().guests.more)(members.len() - NODES_MAX)) } } }
+        }
+    }
+}
+
+fn render_node_row(view: &View, member: &Member, guests: GuestCounts) -> Markup {
+    let labels = &view.messages().guests;
+    html! {
+        tr data-key=(member.id) {
+            td.lead-c { (render_node_link(&member.id, &member.name)) }
+            td { (view.render_member_state(&member.state)) @if member.maintenance.is_some() { " " span.tag { (labels.maintenance) } } }
+            td.nowrap data-th=(labels.guests) {
+                @if guests.unknown > 0 { span.s.stale { (guests.unknown) " " (labels.unknown.to_lowercase()) } }
+                @else if guests.all > 0 { ((labels.running_of)(guests.running, guests.all)) }
+                @else { "–" }
+            }
+        }
+    }
+}
+
+fn render_events_panel(view: &View) -> Markup {
+    let labels = &view.messages().summary;
+    let caller = view.request_context.who.as_ref().ok();
+    let latest =
+        caller.and_then(|caller| view.agent.latest_events(caller, EVENTS_MAX, |_| true).ok());
+    let Some(latest) = latest else { return Markup::default() };
+    html! {
+        section.panel {
+            header.ruled { h2 { (labels.events_panel) } a href=(Page::Events.path()) { (labels.all_events) } }
+            ul.ev { @for event in &latest { (render_event_row(view, event)) } }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Checks that the gettext catalogs of the web UI translate every message in the source.
+//!
+//! `PEERAGE_WRITE_CATALOG=1` adds new messages to the catalogs and removes obsolete ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::path::Path;
+use std::{env, fs};
+
+use peerage_tests::binary;
+
+use crate::messages::collect_messages;
+
+/// The directory of the catalogs. Each is named after its crate.
+const CATALOGS: &str = "agent/web/locale/zh-Hant";
+
+/// The crates whose messages can reach a page. A message belongs to the first one that has it.
+const CRATES: [&str; 16] = [
+    "proto/types",
+    "proto/swim",
+    "proto/crdt",
+    "proto/cluster",
+    "proto/model",
+    "proto/api",
+    "agent/base",
+    "agent/store",
+    "agent/mesh",
+    "agent/host",
+    "agent/engines",
+    "agent/helper",
+    "agent/node",
+    "agent/services",
+    "agent/server",
+    "agent/web",
+];
+
+/// Sources that have their own translations, or whose text is for programs and terminals only.
+const SKIPPED: &[&str] = &[
+    "agent/node/src/node/damage.rs",
+    "agent/services/src/field_tests.rs",
+    "agent/store/src/crash.rs",
+    "agent/store/src/suite.rs",
+    "agent/web/src/operations.rs",
+    "proto/model/src/settings/sections",
+    "proto/model/src/settings/presentation",
+    "agent/server/src/monitoring/metrics.rs",
+    "proto/model/src/settings/stored_only.rs",
+    "agent/host/src/log",
+    "agent/web/src/i18n",
+    "agent/web/src/icons.rs",
+];
+
+/// The flag of an entry that needs no translation, such as a command line.
+const UNTRANSLATED: &str = "#, not-a-message";
+
+const HEADER: &str =
+    "msgid \"\"\nmsgstr \"Content-Type: text/plain; charset=UTF-8\\nLanguage: zh_TW\\n\"\n";
+
+/// Returns the translation of each message, or `None` if it is flagged as needing none.
+fn read_catalog(path: &Path) -> BTreeMap<String, Option<String>> {
+    let text = fs::read_to_string(path).unwrap_or_default();
+    let entries = text.split("\n\n").skip(1).map(|entry| {
+        let string = |key| {
+            let line = entry.lines().find_map(|line| line.strip_prefix(key));
+            let value = line.and_then(|line| serde_json::from_str::<String>(line).ok());
+            value.unwrap_or_else(|| panic!("{}: no valid {key}in {entry}", path.display()))
+        };
+        (string("msgid "), (!entry.contains(UNTRANSLATED)).then(|| string("msgstr ")))
+    });
+    entries.collect()
+}
+
+#[test]
+fn every_message_is_translated() {
+    let root = binary::workspace_root();
+    let catalog =
+        |dir: &str| root.join(CATALOGS).join(dir.rsplit('/').next().unwrap()).with_extension("po");
+    let known: BTreeMap<_, _> = CRATES.iter().flat_map(|dir| read_catalog(&catalog(dir))).collect();
+    let is_skipped = |path: &Path| SKIPPED.iter().any(|skipped| path.ends_with(skipped));
+    let (mut seen, mut missing, mut outdated) = (BTreeSet::new(), Vec::new(), Vec::new());
+    for dir in CRATES {
+        let mut messages = Vec::new();
+        collect_messages(&root.join(dir).join("src"), &is_skipped, &mut messages);
+        messages.retain(|message| seen.insert(message.clone()));
+        // Sorted, so that moving code does not change the catalog.
+        messages.sort();
+        let mut text = HEADER.to_owned();
+        for message in messages {
+            let translation = known.get(&message).cloned().unwrap_or(Some(String::new()));
+            let flag = if translation.is_none() { &format!("{UNTRANSLATED}\n") } else { "" };
+            let quoted =
+                [&message, translation.as_deref().unwrap_or_default()].map(serde_json::Value::from);
+            write!(text, "\n{flag}msgid {}\nmsgstr {}\n", quoted[0], quoted[1]).unwrap();
+            if translation.is_some_and(|it| it.is_empty()) {
+                missing.push(message);
+            }
+        }
+        if env::var_os("PEERAGE_WRITE_CATALOG").is_some() {
+            fs::write(catalog(dir), &text).unwrap();
+        } else if fs::read_to_string(catalog(dir)).ok() != Some(text) {
+            outdated.push(dir);
+        }
+    }
+    assert!(outdated.is_empty(), "run this test with PEERAGE_WRITE_CATALOG=1 for {outdated:?}");
+    assert!(missing.is_empty(), "translate these in {CATALOGS}: {missing:#?}");
+}
