@@ -263,7 +263,7 @@ type HelperReply = (HelperResponse, Option<OwnedFd>);
 
 fn helper_absent_message(capability: &str) -> String {
     format!(
-        "the helper does not run on this node: root runs `peerage helper allow {capability}` and \
+        "the privileged helper does not run on this node: as root, run `peerage helper allow {capability}` and \
          `systemctl enable --now peerage-hands.socket`"
     )
 }

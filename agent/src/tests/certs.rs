@@ -344,8 +344,5 @@ async fn provider_form_asks_for_its_own_credentials_and_stores_them_encrypted() 
     assert!(stored.contains("\"s3cret\"") && !stored.contains("CF_Key"), "{stored}");
     let new_cert = page("GET /edit-cert", "").await.body;
     let (_, web) = new_cert.split_once("id=\"field-web\"").unwrap();
-    assert!(
-        web.split_once("</select>").unwrap().0.contains("value=\"true\" selected"),
-        "{web:.400}"
-    );
+    assert!(web.starts_with(" name=\"web\" value=\"true\" checked"), "{web:.400}");
 }

@@ -89,7 +89,7 @@ async fn errors_stand_at_their_fields_before_the_review() {
             "_type=nfs&_new=true&_id=nas&server=nas&export=vm",
         )
         .await;
-    assert!(page.body.contains("請輸入絕對路徑"), "{page:?}");
+    assert!(page.body.contains("的絕對路徑，例如"), "{page:?}");
     assert_eq!(agent.request_status("GET /api/v1/settings/storage/nas").await, 404);
 }
 

@@ -34,14 +34,11 @@ impl View {
 
     /// Renders text, and the RFC 3339 times in it as by [`Self::render_time`].
     pub(super) fn render_with_times(&self, text: &str) -> Markup {
-        let is_separator = |c: char| !c.is_ascii_digit() && !"-:.TZ".contains(c);
-        let words = text.split(is_separator).map(|word| word.trim_matches(['.', ':']));
-        let mut times = words.filter(|word| humantime::parse_rfc3339(word).is_ok());
-        match times.next().and_then(|time| Some((time, text.split_once(time)?))) {
-            Some((time, (before, after))) => {
-                html! { (before) (self.render_time(time)) (self.render_with_times(after)) }
+        html! {
+            @for piece in text.split_inclusive(|c: char| !c.is_ascii_digit() && !"-:.TZ".contains(c)) {
+                @let (time, rest) = piece.split_at(piece.find('Z').map_or(0, |at| at + 1));
+                @if humantime::parse_rfc3339(time).is_ok() { (self.render_time(time)) (rest) } @else { (piece) }
             }
-            None => html! { (text) },
         }
     }
 

@@ -1,7 +1,7 @@
 //! The page that shows whether each node has applied a document.
 
 use axum::extract::Path;
-use axum::response::Response;
+use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget, Tested, Use};
 use peerage_api::settings::GetDocument;
@@ -22,6 +22,14 @@ pub(super) async fn show_apply_status(view: View, Path(path): Path<String>) -> R
 /// shows the result on the apply-status page.
 pub(super) async fn send_test_message(view: View, Path(path): Path<String>) -> Response {
     let tested = view.call(TestTarget { path: path.clone() }).await;
+    if let (Ok(tested), Some(_)) = (&tested, view.query_value("from")) {
+        return Redirect::to(&format!(
+            "{}?tested={}",
+            home_url(&view, &path),
+            url_encoded(&tested.node, false)
+        ))
+        .into_response();
+    }
     render_apply_status_page(view, path, Some(tested)).await
 }
 

@@ -4,6 +4,7 @@
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_api::apply::ApplyDocuments;
 use peerage_api::commit_confirm::{ConfirmTrial, UnconfirmedChange};
 use peerage_api::settings::{
     Fields, GetDocument, GetHistory, HistoryEntry, RemoveDocument, Revert, SetFields,
@@ -134,8 +135,9 @@ pub(super) async fn render_write_confirmation(view: &View, path: &str) -> Option
             }
             div.body {
                 @if let Some(names) = stored_only { p { b { ((labels.saved_without_effect)(&names)) } } }
-                (view.render_replication_status())
-                @if change.tried_until.is_none() { p.small.soft { (labels.no_need_to_stay) } }
+                // A list shows the state on each node in the document's row.
+                @if Page::listing(path).is_some() && !change.removed { p.soft { (labels.see_status) } }
+                @else { (view.render_replication_status()) }
             }
         }
     })
@@ -320,20 +322,35 @@ async fn remove_document(
 
 /// Shows a confirmation page on GET, and removes the document on POST.
 pub(super) async fn confirm_or_remove_document(view: View, Path(path): Path<String>) -> Response {
+    let force = view.query_value("force").is_some();
     if view.is_form_response {
-        return match remove_document(&view, &path, None).await {
+        return match view
+            .call(RemoveDocument { path: path.clone(), force, ..RemoveDocument::default() })
+            .await
+        {
             Ok(written) => redirect_after_write(&view, &path, &written),
             Err(error) => view.render_error_page(&error),
         };
     }
     let labels = &view.messages().settings;
     let title = (labels.remove_title)(&path);
+    let rehearsal =
+        ApplyDocuments { prune: Some(path.clone()), dry_run: true, ..ApplyDocuments::default() };
+    let in_use = match Section::of(&path) {
+        Some(_) => {
+            view.call(rehearsal).await.err().filter(|error| error.code == ErrorCode::NeedsForce)
+        }
+        None => None,
+    };
     let content = html! {
         (render_document_breadcrumbs(&view, &path))
         header.head { h1 { (title) } }
         div.stack.page-narrow {
-            form.panel method="post" action={ "/remove-document/" (url_encoded(&path, true)) } {
+            form.panel method="post" action={ "/remove-document/" (url_encoded(&path, true)) @if in_use.is_some() { "?force" } } {
                 div.body {
+                    @if let Some(error) = &in_use {
+                        div.notice.warned { i.g.warn aria-hidden="true" {} div { p { b { (view.render_message(&error.message)) } } p { (labels.in_use_means) } } }
+                    }
                     p { (labels.remove_means) }
                     @match Page::listing(&path) {
                         Some(Page::Storage) => p { (labels.remove_storage_means) },
@@ -342,7 +359,7 @@ pub(super) async fn confirm_or_remove_document(view: View, Path(path): Path<Stri
                     }
                 }
                 div.foot {
-                    button.btn.danger.primary { (title) }
+                    button.btn.danger.primary { @if in_use.is_some() { (labels.remove_all) } @else { (title) } }
                     a.btn href=(home_url(&view, &path)) autofocus { (view.messages().shell.cancel) }
                 }
             }

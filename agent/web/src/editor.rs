@@ -12,7 +12,7 @@ use peerage_model::settings::{Section, TYPE};
 use super::change::{TRY_SECONDS, fetch_document, home_url, redirect_after_write};
 use super::document::{self, is_too_large};
 use super::form::{Button, Draft, FormErrors, FormPage, render_review};
-use super::lists::render_type_links;
+use super::lists::{load_documents, render_changes_in_progress, render_type_links};
 use super::menu::Page;
 use super::settings::document_url;
 use super::view::View;
@@ -83,8 +83,18 @@ async fn render_new_form(
     query: &[(String, String)],
 ) -> Response {
     let type_name = query.iter().find(|pair| pair.0 == TYPE).map(|pair| pair.1.as_str());
-    let draft = Draft::blank(section, type_name, query);
-    let page = form_page(view, &draft, None).await;
+    let content = (
+        "content".to_owned(),
+        if type_name == Some("pbs") { "backup" } else { "images" }.to_owned(),
+    );
+    let draft = Draft::blank(section, type_name, &[query, &[content]].concat());
+    let mut page = form_page(view, &draft, None).await;
+    // A VNet usually follows its zone, which may still await confirmation.
+    if section.name == "network" {
+        page.notices =
+            render_changes_in_progress(view, load_documents(view, section).await.iter().collect())
+                .await;
+    }
     if let Some(why) =
         view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Anywhere))
     {

@@ -151,8 +151,8 @@ pub(super) fn render_event_row(view: &View, event: &Event) -> Markup {
             p {
                 // Link to the history, which still exists if the document was removed.
                 @match event.data["path"].as_str() {
-                    Some(path) => a href={ "/history/" (url_encoded(path, true)) } { (view.render_phrase(&event.message)) },
-                    None => (view.render_phrase(&event.message)),
+                    Some(path) => a href={ "/history/" (url_encoded(path, true)) } { (view.render_event_text(event)) },
+                    None => (view.render_event_text(event)),
                 }
             }
         }

@@ -157,18 +157,18 @@ async fn render_invitations_page(
     )
 }
 
-/// Renders which nodes have joined since an invitation was created, and whether it admits more.
+/// Renders which nodes have joined with an invitation, and whether it admits more.
 fn render_progress(view: &View, invite: &Invite) -> Markup {
     let (labels, is_open) = (&view.messages().invitations, invite.state == "open");
-    let mut joined = Vec::from_iter(
-        view.current_members().filter(|member| invite.used > 0 && member.joined >= invite.created),
-    );
+    let admitted = view.agent.nodes_admitted_with(&invite.id);
+    let mut joined =
+        Vec::from_iter(view.current_members().filter(|member| admitted.contains(&member.id)));
     joined.sort_by(|a, b| b.joined.cmp(&a.joined));
     html! {
         div.notice.good[invite.used > 0].spent[!is_open] #progress role="status" {
             i.g.(if invite.used > 0 { "pass" } else if is_open { "turning" } else { "stopped" }) aria-hidden="true" {}
             div {
-                @for member in joined.iter().take(JOINED_MAX.min(invite.used as usize)) { p { b { (render_node_link(&member.id, &member.name)) (labels.has_joined) } } }
+                @for member in joined.iter().take(JOINED_MAX) { p { b { (render_node_link(&member.id, &member.name)) (labels.has_joined) } } }
                 @if is_open { p { (labels.waiting) " " span.soft { (labels.used) " " ((labels.of)(invite.used, invite.uses)) } } }
                 @else {
                     p { (if invite.state == "used up" { labels.used_up } else { labels.no_longer_valid }) }

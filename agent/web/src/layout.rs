@@ -110,7 +110,7 @@ impl View {
                 summary {
                     b { (labels.activity) }
                     @if all > 0 { span.s.(glyph) { ((labels.in_step)(in_sync, all)) } }
-                    span.latest.soft { @if let Some(latest) = actions.first() { (self.render_phrase(&latest.message)) } }
+                    span.latest.soft { @if let Some(latest) = actions.first() { (self.render_event_text(latest)) } }
                 }
                 @if actions.is_empty() {
                     p.body.soft { (labels.no_activity) }
@@ -120,7 +120,7 @@ impl View {
                             @for action in &actions {
                                 tr data-key=(action.id) {
                                     td { (self.render_time(&action.at)) }
-                                    td { (self.render_phrase(&action.message)) }
+                                    td { (self.render_event_text(action)) }
                                 }
                             }
                         }

@@ -274,7 +274,9 @@ impl View {
                 .filter(|it| it.state == MemberState::Down && it.maintenance.is_none())
                 .count(),
             Page::Settings => self.status().map_or(0, |status| status.settings.conflicts as usize),
-            Page::Certs => of_kind(NoticeKind::Certificates).min(1),
+            Page::Certs if self.denial_reason(ListCerts::VERB.on(Resource::Cert(""))).is_none() => {
+                of_kind(NoticeKind::Certificates).min(1)
+            }
             Page::Notifications => of_kind(NoticeKind::Notify),
             _ => BTreeSet::from_iter(
                 words.filter(|word| word.contains('/') && Page::listing(word) == Some(page)),

@@ -2,10 +2,16 @@
 
 use maud::{Markup, html};
 use peerage_api::ApiError;
+use peerage_api::events::Event;
 use peerage_api::node::Notice;
+use peerage_model::settings::Section;
 
 use super::i18n::Language;
+use super::value::truncate;
 use super::view::View;
+
+/// Maximum number of characters shown of a message, which can come from another node.
+const CHARS_MAX: usize = 4_000;
 
 /// First words of API messages that are safe to capitalize, since they are not names.
 const CAPITALIZABLE_WORDS: [&str; 24] = [
@@ -46,7 +52,7 @@ impl View {
     /// Renders text in which backticks mark code, with RFC 3339 times in the browser's zone.
     fn render_translation(&self, text: &str, original: &str, has_english: bool) -> Markup {
         let rendered = html! {
-            @for (index, part) in text.split('`').enumerate() {
+            @for (index, part) in truncate(text, CHARS_MAX).split('`').enumerate() {
                 @if index % 2 == 0 { (self.render_with_times(part)) } @else { code { (part) } }
             }
         };
@@ -56,6 +62,26 @@ impl View {
             }
             false => rendered,
         }
+    }
+
+    /// Renders the message of an event, with labels in place of the names of changed fields.
+    pub(super) fn render_event_text(&self, event: &Event) -> Markup {
+        let section = event.data["path"].as_str().and_then(Section::of);
+        let names = Vec::from_iter(
+            event.data["fields"].as_array().into_iter().flatten().filter_map(|it| it.as_str()),
+        );
+        let Some(section) = section.filter(|_| !names.is_empty()) else {
+            return self.render_phrase(&event.message);
+        };
+        let labels = names.iter().map(|name| {
+            section.field_label(None, name).map_or(*name, |label| self.language.pick(label))
+        });
+        let labels = Vec::from_iter(labels).join(self.messages().forms.separator);
+        self.render_phrase(&event.message.replacen(
+            &format!(": {} ", names.join(", ")),
+            &format!(": {labels} "),
+            1,
+        ))
     }
 
     /// Renders an API error and its hint.

@@ -207,15 +207,12 @@ fn render_addresses_panel(view: &View, member: &Member) -> Markup {
 
 fn render_sync_panel(view: &View, member: &Member) -> Markup {
     let labels = &view.messages().nodes;
-    let own = view.members().iter().find(|member| member.is_self);
-    let is_same = own.is_some_and(|own| own.digest == member.digest);
+
     html! {
         section.panel.w5 {
             header { h2 { (labels.held) } }
             div.body {
-                @if is_same { p { span.s.pass { (labels.same) } } }
-                @else if member.state == MemberState::Alive { p { span.s.turning { (labels.differs) } } }
-                @else { p { span.s.wrap.stale { span { (labels.differs_old) } } } }
+                p { (view.render_sync_state(member)) }
                 @if let Some(digest) = &member.digest { p.small.soft { code { (short_id(digest)) } } }
             }
         }

@@ -245,7 +245,11 @@ impl View {
                 }
             }
         };
-        with_error_status(Some(error), self.render_page(labels.not_shown, Width::Narrow, &content))
+        let page = match self.agent.names().1.is_some() && self.request_context.who.is_ok() {
+            true => self.page_with_sidebar(labels.not_shown, "troubleshooting", None, &content),
+            false => self.render_page(labels.not_shown, Width::Narrow, &content),
+        };
+        with_error_status(Some(error), page)
     }
 
     /// Renders a notice that explains why the user lacks a privilege, to be shown instead of a

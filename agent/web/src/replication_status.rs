@@ -87,7 +87,6 @@ impl View {
                                 span {
                                     b { (member.name) } " "
                                     (if absent { labels.offline } else { labels.taking })
-                                    @for notice in &member.notices { ". " span { (self.render_phrase(&notice.message)) } }
                                 }
                             }
                         }

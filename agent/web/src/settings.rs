@@ -130,9 +130,11 @@ pub(super) async fn show_settings_list(
         _ => Some(SortKey::text(&document.path)),
     });
     let contested: BTreeSet<_> = view.list_conflicts().await.map(|(path, _)| path).collect();
+    let sees_all =
+        view.denial_reason(Verb::audit(Area::Settings).on(Resource::Path("/settings"))).is_none();
     let buttons = html! {
         a.btn href=(Page::Conflicts.path()) { (view.messages().shell.conflicts) @if !contested.is_empty() { span.n.rift { (contested.len()) } } }
-        @if view.denial_reason(Verb::modify(Area::Settings).on(Resource::Anywhere)).is_none() { a.btn.primary href="#path" { (view.messages().forms.add) } }
+        @if (sees_all || all > 0) && view.denial_reason(Verb::modify(Area::Settings).on(Resource::Anywhere)).is_none() { a.btn.primary href="#path" { (view.messages().forms.add) } }
     };
     let facts = html! { li { ((labels.documents)(all)) } };
     let content = html! {
@@ -141,8 +143,7 @@ pub(super) async fn show_settings_list(
             (render_exposed_secrets_notice(&view).await)
             section.panel {
                 @if all == 0 {
-                    div.nil {
-                        h2 { (labels.none) }
+                    div.nil { h2 { (if sees_all { labels.none } else { labels.none_visible }) }
                         p { (labels.none_how) }
                         div.cmd { code { "peerage settings list" } }
                     }

@@ -112,7 +112,11 @@ impl View {
     /// Returns the cached guests for the tree. Never waits for other nodes.
     fn cached_branches(&self, current: Option<&str>, members: usize) -> Vec<Branch> {
         let target = match current {
-            _ if members <= COLLAPSE_THRESHOLD => Some(Target::default()),
+            _ if (1..=COLLAPSE_THRESHOLD).contains(&members) => {
+                let names =
+                    Vec::from_iter(self.permitted_nodes().iter().map(|node| node.name.as_str()));
+                Some(Target::of_guests(&format!("node:{}", names.join(","))).unwrap_or_default())
+            }
             current => current.and_then(|id| Target::of_guests(&format!("node:{id}")).ok()),
         };
         let asked = self.request_context.who.as_ref().ok().zip(target);

@@ -14,6 +14,9 @@ pub struct ListSectionStatus {
     /// The name of the section.
     #[schemars(example = &"network")]
     pub section: String,
+    /// The name of the only node to ask. All named nodes if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
 }
 
 impl Operation for ListSectionStatus {
@@ -33,6 +36,8 @@ impl Operation for ListSectionStatus {
 pub struct DocumentStatus {
     /// The path of the document.
     pub path: String,
+    /// The stamp of its latest change on the answering node.
+    pub stamp: Option<String>,
     /// Its state on each node, sorted by name.
     pub nodes: Vec<DocumentOnNode>,
 }

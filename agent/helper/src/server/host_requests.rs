@@ -74,9 +74,9 @@ async fn offer_to_libvirt(
     match allowlist.storage.as_ref().is_some_and(|storage| storage.libvirt) {
         true => reconcile_pool(id, pool).await,
         false if pool.is_none() => Ok(()),
-        false => {
-            Err("this node does not allow libvirt pools: root runs `peerage helper allow storage`"
-                .to_owned())
-        }
+        false => Err(
+            "this node does not allow libvirt pools: as root, run `peerage helper allow storage`"
+                .to_owned(),
+        ),
     }
 }

@@ -52,6 +52,11 @@ impl Notices {
         self.update_and_report(kind, |board| board.set(kind, state, now));
     }
 
+    /// Shares the current message of a notice with other nodes, which otherwise keep its first one.
+    pub fn share_current(&self, kind: NoticeKind) {
+        self.active.send_if_modified(|board| board.share_current(kind));
+    }
+
     /// Like [`Notices::set`], but logs nothing and emits no event. For conditions that have their
     /// own event kind.
     pub fn set_silently(&self, kind: NoticeKind, state: Option<NoticeText>) {

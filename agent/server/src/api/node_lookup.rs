@@ -1,12 +1,19 @@
 //! Finds the nodes that the web UI shows to a user who may not list the members, and renamed nodes.
 
+use std::collections::BTreeSet;
+
 use peerage_api::members::MemberState;
 use peerage_api::target::Target;
 use peerage_cluster::roster::member_path;
 use peerage_crdt::{Field, Replica};
 use peerage_model::access::{Area, Caller, Resource, Verb, decide};
+use peerage_model::guests::Guest;
 
 use super::Agent;
+
+/// Maximum number of nodes that are asked for their guests to find those of a user. A larger cluster
+/// uses the inventories that this node has already.
+const WATCHED_NODES_MAX: usize = 24;
 
 /// The identity and state of a node, which any privilege on that node reveals.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,14 +44,41 @@ impl Agent {
             state: node.state,
         });
         let nodes = Vec::from_iter(nodes.map(|node| (is_permitted(&node.id), node)));
-        let branches = match nodes.iter().all(|(is_permitted, _)| *is_permitted) {
-            true => Vec::new(),
-            false => self.cached_tree(caller, &Target::default()),
+        let with_guests: BTreeSet<String> = if nodes.iter().all(|(is_permitted, _)| *is_permitted) {
+            BTreeSet::new()
+        } else if nodes.len() <= WATCHED_NODES_MAX {
+            self.cached_tree(caller, &Target::default())
+                .into_iter()
+                .map(|branch| branch.id)
+                .collect()
+        } else {
+            let inventories = self
+                .guests
+                .known_inventories()
+                .into_iter()
+                .map(|(node, it)| (node.to_string(), it));
+            let can_see = |node: &str, guest: &Guest| {
+                let resource =
+                    Resource::Guest { node, engine: guest.engine.as_str(), key: guest.key() };
+                decide(&policy, caller, Verb::audit(Area::Guest).on(resource)).allows()
+            };
+            inventories
+                .filter(|(node, it)| it.guests.iter().any(|guest| can_see(node, guest)))
+                .map(|(node, _)| node)
+                .collect()
         };
-        let visible = nodes.into_iter().filter(|(is_permitted, node)| {
-            *is_permitted || branches.iter().any(|it| it.id == node.id)
-        });
+        let visible = nodes
+            .into_iter()
+            .filter(|(is_permitted, node)| *is_permitted || with_guests.contains(&node.id));
         visible.map(|(_, node)| node).collect()
+    }
+
+    /// Returns the IDs of the nodes that joined with an invitation, without checking any privilege.
+    pub fn nodes_admitted_with(&self, invite: &str) -> BTreeSet<String> {
+        let Some((membership, invite)) = self.node.membership().zip(invite.parse().ok()) else {
+            return BTreeSet::new();
+        };
+        membership.roster().admitted_with(&invite).map(|id| id.to_string()).collect()
     }
 
     /// Returns the ID of the member that last had this name, as far as the history reaches. Returns

@@ -1,17 +1,17 @@
 //! Handler that summarizes where the documents of a section are in effect.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::apply_status::Use;
 use peerage_api::section_status::{
     DocumentOnNode, DocumentState, DocumentStatus, ListSectionStatus,
 };
+use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_cluster::roster::Roster;
-use peerage_crdt::{Document, Path, Replica};
+use peerage_crdt::{Path, Replica};
 use peerage_model::access::Caller;
-use peerage_model::settings::{Section, applies_to_node, effective_fields};
-use peerage_types::id::NodeId;
+use peerage_model::settings::{Section, effective_fields};
+use serde_json::Value;
 
 use super::apply_status::{STORED_ONLY, redact_hidden_documents};
 use super::failure::{require_membership, write_error_to_api};
@@ -33,43 +33,73 @@ impl Serve<ListSectionStatus> for Agent {
         })?;
         let membership = require_membership(&self.node)?;
         let (roster, me) = (membership.roster(), membership.me);
-        let only = matches!(caller, Caller::Forwarded(_)).then_some(me);
         let (members, visibility) = (roster.clone(), self.visibility_filter(caller));
         let read = move |replica: &Replica| {
             let documents = replica.documents(section.name).filter(|(path, _)| {
                 Section::of(path.as_str()).is_some() && visibility.can_read(path.as_str())
             });
-            Vec::from_iter(
-                documents
-                    .map(|(path, it)| (path.clone(), unreported_nodes(path, it, &members, only))),
-            )
+            Vec::from_iter(documents.map(|(path, it)| {
+                (
+                    path.clone(),
+                    it.stamp().map(|it| it.to_string()),
+                    effective_fields(path, it, &members),
+                )
+            }))
         };
         let documents = membership.replica.read(read).await.map_err(write_error_to_api)?;
-        let mut reports = BTreeMap::new();
-        if !documents.is_empty() {
+        let is_forwarded = matches!(caller, Caller::Forwarded(_));
+        let asked = roster.current().filter(|it| {
+            if is_forwarded {
+                it.id == me
+            } else {
+                request.node.as_ref().is_none_or(|name| *name == it.name)
+            }
+        });
+        let asked =
+            BTreeMap::from_iter(asked.map(|member| (member.name.as_str(), member.id.to_string())));
+        let documents = Vec::from_iter(
+            documents
+                .into_iter()
+                .map(|(path, stamp, fields)| (path, stamp, unreported_nodes(&fields, &asked))),
+        );
+        let named = documents
+            .iter()
+            .flat_map(|(_, _, nodes)| nodes)
+            .filter(|it| it.state != DocumentState::Disabled);
+        let named = BTreeSet::from_iter(named.map(|status| status.node.clone()));
+        let (mut reports, mut answered) = (BTreeMap::new(), BTreeSet::new());
+        if !named.is_empty() {
             let api_path = format!("section-status/{}", section.name);
-            for (from, status) in
-                self.list_from_members::<DocumentStatus>(caller, &api_path, |_| true).await
+            for (from, status) in self
+                .list_from_members::<DocumentStatus>(caller, &api_path, |it| {
+                    named.contains(&it.name)
+                })
+                .await
             {
                 let Ok(name) = from.parse().map(|id| roster.name_of(&id)) else { continue };
                 // A node is believed only about itself.
                 let own = status.nodes.into_iter().find(|it| it.node == name);
-                reports.extend(own.map(|own| ((status.path, name), own)));
+                answered.insert(name.clone());
+                reports.extend(own.map(|own| ((status.path, name), (status.stamp, own))));
             }
         }
         let (own_name, mut all) = (roster.name_of(&me), Vec::new());
-        for (path, mut nodes) in documents {
+        for (path, stamp, mut nodes) in documents {
             for status in nodes.iter_mut().filter(|it| it.state != DocumentState::Disabled) {
                 if status.node == own_name {
                     (status.state, status.reason) =
                         summarize(self.visible_uses(caller, &path).await?);
-                } else if let Some(report) =
-                    reports.remove(&(path.to_string(), status.node.clone()))
+                } else if let Some((_, report)) = reports
+                    .remove(&(path.to_string(), status.node.clone()))
+                    .filter(|it| it.0 == stamp)
                 {
                     *status = report;
+                } else if answered.contains(&status.node) {
+                    // The node has another version of the document, or none yet.
+                    (status.state, status.reason) = (DocumentState::Pending, None);
                 }
             }
-            all.push(DocumentStatus { path: path.to_string(), nodes });
+            all.push(DocumentStatus { path: path.to_string(), stamp, nodes });
         }
         Ok(List::from_vec(all))
     }
@@ -92,28 +122,24 @@ impl Agent {
     }
 }
 
-/// Returns the nodes that a document names, before any of them has reported.
-fn unreported_nodes(
-    path: &Path,
-    document: &Document,
-    roster: &Roster,
-    only: Option<NodeId>,
-) -> Vec<DocumentOnNode> {
-    let mut fields = effective_fields(path, document, roster);
-    let (state, reason) = match fields.remove("disable").is_some_and(|it| it == true) {
+/// Returns the nodes that a document names, before any has reported. `asked` maps names to IDs.
+fn unreported_nodes(fields: &Fields, asked: &BTreeMap<&str, String>) -> Vec<DocumentOnNode> {
+    let (state, reason) = match fields.get("disable").is_some_and(|it| it == true) {
         true => (DocumentState::Disabled, None),
         false => (DocumentState::Unknown, Some("the node does not answer, or runs version 0.1")),
     };
-    let named = roster.current().filter(|it| {
-        only.is_none_or(|only| only == it.id) && applies_to_node(&fields, roster, &it.id)
+    let listed = fields.get("nodes").and_then(Value::as_array);
+    let listed = listed.map(|nodes| BTreeSet::from_iter(nodes.iter().filter_map(Value::as_str)));
+    let named = asked.iter().filter(|(name, id)| {
+        listed.as_ref().is_none_or(|it| it.contains(**name) || it.contains(id.as_str()))
     });
-    let mut nodes = Vec::from_iter(named.map(|it| DocumentOnNode {
-        node: it.name.clone(),
-        state,
-        reason: reason.map(str::to_owned),
-    }));
-    nodes.sort_by(|one, other| one.node.cmp(&other.node));
-    nodes
+    named
+        .map(|(name, _)| DocumentOnNode {
+            node: (*name).to_owned(),
+            state,
+            reason: reason.map(str::to_owned),
+        })
+        .collect()
 }
 
 /// Returns the worst state among the uses of a document, with its reason.

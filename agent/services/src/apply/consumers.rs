@@ -273,6 +273,7 @@ impl Consumers {
         let failing = BTreeSet::from_iter(failing.chain(self.units.awaited_secret_paths()));
         let state = failure_notice(&failing).map(|(what, hint)| NoticeText::new(what, hint));
         node.notices().set(NoticeKind::Consumers, state);
+        node.notices().share_current(NoticeKind::Consumers);
         if let Some((what, hint)) =
             failure_notice(&(&failing - before)).filter(|_| !before.is_empty())
         {

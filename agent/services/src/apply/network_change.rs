@@ -26,7 +26,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(1);
 const WITNESSES_MAX: usize = 16;
 
 const NOT_ALLOWED: &str =
-    "this node does not allow network changes: root runs `peerage helper allow network`";
+    "this node does not allow network changes: as root, run `peerage helper allow network`";
 
 /// The problems of the documents, by ID.
 type Problems = BTreeMap<String, String>;

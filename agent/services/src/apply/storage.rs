@@ -106,7 +106,7 @@ impl StorageConsumer {
         let type_name = &self.type_name;
         let not_allowed = || {
             format!(
-                "this node does not allow {type_name} storage: root runs `peerage helper allow storage`"
+                "this node does not allow {type_name} storage: as root, run `peerage helper allow storage`"
             )
         };
         // Ask first, so that a host that sets up nothing never decrypts the password.

@@ -256,13 +256,14 @@ fn render_account_form(
         ("account", "name"),
     ];
     let located = rejection.map(|error| match error.message.starts_with("https://") {
+        true if error.message.contains("trust") => FieldError::at("ca", error),
         true => FieldError::at(directory, error),
         false => FieldError::locate(error, &keywords),
     });
     let error = located.as_ref();
     let is_open = !submitted.eab_kid.is_empty()
         || !submitted.ca.is_empty()
-        || FieldError::is_about(error, "eab_kid");
+        || ["eab_kid", "ca"].iter().any(|field| FieldError::is_about(error, field));
     let directories = html! {
         select #directory name="directory" {
             @for name in open_directories() { option value=(name) selected[submitted.directory == name] { (directory_title(name)) } }
@@ -284,7 +285,11 @@ fn render_account_form(
                 div.body.fields.two {
                     (Input::new("eab_kid", labels.eab_kid, &submitted.eab_kid).render(view, error))
                     (Input::new("eab_hmac_key", labels.eab_key, &submitted.eab_hmac_key).secret().render(view, error))
-                    (render_field("ca", labels.roots, "", &html! { textarea #ca name="ca" rows="4" spellcheck="false" { (submitted.ca) } }))
+                    (render_field("ca", labels.roots, "", &html! {
+                        @let is_invalid = FieldError::is_about(error, "ca");
+                        textarea #ca name="ca" rows="4" spellcheck="false" autofocus[is_invalid] aria-invalid=[is_invalid.then_some("true")] { (submitted.ca) }
+                        @if is_invalid { p.err role="alert" { i.g.fail aria-hidden="true" {} (labels.untrusted_ca) } }
+                    }))
                 }
             }
             @if let Some(terms) = terms {

@@ -54,7 +54,7 @@ pub(super) async fn handle_cert_form(
         return page.render(&view, &draft, &errors).await;
     }
     let (mut fields, unset) = (changes.set.clone(), changes.unset.clone());
-    let outcome = if button == Button::Save {
+    let outcome = if button == Button::Save && !draft.has_overtaken(&changes, &current) {
         view.call(SetCert { name, fields, unset })
             .await
             .map(|cert| Redirect::to(&item_path(CERTS, &cert.name)).into_response())
@@ -103,7 +103,7 @@ fn render_plan_panel(view: &View, changes: &Markup, plan: &Plan) -> Markup {
                     li.(if is_slow { "bad-plan" } else { "good-plan" }) {
                         h3 { span.s.(if is_slow { "warn" } else { "pass" }) { ((labels.to_order)(plan.orders, plan.certificates)) } }
                         p.big-n { @if is_slow { (view.format_duration(plan.seconds)) } @else { (labels.at_once) } }
-                        p { code.break { (plan.example.join(", ")) } }
+                        p { @if plan.certificates > 1 { (labels.one_of_them) } code.break { (plan.example.join(", ")) } }
                     }
                     @if plan.cheaper.is_some() {
                         li.good-plan { h3 { span.s.pass { (labels.cheaper) } } (render_error_paragraph(view, plan.cheaper.as_deref())) }

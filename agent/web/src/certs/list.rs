@@ -4,6 +4,7 @@
 use axum::extract::Query;
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_api::certs::CertState;
 use peerage_api::certs::{Cert, GetCa, ListCerts};
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Area, Resource, Verb};
@@ -47,6 +48,8 @@ pub(super) struct CertListQuery {
 /// The certificates that need attention or expire soon.
 pub(crate) struct CertAlerts {
     pub(crate) count: usize,
+    /// How many of them have expired or fail.
+    pub(crate) errors: usize,
     /// The rendered `<li>` items for the health list.
     pub(crate) items: Markup,
 }
@@ -86,7 +89,11 @@ impl CertAlerts {
                 }
             }
         };
-        Self { count: urgent.len() + usize::from(task.is_some()), items }
+        let errors = urgent
+            .iter()
+            .filter(|cert| matches!(cert.state, CertState::Expired | CertState::Failing))
+            .count();
+        Self { errors, count: urgent.len() + usize::from(task.is_some()), items }
     }
 }
 
@@ -104,7 +111,10 @@ pub(super) async fn show_cert_list(view: View, Query(query): Query<CertListQuery
         }
         section.panel #all {
             @if certs.is_empty() {
-                div.nil { h2 { (labels.no_certs) } p { (with_inline_code(labels.no_certs_how)) } }
+                div.nil {
+                    @if view.denial_reason(Verb::audit(Area::Cert).on(Resource::Cert(""))).is_some() { h2 { (view.messages().settings.none_visible) } }
+                    @else { h2 { (labels.no_certs) } p { (with_inline_code(labels.no_certs_how)) } }
+                }
             } @else {
                 (render_paginated_table(&view, &certs, &query))
             }

@@ -88,7 +88,7 @@ pub(super) async fn save_plugin(view: View, Form(pairs): Form<Vec<(String, Strin
         find_plugin(&view, &draft.id).await.map(|plugin| plugin.fields).unwrap_or_default();
     let changes = draft.changes(&current);
     let mut errors = FormErrors::check(&view, &draft, &changes, &current);
-    if errors.is_empty() && button == Button::Review {
+    if errors.is_empty() && (button == Button::Review || draft.has_overtaken(&changes, &current)) {
         let review = render_review(&view, FORM, &mut draft, &changes, &current, false);
         return page.render_around(&view, &draft, true, &review);
     }
@@ -115,6 +115,15 @@ pub(super) async fn show_removal_confirmation(view: View, Path(name): Path<Strin
 pub(super) async fn remove_plugin(view: View, Path(name): Path<String>) -> Response {
     match view.call(RemovePlugin { name }).await {
         Ok(_) => Redirect::to(PLUGINS).into_response(),
+        // The API's hint is for the CLI.
+        Err(error) if error.code == ErrorCode::NeedsForce => {
+            render_plugins_page(
+                &view,
+                Some(&error.hint("change or remove those first")),
+                &Markup::default(),
+            )
+            .await
+        }
         Err(error) => render_plugins_page(&view, Some(&error), &Markup::default()).await,
     }
 }

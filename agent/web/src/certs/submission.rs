@@ -4,7 +4,7 @@ use peerage_model::settings::{Section, TYPE};
 use serde::Deserialize;
 
 use crate::document::parse_rows;
-use crate::form::{Button, Draft};
+use crate::form::{Button, Changes, Draft};
 use crate::section::parse_form_value;
 
 /// The query of a form: the name of what it edits, or the type of what it adds.
@@ -48,6 +48,12 @@ pub(super) fn read_form(
     for row in rows.iter().filter(|row| row.value != row.original_value()) {
         draft.set_value(&row.field, value(&row.field, &row.value));
     }
+    let changed = rows.iter().filter(|row| row.value != row.original_value());
+    let (unset, set): (Vec<_>, Vec<_>) = changed.partition(|row| row.value.is_empty());
+    draft.given_changes = Some(Changes {
+        set: set.iter().map(|row| (row.field.clone(), value(&row.field, &row.value))).collect(),
+        unset: unset.iter().map(|row| row.field.clone()).collect(),
+    });
     let button = match text("button") {
         "seen" => Button::Save,
         "back" => Button::Edit,

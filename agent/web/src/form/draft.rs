@@ -25,7 +25,7 @@ pub(crate) enum Button {
 }
 
 /// The fields that a draft writes.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct Changes {
     pub(crate) set: Fields,
     pub(crate) unset: Vec<String>,
@@ -51,6 +51,8 @@ pub(crate) struct Draft {
     pub(super) inputs: Inputs,
     /// The values when the form was opened. A secret is `null`.
     pub(super) stored: Fields,
+    /// The changes of a form of version 0.1, which take the place of those in the inputs.
+    pub(crate) given_changes: Option<Changes>,
     /// The field that gets the focus.
     pub(crate) focus: Option<String>,
 }
@@ -71,6 +73,7 @@ impl Draft {
             inputs: Inputs::default(),
             stored: Fields::new(),
             focus: None,
+            given_changes: None,
         };
         for (name, text) in suggestions {
             match draft.rules().into_iter().find(|rule| rule.name == name && !rule.secret) {
@@ -183,8 +186,8 @@ impl Draft {
 
     /// Returns the fields that the user changed, in their stored spelling.
     pub(crate) fn changes(&self, current: &Fields) -> Changes {
-        let mut changes = Changes::default();
-        for rule in self.rules() {
+        let mut changes = self.given_changes.clone().unwrap_or_default();
+        for rule in self.rules().into_iter().filter(|_| self.given_changes.is_none()) {
             let mut before = Inputs::default();
             if let Some(value) =
                 self.stored.get(rule.name).filter(|_| !self.has_stored_secret(rule))
@@ -194,9 +197,27 @@ impl Draft {
             let is_cleared = self.inputs.last(&format!("{CLEAR}{}", rule.name)).is_some();
             match self.inputs.decode(rule.name, rule) {
                 value if value == before.decode(rule.name, rule) && !is_cleared => {}
+                // Browsers do not preserve line endings.
+                Some(Value::String(text))
+                    if self
+                        .stored
+                        .get(rule.name)
+                        .and_then(Value::as_str)
+                        .is_some_and(|it| it.contains("\r\n")) =>
+                {
+                    changes.set.insert(rule.name.to_owned(), text.replace('\n', "\r\n").into());
+                }
                 Some(value) => drop(changes.set.insert(rule.name.to_owned(), value)),
                 None => changes.unset.push(rule.name.to_owned()),
             }
+        }
+        // A document without fields does not exist, but `hosts` has an effect with only its defaults.
+        if self.section.name == "hosts"
+            && changes.set.is_empty()
+            && current.keys().all(|name| changes.contains(name))
+        {
+            changes.unset.retain(|name| name != "members");
+            changes.set.insert("members".to_owned(), true.into());
         }
         if self.is_new {
             changes.set.extend(self.type_name.map(|name| (TYPE.to_owned(), name.into())));
@@ -213,9 +234,11 @@ impl Draft {
 
     /// Returns whether someone else has written any of the changed fields.
     pub(crate) fn has_overtaken(&self, changes: &Changes, current: &Fields) -> bool {
-        self.rules()
-            .into_iter()
-            .any(|rule| changes.contains(rule.name) && self.is_overtaken(rule, current))
+        self.given_changes.is_none()
+            && self
+                .rules()
+                .into_iter()
+                .any(|rule| changes.contains(rule.name) && self.is_overtaken(rule, current))
     }
 
     /// Takes the current values of the changed fields as the starting point, once the user saw them.
@@ -308,5 +331,20 @@ mod tests {
         assert_eq!(draft.changes(&stored).unset, ["password"]);
         draft.inputs.push("password", " new ");
         assert_eq!(draft.changes(&stored).set["password"], " new ");
+    }
+
+    #[test]
+    fn hosts_is_not_removed_by_returning_to_its_defaults() {
+        let (mut draft, stored) = edit("hosts", json!({"members": false}));
+        draft.inputs.push("members", "true");
+        let changes = draft.changes(&stored);
+        assert_eq!((changes.set, changes.unset), (fields(json!({"members": true})), Vec::new()));
+    }
+
+    #[test]
+    fn edited_text_keeps_its_line_endings() {
+        let (mut draft, stored) = edit("templates/a", json!({"text": "one\r\ntwo"}));
+        draft.inputs.push("text", "one\r\nthree");
+        assert_eq!(draft.changes(&stored).set["text"], "one\r\nthree");
     }
 }

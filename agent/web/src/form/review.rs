@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::display::{describe_value, field_label};
 use super::draft::{Changes, Draft, STORED};
 use super::errors::ID;
+use crate::value::HIDDEN;
 use crate::view::View;
 
 /// Renders the changes, and the whole draft in hidden inputs.
@@ -24,6 +25,7 @@ pub(crate) fn render_changes(
                 @if let Some(before) = current.get(rule.name) { del { (describe_value(view, section, rule.name, before)) } }
                 ins {
                     @match (changes.set.get(rule.name), rule.default) {
+                        (Some(_), _) if draft.has_stored_secret(rule) => (HIDDEN),
                         (Some(value), _) => (describe_value(view, section, rule.name, value)),
                         (None, Some(default)) => ((labels.default)(&describe_value(view, section, rule.name, &default.parse::<bool>().map_or(default.into(), Value::from)))),
                         (None, None) if rule.name == "nodes" => (labels.all_nodes),

@@ -73,6 +73,9 @@ impl Widgets<'_> {
                         }
                         @match &error.text {
                             ErrorText::Localized(text) => (with_inline_code(text)),
+                            ErrorText::Message(message) if message.starts_with(&format!("{field} ")) => {
+                                (self.view.render_message(&self.view.translate(message).replacen(field, self.label(field), 1)))
+                            }
                             ErrorText::Message(message) => (self.view.render_message(message)),
                         }
                     }
@@ -84,8 +87,9 @@ impl Widgets<'_> {
     fn render_help(&self, rule: &Rule) -> Markup {
         let (labels, help) = (&self.view.messages().settings, self.view.language.pick(rule.help));
         let label = self.label(rule.name).to_lowercase();
-        let repeats_label =
-            rule.name == "comment" || help.to_lowercase().trim_start_matches("the ") == label;
+        let repeats_label = rule.name == "comment"
+            || rule.help.english.split(' ').count() <= 2
+            || help.to_lowercase().trim_start_matches("the ") == label;
         html! {
             @if !repeats_label { (with_inline_code(help)) (labels.stop) " " }
             @if self.draft.section.is_field_stored_only(self.draft.type_name, rule.name) { b { (self.view.messages().forms.stored_only) } " " }
@@ -242,8 +246,13 @@ impl Widgets<'_> {
             _ if (self.draft.section.name, name, rule.required) == ("storage", "path", false) => {
                 Some("/mnt/ID".to_owned())
             }
-            (Kind::Text(form), _) if !is_secret && !form.has_lines() && !form.fits("any words") => {
-                Some((labels.such_as)(form.example))
+            (Kind::Text(form), _)
+                if !is_secret && !form.takes_lines() && !form.fits("any words") =>
+            {
+                Some((labels.such_as)(&form.example.replace(
+                    "nas.",
+                    if self.draft.section.name == "storage" { "nas." } else { "host." },
+                )))
             }
             _ => None,
         };
@@ -252,7 +261,7 @@ impl Widgets<'_> {
                 select id=[id] name=(name) aria-invalid=[invalid] autofocus[has_focus] aria-describedby=(about(name)) {
                     @let options = self.options(name, kind, &[value]);
                     @let only = options.first().filter(|_| rule.required && options.len() == 1 && value.is_empty());
-                    option value="" {
+                    option value="" selected[value.is_empty() && only.is_none()] {
                         @match rule.default {
                             Some(default) => ((labels.default)(&self.describe(name, default))),
                             None => (if rule.required { labels.choose } else { labels.not_set }),
@@ -262,7 +271,7 @@ impl Widgets<'_> {
                 }
                 (self.render_missing_documents(name, kind))
             },
-            _ if value.contains('\n') || matches!(kind, Kind::Text(form) if form.has_lines()) => {
+            _ if value.contains('\n') || matches!(kind, Kind::Text(form) if form.takes_lines()) => {
                 html! {
                     // Browsers drop the first line break in a textarea.
                     textarea.hidden-text[is_secret] id=[id] name=(name) rows=(if cell.is_some() { 1 } else { 4 }) placeholder=[placeholder] aria-label=[label]
@@ -285,9 +294,12 @@ impl Widgets<'_> {
     fn options(&self, name: &str, kind: Kind, chosen: &[&str]) -> Vec<(String, String)> {
         let labels = &self.view.messages().forms;
         let mut options: Vec<_> = match kind {
-            Kind::Choice(words) => {
-                words.iter().map(|word| ((*word).to_owned(), self.describe(name, word))).collect()
-            }
+            // An empty list of content types already means none.
+            Kind::Choice(words) => words
+                .iter()
+                .filter(|word| (name, **word) != ("content", "none"))
+                .map(|word| ((*word).to_owned(), self.describe(name, word)))
+                .collect(),
             Kind::Switch => [("true", labels.yes), ("false", labels.no)]
                 .map(|(value, label)| (value.to_owned(), label.to_owned()))
                 .into(),

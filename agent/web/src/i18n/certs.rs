@@ -21,7 +21,7 @@ texts! {
         node: "Node", "節點";
         kind: "Type", "類型";
         ends: "Expires", "到期";
-        next_order: "Next renewal", "下次申請";
+        next_order: "Next order", "下次申請";
         served_by: "Served by", "部署節點";
         issuer: "Issuer", "簽發者";
         serial: "Serial number", "序號";
@@ -111,13 +111,13 @@ texts! {
         cessation: "Cessation of operation", "不再使用這些名稱";
 
         first: "A certificate of this type needs another step first.", "此類型的憑證需要先完成另一個步驟。";
-        more_fields: "Advanced", "更多欄位";
+        more_fields: "Advanced", "進階";
         plan: "Plan", "計畫";
         nothing_sent: "nothing sent yet", "尚未送出";
         to_order(u64, u64):
             |orders, all| format!("Certificates to order: {orders} of {all}"),
             |orders, all| format!("{all} 張憑證中有 {orders} 張待申請");
-        at_once: "No wait", "無須等待";
+        at_once: "Within the rate limits", "未超過頻率限制";
         cheaper: "Faster alternative", "更快的做法";
         limit: "Rate limit", "速率限制";
         limit_orders: "Orders per account", "帳號的申請次數";
@@ -230,5 +230,7 @@ texts! {
         used_by: "Used by", "使用對象";
         providers: "DNS providers", "DNS 服務商";
         needs_account: "An ACME certificate needs an account and a challenge plugin. Add them first.", "ACME 憑證需要帳號與驗證外掛，請先新增。";
+        one_of_them: "One of them: ", "其中一張：";
+        untrusted_ca: "This node does not trust the certificate of the CA's server. Paste its root certificate here.", "本節點不信任此憑證機構伺服器的憑證。請在此貼上其根憑證。";
     }
 }

@@ -18,7 +18,7 @@ texts! {
         found(&str): |text| format!("Results for “{text}”"), |text| format!("「{text}」的搜尋結果");
         find_what: "Search finds pages, nodes, guests, users, groups, certificates and settings.", "可搜尋頁面、節點、客體、使用者、群組、憑證與設定。";
         nothing: "Nothing was found", "沒有找到";
-        documents: "Documents", "文件";
+        documents: "Settings", "設定";
         pages: "Pages", "頁面";
     }
 }

@@ -54,7 +54,7 @@ texts! {
         applies_on(&str):
             |nodes| format!("This applies on {nodes}. An offline node catches up when it returns."),
             |nodes| format!("此變更套用於 {nodes}。離線的節點恢復後會自動套用。");
-        trial_help: "Apply reverts it after 60 seconds unless you confirm it.", "按下「套用」後，若 60 秒內未確認就會自動復原。";
+        trial_help: "After Apply, you have 60 seconds to confirm the change, or it is reverted.", "按下「套用」後，若 60 秒內未確認就會自動復原。";
         apply_as_trial: "Apply", "套用";
         apply_for_good: "Apply without confirmation", "套用且不需確認";
         add: "Add", "新增";

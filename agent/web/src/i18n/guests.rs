@@ -132,5 +132,6 @@ texts! {
         kill_means(&str, &str):
             |guest, node| format!("{guest} on {node} is ended immediately, and loses what it has not saved."),
             |guest, node| format!("{node} 上的 {guest} 會立即終止，尚未儲存的資料將會遺失。");
+        uncounted(usize): |nodes| format!("Offline nodes with unknown guests: {nodes}"), |nodes| format!("{nodes} 個離線節點的客體未知");
     }
 }

@@ -34,7 +34,7 @@ texts! {
         day: "24 hours", "24 小時";
         week: "7 days", "7 天";
         uses: "Number of nodes", "節點數量";
-        uses_help: "How many nodes will join with it. Enter `any` for no limit.", "會有多少個節點使用它加入。填 `any` 表示不限。";
+        uses_help: "How many nodes will join with it. Enter “any” for no limit.", "會有多少個節點使用它加入。填「any」表示不限。";
         names: "Allowed node names", "可加入的名稱";
         names_help: "Such as pve-*; empty for any.", "例如 pve-*；留空表示不限。";
         strict: "Only this node may admit them", "只由本節點核准加入";

@@ -79,9 +79,6 @@ texts! {
         in_use: "in use by this node", "本節點以此連線";
         seen_when_joining: "observed when it joined", "加入時觀察到";
         held: "Configuration", "持有的設定";
-        same: "in sync with this node", "與本節點相同";
-        differs: "syncing with this node", "正在接收本節點持有的內容";
-        differs_old: "behind this node when last seen", "依最後所知，比本節點的設定舊";
         events: "Recent events", "最新事件";
         no_events: "No events for this node since this agent started.", "此代理程式啟動後沒有相關事件。";
         new_name: "New name", "新名稱";

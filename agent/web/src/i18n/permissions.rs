@@ -28,7 +28,7 @@ texts! {
         until: "Expires", "期限";
         no_end: "never", "無期限";
         ended: "expired", "已過期";
-        because: "Comment", "原因";
+        because: "Comment", "備註";
         granted_by(&str): |who| format!("granted by {who}"), |who| format!("由 {who} 授予");
         forbidden: "denied", "禁止";
         end_it: "Remove", "終止";
@@ -46,8 +46,8 @@ texts! {
             "使用者或群組。`local:others` 代表所有主機的使用者；`local:others@pve-1` 代表單一主機的使用者。";
         choose: "Choose…", "請選擇…";
         path_help:
-            "`/` is everything. `/settings/storage` is one part of the settings.",
-            "`/` 代表全部；`/settings/storage` 代表設定的一部分。";
+            "`/nodes/NAME` is one node with its guests, `/settings/storage` one part of the settings, and `/` everything.",
+            "`/nodes/名稱` 代表一個節點及其客體；`/settings/storage` 代表設定的一部分；`/` 代表全部。";
         until_help: "Such as 2h or 30d. Empty means never.", "例如 2h 或 30d。留空表示無期限。";
         forbid: "Deny", "改為禁止";
         forbid_help: "Deny overrides all other permissions.", "禁止優先於所有授權。";

@@ -73,7 +73,7 @@ texts! {
         reveal: "Show secrets", "顯示機密";
         try_out: "Try it for a minute", "先試一分鐘";
         keep: "Confirm", "確認";
-        go_back: "Back", "繼續修改";
+        go_back: "Back", "返回";
         meanwhile: "This field was changed since you opened the page.", "您開啟本頁後，已有人變更此欄位。";
         in_conflict: "in conflict", "衝突";
         settles: "This resolves the conflict on this field.", "這會解決此欄位的衝突。";
@@ -83,7 +83,6 @@ texts! {
         is_tried(&str): |path| format!("{path} is on trial"), |path| format!("{path} 試行中");
         is_removed(&str): |path| format!("{path} is removed"), |path| format!("{path} 已移除");
         undone(&str): |path| format!("The change of {path} is undone"), |path| format!("{path} 的變更已復原");
-        no_need_to_stay: "You can leave this page.", "您不必停留在此頁。";
         undo: "Undo", "復原";
         remove: "Remove…", "移除…";
         remove_title(&str): |path| format!("Remove {path}"), |path| format!("移除 {path}");
@@ -103,7 +102,7 @@ texts! {
         not_as_set: "not applied", "與設定不符";
         not_used: "not in use", "未使用";
         send_test: "Send a test", "傳送測試";
-        test_sent(&str): |node| format!("{node} sent a test."), |node| format!("{node} 已傳送測試。");
+        test_sent(&str): |node| format!("{node} sent a test, and the server accepted it."), |node| format!("{node} 已傳送測試，伺服器已接受。");
         uses_help:
             "Programs on a host receive settings through files, templates and hooks: see `peerage \
              guide using-settings`.",
@@ -155,5 +154,9 @@ texts! {
         roll_back: "Roll back", "立即復原";
         remove_storage_means: "The nodes unmount it, so guests that use it lose access. No data is deleted.", "節點會卸載此儲存，使用它的客體將無法存取。資料不會被刪除。";
         remove_network_means: "The nodes remove its devices, so guests that use them lose their connection.", "節點會移除相關裝置，使用這些裝置的客體將會斷線。";
+        see_status: "Its status below shows whether each node has applied it.", "下方的狀態會顯示各節點是否已套用。";
+        in_use_means: "Change that first, or remove everything that depends on it as well.", "請先變更這些設定，或一併移除所有依賴它的設定。";
+        remove_all: "Remove it and its dependents", "連同依賴它的設定一併移除";
+        none_visible: "There are none that you may see", "沒有您可以檢視的項目";
     }
 }

@@ -17,6 +17,9 @@ const TEXT_BYTES_MAX: usize = 2_048;
 /// nodes, and backtracking is exponential in the worst case.
 const STEPS_MAX: usize = 5_000;
 
+/// Maximum nesting of templates.
+const DEPTH_MAX: usize = 16;
+
 /// A template with at most this many words also matches unrelated text, so it applies only if each of
 /// its values is a name, or matches a template.
 const WEAK_WORDS_MAX: usize = 2;
@@ -52,12 +55,21 @@ pub(crate) struct Translation {
     is_unmatched: bool,
     /// The number of words that templates have covered.
     covered: usize,
+    /// The bytes of phrases that were moved away from the start or end of a template. Of two matches
+    /// that cover as much, the one that moves less has kept a prefix or suffix outside.
+    moved: usize,
 }
 
 impl Translation {
     /// Returns the text unchanged.
     pub(super) fn unchanged(text: &str) -> Self {
-        Self { text: text.to_owned(), has_english: false, is_unmatched: false, covered: 0 }
+        Self {
+            text: text.to_owned(),
+            has_english: false,
+            is_unmatched: false,
+            covered: 0,
+            moved: 0,
+        }
     }
 }
 
@@ -98,6 +110,7 @@ impl Translator {
             candidates: &candidates,
             best: HashMap::new(),
             steps: 0,
+            depth: 0,
         };
         search.translate_value(text, true)
     }
@@ -110,6 +123,7 @@ struct Search<'s> {
     /// The best translation of each part of the message that was tried.
     best: HashMap<&'s str, Translation>,
     steps: usize,
+    depth: usize,
 }
 
 impl<'s> Search<'s> {
@@ -127,9 +141,23 @@ impl<'s> Search<'s> {
         let has_english = has_prose(text);
         let mut best =
             Translation { has_english, is_unmatched: has_english, ..Translation::unchanged(text) };
+        if self.depth == DEPTH_MAX {
+            return best;
+        }
+        self.depth += 1;
         for template in self.candidates {
             self.match_parts(template, &template.source, text, &mut Vec::new(), &mut best);
         }
+        // Many messages are a name or a path, followed by a phrase.
+        if let Some((name, rest)) =
+            text.split_once(' ').filter(|(name, _)| name.contains(['/', '-', ':']))
+        {
+            let phrase = self.translate_value(rest, false);
+            if phrase.covered > best.covered && !phrase.is_unmatched {
+                best = Translation { text: format!("{name} {}", phrase.text), ..phrase };
+            }
+        }
+        self.depth -= 1;
         self.best.insert(text, best.clone());
         best
     }
@@ -199,13 +227,21 @@ impl<'s> Search<'s> {
             result.has_english |= value.has_english;
             result.is_unmatched |= value.is_unmatched;
             result.covered += value.covered;
+            let is_moved = |edge: for<'p> fn(&'p [Part]) -> Option<&'p Part>| {
+                let is_at = |parts| matches!(edge(parts), Some(Part::Argument(it)) if it.name == wanted.name);
+                is_at(&template.source) && !is_at(&template.translation)
+            };
+            let is_phrase =
+                text.contains(' ') && (is_moved(<[Part]>::first) || is_moved(<[Part]>::last));
+            result.moved += value.moved + if is_phrase { text.len() } else { 0 };
         }
         // A translation may drop English grammar, such as "is" or "are", but nothing longer.
         let drops_text =
             unused.iter().any(|(_, text)| !text.chars().all(|c| c.is_ascii_lowercase()));
         let is_doubtful = result.is_unmatched && (1..=WEAK_WORDS_MAX).contains(&template.words);
         result.is_unmatched &= template.words == 0;
-        if result.covered > best.covered && !drops_text && !is_doubtful {
+        let is_better = (result.covered, best.moved) > (best.covered, result.moved);
+        if is_better && !drops_text && !is_doubtful {
             *best = result;
         }
     }
@@ -282,9 +318,13 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_message_ends_within_the_step_limit() {
-        let text = "a on b is c: d, ".repeat(TEXT_BYTES_MAX / 16);
-        assert!(!CHINESE.translate(&text).text.is_empty());
+    fn ambiguous_or_deeply_nested_message_is_bounded() {
+        for piece in ["a on b is c: d, ", "\n", ", "] {
+            let text = piece.repeat(TEXT_BYTES_MAX / piece.len());
+            let thread = std::thread::Builder::new().stack_size(512 * 1024);
+            let translated = thread.spawn(move || CHINESE.translate(&text).text).unwrap();
+            assert!(!translated.join().unwrap().is_empty());
+        }
     }
 
     #[test]
@@ -303,5 +343,16 @@ mod tests {
                 assert!(template.source.iter().any(is_it), "{message} has no {}", wanted.name);
             }
         }
+    }
+
+    #[test]
+    fn suffix_stays_outside_of_a_reordered_template() {
+        let text =
+            CHINESE.translate("user:bob has the role Operator on /nodes/a, by root on pve-1").text;
+        assert!(text.starts_with("user:bob 在 /nodes/a 上擁有角色 Operator"), "{text}");
+        let text = CHINESE
+            .translate("network/a also uses VLAN 7 on br0: choose another, or other nodes")
+            .text;
+        assert!(!text.contains("other"), "{text}");
     }
 }

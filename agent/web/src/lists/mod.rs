@@ -25,8 +25,8 @@ use super::change::{fetch_document, render_trial_notice, render_write_confirmati
 use super::menu::Page;
 use super::view::View;
 
-/// Maximum number of network documents that are checked for an unconfirmed change.
-const TRIALS_CHECKED_MAX: usize = 200;
+/// Maximum number of documents that are checked for an unconfirmed change.
+const TRIALS_CHECKED_MAX: usize = 500;
 
 pub(super) fn routes() -> Router<Agent> {
     let pages = Page::in_menu().filter(|page| !page.sections().is_empty());
@@ -36,7 +36,8 @@ pub(super) fn routes() -> Router<Agent> {
     })
 }
 
-async fn load_documents(view: &View, section: &Section) -> Vec<Document> {
+/// Returns the documents of a section that the user may see.
+pub(super) async fn load_documents(view: &View, section: &Section) -> Vec<Document> {
     let mut documents = view
         .visible_items(ListDocuments {
             prefix: section.name.to_owned(),
@@ -60,13 +61,13 @@ async fn show_page(view: View, page: Page) -> Response {
         return view.render_error_page(&error.hint("All Settings lists those that you may read"));
     }
     let load = async |section| {
-        (load_documents(&view, section).await, Statuses::load(&view, section).await)
+        (load_documents(&view, section).await, Statuses::load(&view, section, None).await)
     };
     let loaded = futures_util::future::join_all(sections.iter().map(|section| load(section))).await;
     let is_single = page.sections().len() == 1;
     let content = html! {
         div.stack {
-            (render_changes_in_progress(&view, page, &loaded[0].0).await)
+            (render_changes_in_progress(&view, loaded.iter().flat_map(|(documents, _)| documents).collect()).await)
             @for (section, (documents, statuses)) in sections.iter().zip(&loaded) {
                 section.panel id=(section.name) aria-label=(view.language.pick(section.label())) {
                     @if section.id.is_none() {
@@ -93,9 +94,10 @@ async fn show_node_network(view: View, Path(node): Path<String>) -> Response {
         Ok(node) => node,
         Err(error) => return view.render_error_page(&error),
     };
-    let (mut documents, mut statuses) =
-        (load_documents(&view, section).await, Statuses::load(&view, section).await);
-    statuses.keep_node(&node.name);
+    let (mut documents, statuses) = (
+        load_documents(&view, section).await,
+        Statuses::load(&view, section, Some(&node.name)).await,
+    );
     documents.retain(|document| !statuses.of(&document.path).is_empty());
     let title = Page::Network.label(view.language);
     let content = html! {
@@ -109,15 +111,14 @@ async fn show_node_network(view: View, Path(node): Path<String>) -> Response {
 }
 
 /// Renders the confirmation of the user's last write, and the changes that await confirmation.
-async fn render_changes_in_progress(view: &View, page: Page, documents: &[Document]) -> Markup {
+pub(super) async fn render_changes_in_progress(view: &View, documents: Vec<&Document>) -> Markup {
     let opened = view.query_value("open");
-    let networks = documents
-        .iter()
-        .filter(|_| page == Page::Network)
-        .take(TRIALS_CHECKED_MAX)
-        .map(|it| &it.path);
-    let paths = BTreeSet::from_iter(networks.chain(&opened));
+    let listed = documents.iter().take(TRIALS_CHECKED_MAX).map(|it| &it.path);
+    let paths = BTreeSet::from_iter(listed.chain(&opened));
     html! {
+        @if let Some(node) = view.query_value("tested").filter(|node| view.find_node(node).is_ok()) {
+            div.notice.good role="status" { i.g.pass aria-hidden="true" {} p { ((view.messages().settings.test_sent)(&node)) } }
+        }
         @if let Some(path) = &opened { (render_write_confirmation(view, path).await.unwrap_or_default()) }
         @for path in paths {
             @if let Ok(Some(document)) = fetch_document(view, path).await { (render_trial_notice(view, &document)) }

@@ -13,6 +13,9 @@ use crate::view::View;
 /// Maximum number of nodes in the details of a document.
 const DETAILS_MAX: usize = 50;
 
+/// Maximum number of nodes that a page asks every second while one of them is pending.
+const POLLED_NODES_MAX: usize = 32;
+
 /// The state of a document on one node.
 pub(super) struct NodeStatus {
     pub(super) node: String,
@@ -26,11 +29,19 @@ pub(super) struct NodeStatus {
 pub(super) struct Statuses(BTreeMap<String, Vec<NodeStatus>>);
 
 impl Statuses {
-    /// Asks the nodes. Storage has a report of its own, which includes the usage.
-    pub(super) async fn load(view: &View, section: &Section) -> Self {
+    /// Asks the nodes, or only `node`. Storage has a report of its own, which includes the usage.
+    pub(super) async fn load(view: &View, section: &Section, node: Option<&str>) -> Self {
+        // The options are in effect as soon as a node has them.
+        if section.name == "options" {
+            return Self(BTreeMap::new());
+        }
         if section.name != "storage" {
-            let documents =
-                view.visible_items(ListSectionStatus { section: section.name.to_owned() }).await;
+            let documents = view
+                .visible_items(ListSectionStatus {
+                    section: section.name.to_owned(),
+                    node: node.map(str::to_owned),
+                })
+                .await;
             return Self(BTreeMap::from_iter(documents.into_iter().map(|document| {
                 let nodes = document.nodes.into_iter().map(|it| NodeStatus {
                     node: it.node,
@@ -65,11 +76,6 @@ impl Statuses {
 
     pub(super) fn of(&self, path: &str) -> &[NodeStatus] {
         self.0.get(path).map_or(&[], Vec::as_slice)
-    }
-
-    /// Drops the states on all other nodes.
-    pub(super) fn keep_node(&mut self, name: &str) {
-        self.0.values_mut().for_each(|nodes| nodes.retain(|status| status.node == name));
     }
 }
 
@@ -120,8 +126,8 @@ pub(super) fn render_status(view: &View, path: &str, nodes: &[NodeStatus]) -> Ma
     let count = |state| nodes.iter().filter(|status| status.state == state).count();
     let is_open = is_open(view, path);
     html! {
-        a.opener href=(view.url_with(&["open", "saved", "undone"], (!is_open).then_some(("open", path)))) aria-expanded=(is_open)
-            data-again[worst.state == DocumentState::Pending] {
+        a.opener href=(view.url_with(&["open", "saved", "undone", "tested"], (!is_open).then_some(("open", path)))) aria-expanded=(is_open)
+            data-again[worst.state == DocumentState::Pending && nodes.len() <= POLLED_NODES_MAX] {
             span.s.(class) data-mark { ((labels.active_on)(count(DocumentState::Active), nodes.len())) }
         }
         @if worst.state != DocumentState::Active {

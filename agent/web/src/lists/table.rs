@@ -183,7 +183,7 @@ fn render_next_step(view: &View, section: &Section, row: &Row<'_>) -> Markup {
             a.btn.quiet.s-btn href={ (add_url(section, Some(type_name))) "&" (field) "=" (url_encoded(row.id, false)) } { (label) }
         }
         @if row.is_target() && view.can_modify_setting(&row.document.path) {
-            form method="post" action={ "/apply-status/" (url_encoded(&row.document.path, true)) } { button.btn.quiet.s-btn { (labels.test) } }
+            form method="post" action={ "/apply-status/" (url_encoded(&row.document.path, true)) "?from=list" } { button.btn.quiet.s-btn { (labels.test) } }
         }
     }
 }

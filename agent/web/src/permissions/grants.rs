@@ -21,7 +21,7 @@ pub(super) async fn render_grants_panel(
     grants: &[Grant],
     rejected: Option<&RejectedForm>,
 ) -> Markup {
-    render_grants_on(view, current_page, grants, rejected, "/").await
+    render_grants_on(view, current_page, grants, rejected, "").await
 }
 
 /// Renders the panel, with `path` as the default for a new permission.

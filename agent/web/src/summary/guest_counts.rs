@@ -57,12 +57,24 @@ impl ClusterGuests {
         };
         let branches =
             join_all(lacking.take(FETCHED_MAX).map(fetch)).await.into_iter().flatten().flatten();
-        counts.extend(branches.map(|branch| (branch.id, unknown(branch.guests.len()))));
+        counts.extend(
+            branches
+                .filter(|branch| branch.known)
+                .map(|branch| (branch.id, unknown(branch.guests.len()))),
+        );
         Self(counts)
     }
 
     pub(super) fn of(&self, member: &Member) -> GuestCounts {
         self.0.get(&member.id).copied().unwrap_or_default()
+    }
+
+    /// Returns the number of offline nodes of which not even the number of guests is known.
+    pub(super) fn uncounted_nodes(&self, view: &View) -> usize {
+        let offline = view
+            .current_members()
+            .filter(|it| it.state == MemberState::Down && it.vitals_age_s.is_none());
+        offline.filter(|member| !self.0.contains_key(&member.id)).count()
     }
 
     pub(super) fn total(&self) -> GuestCounts {

@@ -37,7 +37,8 @@ pub(super) async fn render_health_panel(view: &View, guests: &ClusterGuests) -> 
         let text = html! { p.say { ((labels.conflicts)(conflicts)) } p { (labels.one_shows) } };
         render_item("conflict", &text, Page::Conflicts.path(), labels.settle)
     }));
-    let (errors, warnings) = (offline.len(), items.len() + certs.count - offline.len());
+    let errors = offline.len() + certs.errors;
+    let warnings = items.len() + certs.count - errors;
     html! {
         section.panel #health {
             header.ruled {
@@ -70,10 +71,7 @@ fn render_silent_node(view: &View, member: &Member, unknown_guests: usize) -> Ma
                     ((labels.is_down)(&member.name, &view.state_label(&member.state).to_lowercase()))
                     @if let Some(seen_s) = member.seen_s { (labels.last_heard) (view.render_age(seen_s)) (view.messages().shell.ago) }
                 }
-                p {
-                    @if unknown_guests > 0 { ((labels.guests_unknown)(unknown_guests)) " " }
-                    @if let Some(message) = &member.message { (view.render_message(message)) }
-                }
+                @if unknown_guests > 0 { p { ((labels.guests_unknown)(unknown_guests)) } }
             }
             div.acts { a.btn.quiet.s-btn href={ "/nodes/" (member.id) } { ((labels.look_at)(&member.name)) } }
         }
@@ -87,7 +85,8 @@ fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
     let item = |member: &Member, message: &str, hint: Option<&str>| {
         let text = html! {
             p { b.say { (member.name) } " " span.say { (view.render_message(message)) } }
-            @if let Some(hint) = hint { p { (view.render_message(hint)) } }
+            // The link shows what this command would.
+            @if let Some(hint) = hint.filter(|hint| !hint.starts_with("`peerage settings status")) { p { (view.render_message(hint)) } }
         };
         // A notice about a setting leads to that setting's status.
         let named = message

@@ -51,7 +51,7 @@ pub(super) async fn show_front_page(view: View) -> Response {
     let content = html! {
         div.stack {
             (health::render_health_panel(&view, &guests).await)
-            (render_tiles(&view, guests.total()))
+            (render_tiles(&view, guests.total(), guests.uncounted_nodes(&view)))
             (render_notes_panel(&view))
             (render_nodes_panel(&view, &guests))
             (render_events_panel(&view))
@@ -69,7 +69,7 @@ fn render_notes_panel(view: &View) -> Markup {
     notes.map(|notes| render_panel(view.messages().summary.notes, &notes)).unwrap_or_default()
 }
 
-fn render_tiles(view: &View, guests: GuestCounts) -> Markup {
+fn render_tiles(view: &View, guests: GuestCounts, uncounted_nodes: usize) -> Markup {
     let (labels, words) = (&view.messages().summary, &view.messages().guests);
     let online = view.current_members().filter(|member| member.state == MemberState::Alive).count();
     let link = |state: &str, class: &str, count: usize, word: &str| {
@@ -92,6 +92,7 @@ fn render_tiles(view: &View, guests: GuestCounts) -> Markup {
                         h2 { (words.guests) }
                         p.value { ((words.count)(guests.all)) @if guests.unknown > 0 { ((words.of_which_unknown)(guests.unknown)) } }
                         ul.count { (link("running", "running", guests.running, words.running)) (link("crashed", "crashed", guests.crashed, words.crashed)) }
+                        @if uncounted_nodes > 0 { p.small { span.s.wrap.stale { ((words.uncounted)(uncounted_nodes)) } } }
                     }
                 }
             }

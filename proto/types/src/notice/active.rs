@@ -157,6 +157,13 @@ impl ActiveNotices {
         self.0.iter().map(|(kind, notice)| (*kind, notice))
     }
 
+    /// Makes other nodes see the current message of a notice. Returns whether they saw another.
+    pub fn share_current(&mut self, kind: NoticeKind) -> bool {
+        let outdated =
+            self.0.get_mut(&kind).filter(|notice| notice.reported_message != notice.message);
+        outdated.map(|notice| notice.reported_message.clone_from(&notice.message)).is_some()
+    }
+
     /// Returns the notices to share with other nodes. Each carries its last reported message and
     /// not its current one, so that a number that keeps changing in the message causes no network
     /// traffic.

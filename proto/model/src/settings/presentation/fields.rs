@@ -187,7 +187,7 @@ pub(super) const LABELS: &Labels = &[
             ("peers", "Peer addresses", "對端位址"),
             ("slaves", "Interfaces", "介面"),
             ("snat", "SNAT", "來源位址轉換（SNAT）"),
-            ("tag", "Tag", "標籤"),
+            ("tag", "Tag", "VLAN/VXLAN 編號"),
             ("vlan-id", "VLAN tag", "VLAN 標籤"),
             ("vlan-protocol", "Service VLAN protocol", "外層 VLAN 協定"),
             ("vlan-raw-device", "Parent interface", "下層介面"),

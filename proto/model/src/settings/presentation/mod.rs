@@ -7,7 +7,7 @@ mod choices;
 mod fields;
 mod types;
 
-use super::{Help, Kind, Rule, Section};
+use super::{Form, Help, Kind, Rule, Section};
 
 /// A table of labels: a scope, and in it each name with its English and Chinese label.
 type Labels = [(&'static str, &'static [(&'static str, &'static str, &'static str)])];
@@ -79,11 +79,19 @@ impl Widget {
     }
 }
 
+impl Form {
+    /// Returns whether a new value may have several lines.
+    pub fn takes_lines(&self) -> bool {
+        self.has_lines()
+            && (self.example.starts_with("-----") || (self.check_usable)("two\nlines").is_ok())
+    }
+}
+
 impl Rule {
     /// Returns the control for this field.
     pub fn widget(&self) -> Widget {
         match self.kind {
-            Kind::Text(form) if form.has_lines() => Widget::TextArea,
+            Kind::Text(form) if form.takes_lines() => Widget::TextArea,
             Kind::Text(_) | Kind::Node => Widget::Text,
             Kind::Whole(..) => Widget::Number,
             Kind::Switch if self.default.is_some() => Widget::Checkbox,

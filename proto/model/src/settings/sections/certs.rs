@@ -14,7 +14,7 @@ pub(super) const CERTS: Section = Section {
         Rule::new(
             "names",
             Kind::List(&Kind::Text(CERT_NAME)),
-            "Its names; {node} is the node's name, {address} its addresses",
+            "At least one name; {node} is the node's name, {address} its addresses",
             "名稱；{node} 代表節點名稱，{address} 代表其位址",
         ),
         Rule::new(

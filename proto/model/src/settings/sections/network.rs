@@ -125,8 +125,8 @@ const VNET: &[Rule] = &[
     Rule::new(
         "tag",
         VNI,
-        "Its VLAN or VXLAN ID; not used in a simple zone",
-        "VLAN 或 VXLAN 編號；simple 區域不使用",
+        "Its VLAN or VXLAN ID; required, except in a simple or QinQ zone",
+        "除了簡易區域與 QinQ 區域，都必須填寫",
     ),
     Rule::new("alias", Kind::Text(LINE), "Another name", "別名"),
     Rule::new(

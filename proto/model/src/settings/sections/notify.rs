@@ -157,8 +157,8 @@ const MATCHER: &[Rule] = &[
     Rule::new(
         "match-severity",
         Kind::List(&Kind::Choice(&["info", "notice", "warning", "error", "unknown"])),
-        "Only notifications of these severities",
-        "嚴重程度",
+        "Only notifications of these severities; all if unset",
+        "只傳送這些嚴重性的通知；未設定時為全部",
     ),
     Rule::new(
         "match-field",

@@ -15,10 +15,10 @@ const PAGES: &[(&str, &str)] = &[
     ("summary", "/"),
     ("cluster", "/cluster"),
     ("node", "/nodes/pve-2"),
-    ("storage", "/storage?open=storage/nas2"),
+    ("network", "/network?open=network/dmz"),
     ("add-storage", "/add/storage?type=nfs"),
     ("permissions", "/permissions?user=ada&right=settings.modify&path=/settings/storages"),
-    ("network", "/network"),
+    ("storage", "/storage?open=storage/nas2"),
     ("node-network", "/nodes/pve-2/network"),
     ("node-guests", "/nodes/pve-2/guests"),
     ("options", "/options"),
@@ -170,6 +170,12 @@ fn page_problems(browser: &Browser, mode: DisplayMode) -> Vec<String> {
     );
     if widths.as_i64() > Some(0) {
         faults.push(format!("it scrolls sideways by {widths} pixels"));
+    }
+    let clipped = browser.run_script(
+        "return [...document.querySelectorAll('main .panel')].filter((it) => it.scrollWidth > it.clientWidth + 1).length",
+    );
+    if clipped != 0 {
+        faults.push(format!("{clipped} panels cut off their content"));
     }
     // Skip the remaining checks when JavaScript is disabled, because they run scripts in the page.
     if mode != DisplayMode::NoScript {

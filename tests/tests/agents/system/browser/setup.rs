@@ -97,7 +97,7 @@ fn storage_network_user_and_mail_target_are_added() {
     add_mail_target(&browser);
 
     fleet.wait_converged();
-    let nfs = json!({"type": "nfs", "server": "192.0.2.9", "export": "/export/vm", "path": "/mnt/nas1", "content": ["iso"], "nodes": ["pve-2"]});
+    let nfs = json!({"type": "nfs", "server": "192.0.2.9", "export": "/export/vm", "path": "/mnt/nas1", "content": ["images", "iso"], "nodes": ["pve-2"]});
     assert_eq!(json!(fleet[1].document_fields("storage/nas1")), nfs);
     assert_eq!(
         json!(fleet[1].document_fields("network/lan")),
@@ -109,7 +109,7 @@ fn storage_network_user_and_mail_target_are_added() {
         fleet[1].document_fields("notify/ops")["mailto"],
         json!(["a@example.org", "b@example.org"])
     );
-    let grants = fleet[1].client().get("grants").unwrap().to_string();
+    let grants = fleet[1].client().get("access/grants").unwrap().to_string();
     assert!(grants.contains("user:ada") && grants.contains("/nodes/pve-2"), "{grants}");
 }
 
@@ -150,7 +150,7 @@ fn add_vxlan_network(browser: &Browser) {
     browser.click_text("Add VNet");
     browser.fill_field("ID", "lan");
     browser.click_text("Review");
-    browser.wait_for_field_error("Tag", "tag");
+    browser.wait_for_field_error("Tag", "Tag is missing");
     browser.fill_field("Tag", "100");
     review_and_click(browser, "100", "Apply");
     confirm();
@@ -174,6 +174,11 @@ fn add_vxlan_network(browser: &Browser) {
     check_page(browser, "network-pending");
     browser.click_text("Roll back");
     browser.wait_for_text("[data-key='network/lan']", "Tag 100");
+
+    browser.click("[aria-label='Remove network/overlay']");
+    browser.wait_for_text(".notice", "network/lan refers to network/overlay");
+    browser.click_text("Cancel");
+    browser.wait_for_text("h1", "Network");
 }
 
 fn add_user_with_permission(browser: &Browser) {
