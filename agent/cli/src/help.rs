@@ -25,7 +25,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
     (
         "Nodes and guests",
-        &["tree", "guests", "guest", "node", "rename", "links", "who-has", "inventory"],
+        &["tree", "top", "guests", "guest", "node", "rename", "links", "who-has", "inventory"],
     ),
     ("Settings", &["settings", "storage"]),
     ("Certificates", &["cert", "acme", "ca"]),

@@ -50,6 +50,7 @@ mod storage;
 mod table;
 mod text;
 mod token;
+mod top;
 mod ui;
 mod user;
 
@@ -158,6 +159,8 @@ pub enum Command {
     Links(links::LinksArgs),
     /// Show which nodes reach each other, as reported by each node
     Reachability(reachability::ReachabilityArgs),
+    /// Show the CPU, memory, disk and network usage of each node
+    Top(top::TopArgs),
     /// Show the state and usage of the storages
     #[command(subcommand)]
     Storage(storage::StorageCommand),
@@ -318,6 +321,7 @@ pub async fn run_with_client(command: Command, client: Client, console: &mut Con
         Command::Reachability(args) => {
             reachability::print_reachability(args, &client, console).await
         }
+        Command::Top(args) => top::print_usage(args, &client, console).await,
         Command::Storage(command) => storage::run_storage_command(command, &client, console).await,
         Command::Rename(args) => members::rename_member_or_cluster(args, &client, console).await,
         Command::Remove(args) => members::remove_member(args, &client, console).await,

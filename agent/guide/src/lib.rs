@@ -32,6 +32,7 @@ topics![
     "permissions",
     "proxmox",
     "troubleshooting",
+    "resources",
     "monitoring",
     "api",
     "security",

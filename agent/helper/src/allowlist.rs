@@ -38,7 +38,9 @@ pub(super) struct Allowlist {
     /// The directories in which storages are allowed. `None` if this host sets up no storages.
     pub(super) storage: Option<AllowedStorage>,
     /// `None` if this host applies no network settings.
-    pub(super) network: Option<AllowedNetwork>,
+    pub(super) network: Option<EmptyTable>,
+    /// `None` if the health of disks and pools may not be read.
+    pub(super) disks: Option<EmptyTable>,
     /// The port on which the agent is allowed to listen for ACME http-01 challenges. `None` forbids
     /// listening.
     #[serde(rename = "http-01")]
@@ -54,10 +56,10 @@ pub(super) struct Allowlist {
     source: PathBuf,
 }
 
-/// The `[network]` table, which has no keys.
+/// A table that has no keys.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct AllowedNetwork {}
+pub(super) struct EmptyTable {}
 
 /// A directory in which files may be written, including its subdirectories.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]

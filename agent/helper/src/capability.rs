@@ -28,6 +28,8 @@ pub enum Capability {
     Trust,
     /// `[http-01]`.
     Http01,
+    /// `[disks]`.
+    Disks,
 }
 
 /// What the allowlist permits of one capability.
@@ -48,7 +50,7 @@ pub struct CapabilityStatus {
 
 impl Capability {
     /// All capabilities, in the order in which they are listed.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Storage,
         Self::Network,
         Self::Guests,
@@ -56,6 +58,7 @@ impl Capability {
         Self::Time,
         Self::Trust,
         Self::Http01,
+        Self::Disks,
     ];
 
     /// Returns the name used on the command line.
@@ -65,7 +68,7 @@ impl Capability {
 
     /// Returns the settings section that takes effect with this capability, if there is one.
     pub fn section(self) -> Option<&'static str> {
-        (!matches!(self, Self::Guests | Self::Http01)).then(|| self.name())
+        (!matches!(self, Self::Guests | Self::Http01 | Self::Disks)).then(|| self.name())
     }
 
     /// Returns the dotted key of the table.
@@ -78,6 +81,7 @@ impl Capability {
             Self::Time => &["follow", "time"],
             Self::Trust => &["follow", "trust"],
             Self::Http01 => &["http-01"],
+            Self::Disks => &["disks"],
         }
     }
 
@@ -96,7 +100,7 @@ impl Capability {
                 ("types", list(&storage_types())),
                 ("libvirt", true.into()),
             ],
-            Self::Network | Self::Http01 => Vec::new(),
+            Self::Network | Self::Http01 | Self::Disks => Vec::new(),
             Self::Guests => vec![("list", list(&engines())), ("power", list(&engines()))],
             Self::Hosts => vec![("block", "/etc/hosts".into())],
             // A removed package leaves its files in /etc, so look for the program.

@@ -109,10 +109,13 @@ impl HelperClient {
             BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
             Ok(serde_json::from_slice(&line)?)
         };
-        let is_network =
-            matches!(request, HostRequest::CheckNetwork | HostRequest::ApplyNetwork(_));
+        let capability = match request {
+            HostRequest::CheckNetwork | HostRequest::ApplyNetwork(_) => "network",
+            HostRequest::CheckDisks => "disks",
+            _ => "storage",
+        };
         match with_response_timeout(exchange).await? {
-            None => Err(helper_absent_message(if is_network { "network" } else { "storage" })),
+            None => Err(helper_absent_message(capability)),
             Some(HostResponse::Failed(why)) => Err(why),
             Some(response) => Ok(response),
         }

@@ -16,6 +16,7 @@ mod capability;
 mod client;
 mod compat;
 mod deploy;
+pub mod disks;
 mod dns;
 mod exec;
 mod guests;

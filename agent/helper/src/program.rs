@@ -12,7 +12,7 @@ use super::exec::PATH;
 const MESSAGE_CHARS_MAX: usize = 400;
 
 /// The Debian package of each program.
-const PACKAGES: [(&str, &str); 10] = [
+const PACKAGES: [(&str, &str); 11] = [
     ("bridge ip", "iproute2"),
     ("ceph mount.ceph", "ceph-common"),
     ("dnsmasq", "dnsmasq-base (dnsmasq)"),
@@ -21,6 +21,7 @@ const PACKAGES: [(&str, &str); 10] = [
     ("mount.cifs", "cifs-utils"),
     ("mount.nfs", "nfs-common (nfs-utils)"),
     ("nft", "nftables"),
+    ("smartctl", "smartmontools"),
     ("virsh", "libvirt-clients"),
     ("zfs zpool", "zfsutils-linux"),
 ];

@@ -18,6 +18,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::allowlist::{Allowlist, FILE};
+use super::disks;
 use super::exec::terminate_process_group;
 use super::libvirt_pool::{self, Pool};
 use super::{network, volume};
@@ -33,10 +34,24 @@ const TASK_TIMEOUT: Duration = Duration::from_secs(100);
 /// The input of the subprocess.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum HostTask {
-    Network { plan: Plan, state_dir: PathBuf },
-    Volume { volume: Box<Volume>, is_active: bool },
-    DefinePool { id: String, pool: Pool },
-    UndefinePool { id: String, pool: Pool },
+    Network {
+        plan: Plan,
+        state_dir: PathBuf,
+    },
+    Volume {
+        volume: Box<Volume>,
+        is_active: bool,
+    },
+    DefinePool {
+        id: String,
+        pool: Pool,
+    },
+    UndefinePool {
+        id: String,
+        pool: Pool,
+    },
+    /// Checks the health of disks and pools.
+    CheckDisks,
 }
 
 impl HostTask {
@@ -74,6 +89,7 @@ impl HostTask {
             Self::Volume { volume, is_active } => {
                 volume::activate(&volume, is_active).map(HostResponse::Active)
             }
+            Self::CheckDisks => Ok(HostResponse::Disks(disks::check())),
             Self::DefinePool { id, pool } => {
                 libvirt_pool::define(&id, &pool).map(|()| HostResponse::Allowed)
             }

@@ -1,5 +1,5 @@
 //! Services that run on top of a member: authentication, applying settings to the host,
-//! certificates, guests, and the outbound HTTP and mail clients.
+//! certificates, guests, host resources, and the outbound HTTP and mail clients.
 
 pub mod access;
 pub mod acme;
@@ -13,3 +13,4 @@ pub mod egress;
 #[cfg(test)]
 mod field_tests;
 pub mod guests;
+pub mod resources;

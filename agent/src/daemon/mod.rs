@@ -22,7 +22,9 @@ use anyhow::Context;
 use peerage_proto::address::Address;
 use peerage_proto::notice::{NoticeKind, NoticeText};
 use peerage_proto::roster::{NodeName, is_same_name};
+use peerage_services::resources::HISTORY_FILE;
 use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -71,6 +73,9 @@ const BLOCKING_THREADS_MAX: usize = 16;
 /// already on disk.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a stop waits for the history to be saved.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Why a running agent exits.
 #[derive(Debug, PartialEq, Eq)]
 enum ShutdownReason {
@@ -109,6 +114,7 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
 }
 
 async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason> {
+    let history = config.saves_history().then(|| config.data_dir.join(HISTORY_FILE));
     let proxy_networks = config.trusted_proxy_networks().to_vec();
     // Install the signal handlers first. Once other nodes can see this agent, a signal must make it
     // send a leave message instead of killing it.
@@ -143,6 +149,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         image,
         key_place: Some(KeyLocation { folder: config.data_dir.clone(), replaced }),
     };
+    let (assembled, gossip) = assembly::assemble_with_gossip(host_env).await?;
     let AssembledAgent {
         node,
         calls,
@@ -150,7 +157,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         challenges,
         inquiries,
         breaks: mut disk_failures,
-    } = assemble(host_env).await?;
+    } = assembled;
     let shutdown = CancellationToken::new();
     let rights = Rights::new(node.clone(), config.group, GROUP_FILE.into());
     let sign_in = SignIn::new(node.clone(), rights);
@@ -176,7 +183,8 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     );
     let guests =
         Guests::spawn(node.clone(), config.guests, helper.clone(), &config.data_dir, inquiries);
-    let programs = Programs::new(config.mirror, config.credentials, helper, &config.data_dir);
+    let programs =
+        Programs::new(config.mirror, config.credentials, helper.clone(), &config.data_dir);
     let agent = Agent::new(
         node.clone(),
         links,
@@ -186,6 +194,8 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         certs,
         guests.clone(),
     );
+    let resources = agent.resources().clone();
+    resources.start(helper, history, gossip).await;
     programs.start(&node, agent.sign_in().rights(), monitoring::meter(agent.clone()), dispatches);
     let pages =
         web::pages(agent.clone()).merge(monitoring::routes(agent.clone(), config.web.metrics_open));
@@ -239,6 +249,9 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     supervised.abort();
     guests.stop().await;
     node.stop().await;
+    if timeout(SAVE_TIMEOUT, resources.save()).await.is_err() {
+        warn!("the disk is too slow to save the history");
+    }
     shutdown.cancel();
     let _ = serving.await;
     if let Some(serving) = serving_web {

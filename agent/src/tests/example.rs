@@ -119,6 +119,7 @@ impl Examples {
             "node" => json!("pve-2"),
             "name" => json!("pve-7"),
             "path" if operation.starts_with("test/") => json!("metrics/graphite"),
+            "path" if operation.starts_with("hosts/") => json!("storage/nas1"),
             "path" => json!("storages/nas1"),
             "field" => json!("size"),
             "since" => json!("1h"),

@@ -24,7 +24,8 @@ pub(super) static STYLE: LazyLock<Asset> = LazyLock::new(|| {
         concat!(
             include_str!("assets/peerage.css"),
             include_str!("assets/sections.css"),
-            include_str!("assets/forms.css")
+            include_str!("assets/forms.css"),
+            include_str!("assets/charts.css")
         ),
     )
 });

@@ -1,4 +1,4 @@
-//! Usage bars.
+//! Usage bars and gauges.
 
 use maud::{Markup, html};
 use peerage_api::ByteSize;
@@ -16,6 +16,20 @@ pub(super) fn render_bar(share: f64) -> Markup {
     html! {
         span.use {
             svg.level aria-hidden="true" { rect class=[severity_class(percent)] width={ (percent) "%" } height="100%" {} }
+            b { (percent) "%" }
+        }
+    }
+}
+
+/// Renders a share between 0 and 1 as a ring around a percentage.
+pub(super) fn render_ring(share: f64) -> Markup {
+    let percent = (share * 100.0).clamp(0.0, 100.0).round();
+    html! {
+        span.ring {
+            svg viewBox="0 0 20 20" aria-hidden="true" {
+                circle cx="10" cy="10" r="9" {}
+                circle class=[severity_class(percent)] cx="10" cy="10" r="9" pathLength="100" stroke-dasharray={ (percent) " 100" } {}
+            }
             b { (percent) "%" }
         }
     }

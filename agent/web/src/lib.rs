@@ -51,6 +51,7 @@ mod preferences;
 mod qr;
 mod reachability;
 mod replication_status;
+mod resources;
 mod reveal;
 mod section;
 mod sessions;
@@ -147,6 +148,7 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
             "/nodes/{node}/rename",
             get(membership::show_rename_member_form).post(membership::rename_member),
         )
+        .route("/nodes/{node}/disks", get(resources::show_disks))
         .route("/nodes/{node}/accept", post(membership::accept_member).get(redirect_home))
         .route("/nodes/{node}/audit", get(audit::show_audit_log).post(audit::revert_node_changes))
         .route("/nodes/{node}/deeds", get(audit::show_audit_log).post(audit::revert_node_changes)) // Old URL, kept for compatibility.

@@ -219,6 +219,13 @@ impl View {
                 Icon::GUESTS,
                 is_current && self.can_open(Page::Guests),
             ),
+            (
+                "disks",
+                self.messages().resources.disks,
+                Icon::STORAGE,
+                is_current
+                    && self.denial_reason(Verb::audit(Area::Node).on(Resource::Node(id))).is_none(),
+            ),
             ("network", labels.network, Icon::NETWORK, is_current && self.can_open(Page::Network)),
             ("audit", self.messages().audit.link, Icon::AUDIT, member.is_some()),
         ];

@@ -14,6 +14,7 @@ use super::icons::Icon;
 use super::layout::Confirmation;
 use super::menu::Page;
 use super::page::short_id;
+use super::resources::{load_host, render_host_panel, render_node_graphs};
 use super::view::View;
 use super::{guests, own_links};
 
@@ -40,7 +41,11 @@ pub(super) async fn show_node(view: View, Path(name): Path<String>) -> Response 
             };
         }
     };
-    let guests = guests::render_guest_and_tag_panels(&view, member).await;
+    let (guests, host, graphs) = tokio::join!(
+        guests::render_guest_and_tag_panels(&view, member),
+        load_host(&view, &member.id),
+        render_node_graphs(&view, &member.id)
+    );
     let content = html! {
         (render_member_header(&view, member, &render_action_buttons(&view, member)))
         div.stack {
@@ -51,8 +56,10 @@ pub(super) async fn show_node(view: View, Path(name): Path<String>) -> Response 
                     div { p { (view.render_message(message)) } }
                 }
             }
+            @if let Some(host) = &host { (render_host_panel(&view, host)) }
+            (graphs)
             div.grid.even {
-                (render_status_panel(&view, member))
+                (render_status_panel(&view, member, host.is_none()))
                 (guests)
                 (render_addresses_panel(&view, member))
                 (render_sync_panel(&view, member))
@@ -127,7 +134,8 @@ fn render_action_buttons(view: &View, member: &Member) -> Markup {
     }
 }
 
-fn render_status_panel(view: &View, member: &Member) -> Markup {
+/// `with_usage` adds the load and memory from the node metadata, which version 0.1 also sends.
+fn render_status_panel(view: &View, member: &Member, with_usage: bool) -> Markup {
     let labels = &view.messages().nodes;
     let is_old = member.state != MemberState::Alive;
     let vital = |name: &str, value: Markup| {
@@ -142,13 +150,13 @@ fn render_status_panel(view: &View, member: &Member) -> Markup {
                 }
             }
             div.vitals {
-                @if let Some(load) = member.load {
+                @if let Some(load) = member.load.filter(|_| with_usage) {
                     (vital(labels.load, html! {
                         (format!("{load:.1} "))
                         @if let Some(cpus) = member.cpus { small { ((labels.processors)(cpus)) } }
                     }))
                 }
-                @if let (Some(used), Some(all)) = (member.memory_used_bytes, member.memory_bytes) {
+                @if let (Some(used), Some(all)) = (member.memory_used_bytes.filter(|_| with_usage), member.memory_bytes) {
                     (vital(labels.memory, html! { (ByteSize(used).to_binary_units()) " " small { ((labels.of_memory)(&ByteSize(all).to_binary_units())) } }))
                 }
 

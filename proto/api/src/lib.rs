@@ -34,6 +34,7 @@ pub mod node;
 pub mod openapi;
 mod operation;
 mod params;
+pub mod resources;
 pub mod rollback;
 pub mod schema;
 pub mod secrets;

@@ -397,11 +397,13 @@ pub enum StreamKind {
     Challenge,
     /// Bidirectional: a `peerage_model::list_guests::GuestRpcRequest` about guests.
     Guests,
+    /// One message of the gossip about host resources. Version 0.1 refuses it.
+    Resources,
 }
 
 impl StreamKind {
     /// All kinds that this version knows.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Vitals,
         Self::Push,
         Self::Detour,
@@ -415,6 +417,7 @@ impl StreamKind {
         Self::Cut,
         Self::Challenge,
         Self::Guests,
+        Self::Resources,
     ];
 
     /// Returns the wire value.
@@ -426,6 +429,7 @@ impl StreamKind {
             Self::Digest => 4,
             Self::Trial => 5,
             Self::Notify => 6,
+            Self::Resources => 7,
             Self::Sync => 16,
             Self::InviteUses => 17,
             Self::Clock => 18,
@@ -444,7 +448,7 @@ impl StreamKind {
     /// Returns the maximum size of one message or frame of this kind, in bytes.
     pub const fn frame_bytes_max(self) -> usize {
         match self {
-            Self::Vitals => 64 * 1024,
+            Self::Vitals | Self::Resources => 64 * 1024,
             Self::Notify | Self::Challenge => 128 * 1024,
             Self::Digest => DIGEST_BYTES_MAX,
             Self::Push | Self::Sync | Self::Cut | Self::Guests => sync::FRAME_BYTES_MAX,

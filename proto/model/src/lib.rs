@@ -12,5 +12,6 @@ pub mod metrics;
 pub mod network;
 pub mod node_meta;
 pub mod notify;
+pub mod resources;
 pub mod settings;
 pub mod validation;

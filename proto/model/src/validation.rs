@@ -116,6 +116,20 @@ fn check_webhook(path: &str, fields: &Fields) -> Result<(), String> {
 }
 
 fn check_options(fields: &Fields) -> Result<(), String> {
+    for (name, threshold) in
+        fields.iter().filter(|(name, it)| name.starts_with("alert-") && it.is_object())
+    {
+        let default = ["alert-disk", "alert-inodes"].contains(name).then_some(90);
+        match threshold["above"].as_i64().or(default) {
+            None if threshold["disable"] != true => {
+                return Err(format!("{name} needs the percentage above which it begins"));
+            }
+            Some(above) if threshold["clear"].as_i64() > Some(above) => {
+                return Err(format!("{name} must end at or below {above}%, where it begins"));
+            }
+            _ => {}
+        }
+    }
     let bound = |name: &str, default| {
         fields.get("next-id").and_then(|range| range[name].as_i64()).unwrap_or(default)
     };

@@ -30,6 +30,8 @@ pub enum Domain {
     Cut,
     /// A node's list of its guests (VMs and containers), signed for the nodes that keep a copy.
     Guests,
+    /// A node's resource record.
+    Resources,
 }
 
 impl Domain {
@@ -46,6 +48,7 @@ impl Domain {
             Self::Vitals => b"peerage vitals 1",
             Self::Cut => b"peerage cut    1",
             Self::Guests => b"peerage guests 1",
+            Self::Resources => b"peerage usage  1",
         }
     }
 }

@@ -73,11 +73,13 @@ pub enum NoticeKind {
     Vitals,
     /// A member has been offline for so long that a lot of data cannot be garbage-collected.
     Away,
+    /// A disk, memory or CPU of this node is beyond its threshold, or a disk is failing.
+    Resources,
 }
 
 impl NoticeKind {
     /// All kinds, most severe first.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Copy,
         Self::Ended,
         Self::Removal,
@@ -100,6 +102,7 @@ impl NoticeKind {
         Self::Notify,
         Self::Vitals,
         Self::Away,
+        Self::Resources,
     ];
 
     /// Returns the machine-readable name, used as the kind of events and of notices in `status`.
@@ -127,6 +130,7 @@ impl NoticeKind {
             Self::Notify => "notify",
             Self::Vitals => "vitals",
             Self::Away => "away",
+            Self::Resources => "resources",
         }
     }
 
@@ -157,6 +161,7 @@ impl NoticeKind {
             Self::Notify => "no notifications fail on this node any more",
             Self::Vitals => "all members exchange vitals with this node again",
             Self::Away => "no offline member holds back garbage collection any more",
+            Self::Resources => "all resources of this node are within their limits again",
         }
     }
 

@@ -37,6 +37,7 @@ mod operator_errors;
 mod overlay;
 mod proxies;
 mod refusals;
+mod resources;
 mod restarts;
 mod secret_destinations;
 mod settings;

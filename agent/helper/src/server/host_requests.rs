@@ -25,6 +25,10 @@ impl HelperServer {
             HostRequest::CheckStorageType(name) if storage_of(&name).is_some() => {
                 Ok(HostResponse::Allowed)
             }
+            HostRequest::CheckDisks if allowlist.disks.is_some() => {
+                let _lock = self.lock_resource("disks".to_owned()).await;
+                HostTask::CheckDisks.run().await
+            }
             HostRequest::ApplyNetwork(plan) if allowlist.network.is_some() => {
                 let _lock = self.lock_resource("network".to_owned()).await;
                 if has_hung_up(stream) {

@@ -46,6 +46,7 @@ pub(super) fn defaults_layer() -> Layer {
         ("web", WebListen::DEFAULT),
         ("helper", HELPER_SOCKET),
         ("connections", "48"),
+        ("history", "on"),
     ];
     let mut values: Dict =
         texts.into_iter().map(|(key, text)| (key.to_owned(), Value::from(text))).collect();

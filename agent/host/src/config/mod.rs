@@ -44,7 +44,7 @@ pub const SOCKET: &str = "/run/peerage/peerage.sock";
 const HELPER_SOCKET: &str = "/run/peerage-hands.sock";
 
 /// All keys, in the order in which they are shown.
-const KEYS: [&str; 23] = [
+const KEYS: [&str; 24] = [
     "data_dir",
     "socket",
     "listen",
@@ -63,6 +63,7 @@ const KEYS: [&str; 23] = [
     "web_trusted_origins",
     "web_trusted_proxies",
     "web_metrics_open",
+    "history",
     "mirror",
     "mirror_secrets",
     "credentials",
@@ -122,6 +123,7 @@ pub struct Config {
     /// Environment variables with our prefix that match no key.
     unknown_variables: Vec<String>,
     trusted_proxy_networks: Vec<IpNet>,
+    saves_history: bool,
 }
 
 /// The HTTPS settings of the web UI and API.
@@ -406,6 +408,7 @@ impl Config {
             entries: display_entries(figment),
             unknown_variables: Vec::new(),
             trusted_proxy_networks: proxies,
+            saves_history: raw.history == Switch::On,
         })
     }
 
@@ -454,6 +457,11 @@ impl Config {
         ))
     }
 
+    /// Returns whether the history of resource usage is saved in the data directory.
+    pub fn saves_history(&self) -> bool {
+        self.saves_history
+    }
+
     /// Returns all trusted proxies: [`WebConfig::trusted_proxies`], and whole networks.
     pub fn trusted_proxy_networks(&self) -> &[IpNet] {
         &self.trusted_proxy_networks
@@ -500,6 +508,13 @@ fn config_file_from_env(environment: &Environment) -> Option<&String> {
     environment.get(FILE_VARIABLE).filter(|path| !path.is_empty())
 }
 
+#[derive(Debug, PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Switch {
+    On,
+    Off,
+}
+
 /// The merged values, before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -526,6 +541,7 @@ struct UnvalidatedConfig {
     web_metrics_open: bool,
     mirror: Option<PathBuf>,
     mirror_secrets: bool,
+    history: Switch,
     credentials: Option<PathBuf>,
     helper: PathBuf,
     guests: Option<Value>,

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::Notices;
 
-/// Interval between test writes to a failing disk. An idle agent writes nothing, so it would not
+/// Interval between test writes to a failing disk. An idle store writes nothing, so it would not
 /// otherwise notice that space was freed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 

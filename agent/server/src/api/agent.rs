@@ -12,6 +12,7 @@ use peerage_services::access::SignIn;
 use peerage_services::apply::Programs;
 use peerage_services::certs::{Certs, WebCertificate};
 use peerage_services::guests::Guests;
+use peerage_services::resources::Resources;
 use tokio::sync::Semaphore;
 
 use super::{ApiResult, Reply, ReplyShape, Serve, VisibilityFilter, authorize_operation};
@@ -34,8 +35,11 @@ pub struct Agent {
     pub(super) programs: Programs,
     pub(super) certs: Certs,
     pub(super) guests: Guests,
+    pub(super) resources: Resources,
     /// Limits concurrent fan-out queries to all members.
     pub(super) fan_out_permits: Arc<Semaphore>,
+    /// Limits concurrent queries for live usage.
+    pub(super) live_permits: Arc<Semaphore>,
     /// Limits concurrent backups.
     pub(super) backup_permits: Arc<Semaphore>,
     /// The options for the web UI, as they were last read.
@@ -72,6 +76,7 @@ impl Agent {
         let fan_out_permits = Arc::new(Semaphore::new(FAN_OUTS_MAX));
         let backup_permits = Arc::new(Semaphore::new(BACKUPS_MAX));
         Self {
+            resources: Resources::new(node.clone(), programs.clone(), guests.clone()),
             node,
             links,
             sign_in,
@@ -80,9 +85,15 @@ impl Agent {
             certs,
             guests,
             fan_out_permits,
+            live_permits: Arc::new(Semaphore::new(FAN_OUTS_MAX)),
             backup_permits,
             ui_options: Arc::default(),
         }
+    }
+
+    /// Returns the service that measures this host.
+    pub fn resources(&self) -> &Resources {
+        &self.resources
     }
 
     /// Returns the ID of this node.

@@ -246,12 +246,27 @@ impl Agent {
         node: &str,
         path: &str,
     ) -> ApiResult<Vec<T>> {
-        let Target::There(node) = self.resolve_target(node)? else { return Ok(Vec::new()) };
+        match self.resolve_target(node)? {
+            Target::Here => Ok(Vec::new()),
+            Target::There(node) => self.get_from_member(caller, node, path).await,
+        }
+    }
+
+    /// Sends a GET request to another member on behalf of the caller.
+    pub(super) async fn get_from_member<T: DeserializeOwned>(
+        &self,
+        caller: &Caller,
+        node: OtherNode,
+        path: &str,
+    ) -> ApiResult<T> {
         let there = self.call(caller, node).await?;
         let failed = |error: &dyn Display| ApiError::new(ErrorCode::Failed, error.to_string());
         let request = Request::get(format!("{ROOT}{path}")).header(HOST, "localhost");
         let request = request.body(Empty::<Bytes>::new()).map_err(|error| failed(&error))?;
         let answer = there.send(request).await?;
+        if !answer.status().is_success() {
+            return Err(failed(&answer.status()));
+        }
         let body = Limited::new(answer.into_body(), LIST_BYTES_MAX).collect().await;
         let body = body.map_err(|error| failed(&error))?.to_bytes();
         serde_json::from_slice(&body).map_err(|error| failed(&error))

@@ -33,6 +33,7 @@ mod options;
 mod partition_guard;
 mod quota;
 mod redaction;
+mod resources;
 mod rights;
 mod rollback;
 mod roster;

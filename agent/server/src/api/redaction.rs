@@ -146,6 +146,10 @@ impl NoticeFilter {
             NoticeKind::Notify if !self.settings => {
                 Some(("notifications do not get through to a target", STATUS))
             }
+            NoticeKind::Resources if !self.settings => Some((
+                "a disk, storage, memory or CPU is beyond its limit",
+                "`peerage top` and the node's Disks page show the details",
+            )),
             NoticeKind::Certificates if !self.certificates => Some((
                 "a certificate or an ACME account needs attention",
                 "`peerage cert list` shows the certificates that you may read",

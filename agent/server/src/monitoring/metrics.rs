@@ -9,8 +9,10 @@ use std::fmt::Write;
 use peerage_api::members::{Member, MemberState};
 use peerage_model::guests::{Health, State};
 use peerage_model::metrics;
+use peerage_model::resources::Figure;
 use peerage_types::notice::NoticeKind;
 
+use super::host::HostSnapshot;
 use crate::api::MetricsSnapshot;
 
 /// The Prometheus type of a metric.
@@ -42,12 +44,27 @@ pub struct Metric {
     pub label: Option<&'static str>,
     /// The one-sentence help text.
     pub help: &'static str,
-    read: fn(&MetricsSnapshot) -> Vec<Sample>,
+    read: Source,
+}
+
+/// The function that reads a metric's samples.
+enum Source {
+    Agent(fn(&MetricsSnapshot) -> Vec<Sample>),
+    Host(fn(&HostSnapshot) -> Vec<Sample>),
+}
+
+impl Metric {
+    fn samples(&self, snapshot: &MetricsSnapshot, host: Option<&HostSnapshot>) -> Vec<Sample> {
+        match self.read {
+            Source::Agent(read) => read(snapshot),
+            Source::Host(read) => host.map(read).unwrap_or_default(),
+        }
+    }
 }
 
 /// One sample of a metric as formatted strings: (label value, metric value). A metric without a
 /// label has one sample, or none if it is unavailable.
-type Sample = (String, String);
+pub(super) type Sample = (String, String);
 
 const fn gauge(
     name: &'static str,
@@ -55,7 +72,16 @@ const fn gauge(
     help: &'static str,
     read: fn(&MetricsSnapshot) -> Vec<Sample>,
 ) -> Metric {
-    Metric { name, kind: MetricKind::Gauge, label, help, read }
+    Metric { name, kind: MetricKind::Gauge, label, help, read: Source::Agent(read) }
+}
+
+const fn host_gauge(
+    name: &'static str,
+    label: Option<&'static str>,
+    help: &'static str,
+    read: fn(&HostSnapshot) -> Vec<Sample>,
+) -> Metric {
+    Metric { name, kind: MetricKind::Gauge, label, help, read: Source::Host(read) }
 }
 
 const fn counter(
@@ -63,7 +89,7 @@ const fn counter(
     help: &'static str,
     read: fn(&MetricsSnapshot) -> Vec<Sample>,
 ) -> Metric {
-    Metric { name, kind: MetricKind::Counter, label: None, help, read }
+    Metric { name, kind: MetricKind::Counter, label: None, help, read: Source::Agent(read) }
 }
 
 /// All metrics, in output order.
@@ -278,6 +304,118 @@ pub const METRICS: &[Metric] = &[
             all.map(|(name, ms)| labelled_sample(name, ms as f64 / 1e3)).collect()
         },
     ),
+    host_gauge(
+        "peerage_host_cpu_usage_ratio",
+        None,
+        "Share of CPU time that was neither idle nor waiting for IO.",
+        |h| h.figures(&[("", Figure::Cpu)]),
+    ),
+    host_gauge(
+        "peerage_host_cpu_iowait_ratio",
+        None,
+        "Share of CPU time spent waiting for IO.",
+        |h| h.figures(&[("", Figure::IoWait)]),
+    ),
+    host_gauge("peerage_host_cpus", None, "Logical CPUs.", |h| h.figures(&[("", Figure::Cpus)])),
+    host_gauge("peerage_host_load1", None, "Load average over one minute.", |h| {
+        h.figures(&[("", Figure::Load)])
+    }),
+    host_gauge(
+        "peerage_host_memory_used_bytes",
+        None,
+        "Memory in use, without caches and the ZFS ARC.",
+        |h| h.figures(&[("", Figure::MemoryUsed)]),
+    ),
+    host_gauge("peerage_host_memory_total_bytes", None, "Size of the memory.", |h| {
+        h.figures(&[("", Figure::MemoryTotal)])
+    }),
+    host_gauge("peerage_host_zfs_arc_bytes", None, "Size of the ZFS ARC.", |h| {
+        h.figures(&[("", Figure::Arc)])
+    }),
+    host_gauge("peerage_host_swap_used_bytes", None, "Swap in use.", |h| {
+        h.figures(&[("", Figure::SwapUsed)])
+    }),
+    host_gauge("peerage_host_swap_total_bytes", None, "Size of the swap.", |h| {
+        h.figures(&[("", Figure::SwapTotal)])
+    }),
+    host_gauge(
+        "peerage_host_pressure_ratio",
+        Some("resource"),
+        "Share of time in which a task waited for the resource.",
+        |h| {
+            h.figures(&[
+                ("cpu", Figure::CpuPressure),
+                ("memory", Figure::MemoryPressure),
+                ("io", Figure::IoPressure),
+            ])
+        },
+    ),
+    host_gauge(
+        "peerage_host_network_bytes_per_second",
+        Some("direction"),
+        "Traffic of the physical interfaces.",
+        |h| h.figures(&[("in", Figure::NetIn), ("out", Figure::NetOut)]),
+    ),
+    host_gauge(
+        "peerage_host_disk_bytes_per_second",
+        Some("direction"),
+        "IO of the physical disks.",
+        |h| h.figures(&[("read", Figure::DiskRead), ("write", Figure::DiskWrite)]),
+    ),
+    host_gauge(
+        "peerage_host_boot_time_seconds",
+        None,
+        "When the host started, in Unix time.",
+        HostSnapshot::boot_time,
+    ),
+    host_gauge(
+        "peerage_host_disk_healthy",
+        Some("device"),
+        "1 if a disk, array or pool reports no problem, otherwise 0.",
+        HostSnapshot::disk_health,
+    ),
+    host_gauge(
+        "peerage_filesystem_used_bytes",
+        Some("mount"),
+        "Space in use on each local file system.",
+        |h| h.file_systems(|it| Some(it.used)),
+    ),
+    host_gauge(
+        "peerage_filesystem_available_bytes",
+        Some("mount"),
+        "Space that users other than root can still use.",
+        |h| h.file_systems(|it| Some(it.available)),
+    ),
+    host_gauge(
+        "peerage_filesystem_size_bytes",
+        Some("mount"),
+        "Size of each local file system.",
+        |h| h.file_systems(|it| Some(it.total)),
+    ),
+    host_gauge(
+        "peerage_filesystem_inodes_used",
+        Some("mount"),
+        "Inodes in use on each local file system.",
+        |h| h.file_systems(|it| Some(it.inodes?.0)),
+    ),
+    host_gauge(
+        "peerage_filesystem_inodes",
+        Some("mount"),
+        "Inodes of each local file system.",
+        |h| h.file_systems(|it| Some(it.inodes?.1)),
+    ),
+    host_gauge(
+        "peerage_storage_used_bytes",
+        Some("storage"),
+        "Space in use on each active storage.",
+        |h| h.storages(|it| it.used),
+    ),
+    host_gauge(
+        "peerage_storage_size_bytes",
+        Some("storage"),
+        "Size of each active storage.",
+        |h| h.storages(|it| it.total),
+    ),
 ];
 
 /// The member states for which the `peerage_members` metric reports a count.
@@ -306,11 +444,14 @@ fn is_in_sync(member: &Member, snapshot: &MetricsSnapshot) -> bool {
 }
 
 /// Renders the metrics in the Prometheus text format.
-pub(super) fn render_prometheus_text(snapshot: &MetricsSnapshot) -> String {
+pub(super) fn render_prometheus_text(
+    snapshot: &MetricsSnapshot,
+    host: Option<&HostSnapshot>,
+) -> String {
     let mut text = String::new();
     for metric in METRICS {
-        let Metric { name, kind, label, help, read } = metric;
-        let samples = read(snapshot);
+        let Metric { name, kind, label, help, .. } = metric;
+        let samples = metric.samples(snapshot, host);
         if samples.is_empty() {
             continue;
         }
@@ -326,9 +467,12 @@ pub(super) fn render_prometheus_text(snapshot: &MetricsSnapshot) -> String {
 }
 
 /// Returns the metrics as samples for other formats.
-pub(super) fn collect_samples(snapshot: &MetricsSnapshot) -> Vec<metrics::Sample> {
+pub(super) fn collect_samples(
+    snapshot: &MetricsSnapshot,
+    host: Option<&HostSnapshot>,
+) -> Vec<metrics::Sample> {
     let of_metric = |metric: &'static Metric| {
-        (metric.read)(snapshot).into_iter().filter_map(|(of, value)| {
+        metric.samples(snapshot, host).into_iter().filter_map(|(of, value)| {
             Some(metrics::Sample {
                 name: metric.name,
                 is_counter: metric.kind == MetricKind::Counter,

@@ -3,6 +3,7 @@
 //! `/healthz` is for load balancers and unauthenticated clients, so it reveals no names. `/metrics`
 //! names the members, so it requires `dc.audit` on `/` unless the configuration makes it public.
 
+mod host;
 mod metrics;
 
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use serde_json::json;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use self::host::HostSnapshot;
 use crate::api::{Agent, authorize};
 use crate::http::{error_response, require_caller};
 
@@ -55,8 +57,9 @@ pub fn meter(agent: Agent) -> MetricsSource {
     Arc::new(move || {
         let agent = agent.clone();
         Box::pin(async move {
+            let snapshot = agent.metrics().await.map_err(|error| error.message)?;
             let samples =
-                metrics::collect_samples(&agent.metrics().await.map_err(|error| error.message)?);
+                metrics::collect_samples(&snapshot, HostSnapshot::of(agent.resources()).as_ref());
             let (node, datacenter) = agent.names();
             let datacenter = datacenter.unwrap_or_default();
             Ok(Report { datacenter, node, started_ms, at_ms: agent.now_ms(), samples })
@@ -95,10 +98,11 @@ impl MonitoringState {
         let mut cached = self.cache.lock().await;
         let text = match cached.take().filter(|(created_at, _)| created_at.elapsed() < CACHE_TTL) {
             Some((created_at, text)) => (created_at, text),
-            None => (
-                Instant::now(),
-                metrics::render_prometheus_text(&self.agent.metrics().await?).into(),
-            ),
+            None => {
+                let (snapshot, host) =
+                    (self.agent.metrics().await?, HostSnapshot::of(self.agent.resources()));
+                (Instant::now(), metrics::render_prometheus_text(&snapshot, host.as_ref()).into())
+            }
         };
         *cached = Some(text.clone());
         Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text.1).into_response())

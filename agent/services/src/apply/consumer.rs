@@ -278,6 +278,11 @@ impl Consumer {
         if let Ok(ConsumerKind::Storage(storage)) = &self.kind { storage.usage() } else { None }
     }
 
+    /// Returns whether this is a storage that all nodes share.
+    pub(super) fn is_shared_storage(&self) -> bool {
+        matches!(&self.kind, Ok(ConsumerKind::Storage(storage)) if storage.is_shared)
+    }
+
     /// Applies changes in a loop until the task is aborted.
     pub(super) async fn run_apply_loop(&self, context: &ApplyContext) {
         let Ok(kind) = &self.kind else { return };

@@ -12,6 +12,7 @@ use peerage_cluster::roster::Member;
 use peerage_crdt::{Path, Replica};
 use peerage_helper::HelperClient;
 use peerage_model::helper::HostConfigKind;
+use peerage_model::resources::StorageUsage;
 use peerage_model::settings::effective_fields_for_node;
 use peerage_model::{metrics, notify};
 use peerage_node::node::Node;
@@ -116,6 +117,24 @@ impl Consumers {
     /// Returns the consumer that the document at `path` defines.
     pub(super) fn get(&self, path: &str) -> Option<Arc<Consumer>> {
         self.lock_running().get(path).map(|running| running.consumer.clone())
+    }
+
+    /// Returns the usage of the storages that are active and report a size.
+    pub(super) fn storage_usage(&self) -> Vec<StorageUsage> {
+        let usage = |(path, running): (&Path, &RunningConsumer)| {
+            let consumer = &running.consumer;
+            let usage = consumer
+                .usage()
+                .filter(|_| !matches!(consumer.status(), ConsumerStatus::Failed(_)))?;
+            let id = path.as_str().strip_prefix(STORAGES)?.to_owned();
+            Some(StorageUsage {
+                id,
+                is_shared: consumer.is_shared_storage(),
+                used: usage.used?,
+                total: usage.total?,
+            })
+        };
+        self.lock_running().iter().filter_map(usage).collect()
     }
 
     /// Returns whether a consumer might be waiting for root to allow it.

@@ -42,6 +42,7 @@ use peerage_host::config::MirrorConfig;
 use peerage_mesh::Message;
 use peerage_model::metrics;
 use peerage_model::notify::{EventId, Notification, NotificationMessage, Severity};
+use peerage_model::resources::StorageUsage;
 use peerage_node::node::Node;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -250,6 +251,11 @@ impl Programs {
             },
             _ => pending,
         }
+    }
+
+    /// Returns the usage of the storages that are active on this node.
+    pub(crate) fn storage_usage(&self) -> Vec<StorageUsage> {
+        self.consumers.storage_usage()
     }
 
     /// Returns the document counts of the mirror directory, or `None` if it is disabled.

@@ -23,6 +23,9 @@ use super::status::{ConsumerDescription, ConsumerStatus};
 /// Path prefix of storage documents.
 pub(super) const STORAGES: &str = "storage/";
 
+/// The storage types that are on a server.
+const SHARED_TYPES: [&str; 6] = ["cephfs", "cifs", "iscsi", "nfs", "pbs", "rbd"];
+
 /// Path that identifies the task which unmounts removed storages. No document has this path.
 pub(super) const SWEEP: &str = "storage";
 
@@ -67,6 +70,8 @@ pub(super) fn storages_for_node(
 pub(super) struct StorageConsumer {
     type_name: String,
     libvirt: bool,
+    /// Whether all nodes see the same contents.
+    pub(super) is_shared: bool,
     /// The error if the server has rejected the password. It is not tried again, because retries
     /// from all nodes would make the server lock the account.
     auth_error: OnceLock<String>,
@@ -80,8 +85,11 @@ pub(super) struct StorageConsumer {
 
 impl StorageConsumer {
     pub(super) fn new(fields: &Fields) -> Self {
+        let type_name = fields.get(TYPE).and_then(Value::as_str).unwrap_or_default();
         Self {
-            type_name: fields.get(TYPE).and_then(Value::as_str).unwrap_or_default().to_owned(),
+            type_name: type_name.to_owned(),
+            is_shared: SHARED_TYPES.contains(&type_name)
+                || fields.get("shared").is_some_and(|it| it == true),
             libvirt: fields.get("libvirt").is_some_and(|it| it == true),
             auth_error: OnceLock::new(),
             usage: Mutex::default(),

@@ -27,6 +27,7 @@ use std::time::Duration;
 use peerage_engines::EnginePaths;
 use peerage_helper::HelperClient;
 use peerage_mesh::Session;
+use peerage_model::guests::Load;
 use peerage_model::guests::{Detail, GuestKey, Inventory};
 use peerage_node::node::Node;
 use peerage_types::id::NodeId;
@@ -170,6 +171,18 @@ impl Guests {
             .unwrap_or_default();
         known.push((self.node.id(), self.inventory()));
         known
+    }
+
+    /// Returns the load of each guest of this node.
+    pub(crate) fn local_loads(&self) -> Vec<(GuestKey, Load)> {
+        let local = self.local_guests.borrow();
+        local
+            .inventory
+            .guests
+            .iter()
+            .map(|guest| guest.full_key())
+            .zip(local.loads.iter().copied())
+            .collect()
     }
 
     /// Returns this node's inventory.

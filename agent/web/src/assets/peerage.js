@@ -35,11 +35,17 @@ function updateAges() {
 const localTime = new Intl.DateTimeFormat(root.lang, { month: 'short', day: '2-digit', hour: '2-digit', minute: '2-digit', second: '2-digit', hourCycle: 'h23' });
 const exactTime = new Intl.DateTimeFormat(root.lang, { dateStyle: 'medium', timeStyle: 'long', hourCycle: 'h23' });
 
+const axisTime = {
+  clock: new Intl.DateTimeFormat(root.lang, { hour: '2-digit', minute: '2-digit', hourCycle: 'h23' }),
+  date: new Intl.DateTimeFormat(root.lang, { month: 'short', day: 'numeric' }),
+};
+
 function localizeTimes(page) {
   for (const time of page.querySelectorAll('time[datetime]')) {
     const date = new Date(time.dateTime);
     if (Number.isNaN(date.getTime())) continue;
     time.title = exactTime.format(date);
+    if (time.dataset.axis) time.textContent = axisTime[time.dataset.axis].format(date);
     const isThisYear = date.getFullYear() === new Date().getFullYear();
     if (time.dataset.local !== undefined) time.textContent = isThisYear ? localTime.format(date) : time.title;
   }
@@ -130,6 +136,7 @@ function patchChildren(current, incoming) {
 
 let revision = root.dataset.edition;
 let lastSeenAt = performance.now(); // time of the node's last response or heartbeat
+const loadedAt = performance.now();
 let requestedAt = -Infinity;
 let refreshTimer;
 let isRefreshing = false;
@@ -160,6 +167,7 @@ async function refresh() {
     document.title = page.title;
     localizeTimes(page);
     patchNode(document.body, page.body);
+    updateLegends();
     const newItemsButton = document.querySelector('[data-new]');
     if (newItemsButton) {
       newItemsButton.hidden = !deferredCount;
@@ -241,6 +249,8 @@ function updateLiveStatus() {
   if (isLost && silentSeconds % 10 === 0) reconnect(false);
   for (const time of document.querySelectorAll('[data-silent]')) time.textContent = formatDuration(silentSeconds);
   if (document.querySelector('[data-again]') && secondsSince(renderedAt) >= 1) scheduleRefresh();
+  // This runs every second, so live values are fetched every two.
+  if (document.querySelector('[data-live]') && !isRefreshing && performance.now() - Math.max(requestedAt, loadedAt) >= 1500) scheduleRefresh();
 }
 
 if (revision) {
@@ -381,4 +391,30 @@ document.addEventListener('keydown', (event) => {
     const items = [...document.querySelectorAll('.tree a, .tree summary')].filter((item) => item.checkVisibility());
     items[items.indexOf(target) + step]?.focus();
   }
+});
+
+// The legend of a chart shows the values under the pointer, and otherwise the latest.
+
+let hovered; // the chart under the pointer, and the share of its width that is left of the pointer
+
+function updateLegends() {
+  for (const chart of document.querySelectorAll('.chart')) {
+    let at;
+    for (const legend of chart.querySelectorAll('[data-values]')) {
+      const values = legend.dataset.values.split(' ');
+      at = chart === hovered?.chart ? Math.min(values.length - 1, Math.floor(hovered.share * values.length)) : undefined;
+      legend.textContent = values.at(at ?? -1);
+    }
+    const { start, step } = chart.dataset;
+    const time = at === undefined ? undefined : (Number(start) + at * Number(step)) * 1000;
+    chart.querySelector('[data-hovered]').textContent = time ? `${axisTime.date.format(time)} ${axisTime.clock.format(time)}` : '';
+  }
+}
+
+document.addEventListener('pointermove', ({ target, clientX }) => {
+  const plot = target.closest?.('.chart > svg');
+  if (!plot && !hovered) return;
+  const box = plot?.getBoundingClientRect();
+  hovered = plot && { chart: plot.parentElement, share: Math.max(0, (clientX - box.left) / box.width) };
+  updateLegends();
 });

@@ -16,6 +16,7 @@ use super::components::{action_label, kind_label, render_state_badge};
 use super::{power, tags};
 use crate::layout::Confirmation;
 use crate::page::with_error_status;
+use crate::resources::render_guest_graphs;
 use crate::state::guest_url;
 use crate::state::render_node_link;
 use crate::view::View;
@@ -38,7 +39,7 @@ type GuestPath = Path<(String, Engine, String)>;
 
 pub(super) async fn show_guest(view: View, Path((node, engine, key)): GuestPath) -> Response {
     match view.call(GetGuest { node, engine, key }).await {
-        Ok(detail) => render_guest_page(&view, &detail, None),
+        Ok(detail) => render_guest_page(&view, &detail, None).await,
         Err(error) => view.render_error_page(&error),
     }
 }
@@ -63,13 +64,18 @@ pub(super) async fn run_guest_action(
     .await
     .remove(&0)
     {
-        Some(Err(error)) => render_guest_page(&view, &detail, Some(&error)),
+        Some(Err(error)) => render_guest_page(&view, &detail, Some(&error)).await,
         _ => Redirect::to(&guest_url(&detail.guest)).into_response(),
     }
 }
 
-fn render_guest_page(view: &View, detail: &GuestDetail, error: Option<&ApiError>) -> Response {
+async fn render_guest_page(
+    view: &View,
+    detail: &GuestDetail,
+    error: Option<&ApiError>,
+) -> Response {
     let (labels, guest) = (&view.messages().guests, &detail.guest);
+    let graphs = render_guest_graphs(view, guest).await;
     let may_not = view.render_denied_notice(Verb::POWER.on(guest.resource()));
     let content = html! {
         header.head {
@@ -98,8 +104,10 @@ fn render_guest_page(view: &View, detail: &GuestDetail, error: Option<&ApiError>
             div.grid.even {
                 (render_load_panel(view, detail))
                 (render_details_panel(view, detail))
+            }
+            (graphs)
+            div.grid.even {
                 (render_events_panel(view, detail))
-
                 (tags::render_tags_form(view, &guest_url(guest), guest.resource(), &guest.tags))
             }
             @if let Some(why) = may_not { (why) }

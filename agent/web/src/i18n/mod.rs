@@ -37,6 +37,7 @@ mod lists;
 mod nodes;
 mod permissions;
 mod reachability;
+mod resources;
 mod settings;
 mod shell;
 mod sign_in;
@@ -143,6 +144,7 @@ pub(super) struct MessageCatalog {
     pub(super) cluster: cluster::Cluster,
     pub(super) forms: forms::Forms,
     pub(super) lists: lists::Lists,
+    pub(super) resources: resources::Resources,
     pub(super) events: events::Events,
     pub(super) guests: guests::Guests,
     pub(super) invitations: invitations::Invitations,
@@ -166,6 +168,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     cluster: cluster::ENGLISH,
     forms: forms::ENGLISH,
     lists: lists::ENGLISH,
+    resources: resources::ENGLISH,
     events: events::ENGLISH,
     guests: guests::ENGLISH,
     invitations: invitations::ENGLISH,
@@ -189,6 +192,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     cluster: cluster::CHINESE,
     forms: forms::CHINESE,
     lists: lists::CHINESE,
+    resources: resources::CHINESE,
     events: events::CHINESE,
     guests: guests::CHINESE,
     invitations: invitations::CHINESE,

@@ -22,7 +22,6 @@ texts! {
         path: "Path", "路徑";
         round_trip: "Latency", "往返";
         version: "Version", "版本";
-        #[expect(dead_code)]
         uptime: "Uptime", "運作時間";
         load: "Load", "負載";
         addresses: "Addresses", "位址";

@@ -24,6 +24,7 @@ use self::status::Statuses;
 use super::change::{fetch_document, render_trial_notice, render_write_confirmation};
 use super::menu::Page;
 use super::view::View;
+use crate::resources::render_storage_graphs;
 
 /// Maximum number of documents that are checked for an unconfirmed change.
 const TRIALS_CHECKED_MAX: usize = 500;
@@ -64,6 +65,13 @@ async fn show_page(view: View, page: Page) -> Response {
         (load_documents(&view, section).await, Statuses::load(&view, section, None).await)
     };
     let loaded = futures_util::future::join_all(sections.iter().map(|section| load(section))).await;
+    let own = view.agent.names().0;
+    let measured = loaded.iter().flat_map(|(documents, statuses)| {
+        documents
+            .iter()
+            .filter_map(|it| Some((it.path.clone(), statuses.measuring_node(&it.path, &own)?)))
+    });
+    let graphs = render_storage_graphs(&view, measured.collect()).await;
     let is_single = page.sections().len() == 1;
     let content = html! {
         div.stack {
@@ -80,6 +88,7 @@ async fn show_page(view: View, page: Page) -> Response {
                     }
                 }
             }
+            (graphs)
         }
     };
     let facts = html! { @if is_single { li { (view.language.pick(sections[0].help)) } } };

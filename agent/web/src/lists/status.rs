@@ -74,6 +74,12 @@ impl Statuses {
         )))
     }
 
+    /// Returns a node that reports the usage of a storage: `preferred`, or else the first.
+    pub(super) fn measuring_node(&self, path: &str, preferred: &str) -> Option<String> {
+        let measuring = self.of(path).iter().filter(|it| it.usage.is_some());
+        measuring.min_by_key(|it| it.node != preferred).map(|it| it.node.clone())
+    }
+
     pub(super) fn of(&self, path: &str) -> &[NodeStatus] {
         self.0.get(path).map_or(&[], Vec::as_slice)
     }

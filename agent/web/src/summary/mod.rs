@@ -15,6 +15,7 @@ use super::markdown::render_untrusted_markdown;
 use super::menu::Page;
 use super::nodes::sort_members;
 use super::page::render_panel;
+use super::resources::{ClusterUsage, render_cluster_graphs};
 use super::start::{StartPageInput, render_start_page};
 use super::state::render_node_link;
 use super::table::Column;
@@ -46,14 +47,15 @@ pub(super) async fn show_front_page(view: View) -> Response {
             None => view.render_error_page(&error),
         };
     }
-    let guests = ClusterGuests::count(&view).await;
+    let (guests, usage) = tokio::join!(ClusterGuests::count(&view), ClusterUsage::load(&view));
     let facts = html! { li { (view.cluster_name()) } li { ((view.messages().summary.nodes)(view.current_members().count())) } };
     let content = html! {
         div.stack {
             (health::render_health_panel(&view, &guests).await)
-            (render_tiles(&view, guests.total(), guests.uncounted_nodes(&view)))
+            (render_tiles(&view, guests.total(), guests.uncounted_nodes(&view), &usage))
+            (render_cluster_graphs(&view).await)
             (render_notes_panel(&view))
-            (render_nodes_panel(&view, &guests))
+            (render_nodes_panel(&view, &guests, &usage))
             (render_events_panel(&view))
         }
     };
@@ -69,7 +71,12 @@ fn render_notes_panel(view: &View) -> Markup {
     notes.map(|notes| render_panel(view.messages().summary.notes, &notes)).unwrap_or_default()
 }
 
-fn render_tiles(view: &View, guests: GuestCounts, uncounted_nodes: usize) -> Markup {
+fn render_tiles(
+    view: &View,
+    guests: GuestCounts,
+    uncounted_nodes: usize,
+    usage: &ClusterUsage,
+) -> Markup {
     let (labels, words) = (&view.messages().summary, &view.messages().guests);
     let online = view.current_members().filter(|member| member.state == MemberState::Alive).count();
     let link = |state: &str, class: &str, count: usize, word: &str| {
@@ -96,13 +103,15 @@ fn render_tiles(view: &View, guests: GuestCounts, uncounted_nodes: usize) -> Mar
                     }
                 }
             }
+            (usage.render_tiles(view))
         }
     }
 }
 
-fn render_nodes_panel(view: &View, guests: &ClusterGuests) -> Markup {
+fn render_nodes_panel(view: &View, guests: &ClusterGuests, usage: &ClusterUsage) -> Markup {
     let (labels, mut members) = (&view.messages().nodes, Vec::from_iter(view.current_members()));
     sort_members(view, &mut members);
+    view.sort_rows(&mut members, |member, column| usage.sort_key(member, column));
     if view.query_value("sort").is_none() && members.len() > NODES_MAX {
         members.sort_by_key(|member| member.state == MemberState::Alive);
     }
@@ -110,20 +119,29 @@ fn render_nodes_panel(view: &View, guests: &ClusterGuests) -> Markup {
         Column::new("node", labels.node),
         Column::new("state", labels.state),
         Column::new("guests", view.messages().guests.guests),
+        Column::new("cpu", view.messages().resources.cpu),
+        Column::new("memory", view.messages().resources.memory),
+        Column::new("disk", view.messages().resources.root_disk),
+        Column::new("uptime", labels.uptime).class("num"),
     ];
     html! {
         section.panel {
             header.ruled { h2 { (view.messages().shell.nodes) } a href=(Page::Cluster.path()) { (Page::Cluster.label(view.language)) } }
             table.list.cards {
                 thead { tr { (view.render_headings(&columns)) } }
-                tbody { @for member in members.iter().take(NODES_MAX) { (render_node_row(view, member, guests.of(member))) } }
+                tbody { @for member in members.iter().take(NODES_MAX) { (render_node_row(view, member, guests.of(member), usage)) } }
             }
             @if members.len() > NODES_MAX { div.foot { a href=(Page::Cluster.path()) { ((view.messages().guests.more)(members.len() - NODES_MAX)) } } }
         }
     }
 }
 
-fn render_node_row(view: &View, member: &Member, guests: GuestCounts) -> Markup {
+fn render_node_row(
+    view: &View,
+    member: &Member,
+    guests: GuestCounts,
+    usage: &ClusterUsage,
+) -> Markup {
     let labels = &view.messages().guests;
     html! {
         tr data-key=(member.id) {
@@ -134,6 +152,7 @@ fn render_node_row(view: &View, member: &Member, guests: GuestCounts) -> Markup 
                 @else if guests.all > 0 { ((labels.running_of)(guests.running, guests.all)) }
                 @else { "–" }
             }
+            (usage.render_cells(view, member))
         }
     }
 }

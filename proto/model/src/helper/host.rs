@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::storage::Storage;
 use super::volume::{Usage, Volume};
 use crate::network::Plan;
+use crate::resources::disks::DiskReport;
 
 /// A request to the helper. It shares the socket with [`Request`](super::Request), and is answered
 /// with a [`HostResponse`].
@@ -16,6 +17,8 @@ use crate::network::Plan;
 pub enum HostRequest {
     /// Report whether network changes are allowed.
     CheckNetwork,
+    /// Reports the health of the host's disks and ZFS pools.
+    CheckDisks,
     /// Make the host's network match the plan, and restore it at boot.
     ApplyNetwork(Plan),
     /// Report whether storages of this type are allowed.
@@ -51,6 +54,8 @@ pub enum HostResponse {
     Allowed,
     /// The allowlist does not permit it. Nothing was changed.
     NotAllowed,
+    /// The disks and pools.
+    Disks(DiskReport),
     /// The plan was applied, except for these problems, by document ID.
     Network(BTreeMap<String, String>),
     /// The storage is active.

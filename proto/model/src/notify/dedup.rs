@@ -61,8 +61,12 @@ impl Deduplicator {
 /// The node coming back online is still reported, since it might have been reported down before the
 /// maintenance began. Threats to its data and user actions on it are reported too.
 pub fn is_expected_in_maintenance(kind: &str, data: &Value) -> bool {
-    let is_harmless =
-        || NoticeKind::ALL.iter().any(|one| one.as_str() == kind && !one.is_critical());
+    // A resource alert begins only once, so it would never be sent.
+    let is_harmless = || {
+        NoticeKind::ALL
+            .iter()
+            .any(|one| one.as_str() == kind && !one.is_critical() && *one != NoticeKind::Resources)
+    };
     matches!(kind, "down" | "stopped" | "path" | "guest")
         || (data["notice"] == "begins" && is_harmless())
 }

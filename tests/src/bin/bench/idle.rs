@@ -3,10 +3,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use peerage_tests::binary;
 use peerage_tests::process::{
     anon_rss_bytes, cpu_seconds, rss_bytes, voluntary_context_switches, written_bytes,
 };
-use peerage_tests::stats::quantile;
+use peerage_tests::stats::{format_median_range, quantile};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
@@ -16,6 +17,9 @@ const SETTLE: Duration = Duration::from_secs(25);
 
 /// Duration of one measurement.
 const WINDOW: Duration = Duration::from_secs(12);
+
+/// Long enough for a new resource record from each of 64 nodes.
+const COMPARISON_WINDOW: Duration = Duration::from_secs(60);
 
 /// Number of documents to store.
 const DOCUMENTS: usize = 1000;
@@ -89,6 +93,58 @@ pub(crate) fn measure_idle(
         "idle, per agent: written to disk (most)",
         format!("{:.0} B/min", quantile(&disk, 1.0)),
     );
+}
+
+/// Measures what an idle agent uses beyond one of the previous release. Both clusters run at once.
+pub(crate) fn compare_with_old_version(
+    nodes: usize,
+    runs: usize,
+    record_result: &mut impl FnMut(&str, String),
+) {
+    let Some(old) = binary::old_version_binary() else {
+        return eprintln!("  not measured: PEERAGE_OLD_BIN is not set");
+    };
+    let fleets = [old.as_path(), binary::peerage_binary()].map(|program| {
+        Fleet::create_from_agents(
+            (1..=nodes).map(|i| Agent::new(&format!("pve-{i}")).with_binary(program)).collect(),
+        )
+    });
+    thread::sleep(COMPARISON_WINDOW);
+    // The mean per agent of the counters for kB of traffic and for CPU time, and of the memory in MB.
+    let sample = |fleet: &Fleet| {
+        let counters = Vec::from_iter(fleet.iter().map(ResourceCounters::sample));
+        let sums: [f64; 3] = [
+            counters.iter().filter_map(|it| it.traffic_bytes).sum::<f64>() / 1e3,
+            counters.iter().map(|it| it.cpu_seconds * 100.0).sum(),
+            fleet.iter().map(|agent| rss_bytes(agent.pid()) / 1e6).sum(),
+        ];
+        (Instant::now(), sums.map(|sum| sum / nodes as f64))
+    };
+    let window = |_| {
+        let before = fleets.each_ref().map(sample);
+        thread::sleep(COMPARISON_WINDOW);
+        [0, 1].map(|n| {
+            let ((began, earlier), (ended, later)) = (before[n], sample(&fleets[n]));
+            let rate = |at: usize| (later[at] - earlier[at]) / (ended - began).as_secs_f64();
+            [rate(0), rate(1), later[2]]
+        })
+    };
+    let windows = Vec::from_iter((0..runs).map(window));
+    for (at, (name, unit)) in
+        [("network", "kB/s"), ("CPU", "%"), ("memory (RSS)", "MB")].into_iter().enumerate()
+    {
+        let row = |value: fn(f64, f64) -> f64| {
+            Vec::from_iter(windows.iter().map(|[old, new]| value(old[at], new[at])))
+        };
+        record_result(
+            &format!("idle, previous release: {name}"),
+            format_median_range(&row(|old, _| old), unit),
+        );
+        record_result(
+            &format!("idle, added since: {name}"),
+            format_median_range(&row(|old, new| new - old), unit),
+        );
+    }
 }
 
 /// Measures the memory of idle agents with the web UI turned off.

@@ -9,6 +9,7 @@ mod disk;
 mod idle;
 mod mesh;
 mod replica_size;
+mod resources;
 mod unauthenticated;
 mod users;
 mod web_server;
@@ -25,7 +26,7 @@ use peerage_tests::table::Table;
 use peerage_tests::{Agent, Fleet, binary};
 
 /// The benchmark groups that `--rows` can select, in the order in which they are run.
-const ROWS: [&str; 19] = [
+const ROWS: [&str; 21] = [
     "join",
     "cold",
     "write",
@@ -45,11 +46,13 @@ const ROWS: [&str; 19] = [
     "users",
     "pages",
     "held",
+    "added",
+    "gossip",
 ];
 
 /// The benchmark groups that do not depend on the cluster size, because they use at most two
 /// agents.
-const SIZE_INDEPENDENT_ROWS: [&str; 3] = ["users", "pages", "held"];
+const SIZE_INDEPENDENT_ROWS: [&str; 4] = ["users", "pages", "held", "gossip"];
 
 /// Maximum time to wait for the agents to reach the state that a benchmark is timing.
 const STATE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -90,6 +93,9 @@ fn main() {
     }
     if wants("held") {
         replica_size::measure_replica_size(&mut result_recorder(args.nodes[0], &mut table));
+    }
+    if wants("gossip") {
+        resources::simulate_gossip(&mut result_recorder(args.nodes[0], &mut table));
     }
     println!("{table}");
     println!("Size of the binary: {:.1} MB", size as f64 / 1e6);
@@ -147,6 +153,9 @@ fn measure_cluster_size(nodes: usize, args: &BenchArgs, table: &mut Table) {
     }
     if wants("older") {
         writes::compare_with_old_version(nodes, args.runs, &mut record_result);
+    }
+    if wants("added") {
+        idle::compare_with_old_version(nodes, args.runs, &mut record_result);
     }
     if wants("webless") {
         idle::measure_memory_without_web_ui(nodes, &mut record_result);

@@ -1,5 +1,6 @@
 //! Mixed-version clusters: the binary under test together with an older release.
 
+use crate::resources::gossiped_usage;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -213,4 +214,25 @@ impl Drop for StopWritersOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Release);
     }
+}
+
+#[test]
+fn old_node_stays_connected_and_has_no_resource_data() {
+    let [founder, second, third] = three_agents();
+    let fleet = Fleet::create_from_agents(vec![founder, second.with_binary(&old_binary()), third]);
+    let mut reports = StateReports::from_now(&fleet);
+    until(
+        "a record of pve-3",
+        LATER,
+        || gossiped_usage(&fleet[0], "pve-3"),
+        |it| it["age_s"].is_u64(),
+    );
+    let top = fleet[0].run_cli(&["top"]).assert_exit(0).stdout;
+    assert!(
+        top.lines().any(|line| line.starts_with("pve-2") && line.ends_with("no data")),
+        "{top}"
+    );
+    assert_eq!(fleet[0].client().get("hosts/pve-2/history").unwrap()["partial"], true);
+    reports.read_new_events(&fleet);
+    assert!(reports.of_kind("suspect").is_empty() && fleet[1].status()["notices"] == json!([]));
 }

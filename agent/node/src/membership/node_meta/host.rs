@@ -1,5 +1,7 @@
 //! Samples this host's load and memory usage.
 
+use peerage_model::resources::Figure;
+use peerage_model::resources::procfs::parse_memory;
 use std::time::Duration;
 
 use super::NodeMetaHandle;
@@ -29,8 +31,10 @@ impl Sample {
         let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
         let memory = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let cpus = std::thread::available_parallelism().ok();
+        let used = parse_memory(&memory, &read_arc_statistics())[Figure::MemoryUsed];
         Self {
             cpus: cpus.and_then(|cpus| u32::try_from(cpus.get()).ok()),
+            mem_used_bytes: used.map(|bytes| bytes as u64),
             ..Self::parse(&load, &memory)
         }
     }
@@ -49,6 +53,15 @@ impl Sample {
             mem_used_bytes: total.zip(available).map(|(all, free)| all.saturating_sub(free)),
         }
     }
+}
+
+/// Reads the statistics of the ZFS ARC. A container shows those of its host, so it gets none.
+pub fn read_arc_statistics() -> String {
+    let statistics = std::fs::read_to_string("/proc/spl/kstat/zfs/arcstats");
+    statistics
+        .ok()
+        .filter(|_| !std::path::Path::new("/run/systemd/container").exists())
+        .unwrap_or_default()
 }
 
 /// Publishes the host's load and memory every [`SAMPLE_EVERY`], until the metadata task ends.

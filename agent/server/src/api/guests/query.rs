@@ -169,7 +169,7 @@ impl Serve<WhoHas> for Agent {
 
 impl Agent {
     /// Resolves a node name or ID to the node's ID.
-    pub(super) fn resolve_node_id(&self, node: &str) -> ApiResult<NodeId> {
+    pub(in crate::api) fn resolve_node_id(&self, node: &str) -> ApiResult<NodeId> {
         Ok(match self.resolve_target(node)? {
             Where::Here => self.node.id(),
             Where::There(other) => other.id,

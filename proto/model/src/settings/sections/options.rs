@@ -108,6 +108,43 @@ pub(super) const OPTIONS: Section = Section {
             "A text that is shown before the sign-in",
             "登入前顯示的文字",
         ),
+        Rule::new(
+            "alert-disk",
+            Kind::Group(THRESHOLD),
+            "When a file system or storage is too full; above 90% if unset",
+            "檔案系統或儲存的用量警示；未設定時為超過 90%",
+        ),
+        Rule::new(
+            "alert-inodes",
+            Kind::Group(THRESHOLD),
+            "When a file system uses too many inodes; above 90% if unset",
+            "檔案系統的 inode 用量警示；未設定時為超過 90%",
+        ),
+        Rule::new(
+            "alert-memory",
+            Kind::Group(THRESHOLD),
+            "When memory use is too high; never if unset",
+            "記憶體用量警示；未設定時不警示",
+        ),
+        Rule::new(
+            "alert-cpu",
+            Kind::Group(THRESHOLD),
+            "When CPU use is too high; never if unset",
+            "CPU 用量警示；未設定時不警示",
+        ),
+        Rule::new(
+            "alert-disk-health",
+            Kind::Switch,
+            "Alert when a disk, RAID array or ZFS pool is failing",
+            "磁碟、RAID 陣列或 ZFS 集區異常時發出警示",
+        )
+        .with_default("true"),
+        Rule::new(
+            "alert-ignore",
+            Kind::List(&Kind::Text(LINE)),
+            "The mount points, storages, disks and pools that raise no alerts",
+            "不發出警示的掛載點、儲存、磁碟與集區",
+        ),
         Rule::new("location", Kind::Group(LOCATION), "Where the Data Center is", "資料中心的位置"),
     ],
     types: &[],
@@ -205,4 +242,27 @@ const TAG_STYLE: &[Rule] = &[
 const LOCATION: &[Rule] = &[
     Rule::new("name", Kind::Text(LINE), "The name of the place", "地點名稱"),
     Rule::new("address", Kind::Text(LINE), "Its postal address", "地址"),
+];
+
+const THRESHOLD: &[Rule] = &[
+    Rule::new(
+        "above",
+        Kind::Whole(1, 99),
+        "The percentage above which the alert begins",
+        "超過此百分比時開始警示",
+    ),
+    Rule::new(
+        "clear",
+        Kind::Whole(1, 99),
+        "The percentage below which it ends; 5 less than above if unset",
+        "低於此百分比時結束警示；未設定時比上限少 5",
+    ),
+    Rule::new(
+        "duration",
+        Kind::Whole(0, 86_400),
+        "How long the limit must be exceeded, in seconds",
+        "持續超過上限多久才警示（秒）",
+    )
+    .with_default("300"),
+    Rule::new("disable", Kind::Switch, "Raise no such alert", "不發出此警示").with_default("false"),
 ];

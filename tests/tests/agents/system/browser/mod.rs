@@ -19,6 +19,7 @@ const PAGES: &[(&str, &str)] = &[
     ("add-storage", "/add/storage?type=nfs"),
     ("permissions", "/permissions?user=ada&right=settings.modify&path=/settings/storages"),
     ("storage", "/storage?open=storage/nas2"),
+    ("node-disks", "/nodes/pve-2/disks"),
     ("node-network", "/nodes/pve-2/network"),
     ("node-guests", "/nodes/pve-2/guests"),
     ("options", "/options"),
@@ -172,10 +173,10 @@ fn page_problems(browser: &Browser, mode: DisplayMode) -> Vec<String> {
         faults.push(format!("it scrolls sideways by {widths} pixels"));
     }
     let clipped = browser.run_script(
-        "return [...document.querySelectorAll('main .panel')].filter((it) => it.scrollWidth > it.clientWidth + 1).length",
+        "return [...document.querySelectorAll('main .panel')].filter((it) => it.scrollWidth > it.clientWidth + 1).map((it) => it.innerText.slice(0, 40)).join()",
     );
-    if clipped != 0 {
-        faults.push(format!("{clipped} panels cut off their content"));
+    if clipped != "" {
+        faults.push(format!("panels cut off their content: {clipped}"));
     }
     // Skip the remaining checks when JavaScript is disabled, because they run scripts in the page.
     if mode != DisplayMode::NoScript {
@@ -200,6 +201,35 @@ fn undersized_click_targets(browser: &Browser) -> String {
             .map((target) => target.outerHTML.slice(0, 120)).join('; ')",
     );
     found.as_str().unwrap_or_default().to_owned()
+}
+
+#[test]
+fn node_page_has_live_values_and_graphs_for_each_range() {
+    let fleet = Fleet::create(2);
+    let browser = Browser::start_signed_in(&fleet[0]);
+    browser.open_page("/nodes/pve-2");
+    browser.wait_for_text("#usage", "Root disk");
+    let refreshes = "return performance.getEntriesByType('resource').filter((it) => it.initiatorType === 'fetch').length";
+    // Without live values, a page is refreshed every ten seconds.
+    until(
+        "five refreshes",
+        LATER,
+        || browser.run_script(refreshes).as_u64(),
+        |count| *count >= Some(5),
+    );
+    until(
+        "a line",
+        LATER,
+        || browser.count_elements(".chart path.first[d^='M']"),
+        |count| *count >= 2,
+    );
+    browser.click_text("Week");
+    browser.wait_for_text("#history .ranges [aria-current]", "Week");
+    browser.run_script("document.querySelector('.chart > svg').dispatchEvent(new PointerEvent('pointermove', {bubbles: true, clientX: 0}))");
+    browser.wait_for_text(".chart [data-values]", "–");
+    browser.click_text("Disks");
+    browser.wait_for_text("#file-systems", "Mount point");
+    browser.assert_no_errors();
 }
 
 #[test]

@@ -648,6 +648,7 @@ impl Intruder {
                 | StreamKind::Digest
                 | StreamKind::Detour
                 | StreamKind::Notify
+                | StreamKind::Resources
                 | StreamKind::Trial => {
                     mesh.send_message(other, kind, noise);
                 }

@@ -6,6 +6,7 @@
 //! - `PEERAGE_DEEDS=A,B` runs only the named attacks.
 
 mod intruder;
+mod resource_gossip;
 mod writers;
 
 use std::env;

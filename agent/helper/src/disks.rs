@@ -1,0 +1,104 @@
+//! Finds the host's disks and file systems, and checks the health of disks and ZFS pools.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::thread;
+
+use peerage_model::resources::FileSystem;
+use peerage_model::resources::disks::{Disk, DiskReport, parse_zpool_list};
+use peerage_model::resources::procfs::{Mount, local_mounts};
+
+use super::exec::PATH;
+use super::program::{is_installed, require_installed, run};
+
+/// How many disks are checked at the same time.
+const CONCURRENT_CHECKS: usize = 16;
+
+/// The directories that the agent's sandbox hides (`ProtectHome`).
+const HIDDEN_DIRECTORIES: [&str; 2] = ["/home", "/root"];
+
+/// Returns the kernel's names of the disks that have a device, such as `sda`, sorted.
+pub fn physical_disks() -> Vec<String> {
+    let entries = fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    let names = entries
+        .filter(|entry| entry.path().join("device").exists())
+        .filter_map(|entry| entry.file_name().into_string().ok());
+    // Optical and floppy drives, and the hidden paths of a multipath NVMe disk such as `nvme0c0n1`.
+    let is_ignored = |name: &String| {
+        name.starts_with("sr")
+            || name.starts_with("fd")
+            || (name.starts_with("nvme") && name.contains('c'))
+    };
+    let mut names = Vec::from_iter(names.filter(|name| !is_ignored(name)));
+    names.sort_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
+    names
+}
+
+/// Returns the usage of a local file system, or `None` if it cannot be read or has no size.
+pub fn file_system_usage(mount: Mount) -> Option<FileSystem> {
+    let it = rustix::fs::statvfs(&mount.path)
+        .ok()
+        .filter(|it| it.f_blocks > 0 && Path::new(&mount.path).is_dir())?;
+    let bytes = |blocks: u64| blocks.saturating_mul(it.f_frsize);
+    Some(FileSystem {
+        mount: mount.path,
+        used: bytes(it.f_blocks.saturating_sub(it.f_bfree)),
+        total: bytes(it.f_blocks),
+        available: bytes(it.f_bavail),
+        type_name: mount.type_name,
+        device: mount.device,
+        inodes: (it.f_files > 0).then(|| (it.f_files.saturating_sub(it.f_ffree), it.f_files)),
+    })
+}
+
+/// Checks all disks and imported pools. It only reads.
+pub(super) fn check() -> DiskReport {
+    let mut report =
+        DiskReport { unchecked: require_installed("smartctl").err(), ..DiskReport::default() };
+    for names in physical_disks().chunks(CONCURRENT_CHECKS).filter(|_| is_installed("smartctl")) {
+        thread::scope(|scope| {
+            let checks =
+                Vec::from_iter(names.iter().map(|name| scope.spawn(move || check_disk(name))));
+            report.disks.extend(checks.into_iter().flat_map(|check| check.join()));
+        });
+    }
+    // Without the device, zpool would load the kernel module.
+    if Path::new("/dev/zfs").exists() && is_installed("zpool") {
+        match run("zpool list -H -p -o name,allocated,size,health") {
+            Ok(text) => report.pools = parse_zpool_list(&text),
+            Err(why) => report.unchecked = Some(why),
+        }
+    }
+    // zpool counts parity and reserved space, so the usable sizes come from the top datasets.
+    if !report.pools.is_empty() {
+        let sizes = run("zfs list -H -p -d 0 -o name,used,available").unwrap_or_default();
+        for pool in &mut report.pools {
+            let row = sizes.lines().find_map(|line| {
+                line.strip_prefix(&pool.name)?.strip_prefix('\t')?.split_once('\t')
+            });
+            let sizes = row.and_then(|(used, available)| {
+                used.parse::<u64>().ok().zip(available.parse::<u64>().ok())
+            });
+            pool.usage = sizes.map(|(used, available)| (used, used + available));
+        }
+    }
+    let mounts =
+        local_mounts(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default()).into_iter();
+    let hidden = mounts
+        .filter(|mount| HIDDEN_DIRECTORIES.iter().any(|it| Path::new(&mount.path).starts_with(it)));
+    report.hidden_file_systems = hidden.filter_map(file_system_usage).collect();
+    report
+}
+
+/// The exit status of smartctl is a bit mask of findings, so only its output is used.
+fn check_disk(name: &str) -> Disk {
+    let device = format!("/dev/{name}");
+    let mut command = Command::new("smartctl");
+    command.args(["--json", "--nocheck=standby", "--info", "--health", "--attributes", &device]);
+    let output = command.env_clear().env("PATH", PATH).stdin(Stdio::null()).output();
+    Disk::from_smartctl(
+        &device,
+        &output.ok().and_then(|it| serde_json::from_slice(&it.stdout).ok()).unwrap_or_default(),
+    )
+}

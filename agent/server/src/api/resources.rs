@@ -1,0 +1,238 @@
+//! Handlers for the resource usage of nodes, and its history.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use peerage_api::members::{Member, MemberState};
+use peerage_api::resources::{
+    GetClusterHistory, GetGuestHistory, GetHost, GetNodeHistory, GetStorageHistory, Host,
+    ListUsage, NodeUsage, Range, UsageHistory,
+};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::access::Caller;
+use peerage_model::guests::GuestKey;
+use peerage_model::resources::{Figure, Figures, FileSystem, Record};
+use peerage_services::resources::{Measurement, Subject};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::failure::require_membership;
+use super::members::list_members;
+use super::{Agent, ApiResult, List, Serve, Target};
+
+/// A larger cluster is never asked for live values, since that would connect to every node.
+const LIVE_NODES_MAX: usize = 64;
+const LIVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long to wait for another node before gossip answers instead.
+const REMOTE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A requested disk check reuses a result up to this age, and is waited for at most this long.
+const DISK_CHECK_AGE_MAX: Duration = Duration::from_secs(60);
+const DISK_CHECK_WAIT: Duration = Duration::from_secs(2);
+
+impl Serve<ListUsage> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListUsage) -> ApiResult<List<NodeUsage>> {
+        let mut members = list_members(&self.node);
+        members.retain(|member| {
+            !member.state.is_gone() && (member.is_self || !matches!(caller, Caller::Forwarded(_)))
+        });
+        let is_live = request.live && members.len() <= LIVE_NODES_MAX;
+        let own = if request.live {
+            self.resources.measure_live().await
+        } else {
+            self.resources.latest()
+        };
+        let mut live = BTreeMap::new();
+        // Open pages repeat this, so it has its own permits, and does not wait for one.
+        if let Some(_permit) = self.live_permits.try_acquire().ok().filter(|_| is_live) {
+            let ask = async |member: &Member| {
+                let rows = timeout(
+                    LIVE_TIMEOUT,
+                    self.ask_if_online::<Vec<NodeUsage>>(caller, &member.id, "usage?live=true"),
+                )
+                .await;
+                Some((member.id.clone(), rows.ok()??.pop()?))
+            };
+            live.extend(
+                join_all(members.iter().map(|member| ask(member))).await.into_iter().flatten(),
+            );
+        }
+        let records = self.resources.records();
+        let usage = |member: Member| match (
+            own.as_ref().filter(|_| member.is_self),
+            live.remove(&member.id),
+        ) {
+            (Some(own), _) => self.measured_usage(member, own),
+            (_, Some(answer)) => with_identity(answer, member),
+            _ => {
+                let record = member.id.parse().ok().and_then(|id| records.get(&id));
+                self.gossiped_usage(member, record.map(|it| &**it))
+            }
+        };
+        Ok(List::from_vec(members.into_iter().map(usage).collect()))
+    }
+}
+
+impl Serve<GetHost> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetHost) -> ApiResult<Host> {
+        let id = self.resolve_node_id(&request.node)?;
+        let member =
+            list_members(&self.node).into_iter().find(|member| member.id == id.to_string());
+        let member = member.ok_or_else(|| {
+            ApiError::new(ErrorCode::NotFound, format!("{} is no longer a member", request.node))
+        })?;
+        if member.is_self {
+            if request.check_disks {
+                let resources = self.resources.clone();
+                let _ = timeout(
+                    DISK_CHECK_WAIT,
+                    tokio::spawn(async move { resources.check_disks(DISK_CHECK_AGE_MAX).await }),
+                )
+                .await;
+            }
+            if let Some(own) = self.resources.measure_live().await {
+                let (system, disks) =
+                    (Some(self.resources.system().await), Some(self.resources.disks()));
+                return Ok(Host { usage: self.measured_usage(member, &own), system, disks });
+            }
+        }
+        let path = format!("hosts/{id}?check_disks={}", request.check_disks);
+        Ok(match self.ask_if_online::<Host>(caller, &request.node, &path).await {
+            Some(host) => Host { usage: with_identity(host.usage, member), ..host },
+            None => Host {
+                usage: self
+                    .gossiped_usage(member, self.resources.records().get(&id).map(|it| &**it)),
+                system: None,
+                disks: None,
+            },
+        })
+    }
+}
+
+impl Serve<GetClusterHistory> for Agent {
+    async fn serve(&self, _: &Caller, request: GetClusterHistory) -> ApiResult<UsageHistory> {
+        Ok(self
+            .resources
+            .history(Subject::Cluster(require_membership(&self.node)?.datacenter), request.range))
+    }
+}
+
+impl Serve<GetNodeHistory> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetNodeHistory) -> ApiResult<UsageHistory> {
+        self.history_on(caller, &request.node, Subject::Node, request.range).await
+    }
+}
+
+impl Serve<GetStorageHistory> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetStorageHistory) -> ApiResult<UsageHistory> {
+        let Some(id) = request.path.strip_prefix("storage/") else {
+            let error =
+                ApiError::new(ErrorCode::BadRequest, format!("{} has no history", request.path));
+            return Err(error.hint("give the path of a storage, such as storage/nas1"));
+        };
+        self.history_on(caller, &request.node, Subject::Storage(id), request.range).await
+    }
+}
+
+impl Serve<GetGuestHistory> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetGuestHistory) -> ApiResult<UsageHistory> {
+        let guest = GuestKey { engine: request.engine, key: request.key };
+        self.history_on(caller, &request.node, Subject::Guest(&guest), request.range).await
+    }
+}
+
+impl Agent {
+    /// Returns the used and the total bytes of the storages on the online nodes. Shared ones count once.
+    pub fn total_storage(&self) -> (u64, u64) {
+        let Some(membership) = self.node.membership() else { return (0, 0) };
+        let (records, alive) = (self.resources.records(), membership.members.alive());
+        Record::total_storage(
+            records
+                .iter()
+                .filter(|(node, _)| **node == membership.me || alive.contains(node))
+                .map(|(_, it)| &**it),
+        )
+    }
+
+    async fn history_on(
+        &self,
+        caller: &Caller,
+        node: &str,
+        subject: Subject<'_>,
+        range: Range,
+    ) -> ApiResult<UsageHistory> {
+        let id = self.resolve_node_id(node)?;
+        if id == self.node.id() {
+            return Ok(self.resources.history(subject, range));
+        }
+        let escape = |text| utf8_percent_encode(text, NON_ALPHANUMERIC);
+        let path = match subject {
+            Subject::Storage(storage) => format!("hosts/{id}/history/storage/{}", escape(storage)),
+            Subject::Guest(guest) => {
+                format!("guests/{id}/{}/{}/history", guest.engine.as_str(), escape(&guest.key))
+            }
+            Subject::Node | Subject::Cluster(_) => format!("hosts/{id}/history"),
+        };
+        let answer =
+            self.ask_if_online(caller, node, &format!("{path}?range={}", range.as_str())).await;
+        Ok(answer.unwrap_or_else(|| self.resources.gossiped_history(&id, subject, range)))
+    }
+
+    /// Asks another node. A request that was itself forwarded is not passed on.
+    async fn ask_if_online<T: DeserializeOwned>(
+        &self,
+        caller: &Caller,
+        node: &str,
+        path: &str,
+    ) -> Option<T> {
+        let Ok(Target::There(other)) = self.resolve_target(node) else { return None };
+        if matches!(caller, Caller::Forwarded(_))
+            || !self.node.membership()?.members.alive().contains(&other.id)
+        {
+            return None;
+        }
+        timeout(REMOTE_TIMEOUT, self.get_from_member(caller, other, path)).await.ok()?.ok()
+    }
+
+    fn measured_usage(&self, member: Member, own: &Measurement) -> NodeUsage {
+        self.usage(member, Some(own.time_s), own.boot_s(), &own.figures, &own.file_systems)
+    }
+
+    fn gossiped_usage(&self, member: Member, record: Option<&Record>) -> NodeUsage {
+        let Some(record) = record else {
+            return self.usage(member, None, None, &Figures::default(), &[]);
+        };
+        let boot_s = Some(record.boot_s.into()).filter(|boot_s| *boot_s > 0);
+        self.usage(member, Some(record.time_s.into()), boot_s, &record.figures, &record.disks)
+    }
+
+    fn usage(
+        &self,
+        member: Member,
+        time_s: Option<u64>,
+        boot_s: Option<u64>,
+        figures: &Figures,
+        disks: &[FileSystem],
+    ) -> NodeUsage {
+        NodeUsage {
+            node: member.name,
+            id: member.id,
+            state: member.state,
+            age_s: time_s.map(|time_s| (self.now_ms() / 1000).saturating_sub(time_s)),
+            uptime_s: time_s.zip(boot_s).map(|(time_s, boot_s)| time_s.saturating_sub(boot_s)),
+            figures: Figure::ALL
+                .iter()
+                .filter_map(|it| Some((it.as_str().to_owned(), figures[*it]?)))
+                .collect(),
+            disks: disks.to_vec(),
+        }
+    }
+}
+
+/// Replaces what a node says about its own identity, so that it cannot answer for another.
+fn with_identity(usage: NodeUsage, member: Member) -> NodeUsage {
+    NodeUsage { node: member.name, id: member.id, state: MemberState::Alive, ..usage }
+}

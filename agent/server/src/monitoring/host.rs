@@ -1,0 +1,62 @@
+//! Reads the host's figures for the metrics.
+
+use std::sync::Arc;
+
+use peerage_model::resources::disks::{DiskReport, Health};
+use peerage_model::resources::{Figure, FileSystem, StorageUsage};
+use peerage_services::resources::{Measurement, Resources};
+
+use super::metrics::Sample;
+
+/// The last periodic measurement, with the storages and disks.
+pub(super) struct HostSnapshot {
+    measurement: Arc<Measurement>,
+    storages: Vec<StorageUsage>,
+    disks: DiskReport,
+}
+
+impl HostSnapshot {
+    /// Returns `None` until the first measurement.
+    pub(super) fn of(resources: &Resources) -> Option<Self> {
+        Some(Self {
+            measurement: resources.sampled()?,
+            storages: resources.storages(),
+            disks: resources.disks(),
+        })
+    }
+
+    pub(super) fn figures(&self, labelled: &[(&str, Figure)]) -> Vec<Sample> {
+        labelled
+            .iter()
+            .filter_map(|(label, figure)| {
+                Some(((*label).to_owned(), self.measurement.figures[*figure]?.to_string()))
+            })
+            .collect()
+    }
+
+    pub(super) fn boot_time(&self) -> Vec<Sample> {
+        Vec::from_iter(self.measurement.boot_s().map(|boot_s| (String::new(), boot_s.to_string())))
+    }
+
+    pub(super) fn file_systems(&self, read: fn(&FileSystem) -> Option<u64>) -> Vec<Sample> {
+        self.measurement
+            .file_systems
+            .iter()
+            .filter_map(|it| Some((it.mount.clone(), read(it)?.to_string())))
+            .collect()
+    }
+
+    pub(super) fn storages(&self, read: fn(&StorageUsage) -> u64) -> Vec<Sample> {
+        self.storages.iter().map(|it| (it.id.clone(), read(it).to_string())).collect()
+    }
+
+    pub(super) fn disk_health(&self) -> Vec<Sample> {
+        let disks = self.disks.disks.iter().map(|it| (&it.device, it.health));
+        let known = disks
+            .chain(self.disks.pools.iter().map(|it| (&it.name, it.health)))
+            .filter(|it| it.1 != Health::Unknown);
+        known
+            .map(|(name, health)| (name.clone(), u8::from(health == Health::Ok).to_string()))
+            .collect()
+    }
+}

@@ -1,0 +1,98 @@
+//! Measures the host periodically, and records the history.
+
+use std::time::Duration;
+
+use peerage_model::resources::Figures;
+use peerage_model::resources::alerts::Alerts;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::{Measurement, Resources, Subject, history_file};
+
+pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
+const FIRST_SAMPLE_DELAY: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL: Duration = Duration::from_secs(600);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1800);
+
+/// The first disk check waits this long, to keep it out of the boot.
+const FIRST_DISK_CHECK_DELAY: Duration = Duration::from_secs(60);
+
+impl Resources {
+    /// Writes the history file, if there is one.
+    pub async fn save(&self) {
+        let file = self.0.file.lock().await;
+        let Some(path) = file.clone().filter(|_| self.sampled().is_some()) else { return };
+        let encoded = self.state().history.encode();
+        let save = move || {
+            if let Err(error) = history_file::save(&path, &encoded) {
+                warn!("the history cannot be saved in {}: {error}", path.display());
+            }
+        };
+        let _ = spawn_blocking(save).await;
+    }
+
+    pub(super) async fn run_recorder(self) {
+        let saving = async {
+            loop {
+                sleep(SAVE_INTERVAL).await;
+                self.save().await;
+            }
+        };
+        let checking_disks = async {
+            sleep(FIRST_DISK_CHECK_DELAY).await;
+            loop {
+                self.check_disks(FIRST_DISK_CHECK_DELAY).await;
+                sleep(DISK_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::join!(self.sample_periodically(), saving, checking_disks);
+    }
+
+    async fn sample_periodically(&self) {
+        let (mut earlier, mut alerts) = (self.measure(None).await, Alerts::default());
+        sleep(FIRST_SAMPLE_DELAY).await;
+        loop {
+            earlier = self.measure(earlier).await;
+            if let Some(measurement) = &earlier {
+                self.add_to_history(measurement);
+                self.check_arrays();
+                self.0.sampled.send_replace(earlier.clone());
+                self.update_alerts(&mut alerts, measurement).await;
+            }
+            sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+
+    fn add_to_history(&self, measurement: &Measurement) {
+        let (storages, guests, records) =
+            (self.storages(), self.0.guests.local_loads(), self.records());
+        let mut state = self.state();
+        let mut add = |subject: Subject<'_>, sample: &[Option<f64>]| {
+            state.history.add(&subject.name(), measurement.time_s, sample)
+        };
+        add(Subject::Node, measurement.figures.values());
+        if let Some(membership) = self.0.node.membership() {
+            let alive = membership.members.alive();
+            let others =
+                records.iter().filter(|(node, _)| **node != membership.me && alive.contains(node));
+            let total = Figures::total(
+                others.map(|(_, record)| &record.figures).chain([&measurement.figures]),
+            );
+            add(Subject::Cluster(membership.datacenter), total.values());
+        }
+        for storage in &storages {
+            add(
+                Subject::Storage(&storage.id),
+                &[Some(storage.used as f64), Some(storage.total as f64)],
+            );
+        }
+        for (guest, load) in &guests {
+            let sample =
+                [load.cpu_percent().map(|it| it / 100.0), load.memory_bytes().map(|it| it as f64)];
+            if sample != [None; 2] {
+                add(Subject::Guest(guest), &sample);
+            }
+        }
+    }
+}

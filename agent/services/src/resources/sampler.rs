@@ -1,0 +1,134 @@
+//! Measures this host. Everything here blocks.
+
+use std::fs;
+use std::path::Path;
+use std::time::Instant;
+
+use peerage_api::resources::System;
+use peerage_helper::disks::{file_system_usage, physical_disks};
+use peerage_model::resources::disks::DiskReport;
+use peerage_model::resources::procfs::{ProcFiles, Reading, dataset_mounts, local_mounts};
+use peerage_model::resources::{Figures, FileSystem};
+
+/// Maximum number of datasets that are measured in one ZFS pool.
+const DATASETS_MAX: usize = 500;
+
+/// The state of the host at one time.
+#[derive(Debug)]
+pub struct Measurement {
+    /// When it was taken, in seconds since the Unix epoch.
+    pub time_s: u64,
+    /// The figures, with rates since an earlier measurement.
+    pub figures: Figures,
+    /// The local file systems, sorted by mount point.
+    pub file_systems: Vec<FileSystem>,
+    pub(super) at: Instant,
+    reading: Reading,
+}
+
+impl Measurement {
+    pub(super) fn take(time_s: u64, earlier: Option<&Self>, disks: &DiskReport) -> Self {
+        let files = ProcFiles {
+            stat: read("/proc/stat"),
+            loadavg: read("/proc/loadavg"),
+            meminfo: read("/proc/meminfo"),
+            arcstats: peerage_node::membership::node_meta::host::read_arc_statistics(),
+            net_dev: read("/proc/net/dev"),
+            diskstats: read("/proc/diskstats"),
+            pressure: ["cpu", "memory", "io"].map(|name| read(&format!("/proc/pressure/{name}"))),
+        };
+        let reading =
+            Reading::parse(&files, &physical_interfaces(&files.net_dev), &physical_disks());
+        let at = Instant::now();
+        let mut measurement = Self {
+            time_s,
+            figures: Figures::default(),
+            file_systems: file_systems(disks),
+            at,
+            reading,
+        };
+        measurement.figures = measurement.figures_since(earlier.unwrap_or(&measurement));
+        measurement
+    }
+
+    /// Returns when the host started, in seconds since the Unix epoch.
+    pub fn boot_s(&self) -> Option<u64> {
+        self.reading.boot_s
+    }
+
+    pub(super) fn figures_since(&self, earlier: &Self) -> Figures {
+        self.reading.since(&earlier.reading, self.at.saturating_duration_since(earlier.at))
+    }
+}
+
+/// Returns the interfaces that have a device. A container has none, so its `eth0` counts.
+fn physical_interfaces(net_dev: &str) -> Vec<String> {
+    let names = net_dev.lines().filter_map(|line| Some(line.split_once(':')?.0.trim().to_owned()));
+    let (physical, mut others): (Vec<_>, Vec<_>) =
+        names.partition(|name| Path::new(&format!("/sys/class/net/{name}/device")).exists());
+    others
+        .retain(|name| (name.starts_with("eth") || name.starts_with("en")) && !name.contains('.'));
+    if physical.is_empty() { others } else { physical }
+}
+
+fn file_systems(disks: &DiskReport) -> Vec<FileSystem> {
+    let mountinfo = read("/proc/self/mountinfo");
+    let mut all =
+        Vec::from_iter(local_mounts(&mountinfo).into_iter().filter_map(file_system_usage));
+    let pool_of = |it: &FileSystem| {
+        it.device.split('/').next().filter(|_| it.type_name == "zfs").map(str::to_owned)
+    };
+    let is_same = |a: &FileSystem, b: &FileSystem| {
+        (a.device == b.device && a.total == b.total)
+            || pool_of(a).is_some_and(|pool| pool_of(b) == Some(pool))
+    };
+    let hidden =
+        disks.hidden_file_systems.iter().filter(|hidden| !all.iter().any(|it| is_same(it, hidden)));
+    all.extend(Vec::from_iter(hidden.cloned()));
+    // A dataset reports only its own contents as used. The helper knows the size of the whole pool.
+    // Without it, the mounted datasets are added up, which misses volumes and snapshots.
+    for it in &mut all {
+        let Some(name) = pool_of(it) else { continue };
+        let datasets = dataset_mounts(&mountinfo, &name)
+            .into_iter()
+            .take(DATASETS_MAX)
+            .filter_map(file_system_usage);
+        let (used, available) =
+            datasets.fold((0, it.available), |sum, it| (sum.0 + it.used, sum.1.max(it.available)));
+        let size = disks
+            .pools
+            .iter()
+            .find(|pool| pool.name == name)
+            .and_then(|pool| pool.usage)
+            .map_or(0, |usage| usage.1);
+        let total = size.max(used.max(it.used) + available);
+        (it.used, it.total, it.available, it.inodes) = (total - available, total, available, None);
+    }
+    all.sort_by(|a, b| a.mount.cmp(&b.mount));
+    all
+}
+
+/// Reads the operating system, the kernel and the processor.
+pub(super) fn system() -> System {
+    let field = |text: &str, names: &[&str], separator: char| {
+        let fields = || text.lines().filter_map(|line| line.split_once(separator));
+        let value = names.iter().find_map(|name| fields().find(|(key, _)| key.trim() == *name));
+        value
+            .map(|(_, value)| value.trim().trim_matches(['"', '\'']).to_owned())
+            .unwrap_or_default()
+    };
+    System {
+        os: field(
+            &(read("/etc/os-release") + &read("/usr/lib/os-release")),
+            &["PRETTY_NAME", "NAME"],
+            '=',
+        ),
+        kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
+        processor: field(&read("/proc/cpuinfo"), &["model name", "Model", "Hardware", "cpu"], ':'),
+        booted: None,
+    }
+}
+
+pub(super) fn read(path: &str) -> String {
+    fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
+}

@@ -1,0 +1,123 @@
+//! The History panels of the cluster, a node, a guest and the storages.
+
+use futures_util::future::join_all;
+use maud::{Markup, html};
+use peerage_api::guests::Guest;
+use peerage_api::resources::{
+    GetClusterHistory, GetGuestHistory, GetNodeHistory, GetStorageHistory, Range, UsageHistory,
+};
+
+use super::chart::{Chart, Unit};
+use crate::view::View;
+
+/// Maximum number of storages that get a graph on one page.
+const STORAGES_MAX: usize = 12;
+
+pub(crate) async fn render_cluster_graphs(view: &View) -> Markup {
+    let Ok(history) = view.call(GetClusterHistory { range: selected_range(view) }).await else {
+        return Markup::default();
+    };
+    render_panel(view, "three", None, &render_host_charts(view, &history, 3))
+}
+
+pub(crate) async fn render_node_graphs(view: &View, node: &str) -> Markup {
+    let request = GetNodeHistory { node: node.to_owned(), range: selected_range(view) };
+    let Ok(history) = view.call(request).await else { return Markup::default() };
+    let labels = &view.messages().resources;
+    let has_data = history.series.values().flatten().any(Option::is_some);
+    let note =
+        history.partial.then_some(if has_data { labels.partial } else { labels.unavailable });
+    render_panel(view, "two", note, &render_host_charts(view, &history, usize::MAX))
+}
+
+pub(crate) async fn render_guest_graphs(view: &View, guest: &Guest) -> Markup {
+    let (labels, range) = (&view.messages().resources, selected_range(view));
+    let request = GetGuestHistory {
+        node: guest.node_id.clone(),
+        engine: guest.engine,
+        key: guest.key.clone(),
+        range,
+    };
+    let Ok(history) = view.call(request).await else { return Markup::default() };
+    let charts = html! {
+        (Chart { title: labels.cpu, unit: Unit::Cpus, series: &[(labels.used, "cpu")], limit: None }.render(view, &history, range))
+        (Chart { title: labels.memory, unit: Unit::Bytes, series: &[(labels.used, "memory_used")], limit: None }.render(view, &history, range))
+    };
+    render_panel(view, "two", history.partial.then_some(labels.unavailable), &charts)
+}
+
+/// Renders a graph for each storage, given as its path and the node that measures it.
+pub(crate) async fn render_storage_graphs(view: &View, storages: Vec<(String, String)>) -> Markup {
+    let (labels, range) = (&view.messages().resources, selected_range(view));
+    let render = async |(path, node): (String, String)| {
+        let title = format!("{} ({node})", path.trim_start_matches("storage/"));
+        let history = view.call(GetStorageHistory { node, path, range }).await.ok()?;
+        Some(
+            Chart {
+                title: &title,
+                unit: Unit::Bytes,
+                series: &[(labels.used, "used")],
+                limit: Some("total"),
+            }
+            .render(view, &history, range),
+        )
+    };
+    let charts = Vec::from_iter(
+        join_all(storages.into_iter().take(STORAGES_MAX).map(|it| render(it)))
+            .await
+            .into_iter()
+            .flatten(),
+    );
+    html! { @if !charts.is_empty() { (render_panel(view, "three", None, &html! { @for chart in charts { (chart) } })) } }
+}
+
+fn render_host_charts(view: &View, history: &UsageHistory, count: usize) -> Markup {
+    let labels = &view.messages().resources;
+    let chart = |title, unit, series, limit| Chart { title, unit, series, limit };
+    let load = view.messages().nodes.load;
+    let series = [
+        [(labels.used, "cpu"), (labels.io_wait, "iowait")],
+        [(labels.used, "memory_used"), (labels.arc, "arc")],
+        [(labels.received, "net_in"), (labels.sent, "net_out")],
+        [(labels.read, "disk_read"), (labels.write, "disk_write")],
+        [(labels.memory, "memory_pressure"), ("IO", "io_pressure")],
+        [(load, "load"), (labels.cpu, "cpus")],
+    ];
+    let charts = [
+        chart(labels.cpu, Unit::Share, &series[0], None),
+        chart(labels.memory, Unit::Bytes, &series[1], Some("memory_total")),
+        chart(labels.network, Unit::Traffic, &series[2], None),
+        chart(labels.disk_io, Unit::BytesPerSecond, &series[3], None),
+        chart(labels.pressure, Unit::Share, &series[4], None),
+        chart(load, Unit::Count, &series[5], None),
+    ];
+    html! { @for chart in charts.iter().take(count) { (chart.render(view, history, selected_range(view))) } }
+}
+
+fn selected_range(view: &View) -> Range {
+    let name = view.query_value("range");
+    Range::ALL.into_iter().find(|range| Some(range.as_str()) == name.as_deref()).unwrap_or_default()
+}
+
+/// Renders the panel around charts, with the switch for their range.
+fn render_panel(view: &View, columns: &str, note: Option<&str>, charts: &Markup) -> Markup {
+    let (labels, selected) = (&view.messages().resources, selected_range(view));
+    html! {
+        section.panel #history {
+            header.ruled {
+                h2 { (labels.history) }
+                small { ((labels.averages)(&view.format_duration(selected.step_s()))) }
+                nav.ranges aria-label=(labels.range) {
+                    @for (range, label) in Range::ALL.into_iter().zip([labels.hour, labels.day, labels.week, labels.year]) {
+                        a href={ (view.url_with(&["range"], Some(("range", range.as_str())))) "#history" } aria-current=[(range == selected).then_some("true")] { (label) }
+                    }
+                }
+            }
+            svg.patterns aria-hidden="true" {
+                pattern #hatch width="7" height="7" patternUnits="userSpaceOnUse" patternTransform="rotate(45)" { path d="M1 0v7" {} }
+            }
+            div.charts.(columns) { (charts) }
+            @if let Some(note) = note { div.foot { p.soft { (note) } } }
+        }
+    }
+}

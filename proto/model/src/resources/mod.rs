@@ -1,0 +1,12 @@
+//! Host resources: measuring them, gossiping them, their history, and alerts.
+
+pub mod alerts;
+pub mod disks;
+mod figures;
+pub mod gossip;
+pub mod history;
+pub mod procfs;
+mod record;
+
+pub use figures::{Figure, Figures, FileSystem, StorageUsage};
+pub use record::{RECORD_BYTES_MAX, Record, SharedUsage, SignedRecord, node_prefix};
