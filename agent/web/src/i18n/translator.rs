@@ -55,7 +55,7 @@ pub(crate) struct Translation {
     is_unmatched: bool,
     /// The number of words that templates have covered.
     covered: usize,
-    /// The bytes of phrases that were moved away from the start or end of a template. Of two matches
+    /// The bytes of clauses that were moved away from the start or end of a template. Of two matches
     /// that cover as much, the one that moves less has kept a prefix or suffix outside.
     moved: usize,
 }
@@ -231,8 +231,8 @@ impl<'s> Search<'s> {
                 let is_at = |parts| matches!(edge(parts), Some(Part::Argument(it)) if it.name == wanted.name);
                 is_at(&template.source) && !is_at(&template.translation)
             };
-            let is_phrase =
-                text.contains(' ') && (is_moved(<[Part]>::first) || is_moved(<[Part]>::last));
+            let is_phrase = [", ", ": ", "; "].iter().any(|it| text.contains(it))
+                && (is_moved(<[Part]>::first) || is_moved(<[Part]>::last));
             result.moved += value.moved + if is_phrase { text.len() } else { 0 };
         }
         // A translation may drop English grammar, such as "is" or "are", but nothing longer.
