@@ -137,11 +137,32 @@ fn run_command(line: CommandLine) -> Exit {
             cli::print_identity_restore(outcome, &mut console)
         }
         Some(command) => {
+            let flags = Flags { socket: line.socket.clone(), ..Flags::default() };
             let socket = config::client_socket(line.socket, &environment);
             let node = line.through.as_deref();
             let client = cli::Client::new(&socket).through(node).with_backups(daemon::BACKUPS);
             let client = client.with_allowlist(daemon::open_allowlist);
-            let command_future = cli::run_with_client(command, client, &mut console);
+            let command_future = async {
+                let Command::Doctor(args) = command else {
+                    return cli::run_with_client(command, client, &mut console).await;
+                };
+                let config =
+                    Config::load(&Flags { config: args.config.clone(), ..flags }, &environment)
+                        .map_err(config_error);
+                let host = cli::doctor::LocalHost {
+                    settings: config
+                        .as_ref()
+                        .map(|config| config_settings(config, true))
+                        .map_err(Clone::clone),
+                    check: &|agent_runs| {
+                        config
+                            .iter()
+                            .flat_map(|config| daemon::check_host(config, agent_runs))
+                            .collect()
+                    },
+                };
+                cli::doctor::run(args, Some(host), &client, &mut console).await
+            };
             // A CLI command does one thing at a time, so a single-threaded runtime is enough.
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime.block_on(command_future),

@@ -264,6 +264,13 @@ impl Shared {
                         Some((_, container)) if verb == "json" => {
                             (200, inspect_json(container).to_string())
                         }
+                        Some((name, _)) if verb == "logs" => {
+                            let mut lines = vec![format!("\x1b[2J<b>{name}</b> started")];
+                            lines.extend(state.actions.iter().cloned());
+                            let line =
+                                |(at, text)| format!("2026-01-02T03:04:05.{at:09}Z {text}\n");
+                            (200, lines.into_iter().enumerate().map(line).collect())
+                        }
                         Some((name, _)) => {
                             let name = name.clone();
                             state.actions.push(format!("{verb} {name}"));

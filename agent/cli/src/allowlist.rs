@@ -17,8 +17,8 @@ use super::table::Table;
 use super::{CliError, CliResult, Client, Console};
 
 /// The names that can be allowed.
-const NAMES: [&str; 8] =
-    ["storage", "network", "guests", "hosts", "time", "trust", "http-01", "disks"];
+const NAMES: [&str; 9] =
+    ["storage", "network", "guests", "hosts", "time", "trust", "http-01", "disks", "logs"];
 
 /// A subcommand of `peerage helper`.
 #[derive(Debug, Subcommand)]
@@ -55,7 +55,7 @@ pub enum AllowlistCommand {
 
 #[derive(Debug, Args)]
 pub struct NameArgs {
-    /// Any of storage, network, guests, hosts, time, trust, http-01 and disks
+    /// Any of storage, network, guests, hosts, time, trust, http-01, disks and logs
     #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = NAMES, hide_possible_values = true)]
     names: Vec<String>,
 }
@@ -94,7 +94,7 @@ impl AllowlistCommand {
 #[derive(Debug, Args)]
 pub(super) struct AllowArgs {
     /// Afterwards, run `peerage helper allow` with these names, separated by commas: storage,
-    /// network, guests, hosts, time, trust, http-01, disks. Requires root
+    /// network, guests, hosts, time, trust, http-01, disks, logs. Requires root
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = NAMES, hide_possible_values = true)]
     allow: Vec<String>,
     /// With --allow: the allowlist to edit [default: /etc/peerage/helper.toml]

@@ -100,6 +100,11 @@ impl Client {
         Self { node: node.map(str::to_owned), ..self }
     }
 
+    /// Returns the node to which requests are forwarded.
+    pub(super) fn forwarded_to(&self) -> Option<&str> {
+        self.node.as_deref()
+    }
+
     /// Returns whether requests are forwarded to another node.
     pub(super) fn is_forwarding(&self) -> bool {
         self.node.is_some()

@@ -3,7 +3,7 @@
 use clap::Command;
 
 /// The headings and their commands, in the order in which they are shown.
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Cluster",
         &[
@@ -27,6 +27,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Nodes and guests",
         &["tree", "top", "guests", "guest", "node", "rename", "links", "who-has", "inventory"],
     ),
+    ("Diagnosis", &["tasks", "task", "logs", "doctor"]),
     ("Settings", &["settings", "storage"]),
     ("Certificates", &["cert", "acme", "ca"]),
     ("Access", &["ui", "user", "group", "role", "grant", "token"]),

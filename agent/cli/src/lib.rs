@@ -18,6 +18,7 @@ mod connect_error;
 mod console;
 mod create;
 mod demo;
+pub mod doctor;
 mod events;
 mod follow;
 mod grant;
@@ -34,6 +35,7 @@ mod join;
 mod leave;
 mod links;
 mod local_time;
+mod logs;
 mod members;
 mod offline;
 mod peer_process;
@@ -48,6 +50,7 @@ mod sse;
 mod status;
 mod storage;
 mod table;
+mod tasks;
 mod text;
 mod token;
 mod top;
@@ -161,6 +164,15 @@ pub enum Command {
     Reachability(reachability::ReachabilityArgs),
     /// Show the CPU, memory, disk and network usage of each node
     Top(top::TopArgs),
+    /// List who did what on all nodes, and with which result
+    Tasks(tasks::TasksArgs),
+    /// Show a task with its output
+    #[command(subcommand)]
+    Task(tasks::TaskCommand),
+    /// Show the log of a node's agent
+    Logs(logs::AgentLogArgs),
+    /// Check this node and its cluster, and show what to do about each problem
+    Doctor(doctor::DoctorArgs),
     /// Show the state and usage of the storages
     #[command(subcommand)]
     Storage(storage::StorageCommand),
@@ -322,6 +334,10 @@ pub async fn run_with_client(command: Command, client: Client, console: &mut Con
             reachability::print_reachability(args, &client, console).await
         }
         Command::Top(args) => top::print_usage(args, &client, console).await,
+        Command::Tasks(args) => tasks::list_tasks(args, &client, console).await,
+        Command::Task(command) => tasks::show_task(command, &client, console).await,
+        Command::Logs(args) => logs::print_agent_log(args, &client, console).await,
+        Command::Doctor(args) => return doctor::run(args, None, &client, console).await,
         Command::Storage(command) => storage::run_storage_command(command, &client, console).await,
         Command::Rename(args) => members::rename_member_or_cluster(args, &client, console).await,
         Command::Remove(args) => members::remove_member(args, &client, console).await,

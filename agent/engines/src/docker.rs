@@ -13,6 +13,7 @@ use peerage_model::guests::{
     Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, PowerOrder,
     PowerOutcome, State,
 };
+use peerage_model::logs::{LogPage, LogQuery};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
@@ -335,6 +336,34 @@ impl Driver for Docker {
         self.events = None;
         self.client.close();
     }
+}
+
+/// Reads a container's output.
+pub(super) async fn read_log(
+    site: &EngineSite,
+    id: &str,
+    query: &LogQuery,
+) -> Result<LogPage, EngineError> {
+    let mut docker = Docker::new(site);
+    docker.connect().await?;
+    let after_s = query
+        .after
+        .as_ref()
+        .and_then(|nanos| nanos.parse::<u64>().ok())
+        .map(|nanos| nanos / 1_000_000_000);
+    let since = after_s
+        .or(Some(query.since_ms / 1000))
+        .filter(|it| *it > 0)
+        .map(|it| format!("&since={it}"))
+        .unwrap_or_default();
+    // The last line is always read, since it gives the cursor.
+    let (id, tail) = (url_encoded(id, false), query.tail.max(1));
+    let path = format!(
+        "{}/containers/{id}/logs?stdout=1&stderr=1&timestamps=1&tail={tail}{since}",
+        docker.prefix
+    );
+    let response = docker.client.request(Method::GET, &path, "").await?;
+    Ok(LogPage::from_docker(&success_body(response)?, query, parse_time_ms))
 }
 
 /// Starts or stops a container. Uses its systemd unit if it has one, because systemd would

@@ -13,6 +13,7 @@ use peerage_model::guests::{
     Action, Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, PowerOrder, PowerOutcome, State,
     machine_id_hash,
 };
+use peerage_model::logs::{LogPage, LogQuery};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
@@ -266,6 +267,27 @@ pub(super) async fn apply_power_action(
     let Operation { err } =
         incus.get_metadata(&format!("/1.0/operations/{}/wait", url_encoded(id, false))).await?;
     if err.is_empty() { Ok(PowerOutcome::Done) } else { Err(EngineError::failed(err)) }
+}
+
+/// Reads the ring buffer of an instance's console.
+pub(super) async fn read_console_log(
+    site: &EngineSite,
+    id: &str,
+    query: &LogQuery,
+) -> Result<LogPage, EngineError> {
+    let response = EngineHttpClient::new(site)
+        .request(Method::GET, &state_path(id).replacen("/state?", "/console?", 1), "")
+        .await?;
+    if !response.status().is_success() {
+        let error =
+            serde_json::from_slice::<serde_json::Value>(response.body()).unwrap_or_default();
+        return Err(EngineError::failed(format!(
+            "{} ({})",
+            error["error"].as_str().unwrap_or_default(),
+            response.status()
+        )));
+    }
+    Ok(LogPage::from_buffer(response.body(), 0, query, |_| None))
 }
 
 fn state_path(id: &str) -> String {

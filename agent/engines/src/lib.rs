@@ -14,6 +14,7 @@ mod driver;
 mod http;
 mod incus;
 mod libvirt;
+mod logs;
 mod lxc;
 mod machined;
 mod polled;
@@ -32,6 +33,7 @@ use self::watch::EngineWatcher;
 
 pub use discovery::{EnginePaths, EngineSite, discover_engines};
 pub use driver::EngineError;
+pub use logs::{read_guest_log, read_journal};
 pub use processes::{Neighbours, Usage, count_running_by_cgroups, network_of, own_macs, usage_of};
 pub use systemd::unit_exists;
 

@@ -32,6 +32,7 @@ topics![
     "permissions",
     "proxmox",
     "troubleshooting",
+    "tasks-and-logs",
     "resources",
     "monitoring",
     "api",

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use super::allowlist_file::{legacy_path, merge_toml, read_root_owned_file};
 use super::dns::DnsHook;
 use super::exec::Command;
+use super::guests::AllowedLogs;
 use super::guests::{AllowedEngines, EngineAccess};
 use super::host_config::SectionTarget;
 use super::listen::Http01Port;
@@ -41,6 +42,8 @@ pub(super) struct Allowlist {
     pub(super) network: Option<EmptyTable>,
     /// `None` if the health of disks and pools may not be read.
     pub(super) disks: Option<EmptyTable>,
+    #[serde(default)]
+    logs: AllowedLogs,
     /// The port on which the agent is allowed to listen for ACME http-01 challenges. `None` forbids
     /// listening.
     #[serde(rename = "http-01")]
@@ -144,7 +147,7 @@ impl Allowlist {
                 return Err(invalid(&format_args!("is wrong in [dns.{name}]: it {fault}")));
             }
         }
-        if let Some(fault) = parsed.engines.validation_error() {
+        if let Some(fault) = parsed.engines.validation_error(&parsed.logs) {
             return Err(invalid(&format_args!("is wrong in [guests]: it {fault}")));
         }
         let of_hooks = parsed
@@ -205,7 +208,13 @@ impl Allowlist {
         source: Source,
         configured_path: Option<&Path>,
     ) -> Result<EngineSite, String> {
-        self.engines.authorize_engine(access, source, configured_path, &self.source)
+        self.engines.authorize_engine(
+            access,
+            &self.logs.engines,
+            source,
+            configured_path,
+            &self.source,
+        )
     }
 
     /// Returns an allowlisted webroot, or a message that says how to allow it.

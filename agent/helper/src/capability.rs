@@ -30,6 +30,8 @@ pub enum Capability {
     Http01,
     /// `[disks]`.
     Disks,
+    /// `[logs]`.
+    Logs,
 }
 
 /// What the allowlist permits of one capability.
@@ -50,7 +52,7 @@ pub struct CapabilityStatus {
 
 impl Capability {
     /// All capabilities, in the order in which they are listed.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Storage,
         Self::Network,
         Self::Guests,
@@ -59,6 +61,7 @@ impl Capability {
         Self::Trust,
         Self::Http01,
         Self::Disks,
+        Self::Logs,
     ];
 
     /// Returns the name used on the command line.
@@ -68,7 +71,8 @@ impl Capability {
 
     /// Returns the settings section that takes effect with this capability, if there is one.
     pub fn section(self) -> Option<&'static str> {
-        (!matches!(self, Self::Guests | Self::Http01 | Self::Disks)).then(|| self.name())
+        (!matches!(self, Self::Guests | Self::Http01 | Self::Disks | Self::Logs))
+            .then(|| self.name())
     }
 
     /// Returns the dotted key of the table.
@@ -82,6 +86,7 @@ impl Capability {
             Self::Trust => &["follow", "trust"],
             Self::Http01 => &["http-01"],
             Self::Disks => &["disks"],
+            Self::Logs => &["logs"],
         }
     }
 
@@ -102,6 +107,7 @@ impl Capability {
             ],
             Self::Network | Self::Http01 | Self::Disks => Vec::new(),
             Self::Guests => vec![("list", list(&engines())), ("power", list(&engines()))],
+            Self::Logs => vec![("engines", list(&engines()))],
             Self::Hosts => vec![("block", "/etc/hosts".into())],
             // A removed package leaves its files in /etc, so look for the program.
             Self::Time if has("usr/sbin/chronyd") || has("usr/bin/chronyd") => vec![

@@ -1,5 +1,6 @@
 //! The agent's client for the privileged helper.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
@@ -104,21 +105,38 @@ impl HelperClient {
     /// # Errors
     /// A message that says why the request failed. It may have been partly executed.
     pub async fn request_host(&self, request: &HostRequest) -> Result<HostResponse, String> {
+        let capability = match request {
+            HostRequest::CheckNetwork | HostRequest::ApplyNetwork(_) => "network",
+            HostRequest::CheckDisks => "disks",
+            HostRequest::ReadGuestLog { .. } => "logs",
+            _ => "storage",
+        };
+        match self.exchange_host(request).await? {
+            None => Err(helper_absent_message(capability)),
+            Some(HostResponse::Failed(why)) => Err(why),
+            Some(response) => Ok(response),
+        }
+    }
+
+    /// Returns whether each capability is allowed, or `None` if the helper does not run.
+    ///
+    /// # Errors
+    /// The helper cannot read its allowlist.
+    pub async fn list_capabilities(&self) -> Result<Option<BTreeMap<String, bool>>, String> {
+        match self.exchange_host(&HostRequest::ListCapabilities).await? {
+            Some(HostResponse::Capabilities(capabilities)) => Ok(Some(capabilities)),
+            Some(HostResponse::Failed(why)) => Err(why),
+            _ => Ok(None),
+        }
+    }
+
+    async fn exchange_host(&self, request: &HostRequest) -> Result<Option<HostResponse>, String> {
         let exchange = async {
             let (stream, mut line) = (self.connect_and_send(request).await?, Vec::new());
             BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
             Ok(serde_json::from_slice(&line)?)
         };
-        let capability = match request {
-            HostRequest::CheckNetwork | HostRequest::ApplyNetwork(_) => "network",
-            HostRequest::CheckDisks => "disks",
-            _ => "storage",
-        };
-        match with_response_timeout(exchange).await? {
-            None => Err(helper_absent_message(capability)),
-            Some(HostResponse::Failed(why)) => Err(why),
-            Some(response) => Ok(response),
-        }
+        with_response_timeout(exchange).await
     }
 
     /// Returns whether the allowlist permits what `check` asks about.

@@ -32,17 +32,26 @@ pub(super) struct AllowedEngines {
     at: BTreeMap<Engine, PathBuf>,
 }
 
+/// The `[logs]` table. Nothing in `[guests]` implies it.
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct AllowedLogs {
+    pub(super) engines: Vec<Engine>,
+}
+
 /// The kind of access to an engine that the agent requests.
 #[derive(Clone, Copy)]
 pub(super) enum EngineAccess {
     List,
     Power,
+    Logs,
 }
 
 impl AllowedEngines {
     /// Returns the table's validation error, if any.
-    pub(super) fn validation_error(&self) -> Option<String> {
-        let mut named = self.list.iter().chain(&self.power).chain(self.at.keys());
+    pub(super) fn validation_error(&self, logs: &AllowedLogs) -> Option<String> {
+        let mut named =
+            self.list.iter().chain(&self.power).chain(&logs.engines).chain(self.at.keys());
         named.any(|engine| *engine == Engine::Other).then(|| {
             format!(
                 "names an engine that is none of {}",
@@ -59,6 +68,7 @@ impl AllowedEngines {
     pub(super) fn authorize_engine(
         &self,
         access: EngineAccess,
+        logs: &[Engine],
         source: Source,
         configured_path: Option<&Path>,
         file: &Path,
@@ -69,11 +79,13 @@ impl AllowedEngines {
                 (self.list.contains(&engine) || self.power.contains(&engine), "list")
             }
             EngineAccess::Power => (self.power.contains(&engine), "power"),
+            EngineAccess::Logs => (logs.contains(&engine), "engines"),
         };
         if !is_listed {
+            let name = if matches!(access, EngineAccess::Logs) { "logs" } else { "guests" };
             return Err(format!(
-                "root allows it with `peerage helper allow guests`, or with \
-                 `{key} = [\"{engine}\"]` in [guests] of {file}"
+                "root allows it with `peerage helper allow {name}`, or with \
+                 `{key} = [\"{engine}\"]` in [{name}] of {file}"
             ));
         }
         match configured_path {

@@ -4,10 +4,12 @@
 
 mod aliases;
 mod compat;
+mod recent;
 
 use std::fmt::{self, Display};
 use std::io::{self, IsTerminal};
 
+pub use recent::recent_lines;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
 use tracing_subscriber::fmt::format::{FormatEvent, FormatFields, Writer};
@@ -40,7 +42,7 @@ impl Filter {
 /// The filter is invalid.
 pub fn begin(filter: &str) -> Result<Filter, FilterError> {
     let (targets, handle) = reload::Layer::new(parse_filter(filter)?);
-    let registry = tracing_subscriber::registry().with(targets);
+    let registry = tracing_subscriber::registry().with(targets).with(recent::RecentLines);
     let stderr = layer().with_writer(io::stderr);
     // `try_init` fails if a global subscriber is already installed. That one is then kept.
     let _ = if to_journal() {

@@ -10,3 +10,4 @@ pub mod node;
 pub mod notices;
 pub mod peer_auth;
 pub mod replica;
+pub mod tasks;

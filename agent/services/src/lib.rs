@@ -14,3 +14,4 @@ pub mod egress;
 mod field_tests;
 pub mod guests;
 pub mod resources;
+pub mod task_copies;

@@ -88,13 +88,13 @@ pub struct AssembledAgent {
 /// # Errors
 /// If a component cannot be started.
 pub async fn assemble(context: HostEnv) -> anyhow::Result<AssembledAgent> {
-    Ok(assemble_with_gossip(context).await?.0)
+    Ok(assemble_with_queues(context).await?.0)
 }
 
-/// Like [`assemble`], and also returns the queue of resource gossip.
-pub(crate) async fn assemble_with_gossip(
+/// Like [`assemble`], and also returns the queues of resource gossip and of requests for task copies.
+pub(crate) async fn assemble_with_queues(
     context: HostEnv,
-) -> anyhow::Result<(AssembledAgent, mpsc::Receiver<Message>)> {
+) -> anyhow::Result<(AssembledAgent, mpsc::Receiver<Message>, mpsc::Receiver<Session>)> {
     let HostEnv {
         key, name, addresses, clock, look, network, underlay, bind, store, image, ..
     } = context;
@@ -133,6 +133,7 @@ pub(crate) async fn assemble_with_gossip(
     let calls = Calls::new(router.sessions(StreamKind::Call, CALLS_MAX));
     let dispatches = router.messages(StreamKind::Notify, MESSAGES_MAX);
     let gossip = router.messages(StreamKind::Resources, MESSAGES_MAX);
+    let copy_requests = router.sessions(StreamKind::Tasks, CALLS_MAX);
     let challenges = router.sessions(StreamKind::Challenge, CALLS_MAX);
     let inquiries = router.sessions(StreamKind::Guests, MESSAGES_MAX);
     let known = membership.subscribe();
@@ -170,7 +171,11 @@ pub(crate) async fn assemble_with_gossip(
     tokio::spawn(serve_joiners(node.clone(), clock, bind, joiners));
     tokio::spawn(watch_disk(store.clone(), node.notices().clone()));
     tokio::spawn(verify_journal_periodically(store, node.notices().clone()));
-    Ok((AssembledAgent { node, calls, dispatches, challenges, inquiries, breaks }, gossip))
+    Ok((
+        AssembledAgent { node, calls, dispatches, challenges, inquiries, breaks },
+        gossip,
+        copy_requests,
+    ))
 }
 
 /// Returns the boot number, which identifies this run of the agent. It is at least the current Unix

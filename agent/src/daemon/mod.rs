@@ -3,6 +3,7 @@
 
 mod allowlist;
 mod assembly;
+mod host_checks;
 mod label;
 mod listen;
 #[cfg(target_env = "gnu")]
@@ -19,10 +20,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use peerage_node::tasks::Retention;
 use peerage_proto::address::Address;
 use peerage_proto::notice::{NoticeKind, NoticeText};
 use peerage_proto::roster::{NodeName, is_same_name};
 use peerage_services::resources::HISTORY_FILE;
+use peerage_services::task_copies::TaskCopies;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -55,6 +58,7 @@ use crate::web;
 
 pub use allowlist::open_allowlist;
 pub use assembly::{AssembledAgent, HostEnv, assemble};
+pub use host_checks::check_host;
 pub use offline::{become_owner, become_owner_with, reset_identity, restore_identity};
 
 pub use crate::compat::daemon::*;
@@ -73,7 +77,11 @@ const BLOCKING_THREADS_MAX: usize = 16;
 /// already on disk.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a stop waits for the history to be saved.
+/// The directory of the task log, in the data directory.
+const TASKS_DIR: &str = "tasks";
+
+/// How long a stop waits for other nodes to store the last tasks, and for the files to be saved.
+const COPY_TIMEOUT: Duration = Duration::from_millis(300);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a running agent exits.
@@ -115,6 +123,7 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
 
 async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason> {
     let history = config.saves_history().then(|| config.data_dir.join(HISTORY_FILE));
+    let (days, bytes) = config.task_log_limits();
     let proxy_networks = config.trusted_proxy_networks().to_vec();
     // Install the signal handlers first. Once other nodes can see this agent, a signal must make it
     // send a leave message instead of killing it.
@@ -149,7 +158,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         image,
         key_place: Some(KeyLocation { folder: config.data_dir.clone(), replaced }),
     };
-    let (assembled, gossip) = assembly::assemble_with_gossip(host_env).await?;
+    let (assembled, gossip, copy_requests) = assembly::assemble_with_queues(host_env).await?;
     let AssembledAgent {
         node,
         calls,
@@ -158,6 +167,9 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         inquiries,
         breaks: mut disk_failures,
     } = assembled;
+    let tasks_dir = config.data_dir.join(TASKS_DIR);
+    node.tasks().open(&tasks_dir, Retention { days, bytes }).await;
+    let task_copies = TaskCopies::spawn(node.clone(), tasks_dir, copy_requests);
     let shutdown = CancellationToken::new();
     let rights = Rights::new(node.clone(), config.group, GROUP_FILE.into());
     let sign_in = SignIn::new(node.clone(), rights);
@@ -194,6 +206,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         certs,
         guests.clone(),
     );
+    let agent = agent.with_task_copies(task_copies.clone());
     let resources = agent.resources().clone();
     resources.start(helper, history, gossip).await;
     programs.start(&node, agent.sign_in().rights(), monitoring::meter(agent.clone()), dispatches);
@@ -247,10 +260,13 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         supervision::notify_stopping();
     }
     supervised.abort();
-    guests.stop().await;
+    let _ = tokio::join!(guests.stop(), timeout(COPY_TIMEOUT, task_copies.send()));
     node.stop().await;
-    if timeout(SAVE_TIMEOUT, resources.save()).await.is_err() {
-        warn!("the disk is too slow to save the history");
+    if timeout(SAVE_TIMEOUT, async { tokio::join!(resources.save(), node.tasks().flush()) })
+        .await
+        .is_err()
+    {
+        warn!("the disk is too slow to save the history and the task log");
     }
     shutdown.cancel();
     let _ = serving.await;

@@ -18,7 +18,8 @@ use crate::cli::Client;
 
 /// The operations that cannot succeed without an ACME CA or the privileged helper. This test only
 /// checks that they return an error. The system tests cover their success.
-const NEED_CA_OR_HELPER: [&str; 6] = [
+const NEED_CA_OR_HELPER: [&str; 7] = [
+    "GET guests/{node}/{engine}/{key}/log",
     "POST acme/accounts/{name}",
     "PATCH acme/accounts/{name}",
     "POST acme/accounts/{name}/rollover",

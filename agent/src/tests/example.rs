@@ -21,6 +21,8 @@ pub(super) struct Examples {
     invite: String,
     /// The stamp (version id) of a change to the document `storages/nas1`.
     stamp: String,
+    /// The id of a task.
+    task: String,
     /// The id of a grant.
     grant: String,
     /// The id of a session.
@@ -78,6 +80,7 @@ impl Examples {
             token,
             invite: text(&invite["id"]),
             stamp,
+            task: text(&first.run_cli_ok("tasks --json").await.json()[0]["id"]),
             grant,
             session,
             backup,
@@ -103,6 +106,7 @@ impl Examples {
             "to" => json!("user:alice"),
             "password" if is_access => json!("violet tram under cheese"),
             "path" if is_access => json!("/settings/storages/nas1"),
+            "id" if operation.starts_with("tasks") => json!(self.task),
             "id" if operation.contains("grants") => json!(self.grant),
             "id" if operation.contains("sessions") => json!(self.session),
             "token" if is_access => json!("ci"),

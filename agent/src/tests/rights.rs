@@ -70,6 +70,11 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "test/{*path}", "settings.modify", "/settings/x"),
     ("GET", "section-status/{*section}", "settings.audit", "any"),
     ("GET", "storage", "settings.audit", "any"),
+    ("GET", "tasks", "events.audit", "any"),
+    ("GET", "tasks/{id}", "events.audit", "any"),
+    ("GET", "guests/{node}/{engine}/{key}/log", "guest.logs", "/nodes/x/guests/x"),
+    ("GET", "hosts/{node}/log", "node.logs", "/nodes/x"),
+    ("GET", "doctor", "node.audit", "/nodes/self"),
     ("GET", "usage", "member.audit", "any"),
     ("GET", "usage/history", "member.audit", "/"),
     ("GET", "hosts/{node}", "node.audit", "/nodes/x"),
@@ -212,6 +217,8 @@ fn each_operation_requires_its_documented_privilege() {
             // safe for an operation that then checks each list item or each part of the request
             // separately.
             let in_items = [Kind::Listed, Kind::Streamed].contains(&response_kind::<$operation>());
+            // A page of tasks is not a plain list, but its handler checks each task.
+            let in_items = in_items || <$operation>::PATH.starts_with("tasks");
             assert!(in_items || !operation.parts().is_empty() || on != "any", "{path}");
         )* };
     }

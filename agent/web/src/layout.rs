@@ -1,4 +1,4 @@
-//! The layout of a member's pages: the tree, the section menu, the content and the activity bar.
+//! The layout of a member's pages: the tree, the section menu, the content and the task bar.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -6,27 +6,6 @@ use peerage_api::guests::Guest;
 
 use super::menu::Page;
 use super::view::View;
-
-/// Maximum number of events in the activity bar.
-const ACTIVITY_MAX: usize = 6;
-
-/// The event kinds that result from a user's action.
-const ACTIVITY_KINDS: [&str; 14] = [
-    "settings",
-    "access",
-    "created",
-    "joined",
-    "left",
-    "removed",
-    "objected",
-    "renamed",
-    "accepted",
-    "unaccepted",
-    "backup",
-    "restored",
-    "guest-power",
-    "maintenance",
-];
 
 impl View {
     /// Renders a page of the Data Center, with `facts` below its heading and `buttons` beside it.
@@ -84,50 +63,20 @@ impl View {
             (self.render_sidebar_tree(node))
             (menu)
             main #main { (self.render_banners()) (content) }
-            (self.render_activity_bar())
+            (self.render_task_bar(&self.render_sync_summary()))
         };
         self.render_html_document(&title, "", &body)
     }
 
-    /// Renders the latest user actions, and how many nodes are in sync.
-    fn render_activity_bar(&self) -> Markup {
-        let labels = &self.messages().shell;
-        let caller = self.request_context.who.as_ref().ok();
-        let actions = caller.and_then(|caller| {
-            self.agent
-                .latest_events(caller, ACTIVITY_MAX, |event| ACTIVITY_KINDS.contains(&event.kind))
-                .ok()
-        });
-        let actions = actions.unwrap_or_default();
+    /// Renders how many nodes are in sync.
+    fn render_sync_summary(&self) -> Markup {
         let (in_sync, all) = self.sync_counts();
         let glyph = match (in_sync == all, self.is_syncing()) {
             (true, _) => "pass",
             (_, true) => "turning",
             _ => "stale",
         };
-        html! {
-            details.act {
-                summary {
-                    b { (labels.activity) }
-                    @if all > 0 { span.s.(glyph) { ((labels.in_step)(in_sync, all)) } }
-                    span.latest.soft { @if let Some(latest) = actions.first() { (self.render_event_text(latest)) } }
-                }
-                @if actions.is_empty() {
-                    p.body.soft { (labels.no_activity) }
-                } @else {
-                    table {
-                        tbody {
-                            @for action in &actions {
-                                tr data-key=(action.id) {
-                                    td { (self.render_time(&action.at)) }
-                                    td { (self.render_event_text(action)) }
-                                }
-                            }
-                        }
-                    }
-                }
-            }
-        }
+        html! { @if all > 0 { span.s.(glyph) { ((self.messages().shell.in_step)(in_sync, all)) } } }
     }
 }
 

@@ -36,6 +36,7 @@ mod invitations;
 mod join;
 mod layout;
 mod lists;
+mod logs;
 mod markdown;
 mod membership;
 mod menu;
@@ -62,6 +63,7 @@ mod state;
 mod summary;
 mod table;
 mod tag_style;
+mod tasks;
 mod token_input;
 mod totp;
 mod tree;
@@ -148,6 +150,8 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
             "/nodes/{node}/rename",
             get(membership::show_rename_member_form).post(membership::rename_member),
         )
+        .merge(tasks::routes())
+        .merge(logs::routes())
         .route("/nodes/{node}/disks", get(resources::show_disks))
         .route("/nodes/{node}/accept", post(membership::accept_member).get(redirect_home))
         .route("/nodes/{node}/audit", get(audit::show_audit_log).post(audit::revert_node_changes))

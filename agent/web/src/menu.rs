@@ -38,6 +38,7 @@ pub(super) enum Page {
     Notifications,
     Metrics,
     Files,
+    Tasks,
     Events,
     Settings,
     Conflicts,
@@ -57,7 +58,7 @@ const MENU: [&[(Page, Icon)]; 3] = [
         (Page::Metrics, Icon::METRICS),
         (Page::Files, Icon::FILES),
     ],
-    &[(Page::Events, Icon::EVENTS), (Page::Settings, Icon::SETTINGS)],
+    &[(Page::Tasks, Icon::TASKS), (Page::Events, Icon::EVENTS), (Page::Settings, Icon::SETTINGS)],
 ];
 
 impl Page {
@@ -79,6 +80,7 @@ impl Page {
             Self::Notifications => "/notifications",
             Self::Metrics => "/metric-servers",
             Self::Files => "/files",
+            Self::Tasks => "/tasks",
             Self::Events => "/events",
             Self::Settings => "/settings",
             Self::Conflicts => "/conflicts",
@@ -100,6 +102,7 @@ impl Page {
             Self::Notifications => labels.notifications,
             Self::Metrics => labels.metric_servers,
             Self::Files => labels.files,
+            Self::Tasks => language.messages().tasks.tasks,
             Self::Events => labels.events,
             Self::Settings => labels.settings,
             Self::Conflicts => labels.conflicts,
@@ -138,6 +141,7 @@ impl Page {
             Self::Certs => "certificates",
             Self::Notifications => "notifications",
             Self::Files => "using-settings",
+            Self::Tasks => "tasks-and-logs",
             Self::Events | Self::Metrics => "monitoring",
             Self::Reachability => "troubleshooting",
         }
@@ -180,7 +184,7 @@ impl View {
             Page::Certs => ListCerts::VERB,
             Page::Reachability => ListReach::VERB,
             Page::Permissions => ListGrants::VERB,
-            Page::Events => FollowEvents::VERB,
+            Page::Events | Page::Tasks => FollowEvents::VERB,
             _ => return page.sections().iter().any(|section| self.can_read_setting(section)),
         };
         self.denial_reason(verb.on(Resource::Anywhere)).is_none()
@@ -227,6 +231,13 @@ impl View {
                     && self.denial_reason(Verb::audit(Area::Node).on(Resource::Node(id))).is_none(),
             ),
             ("network", labels.network, Icon::NETWORK, is_current && self.can_open(Page::Network)),
+            ("tasks", self.messages().tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
+            (
+                "logs",
+                self.messages().tasks.logs,
+                Icon::EVENTS,
+                is_current && self.denial_reason(Verb::NODE_LOGS.on(Resource::Node(id))).is_none(),
+            ),
             ("audit", self.messages().audit.link, Icon::AUDIT, member.is_some()),
         ];
         let entries = self.object_entries(&format!("/nodes/{id}"), &entries);
@@ -240,6 +251,13 @@ impl View {
             self.denial_reason(Verb::audit(Area::Access).on(guest.resource())).is_none();
         let entries = [
             ("", labels.summary, Icon::SUMMARY, true),
+            (
+                "logs",
+                self.messages().tasks.logs,
+                Icon::EVENTS,
+                self.denial_reason(Verb::GUEST_LOGS.on(guest.resource())).is_none(),
+            ),
+            ("tasks", self.messages().tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
             ("permissions", labels.permissions, Icon::PERMISSIONS, may_see_grants),
         ];
         self.render_menu(

@@ -54,6 +54,10 @@ impl Operation for ApplyDocuments {
     fn patience(&self) -> Duration {
         write_timeout(self.wait, self.timeout)
     }
+
+    fn is_dry_run(&self) -> bool {
+        self.dry_run
+    }
 }
 
 /// A change to one document that a dry run has planned.

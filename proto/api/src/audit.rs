@@ -140,6 +140,10 @@ impl Operation for RevertNodeChanges {
     fn patience(&self) -> Duration {
         write_timeout(self.wait, self.timeout)
     }
+
+    fn is_dry_run(&self) -> bool {
+        self.dry_run
+    }
 }
 
 /// The result of reverting a node's changes, or of a dry run.

@@ -22,6 +22,7 @@ pub mod certs;
 pub mod commit_confirm;
 mod compat;
 pub mod description;
+pub mod doctor;
 pub mod error;
 pub mod events;
 #[doc(hidden)]
@@ -29,6 +30,7 @@ pub mod formats;
 pub mod guests;
 pub mod invites;
 pub mod links;
+pub mod logs;
 pub mod members;
 pub mod node;
 pub mod openapi;
@@ -45,6 +47,7 @@ pub mod span;
 pub mod storage;
 mod table;
 pub mod target;
+pub mod tasks;
 pub mod wait;
 
 use std::num::NonZeroU32;

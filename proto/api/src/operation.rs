@@ -100,6 +100,11 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
         Self::VERB.on(self.resource())
     }
 
+    /// Returns whether the request only asks what it would do.
+    fn is_dry_run(&self) -> bool {
+        false
+    }
+
     /// Returns the timeout for the response to begin, after which a client assumes that the agent
     /// hangs. It is shorter for reads, which are served from memory.
     fn patience(&self) -> Duration {

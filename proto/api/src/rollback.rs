@@ -54,6 +54,10 @@ impl Operation for RevertSettings {
     fn patience(&self) -> Duration {
         write_timeout(self.wait, self.timeout)
     }
+
+    fn is_dry_run(&self) -> bool {
+        self.dry_run
+    }
 }
 
 /// The result of a rollback, or of a dry run.

@@ -399,11 +399,13 @@ pub enum StreamKind {
     Guests,
     /// One message of the gossip about host resources. Version 0.1 refuses it.
     Resources,
+    /// A request to keep or return the copy of a node's recent tasks. Version 0.1 refuses it.
+    Tasks,
 }
 
 impl StreamKind {
     /// All kinds that this version knows.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Vitals,
         Self::Push,
         Self::Detour,
@@ -418,6 +420,7 @@ impl StreamKind {
         Self::Challenge,
         Self::Guests,
         Self::Resources,
+        Self::Tasks,
     ];
 
     /// Returns the wire value.
@@ -437,6 +440,7 @@ impl StreamKind {
             Self::Cut => 20,
             Self::Challenge => 21,
             Self::Guests => 22,
+            Self::Tasks => 23,
         }
     }
 
@@ -448,7 +452,7 @@ impl StreamKind {
     /// Returns the maximum size of one message or frame of this kind, in bytes.
     pub const fn frame_bytes_max(self) -> usize {
         match self {
-            Self::Vitals | Self::Resources => 64 * 1024,
+            Self::Vitals | Self::Resources | Self::Tasks => 64 * 1024,
             Self::Notify | Self::Challenge => 128 * 1024,
             Self::Digest => DIGEST_BYTES_MAX,
             Self::Push | Self::Sync | Self::Cut | Self::Guests => sync::FRAME_BYTES_MAX,

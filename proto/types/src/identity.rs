@@ -32,6 +32,8 @@ pub enum Domain {
     Guests,
     /// A node's resource record.
     Resources,
+    /// The copy of a node's recent tasks.
+    Tasks,
 }
 
 impl Domain {
@@ -49,6 +51,7 @@ impl Domain {
             Self::Cut => b"peerage cut    1",
             Self::Guests => b"peerage guests 1",
             Self::Resources => b"peerage usage  1",
+            Self::Tasks => b"peerage tasks  1",
         }
     }
 }

@@ -15,6 +15,7 @@ mod delivery;
 mod demo;
 mod deploy;
 mod dns_plugins;
+mod doctor;
 mod fleet_of_ten;
 mod for_programs;
 mod full_store;
@@ -48,6 +49,7 @@ mod streams;
 #[cfg(feature = "system")]
 mod system;
 mod targets;
+mod tasks;
 mod through_nodes;
 mod unauthenticated;
 mod unread_responses;

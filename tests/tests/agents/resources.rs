@@ -188,7 +188,7 @@ fn each_alert_is_shown_on_other_nodes_and_sent_once() {
     );
 
     // The build alone fills more than 1 % of this disk.
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = tempfile::TempDir::with_prefix_in("storage", env!("CARGO_TARGET_TMPDIR")).unwrap();
     let _helper = HelperProcess::start_for_agent(
         &fleet[1],
         &format!("[storage]\nfolders = [{:?}]\n", folder.path()),

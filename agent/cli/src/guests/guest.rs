@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::rows::{format_cpu, format_memory, format_state, format_time_in_state, guests_table};
 use super::selector;
+use crate::logs::{LogArgs, print_guest_log};
 use crate::table::Table;
 use crate::text::{format_count, or_unknown, to_single_line};
 use crate::{CliResult, Client, Console};
@@ -34,6 +35,13 @@ pub enum GuestCommand {
     Show {
         /// The guest, as NODE/NAME or NODE/ENGINE:NAME
         guest: String,
+    },
+    /// Show the log of a guest
+    Logs {
+        /// The guest, as NODE/NAME or NAME
+        guest: String,
+        #[command(flatten)]
+        lines: LogArgs,
     },
     /// Start guests
     Start(PowerArgs),
@@ -102,6 +110,10 @@ pub(crate) async fn run_guest_command(
         GuestCommand::Show { guest } => return show_guest(&guest, client, console).await,
         GuestCommand::Tag { guests, tags } => {
             return tag_guests(&guests, tags, client, console).await;
+        }
+        GuestCommand::Logs { guest, lines } => {
+            let guest = selector::select_guest(&guest, client).await?;
+            return print_guest_log(&guest, lines, client, console).await;
         }
         GuestCommand::Start(args) => (Action::Start, args),
         GuestCommand::Stop(args) => (Action::Stop, args),

@@ -1,15 +1,24 @@
 //! Serves the requests about the host's storage and network.
 
+use std::time::Duration;
+use tokio::time::timeout;
+
+use peerage_engines::{EngineError, read_guest_log, read_journal};
 use peerage_model::helper::{HostRequest, HostResponse, Volume};
+use peerage_model::logs::LogPage;
 use tokio::net::UnixStream;
 
 use super::{HelperServer, has_hung_up};
 use crate::allowlist::Allowlist;
+use crate::guests::EngineAccess;
 use crate::libvirt_pool::Pool;
 use crate::mount::set_up_storage;
 use crate::network;
 use crate::pool_records::reconcile_pool;
 use crate::unconfined::HostTask;
+use crate::{AllowlistEditor, Capability};
+
+const LOG_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl HelperServer {
     pub(super) async fn execute_host_request(
@@ -24,6 +33,23 @@ impl HelperServer {
             HostRequest::CheckNetwork if allowlist.network.is_some() => Ok(HostResponse::Allowed),
             HostRequest::CheckStorageType(name) if storage_of(&name).is_some() => {
                 Ok(HostResponse::Allowed)
+            }
+            HostRequest::ListCapabilities => {
+                let editor = AllowlistEditor::open(&self.allowlist_path)
+                    .map_err(|error| error.to_string())?;
+                Ok(HostResponse::Capabilities(
+                    Capability::ALL
+                        .map(|it| (it.name().to_owned(), editor.status(it).allowed))
+                        .into(),
+                ))
+            }
+            // The agent wrote these lines itself, so this needs no entry in the allowlist.
+            HostRequest::ReadAgentLog(query) => {
+                log_response(read_journal(&["peerage.service".to_owned()], &query)).await
+            }
+            HostRequest::ReadGuestLog { query, place } => {
+                let site = self.authorize_engine(EngineAccess::Logs, query.source, place).await?;
+                log_response(read_guest_log(&site, &query)).await
             }
             HostRequest::CheckDisks if allowlist.disks.is_some() => {
                 let _lock = self.lock_resource("disks".to_owned()).await;
@@ -83,4 +109,11 @@ async fn offer_to_libvirt(
                 .to_owned(),
         ),
     }
+}
+
+async fn log_response(
+    read: impl Future<Output = Result<LogPage, EngineError>>,
+) -> Result<HostResponse, String> {
+    let page = timeout(LOG_TIMEOUT, read).await.map_err(|_| "it does not answer")?;
+    page.map(HostResponse::Log).map_err(|error| error.why)
 }

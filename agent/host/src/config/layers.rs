@@ -47,6 +47,8 @@ pub(super) fn defaults_layer() -> Layer {
         ("helper", HELPER_SOCKET),
         ("connections", "48"),
         ("history", "on"),
+        ("task_log_days", "90"),
+        ("task_log_mb", "64"),
     ];
     let mut values: Dict =
         texts.into_iter().map(|(key, text)| (key.to_owned(), Value::from(text))).collect();

@@ -44,7 +44,7 @@ pub const SOCKET: &str = "/run/peerage/peerage.sock";
 const HELPER_SOCKET: &str = "/run/peerage-hands.sock";
 
 /// All keys, in the order in which they are shown.
-const KEYS: [&str; 24] = [
+const KEYS: [&str; 26] = [
     "data_dir",
     "socket",
     "listen",
@@ -64,6 +64,8 @@ const KEYS: [&str; 24] = [
     "web_trusted_proxies",
     "web_metrics_open",
     "history",
+    "task_log_days",
+    "task_log_mb",
     "mirror",
     "mirror_secrets",
     "credentials",
@@ -124,6 +126,7 @@ pub struct Config {
     unknown_variables: Vec<String>,
     trusted_proxy_networks: Vec<IpNet>,
     saves_history: bool,
+    task_log_limits: (u64, u64),
 }
 
 /// The HTTPS settings of the web UI and API.
@@ -408,6 +411,13 @@ impl Config {
             entries: display_entries(figment),
             unknown_variables: Vec::new(),
             trusted_proxy_networks: proxies,
+            task_log_limits: (
+                parse_limit(&raw.task_log_days, 3650)
+                    .map_err(|message| invalid("task_log_days", message))?,
+                parse_limit(&raw.task_log_mb, 1000)
+                    .map_err(|message| invalid("task_log_mb", message))?
+                    * 1_000_000,
+            ),
             saves_history: raw.history == Switch::On,
         })
     }
@@ -460,6 +470,11 @@ impl Config {
     /// Returns whether the history of resource usage is saved in the data directory.
     pub fn saves_history(&self) -> bool {
         self.saves_history
+    }
+
+    /// Returns how many days and how many bytes of the task log are kept.
+    pub fn task_log_limits(&self) -> (u64, u64) {
+        self.task_log_limits
     }
 
     /// Returns all trusted proxies: [`WebConfig::trusted_proxies`], and whole networks.
@@ -542,6 +557,8 @@ struct UnvalidatedConfig {
     mirror: Option<PathBuf>,
     mirror_secrets: bool,
     history: Switch,
+    task_log_days: Value,
+    task_log_mb: Value,
     credentials: Option<PathBuf>,
     helper: PathBuf,
     guests: Option<Value>,
@@ -555,6 +572,13 @@ fn parse_connections(value: &Value) -> Result<usize, String> {
     number
         .filter(fits)
         .ok_or_else(|| format!("give a number from {ACTIVE_VIEW_MIN} to {ACTIVE_VIEW_MAX}"))
+}
+
+fn parse_limit(value: &Value, max: u64) -> Result<u64, String> {
+    let number = value.as_str().map_or(value.deserialize().ok(), |text| text.parse().ok());
+    number
+        .filter(|number| (1..=max).contains(number))
+        .ok_or_else(|| format!("give a number from 1 to {max}"))
 }
 
 /// Returns whether `text` is a web origin: a scheme, a host and an optional port.

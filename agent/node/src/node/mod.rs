@@ -41,6 +41,7 @@ use crate::admission::steps::JoinProgress;
 use crate::feed::{Feed, FeedEvent};
 use crate::membership::{Membership, MembershipEnd};
 use crate::notices::Notices;
+use crate::tasks::TaskLog;
 
 pub use deps::NodeDeps;
 pub use error::{NodeError, ReconnectError};
@@ -78,6 +79,7 @@ pub struct Node {
     /// Cancelled when the agent is stopping.
     stopping: CancellationToken,
     ended: mpsc::Sender<MembershipEnd>,
+    tasks: TaskLog,
 }
 
 impl Node {
@@ -99,6 +101,7 @@ impl Node {
             }
         };
         let node = Arc::new(Self {
+            tasks: TaskLog::new(deps.key.node_id(), deps.clock, events.clone()),
             limits: Limits::default(),
             instance: rand::random(),
             duplicate_identity: watch::Sender::new(duplicate_identity),
@@ -188,6 +191,11 @@ impl Node {
     /// Returns how this node's last membership ended. `None` once it has rejoined that cluster.
     pub fn last_membership(&self) -> Option<Arc<LastMembership>> {
         self.deps.past.borrow().clone()
+    }
+
+    /// Returns the node's task log.
+    pub fn tasks(&self) -> &TaskLog {
+        &self.tasks
     }
 
     /// Returns this node's notices: conditions that need an operator.

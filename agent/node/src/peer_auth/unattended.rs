@@ -11,6 +11,7 @@ use std::time::Duration;
 use peerage_cluster::invitation::JoinInformation;
 use peerage_cluster::roster::NodeName;
 use peerage_host::config::JoinSource;
+use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_types::backoff::Backoff;
 use peerage_types::notice::{NoticeKind, NoticeText};
 use peerage_types::text;
@@ -84,7 +85,15 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
                 continue;
             }
             Ok(token) => match node.join(&token, None, name, replace).await {
-                Ok(_) | Err(NodeError::AlreadyMember { .. }) => return,
+                Ok(_) => {
+                    let task = TaskRecord::new(
+                        "cluster.join",
+                        &node.name(),
+                        format!("node/{}", node.id()),
+                    );
+                    return node.tasks().record(task, TaskStatus::Ok, "");
+                }
+                Err(NodeError::AlreadyMember { .. }) => return,
                 Err(failure) if is_transient(&failure) => {
                     (Obstacle::Transient, failure.to_string())
                 }

@@ -13,6 +13,7 @@ use peerage_services::apply::Programs;
 use peerage_services::certs::{Certs, WebCertificate};
 use peerage_services::guests::Guests;
 use peerage_services::resources::Resources;
+use peerage_services::task_copies::TaskCopies;
 use tokio::sync::Semaphore;
 
 use super::{ApiResult, Reply, ReplyShape, Serve, VisibilityFilter, authorize_operation};
@@ -36,6 +37,9 @@ pub struct Agent {
     pub(super) certs: Certs,
     pub(super) guests: Guests,
     pub(super) resources: Resources,
+    pub(super) task_copies: Option<TaskCopies>,
+    /// Limits concurrent reads of logs, and concurrent checks of the node.
+    pub(super) diagnosis_permits: Arc<Semaphore>,
     /// Limits concurrent fan-out queries to all members.
     pub(super) fan_out_permits: Arc<Semaphore>,
     /// Limits concurrent queries for live usage.
@@ -85,10 +89,18 @@ impl Agent {
             certs,
             guests,
             fan_out_permits,
+            task_copies: None,
+            diagnosis_permits: Arc::new(Semaphore::new(FAN_OUTS_MAX)),
             live_permits: Arc::new(Semaphore::new(FAN_OUTS_MAX)),
             backup_permits,
             ui_options: Arc::default(),
         }
+    }
+
+    /// Adds the service that has the tasks of offline nodes.
+    #[must_use]
+    pub fn with_task_copies(self, copies: TaskCopies) -> Self {
+        Self { task_copies: Some(copies), ..self }
     }
 
     /// Returns the service that measures this host.
@@ -123,7 +135,7 @@ impl Agent {
         Self: Serve<O>,
     {
         authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
-        self.serve(caller, request).await
+        self.serve_and_record(caller, request).await
     }
 
     /// Returns the visibility filter for the caller's current privileges.

@@ -21,7 +21,9 @@ use peerage_mesh::{FrameError, Mesh, Session, read_frame, write_frame};
 use peerage_model::access::{CallHead, Caller, Forwarded};
 use peerage_types::codec::DecodeError;
 use peerage_types::id::NodeId;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quinn::{RecvStream, SendStream};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::io::Join;
@@ -264,12 +266,13 @@ impl Agent {
         let request = Request::get(format!("{ROOT}{path}")).header(HOST, "localhost");
         let request = request.body(Empty::<Bytes>::new()).map_err(|error| failed(&error))?;
         let answer = there.send(request).await?;
-        if !answer.status().is_success() {
-            return Err(failed(&answer.status()));
-        }
+        let is_success = answer.status().is_success();
         let body = Limited::new(answer.into_body(), LIST_BYTES_MAX).collect().await;
         let body = body.map_err(|error| failed(&error))?.to_bytes();
-        serde_json::from_slice(&body).map_err(|error| failed(&error))
+        match is_success {
+            true => serde_json::from_slice(&body).map_err(|error| failed(&error)),
+            false => Err(serde_json::from_slice(&body).unwrap_or_else(|error| failed(&error))),
+        }
     }
 
     /// Builds the error for an unresponsive node, with its state and when it was last seen.
@@ -290,6 +293,19 @@ impl Agent {
         ApiError::new(ErrorCode::NodeUnreachable, message)
             .hint("`peerage members` shows what is known of all nodes, and how old that is")
     }
+}
+
+/// Returns the query string for a request's fields, without those that are null or in its path.
+pub(super) fn query_string(request: &impl Serialize, in_path: &[&str]) -> String {
+    let Ok(Value::Object(fields)) = serde_json::to_value(request) else { return String::new() };
+    let pairs = fields
+        .iter()
+        .filter(|(name, value)| !value.is_null() && !in_path.contains(&name.as_str()))
+        .map(|(name, value)| {
+            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            format!("{name}={}", utf8_percent_encode(&text, NON_ALPHANUMERIC))
+        });
+    Vec::from_iter(pairs).join("&")
 }
 
 fn just_joined_error() -> ApiError {

@@ -56,9 +56,7 @@ impl Serve<ListUsage> for Agent {
                 .await;
                 Some((member.id.clone(), rows.ok()??.pop()?))
             };
-            live.extend(
-                join_all(members.iter().map(|member| ask(member))).await.into_iter().flatten(),
-            );
+            live.extend(join_all(members.iter().map(ask)).await.into_iter().flatten());
         }
         let records = self.resources.records();
         let usage = |member: Member| match (

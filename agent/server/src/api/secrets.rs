@@ -11,6 +11,7 @@ use peerage_crdt::{Document, Field, Path, Replica};
 use peerage_model::access::{Area, Caller, Resource, Subject, Verb};
 use peerage_model::approval::{Author, DeniedError, Secret, approval_record_edits};
 use peerage_model::settings::{self, Section};
+use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::feed::FeedEvent;
 use peerage_node::replica::Edits;
 use peerage_types::sealing::is_sealed;
@@ -52,6 +53,8 @@ impl Agent {
         let policy = self.sign_in.rights().policy();
         authorize(&policy, caller, Verb::audit(Area::Secrets).on(Resource::Setting(path)))?;
         let message = format!("the secrets of {path} were shown to {}", caller.actor().who);
+        let task = TaskRecord::new("secret.reveal", path, format!("settings/{path}"));
+        self.node.tasks().record(task.by(&self.caller_label(caller)), TaskStatus::Ok, "");
         let event = FeedEvent::local_observation("secrets", &self.node.name(), message);
         let event = FeedEvent { data: json!({ "path": path }), ..event };
         self.node.events().publish(event, self.node.now().wall_ms);

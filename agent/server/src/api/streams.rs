@@ -13,6 +13,7 @@ use peerage_model::access::Caller;
 use peerage_node::feed::FeedEvent;
 use peerage_node::feed::{FeedEntry, FeedMessage, FeedSubscription};
 use peerage_node::node::Node;
+use peerage_node::tasks::StoredEvent;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -41,11 +42,25 @@ impl Serve<FollowEvents> for Agent {
         let from = request.last_event_id.as_deref();
         let subscription = self.node.events().follow(from, request.follow);
         let subscription = subscription.map_err(|e| feed_position_error(&e))?;
+        // The events of earlier runs come first, unless the feed has dropped some in between.
+        let past = self
+            .node
+            .tasks()
+            .past_events()
+            .iter()
+            .filter(|_| from.is_none() && subscription.from.ends_with("-0"));
+        let filter = self.visibility_filter(caller).notice_filter();
+        let past = past
+            .map(|event| {
+                (event.id.clone(), Lazy::from_value(event_to_api(event.clone(), || filter)))
+            })
+            .collect();
         let (agent, caller) = (self.clone(), caller.clone());
-        let steps = spawn_stream(subscription, move |entry| {
-            ready(Some(Lazy::from_value(event_to_api(entry, || {
+        let steps = spawn_stream(past, subscription, move |FeedEntry { id, at_ms, thing }| {
+            let event = event_to_api(StoredEvent::new(id, at_ms, thing), || {
                 agent.visibility_filter(&caller).notice_filter()
-            }))))
+            });
+            ready(Some(Lazy::from_value(event)))
         });
         Ok(ItemStream { steps, end: stream_limits(request.lasts, request.limit) })
     }
@@ -67,31 +82,31 @@ impl Agent {
         let visibility = VisibilityFilter::new(policy, caller.clone());
         let newest = self.node.events().newest().filter(|entry| event_filter(&entry.thing));
         let newest = newest.map(|FeedEntry { id, at_ms, thing }| {
-            event_to_api(FeedEntry { id, at_ms, thing: FeedEvent::clone(&thing) }, || {
-                visibility.notice_filter()
-            })
+            StoredEvent::new(id, at_ms, FeedEvent::clone(&thing))
         });
+        let past = self
+            .node
+            .tasks()
+            .past_events()
+            .iter()
+            .rev()
+            .filter(|it| event_filter(&it.to_feed_event()))
+            .cloned();
+        let newest =
+            newest.chain(past).map(|event| event_to_api(event, || visibility.notice_filter()));
         Ok(newest.filter(|event| visibility.is_visible(event)).take(max_count).collect())
     }
 }
 
-fn event_to_api(
-    FeedEntry { id, at_ms, mut thing }: FeedEntry<FeedEvent>,
-    filter: impl FnOnce() -> NoticeFilter,
-) -> Event {
-    if thing.data["notice"] == "begins"
-        && let Some((message, hint)) = filter().replacement_text(thing.kind)
+/// Converts an event, and replaces the text of a notice that the reader may not see.
+fn event_to_api(mut event: StoredEvent, filter: impl FnOnce() -> NoticeFilter) -> Event {
+    if event.data["notice"] == "begins"
+        && let Some((message, hint)) = filter().replacement_text(&event.kind)
     {
-        thing.message = format!("{message}; {hint}");
+        event.message = format!("{message}; {hint}");
     }
-    Event {
-        id,
-        at: rfc3339(at_ms),
-        kind: thing.kind.into(),
-        node: thing.node,
-        message: thing.message,
-        data: thing.data,
-    }
+    let StoredEvent { id, at_ms, kind, node, message, data } = event;
+    Event { id, at: rfc3339(at_ms), kind, node, message, data }
 }
 
 impl Serve<WatchSettings> for Agent {
@@ -105,12 +120,16 @@ impl Serve<WatchSettings> for Agent {
         let from = last_event_id.unwrap_or_else(|| node.changes().latest());
         let subscription =
             node.changes().follow(Some(&from), true).map_err(|e| feed_position_error(&e))?;
-        let steps = spawn_stream(subscription, move |entry: FeedEntry<SignedChange>| {
-            let path = &entry.thing.path;
-            let wanted = !path.is_reserved() && path.begins_with(&prefix);
-            let node = node.clone();
-            async move { if wanted { Some(to_watched_change(&node, entry).await) } else { None } }
-        });
+        let steps = spawn_stream(
+            Vec::new(),
+            subscription,
+            move |entry: FeedEntry<SignedChange>| {
+                let path = &entry.thing.path;
+                let wanted = !path.is_reserved() && path.begins_with(&prefix);
+                let node = node.clone();
+                async move { if wanted { Some(to_watched_change(&node, entry).await) } else { None } }
+            },
+        );
         Ok(ItemStream { steps, end: stream_limits(duration, limit) })
     }
 }
@@ -122,6 +141,7 @@ fn stream_limits(duration: Option<Span>, limit: Option<NonZeroU32>) -> StreamLim
 /// Spawns a task that maps each feed entry to a stream step. Entries that map to `None` only
 /// advance the cursor.
 fn spawn_stream<T, U, F>(
+    first: Vec<(String, U)>,
     mut subscription: FeedSubscription<T>,
     map_item: impl Fn(FeedEntry<T>) -> F + Send + 'static,
 ) -> mpsc::Receiver<StreamStep<U>>
@@ -132,6 +152,11 @@ where
 {
     let (sender, items) = mpsc::channel(QUEUED_ITEMS_MAX);
     tokio::spawn(async move {
+        for (id, item) in first {
+            if sender.send(StreamStep { id, told: Some(StreamEntry::Item(item)) }).await.is_err() {
+                return;
+            }
+        }
         let mut step = StreamStep { id: subscription.from, told: None };
         let mut cursor_timer = interval(CURSOR_INTERVAL);
         cursor_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -212,7 +237,7 @@ mod tests {
         let subscription = feed.follow(None, true).unwrap();
         let hundreds =
             |entry: FeedEntry<u64>| entry.thing.is_multiple_of(100).then_some(entry.thing);
-        let mut items = spawn_stream(subscription, move |entry| ready(hundreds(entry)));
+        let mut items = spawn_stream(Vec::new(), subscription, move |entry| ready(hundreds(entry)));
         let place = |id: &str| Some(StreamStep { id: id.to_owned(), told: None });
         assert_eq!(items.recv().await, place("7-0"), "where it begins");
         (1..=150).for_each(|n| feed.publish(n, 0));
@@ -226,8 +251,9 @@ mod tests {
         let feed = Feed::new(7, |_| 8);
         feed.publish(1, 0);
         let subscription = feed.follow(Some("6-9"), false).unwrap();
-        let mut items =
-            spawn_stream(subscription, |entry: FeedEntry<u64>| ready(Some(entry.thing)));
+        let mut items = spawn_stream(Vec::new(), subscription, |entry: FeedEntry<u64>| {
+            ready(Some(entry.thing))
+        });
         let mut seen = Vec::new();
         while let Some(step) = items.recv().await {
             seen.extend(step.told.map(|seen| (step.id, matches!(seen, StreamEntry::Gap(_)))));

@@ -6,7 +6,8 @@ use peerage_model::resources::disks::{DiskReport, Health};
 use peerage_model::resources::{Figure, FileSystem, StorageUsage};
 use peerage_services::resources::{Measurement, Resources};
 
-use super::metrics::Sample;
+/// A label, which is empty if the metric has none, and a value.
+pub(super) type Sample = (String, String);
 
 /// The last periodic measurement, with the storages and disks.
 pub(super) struct HostSnapshot {

@@ -12,7 +12,7 @@ use peerage_model::metrics;
 use peerage_model::resources::Figure;
 use peerage_types::notice::NoticeKind;
 
-use super::host::HostSnapshot;
+use super::host::{HostSnapshot, Sample};
 use crate::api::MetricsSnapshot;
 
 /// The Prometheus type of a metric.
@@ -61,10 +61,6 @@ impl Metric {
         }
     }
 }
-
-/// One sample of a metric as formatted strings: (label value, metric value). A metric without a
-/// label has one sample, or none if it is unavailable.
-pub(super) type Sample = (String, String);
 
 const fn gauge(
     name: &'static str,

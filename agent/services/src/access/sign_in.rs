@@ -10,6 +10,7 @@ use peerage_model::access::{
     Account, ApiToken, Attempts, AuthMethod, Bearer, Caller, Process, Subject, Ticket, TicketError,
     Times, Token, TokenError, TooManyAttempts, User, is_recovery_code,
 };
+use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::feed::FeedEvent;
 use peerage_node::node::Node;
 use peerage_types::id::{DataCenterId, SessionId, TokenId};
@@ -247,8 +248,9 @@ impl SignIn {
         let session = SessionId(rand::random());
         let ticket = Ticket::new(self.0.node.id(), self.datacenter(), session, bearer, now_ms);
         lock_ignoring_poison(&self.0.sessions).record_use(&ticket, name, client, now_ms);
-        self.emit_event(
-            "signed-in",
+        self.report(
+            name,
+            TaskStatus::Ok,
             format!("{name} signed in by {method} from {}", client.address),
         );
         self.issue_ticket(&ticket)
@@ -417,12 +419,25 @@ impl SignIn {
     fn report_failure(&self, account: Option<&Account>, source: Option<Source>, why: &str) {
         let name = account.map_or("an unknown name", |account| &account.name.shown);
         if let Some(repeated) = self.0.failures.record((name.to_owned(), source)) {
-            self.emit_event("sign-in-failed", format!("{name} did not sign in: {why}{repeated}"));
+            self.report(
+                name,
+                TaskStatus::Failed,
+                format!("{name} did not sign in: {why}{repeated}"),
+            );
         }
     }
 
-    fn emit_event(&self, kind: &'static str, message: String) {
+    fn report(&self, user: &str, status: TaskStatus, message: String) {
         let node = &self.0.node;
+        node.tasks().record(
+            TaskRecord {
+                user: user.to_owned(),
+                ..TaskRecord::new("sign-in", &node.name(), "access".to_owned())
+            },
+            status,
+            &message,
+        );
+        let kind = if status == TaskStatus::Ok { "signed-in" } else { "sign-in-failed" };
         let event = FeedEvent::local_observation(kind, &node.name(), message);
         node.events().publish(event, node.now().wall_ms);
     }

@@ -8,7 +8,9 @@ use std::time::Duration;
 use peerage_crdt::{Path, Stamp};
 use peerage_model::helper::{HostConfigKind, Usage};
 use peerage_model::settings::deserialize_document;
+use peerage_model::tasks::TaskRecord;
 use peerage_model::{metrics, network};
+use peerage_node::tasks::RunningTask;
 use peerage_types::backoff::Backoff;
 use rand::RngExt;
 use serde::Deserialize;
@@ -290,7 +292,7 @@ impl Consumer {
             if let ConsumerKind::Template(template) = kind { Some(template) } else { None };
         let group = context.file_groups.for_command(template.and_then(Template::program));
         group.has_secrets.fetch_or(template.is_some_and(Template::has_secrets), Relaxed);
-        let (mut failures, mut is_woken_by_group) = (0, false);
+        let (mut failures, mut is_woken_by_group, mut last_error) = (0, false, None);
         loop {
             let period = kind
                 .repeat_interval()
@@ -314,7 +316,20 @@ impl Consumer {
                 self.due.store(false, Relaxed);
                 self.set_status(ConsumerStatus::Running, context);
             }
-            match kind.apply_once(&self.path, permit, context).await {
+            let task = self.begin_task(kind, is_due && failures == 0, context);
+            let result = kind.apply_once(&self.path, permit, context).await;
+            // Retries and periodic checks are only recorded if their result differs.
+            let error = result.as_ref().err().cloned();
+            let is_news = (is_due && error.is_none()) || error != last_error;
+            last_error = error;
+            match task {
+                Some(task) if is_news && !matches!(result, Ok(ConsumerStatus::Off(_))) => {
+                    task.end_with(&result)
+                }
+                Some(task) => task.discard(),
+                None => {}
+            }
+            match result {
                 Ok(status) => {
                     failures = 0;
                     let is_due =
@@ -335,6 +350,22 @@ impl Consumer {
                 }
             }
         }
+    }
+
+    /// Begins the task for a consumer that changes the host. A hook records its own runs.
+    fn begin_task(
+        &self,
+        kind: &ConsumerKind,
+        is_listed: bool,
+        context: &ApplyContext,
+    ) -> Option<RunningTask> {
+        let action = match kind {
+            ConsumerKind::Storage(_) => "storage.mount",
+            ConsumerKind::Network(_) => "network.apply",
+            _ => return None,
+        };
+        let task = TaskRecord::new(action, self.path.as_str(), format!("settings/{}", self.path));
+        Some(if is_listed { context.tasks.begin(task) } else { context.tasks.begin_unlisted(task) })
     }
 
     async fn wait_until_due(&self) {

@@ -177,6 +177,7 @@ impl Consumers {
         let context = Arc::new(ApplyContext {
             membership: membership.clone(),
             helper: sender.helper.clone(),
+            tasks: node.tasks().clone(),
             sender,
             checkpoints: self.checkpoints.clone(),
             named_attributes: self.named_attributes.clone(),

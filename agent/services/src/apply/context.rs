@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use peerage_helper::HelperClient;
 use peerage_node::membership::Membership;
+use peerage_node::tasks::TaskLog;
 use tokio::sync::{Mutex, Notify};
 
 use super::checkpoint::CheckpointStore;
@@ -14,6 +15,7 @@ use super::mirror::Mirror;
 pub(super) struct ApplyContext {
     pub(super) membership: Arc<Membership>,
     pub(super) helper: HelperClient,
+    pub(super) tasks: TaskLog,
     pub(super) sender: TargetSender,
     pub(super) checkpoints: CheckpointStore,
     /// For each generated file, the attributes that any template has ever named.

@@ -1,9 +1,11 @@
 //! Hooks: commands that receive the paths of changed settings.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use peerage_crdt::{Path, Replica, Stamp};
 use peerage_model::helper::Request;
+use peerage_model::tasks::TaskRecord;
 use serde::{Deserialize, Serialize};
 
 use super::context::ApplyContext;
@@ -34,6 +36,7 @@ pub(super) struct Hook {
     run: String,
     /// The watched paths, each including everything below it. Empty means all documents.
     paths: Vec<Path>,
+    last_error: Arc<Mutex<Option<String>>>,
 }
 
 /// A hook's checkpoint: the content tag of each document as last passed to the command.
@@ -46,7 +49,7 @@ struct HookCheckpoint {
 impl Hook {
     pub(super) fn new(spec: HookSpec) -> Self {
         let paths = spec.paths.iter().filter_map(|path| Path::setting(path).ok());
-        Self { run: spec.run, paths: paths.collect() }
+        Self { run: spec.run, paths: paths.collect(), last_error: Arc::default() }
     }
 
     /// Returns whether the hook watches the document at `path`.
@@ -96,10 +99,32 @@ impl Hook {
             }
             let input: String = part.iter().map(|path| format!("{path}\n")).collect();
             let (command, has_secrets) = (self.run.clone(), false);
-            context
+            let task =
+                TaskRecord::new("hook.run", hook_path.as_str(), format!("settings/{hook_path}"));
+            let is_retry = self.last_error.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+            let mut task = if is_retry {
+                context.tasks.begin_unlisted(task)
+            } else {
+                context.tasks.begin(task)
+            };
+            task.report(&format!("command: {command}; changed documents: {}", part.len()));
+            let result = context
                 .helper
                 .request(&Request::Run { command, input, has_secrets, loads: None })
-                .await?;
+                .await;
+            let error = result.as_ref().err().cloned();
+            // The retries of a failure are not recorded again.
+            let is_repeat = std::mem::replace(
+                &mut *self.last_error.lock().unwrap_or_else(PoisonError::into_inner),
+                error.clone(),
+            ) == error
+                && error.is_some();
+            if is_repeat {
+                task.discard()
+            } else {
+                task.end_with(&result)
+            }
+            result?;
             for path in part {
                 match current.get(path) {
                     Some((tag, _)) => drop(checkpoint.tags.insert(path.clone(), tag.clone())),

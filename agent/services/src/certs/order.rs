@@ -8,6 +8,7 @@ use peerage_model::certs::{
     Bucket, CertCase, Challenge, Entry, Fleet, Issuer, Limit, NextAction, Order, Plugin, SelfCheck,
     Step,
 };
+use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_types::time::HumanDuration;
 use tokio::time::sleep;
 
@@ -67,11 +68,22 @@ impl CertContext {
             })
         };
         let time_limit = Duration::from_millis(case.attempt_timeout_ms() / 10 * 9);
+        let task = self.node.tasks().begin(TaskRecord::new(
+            "cert.order",
+            &case.slot.name,
+            format!("certs/{}", case.slot.name),
+        ));
         let outcome = tokio::select! {
             outcome = attempt.obtain_certificate(name, plugin, profile.as_deref(), &pair.key) => Some(outcome),
             () = sleep(time_limit) => Some(Err(format!("it took over {}", HumanDuration(time_limit)).into())),
             () = self.wait_for_state(is_over) => None,
         };
+        match &outcome {
+            Some(result) => task.end_with(result),
+            None => {
+                task.end(TaskStatus::Interrupted, "the order is no longer assigned to this node")
+            }
+        }
         attempt.clean_up_challenges().await;
         match outcome {
             Some(Ok(chain)) => self.commit_issued_certificate(case, chain, pair.key).await,

@@ -14,6 +14,7 @@ use peerage_crdt::{Actor, Edit, Path};
 use peerage_model::guests::{
     Action, DrainedGuest, Guest, GuestKey, Health, Maintenance, Phase, Source, plan,
 };
+use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::feed::FeedEvent;
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
@@ -119,6 +120,36 @@ impl Drains {
         &self,
         drain: &Drain,
         plan: DrainReport,
+        guard: OwnedMutexGuard<()>,
+    ) -> Result<DrainReport, ApiError> {
+        self.record_task("node.drain", drain, self.stop_guests(drain, plan, guard)).await
+    }
+
+    /// Runs a drain or a resume as a task. Its guests have their own tasks, with their own readers.
+    async fn record_task(
+        &self,
+        action: &str,
+        drain: &Drain,
+        work: impl Future<Output = Result<DrainReport, ApiError>>,
+    ) -> Result<DrainReport, ApiError> {
+        let task = TaskRecord::new(action, &self.node.name(), format!("node/{}", self.node.id()));
+        let mut task = self.node.tasks().begin(task.by(&drain.by));
+        task.report(&drain.reason);
+        let report = work.await;
+        match &report {
+            Ok(report) if !report.is_complete() => task.end(
+                TaskStatus::Failed,
+                "it is incomplete: `peerage tasks --action guest` shows the guests",
+            ),
+            result => task.end_with(result),
+        }
+        report
+    }
+
+    async fn stop_guests(
+        &self,
+        drain: &Drain,
+        plan: DrainReport,
         _guard: OwnedMutexGuard<()>,
     ) -> Result<DrainReport, ApiError> {
         let (membership, DrainReport { mut steps, .. }) = (&drain.membership, plan);
@@ -179,6 +210,10 @@ impl Drains {
     /// # Errors
     /// If the replica cannot be written.
     pub async fn resume(&self, drain: &Drain) -> Result<DrainReport, ApiError> {
+        self.record_task("node.resume", drain, self.start_guests(drain)).await
+    }
+
+    async fn start_guests(&self, drain: &Drain) -> Result<DrainReport, ApiError> {
         self.waiting_resumes.fetch_add(1, Ordering::Relaxed);
         let _guard = self.lock.lock().await;
         self.waiting_resumes.fetch_sub(1, Ordering::Relaxed);

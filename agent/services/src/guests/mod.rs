@@ -10,6 +10,7 @@ mod collector;
 mod drain;
 mod history;
 mod local;
+mod logs;
 mod power;
 mod pve_hosts;
 mod remote;
@@ -171,6 +172,11 @@ impl Guests {
             .unwrap_or_default();
         known.push((self.node.id(), self.inventory()));
         known
+    }
+
+    /// Returns the client for the privileged helper.
+    pub fn helper(&self) -> &HelperClient {
+        &self.power.helper
     }
 
     /// Returns the load of each guest of this node.

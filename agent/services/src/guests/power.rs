@@ -13,6 +13,7 @@ use peerage_helper::HelperClient;
 use peerage_model::guests::{
     Action, Engine, Guest, GuestKey, Health, PowerOrder, PowerOutcome, PowerRequirement, State,
 };
+use peerage_model::tasks::{TaskRecord, TaskStatus};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -72,7 +73,7 @@ pub struct PowerCounts {
 /// Performs power actions on this node's guests.
 pub struct Power {
     local_guests: watch::Receiver<LocalGuests>,
-    helper: HelperClient,
+    pub(super) helper: HelperClient,
     cache: FileCache,
     history: GuestHistory,
     lost_units: mpsc::Sender<GuestKey>,
@@ -206,13 +207,20 @@ impl Power {
             "asked",
             &format!("{by} asks to {action} it"),
         );
-        let (name, done) =
-            (self.history.qualified_name(guest), self.execute_action(guest, request).await);
+        let name = self.history.qualified_name(guest);
+        let task = TaskRecord::new(
+            &format!("guest.{action}"),
+            &name,
+            format!("guest/{engine}/{key}", engine = request.guest.engine, key = request.guest.key),
+        );
+        let task = self.history.node.tasks().begin(task.by(by));
+        let done = self.execute_action(guest, request).await;
         let (count, step, text) = match &done {
             Ok((_, text)) => (&self.done, "done", text),
             Err(error) => (&self.failed, "failed", &error.message),
         };
         count.fetch_add(1, Ordering::Relaxed);
+        task.end(if done.is_ok() { TaskStatus::Ok } else { TaskStatus::Failed }, text);
         self.history.record_power_step(guest, operation, step, text);
         let (changed, message) =
             done.map_err(|error| ApiError { message: format!("{name}: {error}"), ..error })?;

@@ -418,3 +418,29 @@ document.addEventListener('pointermove', ({ target, clientX }) => {
   hovered = plot && { chart: plot.parentElement, share: Math.max(0, (clientX - box.left) / box.width) };
   updateLegends();
 });
+
+// The bar at the bottom shows the tasks of all nodes. It loads by itself, so that no page waits for them.
+
+const TASK_BAR_INTERVAL_MS = 10_000;
+let isLoadingTasks = false;
+
+async function loadTaskBar() {
+  const bar = document.querySelector('[data-tasks]');
+  if (!bar || document.hidden || isSignedOut || isLoadingTasks || (bar.dataset.tasks === 'open' && !bar.open)) return;
+  isLoadingTasks = true;
+  try {
+    const response = await fetch('/task-bar', { headers: { accept: 'text/html', 'x-refresh': '1' }, signal: AbortSignal.timeout(30_000) });
+    if (!response.ok || response.redirected) return;
+    const contents = new DOMParser().parseFromString(await response.text(), 'text/html');
+    localizeTimes(contents);
+    for (const id of ['task-summary', 'task-rows']) patchChildren(document.getElementById(id), contents.getElementById(id));
+  } catch {
+    // The page's own status reports a lost node.
+  } finally {
+    isLoadingTasks = false;
+  }
+}
+
+loadTaskBar();
+setInterval(loadTaskBar, TASK_BAR_INTERVAL_MS);
+document.querySelector('[data-tasks]')?.addEventListener('toggle', loadTaskBar);

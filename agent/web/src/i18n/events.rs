@@ -12,7 +12,7 @@ texts! {
         settings: "Settings", "設定";
         rights: "Permissions", "權限";
         none: "No matching events", "沒有符合的事件";
-        since: "Events are kept since this agent started, up to a few thousand.", "事件自此代理程式啟動起保留，最多數千筆。";
+        since: "Up to a few thousand events are kept, and the last 500 across a restart.", "最多保留數千筆事件，重新啟動後保留最後 500 筆。";
         older: "Older", "更早";
         new: "new since you started reading", "則新事件";
         found(&str): |text| format!("Results for “{text}”"), |text| format!("「{text}」的搜尋結果");

@@ -44,6 +44,7 @@ mod sign_in;
 mod start;
 mod state;
 mod summary;
+mod tasks;
 mod template;
 mod translator;
 
@@ -144,6 +145,7 @@ pub(super) struct MessageCatalog {
     pub(super) cluster: cluster::Cluster,
     pub(super) forms: forms::Forms,
     pub(super) lists: lists::Lists,
+    pub(super) tasks: tasks::Tasks,
     pub(super) resources: resources::Resources,
     pub(super) events: events::Events,
     pub(super) guests: guests::Guests,
@@ -168,6 +170,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     cluster: cluster::ENGLISH,
     forms: forms::ENGLISH,
     lists: lists::ENGLISH,
+    tasks: tasks::ENGLISH,
     resources: resources::ENGLISH,
     events: events::ENGLISH,
     guests: guests::ENGLISH,
@@ -192,6 +195,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     cluster: cluster::CHINESE,
     forms: forms::CHINESE,
     lists: lists::CHINESE,
+    tasks: tasks::CHINESE,
     resources: resources::CHINESE,
     events: events::CHINESE,
     guests: guests::CHINESE,

@@ -79,7 +79,7 @@ texts! {
         seen_when_joining: "observed when it joined", "加入時觀察到";
         held: "Configuration", "持有的設定";
         events: "Recent events", "最新事件";
-        no_events: "No events for this node since this agent started.", "此代理程式啟動後沒有相關事件。";
+        no_events: "No recent events for this node.", "此節點最近沒有事件。";
         new_name: "New name", "新名稱";
         rename_title(&str): |node| format!("Rename {node}"), |node| format!("重新命名 {node}");
         rename_means:

@@ -48,11 +48,9 @@ texts! {
         tree: "Resources", "資源";
         filter_tree: "Filter the tree", "篩選樹狀目錄";
         alive_more(usize): |count| format!("{count} online"), |count| format!("{count} 個線上");
-        activity: "Activity", "活動";
         in_step(usize, usize):
             |held, all| format!("configuration in sync on {held} of {all}"),
             |held, all| format!("{all} 個節點中 {held} 個設定同步");
-        no_activity: "No changes since this agent started.", "此代理程式啟動後尚無任何變更。";
         summary: "Summary", "摘要";
         nodes: "Nodes", "節點";
         settings: "All Settings", "所有設定";

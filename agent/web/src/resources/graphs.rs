@@ -63,10 +63,7 @@ pub(crate) async fn render_storage_graphs(view: &View, storages: Vec<(String, St
         )
     };
     let charts = Vec::from_iter(
-        join_all(storages.into_iter().take(STORAGES_MAX).map(|it| render(it)))
-            .await
-            .into_iter()
-            .flatten(),
+        join_all(storages.into_iter().take(STORAGES_MAX).map(render)).await.into_iter().flatten(),
     );
     html! { @if !charts.is_empty() { (render_panel(view, "three", None, &html! { @for chart in charts { (chart) } })) } }
 }

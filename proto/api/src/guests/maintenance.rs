@@ -51,6 +51,10 @@ impl Operation for DrainNode {
     fn patience(&self) -> Duration {
         DRAIN_TIMEOUT
     }
+
+    fn is_dry_run(&self) -> bool {
+        self.dry_run
+    }
 }
 
 /// Starts the guests that a drain stopped, in reverse order, and ends the maintenance once all are
@@ -84,6 +88,10 @@ impl Operation for ResumeNode {
 
     fn patience(&self) -> Duration {
         DRAIN_TIMEOUT
+    }
+
+    fn is_dry_run(&self) -> bool {
+        self.dry_run
     }
 }
 

@@ -56,6 +56,8 @@ pub enum VerbAction {
     Power,
     /// Managing a user's credentials: password, tokens and sessions.
     Keys,
+    /// Reading logs, which can contain secrets.
+    Logs,
 }
 
 impl VerbAction {
@@ -66,6 +68,7 @@ impl VerbAction {
             Self::Invite => "invite",
             Self::Power => "power",
             Self::Keys => "keys",
+            Self::Logs => "logs",
         }
     }
 }
@@ -93,9 +96,13 @@ impl Verb {
 
     /// Managing a user's credentials.
     pub const KEYS: Self = Self { area: Area::Access, deed: VerbAction::Keys };
+    /// `guest.logs`: reading the logs of guests.
+    pub const GUEST_LOGS: Self = Self { area: Area::Guest, deed: VerbAction::Logs };
+    /// `node.logs`: reading the log of an agent.
+    pub const NODE_LOGS: Self = Self { area: Area::Node, deed: VerbAction::Logs };
 
     /// All verbs.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 20] = [
         Self::audit(Area::DataCenter),
         Self::modify(Area::DataCenter),
         Self::audit(Area::Node),
@@ -114,6 +121,8 @@ impl Verb {
         Self::audit(Area::Cert),
         Self::modify(Area::Cert),
         Self::audit(Area::Events),
+        Self::GUEST_LOGS,
+        Self::NODE_LOGS,
     ];
 
     /// Returns the verb for reading an area.

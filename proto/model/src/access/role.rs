@@ -98,7 +98,7 @@ impl BuiltIn {
             Self::SettingsEditor => "reads and writes settings",
             Self::Auditor => "views everything but secrets",
             Self::Operator => {
-                "does everything but secrets and permissions; it invites nodes, as Inviter does"
+                "does everything but secrets, logs and permissions; it invites nodes, as Inviter does"
             }
             Self::Administrator => "does everything",
         }
@@ -112,6 +112,7 @@ impl BuiltIn {
     /// Returns the verbs of the role.
     pub fn verbs(self) -> Verbs {
         let has = |verb: &Verb| match self {
+            _ if verb.deed == VerbAction::Logs => self == Self::Administrator,
             Self::Inviter => *verb == Verb::INVITE || *verb == Verb::audit(Area::Member),
             Self::GuestOperator => verb.area == Area::Guest,
             Self::SettingsEditor => verb.area == Area::Settings,

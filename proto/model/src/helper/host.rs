@@ -1,11 +1,13 @@
 //! The requests that set up this host's storage and network.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
 use super::storage::Storage;
 use super::volume::{Usage, Volume};
+use crate::logs::{GuestLogQuery, LogPage, LogQuery};
 use crate::network::Plan;
 use crate::resources::disks::DiskReport;
 
@@ -19,6 +21,17 @@ pub enum HostRequest {
     CheckNetwork,
     /// Reports the health of the host's disks and ZFS pools.
     CheckDisks,
+    /// Lists which capabilities the allowlist enables.
+    ListCapabilities,
+    /// Reads the journal of the agent's own unit.
+    ReadAgentLog(LogQuery),
+    /// Reads the log of a guest.
+    ReadGuestLog {
+        /// The guest and the lines.
+        query: GuestLogQuery,
+        /// The engine's socket or directory, if the agent's configuration names one.
+        place: Option<PathBuf>,
+    },
     /// Make the host's network match the plan, and restore it at boot.
     ApplyNetwork(Plan),
     /// Report whether storages of this type are allowed.
@@ -56,6 +69,10 @@ pub enum HostResponse {
     NotAllowed,
     /// The disks and pools.
     Disks(DiskReport),
+    /// Whether each capability is enabled, by its name.
+    Capabilities(BTreeMap<String, bool>),
+    /// Lines of a log.
+    Log(LogPage),
     /// The plan was applied, except for these problems, by document ID.
     Network(BTreeMap<String, String>),
     /// The storage is active.

@@ -97,7 +97,7 @@ impl Observation<'_> {
             }
         };
         let ratio = |used: u64, total: u64| (total > 0).then(|| used as f64 / total as f64);
-        for it @ FileSystem { mount, .. } in self.file_systems.iter().filter(|it| !is_image(it)) {
+        for it @ FileSystem { mount, .. } in self.file_systems.iter().filter(|it| !it.is_image()) {
             check("disk", mount, Some(it.share()), disk, &|limit| {
                 format!("the file system {mount} is over {limit}% full")
             });
@@ -133,11 +133,6 @@ impl Observation<'_> {
         }
         checks
     }
-}
-
-/// The read-only root of an image-based system, such as CoreOS, is always full.
-fn is_image(file_system: &FileSystem) -> bool {
-    file_system.type_name == "overlay" && file_system.available == 0
 }
 
 /// The state of a node's alerts.

@@ -159,6 +159,11 @@ pub struct FileSystem {
 }
 
 impl FileSystem {
+    /// Returns whether it is the read-only root of an image-based system, which is always full.
+    pub fn is_image(&self) -> bool {
+        self.type_name == "overlay" && self.available == 0
+    }
+
     /// Returns the share in use. Like `df`, it leaves out the blocks that are reserved for root.
     pub fn share(&self) -> f64 {
         self.used as f64 / (self.used.saturating_add(self.available).max(1)) as f64

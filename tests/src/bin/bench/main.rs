@@ -10,6 +10,7 @@ mod idle;
 mod mesh;
 mod replica_size;
 mod resources;
+mod tasks;
 mod unauthenticated;
 mod users;
 mod web_server;
@@ -26,7 +27,7 @@ use peerage_tests::table::Table;
 use peerage_tests::{Agent, Fleet, binary};
 
 /// The benchmark groups that `--rows` can select, in the order in which they are run.
-const ROWS: [&str; 21] = [
+const ROWS: [&str; 22] = [
     "join",
     "cold",
     "write",
@@ -48,6 +49,7 @@ const ROWS: [&str; 21] = [
     "held",
     "added",
     "gossip",
+    "tasks",
 ];
 
 /// The benchmark groups that do not depend on the cluster size, because they use at most two
@@ -156,6 +158,9 @@ fn measure_cluster_size(nodes: usize, args: &BenchArgs, table: &mut Table) {
     }
     if wants("added") {
         idle::compare_with_old_version(nodes, args.runs, &mut record_result);
+    }
+    if wants("tasks") {
+        tasks::measure_first_page(nodes, &mut record_result);
     }
     if wants("webless") {
         idle::measure_memory_without_web_ui(nodes, &mut record_result);

@@ -7,6 +7,7 @@ mod proxmox;
 mod sharing;
 #[cfg(feature = "system")]
 mod system;
+mod tasks_and_logs;
 
 use peerage_tests::dockerd::Dockerd;
 use peerage_tests::wait::{LATER, until};

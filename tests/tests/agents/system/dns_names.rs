@@ -1,5 +1,6 @@
 //! Nodes that advertise DNS names, and nodes that advertise a wrong address.
 
+use crate::doctor::assert_diagnosed;
 use std::fs;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -142,6 +143,15 @@ fn unresolvable_name_is_reported_on_both_sides() {
             false => Err(two.log_tail()),
         }
     });
+
+    let config = two.temp_file_path("doctor.toml");
+    std::fs::write(&config, "advertise = [\"pve-2.lab.test\"]\n").unwrap();
+    assert_diagnosed(
+        &two,
+        &["--config", config.to_str().unwrap()],
+        "FAILED",
+        "pve-2.lab.test does not resolve",
+    );
 
     let refused = two.run_cli(&["join", &token, "--yes"]).assert_exit(1);
 

@@ -6,6 +6,7 @@ mod certs;
 mod compromised_node;
 mod detection;
 mod dns_names;
+mod doctor;
 mod host_users;
 mod hosts;
 mod hosts_in_namespaces;

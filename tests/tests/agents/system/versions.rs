@@ -1,5 +1,6 @@
 //! Mixed-version clusters: the binary under test together with an older release.
 
+use crate::doctor::assert_diagnosed;
 use crate::resources::gossiped_usage;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -217,7 +218,7 @@ impl Drop for StopWritersOnDrop<'_> {
 }
 
 #[test]
-fn old_node_stays_connected_and_has_no_resource_data() {
+fn old_node_stays_connected_and_has_no_resource_data_or_tasks() {
     let [founder, second, third] = three_agents();
     let fleet = Fleet::create_from_agents(vec![founder, second.with_binary(&old_binary()), third]);
     let mut reports = StateReports::from_now(&fleet);
@@ -232,6 +233,8 @@ fn old_node_stays_connected_and_has_no_resource_data() {
         top.lines().any(|line| line.starts_with("pve-2") && line.ends_with("no data")),
         "{top}"
     );
+    fleet[0].run_cli(&["tasks"]).assert_exit(0).assert_stderr_contains(&["pve-2 runs version 0.1"]);
+    assert_diagnosed(&fleet[0], &["--all"], "WARNING", "the versions differ");
     assert_eq!(fleet[0].client().get("hosts/pve-2/history").unwrap()["partial"], true);
     reports.read_new_events(&fleet);
     assert!(reports.of_kind("suspect").is_empty() && fleet[1].status()["notices"] == json!([]));

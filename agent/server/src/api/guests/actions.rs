@@ -112,7 +112,7 @@ impl Agent {
     }
 
     /// Returns the caller's name, including the forwarding member if there is one.
-    pub(super) fn caller_label(&self, caller: &Caller) -> String {
+    pub(in crate::api) fn caller_label(&self, caller: &Caller) -> String {
         match caller {
             Caller::Forwarded(forwarded) => {
                 format!("{} via {}", forwarded.asker, self.node_name(&forwarded.by))

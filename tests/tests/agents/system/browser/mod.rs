@@ -19,6 +19,8 @@ const PAGES: &[(&str, &str)] = &[
     ("add-storage", "/add/storage?type=nfs"),
     ("permissions", "/permissions?user=ada&right=settings.modify&path=/settings/storages"),
     ("storage", "/storage?open=storage/nas2"),
+    ("tasks", "/tasks"),
+    ("node-logs", "/nodes/pve-2/logs"),
     ("node-disks", "/nodes/pve-2/disks"),
     ("node-network", "/nodes/pve-2/network"),
     ("node-guests", "/nodes/pve-2/guests"),
@@ -173,7 +175,7 @@ fn page_problems(browser: &Browser, mode: DisplayMode) -> Vec<String> {
         faults.push(format!("it scrolls sideways by {widths} pixels"));
     }
     let clipped = browser.run_script(
-        "return [...document.querySelectorAll('main .panel')].filter((it) => it.scrollWidth > it.clientWidth + 1).map((it) => it.innerText.slice(0, 40)).join()",
+        "return [...document.querySelectorAll('main .panel')].filter((it) => it.scrollWidth > it.clientWidth + 1).map((it) => [...it.querySelectorAll('*')].findLast((part) => part.getBoundingClientRect().right > it.getBoundingClientRect().right)?.outerHTML.slice(0, 150) ?? it.id).join()",
     );
     if clipped != "" {
         faults.push(format!("panels cut off their content: {clipped}"));
@@ -229,6 +231,22 @@ fn node_page_has_live_values_and_graphs_for_each_range() {
     browser.wait_for_text(".chart [data-values]", "–");
     browser.click_text("Disks");
     browser.wait_for_text("#file-systems", "Mount point");
+    browser.assert_no_errors();
+}
+
+#[test]
+fn task_bar_leads_to_the_output_of_another_nodes_task() {
+    let fleet = Fleet::create(2);
+    let browser = Browser::start_signed_in(&fleet[0]);
+    fleet[1].set_fields("app/shop", json!({"port": 80}));
+    browser.open_page("/cluster");
+    browser.wait_for_text("#task-summary", "app/shop");
+    browser.click(".act summary");
+    browser.click("#task-rows a");
+    browser.wait_for_text(".task-output", "port");
+    browser.click("select[name=status] option[value=failed]");
+    browser.click(".task-filters button");
+    browser.wait_for_text("#tasks", "No tasks match");
     browser.assert_no_errors();
 }
 

@@ -50,13 +50,11 @@ fn compromised_node_cannot_forge_or_freeze_a_resource_record() {
         send(kind, sign(&Keypair::from_seed([9; 32])));
     }
     // Its own record is accepted, which shows that the messages arrive.
-    send(MessageKind::Ack, sign(member.key()));
-    until(
-        "its own record",
-        LATER,
-        || gossiped_usage(&fleet[0], "pve-3"),
-        |it| it["figures"]["cpus"] == FALSE_CPUS,
-    );
+    let resend = || {
+        send(MessageKind::Ack, sign(member.key()));
+        gossiped_usage(&fleet[0], "pve-3")
+    };
+    until("its own record", LATER, resend, |it| it["figures"]["cpus"] == FALSE_CPUS);
 
     let rss_before = rss_bytes(fleet[0].pid());
     let record = sign(member.key());

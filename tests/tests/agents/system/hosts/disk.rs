@@ -34,6 +34,11 @@ fn full_disk_refuses_writes_until_space_is_freed() {
     // The filler file goes in `lost+found`, which belongs to the file system rather than the agent.
     let ballast = full.volume().path().join("lost+found/ballast");
     fill_disk(&ballast);
+    let doctor = full.cli(&["doctor"]).assert_exit(1).stdout;
+    assert!(
+        doctor.lines().any(|it| it.starts_with("FAILED") && it.contains("disk-space")),
+        "{doctor}"
+    );
     let (acknowledged, refusal) = write_until_refused(full);
     refusal.assert_contains(&["/var/lib/peerage", "space"]);
     let logged = || full.journal(&["--priority=err"]);

@@ -102,7 +102,45 @@ fn guests_are_listed_and_controlled_from_another_node() {
             engine
         );
     }
+    logs_are_read_from_each_engine(host, other);
     member_vm_is_nested_under_its_host(host, other);
+}
+
+/// Checks that the helper reads logs only once root allows that, although it may already start guests.
+fn logs_are_read_from_each_engine(host: &Host, other: &Host) {
+    let logs = |guest: &str| other.cli(&["guest", "logs", &format!("pve-1/{guest}")]);
+    logs("docker:one").assert_exit(1).assert_stderr_contains(&["`peerage helper allow logs`"]);
+    host.cli(&["helper", "allow", "logs", "--yes"]).assert_exit(0);
+    for RealEngine { name, guest, .. } in ENGINES {
+        let output = logs(&format!("{name}:{guest}"));
+        let expected = match name {
+            "libvirt" => "starting up",
+            "machined" => "Started",
+            "lxc" => "lxc.console.logfile",
+            _ => "",
+        };
+        assert!(
+            (output.code == 0 || name == "lxc")
+                && format!("{}{}", output.stdout, output.stderr).contains(expected),
+            "{name}: {}{}",
+            output.stdout,
+            output.stderr
+        );
+    }
+    for engine in ["docker", "podman"] {
+        let image = host.shell(&format!(
+            "{engine} images --format '{{{{.Repository}}}}:{{{{.Tag}}}}' | head -n 1"
+        ));
+        host.run_engine_command(&format!("{engine} run --name talk --network none {image} /bin/sh -c 'echo out; sleep 1; echo err >&2'"));
+        other.wait_for_guest(engine, "talk", Value::is_object);
+        let texts = logs(&format!("{engine}:talk")).assert_exit(0).stdout;
+        assert_eq!(
+            Vec::from_iter(texts.lines().filter_map(|it| it.rsplit(' ').next())),
+            ["out", "err"]
+        );
+    }
+    let journal = other.cli(&["logs", "pve-1"]).assert_exit(0).stdout;
+    assert!(journal.contains("Started peerage"), "{journal}");
 }
 
 /// Checks that a member running in a VM is shown under that VM in the tree. To simulate this, QEMU

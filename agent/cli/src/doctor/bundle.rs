@@ -1,0 +1,104 @@
+//! Writes the support archive of `peerage doctor --bundle`.
+//!
+//! It has only what is listed here. The values of settings, the logs of guests and the data
+//! directory are left out, since they can hold secrets.
+
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::num::NonZeroU32;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use peerage_api::links::GetLinks;
+use peerage_api::logs::GetAgentLog;
+use peerage_api::members::ListMembers;
+use peerage_api::node::GetStatus;
+use peerage_api::resources::GetHost;
+use peerage_api::tasks::ListTasks;
+use peerage_api::{ApiError, ErrorCode};
+use serde::Serialize;
+use serde_json::json;
+
+use super::Row;
+use crate::Client;
+use crate::config::Setting;
+
+const LOG_LINES: u32 = 2_000;
+
+pub(super) async fn write_bundle(
+    path: &Path,
+    rows: &[Row],
+    config: Option<Vec<Setting>>,
+    client: &Client,
+) -> Result<(), ApiError> {
+    let status = client.call(&GetStatus {}).await;
+    let mut files = vec![
+        ("doctor", to_json(&Ok(rows))),
+        ("config", to_json(&Ok(config))),
+        ("status", to_json(&status)),
+    ];
+    if let Ok(node) = status.map(|status| status.node.id) {
+        files.extend([
+            ("members", to_json(&client.call(&ListMembers {}).await)),
+            ("links", to_json(&client.call(&GetLinks {}).await)),
+            (
+                "host",
+                to_json(&client.call(&GetHost { node: node.clone(), check_disks: false }).await),
+            ),
+            (
+                "tasks",
+                to_json(
+                    &client
+                        .call(&ListTasks {
+                            limit: NonZeroU32::new(ListTasks::LIMIT_MAX),
+                            ..ListTasks::default()
+                        })
+                        .await,
+                ),
+            ),
+            (
+                "log",
+                to_json(
+                    &client
+                        .call(&GetAgentLog {
+                            node,
+                            tail: Some(LOG_LINES),
+                            ..GetAgentLog::default()
+                        })
+                        .await,
+                ),
+            ),
+        ]);
+    }
+    let failed = |error: io::Error| {
+        ApiError::new(ErrorCode::Failed, format!("{} cannot be written: {error}", path.display()))
+            .hint("give the name of a new file")
+    };
+    let file =
+        OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
+    write_archive(file, &files).inspect_err(|_| drop(fs::remove_file(path))).map_err(failed)
+}
+
+/// Returns a response, or the error in its place.
+fn to_json(response: &Result<impl Serialize, ApiError>) -> Vec<u8> {
+    match response {
+        Ok(value) => serde_json::to_vec_pretty(value),
+        Err(error) => serde_json::to_vec_pretty(&json!({"error": error.message})),
+    }
+    .unwrap_or_default()
+}
+
+fn write_archive(file: fs::File, files: &[(&str, Vec<u8>)]) -> io::Result<()> {
+    let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
+    for (name, bytes) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(bytes.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+        archive.append_data(&mut header, format!("peerage-doctor/{name}.json"), &bytes[..])?;
+    }
+    archive.into_inner()?.finish().map(drop)
+}

@@ -1,0 +1,166 @@
+//! The checks of `peerage doctor` that concern the whole cluster.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+use std::time::UNIX_EPOCH;
+
+use peerage_api::approvals::ListPendingApprovals;
+use peerage_api::certs::{Cert, ListCerts};
+use peerage_api::doctor::{Finding, Level};
+use peerage_api::members::{ListMembers, Member, MemberState};
+use peerage_api::node::Status;
+use peerage_api::tasks::{ListTasks, TaskPage, TaskStatus};
+
+use super::not_checked;
+use crate::Client;
+
+const DAY_MS: u64 = 86_400_000;
+
+/// A backup is reported when it is older than this many days.
+const BACKUP_DAYS_MAX: u64 = 30;
+
+pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Finding> {
+    if status.datacenter.is_none() {
+        return vec![Finding::ok("members", "this node is not in a cluster")];
+    }
+    let backups = ListTasks {
+        action: Some("cluster.backup".to_owned()),
+        status: Some(TaskStatus::Ok),
+        limit: Some(NonZeroU32::MIN),
+        ..ListTasks::default()
+    };
+    let (list_certs, list_approvals) = (ListCerts::default(), ListPendingApprovals::default());
+    let (members, certs, approvals, backups) = tokio::join!(
+        client.call(&ListMembers {}),
+        client.call(&list_certs),
+        client.call(&list_approvals),
+        client.call(&backups)
+    );
+    let unapproved = |path: &String| {
+        Finding::failed(
+            "secrets",
+            format!(
+                "{path} is not in effect, because the destination of its secrets is not approved"
+            ),
+            format!("review it with `peerage settings approve {path}`"),
+        )
+    };
+    let results = [
+        ("members", members.map(|members| check_members(&members))),
+        ("certificates", certs.map(|certs| check_certs(&certs))),
+        (
+            "secrets",
+            approvals.map(|approvals| approvals.iter().map(|it| unapproved(&it.path)).collect()),
+        ),
+        ("backup", backups.map(|page| vec![check_backup(&page)])),
+    ];
+    let mut findings = results
+        .map(|(what, result)| result.unwrap_or_else(|error| vec![not_checked(what, &error)]))
+        .concat();
+    if let conflicts @ 1.. = status.settings.conflicts {
+        findings.push(Finding::warning(
+            "conflicts",
+            format!("unresolved conflicts in the settings: {conflicts}"),
+            "`peerage settings conflicts` lists them",
+        ));
+    }
+    findings
+}
+
+fn check_members(members: &[Member]) -> Vec<Finding> {
+    let (mut findings, mut versions) = (Vec::new(), BTreeMap::<&str, Vec<&str>>::new());
+    for member @ Member { name, .. } in members.iter().filter(|it| !it.state.is_gone()) {
+        if member.maintenance.is_some() {
+            findings.push(Finding::warning(
+                "members",
+                format!("{name} is in maintenance mode"),
+                format!("when the work is done, run `peerage node resume {name}`"),
+            ));
+        } else if member.state != MemberState::Alive {
+            findings.push(Finding::failed("members", format!("{name} is {}", member.state), format!("run `peerage doctor` on {name}; if it is gone for good, run `peerage remove {name}`")));
+        } else if member.path.starts_with("via") {
+            findings.push(Finding::warning(
+                "members",
+                format!("{name} is only reached {}", member.path),
+                "allow UDP between the two nodes; `peerage reachability` shows all paths",
+            ));
+        }
+        member.version.iter().for_each(|version| versions.entry(version).or_default().push(name));
+    }
+    if findings.is_empty() {
+        findings.push(Finding::ok("members", "all members are online"));
+    }
+    let listed = Vec::from_iter(
+        versions.iter().map(|(version, names)| format!("{version} on {:.200}", names.join(", "))),
+    );
+    findings.extend(match versions.len() {
+        0 | 1 => versions
+            .keys()
+            .next()
+            .map(|version| Finding::ok("versions", format!("all members run version {version}"))),
+        _ => Some(Finding::warning(
+            "versions",
+            format!("the versions differ: {}", listed.join("; ")),
+            "upgrade the older nodes: see `peerage guide upgrading`",
+        )),
+    });
+    findings
+}
+
+fn check_certs(certs: &[Cert]) -> Vec<Finding> {
+    let check = |cert: &Cert| {
+        let (name, days) =
+            (&cert.name, cert.until_ms?.checked_sub(now_ms()).map(|left_ms| left_ms / DAY_MS));
+        let remedy = format!(
+            "`peerage cert show {name}` says why it is not renewed; import an imported one again"
+        );
+        match days {
+            None => Some(Finding::failed(
+                "certificates",
+                format!("the certificate {name} has expired"),
+                remedy,
+            )),
+            Some(days) => cert.ends_soon.then(|| Finding {
+                level: if days < 7 { Level::Failed } else { Level::Warning },
+                ..Finding::warning(
+                    "certificates",
+                    format!("the certificate {name} expires within {} days", days + 1),
+                    remedy,
+                )
+            }),
+        }
+    };
+    let findings = Vec::from_iter(certs.iter().filter_map(check));
+    if findings.is_empty() {
+        vec![Finding::ok("certificates", "no certificate is about to expire")]
+    } else {
+        findings
+    }
+}
+
+fn check_backup(page: &TaskPage) -> Finding {
+    let remedy = "run `peerage backup FILE`, and keep the file outside the cluster";
+    match page
+        .tasks
+        .first()
+        .map(|task| (task, now_ms().saturating_sub(task.record.time_ms()) / DAY_MS))
+    {
+        None if !page.missing.is_empty() => Finding::warning(
+            "backup",
+            "the nodes that answer have no backup in their task logs",
+            remedy,
+        ),
+        None => Finding::warning("backup", "the task log has no backup", remedy),
+        Some((_, days)) if days > BACKUP_DAYS_MAX => {
+            Finding::warning("backup", format!("the last backup is {days} days old"), remedy)
+        }
+        Some((task, _)) => Finding::ok(
+            "backup",
+            format!("the last backup was made at {} on {}", task.time, task.node),
+        ),
+    }
+}
+
+fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}

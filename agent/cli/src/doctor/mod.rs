@@ -1,0 +1,189 @@
+//! `peerage doctor`: checks a node and its cluster, and prints a remedy for each problem.
+
+mod bundle;
+mod cluster;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use futures_util::{StreamExt, stream};
+use peerage_api::doctor::{CheckNode, Finding, Level};
+use peerage_api::members::{ListMembers, Member, MemberState};
+use peerage_api::node::GetStatus;
+use peerage_api::{ApiError, ErrorCode, Exit};
+use serde::Serialize;
+
+use super::config::Setting;
+use super::text::to_single_line;
+use super::{CliResult, Client, Console};
+
+/// Without `--all`, this many other nodes probe the port of this one.
+const WITNESSES: usize = 3;
+
+/// How many nodes run their checks at once.
+const CONCURRENCY: usize = 8;
+
+/// The arguments of `peerage doctor`.
+#[derive(Debug, Args)]
+pub struct DoctorArgs {
+    /// Run the checks on every online node
+    #[arg(long)]
+    all: bool,
+    /// Also write a support archive (.tar.gz) without secrets to this new file
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<PathBuf>,
+    /// The agent's configuration file [default: /etc/peerage/peerage.toml]
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+}
+
+/// What can be learned about this host without an agent.
+pub struct LocalHost<'h> {
+    /// The agent's configuration, or why it is invalid.
+    pub settings: Result<Vec<Setting>, ApiError>,
+    /// Returns the problems of the host, given whether the agent runs.
+    pub check: &'h dyn Fn(bool) -> Vec<Finding>,
+}
+
+/// A finding with the node that made it, which is `None` for the whole cluster or a stopped agent.
+#[derive(Serialize)]
+struct Row {
+    node: Option<String>,
+    #[serde(flatten)]
+    finding: Finding,
+}
+
+/// Runs the checks and prints the findings. It fails if any check does.
+pub async fn run(
+    args: DoctorArgs,
+    host: Option<LocalHost<'_>>,
+    client: &Client,
+    console: &mut Console,
+) -> Exit {
+    let outcome = diagnose(args, host.filter(|_| !client.is_forwarding()), client, console).await;
+    console.report_outcome(outcome)
+}
+
+async fn diagnose(
+    args: DoctorArgs,
+    host: Option<LocalHost<'_>>,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let status = client.call(&GetStatus {}).await;
+    let own = status.as_ref().ok().map(|status| status.node.name.clone());
+    let mut local = Vec::new();
+    if let Err(error) = &status {
+        local.push(failure(
+            "agent",
+            error,
+            "start it with `systemctl start peerage`; `journalctl -u peerage` shows why it stopped",
+        ));
+    }
+    if let Some(host) = &host {
+        local.extend(host.settings.as_ref().err().map(|error| {
+            match error.message.contains("Permission denied") {
+                true => not_checked("the configuration", error),
+                false => {
+                    failure("config", error, "correct the file; `peerage config show` checks it")
+                }
+            }
+        }));
+        local.extend((host.check)(
+            !status.as_ref().is_err_and(|error| error.code == ErrorCode::Unreachable),
+        ));
+    }
+    let mut rows =
+        Vec::from_iter(local.into_iter().map(|finding| Row { node: own.clone(), finding }));
+    if let Ok(status) = &status {
+        rows.extend(
+            console
+                .with_progress("checking", check_nodes(&status.node.name, args.all, client))
+                .await,
+        );
+        let direct = client.clone().through(None);
+        rows.extend(
+            cluster::check_cluster(status, &direct)
+                .await
+                .into_iter()
+                .map(|finding| Row { node: None, finding }),
+        );
+    }
+    // The worst findings come last, where they stay on the screen.
+    rows.sort_by_key(|row| row.finding.level);
+    print_rows(&rows, console)?;
+    if let Some(path) = &args.bundle {
+        bundle::write_bundle(path, &rows, host.and_then(|it| it.settings.ok()), client).await?;
+        console.print_info(format_args!(
+            "wrote {}; it has names and addresses, but no values of settings and no keys",
+            path.display()
+        ));
+    }
+    match rows.iter().filter(|row| row.finding.level == Level::Failed).count() {
+        0 => Ok(()),
+        failed => Err(ApiError::new(
+            ErrorCode::Failed,
+            format!("{failed} of {} checks failed", rows.len()),
+        )
+        .into()),
+    }
+}
+
+fn failure(check: &str, error: &ApiError, default_remedy: &str) -> Finding {
+    Finding::failed(check, &error.message, error.hint.as_deref().unwrap_or(default_remedy))
+}
+
+/// Runs the checks of the node `own`. The others run theirs too, or only probe its port.
+async fn check_nodes(own: &str, all: bool, client: &Client) -> Vec<Row> {
+    let direct = client.clone().through(None);
+    let members = direct.call(&ListMembers {}).await.unwrap_or_default();
+    let takes_part = |it: &&Member| {
+        it.name != own
+            && it.state == MemberState::Alive
+            && it.version.as_ref().is_none_or(|it| !it.starts_with("0.1."))
+    };
+    let others = members.iter().filter(takes_part).take(if all { usize::MAX } else { WITNESSES });
+    let others = others.map(|it| {
+        (
+            it.name.clone(),
+            direct.clone().through(Some(it.id.as_str()).filter(|_| !it.is_self)),
+            Some(own.to_owned()).filter(|_| !all),
+        )
+    });
+    let check = |(name, client, peer): (String, Client, Option<String>)| async move {
+        let findings = client
+            .call(&CheckNode { peer })
+            .await
+            .unwrap_or_else(|error| vec![not_checked(&name, &error)]);
+        stream::iter(findings).map(move |finding| Row { node: Some(name.clone()), finding })
+    };
+    let requests = [(own.to_owned(), client.clone(), None)].into_iter().chain(others);
+    stream::iter(requests).map(check).buffered(CONCURRENCY).flatten().collect().await
+}
+
+/// Reports a check that could not run, so that it does not pass silently.
+fn not_checked(what: &str, error: &ApiError) -> Finding {
+    Finding::warning(
+        "skipped",
+        format!("{what} could not be checked: {}", error.message),
+        error.hint.as_deref().unwrap_or("run this again as root, when all nodes answer"),
+    )
+}
+
+fn print_rows(rows: &[Row], console: &mut Console) -> CliResult {
+    if console.wants_json() {
+        return console.print_json(&rows);
+    }
+    for Row { node, finding } in rows {
+        let level = ["ok", "WARNING", "FAILED"][finding.level as usize];
+        let place = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+        console.print_line(&format!(
+            "{level:<8} {}",
+            to_single_line(&format!("{}{place}: {}", finding.check, finding.message))
+        ))?;
+        if let Some(remedy) = &finding.remedy {
+            console.print_line(&format!("{:<8} remedy: {}", "", to_single_line(remedy)))?;
+        }
+    }
+    Ok(())
+}

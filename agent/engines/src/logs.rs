@@ -1,0 +1,206 @@
+//! Reads the logs of guests: from the engine's API, the journal, or a file.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use peerage_model::guests::{Engine, Health};
+use peerage_model::logs::{GuestLogQuery, LogPage, LogQuery};
+use rustix::fs::{Mode, OFlags};
+use tokio::io::AsyncReadExt;
+use tokio::process::Command;
+use tokio::task::spawn_blocking;
+
+use super::driver::{EngineError, parse_time_ms};
+use super::{EngineSite, docker, incus};
+
+/// How much of the end of a file is read.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// How much of journalctl's output is read.
+const JOURNAL_BYTES_MAX: u64 = 16 << 20;
+
+/// Reads lines of a guest's log.
+///
+/// # Errors
+/// [`Health::Denied`] if only root can read it.
+pub async fn read_guest_log(
+    site: &EngineSite,
+    query: &GuestLogQuery,
+) -> Result<LogPage, EngineError> {
+    let GuestLogQuery { id, name, lines, .. } = query;
+    let is_plain =
+        |text: &String| !text.starts_with('.') && !text.contains(['/', '\0', '*', '?', '[']);
+    if !is_plain(name) || !is_plain(id) {
+        return Err(EngineError::failed(format!("{name:?} is not a valid guest name")));
+    }
+    let (place, name, lines) = (site.place.clone(), name.clone(), lines.clone());
+    let read: Box<dyn FnOnce() -> _ + Send> = match site.source.engine {
+        Engine::Docker | Engine::Podman => return docker::read_log(site, id, &lines).await,
+        Engine::Incus => return incus::read_console_log(site, id, &lines).await,
+        Engine::Machined => {
+            return read_journal(
+                &[
+                    format!("systemd-nspawn@{name}.service"),
+                    format!("machine-{}.scope", name.replace('-', "\\x2d")),
+                ],
+                &lines,
+            )
+            .await;
+        }
+        Engine::Libvirt => Box::new(move || {
+            read_file(
+                Path::new(&format!("/var/log/libvirt/qemu/{name}.log")),
+                &lines,
+                libvirt_time_ms,
+            )
+        }),
+        Engine::Lxc => Box::new(move || read_file(&lxc_log_file(&place, &name)?, &lines, |_| None)),
+        engine => {
+            return Err(EngineError::failed(format!("the guests of {engine} have no log here")));
+        }
+    };
+    spawn_blocking(read).await.map_err(EngineError::failed)?
+}
+
+/// Reads the journal of systemd units.
+///
+/// # Errors
+/// [`Health::Denied`] unless this is root, since journalctl would silently show nothing.
+pub async fn read_journal(units: &[String], query: &LogQuery) -> Result<LogPage, EngineError> {
+    if !rustix::process::geteuid().is_root() {
+        return Err(EngineError::new(Health::Denied, "only root can run journalctl"));
+    }
+    let mut command = Command::new("journalctl");
+    command.args([
+        "--quiet",
+        "--all",
+        "--output=json",
+        "--output-fields=MESSAGE",
+        &format!("--lines={}", query.tail.max(1)),
+    ]);
+    command.args(units.iter().map(|unit| format!("--unit={unit}")));
+    command.args(query.after.iter().map(|cursor| format!("--after-cursor={cursor}")));
+    let child = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn();
+    let (mut child, mut output) = (
+        child.map_err(|error| {
+            EngineError::failed(format!("journalctl cannot be started: {error}"))
+        })?,
+        Vec::new(),
+    );
+    if let Some(stdout) = child.stdout.take() {
+        stdout
+            .take(JOURNAL_BYTES_MAX)
+            .read_to_end(&mut output)
+            .await
+            .map_err(EngineError::failed)?;
+    }
+    if output.len() as u64 == JOURNAL_BYTES_MAX {
+        return Err(EngineError::failed("its lines are too long: ask for fewer"));
+    }
+    match child.wait().await {
+        Ok(status) if output.is_empty() && !status.success() => {
+            Err(EngineError::failed(format!("journalctl failed ({status})")))
+        }
+        _ => Ok(LogPage::from_journal(&output, query)),
+    }
+}
+
+/// Returns the file to which a container's console, or else LXC itself, logs.
+fn lxc_log_file(place: &Path, name: &str) -> Result<PathBuf, EngineError> {
+    let path = place.join(name).join("config");
+    let read = || {
+        // The helper reads the file that this one names, so nobody else may be able to write it.
+        let (file, metadata) = open_regular(&path)?;
+        if metadata.mode() & 0o022 != 0
+            || ![0, rustix::process::geteuid().as_raw()].contains(&metadata.uid())
+        {
+            return Err(io::Error::other("users other than root can write it"));
+        }
+        io::read_to_string(file.take(FILE_BYTES_MAX))
+    };
+    let config = read().map_err(|error| EngineError::from_io(&path, &error))?;
+    let value = |key: &str| {
+        config
+            .lines()
+            .filter_map(|line| line.split_once('='))
+            .rfind(|it| it.0.trim() == key)
+            .map(|it| PathBuf::from(it.1.trim()))
+    };
+    value("lxc.console.logfile").or_else(|| value("lxc.log.file")).ok_or_else(|| {
+        EngineError::failed(format!(
+            "it has no log: set lxc.console.logfile in {}, and restart it",
+            path.display()
+        ))
+    })
+}
+
+/// A guest's owner may be able to put a link or a pipe in the place of a file.
+fn open_regular(path: &Path) -> io::Result<(File, fs::Metadata)> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+    let metadata = Some(file.metadata()?).filter(fs::Metadata::is_file);
+    Ok((file, metadata.ok_or_else(|| io::Error::other("it is not a regular file"))?))
+}
+
+fn read_file(
+    path: &Path,
+    query: &LogQuery,
+    time_of: fn(&str) -> Option<u64>,
+) -> Result<LogPage, EngineError> {
+    let read = || {
+        let (mut file, metadata) = open_regular(path)?;
+        let (offset, mut bytes) = (
+            file.seek(SeekFrom::Start(metadata.len().saturating_sub(FILE_BYTES_MAX)))?,
+            Vec::new(),
+        );
+        file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+        Ok(LogPage::from_buffer(&bytes, offset, query, time_of))
+    };
+    read().map_err(|error: io::Error| EngineError::from_io(path, &error))
+}
+
+/// Parses the start of a line such as `2026-01-02 03:04:05.678+0000: starting up`.
+fn libvirt_time_ms(line: &str) -> Option<u64> {
+    parse_time_ms(&format!("{}Z", line.split_once("+0000: ")?.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lxc_log_is_read_from_its_configured_file_but_not_through_a_link() {
+        let folder = tempfile::tempdir().unwrap();
+        let (log, link) = (folder.path().join("console.log"), folder.path().join("link"));
+        fs::create_dir(folder.path().join("web")).unwrap();
+        fs::write(
+            folder.path().join("web/config"),
+            format!("# lxc.log.file = /x\nlxc.console.logfile = {}\n", log.display()),
+        )
+        .unwrap();
+        fs::write(
+            &log,
+            "1970-01-01 00:00:01.000+0000: old\n1970-01-01 00:00:09.000+0000: new\nmore\n",
+        )
+        .unwrap();
+        fs::set_permissions(
+            folder.path().join("web/config"),
+            std::os::unix::fs::PermissionsExt::from_mode(0o600),
+        )
+        .unwrap();
+        let query = LogQuery { tail: 9, since_ms: 5_000, after: None };
+        let page = read_file(&lxc_log_file(folder.path(), "web").unwrap(), &query, libvirt_time_ms)
+            .unwrap();
+        assert_eq!(Vec::from_iter(page.lines.iter().map(|it| it.time_ms)), [Some(9_000); 2]);
+        std::os::unix::fs::symlink(&log, &link).unwrap();
+        assert!(read_file(&link, &query, libvirt_time_ms).is_err());
+    }
+}

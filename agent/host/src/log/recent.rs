@@ -1,0 +1,43 @@
+//! Keeps the last lines of the log in memory, for an agent that has no journal.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use peerage_model::logs::{LogLine, LogPage, LogQuery};
+use tracing::{Event, Subscriber};
+use tracing_subscriber::fmt::FormatFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::layer::{Context, Layer};
+
+const LINES_MAX: usize = 500;
+
+/// The lines, each with a number that increases, also across restarts.
+static LINES: Mutex<VecDeque<(u128, LogLine)>> = Mutex::new(VecDeque::new());
+
+pub(super) struct RecentLines;
+
+impl<S: Subscriber> Layer<S> for RecentLines {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let mut text = format!("{} ", event.metadata().level());
+        let _ = DefaultFields::new().format_fields(Writer::new(&mut text), event);
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let mut lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
+        let number = now.as_nanos().max(lines.back().map_or(0, |last| last.0 + 1));
+        if lines.len() == LINES_MAX {
+            lines.pop_front();
+        }
+        lines.push_back((number, LogLine::new(now.as_millis().try_into().ok(), text.as_bytes())));
+    }
+}
+
+/// Returns lines that this process has logged.
+pub fn recent_lines(query: &LogQuery) -> LogPage {
+    let (lines, after) = (
+        LINES.lock().unwrap_or_else(PoisonError::into_inner),
+        query.after.as_ref().and_then(|it| it.parse().ok()),
+    );
+    let new =
+        lines.iter().filter(|(number, _)| Some(*number) > after).map(|(_, line)| line.clone());
+    LogPage::new(new.collect(), lines.back().map(|last| last.0.to_string()), query)
+}

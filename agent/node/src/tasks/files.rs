@@ -1,0 +1,119 @@
+//! The files of the task log. Everything here blocks.
+//!
+//! Ended tasks and events are appended to logs. Each class has its own share of the space, so that a
+//! flood of one cannot push out another. Running tasks are in the file `running`: those that it has
+//! at a start were interrupted.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use peerage_model::tasks::{OUTPUT_BYTES_MAX, TaskRecord, TaskStatus};
+
+use super::segments::{Segments, replace_file, scan};
+use super::{Retention, StoredEvent};
+
+/// The classes of tasks, with their share of the space in 32nds.
+const CLASSES: [(&str, u64); 4] =
+    [("actions", 14), ("writes", 8), ("failed-sign-ins", 1), ("sessions", 3)];
+const EVENTS_SHARE: u64 = 6;
+
+/// How many events are restored at a start.
+const RESTORED_EVENTS_MAX: usize = 500;
+
+/// Returns the position of a task's class in [`CLASSES`]. Programs can write settings at a high rate,
+/// and any user can sign in, or change their own credentials, again and again.
+pub(super) fn class_of(task: &TaskRecord) -> usize {
+    let is_failed = task.status == TaskStatus::Failed;
+    match task.action.as_str() {
+        "sign-in" if is_failed => 2,
+        "sign-in" | "sign-in.link" | "session.end" | "user.password" | "user.totp"
+        | "user.sign-out" | "token.create" | "token.revoke" => 3,
+        _ if is_failed && task.subject == "access" => 3,
+        action if action.starts_with("settings.") => 1,
+        _ => 0,
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Files {
+    classes: Vec<Segments>,
+    events: Segments,
+    running_path: PathBuf,
+    /// The contents of the file `running`.
+    running: Vec<TaskRecord>,
+    pub(super) retention: Retention,
+}
+
+impl Files {
+    /// Opens the directory, and ends the tasks that were running.
+    pub(super) fn open(folder: &Path, retention: Retention, now_ms: u64) -> io::Result<Self> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        if !fs::symlink_metadata(folder)?.is_dir() {
+            return Err(io::ErrorKind::NotADirectory.into());
+        }
+        let open = |(name, share): (_, u64)| {
+            Segments::open(folder, name, retention.bytes / 32 * share, retention.age_ms(), now_ms)
+        };
+        let running_path = folder.join("running");
+        let running = Some(&running_path)
+            .filter(|it| it.is_file())
+            .and_then(|it| serde_json::from_slice(&fs::read(it).ok()?).ok());
+        let (classes, events) = (
+            CLASSES.into_iter().map(open).collect::<Result<_, _>>()?,
+            open(("events", EVENTS_SHARE))?,
+        );
+        let mut files =
+            Self { classes, events, running_path, running: running.unwrap_or_default(), retention };
+        let mut interrupted = files.running.clone();
+        // A task may have ended just before the crash.
+        for paths in files.paths().iter().filter(|_| !files.running.is_empty()) {
+            scan(&paths[..paths.len().min(2)], |ended: TaskRecord| {
+                interrupted.retain(|task| task.id != ended.id);
+                true
+            });
+        }
+        for task in &mut interrupted {
+            task.status = TaskStatus::Interrupted;
+            task.add_output("the agent ended while this task was running", OUTPUT_BYTES_MAX);
+        }
+        files.write(&interrupted, Vec::new(), &[], now_ms)?;
+        Ok(files)
+    }
+
+    pub(super) fn write(
+        &mut self,
+        ended: &[TaskRecord],
+        running: Vec<TaskRecord>,
+        events: &[StoredEvent],
+        now_ms: u64,
+    ) -> io::Result<()> {
+        for (class, segments) in self.classes.iter_mut().enumerate() {
+            segments.append(ended.iter().filter(|task| class_of(task) == class), now_ms)?;
+        }
+        self.events.append(events.iter(), now_ms)?;
+        if running != self.running {
+            replace_file(&self.running_path, &serde_json::to_vec(&running)?)?;
+            self.running = running;
+        }
+        Ok(())
+    }
+
+    /// Returns the files of each class, newest first.
+    pub(super) fn paths(&self) -> Vec<Vec<PathBuf>> {
+        self.classes.iter().map(Segments::paths).collect()
+    }
+
+    /// Returns the last stored events, oldest first.
+    pub(super) fn read_events(&self, now_ms: u64) -> Vec<StoredEvent> {
+        let mut events = Vec::new();
+        scan(&self.events.paths(), |event: StoredEvent| {
+            let is_recent = now_ms.saturating_sub(event.at_ms) <= self.retention.age_ms();
+            events.extend(is_recent.then_some(event));
+            is_recent && events.len() < RESTORED_EVENTS_MAX
+        });
+        events.reverse();
+        events
+    }
+}

@@ -1,0 +1,407 @@
+//! This node's task log, and the events that outlast a restart.
+//!
+//! Recording never waits for the disk: a background task writes in batches. The log is outside the
+//! replica, and is not synced for each entry, so a power failure can lose its last seconds.
+
+mod files;
+mod running;
+mod segments;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use peerage_host::clock::Clock;
+use peerage_model::tasks::{TaskFilter, TaskRecord, TaskStatus};
+use peerage_types::id::NodeId;
+pub use running::RunningTask;
+pub use segments::replace_file;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tracing::warn;
+
+use self::files::{Files, class_of};
+use crate::feed::{Feed, FeedEvent};
+
+/// Maximum number of ended tasks that wait in memory.
+const PENDING_MAX: usize = 2_000;
+
+/// The pause after each write, and the most events that one write takes.
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+const EVENTS_PER_WRITE_MAX: u64 = 100;
+
+/// A search passes this many entries that are too old, since a wrong clock may have dated them.
+const OUT_OF_ORDER_MAX: usize = 30;
+
+/// Maximum number of searches that read the files at once.
+const SEARCHES_MAX: usize = 2;
+
+/// How much of the log is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retention {
+    /// The age of the oldest entry, in days.
+    pub days: u64,
+    /// The size of all files.
+    pub bytes: u64,
+}
+
+impl Retention {
+    fn age_ms(self) -> u64 {
+        self.days * 86_400_000
+    }
+}
+
+/// An event as it is stored.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct StoredEvent {
+    /// Its position in the feed.
+    pub id: String,
+    /// When it was published, in Unix milliseconds.
+    pub at_ms: u64,
+    /// See [`FeedEvent::kind`].
+    pub kind: String,
+    /// See [`FeedEvent::node`].
+    pub node: Option<String>,
+    /// See [`FeedEvent::message`].
+    pub message: String,
+    /// See [`FeedEvent::data`].
+    pub data: Value,
+}
+
+impl StoredEvent {
+    /// Converts an entry of the feed.
+    pub fn new(id: String, at_ms: u64, event: FeedEvent) -> Self {
+        Self {
+            id,
+            at_ms,
+            kind: event.kind.to_owned(),
+            node: event.node,
+            message: event.message,
+            data: event.data,
+        }
+    }
+
+    /// Converts it back. The feed's kinds are static, so each distinct kind is allocated once.
+    pub fn to_feed_event(&self) -> FeedEvent {
+        static KINDS: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
+        let mut kinds = lock(&KINDS);
+        let kind = kinds.iter().copied().find(|kind| *kind == self.kind).unwrap_or_else(|| {
+            kinds.push(self.kind.clone().leak());
+            kinds[kinds.len() - 1]
+        });
+        FeedEvent {
+            kind,
+            node: self.node.clone(),
+            message: self.message.clone(),
+            data: self.data.clone(),
+        }
+    }
+}
+
+/// The log. Clones share their state.
+#[derive(Clone)]
+pub struct TaskLog(Arc<Shared>);
+
+struct Shared {
+    me: NodeId,
+    clock: Clock,
+    events: Feed<FeedEvent>,
+    past_events: OnceLock<Vec<StoredEvent>>,
+    state: Mutex<State>,
+    /// It is locked from taking the pending tasks until they are written. Only blocking code locks it.
+    writer: Mutex<Option<Writer>>,
+    changes: watch::Sender<u64>,
+    searches: Arc<Semaphore>,
+}
+
+#[derive(Default)]
+struct State {
+    serial: u16,
+    running: BTreeMap<String, TaskRecord>,
+    pending: VecDeque<TaskRecord>,
+}
+
+struct Writer {
+    files: Files,
+    /// How many events of the feed have been handled.
+    events_written: u64,
+    has_failed: bool,
+}
+
+impl TaskLog {
+    /// Creates a log that is only in memory until it is opened.
+    pub fn new(me: NodeId, clock: Clock, events: Feed<FeedEvent>) -> Self {
+        let (past_events, state, writer, changes) = Default::default();
+        Self(Arc::new(Shared {
+            me,
+            clock,
+            events,
+            past_events,
+            state,
+            writer,
+            changes,
+            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+        }))
+    }
+
+    /// Stores the log in `folder` from now on. If that fails, it stays in memory.
+    pub async fn open(&self, folder: &Path, retention: Retention) {
+        let (log, folder) = (self.clone(), folder.to_owned());
+        let open = move || match Files::open(&folder, retention, log.now_ms()) {
+            Ok(files) => {
+                let _ = log.0.past_events.set(files.read_events(log.now_ms()));
+                *lock(&log.0.writer) = Some(Writer { files, events_written: 0, has_failed: false });
+            }
+            Err(error) => warn!(
+                "the task log in {} cannot be opened: {error}; tasks are only kept in memory",
+                folder.display()
+            ),
+        };
+        let _ = spawn_blocking(open).await;
+        tokio::spawn(self.clone().run_writer());
+    }
+
+    /// Begins a task. It is listed as running, and as interrupted after a crash.
+    pub fn begin(&self, task: TaskRecord) -> RunningTask {
+        RunningTask::begin(self.clone(), task, true)
+    }
+
+    /// Begins a task that is only recorded when it ends, which saves a synced write.
+    pub fn begin_unlisted(&self, task: TaskRecord) -> RunningTask {
+        RunningTask::begin(self.clone(), task, false)
+    }
+
+    /// Records a task that took no time.
+    pub fn record(&self, task: TaskRecord, status: TaskStatus, output: &str) {
+        self.begin_unlisted(task).end(status, output);
+    }
+
+    /// Returns a counter that increases whenever a task begins, reports or ends.
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.0.changes.subscribe()
+    }
+
+    /// Returns the last events of earlier runs of the agent, oldest first.
+    pub fn past_events(&self) -> &[StoredEvent] {
+        self.0.past_events.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// Writes all that is pending.
+    pub async fn flush(&self) {
+        let log = self.clone();
+        let _ = spawn_blocking(move || log.write_pending()).await;
+    }
+
+    /// Returns the newest `limit` tasks that match and that `is_visible` accepts, newest first.
+    pub async fn search(
+        &self,
+        filter: TaskFilter,
+        limit: usize,
+        is_visible: impl Fn(&TaskRecord) -> bool + Send + 'static,
+    ) -> Vec<TaskRecord> {
+        self.search_classes(filter, limit, &[0, 1, 2, 3], is_visible).await
+    }
+
+    /// Returns the tasks for a copy on other nodes: the last actions, then half as many writes.
+    pub async fn recent(&self, limit: usize) -> Vec<TaskRecord> {
+        let actions = self.search_classes(TaskFilter::default(), limit, &[0], |_| true).await;
+        [actions, self.search_classes(TaskFilter::default(), limit / 2, &[1], |_| true).await]
+            .concat()
+    }
+
+    async fn search_classes(
+        &self,
+        mut filter: TaskFilter,
+        limit: usize,
+        classes: &'static [usize],
+        is_visible: impl Fn(&TaskRecord) -> bool + Send + 'static,
+    ) -> Vec<TaskRecord> {
+        let (log, permit) = (self.clone(), self.0.searches.clone().acquire_owned().await);
+        // The search ends early if its caller has stopped waiting.
+        let (waiter, _waiting) = oneshot::channel::<()>();
+        let search = move || {
+            let _permit = permit;
+            let in_memory = {
+                let state = lock(&log.0.state);
+                Vec::from_iter(
+                    state
+                        .running
+                        .values()
+                        .chain(&state.pending)
+                        .filter(|it| classes.contains(&class_of(it)))
+                        .cloned(),
+                )
+            };
+            let (paths, oldest_ms) = log.stored_files();
+            let since_ms = filter.since_ms;
+            filter.since_ms = since_ms.max(oldest_ms);
+            let mut found = BTreeMap::new();
+            // Returns whether an older entry can still belong to the result. Entries are stored in the
+            // order in which they ended.
+            let mut add = |task: TaskRecord| {
+                let ended_ms =
+                    task.duration_ms.map(|duration_ms| task.time_ms().saturating_add(duration_ms));
+                if filter.matches(&task) && is_visible(&task) {
+                    found.insert(task.id.clone(), task);
+                }
+                if found.len() > limit {
+                    found.pop_first();
+                }
+                let oldest = found.first_key_value().filter(|_| found.len() == limit);
+                ended_ms.is_none_or(|ended_ms| {
+                    ended_ms >= oldest.map_or(since_ms, |(_, task)| task.time_ms())
+                })
+            };
+            for task in in_memory {
+                add(task);
+            }
+            for paths in classes.iter().filter_map(|class| paths.get(*class)) {
+                let mut too_old = 0;
+                segments::scan(paths, |task| {
+                    too_old = if add(task) { 0 } else { too_old + 1 };
+                    too_old < OUT_OF_ORDER_MAX && !waiter.is_closed()
+                });
+            }
+            found.into_values().rev().collect()
+        };
+        spawn_blocking(search).await.unwrap_or_default()
+    }
+
+    /// Returns the files of each class, and the time before which entries have expired.
+    fn stored_files(&self) -> (Vec<Vec<PathBuf>>, u64) {
+        let stored = |writer: &Writer| {
+            (writer.files.paths(), self.now_ms().saturating_sub(writer.files.retention.age_ms()))
+        };
+        lock(&self.0.writer).as_ref().map(stored).unwrap_or_default()
+    }
+
+    async fn run_writer(self) {
+        let (mut tasks, mut events) = (self.changes(), self.0.events.watch_count());
+        loop {
+            self.flush().await;
+            sleep(WRITE_INTERVAL).await;
+            tokio::select! {
+                _ = tasks.changed() => {}
+                _ = events.changed() => {}
+            }
+        }
+    }
+
+    fn write_pending(&self) {
+        let mut writer = lock(&self.0.writer);
+        let Some(writer) = writer.as_mut() else { return };
+        let (ended, running) = {
+            let mut state = lock(&self.0.state);
+            (
+                Vec::from(std::mem::take(&mut state.pending)),
+                state.running.values().cloned().collect(),
+            )
+        };
+        let mut events = Vec::new();
+        if self.0.events.count() > writer.events_written {
+            let number =
+                |id: &str| id.rsplit('-').next().and_then(|it| it.parse().ok()).unwrap_or(0);
+            let new = self
+                .0
+                .events
+                .newest()
+                .take_while(|it| number(&it.id) > writer.events_written)
+                .take(EVENTS_PER_WRITE_MAX as usize);
+            events.extend(
+                new.map(|it| StoredEvent::new(it.id, it.at_ms, FeedEvent::clone(&it.thing))),
+            );
+            events.reverse();
+            writer.events_written =
+                events.last().map_or(writer.events_written, |it| number(&it.id));
+        }
+        let result = writer.files.write(&ended, running, &events, self.now_ms());
+        if let (Err(error), false) = (&result, writer.has_failed) {
+            warn!("the task log cannot be written: {error}; the latest tasks are kept in memory");
+        }
+        writer.has_failed = result.is_err();
+        if writer.has_failed {
+            let pending = &mut lock(&self.0.state).pending;
+            ended
+                .into_iter()
+                .rev()
+                .take(PENDING_MAX - pending.len())
+                .for_each(|task| pending.push_front(task));
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        change(&mut lock(&self.0.state));
+        self.0.changes.send_modify(|count| *count += 1);
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.0.clock.now().wall_ms
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_types::identity::Keypair;
+
+    use super::*;
+
+    async fn open(folder: &Path) -> TaskLog {
+        let log = TaskLog::new(
+            Keypair::from_seed([1; 32]).node_id(),
+            Clock::start(),
+            Feed::new(1, FeedEvent::bytes),
+        );
+        log.open(folder, Retention { days: 90, bytes: 1 << 20 }).await;
+        log
+    }
+
+    fn task(action: &str) -> TaskRecord {
+        TaskRecord::new(action, "x", "access".to_owned())
+    }
+
+    #[tokio::test]
+    async fn flood_of_sign_ins_and_writes_pushes_out_no_action() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = open(folder.path()).await;
+        log.record(task("guest.stop"), TaskStatus::Ok, "");
+        for _ in 0..10 {
+            (0..3_000).for_each(|n| {
+                log.record(task(["sign-in", "settings.set"][n % 2]), TaskStatus::Failed, "wrong")
+            });
+            log.flush().await;
+        }
+        let filter = TaskFilter { action: Some("stop".to_owned()), ..TaskFilter::default() };
+        assert_eq!(open(folder.path()).await.search(filter, 9, |_| true).await.len(), 1);
+        let size: u64 = std::fs::read_dir(folder.path())
+            .unwrap()
+            .map(|it| it.unwrap().metadata().unwrap().len())
+            .sum();
+        assert!(size <= 1 << 20, "{size}");
+    }
+
+    #[tokio::test]
+    async fn pages_have_each_task_once_although_tasks_end_out_of_order() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = open(folder.path()).await;
+        let mut running =
+            Vec::from_iter((0..30).map(|n| log.begin(task(["guest.stop", "settings.set"][n % 2]))));
+        running.drain(10..).rev().for_each(|task| task.end(TaskStatus::Ok, ""));
+        log.flush().await;
+        let (mut ids, mut filter) = (Vec::new(), TaskFilter::default());
+        while let page @ [.., last] = &log.search(filter.clone(), 7, |_| true).await[..] {
+            filter.before = Some(last.id.clone());
+            ids.extend(page.iter().map(|task| task.id.clone()));
+        }
+        assert!(ids.len() == 30 && ids.is_sorted_by(|a, b| a > b), "{ids:?}");
+        let filter = TaskFilter { status: Some(TaskStatus::Interrupted), ..TaskFilter::default() };
+        assert_eq!(open(folder.path()).await.search(filter, 99, |_| true).await.len(), 10);
+    }
+}

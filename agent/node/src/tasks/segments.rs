@@ -1,0 +1,166 @@
+//! A log of JSON lines in a series of files, bounded by size and age. Everything here blocks.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+const SEGMENT_BYTES_MAX: u64 = 256 * 1024;
+
+/// A file is also closed after a day, so that old entries expire on a quiet node.
+const SEGMENT_MS_MAX: u64 = 86_400_000;
+
+/// The files `NAME.TIME` in a directory. `TIME` is when the file was begun, in Unix milliseconds.
+#[derive(Debug)]
+pub(super) struct Segments {
+    folder: PathBuf,
+    name: &'static str,
+    bytes_max: u64,
+    age_ms_max: u64,
+    /// The time and size of each file, oldest first.
+    files: Vec<(u64, u64)>,
+}
+
+impl Segments {
+    pub(super) fn open(
+        folder: &Path,
+        name: &'static str,
+        bytes_max: u64,
+        age_ms_max: u64,
+        now_ms: u64,
+    ) -> io::Result<Self> {
+        let file = |entry: fs::DirEntry| {
+            let time_ms =
+                entry.file_name().to_str()?.strip_prefix(name)?.strip_prefix('.')?.parse().ok()?;
+            Some((time_ms, entry.metadata().ok().filter(fs::Metadata::is_file)?.len()))
+        };
+        let mut files = Vec::from_iter(fs::read_dir(folder)?.flatten().filter_map(file));
+        files.sort_unstable();
+        let mut segments = Self { folder: folder.to_owned(), name, bytes_max, age_ms_max, files };
+        segments.prune(now_ms);
+        Ok(segments)
+    }
+
+    /// Appends entries. Each starts with a line feed, so one that a crash has cut off spoils no other.
+    pub(super) fn append(
+        &mut self,
+        entries: impl Iterator<Item = impl Serialize>,
+        now_ms: u64,
+    ) -> io::Result<()> {
+        let (mut bytes, capacity) = (Vec::new(), SEGMENT_BYTES_MAX.min(self.bytes_max / 8));
+        let mut entries = entries.peekable();
+        while entries.peek().is_some() {
+            let last = self.files.last().copied();
+            let current = last.filter(|(time_ms, size)| {
+                *size < capacity && now_ms.abs_diff(*time_ms) < SEGMENT_MS_MAX
+            });
+            let (time_ms, size) =
+                current.unwrap_or_else(|| (last.map_or(now_ms, |last| now_ms.max(last.0 + 1)), 0));
+            bytes.clear();
+            while let Some(entry) = entries.next_if(|_| size + (bytes.len() as u64) < capacity) {
+                bytes.push(b'\n');
+                serde_json::to_writer(&mut bytes, &entry)?;
+            }
+            let mut file = OpenOptions::new()
+                .append(true)
+                .create(true)
+                .create_new(current.is_none())
+                .mode(0o600)
+                .open(self.path(time_ms))?;
+            self.files.pop_if(|_| current.is_some());
+            self.files.push((time_ms, size + bytes.len() as u64));
+            self.prune(now_ms);
+            file.write_all(&bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the files, newest first.
+    pub(super) fn paths(&self) -> Vec<PathBuf> {
+        self.files.iter().rev().map(|(time_ms, _)| self.path(*time_ms)).collect()
+    }
+
+    /// Deletes the oldest files. Age alone never deletes the newest, in case the clock is wrong.
+    fn prune(&mut self, now_ms: u64) {
+        while let [(oldest_ms, _), _, ..] = self.files[..] {
+            let is_expired = now_ms.saturating_sub(oldest_ms) > self.age_ms_max + SEGMENT_MS_MAX;
+            if !is_expired && self.files.iter().map(|file| file.1).sum::<u64>() <= self.bytes_max {
+                return;
+            }
+            let _ = fs::remove_file(self.path(oldest_ms));
+            self.files.remove(0);
+        }
+    }
+
+    fn path(&self, time_ms: u64) -> PathBuf {
+        self.folder.join(format!("{}.{time_ms}", self.name))
+    }
+}
+
+/// Passes the entries to `visit`, newest first, until it returns false. Damaged lines are skipped.
+pub(super) fn scan<T: DeserializeOwned>(paths: &[PathBuf], mut visit: impl FnMut(T) -> bool) {
+    for bytes in paths.iter().flat_map(fs::read) {
+        if !bytes.rsplit(|it| *it == b'\n').flat_map(serde_json::from_slice).all(&mut visit) {
+            return;
+        }
+    }
+}
+
+/// Replaces a file atomically and durably.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    // It is created anew, so that a symbolic link in its place is not followed.
+    let _ = fs::remove_file(&temporary);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    file.write_all(bytes)?;
+    file.sync_data()?;
+    fs::rename(temporary, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(segments: &Segments) -> Vec<u32> {
+        let mut all = Vec::new();
+        scan(&segments.paths(), |[entry]: [u32; 1]| {
+            all.push(entry);
+            true
+        });
+        all
+    }
+
+    #[test]
+    fn oldest_entries_are_dropped_by_size_and_by_age() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut segments = Segments::open(folder.path(), "log", 8_000, SEGMENT_MS_MAX, 0).unwrap();
+        segments.append((0..10_000).map(|it| [it]), 1).unwrap();
+        let kept = entries(&segments);
+        assert!(
+            kept.len() > 900 && kept.iter().copied().eq((10_000 - kept.len() as u32..10_000).rev())
+        );
+        assert!(
+            segments.paths().iter().map(|it| fs::metadata(it).unwrap().len()).sum::<u64>() <= 8_000
+        );
+        segments.append([[7]].into_iter(), 3 * SEGMENT_MS_MAX).unwrap();
+        assert_eq!(
+            (entries(&segments), fs::read_dir(folder.path()).unwrap().count()),
+            (vec![7], 1)
+        );
+    }
+
+    #[test]
+    fn torn_line_spoils_no_other() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("log.1"), "\n[1]\n[2").unwrap();
+        let mut segments = Segments::open(folder.path(), "log", 8_000, SEGMENT_MS_MAX, 2).unwrap();
+        segments.append([[3]].into_iter(), 2).unwrap();
+        assert_eq!(entries(&segments), [3, 1]);
+    }
+}

@@ -1,0 +1,190 @@
+//! The checks of one node for `peerage doctor`.
+
+mod paths;
+
+use std::time::Duration;
+
+use peerage_api::doctor::{CheckNode, Finding, Level};
+use peerage_api::node::{GetStatus, Status};
+use peerage_api::section_status::{DocumentState, ListSectionStatus};
+use peerage_model::access::Caller;
+use peerage_types::notice::NoticeKind;
+use tokio::time::timeout;
+
+use super::{Agent, ApiResult, Serve};
+
+/// The sections whose documents a node applies to its host.
+const APPLIED_SECTIONS: [&str; 9] = [
+    "storage",
+    "network",
+    "hooks",
+    "templates",
+    "credentials",
+    "metrics",
+    "hosts",
+    "time",
+    "trust",
+];
+
+/// A file system is reported from this share, and counts as failed from the second.
+const FULL_SHARES: [f64; 2] = [0.9, 0.98];
+
+/// A clock offset is reported from this many milliseconds.
+const CLOCK_OFFSET_MS: u64 = 2_000;
+
+/// A certificate of the web UI is reported when it expires within this time.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(14 * 86_400);
+
+const HELPER_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Serve<CheckNode> for Agent {
+    async fn serve(&self, caller: &Caller, request: CheckNode) -> ApiResult<Vec<Finding>> {
+        let _permit = self.diagnosis_permits.acquire().await;
+        if let Some(peer) = &request.peer {
+            return Ok(self.check_paths(caller, Some(self.resolve_node_id(peer)?)).await);
+        }
+        let status = self.serve(caller, GetStatus {}).await?;
+        let (paths, helper, settings, disks) = tokio::join!(
+            self.check_paths(caller, None),
+            self.check_helper(),
+            self.check_settings(caller),
+            self.check_disk_space()
+        );
+        let mut findings = [paths, vec![helper], disks, self.check_web_and_clock(&status)].concat();
+        // The findings for single documents say more than their common notice.
+        let is_explained = |kind: Option<&str>| {
+            kind == Some(NoticeKind::Consumers.as_str())
+                && settings.iter().any(|it| it.level != Level::Ok)
+        };
+        for notice in status.notices.iter().filter(|it| !is_explained(it.kind.as_deref())) {
+            let kind = NoticeKind::ALL
+                .into_iter()
+                .find(|kind| Some(kind.as_str()) == notice.kind.as_deref());
+            let (check, level) = match kind {
+                Some(NoticeKind::Vitals) => continue,
+                Some(NoticeKind::Bulk) => ("mtu", Level::Failed),
+                Some(NoticeKind::Consumers | NoticeKind::Mirror) => ("settings", Level::Failed),
+                Some(kind @ (NoticeKind::Away | NoticeKind::Name | NoticeKind::Invitation)) => {
+                    (kind.as_str(), Level::Warning)
+                }
+                kind => (kind.map_or("agent", NoticeKind::as_str), Level::Failed),
+            };
+            let remedy = notice.hint.as_deref().unwrap_or("see `peerage guide troubleshooting`");
+            findings.push(Finding { level, ..Finding::failed(check, &notice.message, remedy) });
+        }
+        findings.extend(settings);
+        let troubled = Vec::from_iter(
+            findings.iter().filter(|it| it.level != Level::Ok).map(|it| it.check.clone()),
+        );
+        findings.retain(|it| it.level != Level::Ok || !troubled.contains(&it.check));
+        Ok(findings)
+    }
+}
+
+impl Agent {
+    fn check_web_and_clock(&self, status: &Status) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if let Some(web) = &status.web {
+            let soon =
+                peerage_host::clock::rfc3339(self.now_ms() + EXPIRY_MARGIN.as_millis() as u64);
+            findings.extend(match (&web.message, &web.expires, web.port) {
+                (Some(why), ..) => Some(Finding::failed("web", format!("the web UI is not served as configured: {why}"), "free the port or correct the `web` keys in peerage.toml, then restart the agent")),
+                (_, Some(expires), _) if *expires < soon => Some(Finding::warning("web", format!("the certificate of the web UI expires at {expires}"), "renew it: `peerage cert list` shows those that peerage manages")),
+                (.., port) => port.map(|port| Finding::ok("web", format!("the web UI listens on TCP port {port}"))),
+            });
+        }
+        findings.extend(status.clock.as_ref().map(|clock| match clock.ahead_ms.unsigned_abs() {
+            offset_ms if offset_ms < CLOCK_OFFSET_MS => Finding::ok(
+                "clock",
+                format!("the clock is within {offset_ms} ms of the other nodes"),
+            ),
+            offset_ms => Finding::warning(
+                "clock",
+                format!("the clock differs from the other nodes by {} s", offset_ms / 1000),
+                "synchronize it: `timedatectl set-ntp true`",
+            ),
+        }));
+        findings
+    }
+
+    async fn check_disk_space(&self) -> Vec<Finding> {
+        let mut findings = vec![Finding::ok("disk-space", "no file system is nearly full")];
+        for it in self.resources.measure_live().await.iter().flat_map(|it| &it.file_systems) {
+            let inodes = it.inodes.map_or(0.0, |(used, total)| used as f64 / total as f64);
+            let (share, mount) = (it.share().max(inodes), &it.mount);
+            let message = match inodes > it.share() {
+                true => format!("the file system {mount} uses {:.0}% of its inodes", share * 100.0),
+                false => format!("the file system {mount} is {:.0}% full", share * 100.0),
+            };
+            let level = if share >= FULL_SHARES[1] { Level::Failed } else { Level::Warning };
+            findings.extend((share >= FULL_SHARES[0] && !it.is_image()).then(|| Finding {
+                level,
+                ..Finding::warning("disk-space", message, "delete files, or enlarge it")
+            }));
+        }
+        findings
+    }
+
+    async fn check_helper(&self) -> Finding {
+        let helper = self.guests.helper();
+        match timeout(HELPER_TIMEOUT, helper.list_capabilities()).await {
+            Ok(Ok(Some(capabilities))) => {
+                let names = |wanted: bool| {
+                    Vec::from_iter(
+                        capabilities.iter().filter(|it| *it.1 == wanted).map(|it| it.0.as_str()),
+                    )
+                    .join(", ")
+                };
+                let [allowed, denied] = [true, false]
+                    .map(names)
+                    .map(|names| if names.is_empty() { "nothing".to_owned() } else { names });
+                Finding::ok("helper", format!("the helper allows {allowed}; it denies {denied}"))
+            }
+            Ok(Ok(None)) => Finding::warning(
+                "helper",
+                "the helper does not run, so this node applies no settings to its host",
+                "as root, run `systemctl enable --now peerage-hands.socket`",
+            ),
+            Ok(Err(why)) => Finding::failed(
+                "helper",
+                format!("the helper refuses all requests: {why}"),
+                "correct its allowlist, /etc/peerage/helper.toml",
+            ),
+            Err(_) => Finding::failed(
+                "helper",
+                "the helper does not answer",
+                "as root, run `systemctl restart peerage-hands.service`",
+            ),
+        }
+    }
+
+    async fn check_settings(&self, caller: &Caller) -> Vec<Finding> {
+        let (mut findings, visibility) = (
+            vec![Finding::ok("settings", "no setting fails on this node")],
+            self.visibility_filter(caller),
+        );
+        for section in APPLIED_SECTIONS {
+            let request =
+                ListSectionStatus { section: section.to_owned(), node: Some(self.node.name()) };
+            let documents = match self.serve_authorized(caller, request).await {
+                Ok(list) => list.all(),
+                Err(_) if self.node.membership().is_none() => return Vec::new(),
+                Err(error) => {
+                    return vec![Finding::warning(
+                        "skipped",
+                        format!("settings could not be checked: {}", error.message),
+                        "run this again as root",
+                    )];
+                }
+            };
+            for document in documents.iter().filter(|it| visibility.is_visible(*it)) {
+                for status in document.nodes.iter().filter(|it| it.state == DocumentState::Failed) {
+                    let (path, reason) =
+                        (&document.path, status.reason.as_deref().unwrap_or_default());
+                    findings.push(Finding::failed("settings", format!("{path} is not in effect: {reason}"), format!("remove that cause, or correct the setting: `peerage settings edit {path}`")));
+                }
+            }
+        }
+        findings
+    }
+}

@@ -1,0 +1,116 @@
+//! Handlers for the logs of guests and agents.
+
+use std::time::Duration;
+
+use peerage_api::logs::{GetAgentLog, GetGuestLog};
+use peerage_api::{ApiError, ErrorCode, Operation, Since};
+use peerage_host::log;
+use peerage_model::access::{Area, Caller, Verb};
+use peerage_model::guests::GuestKey;
+use peerage_model::helper::{HostRequest, HostResponse};
+use peerage_model::logs::{LINES_MAX, LogLine, LogPage, LogQuery};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use tokio::time::timeout;
+
+use super::calls::{OtherNode, query_string};
+use super::{Agent, ApiResult, Serve, Target, authorize};
+
+const DEFAULT_TAIL: usize = 100;
+const CURSOR_BYTES_MAX: usize = 512;
+const REMOTE_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Serve<GetGuestLog> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetGuestLog) -> ApiResult<LogPage> {
+        // A rule that hides a guest also hides its log.
+        authorize(
+            &self.sign_in.rights().policy(),
+            caller,
+            Verb::audit(Area::Guest).on(request.resource()),
+        )?;
+        let query = self.log_query(request.tail, request.since, request.after.clone())?;
+        match self.resolve_target(&request.node)? {
+            Target::Here => {
+                let _permit = self.diagnosis_permits.acquire().await;
+                self.guests
+                    .read_log(&GuestKey { engine: request.engine, key: request.key }, query)
+                    .await
+            }
+            Target::There(other) => {
+                let (key, query) = (
+                    utf8_percent_encode(&request.key, NON_ALPHANUMERIC),
+                    query_string(&request, &["node", "engine", "key"]),
+                );
+                let path = format!("guests/{}/{}/{key}/log?{query}", other.id, request.engine);
+                self.remote_log(caller, other, &path).await
+            }
+        }
+    }
+}
+
+impl Serve<GetAgentLog> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetAgentLog) -> ApiResult<LogPage> {
+        let query = self.log_query(request.tail, request.since, request.after.clone())?;
+        if let Target::There(other) = self.resolve_target(&request.node)? {
+            let path = format!("hosts/{}/log?{}", other.id, query_string(&request, &["node"]));
+            return self.remote_log(caller, other, &path).await;
+        }
+        // The cursors of the lines in memory are numbers.
+        if log::to_journal() && query.after.as_ref().is_none_or(|it| it.parse::<u128>().is_err()) {
+            let _permit = self.diagnosis_permits.acquire().await;
+            match self.guests.helper().request_host(&HostRequest::ReadAgentLog(query.clone())).await
+            {
+                Ok(HostResponse::Log(page)) if page.cursor.is_some() => return Ok(page),
+                _ => {}
+            }
+        }
+        let note = query.after.is_none().then(|| "the journal is not available, so these are only the last lines since the agent started".to_owned());
+        Ok(LogPage { note, ..log::recent_lines(&query) })
+    }
+}
+
+impl Agent {
+    fn log_query(
+        &self,
+        tail: Option<u32>,
+        since: Option<Since>,
+        after: Option<String>,
+    ) -> ApiResult<LogQuery> {
+        let tail = tail.map_or(
+            if since.is_some() || after.is_some() { LINES_MAX } else { DEFAULT_TAIL },
+            |tail| tail as usize,
+        );
+        if tail > LINES_MAX {
+            return Err(ApiError::new(
+                ErrorCode::BadRequest,
+                format!("at most {LINES_MAX} lines can be read at once"),
+            ));
+        }
+        if after.as_ref().is_some_and(|it| {
+            it.len() > CURSOR_BYTES_MAX || !it.bytes().all(|it| it.is_ascii_graphic())
+        }) {
+            return Err(ApiError::new(
+                ErrorCode::BadRequest,
+                "`after` must be the cursor of an earlier page",
+            ));
+        }
+        Ok(LogQuery { tail, since_ms: since.map_or(0, |since| since.ms(self.now_ms())), after })
+    }
+
+    async fn remote_log(
+        &self,
+        caller: &Caller,
+        other: OtherNode,
+        path: &str,
+    ) -> ApiResult<LogPage> {
+        let late =
+            ApiError::new(ErrorCode::NodeUnreachable, format!("{} does not answer", other.name));
+        let mut page: LogPage = timeout(REMOTE_TIMEOUT, self.get_from_member(caller, other, path))
+            .await
+            .map_err(|_| late)??;
+        // The other node is not trusted to have escaped its text, or to give a time that can be shown.
+        for line in &mut page.lines {
+            *line = LogLine::new(line.time_ms.filter(|it| *it < 1 << 44), line.text.as_bytes());
+        }
+        Ok(page)
+    }
+}

@@ -1,0 +1,297 @@
+//! Records the API operations that change something in the task log.
+//!
+//! Only the names of a request's fields are recorded, and the few values that identify its target.
+//! All other values count as secret, and are masked where an error quotes them.
+
+use std::io::Cursor;
+use std::time::Duration;
+
+use peerage_api::{ApiError, Method, Operation};
+use peerage_model::access::{Area, Caller, Resource, Right};
+use peerage_model::tasks::{TaskRecord, TaskStatus};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::{Agent, ApiResult, Reply, ReplyShape, Serve};
+
+/// The action of each operation. Power actions and drains are recorded by the node that runs them.
+const ACTIONS: &[(Method, &str, &str)] = &[
+    (Method::Post, "create", "cluster.create"),
+    (Method::Patch, "datacenter", "cluster.rename"),
+    (Method::Post, "join", "cluster.join"),
+    (Method::Post, "meet", "cluster.reconnect"),
+    (Method::Post, "leave", "cluster.leave"),
+    (Method::Post, "reset", "node.reset"),
+    (Method::Post, "backup", "cluster.backup"),
+    (Method::Post, "restore", "cluster.restore"),
+    (Method::Patch, "members/{node}", "node.rename"),
+    (Method::Post, "members/{node}/accept", "node.accept"),
+    (Method::Delete, "members/{node}", "node.remove"),
+    (Method::Patch, "members/{node}/tags", "node.tag"),
+    (Method::Post, "members/{node}/drain", "node.maintenance"),
+    (Method::Post, "members/{node}/resume", "node.resume"),
+    (Method::Patch, "guests/{node}/{engine}/{key}/tags", "guest.tag"),
+    (Method::Patch, "links", "links.set"),
+    (Method::Post, "links", "links.confirm"),
+    (Method::Delete, "links", "links.reset"),
+    (Method::Post, "invites", "invite.create"),
+    (Method::Delete, "invites/{id}", "invite.revoke"),
+    (Method::Post, "approvals/{*path}", "secret.approve"),
+    (Method::Patch, "settings/{*path}", "settings.set"),
+    (Method::Delete, "settings/{*path}", "settings.remove"),
+    (Method::Post, "confirm/{*path}", "settings.confirm"),
+    (Method::Post, "test/{*path}", "settings.test"),
+    (Method::Post, "apply", "settings.apply"),
+    (Method::Post, "revert/{*path}", "settings.revert"),
+    (Method::Post, "revert", "settings.revert"),
+    (Method::Post, "deeds/{node}", "settings.revert"),
+    (Method::Post, "settle/{*path}", "settings.resolve"),
+    (Method::Post, "settings-compact", "settings.compact"),
+    (Method::Post, "acme/accounts/{name}", "acme-account.add"),
+    (Method::Patch, "acme/accounts/{name}", "acme-account.set"),
+    (Method::Post, "acme/accounts/{name}/rollover", "acme-account.rollover"),
+    (Method::Post, "acme/accounts/{name}/deactivate", "acme-account.deactivate"),
+    (Method::Delete, "acme/accounts/{name}", "acme-account.remove"),
+    (Method::Post, "acme/plugins/{name}", "acme-plugin.set"),
+    (Method::Post, "acme/plugins/{name}/test", "acme-plugin.test"),
+    (Method::Delete, "acme/plugins/{name}", "acme-plugin.remove"),
+    (Method::Post, "certs/{name}", "cert.set"),
+    (Method::Post, "certs/{name}/order", "cert.request"),
+    (Method::Post, "certs/{name}/revoke", "cert.revoke"),
+    (Method::Post, "certs/{name}/import", "cert.import"),
+    (Method::Delete, "certs/{name}", "cert.remove"),
+    (Method::Post, "ca", "ca.create"),
+    (Method::Post, "ca/rotate", "ca.rotate"),
+    (Method::Post, "access/users", "user.add"),
+    (Method::Patch, "access/users/{user}", "user.set"),
+    (Method::Delete, "access/users/{user}", "user.remove"),
+    (Method::Post, "access/users/{user}/password", "user.password"),
+    (Method::Post, "access/users/{user}/totp", "user.totp"),
+    (Method::Post, "access/users/{user}/sign-out", "user.sign-out"),
+    (Method::Post, "access/groups", "group.add"),
+    (Method::Patch, "access/groups/{group}", "group.set"),
+    (Method::Delete, "access/groups/{group}", "group.remove"),
+    (Method::Post, "access/roles", "role.add"),
+    (Method::Patch, "access/roles/{role}", "role.set"),
+    (Method::Delete, "access/roles/{role}", "role.remove"),
+    (Method::Post, "access/grants", "grant.add"),
+    (Method::Delete, "access/grants/{id}", "grant.remove"),
+    (Method::Post, "access/tokens", "token.create"),
+    (Method::Delete, "access/tokens/{token}", "token.revoke"),
+    (Method::Post, "ui", "sign-in.link"),
+    (Method::Delete, "access/sessions/{id}", "session.end"),
+];
+
+/// The fields that name what an operation on users and permissions applies to.
+const ACCESS_TARGETS: [&str; 8] = ["to", "user", "group", "role", "path", "name", "token", "id"];
+
+/// The fields of a larger request are not looked at.
+const REQUEST_BYTES_MAX: usize = 16 * 1024;
+
+/// Listing a task as running costs a synced write, so only one that takes this long is listed.
+const LISTING_DELAY: Duration = Duration::from_millis(250);
+
+/// Shorter values are not masked, since they would match parts of ordinary words.
+const MASKED_CHARS_MIN: usize = 4;
+
+impl Agent {
+    /// Runs an operation that has been authorized, and records it.
+    ///
+    /// # Errors
+    /// Any error of the operation.
+    pub(crate) async fn serve_and_record<O>(
+        &self,
+        caller: &Caller,
+        request: O,
+    ) -> ApiResult<Reply<O>>
+    where
+        O: Operation<Answer: ReplyShape>,
+        Self: Serve<O>,
+    {
+        let action = action_of(O::METHOD, O::PATH).filter(|_| !request.is_dry_run());
+        let mut recording = action.and_then(|action| {
+            let fields = small_fields(&request);
+            let task = self
+                .describe_task(action, request.right(), &fields)?
+                .by(&self.caller_label(caller));
+            Some((self.node.tasks().begin_unlisted(task), fields))
+        });
+        let listing = async {
+            if let Some((task, _)) = &mut recording {
+                tokio::time::sleep(LISTING_DELAY).await;
+                task.list();
+            }
+            std::future::pending().await
+        };
+        let result = tokio::select! {
+            biased;
+            result = self.serve(caller, request) => result,
+            never = listing => never,
+        };
+        if let Some((task, fields)) = recording {
+            match &result {
+                Ok(_) => task.end(TaskStatus::Ok, &changed_fields(&fields)),
+                Err(error) => task.end(TaskStatus::Failed, &masked_error(error, &fields)),
+            }
+        }
+        result
+    }
+
+    fn describe_task(&self, action: &str, right: Right<'_>, fields: &Value) -> Option<TaskRecord> {
+        if matches!(action, "node.maintenance" | "node.resume") && fields["mark_only"] != true {
+            return None;
+        }
+        // A node is recorded by its name at that time, and its ID decides who sees the task.
+        let node = |name: &str| {
+            let roster = self.node.membership().map(|it| it.roster());
+            let member =
+                roster.and_then(|it| it.resolve(name).ok().map(|it| (it.name.clone(), it.id)));
+            member.unwrap_or_else(|| (name.to_owned(), self.node.id()))
+        };
+        let own = (self.node.name(), self.node.id());
+        let of_node = |(name, id)| (name, format!("node/{id}"));
+        let (target, subject) = match (right.verb.area, right.on) {
+            (Area::Access, on) => {
+                let named = Vec::from_iter(
+                    ACCESS_TARGETS
+                        .iter()
+                        .filter_map(|name| fields[name].as_str())
+                        .map(without_token_secret),
+                );
+                (
+                    if named.is_empty() && on == Resource::Own { own.0 } else { named.join(" ") },
+                    "access".to_owned(),
+                )
+            }
+            (_, Resource::Setting(path)) => (path.to_owned(), format!("settings/{path}")),
+            (_, Resource::Cert(name)) => (name.to_owned(), format!("certs/{name}")),
+            (Area::Cert, _) => {
+                (fields["name"].as_str().unwrap_or_default().to_owned(), "certs".to_owned())
+            }
+            (Area::Settings, _) => (String::new(), "settings".to_owned()),
+            (_, Resource::Node(name)) => of_node(node(name)),
+            (_, Resource::ThisNode) => of_node(own),
+            (_, Resource::Guest { node: name, engine, key }) => {
+                let (name, id) = node(name);
+                (
+                    format!("{name}/{key}"),
+                    if id == own.1 {
+                        format!("guest/{engine}/{key}")
+                    } else {
+                        "cluster".to_owned()
+                    },
+                )
+            }
+            _ => (own.0, "cluster".to_owned()),
+        };
+        Some(TaskRecord::new(action, &target, subject))
+    }
+}
+
+fn action_of(method: Method, path: &str) -> Option<&'static str> {
+    ACTIONS.iter().find(|it| it.0 == method && it.1 == path).map(|it| it.2)
+}
+
+/// Returns the fields of a request, or null if it is large.
+fn small_fields(request: &impl Serialize) -> Value {
+    let mut buffer = Cursor::new([0; REQUEST_BYTES_MAX]);
+    let written = serde_json::to_writer(&mut buffer, request).ok();
+    written
+        .and_then(|()| serde_json::from_slice(&buffer.get_ref()[..buffer.position() as usize]).ok())
+        .unwrap_or_default()
+}
+
+/// A whole API token can be given where its name is expected.
+fn without_token_secret(text: &str) -> &str {
+    if text.len() > 40 && !text.starts_with('/') { "***" } else { text }
+}
+
+/// Names the fields that a write sets or unsets.
+fn changed_fields(fields: &Value) -> String {
+    let set = fields["set"].as_object().into_iter().flat_map(|set| set.keys().map(String::as_str));
+    let names = Vec::from_iter(
+        set.chain(fields["unset"].as_array().into_iter().flatten().filter_map(Value::as_str)),
+    );
+    if names.is_empty() { String::new() } else { format!("fields: {}", names.join(", ")) }
+}
+
+/// Returns an error's message without the values of the request. An error may quote a value in part
+/// or escaped, so quotations and each word of a value are masked too.
+fn masked_error(error: &ApiError, fields: &Value) -> String {
+    let Some(fields) = fields.as_object() else {
+        return "the request failed; its error is left out, because it may quote a secret"
+            .to_owned();
+    };
+    let mut values = Vec::from_iter(
+        fields
+            .iter()
+            .filter(|(name, _)| !["path", "node", "name", "user"].contains(&name.as_str()))
+            .map(|it| it.1),
+    );
+    let mut secrets = Vec::new();
+    while let Some(value) = values.pop() {
+        match value {
+            Value::Array(items) => values.extend(items),
+            Value::Object(items) => values.extend(items.values()),
+            Value::String(text) => {
+                secrets.extend(text.split_whitespace().chain([text.as_str()]).map(str::to_owned))
+            }
+            Value::Number(number) => secrets.push(number.to_string()),
+            _ => {}
+        }
+    }
+    secrets.retain(|secret| secret.chars().count() >= MASKED_CHARS_MIN);
+    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    let message = match error.message.split_once('"') {
+        Some((before, rest)) => {
+            format!("{before}\"***\"{}", rest.rsplit_once('"').map_or("", |it| it.1))
+        }
+        None => error.message.clone(),
+    };
+    secrets.iter().fold(message, |message, secret| message.replace(secret, "***"))
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_api::{ErrorCode, operations};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn every_operation_that_changes_something_has_an_action() {
+        let mut unrecorded = Vec::new();
+        macro_rules! check {
+            ($($operation:ty),*) => {$(
+                if !<$operation>::METHOD.is_read_only() && action_of(<$operation>::METHOD, <$operation>::PATH).is_none() {
+                    unrecorded.push(<$operation>::PATH);
+                }
+            )*};
+        }
+        operations!(check);
+        assert_eq!(
+            unrecorded,
+            [
+                "join/check",
+                "restore/parts",
+                "guests/{node}/{engine}/{key}/power",
+                "inspect",
+                "certs/{name}/plan"
+            ]
+        );
+    }
+
+    #[test]
+    fn error_loses_the_values_of_its_request() {
+        let fields = json!({"path": "storage/nas", "set": {"password": "hunter2\nx", "pin": 123_456, "key": "a\"bcdef"}});
+        for (message, expected) in [
+            ("storage/nas: hunter2 and 123456 are wrong", "storage/nas: *** and *** are wrong"),
+            (r#"key cannot be "a\"bcd…": too long"#, r#"key cannot be "***": too long"#),
+        ] {
+            assert_eq!(
+                masked_error(&ApiError::new(ErrorCode::BadRequest, message), &fields),
+                expected
+            );
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! Handlers that merge the task logs of all nodes.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use peerage_api::members::{Member, MemberState};
+use peerage_api::tasks::{GetTask, ListTasks, MissingNode, Task, TaskPage};
+use peerage_api::{ApiError, ErrorCode, Since};
+use peerage_host::clock::rfc3339;
+use peerage_model::access::{Area, Caller, Resource, Verb, decide};
+use peerage_model::tasks::{TaskFilter, TaskRecord, TaskStatus};
+use peerage_types::id::NodeId;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, timeout_at};
+
+use super::calls::query_string;
+use super::members::list_members;
+use super::{Agent, ApiResult, Serve, Target, VisibilityFilter};
+
+const DEFAULT_LIMIT: u32 = 50;
+
+/// How long one node is waited for, and all together.
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A node that is asked alone gets more time, since a narrow filter makes it read its whole log.
+const SINGLE_NODE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How many nodes are asked at once.
+const CONCURRENCY: usize = 64;
+
+impl Serve<ListTasks> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListTasks) -> ApiResult<TaskPage> {
+        let limit =
+            request.limit.map_or(DEFAULT_LIMIT, NonZeroU32::get).min(ListTasks::LIMIT_MAX) as usize;
+        let (filter, visibility) = (self.task_filter(&request)?, self.visibility_filter(caller));
+        let only = request.node.as_deref().map(|node| self.resolve_node_id(node)).transpose()?;
+        let only = if matches!(caller, Caller::Forwarded(_)) {
+            only.filter(|id| *id != self.node.id())
+                .map_or(Ok(Some(self.node.id())), |_| Err(forwarded_error()))?
+        } else {
+            only
+        };
+        // Each node gets absolute times, since its clock may differ.
+        let since = Some(Since::At(filter.since_ms)).filter(|_| filter.since_ms > 0);
+        let request =
+            ListTasks { node: None, since, until: None, before: filter.before.clone(), ..request };
+        let (path, deadline) =
+            (format!("tasks?{}", query_string(&request, &[])), Instant::now() + TOTAL_TIMEOUT);
+        let patience = if only.is_some() { SINGLE_NODE_TIMEOUT } else { NODE_TIMEOUT };
+        let (path, filter, visibility) = (&path, &filter, &visibility);
+        let read = |member: Member| async move {
+            let id: NodeId = member.id.parse().ok()?;
+            let (mut has_more, mut missing) = (false, None);
+            let records = if member.is_self {
+                self.search_own(filter.clone(), limit + 1, visibility).await
+            } else if let Some(page) = self
+                .ask::<TaskPage>(caller, &member, path, deadline.min(Instant::now() + patience))
+                .await
+                .and_then(Result::ok)
+            {
+                has_more = page.next.is_some();
+                page.tasks.into_iter().map(|task| task.record).collect()
+            } else {
+                let copy = timeout_at(deadline, self.copied_tasks(id)).await.ok().flatten();
+                missing = Some(missing_node(&member, copy.is_some()))
+                    .filter(|_| may_see_node(visibility, &member));
+                copy.unwrap_or_default()
+            };
+            let tasks = records
+                .into_iter()
+                .filter(|it| filter.matches(it))
+                .filter_map(|it| to_task(it, &member, visibility));
+            let tasks = tasks.map(|task| Task {
+                record: TaskRecord { output: String::new(), ..task.record },
+                ..task
+            });
+            Some((
+                Vec::from_iter(tasks.take(limit + 1 + ListTasks::LIMIT_MAX as usize)),
+                has_more,
+                missing,
+            ))
+        };
+        let mut members = list_members(&self.node);
+        members.retain(|member| {
+            only.map_or(!member.state.is_gone(), |id| id.to_string() == member.id)
+        });
+        let mut answers = stream::iter(members).map(read).buffer_unordered(CONCURRENCY);
+        let (mut page, mut has_more) = (TaskPage::default(), false);
+        while let Some(answer) = answers.next().await {
+            let (tasks, node_has_more, missing) = answer.unwrap_or_default();
+            page.tasks.extend(tasks);
+            page.tasks.sort_by(|a, b| b.record.id.cmp(&a.record.id));
+            has_more |= node_has_more || page.tasks.len() > limit;
+            page.tasks.truncate(limit);
+            page.missing.extend(missing);
+        }
+        page.missing.sort_by(|a, b| a.node.cmp(&b.node));
+        page.next = page.tasks.last().filter(|_| has_more).map(|task| task.record.id.clone());
+        Ok(page)
+    }
+}
+
+impl Serve<GetTask> for Agent {
+    async fn serve(&self, caller: &Caller, GetTask { id }: GetTask) -> ApiResult<Task> {
+        let not_found = || {
+            ApiError::new(ErrorCode::NotFound, format!("there is no task {id:.60?}"))
+                .hint("`peerage tasks` lists them")
+        };
+        let (since_ms, node) = TaskRecord::parse_id(&id).ok_or_else(not_found)?;
+        let is_owner =
+            |member: &Member| member.id.parse::<NodeId>().is_ok_and(|id| id.short() == node);
+        let member = list_members(&self.node).into_iter().find(is_owner).ok_or_else(not_found)?;
+        let visibility = self.visibility_filter(caller);
+        let record = if member.is_self {
+            let filter =
+                TaskFilter { since_ms, before: Some(format!("{id}0")), ..TaskFilter::default() };
+            self.search_own(filter, 1, &visibility).await.pop()
+        } else {
+            match self
+                .ask::<Task>(
+                    caller,
+                    &member,
+                    &format!("tasks/{id}"),
+                    Instant::now() + SINGLE_NODE_TIMEOUT,
+                )
+                .await
+            {
+                Some(Ok(task)) => Some(task.record),
+                Some(Err(error)) if error.code == ErrorCode::NotFound => None,
+                _ => {
+                    let copy = self.copied_tasks(member.id.parse().map_err(|_| not_found())?).await;
+                    let unknown = || {
+                        ApiError::new(
+                            ErrorCode::NodeUnreachable,
+                            format!(
+                                "{} does not answer, and no other node has a copy of this task",
+                                member.name
+                            ),
+                        )
+                    };
+                    Some(copy.into_iter().flatten().find(|it| it.id == id).ok_or_else(unknown)?)
+                }
+            }
+        };
+        record
+            .filter(|it| it.id == id)
+            .and_then(|it| to_task(it, &member, &visibility))
+            .ok_or_else(not_found)
+    }
+}
+
+impl Agent {
+    fn task_filter(&self, request: &ListTasks) -> ApiResult<TaskFilter> {
+        let ListTasks { user, action, subject, status, since, until, before, .. } = request.clone();
+        if before.as_ref().is_some_and(|it| {
+            it.is_empty()
+                || it.len() > 40
+                || !it.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-')
+        }) {
+            return Err(ApiError::new(ErrorCode::BadRequest, "`before` must be the ID of a task"));
+        }
+        let until = until
+            .filter(|it| *it != Since::Ever)
+            .map(|it| format!("{:011x}", it.ms(self.now_ms()).min((1 << 44) - 1)));
+        let since_ms = since.map_or(0, |since| since.ms(self.now_ms()));
+        Ok(TaskFilter {
+            user,
+            action,
+            subject,
+            status,
+            since_ms,
+            before: before.into_iter().chain(until).min(),
+        })
+    }
+
+    async fn search_own(
+        &self,
+        filter: TaskFilter,
+        limit: usize,
+        visibility: &VisibilityFilter,
+    ) -> Vec<TaskRecord> {
+        let (visibility, id) = (visibility.clone(), self.id());
+        self.node
+            .tasks()
+            .search(filter, limit, move |task| {
+                decide(&visibility.policy, &visibility.caller, task.right(&id)).allows()
+            })
+            .await
+    }
+
+    /// Asks a member that is online. Returns `None` if it is not, or does not answer in time.
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        caller: &Caller,
+        member: &Member,
+        path: &str,
+        deadline: Instant,
+    ) -> Option<ApiResult<T>> {
+        let (MemberState::Alive, Ok(Target::There(other))) =
+            (&member.state, self.resolve_target(&member.id))
+        else {
+            return None;
+        };
+        timeout_at(deadline, self.get_from_member(caller, other, path)).await.ok()
+    }
+
+    async fn copied_tasks(&self, node: NodeId) -> Option<Vec<TaskRecord>> {
+        let mut tasks = self.task_copies.as_ref()?.recall(node).await?;
+        tasks
+            .iter_mut()
+            .filter(|it| it.status == TaskStatus::Running)
+            .for_each(|it| it.status = TaskStatus::Unknown);
+        Some(tasks)
+    }
+}
+
+/// Drops a task that the caller may not see, or whose ID is not one of `member`.
+fn to_task(record: TaskRecord, member: &Member, visibility: &VisibilityFilter) -> Option<Task> {
+    let (time_ms, _) = TaskRecord::parse_id(&record.id)
+        .filter(|(_, node)| !node.is_empty() && member.id.starts_with(node))?;
+    let is_visible =
+        decide(&visibility.policy, &visibility.caller, record.right(&member.id)).allows();
+    is_visible.then(|| Task {
+        time: rfc3339(time_ms),
+        node: member.name.clone(),
+        node_id: member.id.clone(),
+        record,
+    })
+}
+
+fn may_see_node(visibility: &VisibilityFilter, member: &Member) -> bool {
+    let may = |area| {
+        decide(
+            &visibility.policy,
+            &visibility.caller,
+            Verb::audit(area).on(Resource::Node(&member.id)),
+        )
+        .allows()
+    };
+    may(Area::Member) || may(Area::Events)
+}
+
+fn missing_node(member: &Member, has_copy: bool) -> MissingNode {
+    let name = &member.name;
+    let message = match member.version.as_ref().is_some_and(|version| version.starts_with("0.1.")) {
+        true => format!("{name} runs version 0.1, which records no tasks"),
+        false if has_copy => format!(
+            "{name} does not answer: only its recent tasks are shown, from a copy on another node"
+        ),
+        false => format!("{name} does not answer, and no other node has a copy of its tasks"),
+    };
+    MissingNode { node: name.clone(), message }
+}
+
+fn forwarded_error() -> ApiError {
+    ApiError::new(
+        ErrorCode::BadRequest,
+        "a forwarded request gets only the tasks of the node that answers it",
+    )
+}

@@ -1,0 +1,107 @@
+//! The checks of `peerage doctor` that need no agent: what would keep one from starting.
+
+use std::io::ErrorKind;
+use std::net::{TcpListener, ToSocketAddrs, UdpSocket};
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use peerage_helper::{AllowlistEditor, FILE};
+use peerage_host::config::Config;
+use peerage_proto::address::Host;
+use peerage_proto::api::doctor::Finding;
+use rustix::fs::StatVfsMountFlags;
+
+/// The agent needs at least this much free space for its data.
+const FREE_BYTES_MIN: u64 = 50_000_000;
+
+/// 2026-01-01. An earlier time means that the clock was never set.
+const EARLIEST_TIME: Duration = Duration::from_secs(1_767_225_600);
+
+/// Returns the problems of this host. The ports are only checked if no agent runs.
+pub fn check_host(config: &Config, agent_runs: bool) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(check_data_dir(&config.data_dir));
+    if SystemTime::now() < UNIX_EPOCH + EARLIEST_TIME {
+        findings.push(Finding::failed(
+            "clock",
+            "the clock is years behind",
+            "synchronize it: `timedatectl set-ntp true`",
+        ));
+    }
+    let hosts = config.links.iter().flat_map(|(links, _)| links).map(|link| &link.address.host);
+    let addresses = hosts.filter(|host| matches!(host, Host::Name(_))).map(ToString::to_string);
+    for host in addresses.filter(|host| (host.as_str(), 0).to_socket_addrs().is_err()) {
+        findings.push(Finding::failed(
+            "dns",
+            format!("the advertised name {host} does not resolve"),
+            "add the name to DNS or /etc/hosts, or correct `advertise` in peerage.toml",
+        ));
+    }
+    if !agent_runs {
+        findings.extend(check_ports(config));
+        if let Some(Err(error)) =
+            std::fs::File::open(FILE).ok().map(|_| AllowlistEditor::open(Path::new(FILE)))
+        {
+            findings.push(Finding::failed("helper", error.to_string(), format!("correct {FILE}")));
+        }
+    }
+    findings
+}
+
+fn check_data_dir(folder: &Path) -> Option<Finding> {
+    let (existing, name) = (folder.ancestors().find(|it| it.exists())?, folder.display());
+    if !existing.is_dir() {
+        return Some(Finding::failed(
+            "data",
+            format!("{} is not a directory", existing.display()),
+            "move it away, or correct `data_dir` in peerage.toml",
+        ));
+    }
+    let it = rustix::fs::statvfs(existing).ok()?;
+    // The agent's own sandbox does not apply here, so this is the real state of the mount.
+    if it.f_flag.contains(StatVfsMountFlags::RDONLY) {
+        return Some(Finding::failed(
+            "data",
+            format!("{name} is on a read-only file system"),
+            "look for disk errors with `dmesg`, then mount it writable",
+        ));
+    }
+    let is_full = it.f_blocks > 0 && it.f_bavail.saturating_mul(it.f_frsize) < FREE_BYTES_MIN
+        || (it.f_files > 0 && it.f_favail == 0);
+    is_full.then(|| {
+        Finding::failed(
+            "disk-space",
+            format!("the file system of {name} is full"),
+            "delete files, or enlarge it",
+        )
+    })
+}
+
+fn check_ports(config: &Config) -> Vec<Finding> {
+    let candidates = config.listen.candidates();
+    let problem = |protocol: &str, key: &str, address, kind| match kind {
+        ErrorKind::AddrInUse => Some(Finding::failed(
+            "port",
+            format!("another program uses {protocol} {address}"),
+            format!("stop it (`ss -lnptu` names it), or change `{key}` in peerage.toml"),
+        )),
+        ErrorKind::AddrNotAvailable => Some(Finding::failed(
+            "port",
+            format!("this host does not have the address of {protocol} {address}"),
+            format!("correct `{key}` in peerage.toml: `ip address` shows the addresses"),
+        )),
+        _ => None,
+    };
+    let errors: Option<Vec<_>> = candidates
+        .iter()
+        .map(|address| Some((*address, UdpSocket::bind(address).err()?.kind())))
+        .collect();
+    let mesh = errors
+        .into_iter()
+        .flatten()
+        .find_map(|(address, kind)| problem("UDP", "listen", address, kind));
+    let web = candidates.last().and_then(|mesh| config.web.listen.address(config.listen, *mesh));
+    let web = web.and_then(|address| {
+        problem("TCP", "web", address, TcpListener::bind(address).err()?.kind())
+    });
+    mesh.into_iter().chain(web).collect()
+}

@@ -1,0 +1,36 @@
+//! Messages for tasks and logs.
+
+texts! {
+    /// Messages for tasks and logs.
+    Tasks {
+        tasks: "Tasks", "工作";
+        all_tasks: "All tasks", "所有工作";
+        fact: "Who did what, and with which result", "誰執行了什麼動作，以及結果";
+        time: "Time", "時間";
+        user: "User", "使用者";
+        action: "Action", "動作";
+        target: "Target", "對象";
+        duration: "Duration", "耗時";
+        all_nodes: "All nodes", "所有節點";
+        any_status: "Any status", "所有狀態";
+        any_action: "Any action", "所有動作";
+        any_time: "Any time", "不限時間";
+        last_hour: "Last hour", "最近一小時";
+        last_day: "Last day", "最近一天";
+        last_week: "Last week", "最近一週";
+        older: "Older tasks", "較早的工作";
+        newest: "Newest tasks", "最新的工作";
+        none: "No tasks match.", "沒有符合的工作。";
+        no_output: "This task has no output.", "此工作沒有輸出。";
+        running: "Running", "執行中";
+        ok: "OK", "成功";
+        failed: "Failed", "失敗";
+        interrupted: "Interrupted", "已中斷";
+        unknown: "Unknown", "未知";
+        logs: "Logs", "記錄";
+        no_lines: "The log is empty.", "記錄是空的。";
+        more_lines: "Show more lines", "顯示更多行";
+        via(&str): |node| format!("via {node}"), |node| format!("經由 {node}");
+        last_lines(usize): |count| format!("The last {count} lines, newest first"), |count| format!("最後 {count} 行，最新的在前");
+    }
+}

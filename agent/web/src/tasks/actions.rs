@@ -1,0 +1,94 @@
+//! The labels of task actions, whose names are `OBJECT.VERB`.
+
+use crate::i18n::Language;
+use crate::view::View;
+
+/// A name with its English and its Traditional Chinese label.
+type Label = (&'static str, &'static str, &'static str);
+
+pub(super) const OBJECTS: &[Label] = &[
+    ("guest", "Guest", "客體"),
+    ("node", "Node", "節點"),
+    ("cluster", "Cluster", "叢集"),
+    ("settings", "Settings", "設定"),
+    ("storage", "Storage", "儲存"),
+    ("network", "Network", "網路"),
+    ("hook", "Hook", "掛鉤"),
+    ("links", "Links", "連結"),
+    ("invite", "Join Information", "加入資訊"),
+    ("secret", "Secret", "機密"),
+    ("cert", "Certificate", "憑證"),
+    ("ca", "CA", "CA"),
+    ("acme-account", "ACME account", "ACME 帳號"),
+    ("acme-plugin", "ACME plugin", "ACME 外掛"),
+    ("user", "User", "使用者"),
+    ("group", "Group", "群組"),
+    ("role", "Role", "角色"),
+    ("grant", "Permission", "權限"),
+    ("token", "API token", "API 權杖"),
+    ("session", "Session", "工作階段"),
+    ("sign-in", "Sign-in", "登入"),
+];
+
+const VERBS: &[Label] = &[
+    ("accept", "accept", "接受"),
+    ("add", "add", "新增"),
+    ("apply", "apply", "套用"),
+    ("approve", "approve", "核准"),
+    ("backup", "back up", "備份"),
+    ("compact", "compact", "壓縮"),
+    ("confirm", "confirm", "確認"),
+    ("create", "create", "建立"),
+    ("deactivate", "deactivate", "停用"),
+    ("drain", "drain", "清空"),
+    ("end", "end", "結束"),
+    ("import", "import", "匯入"),
+    ("join", "join", "加入"),
+    ("kill", "force stop", "強制停止"),
+    ("leave", "leave", "離開"),
+    ("link", "create link", "建立連結"),
+    ("maintenance", "maintenance mode", "維護模式"),
+    ("mount", "mount", "掛載"),
+    ("order", "order", "申請"),
+    ("password", "set password", "設定密碼"),
+    ("pause", "pause", "暫停"),
+    ("reconnect", "reconnect", "重新連線"),
+    ("remove", "remove", "移除"),
+    ("rename", "rename", "重新命名"),
+    ("request", "request renewal", "要求更新"),
+    ("reset", "reset", "重設"),
+    ("resolve", "resolve conflict", "解決衝突"),
+    ("restart", "restart", "重新啟動"),
+    ("restore", "restore", "還原"),
+    ("resume", "resume", "恢復"),
+    ("reveal", "reveal", "顯示"),
+    ("revert", "roll back", "復原"),
+    ("revoke", "revoke", "撤銷"),
+    ("rollover", "change key", "更換金鑰"),
+    ("rotate", "rotate", "輪替"),
+    ("run", "run", "執行"),
+    ("set", "edit", "編輯"),
+    ("sign-out", "sign out", "登出"),
+    ("start", "start", "啟動"),
+    ("stop", "shutdown", "關機"),
+    ("tag", "edit tags", "編輯標籤"),
+    ("test", "test", "測試"),
+    ("totp", "set second factor", "設定雙重驗證"),
+];
+
+/// Returns the label of an action or of its object. A name from a newer version stays as it is.
+pub(super) fn action_label(view: &View, action: &str) -> String {
+    let is_english = view.language == Language::English;
+    let label = |labels: &[Label], name: &str| {
+        labels
+            .iter()
+            .find(|it| it.0 == name)
+            .map_or(name.to_owned(), |it| if is_english { it.1 } else { it.2 }.to_owned())
+    };
+    match action.split_once('.') {
+        Some((object, verb)) => {
+            [label(OBJECTS, object), label(VERBS, verb)].join(if is_english { ": " } else { "：" })
+        }
+        None => label(OBJECTS, action),
+    }
+}

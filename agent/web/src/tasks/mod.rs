@@ -1,0 +1,251 @@
+//! The Tasks pages of the Data Center, a node and a guest, and the bar at the bottom of each page.
+
+mod actions;
+
+use std::num::NonZeroU32;
+
+use axum::Router;
+use axum::extract::Path;
+use axum::response::{Html, IntoResponse, Response};
+use axum::routing::get;
+use maud::{Markup, html};
+use peerage_api::guests::{Engine, GetGuest};
+use peerage_api::tasks::{GetTask, ListTasks, Task, TaskPage, TaskStatus};
+use peerage_server::api::Agent;
+
+use self::actions::{OBJECTS, action_label};
+use super::menu::Page;
+use super::view::View;
+
+/// The number of tasks in the bar.
+const BAR_TASKS: u32 = 8;
+
+/// In a larger cluster, the bar loads only while it is open, since it asks every node.
+const BAR_NODES_MAX: usize = 32;
+
+pub(super) fn routes() -> Router<Agent> {
+    Router::new()
+        .route(Page::Tasks.path(), get(show_cluster_tasks))
+        .route("/task-bar", get(show_bar_contents))
+        .route("/nodes/{node}/tasks", get(show_node_tasks))
+        .route("/guests/{node}/{engine}/{key}/tasks", get(show_guest_tasks))
+}
+
+async fn show_cluster_tasks(view: View) -> Response {
+    let content = render_task_list(&view, None, None).await;
+    view.render_section_page(
+        Page::Tasks,
+        &html! { li { (view.messages().tasks.fact) } },
+        &Markup::default(),
+        &content,
+    )
+}
+
+async fn show_node_tasks(view: View, Path(node): Path<String>) -> Response {
+    let node = match view.find_node(&node) {
+        Ok(node) => node,
+        Err(error) => return view.render_error_page(&error),
+    };
+    let content = html! { (render_heading(&view, &node.name)) (render_task_list(&view, Some(&node.id), None).await) };
+    view.page_with_sidebar(
+        view.messages().tasks.tasks,
+        Page::Tasks.guide_topic(),
+        Some(&node.id),
+        &content,
+    )
+}
+
+async fn show_guest_tasks(
+    view: View,
+    Path((node, engine, key)): Path<(String, Engine, String)>,
+) -> Response {
+    let guest = match view.call(GetGuest { node, engine, key }).await {
+        Ok(detail) => detail.guest,
+        Err(error) => return view.render_error_page(&error),
+    };
+    let tasks = render_task_list(
+        &view,
+        Some(&guest.node_id),
+        Some(format!("guest/{engine}/{}", guest.key)),
+    )
+    .await;
+    view.render_guest_layout(&guest, &html! { (render_heading(&view, &guest.name)) (tasks) })
+}
+
+fn render_heading(view: &View, name: &str) -> Markup {
+    html! { header.head { div { h1 { (view.messages().tasks.tasks) } ul.facts { li { (name) } } } } }
+}
+
+async fn render_task_list(view: &View, node: Option<&str>, subject: Option<String>) -> Markup {
+    let (labels, value) = (&view.messages().tasks, |name| {
+        view.query_value(name).map(|it| it.trim().to_owned()).filter(|it| !it.is_empty())
+    });
+    let request = ListTasks {
+        node: node.map(str::to_owned).or_else(|| value("node")),
+        user: value("user"),
+        action: value("action"),
+        subject,
+        status: TaskStatus::ALL
+            .into_iter()
+            .find(|it| value("status").as_deref() == Some(it.as_str())),
+        since: value("since").and_then(|since| since.parse().ok()),
+        before: value("before"),
+        ..ListTasks::default()
+    };
+    let page = match view.call(request).await {
+        Ok(page) => page,
+        Err(error) => return view.render_error(&error),
+    };
+    let opened = match value("open") {
+        Some(id) => Some(view.call(GetTask { id }).await),
+        None => None,
+    };
+    let (opened, error) = opened.map_or((None, None), |it| (it.as_ref().ok().cloned(), it.err()));
+    // A task that a link opens is shown even if newer ones have pushed it off the page.
+    let beyond =
+        opened.iter().filter(|opened| page.tasks.iter().all(|it| it.record.id != opened.record.id));
+    html! {
+        div.stack {
+            @if let Some(error) = error { (view.render_error(&error)) }
+            (render_missing(view, &page))
+            section.panel #tasks aria-label=(labels.tasks) {
+                (render_filters(view, node.is_none()))
+                @if page.tasks.is_empty() && opened.is_none() { div.nil { p { (labels.none) } } } @else {
+                    table.list.cards {
+                        thead { tr { @for heading in [labels.time, view.messages().nodes.node, labels.user, labels.action, labels.target, labels.duration, view.messages().lists.status] { th { (heading) } } } }
+                        tbody { @for task in beyond.chain(&page.tasks) { (render_row(view, task, opened.as_ref().filter(|it| it.record.id == task.record.id))) } }
+                    }
+                }
+                @if page.next.is_some() || value("before").is_some() {
+                    div.foot {
+                        @if value("before").is_some() { a href=(view.url_with(&["before", "open"], None)) { (labels.newest) } }
+                        @if let Some(next) = &page.next { a.push href=(view.url_with(&["before", "open"], Some(("before", next)))) { (labels.older) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_missing(view: &View, page: &TaskPage) -> Markup {
+    html! {
+        @if !page.missing.is_empty() {
+            div.notice.warned #missing {
+                i.g.warn aria-hidden="true" {}
+                div { @for missing in &page.missing { p { (view.render_message(&missing.message)) } } }
+            }
+        }
+    }
+}
+
+fn render_filters(view: &View, with_node: bool) -> Markup {
+    let labels = &view.messages().tasks;
+    let select = |name: &str, label: &str, any: &str, options: Vec<(&str, String)>| {
+        let chosen = view.query_value(name);
+        html! {
+            select name=(name) aria-label=(label) {
+                option value="" selected[options.iter().all(|it| chosen.as_deref() != Some(it.0))] { (any) }
+                @for (value, label) in options { option value=(value) selected[chosen.as_deref() == Some(value)] { (label) } }
+            }
+        }
+    };
+    let spans = [("1h", labels.last_hour), ("24h", labels.last_day), ("168h", labels.last_week)];
+    html! {
+        form.tools.task-filters role="search" {
+            @if with_node { (select("node", view.messages().nodes.node, labels.all_nodes, view.permitted_nodes().iter().map(|it| (it.name.as_str(), it.name.clone())).collect())) }
+            input type="search" name="user" value=[view.query_value("user")] placeholder=(labels.user) aria-label=(labels.user) spellcheck="false";
+            (select("action", labels.action, labels.any_action, OBJECTS.iter().map(|it| (it.0, action_label(view, it.0))).collect()))
+            (select("status", view.messages().lists.status, labels.any_status, TaskStatus::ALL.map(|it| (it.as_str(), status_badge(view, it).1.to_owned())).into()))
+            (select("since", labels.time, labels.any_time, spans.map(|(span, label)| (span, label.to_owned())).into()))
+            button.btn { (view.messages().nodes.apply) }
+        }
+    }
+}
+
+/// Returns the CSS class and the label of a state.
+fn status_badge(view: &View, status: TaskStatus) -> (&'static str, &'static str) {
+    let labels = &view.messages().tasks;
+    match status {
+        TaskStatus::Running => ("turning", labels.running),
+        TaskStatus::Ok => ("pass", labels.ok),
+        TaskStatus::Failed => ("down", labels.failed),
+        TaskStatus::Interrupted => ("warn", labels.interrupted),
+        _ => ("stale", labels.unknown),
+    }
+}
+
+/// Renders a task, and its output if it is `opened`.
+fn render_row(
+    view: &View,
+    Task { time, node, record, .. }: &Task,
+    opened: Option<&Task>,
+) -> Markup {
+    let (labels, (class, status)) = (&view.messages().tasks, status_badge(view, record.status));
+    let url = view.url_with(&["open"], opened.is_none().then_some(("open", &record.id)));
+    html! {
+        tr id={ "t" (record.id) } {
+            td.nowrap { (view.render_time(time)) }
+            td.nowrap { (node) }
+            td { (record.user) @if let Some(via) = &record.via { " " small.soft { ((labels.via)(via)) } } }
+            td.lead-c { a.opener href={ (url) "#t" (record.id) } aria-expanded=(opened.is_some()) { (action_label(view, &record.action)) } }
+            td.break { code { (record.target) } }
+            td.nowrap { @if let Some(ms) = record.duration_ms { (view.format_duration(ms.div_ceil(1000))) } }
+            td { span.s.(class) { (status) } }
+        }
+        @if let Some(task) = opened {
+            tr.detail data-key="output" { td colspan="7" {
+                @if task.record.output.is_empty() { p.soft { (labels.no_output) } }
+                @else { div.task-output { @for line in task.record.output.lines() { p { (view.render_message(line)) } } } }
+            } }
+        }
+    }
+}
+
+impl View {
+    /// Renders the bar without its tasks. The script loads those, so that no page waits for other nodes.
+    pub(super) fn render_task_bar(&self, sync_state: &Markup) -> Markup {
+        let labels = &self.messages().tasks;
+        let may_list = self.can_open(Page::Tasks);
+        let mode = if self.current_members().count() <= BAR_NODES_MAX { "always" } else { "open" };
+        html! {
+            details.act data-tasks=[may_list.then_some(mode)] {
+                summary { b { (labels.tasks) } (sync_state) span.latest.soft #task-summary data-keep {} }
+                div #task-rows data-keep {}
+                @if may_list { p.body { a href=(Page::Tasks.path()) { (labels.all_tasks) } } }
+            }
+        }
+    }
+}
+
+async fn show_bar_contents(view: View) -> Response {
+    let page = match view
+        .call(ListTasks { limit: NonZeroU32::new(BAR_TASKS), ..ListTasks::default() })
+        .await
+    {
+        Ok(page) => page,
+        Err(error) => return view.render_error_page(&error),
+    };
+    let count = |status| {
+        let (class, label) = status_badge(&view, status);
+        let count = page.tasks.iter().filter(|it| it.record.status == status).count();
+        html! { @if count > 0 { span.s.(class) { (count) " " (label.to_lowercase()) } " " } }
+    };
+    let markup = html! {
+        span #task-summary {
+            (count(TaskStatus::Running)) (count(TaskStatus::Failed))
+            @if let Some(task) = page.tasks.first() { (action_label(&view, &task.record.action)) " " code { (task.record.target) } }
+        }
+        div #task-rows { table { tbody {
+            @for Task { time, node, record, .. } in &page.tasks {
+                @let (class, status) = status_badge(&view, record.status);
+                tr data-key=(record.id) {
+                    td { (view.render_time(time)) }
+                    td.wide { (node) } td.wide { (record.user) }
+                    td.break { a.opener href={ (Page::Tasks.path()) "?open=" (record.id) "#t" (record.id) } { (action_label(&view, &record.action)) } " " code { (record.target) } }
+                    td { span.s.(class) { (status) } }
+                }
+            }
+        } } }
+    };
+    Html(markup.into_string()).into_response()
+}

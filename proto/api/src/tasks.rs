@@ -1,0 +1,107 @@
+//! The task log: who did what on which node, and with which result.
+
+use std::num::NonZeroU32;
+
+use peerage_model::access::{Area, Resource, Verb};
+pub use peerage_model::tasks::{TaskRecord, TaskStatus};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{JsonResponse, Method, Operation, Since, deserialize_positive_count};
+
+/// Lists the tasks of all nodes that the caller may see, newest first. A request that another node
+/// forwards gets only this node's.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ListTasks {
+    /// Only the tasks of this node, by name or ID.
+    pub node: Option<String>,
+    /// Only those of this user.
+    pub user: Option<String>,
+    /// Only this action. `guest` and `stop` both match `guest.stop`.
+    pub action: Option<String>,
+    /// Only this subject and those below it, such as `settings/storage`.
+    pub subject: Option<String>,
+    /// Only this state.
+    pub status: Option<TaskStatus>,
+    /// Only those that began at this time or later.
+    pub since: Option<Since>,
+    /// Only those that began before this time.
+    pub until: Option<Since>,
+    /// Only those older than this task. Pass `next` of the previous page.
+    pub before: Option<String>,
+    /// The number of tasks: 50 by default, and at most 500.
+    #[serde(deserialize_with = "deserialize_positive_count")]
+    pub limit: Option<NonZeroU32>,
+}
+
+impl ListTasks {
+    /// Maximum number of tasks in a page.
+    pub const LIMIT_MAX: u32 = 500;
+}
+
+impl Operation for ListTasks {
+    type Answer = JsonResponse<TaskPage>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "tasks";
+    const VERB: Verb = Verb::audit(Area::Events);
+    const ASKS_OTHERS: bool = true;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Anywhere
+    }
+}
+
+/// Shows a task with its output.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GetTask {
+    /// The ID of the task.
+    pub id: String,
+}
+
+impl Operation for GetTask {
+    type Answer = JsonResponse<Task>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "tasks/{id}";
+    const VERB: Verb = Verb::audit(Area::Events);
+    const ASKS_OTHERS: bool = true;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Anywhere
+    }
+}
+
+/// A page of tasks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TaskPage {
+    /// The tasks, without their output.
+    pub tasks: Vec<Task>,
+    /// The value of `before` for the next page. Null on the last.
+    pub next: Option<String>,
+    /// The nodes that did not answer.
+    pub missing: Vec<MissingNode>,
+}
+
+/// A node whose tasks are incomplete.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MissingNode {
+    /// Its name.
+    pub node: String,
+    /// What is missing, and why.
+    pub message: String,
+}
+
+/// An action on a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Task {
+    /// When it began (RFC 3339).
+    pub time: String,
+    /// The name of its node.
+    pub node: String,
+    /// The ID of its node.
+    pub node_id: String,
+    /// What its node has recorded.
+    #[serde(flatten)]
+    pub record: TaskRecord,
+}

@@ -1,0 +1,271 @@
+//! Pages of a log, and the parsers for the formats in which engines return logs.
+//!
+//! A log is followed by asking again with the cursor of the last page, so no connection to an
+//! engine, the helper or another node stays open.
+
+use data_encoding::HEXLOWER;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::guests::Source;
+
+/// Maximum number of lines in a page.
+pub const LINES_MAX: usize = 5_000;
+
+/// Maximum size of a page, and of one line. Older lines and the rest of a line are dropped.
+const PAGE_BYTES_MAX: usize = 400 * 1024;
+const LINE_CHARS_MAX: usize = 4_000;
+
+/// What a line costs beside its text.
+const LINE_OVERHEAD: usize = 40;
+
+/// A cursor in a file or buffer has this many of the bytes before its position.
+const CURSOR_CONTEXT: usize = 48;
+
+/// Selects lines of a log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogQuery {
+    /// The number of last lines.
+    pub tail: usize,
+    /// The earliest time, in Unix milliseconds.
+    pub since_ms: u64,
+    /// The cursor of the previous page.
+    pub after: Option<String>,
+}
+
+/// Asks for the log of a guest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GuestLogQuery {
+    /// Its engine.
+    pub source: Source,
+    /// Its ID in the engine.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// The lines.
+    pub lines: LogQuery,
+}
+
+/// A line of a log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LogLine {
+    /// When it was written, in Unix milliseconds. Null if the log does not record that.
+    pub time_ms: Option<u64>,
+    /// Its text. Control characters other than tabs are written as escapes, such as `\u{1b}`.
+    pub text: String,
+}
+
+impl LogLine {
+    /// Converts untrusted bytes to text.
+    pub fn new(time_ms: Option<u64>, bytes: &[u8]) -> Self {
+        let mut text = String::new();
+        let original = String::from_utf8_lossy(bytes);
+        let mut characters = original.trim_end_matches(['\r', '\n']).chars();
+        for it in characters.by_ref().take(LINE_CHARS_MAX) {
+            // Bidirectional overrides could make a line read differently than it is.
+            match (it.is_control() && it != '\t')
+                || matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+            {
+                true => text.extend(it.escape_default()),
+                false => text.push(it),
+            }
+        }
+        text.extend(characters.next().map(|_| '…'));
+        Self { time_ms, text }
+    }
+}
+
+/// Lines of a log, oldest first.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LogPage {
+    /// The lines.
+    pub lines: Vec<LogLine>,
+    /// Pass it as `after` to get the lines that follow.
+    pub cursor: Option<String>,
+    /// Why lines are missing, or why an option had no effect.
+    pub note: Option<String>,
+}
+
+impl LogPage {
+    /// Keeps the last lines that the query asks for and that fit.
+    pub fn new(mut lines: Vec<LogLine>, cursor: Option<String>, query: &LogQuery) -> Self {
+        let is_timeless = query.since_ms > 0
+            && query.after.is_none()
+            && !lines.is_empty()
+            && lines.iter().all(|it| it.time_ms.is_none());
+        lines.retain(|line| line.time_ms.is_none_or(|time_ms| time_ms >= query.since_ms));
+        let mut bytes = 0;
+        let fits = |line: &&LogLine| {
+            bytes += line.text.len() + LINE_OVERHEAD;
+            bytes <= PAGE_BYTES_MAX
+        };
+        let kept = lines.iter().rev().take(query.tail).take_while(fits).count();
+        let note = if kept < lines.len().min(query.tail) || kept == LINES_MAX {
+            Some("earlier lines are left out, because there are too many")
+        } else {
+            is_timeless
+                .then_some("this log has no times, so lines from before that time are shown too")
+        };
+        Self {
+            lines: lines.split_off(lines.len() - kept),
+            cursor: cursor.or_else(|| query.after.clone()),
+            note: note.map(str::to_owned),
+        }
+    }
+
+    /// Reads the end of a file or a ring buffer, which starts at `offset` of the whole log.
+    pub fn from_buffer(
+        bytes: &[u8],
+        offset: u64,
+        query: &LogQuery,
+        time_of: impl Fn(&str) -> Option<u64>,
+    ) -> Self {
+        let resume = |cursor: &String| {
+            let (position, context) = cursor.split_once('-')?;
+            let context = HEXLOWER.decode(context.as_bytes()).ok()?;
+            let is_end =
+                |at: &usize| bytes.get(..*at).is_some_and(|before| before.ends_with(&context));
+            // If the buffer has moved on, look for the context. If the file was replaced, start again.
+            let expected = position
+                .parse::<u64>()
+                .ok()?
+                .checked_sub(offset)
+                .and_then(|at| usize::try_from(at).ok());
+            expected.filter(is_end).or_else(|| (0..=bytes.len()).rfind(is_end))
+        };
+        let first_whole = if offset == 0 {
+            0
+        } else {
+            bytes.iter().position(|it| *it == b'\n').map_or(0, |at| at + 1)
+        };
+        let start = query.after.as_ref().and_then(resume).unwrap_or(first_whole);
+        let mut time_ms = None;
+        let last =
+            Vec::from_iter(bytes[start..].split_inclusive(|it| *it == b'\n').rev().take(LINES_MAX));
+        let lines = last.into_iter().rev().map(|line| {
+            let line = LogLine::new(None, line);
+            time_ms = time_of(&line.text).or(time_ms);
+            LogLine { time_ms, ..line }
+        });
+        let context = HEXLOWER.encode(&bytes[bytes.len().saturating_sub(CURSOR_CONTEXT)..]);
+        Self::new(
+            lines.collect(),
+            Some(format!("{}-{context}", offset + bytes.len() as u64)),
+            query,
+        )
+    }
+
+    /// Parses the output of `journalctl --output=json`.
+    pub fn from_journal(output: &[u8], query: &LogQuery) -> Self {
+        let (mut lines, mut cursor) = (Vec::new(), None);
+        for entry in output
+            .split(|it| *it == b'\n')
+            .filter_map(|line| serde_json::from_slice::<Value>(line).ok())
+        {
+            // A message with control characters is an array of bytes.
+            let message = match &entry["MESSAGE"] {
+                Value::Array(bytes) => {
+                    bytes.iter().filter_map(|it| u8::try_from(it.as_u64()?).ok()).collect()
+                }
+                text => text.as_str().unwrap_or_default().as_bytes().to_vec(),
+            };
+            let time_ms = entry["__REALTIME_TIMESTAMP"]
+                .as_str()
+                .and_then(|micros| micros.parse::<u64>().ok())
+                .map(|micros| micros / 1000);
+            lines.push(LogLine::new(time_ms, &message));
+            cursor = entry["__CURSOR"].as_str().map(str::to_owned);
+        }
+        Self::new(lines, cursor, query)
+    }
+
+    /// Parses the response to Docker's `GET /containers/ID/logs?timestamps=1`. The cursor is the last
+    /// time in nanoseconds.
+    pub fn from_docker(
+        mut body: &[u8],
+        query: &LogQuery,
+        parse_time_ms: impl Fn(&str) -> Option<u64>,
+    ) -> Self {
+        // Without a TTY, each message has an 8-byte header. With one, the body starts with a digit.
+        let mut messages = Vec::new();
+        while let Some(([0..=3, 0, 0, 0, length @ ..], rest)) = body.split_first_chunk::<8>() {
+            let (message, rest) =
+                rest.split_at(rest.len().min(u32::from_be_bytes(*length) as usize));
+            messages.extend(message.split_inclusive(|it| *it == b'\n'));
+            body = rest;
+        }
+        messages.extend(body.split_inclusive(|it| *it == b'\n'));
+        let after = query.after.as_ref().and_then(|cursor| cursor.parse::<u128>().ok());
+        let (mut lines, mut last) = (Vec::new(), after);
+        for message in messages {
+            let stamp = message
+                .iter()
+                .position(|it| *it == b' ')
+                .and_then(|end| str::from_utf8(&message[..end]).ok());
+            let Some((stamp, time_ms)) = stamp.and_then(|it| Some((it, parse_time_ms(it)?))) else {
+                lines.push(LogLine::new(None, message));
+                continue;
+            };
+            let fraction = String::from_iter(
+                stamp.chars().skip_while(|it| *it != '.').skip(1).take_while(char::is_ascii_digit),
+            );
+            let nanos = u128::from(time_ms / 1000) * 1_000_000_000
+                + format!("{fraction:0<9.9}").parse::<u128>().unwrap_or_default();
+            if Some(nanos) > after {
+                last = last.max(Some(nanos));
+                lines.push(LogLine::new(Some(time_ms), &message[stamp.len() + 1..]));
+            }
+        }
+        Self::new(lines, last.map(|nanos| nanos.to_string()), query)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn texts(page: &LogPage) -> Vec<&str> {
+        page.lines.iter().map(|line| line.text.as_str()).collect()
+    }
+
+    fn after(page: &LogPage) -> LogQuery {
+        LogQuery { tail: LINES_MAX, since_ms: 0, after: page.cursor.clone() }
+    }
+
+    #[test]
+    fn buffer_is_followed_when_it_grows_moves_or_is_replaced() {
+        let read = |text: &str, query: &LogQuery| {
+            LogPage::from_buffer(text.as_bytes(), 0, query, |_| None)
+        };
+        let long = "x".repeat(CURSOR_CONTEXT);
+        let first = read(&format!("a\n{long}\n"), &LogQuery { tail: 1, ..LogQuery::default() });
+        assert_eq!(texts(&first), [&long]);
+        assert_eq!(
+            texts(&read(&format!("a\n{long}\npartial\n{long}\n"), &after(&first))),
+            ["partial", &long]
+        );
+        assert_eq!(texts(&read(&format!("{long}\nb\n"), &after(&first))), ["b"]);
+        assert_eq!(texts(&read("\x1b[2Jnew", &after(&first))), ["\\u{1b}[2Jnew"]);
+    }
+
+    #[test]
+    fn docker_log_is_read_with_and_without_headers() {
+        let lines = ["1.5Z one\n", "1.500000001Z two\n"];
+        let framed = lines
+            .map(|line| [&[1, 0, 0, 0, 0, 0, 0, line.len() as u8], line.as_bytes()].concat())
+            .concat();
+        let query = LogQuery { tail: 9, since_ms: 0, after: Some("1500000000".to_owned()) };
+        for body in [framed, lines.concat().into_bytes()] {
+            let page = LogPage::from_docker(&body, &query, |_| Some(1500));
+            assert_eq!((texts(&page), page.cursor.as_deref()), (vec!["two"], Some("1500000001")));
+        }
+    }
+
+    #[test]
+    fn oversized_page_says_that_it_is_cut() {
+        let lines = vec![LogLine::new(None, &[b'x'; 9_000]); 500];
+        let page = LogPage::new(lines, None, &LogQuery { tail: 500, ..LogQuery::default() });
+        assert!(page.lines.len() < 110 && page.note.is_some() && page.lines[0].text.ends_with('…'));
+    }
+}
