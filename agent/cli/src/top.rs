@@ -38,6 +38,7 @@ pub(super) async fn print_usage(
             (false, true) => {
                 console.clear_screen()?;
                 console.print_table(&usage_table(&nodes))?;
+                console.print_line("")?;
             }
         }
         tokio::time::sleep(REFRESH_INTERVAL).await;

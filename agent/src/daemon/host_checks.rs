@@ -17,7 +17,7 @@ const FREE_BYTES_MIN: u64 = 50_000_000;
 /// 2026-01-01. An earlier time means that the clock was never set.
 const EARLIEST_TIME: Duration = Duration::from_secs(1_767_225_600);
 
-/// Returns the problems of this host. The ports are only checked if no agent runs.
+/// Checks this host. The ports are only checked if no agent runs.
 pub fn check_host(config: &Config, agent_runs: bool) -> Vec<Finding> {
     let mut findings = Vec::from_iter(check_data_dir(&config.data_dir));
     if SystemTime::now() < UNIX_EPOCH + EARLIEST_TIME {
@@ -43,6 +43,13 @@ pub fn check_host(config: &Config, agent_runs: bool) -> Vec<Finding> {
         {
             findings.push(Finding::failed("helper", error.to_string(), format!("correct {FILE}")));
         }
+    }
+    if findings.is_empty() {
+        let ports = if agent_runs { "" } else { "ports, " };
+        findings.push(Finding::ok(
+            "config",
+            format!("the configuration, {ports}data directory and advertised names are usable"),
+        ));
     }
     findings
 }

@@ -93,7 +93,7 @@ fn render_log(view: &View, name: &str, page: &ApiResult<LogPage>) -> Markup {
                     header.ruled { h2 { ((labels.last_lines)(page.lines.len())) } }
                     @if page.lines.is_empty() { div.nil { p { (labels.no_lines) } } }
                     ol.log-lines {
-                        @for line in page.lines.iter().rev() { li { @if let Some(ms) = line.time_ms { (view.render_time(&time(ms))) " " } samp { (line.text) } } }
+                        @for line in page.lines.iter().rev() { li { @if let Some(ms) = line.time_ms { (view.render_time(&time(ms))) " " } code { (line.text) } } }
                     }
                     div.foot {
                         @if let Some(note) = &page.note { span.why { (view.render_message(note)) } }

@@ -23,7 +23,8 @@ pub struct GetGuestLog {
     #[serde(default, deserialize_with = "deserialize_tail")]
     pub tail: Option<u32>,
     /// Only lines from this time on.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Since")]
     pub since: Option<Since>,
     /// Only lines after this cursor, from the previous page.
     #[serde(default)]
@@ -52,7 +53,8 @@ pub struct GetAgentLog {
     #[serde(default, deserialize_with = "deserialize_tail")]
     pub tail: Option<u32>,
     /// Only lines from this time on.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Since")]
     pub since: Option<Since>,
     /// Only lines after this cursor, from the previous page.
     #[serde(default)]

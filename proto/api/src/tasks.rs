@@ -25,8 +25,12 @@ pub struct ListTasks {
     /// Only this state.
     pub status: Option<TaskStatus>,
     /// Only those that began at this time or later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Since")]
     pub since: Option<Since>,
     /// Only those that began before this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Since")]
     pub until: Option<Since>,
     /// Only those older than this task. Pass `next` of the previous page.
     pub before: Option<String>,

@@ -39,13 +39,13 @@ fn healthy_cluster_passes_and_its_faults_are_named() {
         output.stdout
     );
     assert_diagnosed(&fleet[0], &[], "WARNING", "the helper does not run");
-    assert_diagnosed(&fleet[0], &[], "WARNING", "the task log has no backup");
+    assert_diagnosed(&fleet[0], &[], "WARNING", "no backup of the cluster is recorded");
 
     fleet[0].run_cli(&["node", "drain", "pve-2", "--yes"]).assert_exit(0);
     assert_diagnosed(&fleet[0], &[], "WARNING", "pve-2 is in maintenance mode");
     fleet[2].kill();
     assert_diagnosed(&fleet[0], &[], "FAILED", "pve-3 is down");
-    assert_diagnosed(&fleet[0], &[], "FAILED", "pve-3 refuses UDP from pve-1");
+    assert_diagnosed(&fleet[0], &[], "WARNING", "pve-3 refuses UDP from pve-1");
 }
 
 #[test]

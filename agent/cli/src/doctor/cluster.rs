@@ -147,10 +147,10 @@ fn check_backup(page: &TaskPage) -> Finding {
     {
         None if !page.missing.is_empty() => Finding::warning(
             "backup",
-            "the nodes that answer have no backup in their task logs",
+            "no backup of the cluster is recorded on the nodes that answer",
             remedy,
         ),
-        None => Finding::warning("backup", "the task log has no backup", remedy),
+        None => Finding::warning("backup", "no backup of the cluster is recorded", remedy),
         Some((_, days)) if days > BACKUP_DAYS_MAX => {
             Finding::warning("backup", format!("the last backup is {days} days old"), remedy)
         }

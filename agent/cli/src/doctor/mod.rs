@@ -41,7 +41,7 @@ pub struct DoctorArgs {
 pub struct LocalHost<'h> {
     /// The agent's configuration, or why it is invalid.
     pub settings: Result<Vec<Setting>, ApiError>,
-    /// Returns the problems of the host, given whether the agent runs.
+    /// Checks the host, given whether the agent runs.
     pub check: &'h dyn Fn(bool) -> Vec<Finding>,
 }
 
@@ -70,6 +70,11 @@ async fn diagnose(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
+    if let Some(path) = args.bundle.as_ref().filter(|path| path.exists()) {
+        return Err(ApiError::new(ErrorCode::Failed, format!("{} exists", path.display()))
+            .hint("give the name of a new file")
+            .into());
+    }
     let status = client.call(&GetStatus {}).await;
     let own = status.as_ref().ok().map(|status| status.node.name.clone());
     let mut local = Vec::new();

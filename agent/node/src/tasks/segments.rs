@@ -115,7 +115,7 @@ pub(super) fn scan<T: DeserializeOwned>(paths: &[PathBuf], mut visit: impl FnMut
 /// The file cannot be written.
 pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("new");
-    // It is created anew, so that a symbolic link in its place is not followed.
+    // It must be a new file, so that a symbolic link in its place is not followed.
     let _ = fs::remove_file(&temporary);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
     file.write_all(bytes)?;

@@ -48,7 +48,7 @@ impl Serve<ListTasks> for Agent {
             ListTasks { node: None, since, until: None, before: filter.before.clone(), ..request };
         let (path, deadline) =
             (format!("tasks?{}", query_string(&request, &[])), Instant::now() + TOTAL_TIMEOUT);
-        let patience = if only.is_some() { SINGLE_NODE_TIMEOUT } else { NODE_TIMEOUT };
+        let node_timeout = if only.is_some() { SINGLE_NODE_TIMEOUT } else { NODE_TIMEOUT };
         let (path, filter, visibility) = (&path, &filter, &visibility);
         let read = |member: Member| async move {
             let id: NodeId = member.id.parse().ok()?;
@@ -56,7 +56,7 @@ impl Serve<ListTasks> for Agent {
             let records = if member.is_self {
                 self.search_own(filter.clone(), limit + 1, visibility).await
             } else if let Some(page) = self
-                .ask::<TaskPage>(caller, &member, path, deadline.min(Instant::now() + patience))
+                .ask::<TaskPage>(caller, &member, path, deadline.min(Instant::now() + node_timeout))
                 .await
                 .and_then(Result::ok)
             {

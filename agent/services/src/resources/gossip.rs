@@ -50,7 +50,7 @@ impl Gossip {
         &self.table
     }
 
-    /// Sets the members. chitchat cannot be told to forget one, so it is restarted in that case.
+    /// Sets the members. chitchat cannot remove one, so it is restarted in that case.
     pub async fn set_members(&mut self, members: &BTreeSet<NodeId>, now: Duration) {
         if self.table.set_members(members, now) {
             self.chitchat = Instance::spawn(&self.me, self.send.clone()).await;

@@ -44,7 +44,7 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 /// Replaces the file atomically. Its unused part is a hole.
 pub(super) fn save(path: &Path, encoded: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("new");
-    // It is created anew, so that a symbolic link in its place is not followed.
+    // It must be a new file, so that a symbolic link in its place is not followed.
     let _ = fs::remove_file(&temporary);
     let mut file =
         fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;

@@ -140,7 +140,7 @@ impl Chart<'_> {
                 figcaption {
                     span { b { (self.title) } " " (scale.unit) " " span data-hovered {} }
                     @for (label, class, values) in &series {
-                        span.key.(class) {
+                        span.series.(class) {
                             (label) " "
                             b data-values=(Vec::from_iter(values.iter().map(|it| scale.format(*it))).join(" ")) { (scale.format(values[points - 1])) }
                         }

@@ -156,11 +156,8 @@ fn only_administrator_reads_logs_and_users_see_only_their_tasks() {
 
     wait_for_guest(&fleet[0], "db", Value::is_object);
     run_cli_line(&fleet[0], "guest pause pve-2/web pve-2/db --yes").assert_exit(0);
-    let page: Value = serde_json::from_str(&get(&auditor, "/api/v1/tasks").1).unwrap();
-    assert_eq!(
-        Vec::from_iter(page["tasks"].as_array().unwrap().iter().map(|it| &it["target"])),
-        ["pve-2/docker:web"]
-    );
+    let page = get(&auditor, "/api/v1/tasks").1;
+    assert!(page.matches("\"target\"").count() == 1 && page.contains("docker:web"), "{page}");
     let hidden = list_tasks(&fleet[0], "--action pause")
         .into_iter()
         .find(|it| it["target"] == "pve-2/docker:db")

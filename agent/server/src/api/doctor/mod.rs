@@ -76,7 +76,11 @@ impl Serve<CheckNode> for Agent {
         let troubled = Vec::from_iter(
             findings.iter().filter(|it| it.level != Level::Ok).map(|it| it.check.clone()),
         );
-        findings.retain(|it| it.level != Level::Ok || !troubled.contains(&it.check));
+        // A resource alert can be about disk space, with a lower limit than the one here.
+        let is_troubled = |check: &str| {
+            troubled.iter().any(|it| it == check || (it == "resources" && check == "disk-space"))
+        };
+        findings.retain(|it| it.level != Level::Ok || !is_troubled(&it.check));
         Ok(findings)
     }
 }

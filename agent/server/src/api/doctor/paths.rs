@@ -89,7 +89,8 @@ impl Agent {
     }
 }
 
-/// Returns the problems of a member's addresses. They are warnings if another address works.
+/// Returns the problems of a member's addresses. They are warnings if another address works, or if
+/// the member is offline, which is a failure of its own.
 async fn check_member(own: &str, member: &Member) -> Vec<Finding> {
     if member.addresses.is_empty() {
         return vec![Finding::warning(
@@ -101,7 +102,11 @@ async fn check_member(own: &str, member: &Member) -> Vec<Finding> {
     let results =
         join_all(member.addresses.iter().map(|address| check_address(own, &member.name, address)))
             .await;
-    let level = if results.iter().any(Option::is_none) { Level::Warning } else { Level::Failed };
+    let level = if results.iter().any(Option::is_none) || member.state != MemberState::Alive {
+        Level::Warning
+    } else {
+        Level::Failed
+    };
     results.into_iter().flatten().map(|finding| Finding { level, ..finding }).collect()
 }
 

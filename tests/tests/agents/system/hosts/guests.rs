@@ -102,8 +102,8 @@ fn guests_are_listed_and_controlled_from_another_node() {
             engine
         );
     }
-    logs_are_read_from_each_engine(host, other);
     member_vm_is_nested_under_its_host(host, other);
+    logs_are_read_from_each_engine(host, other);
 }
 
 /// Checks that the helper reads logs only once root allows that, although it may already start guests.
