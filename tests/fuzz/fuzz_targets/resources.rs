@@ -15,13 +15,21 @@ fn key(n: u8) -> Keypair {
 /// Returns the only record that the second member has signed.
 fn genuine() -> SignedRecord {
     let root = FileSystem { mount: "/".into(), used: 1, total: 2, ..FileSystem::default() };
-    SignedRecord::sign(&key(1), DATACENTER, 5, &Record::new(100, Some(1), Figures::default(), &[root], &[]))
+    SignedRecord::sign(
+        &key(1),
+        DATACENTER,
+        5,
+        &Record::new(100, Some(1), Figures::default(), &[root], &[]),
+    )
 }
 
 fn sample() -> Vec<u8> {
     let record = genuine();
     let versions = [(record.prefix, record.version)].into();
-    piece(&Message { kind: MessageKind::SynAck, versions, records: [(record.prefix, record)].into() }.encode())
+    piece(
+        &Message { kind: MessageKind::SynAck, versions, records: [(record.prefix, record)].into() }
+            .encode(),
+    )
 }
 
 fuzz_target!(

@@ -104,7 +104,10 @@ mod system {
         // Fix the duration parameters. With generated values, a stream or a wait could last
         // arbitrarily long.
         let config = "[parameters]\n\"query.for\" = \"500ms\"\n\"query.timeout\" = \"1s\"\n";
-        fs::write(folder.path().join("schemathesis.toml"), config).unwrap();
+        // Times also accept a bare `0`, which their pattern leaves out.
+        let times = "[[operations]]\ninclude-path = \"/api/v1/tasks\"\n\
+            parameters = { \"query.since\" = \"2h\", \"query.until\" = \"1s\" }\n";
+        fs::write(folder.path().join("schemathesis.toml"), [config, times].concat()).unwrap();
         let port = forward_tcp_to_socket(&agent.socket());
 
         let mut explore = Command::new("timeout");
