@@ -144,17 +144,7 @@ impl Browser {
     fn launch(home: Option<TempDir>) -> Self {
         require_programs(&["chromedriver"]);
         let lock_guard = BROWSER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut driver = Command::new("chromedriver");
-        driver.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null());
-        driver.envs(home.iter().map(|home| ("HOME", home.path())));
-        kill_on_parent_exit(&mut driver);
-        let mut driver = driver.spawn().expect("the driver starts");
-        let lines = BufReader::new(driver.stdout.take().expect("it is piped")).lines();
-        let port = lines.map_while(Result::ok).find_map(|line| {
-            let port = line.split_once("successfully on port ")?.1;
-            port.trim_end_matches('.').parse::<u16>().ok()
-        });
-        let port = port.expect("the driver prints its port");
+        let (driver, port) = start_driver(home.as_ref());
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build().expect("a runtime starts");
         let mut arguments = vec![
@@ -482,6 +472,32 @@ impl Browser {
         let found = found.as_array().cloned().unwrap_or_default();
         found.iter().map(|found| found.as_str().unwrap_or_default().to_owned()).collect()
     }
+}
+
+/// Starts ChromeDriver, and returns it with its port.
+///
+/// It takes a free IPv6 port, and exits if the IPv4 port of the same number is in use. That happens
+/// while other tests open connections, so it is started again.
+fn start_driver(home: Option<&TempDir>) -> (Child, u16) {
+    const ATTEMPTS_MAX: usize = 10;
+    let mut printed = Vec::new();
+    for _ in 0..ATTEMPTS_MAX {
+        let mut driver = Command::new("chromedriver");
+        driver.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null());
+        driver.envs(home.map(|home| ("HOME", home.path())));
+        kill_on_parent_exit(&mut driver);
+        let mut driver = driver.spawn().expect("the driver starts");
+        let lines = BufReader::new(driver.stdout.take().expect("it is piped")).lines();
+        let port = lines.map_while(Result::ok).find_map(|line| {
+            printed.push(line.clone());
+            line.split_once("successfully on port ")?.1.trim_end_matches('.').parse().ok()
+        });
+        match port {
+            Some(port) => return (driver, port),
+            None => printed.push(format!("{:?}", driver.wait())),
+        }
+    }
+    panic!("the driver does not start: {printed:#?}")
 }
 
 impl Drop for Browser {
