@@ -17,6 +17,7 @@
 
 mod commit_confirm;
 mod equivocation_proof;
+mod format_0;
 mod peek;
 mod signing;
 

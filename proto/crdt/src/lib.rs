@@ -20,6 +20,7 @@ mod commit_tests;
 mod compat;
 mod content_diff;
 pub mod document;
+mod document_copy;
 #[doc(hidden)]
 pub mod epoch;
 mod equivocation;
