@@ -10,10 +10,10 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use peerage_crdt::{self as replica, Replica};
+use peerage_crdt::Replica;
 use peerage_model::certs::{CertCase, Key, KeyType, Material, Slot};
 use peerage_node::replica::ReplicaHandle;
-use peerage_types::sealing::{Envelope, SecretLocation};
+use peerage_types::sealing::Envelope;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 use tokio::sync::Mutex;
@@ -74,7 +74,12 @@ impl Vault {
         let (nodes, path, KeyAndChain { key: text, chain }) =
             (Vec::from_iter(nodes), case.slot.path(), pair);
         let sealed = spawn_blocking(move || {
-            Envelope::seal(seal_context(datacenter, &path), &text, nodes, &mut rand::rng())
+            Envelope::seal(
+                Material::key_location(datacenter, &path),
+                &text,
+                nodes,
+                &mut rand::rng(),
+            )
         });
         let sealed = sealed.await.map_err(x509::generation_error)?;
         Ok((key, Material { key: Some(sealed), chain: Some(chain) }))
@@ -92,7 +97,7 @@ impl Vault {
         }
         let open = move |replica: &Replica| {
             let Material { key, chain } = Material::of(replica.document(&path)?, &id)?;
-            let place = seal_context(replica.datacenter(), &path);
+            let place = Material::key_location(replica.datacenter(), &path);
             let key = key?.open(place, &replica.node_id(), replica.keyring().own())?;
             Some(KeyAndChain { key, chain: chain.unwrap_or_default() })
         };
@@ -134,13 +139,6 @@ impl Vault {
         let done = spawn_blocking(move || work(&folder)).await.map_err(io::Error::from).flatten();
         done.map_err(|error| format!("{}: {error}", self.folder.display()))
     }
-}
-
-fn seal_context(
-    datacenter: peerage_types::id::DataCenterId,
-    record: &replica::Path,
-) -> SecretLocation<'_> {
-    SecretLocation { datacenter, path: record.as_str(), field: "key" }
 }
 
 fn write_key_file(folder: &Path, id: &str, pair: &KeyAndChain) -> io::Result<()> {

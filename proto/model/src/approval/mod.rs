@@ -137,10 +137,29 @@ fn approved_prefix_bindings(replica: &Replica, path: &Path) -> BTreeMap<Binding,
 /// Returns approval records for all approved documents, so that they stay approved when the
 /// settings are copied to another replica.
 pub fn export_approval_records(replica: &Replica) -> Vec<(Path, Edit)> {
+    export_resealed_approval_records(replica, |_, _| None)
+}
+
+/// Like [`export_approval_records`], for a copy in which secrets are encrypted again. `resealed`
+/// returns the new ciphertext of a field's current value, if it has one.
+pub fn export_resealed_approval_records(
+    replica: &Replica,
+    resealed: impl Fn(&Path, &Field) -> Option<Value>,
+) -> Vec<(Path, Edit)> {
     let record = |path: &Path| {
         check(replica, path).ok()?;
         let guarded = GuardedDocument::load(replica, path)?;
-        let bindings = guarded.bindings(&effective_fields(path, guarded.document?));
+        let document = guarded.document?;
+        let mut fields = effective_fields(path, document);
+        for (field, value) in &mut fields {
+            // The last valid state can hold an older secret, and only that one is approved.
+            if document.value(field.as_str()) == Some(value)
+                && let Some(new) = resealed(path, field)
+            {
+                *value = new;
+            }
+        }
+        let bindings = guarded.bindings(&fields);
         let prefixes = approved_prefix_bindings(replica, path).into_keys();
         set_bindings_edit(path, &bindings.into_keys().chain(prefixes).collect())
     };

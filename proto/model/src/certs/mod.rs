@@ -8,6 +8,7 @@
 
 mod account;
 mod authority;
+mod backup;
 mod budget;
 mod caa;
 mod catalog;
@@ -32,6 +33,7 @@ mod tests;
 pub use crate::dns_provider::{API_URL, DnsProvider, ProviderDataError, ProviderVariable};
 pub use account::{Account, DIRECTORIES, Limits, check_ca_is_open, open_directories};
 pub use authority::Authority;
+pub use backup::StoredCertificate;
 pub use budget::{Bucket, Limit, RateLimitUsage};
 pub use caa::Caa;
 pub use catalog::{ACCOUNTS, AUTHORITY, CERTS, Catalog, PLUGINS, Setting};

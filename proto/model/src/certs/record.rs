@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use peerage_crdt::{Document, Edit, Path};
-use peerage_types::id::NodeId;
-use peerage_types::sealing::Envelope;
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::sealing::{Envelope, SecretLocation};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -180,6 +180,11 @@ pub struct Material {
 }
 
 impl Material {
+    /// Returns the location to which the encrypted key in a record is bound.
+    pub fn key_location(datacenter: DataCenterId, record: &Path) -> SecretLocation<'_> {
+        SecretLocation { datacenter, path: record.as_str(), field: "key" }
+    }
+
     /// Returns the material that a record holds for this key ID.
     pub fn of(document: &Document, key: &str) -> Option<Self> {
         let issued = newest_issued_certificate(document).filter(|(issued, _)| issued.key.id == key);
