@@ -129,6 +129,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     // send a leave message instead of killing it.
     let mut signals = Signals::catch(reload).context("the signals cannot be caught")?;
     let clock = Clock::start();
+    DataDir::check_format(&config.data_dir)?;
     let folder = Arc::new(Folder::open(&config.data_dir)?);
     let name = default_node_name(&config);
     let mut home = DataDir::open(folder)?;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io::{self, Cursor, Read, Seek as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -15,11 +15,11 @@ use peerage_types::identity::Keypair;
 use rustix::fs::OFlags;
 
 use super::archive::{self, BACKUPS};
-use super::header::{HEADER_LEN, Header};
+use super::header::{FORMAT, HEADER_LEN, Header};
 use super::key::{self, KeyFile};
-use super::record::Value;
+use super::record::{self, RecordPosition, RecordSubject, Value};
 use super::scan::{ValueLocation, scan_journal};
-use super::{Disk, RecoveredState, StoreError, files, journal};
+use super::{Disk, RecoveredState, StoreError, files, format_0, journal};
 
 /// The metadata key of the node's private key in a backup.
 const IDENTITY: &str = "identity";
@@ -31,6 +31,7 @@ const CREATED_AT: &str = "made";
 /// the following temporary directories if a crash left them behind.
 const COPY: &str = ".copy";
 const FILTERED: &str = ".sifted";
+const TRANSFORMED: &str = ".transformed";
 const RECEIVED: &str = ".received";
 const RESTORING: &str = ".returning";
 
@@ -53,6 +54,9 @@ pub struct Backup {
     /// The file size, in bytes.
     pub bytes: u64,
     file: File,
+    format: u16,
+    /// The number of the file's last commit.
+    commit: u64,
 }
 
 /// An error from reading a backup.
@@ -65,7 +69,7 @@ pub enum BackupReadError {
     #[error("{} is not a peerage backup", .0.display())]
     Foreign(PathBuf),
     /// The file has the format of another version of peerage.
-    #[error("{} has format {found}, and this version of peerage reads format {}", path.display(), super::header::FORMAT)]
+    #[error("{} has format {found}, and this version of peerage reads format {}", path.display(), FORMAT)]
     Format {
         /// The file.
         path: PathBuf,
@@ -84,7 +88,8 @@ pub enum BackupReadError {
 
 impl Backup {
     /// Reads a backup file, or the backup directory that a node created when it left, was removed
-    /// or was reset. Damage is not an error, and is reported in [`damage`](Self::damage).
+    /// or was reset, or a data directory. Damage is not an error, and is reported in
+    /// [`damage`](Self::damage).
     ///
     /// # Errors
     /// [`BackupReadError`].
@@ -94,10 +99,9 @@ impl Backup {
             _ => BackupReadError::Failed { path: path.to_owned(), error },
         };
         if fs::metadata(path).map_err(failed)?.is_dir() {
-            let mut backup = Self::read_file(
-                open_nonblocking(&path.join(journal::NAME)).map_err(failed)?,
-                path,
-            )?;
+            let file = open_nonblocking(&path.join(journal::NAME)).map_err(failed)?;
+            let legacy_node = key::read_legacy_node(&path.join(key::NAME));
+            let mut backup = Self::read_journal(file, path, legacy_node)?;
             if let (None, Ok(KeyFile::Intact(key))) =
                 (&backup.key, KeyFile::read(&path.join(key::NAME)))
             {
@@ -114,13 +118,31 @@ impl Backup {
     /// [`BackupReadError`] if the file is unreadable, is not a backup, or has an unsupported
     /// format.
     pub fn read_file(file: File, path: &Path) -> Result<Self, BackupReadError> {
+        Self::read_journal(file, path, None)
+    }
+
+    /// Reads a journal. `legacy_node` is the node of the key file beside it, if that has format 0.
+    fn read_journal(
+        file: File,
+        path: &Path,
+        legacy_node: Option<NodeId>,
+    ) -> Result<Self, BackupReadError> {
         let failed = |error| BackupReadError::Failed { path: path.to_owned(), error };
         let metadata = file.metadata().map_err(failed)?;
         let mut begin = [0; HEADER_LEN];
-        if !metadata.is_file() || file.read_exact_at(&mut begin, 0).is_err() {
-            return Err(BackupReadError::Foreign(path.to_owned()));
+        let has_header = metadata.is_file() && file.read_exact_at(&mut begin, 0).is_ok();
+        let may_be_format_0 = metadata.is_file() && Header::parse(&begin) == Header::Damaged;
+        if may_be_format_0 && (legacy_node.is_some() || format_0::is_journal(&file)) {
+            let (bytes, node, key, made) = (metadata.len(), legacy_node, None, None);
+            let (image, damage) = format_0::read_journal(&file, bytes).map_err(failed)?;
+            return Ok(Self { image, node, key, made, damage, bytes, file, format: 0, commit: 0 });
         }
-        if !Header::has_magic(&begin) {
+        if peerage_base::age::is_encrypted(&begin) {
+            let why = "it is encrypted; `peerage restore FILE --passphrase-stdin` or `age --decrypt` \
+                       decrypts it";
+            return Err(failed(io::Error::new(io::ErrorKind::InvalidData, why)));
+        }
+        if !has_header || !Header::has_magic(&begin) {
             return Err(BackupReadError::Foreign(path.to_owned()));
         }
         let header = Header::parse(&begin);
@@ -131,6 +153,7 @@ impl Backup {
         let replay = scan_journal(&file, bytes, |value, _| value.into()).map_err(failed)?.replay;
         let (is_closed, owner) =
             (replay.contents.has_marker && replay.end == bytes, replay.contents.owner);
+        let commit = replay.commit;
         let mut image = journal::into_recovered_state(replay.contents);
         image.damage.header = header == Header::Damaged;
         let damage = match (image.damage.is_none(), is_closed) {
@@ -141,7 +164,41 @@ impl Backup {
         let key = image.meta.remove(IDENTITY).and_then(|text| key::parse_key(&text));
         let created_at =
             image.meta.remove(CREATED_AT).and_then(|created_at| String::from_utf8(created_at).ok());
-        Ok(Self { image, node: owner, key, made: created_at, damage, bytes, file })
+        let (node, made) = (owner, created_at);
+        Ok(Self { image, node, key, made, damage, bytes, file, format: FORMAT, commit })
+    }
+
+    /// Returns the format of the file. The changes of format 0 were verified and converted when
+    /// they were read, so they no longer have their writers' signatures.
+    pub fn format(&self) -> u16 {
+        self.format
+    }
+
+    /// Returns the bytes of a backup that has this one's contents and the metadata `extra_meta`,
+    /// which is never written to disk.
+    ///
+    /// # Errors
+    /// The backup is damaged or of an older format, or a value is too large for a record.
+    pub fn into_reader_with_meta(
+        self,
+        extra_meta: BTreeMap<String, Vec<u8>>,
+    ) -> io::Result<impl Read> {
+        let Self { mut file, bytes, commit, damage: None, format: FORMAT, .. } = self else {
+            return Err(io::Error::other("the backup cannot be extended"));
+        };
+        let records =
+            extra_meta.into_iter().map(|(name, value)| (RecordSubject::Meta(name), value));
+        let records = records.chain([(RecordSubject::Mark, Vec::new())]);
+        let mut tail = Vec::new();
+        for ((subject, value), commit) in records.zip(commit + 1..) {
+            if value.len() > record::VALUE_BYTES_MAX {
+                return Err(io::Error::other("a value is too large for a record"));
+            }
+            let position = RecordPosition { commit, index: 0, last: true };
+            record::append_record(&mut tail, bytes, position, &subject, &value);
+        }
+        file.rewind()?;
+        Ok(file.chain(Cursor::new(tail)))
     }
 
     /// Writes the backup's journal and key to a temporary directory inside the data directory,
@@ -221,6 +278,26 @@ pub(super) fn build_backup(
     filtered
 }
 
+/// Returns an unlinked temporary file, positioned at its start, which `transform` has written from
+/// the backup `file`.
+pub(super) fn transform_backup(
+    file: File,
+    backups: &Path,
+    transform: impl FnOnce(Backup, &File) -> io::Result<()>,
+) -> Result<File, StoreError> {
+    let path = create_temp_dir(backups, TRANSFORMED)?;
+    let mut options = OpenOptions::new();
+    let created = options.read(true).write(true).create_new(true).mode(0o600).open(&path);
+    remove_temp_dir(&path);
+    let attempt = || -> io::Result<File> {
+        let mut output = created?;
+        transform(Backup::read_file(file, &path).map_err(io::Error::other)?, &output)?;
+        output.rewind()?;
+        Ok(output)
+    };
+    attempt().map_err(|e| StoreError::from_io("write", &path, &e))
+}
+
 /// Appends a part to the backup upload at offset `at`; 0 starts a new upload. Returns the current
 /// size of the upload. The part is not written if the offset is wrong or the size limit would be
 /// exceeded.
@@ -255,20 +332,19 @@ pub fn backup_upload_dir(folder: &Path) -> PathBuf {
     folder.join(BACKUPS).join(RECEIVED)
 }
 
-/// Removes the node's metadata, above all its private keys, from the uploaded backup.
+/// Removes the node's metadata, above all its private keys and decrypted secrets, from the uploaded
+/// backup. A journal of format 0 has neither, and is left as it is.
 ///
 /// # Errors
 /// [`StoreError`]; the upload is then unchanged.
 pub fn strip_received(folder: &Path) -> Result<(), StoreError> {
     let journal_path = backup_upload_dir(folder).join(journal::NAME);
     let temp_path = journal_path.with_file_name(journal::TEMP_NAME);
-    copy_journal_filtered(
-        &open_for_reading(&journal_path)?,
-        &temp_path,
-        None,
-        |name| name == CREATED_AT,
-        &BTreeMap::new(),
-    )?;
+    let file = open_for_reading(&journal_path)?;
+    if format_0::is_journal(&file) {
+        return Ok(());
+    }
+    copy_journal_filtered(&file, &temp_path, None, |name| name == CREATED_AT, &BTreeMap::new())?;
     journal::rename_durably(&temp_path, &journal_path)
 }
 
@@ -288,7 +364,7 @@ pub fn forget_received(folder: &Path) {
 
 /// Removes the temporary copies and partial uploads that a crash left behind.
 pub(super) fn remove_temp_dirs(folder: &Path) {
-    for name in [COPY, FILTERED, RECEIVED, RESTORING] {
+    for name in [COPY, FILTERED, TRANSFORMED, RECEIVED, RESTORING] {
         remove_temp_dir(&folder.join(BACKUPS).join(name).join(journal::NAME));
     }
 }

@@ -24,7 +24,7 @@ use super::journal::{self, Journal};
 use super::key::{self, KeyFile, NewKey};
 use super::node_info::{self, NodeInfoFile, NodeInfoState};
 use super::owner::{self, RecoveredCluster};
-use super::{Backup, Folder, RecoveredState, Store, StoreError, archive, backup, files};
+use super::{Backup, Folder, RecoveredState, Store, StoreError, archive, backup, files, format_0};
 
 /// An opened data directory with a matching key and journal.
 #[derive(Debug)]
@@ -57,6 +57,15 @@ pub struct ArchivedNodeData {
 }
 
 impl DataDir {
+    /// Refuses a data directory of format 0. Unlike [`Folder::open`], this changes nothing in it.
+    ///
+    /// # Errors
+    /// [`StoreError::OlderFormat`].
+    pub fn check_format(folder: &Path) -> Result<(), StoreError> {
+        format_0::find_file(folder)
+            .map_or(Ok(()), |file| Err(StoreError::unsupported_format(folder, file, 0)))
+    }
+
     /// Opens a data directory, creating a new node if it is empty. Blocks while reading, so call it
     /// only at startup.
     ///
@@ -72,9 +81,7 @@ impl DataDir {
             init_node(&folder)?;
             return Self::open(folder);
         }
-        if let KeyFile::Legacy = key {
-            return Err(StoreError::unsupported_format(&path, path.join(key::NAME), 1));
-        }
+        Self::check_format(&path)?;
         if !has_journal {
             return Err(missing_journal_error(&path, &key, &about));
         }

@@ -54,8 +54,8 @@ pub enum StoreError {
     /// An older version of peerage wrote the file.
     #[error(
         "{} has format {found}, of an older version of peerage, and this version reads format \
-         {FORMAT}: install the older version again; or {}",
-        path.display(), reset_hint(folder)
+         {FORMAT}. {}. Otherwise install the older version again; or {}",
+        path.display(), migration_hint(folder), reset_hint(folder)
     )]
     OlderFormat {
         /// The data directory.
@@ -234,6 +234,22 @@ impl StoreError {
         }
         Self::Failed { attempt, path: path.to_owned(), failure, cause }
     }
+}
+
+/// Returns instructions for creating a cluster from a data directory of format 0.
+fn migration_hint(folder: &Path) -> String {
+    let folder = std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned());
+    let folder = folder.components().as_path().display().to_string();
+    let quote = |text: String| match text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c))
+    {
+        true => text,
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    };
+    let (moved, folder) = (quote(format!("{folder}.format0")), quote(folder));
+    format!(
+        "To keep its settings, run as root on every host `mv -T {folder} {moved}` and `systemctl \
+         restart peerage`. Then run `peerage restore {moved}` on one host, and join the others to it"
+    )
 }
 
 /// Returns instructions for resetting the host to a new node, whatever its data directory contains.

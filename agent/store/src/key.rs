@@ -42,7 +42,7 @@ pub(super) enum KeyFile {
     Missing,
     /// The checksum is wrong, or the file is not a key.
     Damaged,
-    /// The legacy format 1: one line of 64 hex digits.
+    /// Format 0: one line of 64 hex digits.
     Legacy,
     Intact(Box<Keypair>),
 }
@@ -168,6 +168,13 @@ pub(super) fn parse_key(bytes: &[u8]) -> Option<Keypair> {
     let seed = text.lines().find_map(|line| line.strip_prefix("seed "))?;
     let seed = HEXLOWER.decode(seed.as_bytes()).ok()?.try_into().ok()?;
     Some(Keypair::from_seed(seed))
+}
+
+/// Returns the node of the key file at `path`, if it has format 0.
+pub(super) fn read_legacy_node(path: &Path) -> Option<NodeId> {
+    let bytes = files::read_small_file(path).ok()??;
+    let seed = HEXLOWER.decode(bytes.trim_ascii()).ok()?.try_into().ok()?;
+    Some(Keypair::from_seed(seed).node_id())
 }
 
 fn is_legacy_format(bytes: &[u8]) -> bool {

@@ -18,6 +18,7 @@ mod data_dir;
 mod error;
 mod files;
 mod folder;
+mod format_0;
 mod header;
 mod journal;
 mod key;

@@ -108,6 +108,15 @@ impl RecordHeader {
     /// Parses the record header at the start of `bytes`, whose file offset is `at`. Returns `None`
     /// if it is not intact.
     pub(super) fn parse(bytes: &[u8], at: u64) -> Option<Self> {
+        Self::parse_with_salt(bytes, at, &FORMAT.to_be_bytes())
+    }
+
+    /// Like [`parse`](Self::parse), for [format 0](super::format_0).
+    pub(super) fn parse_format_0(bytes: &[u8], at: u64) -> Option<Self> {
+        Self::parse_with_salt(bytes, at, &[])
+    }
+
+    fn parse_with_salt(bytes: &[u8], at: u64, format: &[u8]) -> Option<Self> {
         let fixed = bytes.get(..HEAD_LEN)?;
         let (kind, last) = (Kind::parse(fixed[4])?, fixed[5]);
         let key_len = usize::from(u16::from_be_bytes([fixed[6], fixed[7]]));
@@ -118,7 +127,7 @@ impl RecordHeader {
             return None;
         }
         let key = bytes.get(HEAD_LEN..HEAD_LEN + key_len)?;
-        if header_checksum(at, &fixed[..28], key) != fixed[28..] {
+        if header_checksum(format, at, &fixed[..28], key) != fixed[28..] {
             return None;
         }
         Some(Self {
@@ -288,7 +297,7 @@ pub(super) fn append_record(
     out.extend_from_slice(&position.commit.to_be_bytes());
     out.extend_from_slice(&position.index.to_be_bytes());
     out.extend_from_slice(&value_checksum(value));
-    let head = header_checksum(at, &out[start..], &key);
+    let head = header_checksum(&FORMAT.to_be_bytes(), at, &out[start..], &key);
     out.extend_from_slice(&head);
     out.extend_from_slice(&key);
     out.extend_from_slice(value);
@@ -297,9 +306,9 @@ pub(super) fn append_record(
 /// The owned bytes of a change or metadata value.
 pub(super) type Value = Arc<[u8]>;
 
-fn header_checksum(at: u64, fixed: &[u8], key: &[u8]) -> [u8; 8] {
+fn header_checksum(format: &[u8], at: u64, fixed: &[u8], key: &[u8]) -> [u8; 8] {
     // Covering the format version keeps a record of one format from parsing as another.
-    to_byte_array(&sha256(&[&FORMAT.to_be_bytes(), &at.to_be_bytes(), fixed, key])[..8])
+    to_byte_array(&sha256(&[format, &at.to_be_bytes(), fixed, key])[..8])
 }
 
 fn value_checksum(bytes: &[u8]) -> [u8; 8] {

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use super::header::HEADER_LEN;
@@ -31,16 +32,28 @@ pub(super) struct JournalScan<V> {
 pub(super) fn scan_journal<V>(
     file: &File,
     len: u64,
+    convert_value: impl FnMut(&[u8], ValueLocation) -> V,
+) -> io::Result<JournalScan<V>> {
+    scan_records(file, HEADER_LEN as u64..len, RecordHeader::parse, convert_value)
+}
+
+/// Parses the record header at the start of some bytes, given their file offset.
+type ParseHeader = fn(&[u8], u64) -> Option<RecordHeader>;
+
+/// Like [`scan_journal`], for the records in a byte range, in the format that `parse` reads.
+pub(super) fn scan_records<V>(
+    file: &File,
+    Range { start, end: len }: Range<u64>,
+    parse: ParseHeader,
     mut convert_value: impl FnMut(&[u8], ValueLocation) -> V,
 ) -> io::Result<JournalScan<V>> {
-    let start = HEADER_LEN as u64;
     let mut scanned = JournalScan { replay: Replay::new(start), records: 0 };
     let mut window = Window { file, len, at: start, bytes: Vec::new() };
     let mut at = start;
     while at < len {
-        let Some(head) = RecordHeader::parse(window.read_at(at, HEAD_AND_KEY_MAX)?, at) else {
+        let Some(head) = parse(window.read_at(at, HEAD_AND_KEY_MAX)?, at) else {
             scanned.replay.on_gap();
-            at = find_next_record_header(&mut window, at + 1)?;
+            at = find_next_record_header(&mut window, parse, at + 1)?;
             continue;
         };
         let value_at = at + head.len as u64;
@@ -58,9 +71,13 @@ pub(super) fn scan_journal<V>(
 }
 
 /// Returns the offset of the next record header at or after `at`, or the end of the file.
-fn find_next_record_header(window: &mut Window<'_>, mut at: u64) -> io::Result<u64> {
+fn find_next_record_header(
+    window: &mut Window<'_>,
+    parse: ParseHeader,
+    mut at: u64,
+) -> io::Result<u64> {
     while at < window.len {
-        if RecordHeader::parse(window.read_at(at, HEAD_AND_KEY_MAX)?, at).is_some() {
+        if parse(window.read_at(at, HEAD_AND_KEY_MAX)?, at).is_some() {
             break;
         }
         at += 1;

@@ -208,6 +208,25 @@ impl Store {
         task.await.unwrap_or(Err(StoreError::Closed))
     }
 
+    /// Like [`back_up`](Self::back_up) without a key, but returns the file that `transform` writes
+    /// from the backup. `transform` runs on a blocking thread, and never twice at once.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn back_up_transformed(
+        &self,
+        node: NodeId,
+        made: String,
+        transform: impl FnOnce(super::Backup, &File) -> std::io::Result<()> + Send + 'static,
+    ) -> Result<File, StoreError> {
+        let file = self.back_up(node, None, made).await?;
+        let backups = self.backups.clone().lock_owned().await;
+        let task = tokio::task::spawn_blocking(move || {
+            backup::transform_backup(file, &backups, transform)
+        });
+        task.await.unwrap_or(Err(StoreError::Closed))
+    }
+
     /// Records the node's name and cluster beside the journal.
     ///
     /// # Errors

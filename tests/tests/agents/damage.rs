@@ -119,7 +119,7 @@ fn old_format_data_directory_is_refused_and_archived_by_reset() {
     let ended = agent.run_until_exit().assert_exit(NEEDS_OPERATOR);
 
     ended.assert_stderr_contains(&[
-        "node.key has format 1",
+        "node.key has format 0",
         "older version",
         "reset --identity --data-dir",
     ]);

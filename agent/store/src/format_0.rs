@@ -1,0 +1,54 @@
+//! Reads the data directories of format 0, which release a154ff7 wrote. Nothing writes this format.
+//!
+//! Its journal has a header of 16 bytes, which calls itself format 1 and names no node. Records
+//! differ from format 1 only in that their checksum does not cover a format number.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use peerage_crdt::SignedChange;
+
+use super::key::{self, KeyFile};
+use super::record::{HEAD_AND_KEY_MAX, RecordHeader, Value};
+use super::scan::scan_records;
+use super::{RecoveredState, files, journal};
+
+const HEADER: &[u8; 16] = b"peerage-store\0\0\x01";
+
+/// Returns whether a file starts with the header and a record of format 0.
+pub(super) fn is_journal(file: &File) -> bool {
+    let mut start = [0; HEADER.len() + HEAD_AND_KEY_MAX];
+    let len = file.read_at(&mut start, 0).unwrap_or(0);
+    let record = start[..len].strip_prefix(HEADER);
+    record.and_then(|record| RecordHeader::parse_format_0(record, HEADER.len() as u64)).is_some()
+}
+
+/// Returns the path of the key file or journal in `folder` that has format 0, if one does.
+pub(super) fn find_file(folder: &Path) -> Option<PathBuf> {
+    let (key, journal) = (folder.join(key::NAME), folder.join(journal::NAME));
+    if let Ok(KeyFile::Legacy) = KeyFile::read(&key) {
+        return Some(key);
+    }
+    let file = files::open_regular_file(&journal, OpenOptions::new().read(true)).ok()?;
+    is_journal(&file).then_some(journal)
+}
+
+/// Reads a journal of `len` bytes. Returns its state, with the changes converted by
+/// [`SignedChange::convert_format_0`], and a description of any damage. As at the start of an agent,
+/// an unfinished last commit is no damage.
+pub(super) fn read_journal(file: &File, len: u64) -> io::Result<(RecoveredState, Option<String>)> {
+    let records = HEADER.len() as u64..len;
+    let scanned = scan_records(file, records, RecordHeader::parse_format_0, |v, _| Value::from(v))?;
+    let mut image = journal::into_recovered_state(scanned.replay.contents);
+    let converted = SignedChange::convert_format_0(&image.changes);
+    let converted = Vec::from_iter(converted.filter_map(|change| Some(change.ok()?.bytes())));
+    let damage = match image.changes.len() - converted.len() {
+        _ if !image.damage.is_none() => Some(image.damage.to_string()),
+        0 => None,
+        invalid => Some(format!("{invalid} changes are not what their writers signed")),
+    };
+    image.changes = converted;
+    Ok((image, damage))
+}
