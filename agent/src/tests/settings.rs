@@ -201,7 +201,8 @@ async fn oversized_apply_can_be_written_in_parts() {
     let document =
         |n| json!({"path": format!("logs/{n}"), "fields": {"text": "x".repeat(900_000)}});
     let file = json!((0..20).map(document).collect::<Vec<_>>()).to_string();
-    let output = agent.run_cli_with_input("settings apply -f -", &file, Terminal::default()).await;
+    let too_many = "settings apply -f - --parts 20";
+    let output = agent.run_cli_with_input(too_many, &file, Terminal::default()).await;
     assert_eq!(output.exit, Exit::Refused, "{}", output.err);
     assert!(output.err.contains("--parts"), "{}", output.err);
     let output = agent

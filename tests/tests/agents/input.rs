@@ -264,7 +264,7 @@ fn oversized_input_is_refused_within_a_memory_limit() {
     )
     .unwrap();
     for (line, expected) in [
-        ("p settings apply -f big.toml", "can be written at once"),
+        ("p settings apply -f big.toml", "it is too large"),
         ("p settings apply -f - </dev/zero", "stdin is larger than"),
         ("p settings set a/b c=- </dev/zero", "has more than"),
         ("p settings set a/b c=@/dev/zero", "has more than"),

@@ -5,14 +5,15 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use peerage_api::apply::{APPLY_BYTES_MAX, Applied, ApplyDocuments, PlannedChange};
+use peerage_api::apply::{ApplyDocuments, PlannedChange};
 use peerage_api::formats::DocumentFileFormat;
 use peerage_api::settings::{Document, ListDocuments};
 use peerage_api::{ApiError, ErrorCode, to_nfc};
 
 use super::super::text::{format_value, to_single_line};
-use super::input::{read_documents, too_large_error};
-use super::{CliResult, Client, Console, WaitArgs, check_replication_reached, effect, lag};
+use super::input::read_documents;
+use super::parts::{self, summarize_apply_result};
+use super::{CliResult, Client, Console, WaitArgs, check_replication_reached, effect};
 
 /// Print all documents in a form that `apply` reads back.
 #[derive(Debug, Args)]
@@ -64,56 +65,26 @@ pub struct ApplyArgs {
     /// web/a, but not webmail
     #[arg(long, value_name = "PREFIX")]
     prune: Option<String>,
-    /// Write N documents at a time, for a file that is too large for one write. Each part is
-    /// atomic. In the file, put a document after any documents that it refers to
+    /// Write N documents at a time. Each part is atomic. In the file, put a document after any
+    /// documents that it refers to [default: one part, or as many as a large file needs]
     #[arg(long, value_name = "N", conflicts_with = "prune")]
     parts: Option<NonZeroUsize>,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
-/// Writes the fields that differ from the file, as one commit.
+/// Writes the fields that differ from the file, as one commit if they fit.
 pub(super) async fn apply_documents(
     args: ApplyArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     let ApplyArgs { file, dry_run, prune, parts, wait: WaitArgs { wait, timeout } } = args;
-    let documents = read_documents(&file, parts.is_some(), console)?;
-    let chunks: Vec<&[Document]> = match parts {
-        Some(n) if !documents.is_empty() => documents.chunks(n.get()).collect(),
-        _ => vec![&documents],
-    };
+    let documents = read_documents(&file, console)?;
     check_no_duplicates(&documents)?;
-    let request = |part: &[Document]| ApplyDocuments {
-        documents: part.to_vec(),
-        prune: prune.clone(),
-        dry_run,
-        wait,
-        timeout: Some(timeout),
-    };
-    // Check the size of every part before writing any, so that an oversized part does not leave the
-    // file half applied.
-    for part in &chunks {
-        let size = serde_json::to_vec(&request(part)).map_or(0, |json| json.len());
-        if size > APPLY_BYTES_MAX {
-            return Err(too_large_error(size).into());
-        }
-    }
-    let mut all: Option<Applied> = None;
-    for part in chunks {
-        let request = request(part);
-        let done = lag::with_replication_progress(client.call(&request), client, console).await;
-        let done = done.map_err(|error| match &all {
-            Some(before) => with_partial_result(before, error),
-            None => error,
-        })?;
-        all = Some(match all {
-            Some(before) => combine_apply_results(before, done),
-            None => done,
-        });
-    }
-    let Some(applied) = all else { return Ok(()) };
+    let options =
+        ApplyDocuments { documents: Vec::new(), prune, dry_run, wait, timeout: Some(timeout) };
+    let applied = parts::apply(&documents, &options, parts, client, console).await?;
     if !dry_run {
         super::approve::warn_of_all_pending_approvals(client, console).await;
     }
@@ -143,7 +114,7 @@ pub(super) async fn apply_documents(
     check_replication_reached("what was applied", &applied.wait)
 }
 
-/// Rejects a file that lists a document twice. With `--parts`, the later entry would otherwise
+/// Rejects a file that lists a document twice. In separate parts, the later entry would otherwise
 /// silently overwrite the earlier one.
 fn check_no_duplicates(documents: &[Document]) -> Result<(), ApiError> {
     let mut named = BTreeSet::new();
@@ -155,50 +126,6 @@ fn check_no_duplicates(documents: &[Document]) -> Result<(), ApiError> {
                 .hint("put all fields of a document together"))
         }
     }
-}
-
-/// Combines the results of two consecutive writes of `apply --parts`.
-fn combine_apply_results(before: Applied, after: Applied) -> Applied {
-    Applied {
-        changed: before.changed + after.changed,
-        unchanged: before.unchanged + after.unchanged,
-        removed: before.removed + after.removed,
-        // `--parts` excludes `--prune`, so all these paths are changes, not removals.
-        paths: [before.paths, after.paths].concat(),
-        changes: [before.changes, after.changes].concat(),
-        // If the earlier write did not reach the nodes required by `--wait`, report that. Otherwise
-        // report the outcome of the later write.
-        wait: if before.wait.met { after.wait } else { before.wait },
-        ..after
-    }
-}
-
-fn summarize_apply_result(applied: &Applied) -> String {
-    let Applied { changed, unchanged, removed, dry_run, .. } = applied;
-    let done = if *dry_run { "would be " } else { "" };
-    let of = |count: &usize| if *count == 1 { "document" } else { "documents" };
-    if *changed + *removed == 0 {
-        return format!(
-            "nothing to change: {unchanged} {} up to date",
-            match unchanged {
-                1 => "document is",
-                _ => "documents are",
-            }
-        );
-    }
-    let mut summary = format!("{changed} {} {done}changed, {unchanged} unchanged", of(changed));
-    if *removed > 0 {
-        summary += &format!(", {removed} {done}removed");
-    }
-    summary
-}
-
-/// Adds to the error a summary of the parts that `apply --parts` has already written, since these
-/// are not rolled back.
-fn with_partial_result(before: &Applied, error: ApiError) -> ApiError {
-    let message =
-        format!("{} (in the parts before it: {})", error.message, summarize_apply_result(before));
-    ApiError { message, ..error }
 }
 
 /// Show what `apply` would change.
@@ -217,11 +144,10 @@ pub(super) async fn print_diff(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let documents = read_documents(&args.file, false, console)?;
+    let documents = read_documents(&args.file, console)?;
     check_no_duplicates(&documents)?;
-    let request =
-        ApplyDocuments { documents, prune: args.prune, dry_run: true, ..ApplyDocuments::default() };
-    let applied = console.with_progress("comparing", client.call(&request)).await?;
+    let options = ApplyDocuments { prune: args.prune, dry_run: true, ..ApplyDocuments::default() };
+    let applied = parts::apply(&documents, &options, None, client, console).await?;
     if console.wants_json() {
         return console.print_json(&applied.changes);
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use peerage_api::apply::APPLY_BYTES_MAX;
 use peerage_api::formats::{DocumentFileFormat, parse_detecting_format};
 use peerage_api::settings::Document;
 use peerage_api::{ApiError, ByteSize, ErrorCode};
@@ -12,55 +11,33 @@ use peerage_api::{ApiError, ByteSize, ErrorCode};
 use super::Console;
 use crate::source::{decode, input_name, is_standard_stream, read_within};
 
-/// Maximum size of the input for one write, in bytes. It allows for the indentation of an export.
-const INPUT_BYTES_MAX: u64 = 4 * APPLY_BYTES_MAX as u64;
-
-/// Maximum size of the input with `--parts`, in bytes. Far above the size of all settings.
-const PARTS_INPUT_BYTES_MAX: u64 = 1 << 30;
-
-const PARTS_HINT: &str = "`apply --parts 1000` writes them in parts of so many documents; each part \
-                          is then written whole or not at all";
+/// Maximum size of the input, in bytes. Far above the size of an export of all settings.
+const INPUT_BYTES_MAX: u64 = 1_000_000_000;
 
 /// Reads the documents at `input`. Input that is too large is rejected before it is parsed.
 pub(super) fn read_documents(
     input: &Path,
-    in_parts: bool,
     console: &mut Console,
 ) -> Result<Vec<Document>, ApiError> {
     let files = match !is_standard_stream(input) && input.is_dir() {
         true => settings_files(input)?,
         false => vec![input.to_owned()],
     };
-    let bytes_max = if in_parts { PARTS_INPUT_BYTES_MAX } else { INPUT_BYTES_MAX };
-    let (mut bytes_left, mut content_bytes, mut documents) = (bytes_max, 0, Vec::new());
+    let (mut bytes_left, mut documents) = (INPUT_BYTES_MAX, Vec::new());
     for file in files {
         let bytes = read_within(&file, bytes_left, console)?.ok_or_else(|| {
-            let message = format!("{} is larger than {}", input_name(input), ByteSize(bytes_max));
-            ApiError::new(ErrorCode::TooLarge, message).hint(if in_parts {
-                "split it"
-            } else {
-                PARTS_HINT
-            })
+            let message =
+                format!("{} is larger than {}", input_name(input), ByteSize(INPUT_BYTES_MAX));
+            ApiError::new(ErrorCode::TooLarge, message).hint("split it")
         })?;
         bytes_left -= bytes.len() as u64;
         let (text, name) = (decode(&file, bytes)?, input_name(&file));
-        content_bytes += text.split_ascii_whitespace().map(str::len).sum::<usize>();
-        if !in_parts && content_bytes > APPLY_BYTES_MAX {
-            return Err(too_large_error(content_bytes));
-        }
         documents.extend(match DocumentFileFormat::from_extension(&file) {
             Some(format) => format.read(&text, &name)?,
             None => parse_detecting_format(&text, &name)?,
         });
     }
     Ok(documents)
-}
-
-/// Returns the error for documents of `size` bytes, which do not fit into one write.
-pub(super) fn too_large_error(size: usize) -> ApiError {
-    let (size, limit) = (ByteSize::from(size), ByteSize::from(APPLY_BYTES_MAX));
-    let message = format!("these documents are {size}, and {limit} can be written at once");
-    ApiError::new(ErrorCode::TooLarge, message).hint(PARTS_HINT)
 }
 
 /// Lists the TOML, YAML and JSON files in a directory and its subdirectories, sorted by path.

@@ -9,6 +9,7 @@ mod effect;
 mod files;
 mod input;
 mod lag;
+mod parts;
 mod rollback;
 mod schema;
 mod show;

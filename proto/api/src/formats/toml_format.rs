@@ -1,8 +1,12 @@
 //! Reads TOML 1.1, and writes TOML.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use serde_json::{Number, Value};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+use toml_parser::lexer::TokenKind;
 
 use super::node::Node;
 use crate::settings::Document;
@@ -11,28 +15,77 @@ use crate::values;
 /// The text of a file without documents. It is not valid TOML, which has no way to say this.
 pub(super) const NO_DOCUMENTS: &str = "[]";
 
-/// Maximum number of tokens in a file. The parser needs about 100 bytes of memory for each.
+/// Maximum number of tokens that are parsed at once. The parser needs about 100 bytes of memory for each.
 const TOKENS_MAX: usize = 5_000_000;
 
 /// Parses a TOML file.
 pub(super) fn read(text: &str) -> Result<Node, String> {
+    read_in_chunks(text, TOKENS_MAX)
+}
+
+/// Parses a TOML file, at most `tokens_max` tokens at a time.
+pub(super) fn read_in_chunks(text: &str, tokens_max: usize) -> Result<Node, String> {
     if text.trim() == NO_DOCUMENTS {
         return Ok(Node::List(Vec::new()));
     }
-    if text.len() > TOKENS_MAX && toml_parser::Source::new(text).lex().nth(TOKENS_MAX).is_some() {
-        return Err(format!(
-            "it is too large: a TOML file may have {TOKENS_MAX} tokens; split it into a directory \
-             of files, or use JSON"
-        ));
+    let too_large = || {
+        format!(
+            "it is too large: a TOML file with more than {tokens_max} tokens must have one table \
+             for each document; split it into a directory of files, or use JSON"
+        )
+    };
+    let mut entries = BTreeMap::new();
+    for chunk in split_at_tables(text, tokens_max).ok_or_else(too_large)? {
+        let source = &text[chunk.clone()];
+        let table = DeTable::parse(source).map_err(|error| {
+            // The error's own message quotes the whole line, which may be huge or hold a secret.
+            let at = chunk.start + error.span().map_or(0, |span| span.start);
+            let before = text.get(..at).unwrap_or(text);
+            let line = before.matches('\n').count() + 1;
+            let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+            format!("line {line}, column {column}: {}", error.message())
+        })?;
+        for (key, value) in table.into_inner() {
+            if entries.insert(key.into_inner().into_owned(), to_node(value, source)).is_some() {
+                return Err(too_large());
+            }
+        }
     }
-    let table = DeTable::parse(text).map_err(|error| {
-        // The error's own message quotes the whole line, which may be huge or hold a secret.
-        let before = text.get(..error.span().map_or(0, |span| span.start)).unwrap_or(text);
-        let line = before.matches('\n').count() + 1;
-        let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-        format!("line {line}, column {column}: {}", error.message())
-    })?;
-    Ok(table_to_node(table.into_inner(), text))
+    Ok(Node::Map(entries.into_iter().collect()))
+}
+
+/// Splits a file before table headers, into byte ranges of at most `tokens_max` tokens. Returns
+/// `None` if one table has more.
+fn split_at_tables(text: &str, tokens_max: usize) -> Option<Vec<Range<usize>>> {
+    let mut chunks = Vec::new();
+    // Each is the index and the byte offset of a token.
+    let (mut chunk_start, mut table_start) = ((0, 0), (0, 0));
+    let (mut depth, mut is_line_start) = (0_usize, true);
+    for (index, token) in toml_parser::Source::new(text).lex().enumerate() {
+        match token.kind() {
+            TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket => {
+                if depth == 0 && is_line_start {
+                    table_start = (index, token.span().start());
+                }
+                depth += 1;
+            }
+            TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket => {
+                depth = depth.saturating_sub(1);
+            }
+            _ => {}
+        }
+        is_line_start = token.kind() == TokenKind::Newline
+            || is_line_start && token.kind() == TokenKind::Whitespace;
+        if index - chunk_start.0 >= tokens_max {
+            if table_start == chunk_start {
+                return None;
+            }
+            chunks.push(chunk_start.1..table_start.1);
+            chunk_start = table_start;
+        }
+    }
+    chunks.push(chunk_start.1..text.len());
+    Some(chunks)
 }
 
 fn table_to_node(table: DeTable<'_>, source: &str) -> Node {

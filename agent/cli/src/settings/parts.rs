@@ -1,0 +1,137 @@
+//! Sends the documents of `settings apply` and `diff` to the agent: as one commit if they fit, and
+//! otherwise in parts.
+
+use std::num::NonZeroUsize;
+
+use peerage_api::apply::{APPLY_BYTES_MAX, Applied, ApplyDocuments};
+use peerage_api::settings::Document;
+use peerage_api::{ApiError, ByteSize, ErrorCode, apply_parts, to_nfc};
+
+use super::{Client, Console, lag};
+
+/// Applies `documents` with the options of `request`. `part_len` is the number of documents per
+/// commit, if the user chose one.
+pub(super) async fn apply(
+    documents: &[Document],
+    request: &ApplyDocuments,
+    part_len: Option<NonZeroUsize>,
+    client: &Client,
+    console: &mut Console,
+) -> Result<Applied, ApiError> {
+    let with = |documents: Vec<Document>| ApplyDocuments { documents, ..request.clone() };
+    if let Some(len) = part_len.filter(|_| !documents.is_empty()) {
+        let requests = documents.chunks(len.get()).map(|part| with(part.to_vec()));
+        return send_all(requests.collect(), client, console).await;
+    }
+    let parts = apply_parts::split(documents);
+    // Only the agent knows how many documents differ, and so whether they fit into one commit.
+    match send_all(vec![with(documents.to_vec())], client, console).await {
+        Err(error) if error.code == ErrorCode::TooLarge && parts.len() > 1 => {}
+        whole => return whole,
+    }
+    if !request.dry_run {
+        console.print_info(format_args!(
+            "the documents are too large for one commit, and are written in {} parts",
+            parts.len()
+        ));
+    }
+    let part_request = |part: Vec<&Document>| ApplyDocuments {
+        prune: None,
+        ..with(part.into_iter().cloned().collect())
+    };
+    let mut requests = Vec::from_iter(parts.into_iter().map(part_request));
+    // Pruning comes last. Its request names the documents to keep, without their fields.
+    let mut named_twice = 0;
+    if let Some(prune) = &request.prune {
+        let prefix = to_nfc(prune.trim_end_matches('/'));
+        let kept = documents.iter().filter(|it| to_nfc(&it.path).starts_with(&*prefix));
+        let kept = kept.map(|it| Document { path: it.path.clone(), ..Document::default() });
+        let kept = Vec::from_iter(kept);
+        named_twice = kept.len();
+        requests.push(with(kept));
+    }
+    let applied = send_all(requests, client, console).await?;
+    Ok(Applied { unchanged: applied.unchanged.saturating_sub(named_twice), ..applied })
+}
+
+/// Sends one or more requests in order, and adds up their results.
+async fn send_all(
+    requests: Vec<ApplyDocuments>,
+    client: &Client,
+    console: &mut Console,
+) -> Result<Applied, ApiError> {
+    // Check the size of every part before writing any, so that an oversized part does not leave the
+    // file half applied.
+    requests.iter().try_for_each(check_size)?;
+    let mut all: Option<Applied> = None;
+    for request in requests {
+        let done = lag::with_replication_progress(client.call(&request), client, console).await;
+        all = Some(match all {
+            Some(before) => {
+                let done = done.map_err(|error| with_partial_result(&before, error))?;
+                combine(before, done)
+            }
+            None => done?,
+        });
+    }
+    Ok(all.expect("there is at least one request"))
+}
+
+fn check_size(request: &ApplyDocuments) -> Result<(), ApiError> {
+    let size = serde_json::to_vec(request).map_or(0, |json| json.len());
+    if size <= APPLY_BYTES_MAX {
+        return Ok(());
+    }
+    let (size, limit) = (ByteSize::from(size), ByteSize::from(APPLY_BYTES_MAX));
+    let message = format!("these documents are {size}, and {limit} can be written at once");
+    Err(ApiError::new(ErrorCode::TooLarge, message).hint(match &request.documents[..] {
+        [only] => format!("split {} into several documents", only.path),
+        _ if request.prune.is_some() => "give --prune a longer prefix".to_owned(),
+        _ => "leave --parts out, or give it a smaller number".to_owned(),
+    }))
+}
+
+/// Combines the results of two consecutive parts.
+fn combine(mut before: Applied, after: Applied) -> Applied {
+    // Only the last part prunes, so the removed paths still follow the changed ones.
+    before.paths.extend(after.paths);
+    before.changes.extend(after.changes);
+    Applied {
+        changed: before.changed + after.changed,
+        unchanged: before.unchanged + after.unchanged,
+        removed: before.removed + after.removed,
+        // If the earlier write did not reach the nodes required by `--wait`, report that. Otherwise
+        // report the outcome of the later write.
+        wait: if before.wait.met { after.wait } else { before.wait },
+        ..before
+    }
+}
+
+/// Describes a result in one line.
+pub(super) fn summarize_apply_result(applied: &Applied) -> String {
+    let Applied { changed, unchanged, removed, dry_run, .. } = applied;
+    let done = if *dry_run { "would be " } else { "" };
+    let of = |count: &usize| if *count == 1 { "document" } else { "documents" };
+    if *changed + *removed == 0 {
+        return format!(
+            "nothing to change: {unchanged} {} up to date",
+            match unchanged {
+                1 => "document is",
+                _ => "documents are",
+            }
+        );
+    }
+    let mut summary = format!("{changed} {} {done}changed, {unchanged} unchanged", of(changed));
+    if *removed > 0 {
+        summary += &format!(", {removed} {done}removed");
+    }
+    summary
+}
+
+/// Adds to the error a summary of the parts that are already written, since these are not rolled
+/// back.
+fn with_partial_result(before: &Applied, error: ApiError) -> ApiError {
+    let message =
+        format!("{} (in the parts before it: {})", error.message, summarize_apply_result(before));
+    ApiError { message, ..error }
+}
