@@ -260,6 +260,8 @@ pub mod membership {
             AllNodeMeta as AllVitals, NodeMetaEntry as Vital, NodeMetaHandle as VitalsHandle,
             NodeMetaTransport as Messages, ReceivedMessage as Received,
         };
+        #[doc(hidden)]
+        pub use peerage_proto::node_meta::MESSAGE_MAX;
 
         /// Samples this host's load and memory usage.
         pub mod host {
@@ -346,4 +348,25 @@ pub mod store {
         NodeInfoFile as About, RecoveredCluster as Trace, RecoveredState as Image,
         backup_upload_dir as received,
     };
+}
+
+// The paths of release a154ff7 whose modules have moved.
+
+#[doc(hidden)]
+pub use self::{
+    admission::{join as joining, last_membership as past},
+    host::{clock, config, links, log, machine},
+    membership::{clock_skew as timekeeping, liveness, node_meta as vitals},
+    peer_auth::{gate, seed, unattended},
+    replica::{receipts, sync},
+};
+
+#[doc(hidden)]
+pub mod events {
+    pub use crate::modules::feed::{Feed, FeedEntry as Numbered};
+}
+
+#[doc(hidden)]
+pub mod happening {
+    pub use crate::modules::feed::{FeedEvent as Happening, reason};
 }

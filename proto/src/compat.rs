@@ -36,6 +36,8 @@ pub mod address {
 /// Admission of a node that presents Join Information (`crate::invitation`): the join protocol's
 /// frames (`exchange`), request validation (`verdict`) and rejection reasons (`refusal`).
 pub mod admission {
+    #[doc(hidden)]
+    pub use crate::invitation;
     pub use crate::modules::admission::*;
 
     /// Frames of the join protocol.
