@@ -141,6 +141,7 @@ fn run_command(line: CommandLine) -> Exit {
             let socket = config::client_socket(line.socket, &environment);
             let node = line.through.as_deref();
             let client = cli::Client::new(&socket).through(node).with_backups(daemon::BACKUPS);
+            let client = client.with_secrets_check(peerage::api::list_missing_secrets);
             let client = client.with_allowlist(daemon::open_allowlist);
             let command_future = async {
                 let Command::Doctor(args) = command else {

@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use peerage_api::ByteSize;
-use peerage_api::backup::{BackupContents, MakeBackup};
+use peerage_api::backup::{BackupContents, MakeBackup, MakeEncryptedBackup};
 use peerage_api::{ApiError, ErrorCode};
 use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::CliError;
-use super::source::{is_standard_stream, memory_file};
+use super::source::{BackupInput, is_standard_stream, memory_file};
 use super::table::Table;
 use super::text::{abbreviate_id, format_count};
-use super::{CliResult, Client, Console};
+use super::{CliResult, Client, Console, passphrase};
 
 /// Back up a node's cluster data to a file.
 #[derive(Debug, Args)]
@@ -30,6 +30,55 @@ pub struct BackupArgs {
     /// Replace the file if it exists
     #[arg(long)]
     force: bool,
+    /// Encrypt the file with the passphrase on stdin, and include the secrets, the certificate keys
+    /// and the CA
+    #[arg(long, conflicts_with = "with_identity")]
+    passphrase_stdin: bool,
+}
+
+/// The kind of backup to ask the agent for.
+enum BackupRequest {
+    Plain(MakeBackup),
+    Encrypted(MakeEncryptedBackup),
+}
+
+impl BackupRequest {
+    fn read(args: &BackupArgs, console: &mut Console) -> Result<Self, CliError> {
+        Ok(match args.passphrase_stdin {
+            true => Self::Encrypted(MakeEncryptedBackup::new(passphrase::read_new(console)?)),
+            false => Self::Plain(MakeBackup { with_identity: args.with_identity }),
+        })
+    }
+
+    async fn save(&self, client: &Client, to: &mut impl std::io::Write) -> Result<(), ApiError> {
+        let write = |piece: &[u8]| to.write_all(piece);
+        match self {
+            Self::Plain(request) => client.save(request, write).await,
+            Self::Encrypted(request) => client.save(request, write).await,
+        }
+    }
+
+    /// Reads the saved file back, and warns of the secrets that an encrypted one lacks.
+    fn verify(
+        &self,
+        backup: &Path,
+        client: &Client,
+        console: &mut Console,
+    ) -> Result<BackupContents, CliError> {
+        let failed = |error: ApiError| ApiError {
+            message: format!("the backup from the agent failed verification: {}", error.message),
+            ..error
+        };
+        let look = client.backups()?.look;
+        let Self::Encrypted(request) = self else { return Ok(look(backup).map_err(failed)?) };
+        let plain = BackupInput::decrypt(backup, "it".to_owned(), &request.passphrase);
+        let plain = plain.map_err(failed)?;
+        let contents = look(plain.path()).map_err(failed)?;
+        for missing in client.missing_secrets(plain.path())? {
+            console.warn(format_args!("a restore would leave out: {missing}"));
+        }
+        Ok(BackupContents { bytes: fs::metadata(backup)?.len(), ..contents })
+    }
 }
 
 pub(super) async fn run_backup(
@@ -37,14 +86,15 @@ pub(super) async fn run_backup(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let BackupArgs { file, with_identity, force } = args;
+    let (file, force) = (args.file.clone(), args.force);
     let is_stdout = is_standard_stream(&file)
         || ["/dev/stdout", "/dev/fd/1"].iter().any(|it| file == Path::new(it));
     if is_stdout || fs::metadata(&file).is_ok_and(|metadata| metadata.file_type().is_fifo()) {
         let pipe = (!is_stdout).then_some(file.as_path());
-        return back_up_to_stream(pipe, &MakeBackup { with_identity }, client, console).await;
+        return back_up_to_stream(pipe, &args, client, console).await;
     }
     check_destination(&file, force)?;
+    let request = BackupRequest::read(&args, console)?;
     let folder = match file.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
@@ -60,9 +110,8 @@ pub(super) async fn run_backup(
     // backup.
     let partial = NamedTempFile::with_prefix_in(".peerage-", folder);
     let mut partial = partial.map_err(|error| write_error(&error))?;
-    let request = MakeBackup { with_identity };
     let mut to = BufWriter::new(partial.as_file_mut());
-    let saving = client.save(&request, |piece| to.write_all(piece));
+    let saving = request.save(client, &mut to);
     let saved = tokio::select! {
         saved = console.with_progress("backing up", saving) => saved,
         _ = interrupt.recv() => Err(interrupted_error()),
@@ -72,7 +121,7 @@ pub(super) async fn run_backup(
     to.flush().map_err(|error| write_error(&error))?;
     drop(to);
     partial.as_file().sync_all().map_err(|error| write_error(&error))?;
-    let contents = verify(partial.path(), client)?;
+    let contents = request.verify(partial.path(), client, console)?;
     let persisted = match force {
         true => partial.persist(&file),
         false => partial.persist_noclobber(&file),
@@ -91,13 +140,16 @@ pub(super) async fn run_backup(
         console
             .print_info("it contains the private keys of this node: keep it as safe as a password");
     }
+    if args.passphrase_stdin {
+        console.print_info("it is encrypted and contains the secrets: do not lose the passphrase");
+    }
     Ok(())
 }
 
 /// Writes a backup to a named pipe, or else to stdout. Nothing is written until it is verified.
 async fn back_up_to_stream(
     pipe: Option<&Path>,
-    request: &MakeBackup,
+    args: &BackupArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
@@ -106,11 +158,10 @@ async fn back_up_to_stream(
             ApiError::new(ErrorCode::BadRequest, "a backup is binary data, not text or JSON");
         return Err(error.hint("redirect stdout and leave out --json, or name a file").into());
     }
+    let request = BackupRequest::read(args, console)?;
     let (mut copy, copy_path) = memory_file()?;
-    console
-        .with_progress("backing up", client.save(request, |piece| copy.write_all(piece)))
-        .await?;
-    let contents = verify(&copy_path, client)?;
+    console.with_progress("backing up", request.save(client, &mut copy)).await?;
+    let contents = request.verify(&copy_path, client, console)?;
     copy.rewind()?;
     let written = match pipe {
         Some(pipe) => fs::OpenOptions::new()
@@ -136,13 +187,6 @@ async fn back_up_to_stream(
     console
         .print_info(format_args!("a verified backup of {} was written", ByteSize(contents.bytes)));
     Ok(())
-}
-
-fn verify(backup: &Path, client: &Client) -> Result<BackupContents, ApiError> {
-    (client.backups()?.look)(backup).map_err(|error| ApiError {
-        message: format!("the backup from the agent failed verification: {}", error.message),
-        ..error
-    })
 }
 
 fn interrupted_error() -> ApiError {

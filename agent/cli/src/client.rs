@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::allowlist_file::OpenAllowlist;
 use super::connect_error::connect_error;
-use super::offline::Backups;
+use super::offline::{Backups, ListMissingSecrets};
 use super::peer_process::{AgentPeerProcess, HANGING_HINT, invalid_response_error};
 use super::source::BackupInput;
 use super::sse::Subscription;
@@ -45,6 +45,8 @@ pub struct Client {
     node: Option<String>,
     /// The functions that read backup files.
     backups: Option<Backups>,
+    /// The function that lists the secrets that a backup lacks.
+    list_missing_secrets: Option<ListMissingSecrets>,
     /// The function that opens the helper's allowlist.
     open_allowlist: Option<OpenAllowlist>,
     /// The backup file to query instead of an agent.
@@ -58,6 +60,7 @@ impl Client {
             socket: socket.to_owned(),
             node: None,
             backups: None,
+            list_missing_secrets: None,
             open_allowlist: None,
             file: None,
         }
@@ -67,6 +70,17 @@ impl Client {
     #[must_use]
     pub fn with_backups(self, backups: Backups) -> Self {
         Self { backups: Some(backups), ..self }
+    }
+
+    /// Enables warnings about the secrets that a backup lacks.
+    #[must_use]
+    pub fn with_secrets_check(self, list: ListMissingSecrets) -> Self {
+        Self { list_missing_secrets: Some(list), ..self }
+    }
+
+    /// Describes the secrets that a new cluster would not get from a backup.
+    pub(super) fn missing_secrets(&self, backup: &Path) -> Result<Vec<String>, ApiError> {
+        self.list_missing_secrets.map_or(Ok(Vec::new()), |list| list(backup))
     }
 
     /// Returns a client that queries the backup at `file`, if given, instead of an agent.

@@ -16,3 +16,6 @@ pub struct Backups {
     /// a path.
     pub ask: fn(&Path, Outline, Value) -> Result<Value, ApiError>,
 }
+
+/// A function that describes the secrets that a new cluster would not get from the backup at a path.
+pub type ListMissingSecrets = fn(&Path) -> Result<Vec<String>, ApiError>;

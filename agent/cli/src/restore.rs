@@ -17,8 +17,8 @@ use super::{CliResult, Client, Console};
 /// Create a new cluster from a backup, or restore the backed-up node on this host.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The backup: a file written by `peerage backup`, or a subdirectory of `backup` in an agent's
-    /// data directory
+    /// The backup: a file written by `peerage backup`, a subdirectory of `backup` in an agent's data
+    /// directory, or a data directory of format 0
     pub file: PathBuf,
     /// The name of the new cluster [default: the old name]
     #[arg(long)]
@@ -35,6 +35,9 @@ pub struct RestoreArgs {
     /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
+    /// Read the passphrase of an encrypted backup from stdin [default: ask on the terminal]
+    #[arg(long, conflicts_with = "identity")]
+    passphrase_stdin: bool,
 }
 
 pub(super) async fn restore_cluster(
@@ -42,11 +45,17 @@ pub(super) async fn restore_cluster(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let backup = BackupInput::open(&args.file, console)?;
+    let backup = BackupInput::open_decrypted(&args.file, args.passphrase_stdin, console)?;
     let contents =
         (client.backups()?.look)(backup.path()).map_err(|error| backup.rename_in(error))?;
     if args.dry_run {
-        return print_dry_run(&args, &contents, console);
+        print_dry_run(&args, &contents, console)?;
+        if !args.identity && !console.wants_json() {
+            for missing in client.missing_secrets(backup.path())? {
+                console.print_info(format_args!("would be left out: {missing}"));
+            }
+        }
+        return Ok(());
     }
     if !args.yes && console.can_prompt() {
         let question = "Create a new cluster with these settings and users?";

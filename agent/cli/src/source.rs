@@ -4,13 +4,14 @@ use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 
 use peerage_api::{ApiError, ErrorCode, text};
+use peerage_base::age;
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use super::Console;
+use super::{CliError, Console, passphrase};
 
 /// Maximum size of a backup that is read from a pipe, in bytes.
 const PIPED_BACKUP_BYTES_MAX: u64 = 1 << 30;
@@ -96,7 +97,7 @@ pub(super) fn memory_file() -> io::Result<(File, PathBuf)> {
 #[derive(Debug)]
 pub struct BackupInput {
     path: PathBuf,
-    /// The copy of piped input, with the name that the user knows it by.
+    /// The copy of piped or decrypted input, with the name that the user knows it by.
     copy: Option<(File, String)>,
 }
 
@@ -118,6 +119,52 @@ impl BackupInput {
             );
         }
         Ok(Self { path: copy_path, copy: Some((file, input_name(path))) })
+    }
+
+    /// Like [`open`](Self::open), but decrypts an encrypted backup. The passphrase is read from
+    /// stdin if `passphrase_stdin` is set, and otherwise asked for on a terminal.
+    pub(super) fn open_decrypted(
+        path: &Path,
+        passphrase_stdin: bool,
+        console: &mut Console,
+    ) -> Result<Self, CliError> {
+        let stdin_error = || {
+            let message = "stdin cannot carry both the backup and its passphrase";
+            ApiError::new(ErrorCode::BadRequest, message)
+                .hint("give the backup as a file or a named pipe, such as <(COMMAND)")
+        };
+        if passphrase_stdin && is_standard_stream(path) {
+            return Err(stdin_error().into());
+        }
+        let (input, name) = (Self::open(path, console)?, input_name(path));
+        // Whatever keeps the file from being read is reported by the reader of backups.
+        let mut start = [0; 64];
+        let is_file = input.path.is_file();
+        if !(is_file && File::open(&input.path).and_then(|it| it.read_at(&mut start, 0)).is_ok()) {
+            return Ok(input);
+        }
+        if !age::is_encrypted(&start) {
+            if passphrase_stdin {
+                console.warn(format_args!("{name} is not encrypted"));
+            }
+            return Ok(input);
+        }
+        if is_standard_stream(path) {
+            return Err(stdin_error().into());
+        }
+        let passphrase = passphrase::read(&name, passphrase_stdin, console)?;
+        Ok(Self::decrypt(&input.path, name, &passphrase)?)
+    }
+
+    /// Decrypts the backup at `path` into memory. `name` is used in errors.
+    pub(super) fn decrypt(path: &Path, name: String, passphrase: &str) -> Result<Self, ApiError> {
+        let decrypt = || {
+            let (file, copy_path) = memory_file()?;
+            age::decrypt(passphrase, File::open(path)?, &file)?;
+            Ok((file, copy_path))
+        };
+        let (file, path) = decrypt().map_err(|error| passphrase::decrypt_error(&name, &error))?;
+        Ok(Self { path, copy: Some((file, name)) })
     }
 
     /// Returns the path to read the backup from.

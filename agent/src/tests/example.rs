@@ -136,6 +136,7 @@ impl Examples {
             "documents" => json!([{"path": "storages/nas1", "fields": {"size": 3}}]),
             "identity" => json!(true),
             "part" => json!(self.backup),
+            "passphrase" => json!("violet tram under cheese"),
             "at" if operation.starts_with("restore") => json!(0),
             // A time in the future, so that nothing is reverted.
             "at" if operation == "revert" => json!("2099-01-02T03:04:05Z"),

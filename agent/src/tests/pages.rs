@@ -90,6 +90,12 @@ async fn backup_downloads_and_start_page_explains_restore() {
     assert!(saved.status == 200 && saved.body.starts_with("peerage-store"));
     let events = agent.run_cli_ok("events").await.out;
     assert!(events.contains("made a backup of lab"), "{events}");
+
+    let saved = agent.post_form("/backup", &here, "passphrase=violet&repeated=violet").await;
+    assert!(saved.head.contains("filename=\"pve-1.peerage.age\""), "{}", saved.head);
+    assert!(saved.body.starts_with("age-encryption.org/v1\n-> scrypt "));
+    let mistyped = agent.post_form("/backup", &here, "passphrase=violet&repeated=").await;
+    assert!(mistyped.status == 400 && !mistyped.body.contains("violet"), "{mistyped:?}");
 }
 
 #[tokio::test]

@@ -30,6 +30,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "leave", "node.modify", "/nodes/self"),
     ("POST", "reset", "node.modify", "/nodes/self"),
     ("POST", "backup", "access.modify", "/"),
+    ("POST", "backup/encrypted", "access.modify", "/"),
     ("POST", "restore/parts", "dc.modify", "/"),
     ("POST", "restore", "dc.modify", "/"),
     ("GET", "members", "member.audit", "any"),
@@ -343,6 +344,32 @@ async fn backup_needs_full_access_and_its_keys_need_root() {
         .await;
     let barred = ask("{}").await;
     assert!(barred.status == 403 && barred.body.contains("settings.audit"), "{barred:?}");
+}
+
+/// An encrypted backup reveals every secret, including the TOTP keys that no privilege reveals.
+#[tokio::test]
+async fn encrypted_backup_needs_every_privilege() {
+    let agent = Agent::start_with_cluster().await;
+    for command in [
+        "user add ada",
+        "role add backups access.modify settings.audit secrets.audit",
+        "grant add --to user:ada --role Administrator --path /",
+    ] {
+        agent.run_cli_ok(command).await;
+    }
+    let whole = agent.create_bearer_header("whole", "ada", "Administrator@/").await;
+    let narrow = agent.create_bearer_header("narrow", "ada", "backups@/").await;
+    let status = async |route: &str, token: &str, body: &str| {
+        agent.request_with_auth(&format!("POST /api/v1/{route}"), token, body).await.status
+    };
+    let body = r#"{"passphrase": "violet tram"}"#;
+    assert_eq!(status("backup", &narrow, "{}").await, 200);
+    assert_eq!(status("backup/encrypted", &narrow, body).await, 403);
+    assert_eq!(status("backup/encrypted", &whole, body).await, 200);
+    assert_eq!(status("backup/encrypted", &whole, r#"{"passphrase": ""}"#).await, 400);
+    assert_eq!(status("backup/encrypted?passphrase=violet", &whole, "{}").await, 400);
+    agent.run_cli_ok("grant add --to user:ada --role Operator --path /nodes --forbid").await;
+    assert_eq!(status("backup/encrypted", &whole, body).await, 403);
 }
 
 /// Every privilege that an operation requires can be granted.

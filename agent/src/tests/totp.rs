@@ -158,3 +158,18 @@ async fn user_enrols_totp_on_the_account_page() {
     assert_eq!(off.status, 303, "{off:?}");
     first.sign_in(FORM).await.expect("the password is enough again");
 }
+
+#[tokio::test]
+async fn totp_key_is_restored_from_an_encrypted_backup() {
+    let (old, new) = (Agent::start_with_cluster().await, Agent::start().await);
+    let (key, _) = enable_totp(&old).await;
+    let file = old.folder().join("lab.age");
+    for (agent, command) in [(&old, "backup"), (&new, "restore")] {
+        let line = format!("{command} {} --passphrase-stdin", file.display());
+        let output = agent.run_cli_with_input(&line, "lilac\n", Terminal::default()).await;
+        assert_eq!(output.exit, peerage_proto::api::Exit::Done, "{output:?}");
+    }
+
+    new.sign_in(FORM).await.expect_err("a code is still required");
+    new.sign_in(&sign_in_form_with_code(&next_code(&key))).await.expect("the app still works");
+}

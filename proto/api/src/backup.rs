@@ -46,6 +46,46 @@ impl Operation for MakeBackup {
     }
 }
 
+/// Creates a backup that also holds the secrets, the TOTP keys and the keys of shared certificates,
+/// but not the node's own key. The response body is an age file (<https://c2sp.org/age>), whose
+/// plaintext [`Restore`] accepts. Requires every privilege on `/`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct MakeEncryptedBackup {
+    /// The passphrase: one line of at most 1,024 bytes.
+    pub passphrase: String,
+}
+
+impl MakeEncryptedBackup {
+    /// Creates the request.
+    pub fn new(passphrase: String) -> Self {
+        Self { passphrase }
+    }
+}
+
+/// Omits the passphrase.
+impl std::fmt::Debug for MakeEncryptedBackup {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("MakeEncryptedBackup(..)")
+    }
+}
+
+impl Operation for MakeEncryptedBackup {
+    type Answer = Raw;
+    const METHOD: Method = Method::Post;
+    const PATH: &'static str = "backup/encrypted";
+    const VERB: Verb = MakeBackup::VERB;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Root
+    }
+
+    fn patience(&self) -> Duration {
+        COPY_TIMEOUT
+    }
+}
+
 /// Uploads a part of a backup before [`Restore`], which carries the last part. Not needed for a
 /// backup of up to 1 MiB.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

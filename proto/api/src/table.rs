@@ -34,6 +34,7 @@ macro_rules! operations {
             $crate::node::Leave,
             $crate::node::ResetIdentity,
             $crate::backup::MakeBackup,
+            $crate::backup::MakeEncryptedBackup,
             $crate::backup::SendBackup,
             $crate::backup::Restore,
             $crate::members::ListMembers,

@@ -20,6 +20,7 @@ use super::super::text::{
 };
 use super::approve::warn_if_approval_pending;
 use super::{CliResult, Client, Console, audit};
+use crate::CliError;
 use crate::local_time::TimeArg;
 use crate::source::BackupInput;
 
@@ -36,20 +37,32 @@ pub struct ListArgs {
     /// Show the state at this time: a duration ago (2h) or a timestamp (2026-01-02T03:04:05Z)
     #[arg(long, value_name = "TIME")]
     at: Option<TimeArg>,
-    /// Read from this backup instead of an agent: a file from `peerage backup`, or a directory
-    /// under `backup` in a data directory
+    #[command(flatten)]
+    backup: BackupSource,
+}
+
+/// The options for reading from a backup.
+#[derive(Debug, Args)]
+struct BackupSource {
+    /// Read from this backup instead of an agent: a file from `peerage backup`, a directory under
+    /// `backup` in a data directory, or a data directory of format 0
     #[arg(long = "in", value_name = "FILE")]
     file: Option<PathBuf>,
+    /// With --in: read the passphrase of an encrypted backup from stdin [default: ask on the
+    /// terminal]
+    #[arg(long, requires = "file")]
+    passphrase_stdin: bool,
 }
 
 /// Returns a client that reads from the backup `file` if one is given, and otherwise from the
 /// agent. Warns if the backup is damaged.
 fn client_for_backup_or_agent(
-    file: Option<PathBuf>,
+    BackupSource { file, passphrase_stdin }: BackupSource,
     client: &Client,
     console: &mut Console,
-) -> Result<Client, ApiError> {
-    let backup = file.map(|file| BackupInput::open(&file, console)).transpose()?;
+) -> Result<Client, CliError> {
+    let open = |file: PathBuf| BackupInput::open_decrypted(&file, passphrase_stdin, console);
+    let backup = file.map(open).transpose()?;
     // Only a backup directory needs this warning: its intact part is still read, whereas a damaged
     // backup file is rejected.
     if let Some(folder) = backup.as_ref().map(BackupInput::path).filter(|file| file.is_dir())
@@ -71,7 +84,7 @@ pub(super) async fn list_documents(
         full: args.full,
         at: args.at.map(|at| at.resolve(console)),
     };
-    let source = client_for_backup_or_agent(args.file, client, console)?;
+    let source = client_for_backup_or_agent(args.backup, client, console)?;
     let documents = console.with_progress("asking", source.call(&request)).await?;
     if console.wants_json() {
         return console.print_json(&documents);
@@ -141,10 +154,8 @@ pub struct GetArgs {
     /// Show the state right after the change with this stamp, as listed by `history`
     #[arg(long, value_name = "STAMP", conflicts_with = "full")]
     at: Option<String>,
-    /// Read from this backup instead of an agent: a file from `peerage backup`, or a directory
-    /// under `backup` in a data directory
-    #[arg(long = "in", value_name = "FILE")]
-    file: Option<PathBuf>,
+    #[command(flatten)]
+    backup: BackupSource,
 }
 
 /// Fails if requested secrets could not be decrypted, naming each field and the reason.
@@ -166,8 +177,8 @@ pub(super) async fn print_document(
 ) -> CliResult {
     let request =
         GetDocument { path: args.path, at: args.at, full: args.full, reveal: args.reveal };
-    let is_current = args.file.is_none() && request.at.is_none();
-    let document = client_for_backup_or_agent(args.file, client, console)?.call(&request).await?;
+    let is_current = args.backup.file.is_none() && request.at.is_none();
+    let document = client_for_backup_or_agent(args.backup, client, console)?.call(&request).await?;
     let Some(field) = args.field else {
         if console.wants_json() {
             return console
@@ -226,10 +237,8 @@ pub struct HistoryArgs {
     /// (2026-01-02T03:04:05Z), or `ever`
     #[arg(long, value_name = "TIME", requires = "by", default_value = "ever")]
     since: TimeArg,
-    /// Read from this backup instead of an agent: a file from `peerage backup`, or a directory
-    /// under `backup` in a data directory
-    #[arg(long = "in", value_name = "FILE")]
-    file: Option<PathBuf>,
+    #[command(flatten)]
+    backup: BackupSource,
 }
 
 pub(super) async fn print_history(
@@ -237,13 +246,13 @@ pub(super) async fn print_history(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let HistoryArgs { path, by, since, file } = args;
+    let HistoryArgs { path, by, since, backup } = args;
     let since = since.resolve(console);
     if let Some(node) = by {
         return audit::list_audit_entries(ListAuditEntries { node, since, path }, client, console)
             .await;
     }
-    let source = client_for_backup_or_agent(file, client, console)?;
+    let source = client_for_backup_or_agent(backup, client, console)?;
     let entries = source.call(&GetHistory { path: path.unwrap_or_default() }).await?;
     if console.wants_json() {
         return console.print_json(&entries);

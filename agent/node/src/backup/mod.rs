@@ -4,7 +4,10 @@
 //! detected.
 
 mod contents;
+mod encryption;
+mod import;
 mod restore;
+mod secrets;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,12 +16,14 @@ use std::time::Duration;
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Replica, SignedChange};
 use peerage_model::access::Access;
-use peerage_store::{self as store, RecoveredCluster};
+use peerage_store::{self as store, RecoveredCluster, RecoveredState};
 use peerage_types::identity::Keypair;
 use peerage_types::time::Now;
 
 pub use peerage_store::BackupReadError;
 
+pub(crate) use encryption::encrypt;
+pub(crate) use import::Import;
 pub use restore::ClusterRestorePlan;
 
 /// A parsed and verified backup.
@@ -70,7 +75,9 @@ impl Backup {
     /// [`BackupError::Empty`].
     pub fn of(mut file: store::Backup, path: &Path) -> Result<Self, BackupError> {
         let all = file.image.changes.len();
-        file.image.changes.retain(|bytes| SignedChange::verify(bytes.clone()).is_ok());
+        if file.format() != 0 {
+            file.image.changes.retain(|bytes| SignedChange::verify(bytes.clone()).is_ok());
+        }
         let altered = all - file.image.changes.len();
         if altered > 0 && file.damage.is_none() {
             file.damage = Some(format!("{altered} changes are not what their writers signed"));
@@ -78,11 +85,8 @@ impl Backup {
         // Loading a replica requires a key pair. A dummy one is enough, because nothing is signed
         // here.
         let reader = Keypair::from_seed([0; 32]);
-        let now = Now { mono: Duration::ZERO, wall_ms: 0 };
-        let traces = RecoveredCluster::all(&file.image, &reader, now).into_iter();
-        let trace = traces.max_by_key(|trace| trace.replica.bytes());
-        let RecoveredCluster { replica, roster } =
-            trace.ok_or_else(|| BackupError::Empty(path.to_owned()))?;
+        let RecoveredCluster { replica, roster } = load_cluster(&file.image, &reader)
+            .ok_or_else(|| BackupError::Empty(path.to_owned()))?;
         let access = Access::of(&replica);
         Ok(Self { file, replica, roster: Arc::new(roster), access })
     }
@@ -97,4 +101,10 @@ impl Backup {
             Some(damage) => Err(BackupError::Damaged { path: path.to_owned(), damage }),
         }
     }
+}
+
+/// Loads the cluster that has the most data in `image`, as the node with this key.
+fn load_cluster(image: &RecoveredState, key: &Keypair) -> Option<RecoveredCluster> {
+    let now = Now { mono: Duration::ZERO, wall_ms: 0 };
+    RecoveredCluster::all(image, key, now).into_iter().max_by_key(|it| it.replica.bytes())
 }

@@ -1,14 +1,14 @@
 //! Restores a backup into a new cluster.
 
 use peerage_cluster::roster::{Roster, is_same_name};
-use peerage_crdt::{Document, Edit, Field, Path, SignedChange};
+use peerage_crdt::{Document, Edit, Path};
 use peerage_model::access::{Access, AuditStamp};
 use peerage_model::approval;
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
-use serde_json::Value;
 
 use super::Backup;
+use super::secrets::ResealedSecrets;
 
 /// The edits that import a backup into a new cluster.
 #[derive(Debug)]
@@ -30,6 +30,23 @@ impl Backup {
         name: &str,
         audit_stamp: &AuditStamp,
     ) -> ClusterRestorePlan {
+        self.plan(me, name, audit_stamp, ResealedSecrets::default())
+    }
+
+    /// Returns whether a restore keeps the losing edits of conflicts. It does for format 0, where a
+    /// restore is the only way to upgrade.
+    pub(super) fn restores_conflicts(&self) -> bool {
+        self.file.format() == 0
+    }
+
+    /// Like [`restore_plan`](Self::restore_plan), with the backup's secrets replaced by `secrets`.
+    pub(super) fn plan(
+        &self,
+        me: NodeId,
+        name: &str,
+        audit_stamp: &AuditStamp,
+        secrets: ResealedSecrets,
+    ) -> ClusterRestorePlan {
         let to_edit = |(path, document): (&Path, &Document)| {
             let fields = document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
             (path.clone(), Edit { set: fields.collect(), ..Edit::default() })
@@ -37,22 +54,27 @@ impl Backup {
         let old_member = find_matching_old_member(&self.roster, me, name);
         let takes_place = |node: &NodeId| (Some(*node) == old_member).then_some(me);
         let access = Access::plan_restore(&self.access, &self.roster, takes_place, audit_stamp);
-        let records =
-            access.edits.into_iter().chain(approval::export_approval_records(&self.replica));
-        let edits = self.replica.documents("").map(to_edit).chain(records).collect();
-        let lost = self.replica.conflicts().map(|(path, conflicts)| {
+        let mut edits = Vec::from_iter(self.replica.documents("").map(to_edit).chain(access.edits));
+        for (path, edit) in &mut edits {
+            // A TOTP key that is in conflict is restored as null, and must stay so.
+            for (field, value) in edit.set.iter_mut().filter(|(_, value)| is_sealed(value)) {
+                if let Some(resealed) = secrets.value(path, field) {
+                    value.clone_from(resealed);
+                }
+            }
+        }
+        let resealed = |path: &_, field: &_| secrets.value(path, field).cloned();
+        edits.extend(approval::export_resealed_approval_records(&self.replica, resealed));
+        edits.extend(secrets.records);
+        let conflicts = self.replica.conflicts().filter(|_| !self.restores_conflicts());
+        let lost = conflicts.map(|(path, conflicts)| {
             let fields: Vec<&str> = conflicts.iter().map(|c| c.field.as_str()).collect();
             let fields = fields.join(", ");
             format!(
                 "{path}: the edits that lost in the conflict about {fields}; its history shows them"
             )
         });
-        let is_sealed = |(_, value, _): &(&Field, &Value, &SignedChange)| is_sealed(value);
-        let sealed = self.replica.documents("").flat_map(|(path, document)| {
-            let secrets = document.fields().filter(is_sealed);
-            secrets.map(move |(field, ..)| format!("{path}: the secret {field}; set it again"))
-        });
-        let lost = lost.chain(sealed);
+        let lost = lost.chain(self.missing_secrets());
         ClusterRestorePlan { edits, left_out: access.left_out.into_iter().chain(lost).collect() }
     }
 }

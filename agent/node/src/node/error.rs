@@ -1,5 +1,6 @@
 //! Errors of the transitions between standalone and member.
 
+use peerage_base::age::PassphraseError;
 use peerage_cluster::invitation::TokenError;
 use peerage_cluster::leave_check::Loss;
 use peerage_cluster::roster::NameError;
@@ -95,6 +96,9 @@ pub enum NodeError {
     /// The write violates a limit or rule.
     #[error(transparent)]
     Rule(#[from] WriteError),
+    /// The passphrase for an encrypted backup is unusable.
+    #[error(transparent)]
+    Passphrase(#[from] PassphraseError),
 }
 
 /// Why this node could not reconnect to any seed. The node is unchanged.

@@ -3,15 +3,12 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::slice;
 use std::sync::Arc;
 
 use peerage_api::backup::BackupContents;
+use peerage_base::age;
 use peerage_cluster::roster::{Roster, datacenter_name, datacenter_path, member_path};
-use peerage_crdt::{
-    Actor, COMMIT_BYTES_MAX, DOCUMENT_BYTES_MAX, Edit, Outputs, Path as DocumentPath, Replica,
-    WriteError,
-};
+use peerage_crdt::{Actor, Replica};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::AuditStamp;
 use peerage_store::{
@@ -23,13 +20,9 @@ use tokio::task::spawn_blocking;
 
 use super::disk::META_RESTORED;
 use super::{Node, NodeError};
-use crate::backup::{Backup, ClusterRestorePlan};
+use crate::backup::{self, Backup, Import};
 use crate::membership::Membership;
-use crate::replica::WriteFailure;
-
-/// Number of documents written per batch, chosen so that a batch of maximum-size documents fits
-/// into one commit.
-const DOCUMENTS_PER_BATCH: usize = COMMIT_BYTES_MAX / DOCUMENT_BYTES_MAX / 2;
+use crate::replica::{WriteFailure, new_incarnation};
 
 /// A cluster that was created from a backup.
 pub struct RestoredCluster {
@@ -57,6 +50,30 @@ impl Node {
         let datacenter = membership.roster().datacenter_name.clone();
         let keys = if with_identity { ", with the keys of this node" } else { "" };
         self.publish_event("backup", format!("{} made a backup of {datacenter}{keys}", actor.who));
+        Ok(file)
+    }
+
+    /// Creates a backup that is encrypted with `passphrase`, in the age format. It also holds the
+    /// secrets and the keys of shared certificates that this node can decrypt, but not the node's
+    /// key. The file is deleted when it is closed. The caller must have checked that `actor` may
+    /// read all secrets.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn back_up_encrypted(
+        &self,
+        actor: &Actor,
+        passphrase: &str,
+    ) -> Result<std::fs::File, NodeError> {
+        age::check_passphrase(passphrase)?;
+        let membership = self.membership().ok_or(NodeError::Standalone)?;
+        let (key, passphrase) = (self.deps.key.clone(), passphrase.to_owned());
+        let encrypt = move |plain, to: &File| backup::encrypt(plain, &key, &passphrase, to);
+        let created_at = rfc3339(self.now().wall_ms);
+        let file = self.deps.store.back_up_transformed(self.id(), created_at, encrypt).await?;
+        let (who, datacenter) = (&actor.who, &membership.roster().datacenter_name);
+        let message = format!("{who} made an encrypted backup of {datacenter}, with its secrets");
+        self.publish_event("backup", message);
         Ok(file)
     }
 
@@ -114,25 +131,19 @@ impl Node {
                 let backup =
                     Backup::read(&place).and_then(|backup| backup.require_undamaged(path))?;
                 // This host is a different node and does not need the private keys in the backup.
+                // Decrypted secrets must not stay on its disk either.
                 strip_received(&data_folder)?;
                 let name = name.unwrap_or_else(|| backup.roster.datacenter_name.clone());
                 let admission =
                     Roster::default().admission(&me, &own, &addresses, None, now.wall_ms);
                 let founding = Roster::create_cluster_edit(&name, now.wall_ms);
-                let ClusterRestorePlan { edits, left_out } =
-                    backup.restore_plan(me, own.as_str(), &touch);
-                let first = [(datacenter_path(), founding), (member_path(&me), admission)];
-                let incarnation = crate::replica::new_incarnation();
-                let mut outputs = Outputs::default();
-                let mut write = |edits: &[(DocumentPath, Edit)]| {
-                    let written =
-                        replica.write_all(edits.to_vec(), touch.actor.clone(), incarnation, now)?;
-                    outputs.extend(written.1);
-                    Ok::<_, WriteError>(())
-                };
-                write(&first)?;
-                let refused = write_skipping_rejected(&edits, write)?;
-                Ok::<_, NodeError>((replica, outputs, backup.contents(), left_out, refused))
+                let first = vec![(datacenter_path(), founding), (member_path(&me), admission)];
+                let (_, mut outputs) =
+                    replica.write_all(first, touch.actor.clone(), new_incarnation(), now)?;
+                let Import { outputs: imported, left_out, rejected } =
+                    backup.import(&mut replica, own.as_str(), &touch, new_incarnation, now)?;
+                outputs.extend(imported);
+                Ok::<_, NodeError>((replica, outputs, backup.contents(), left_out, rejected))
             });
             let (replica, outputs, backup, left_out, refused) = writing.await??;
             self.become_member(replica, &outputs).await?;
@@ -176,28 +187,6 @@ impl Node {
         let place = self.deps.key_place.as_ref().ok_or(NodeError::NoKeyPlace)?;
         Ok(place.folder.clone())
     }
-}
-
-/// Writes the documents of a backup, and returns the rejected settings with their errors instead of
-/// failing. Concurrent writes on both sides of a partition can push a document over the size limit
-/// of one write, or the settings over their quota.
-fn write_skipping_rejected(
-    edits: &[(DocumentPath, Edit)],
-    mut write: impl FnMut(&[(DocumentPath, Edit)]) -> Result<(), WriteError>,
-) -> Result<Vec<(DocumentPath, WriteError)>, WriteError> {
-    let mut refused = Vec::new();
-    for batch in edits.chunks(DOCUMENTS_PER_BATCH) {
-        if write(batch).is_ok() {
-            continue;
-        }
-        for edit in batch {
-            match write(slice::from_ref(edit)) {
-                Err(error) if !edit.0.is_reserved() => refused.push((edit.0.clone(), error)),
-                written => written?,
-            }
-        }
-    }
-    Ok(refused)
 }
 
 /// Runs slow work on a blocking thread.

@@ -40,6 +40,7 @@ pub fn restore_identity_offline(
     let node = backup.file.key.as_ref().ok_or(NodeError::NoIdentity)?.node_id();
     let folder = Arc::new(Folder::open(data_dir)?);
     if let Ok(there) = store::Backup::read(data_dir)
+        && there.format() != 0
         && there.node != Some(node)
         && there.image.meta.contains_key(META_DATACENTER)
     {

@@ -1,7 +1,11 @@
 //! Handlers that back up a running node and create a new cluster from a backup.
 
+use std::fs::File;
+
 use data_encoding::BASE64;
-use peerage_api::backup::{BackupSent, MakeBackup, PART_BYTES_MAX, Restore, Restored, SendBackup};
+use peerage_api::backup::{
+    BackupSent, MakeBackup, MakeEncryptedBackup, PART_BYTES_MAX, Restore, Restored, SendBackup,
+};
 use peerage_api::{ApiError, ErrorCode, Named};
 use peerage_model::access::{Area, Caller, Rank, Verb, is_allowed_everywhere};
 use peerage_node::node::NodeError;
@@ -16,16 +20,8 @@ const REQUIRED_PRIVILEGES: [Verb; 2] = [Verb::audit(Area::Settings), Verb::audit
 
 impl Serve<MakeBackup> for Agent {
     async fn serve(&self, caller: &Caller, request: MakeBackup) -> ApiResult<FileDownload> {
+        self.require_everywhere(caller, &REQUIRED_PRIVILEGES)?;
         let policy = self.sign_in.rights().policy();
-        if let Some(missing) = REQUIRED_PRIVILEGES
-            .into_iter()
-            .find(|verb| !is_allowed_everywhere(&policy, caller, *verb))
-        {
-            let message =
-                format!("a backup contains everything, and you lack the privilege {missing} on /");
-            return Err(ApiError::new(ErrorCode::Forbidden, message)
-                .hint("an administrator can make the backup"));
-        }
         let is_root = match caller {
             Caller::Process(process) => {
                 process.session.is_none() && policy.host.rank(process) == Rank::Root
@@ -37,13 +33,48 @@ impl Serve<MakeBackup> for Agent {
             return Err(ApiError::new(ErrorCode::Forbidden, message)
                 .hint("on the host: `sudo peerage backup FILE --with-identity`"));
         }
+        self.send_backup("peerage", self.node.back_up(&caller.actor(), request.with_identity)).await
+    }
+}
+
+impl Serve<MakeEncryptedBackup> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: MakeEncryptedBackup,
+    ) -> ApiResult<FileDownload> {
+        // The file holds what no single privilege reveals, such as the users' TOTP keys.
+        self.require_everywhere(caller, &Verb::ALL)?;
+        let actor = caller.actor();
+        let backup = self.node.back_up_encrypted(&actor, &request.passphrase);
+        self.send_backup("peerage.age", backup).await
+    }
+}
+
+impl Agent {
+    fn require_everywhere(&self, caller: &Caller, verbs: &[Verb]) -> ApiResult<()> {
+        let policy = self.sign_in.rights().policy();
+        let mut missing =
+            verbs.iter().filter(|verb| !is_allowed_everywhere(&policy, caller, **verb));
+        let Some(missing) = missing.next() else { return Ok(()) };
+        let message =
+            format!("a backup contains everything, and you lack the privilege {missing} on /");
+        Err(ApiError::new(ErrorCode::Forbidden, message)
+            .hint("an administrator can make the backup"))
+    }
+
+    /// Runs `backup` within the limit on concurrent backups, and returns its file as a download.
+    async fn send_backup(
+        &self,
+        extension: &str,
+        backup: impl Future<Output = Result<File, NodeError>>,
+    ) -> ApiResult<FileDownload> {
         require_membership(&self.node)?;
         let permit = self.backup_permits.clone().try_acquire_owned().map_err(|_| {
             ApiError::new(ErrorCode::Busy, "this node is sending as many backups as it may")
                 .hint("try again when they are done")
         })?;
-        let file = self.node.back_up(&caller.actor(), request.with_identity).await;
-        let file = file.map_err(node_error)?;
+        let file = backup.await.map_err(node_error)?;
         let metadata = file.metadata();
         let metadata =
             metadata.map_err(|error| ApiError::new(ErrorCode::Failed, error.to_string()))?;
@@ -51,7 +82,7 @@ impl Serve<MakeBackup> for Agent {
         let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
         let name: String = self.node.name().chars().filter(is_plain).collect();
         Ok(FileDownload {
-            name: format!("{name}.peerage"),
+            name: format!("{name}.{extension}"),
             bytes: metadata.len(),
             file,
             turn: permit,

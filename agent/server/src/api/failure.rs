@@ -156,7 +156,9 @@ pub fn node_error(error: NodeError) -> ApiError {
         NodeError::NoKeyPlace => ApiError::new(ErrorCode::Refused, message),
         NodeError::Standalone => standalone_error(),
         NodeError::Nameless(_) => ApiError::new(ErrorCode::Refused, message).hint(NAMELESS_HINT),
-        NodeError::Name(_) => ApiError::new(ErrorCode::BadRequest, message),
+        NodeError::Name(_) | NodeError::Passphrase(_) => {
+            ApiError::new(ErrorCode::BadRequest, message)
+        }
         NodeError::Token(TokenError::Password) => ApiError::new(ErrorCode::Refused, message)
             .hint("`peerage invite --no-secret` printed it beside the string"),
         NodeError::Token(_) => ApiError::new(ErrorCode::BadRequest, message)

@@ -60,7 +60,7 @@ pub use failure::{backup_error, node_error};
 pub use lazy::{Lazy, List};
 pub use monitoring::{MetricsSnapshot, NotReadyError};
 pub use node_lookup::NodeOutline;
-pub use offline::{inspect_backup, query_backup};
+pub use offline::{inspect_backup, list_missing_secrets, query_backup};
 pub use peerage_node::feed::FeedEvent;
 pub use rights::{VisibilityFilter, authorize, authorize_operation};
 pub use schema::describe_section;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use peerage_api::backup::BackupContents;
-use peerage_api::settings::{GetDocument, GetHistory, ListDocuments};
-use peerage_api::{ApiError, ErrorCode, Operation, Outline};
+use peerage_api::settings::{GetDocument, GetHistory, ListDocuments, StampedDocument};
+use peerage_api::{ApiError, ErrorCode, Operation, Outline, is_sealed};
 use peerage_crdt as replica;
 use peerage_node::backup::Backup;
 use serde::Serialize;
@@ -22,13 +22,22 @@ pub fn inspect_backup(path: &Path) -> ApiResult<BackupContents> {
     Ok(read_backup(path)?.contents())
 }
 
+/// Describes the secrets that a new cluster would not get from a backup.
+///
+/// # Errors
+/// The backup cannot be read.
+pub fn list_missing_secrets(path: &Path) -> ApiResult<Vec<String>> {
+    Ok(read_backup(path)?.missing_secrets())
+}
+
 /// Runs a read operation against a backup. `fields` is the request, and the response has the same
 /// format as the agent's.
 ///
 /// # Errors
 /// The backup cannot be read, or the operation fails.
 pub fn query_backup(path: &Path, operation: Outline, fields: Value) -> ApiResult<Value> {
-    let Backup { replica, roster, .. } = read_backup(path)?;
+    let backup = read_backup(path)?;
+    let (replica, roster) = (&backup.replica, backup.roster.clone());
     if operation.path == ListDocuments::PATH {
         let ListDocuments { prefix, full, at } = parse_request(fields)?;
         if prefix.starts_with('@') {
@@ -38,32 +47,49 @@ pub fn query_backup(path: &Path, operation: Outline, fields: Value) -> ApiResult
             // A relative time counts back from the backup's latest change.
             let latest = replica.changes().map(|change| change.at.wall_ms()).max().unwrap_or(0);
             return to_json(&settings::documents_at(
-                &replica,
+                replica,
                 &roster,
                 &prefix,
                 at.ms(latest),
                 latest,
             ));
         }
-        let look = settings::snapshot_documents(&replica, &prefix);
+        let look = settings::snapshot_documents(replica, &prefix);
         return to_json(&settings::snapshot_to_list(look, roster, full).all());
     }
     if operation.path == GetHistory::PATH {
         let GetHistory { path: named } = parse_request(fields)?;
         let path = replica::Path::setting(&named).map_err(|e| bad_name_error(&e))?;
-        return to_json(&settings::document_history(&replica, roster, &path, &named)?.all());
+        return to_json(&settings::document_history(replica, roster, &path, &named)?.all());
     }
     if operation.path == GetDocument::PATH && operation.method.is_read_only() {
         let get: GetDocument = parse_request(fields)?;
-        if get.reveal {
+        if get.reveal && !backup.has_secrets() {
             let message = "a backup holds its secrets sealed, and no key that opens them";
             return Err(ApiError::new(ErrorCode::Refused, message));
         }
         let path = replica::Path::setting(&get.path).map_err(|e| bad_name_error(&e))?;
-        return to_json(&settings::document_to_api(&replica, roster, path, get)?.make());
+        let (reveal, get) = (get.reveal, GetDocument { reveal: false, ..get });
+        let mut document = settings::document_to_api(replica, roster, path.clone(), get)?.make();
+        if reveal {
+            reveal_secrets(&backup, &path, &mut document);
+        }
+        return to_json(&document);
     }
     Err(ApiError::new(ErrorCode::BadRequest, "a backup does not answer this")
         .hint("`settings list`, `get` and `history` read it"))
+}
+
+fn reveal_secrets(backup: &Backup, path: &replica::Path, document: &mut StampedDocument) {
+    for (name, value) in document.fields.iter_mut().filter(|(_, value)| is_sealed(value)) {
+        match name.parse().ok().and_then(|field| backup.secret(path, &field, value)) {
+            Some(secret) => *value = secret,
+            None => {
+                let why = "the backup holds only the current secrets that its node could decrypt";
+                document.unopened.insert(name.clone(), why.to_owned());
+            }
+        }
+    }
 }
 
 fn read_backup(path: &Path) -> ApiResult<Backup> {

@@ -23,6 +23,7 @@ const ACTIONS: &[(Method, &str, &str)] = &[
     (Method::Post, "leave", "cluster.leave"),
     (Method::Post, "reset", "node.reset"),
     (Method::Post, "backup", "cluster.backup"),
+    (Method::Post, "backup/encrypted", "cluster.backup"),
     (Method::Post, "restore", "cluster.restore"),
     (Method::Patch, "members/{node}", "node.rename"),
     (Method::Post, "members/{node}/accept", "node.accept"),

@@ -150,6 +150,10 @@ async fn url_fields(parts: &mut Parts) -> Result<Vec<(String, String)>, ApiError
     for pair in parts.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let field = (decode_query_part(name)?, decode_query_part(value)?);
+        if field.0 == "passphrase" {
+            let message = "a passphrase belongs in the body, because proxies log URLs";
+            return Err(ApiError::new(ErrorCode::BadRequest, message));
+        }
         if fields.iter().any(|(name, _)| *name == field.0) {
             let message = format!("{:?} is given twice in the URL", field.0);
             return Err(ApiError::new(ErrorCode::BadRequest, message));

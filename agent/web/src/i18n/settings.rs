@@ -148,6 +148,13 @@ texts! {
         backup_restores:
             "`peerage restore FILE` creates a new cluster from it.",
             "執行 `peerage restore FILE` 可以用它建立新的資料中心。";
+        passphrase: "Passphrase (optional)", "密語（選填）";
+        passphrase_help:
+            "Encrypts the file, and includes the secrets, the certificate keys and the CA. A lost \
+             passphrase cannot be recovered.",
+            "加密檔案，並納入機密、憑證金鑰與 CA。密語遺失後無法復原。";
+        repeat_passphrase: "Repeat the passphrase", "再輸入一次密語";
+        passphrases_differ: "the two passphrases differ", "兩次輸入的密語不同";
         backup_save: "Download backup", "下載備份";
         reverts_in(&str): |path| format!("The change of {path} reverts in "), |path| format!("{path} 的變更將在 ");
         unless_confirmed: " unless you confirm it", "後復原，除非您確認";

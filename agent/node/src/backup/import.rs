@@ -1,0 +1,81 @@
+//! Writes the contents of a backup into the replica of a new cluster.
+
+use std::slice;
+
+use peerage_crdt::{
+    COMMIT_BYTES_MAX, DOCUMENT_BYTES_MAX, Edit, Outputs, Path, Replica, WriteError,
+};
+use peerage_model::access::AuditStamp;
+use peerage_types::time::Now;
+
+use super::{Backup, ClusterRestorePlan};
+
+/// Number of documents written per batch, chosen so that a batch of maximum-size documents fits
+/// into one commit.
+const DOCUMENTS_PER_BATCH: usize = COMMIT_BYTES_MAX / DOCUMENT_BYTES_MAX / 2;
+
+/// The result of [`Backup::import`].
+#[derive(Debug, Default)]
+pub(crate) struct Import {
+    /// What the caller must commit.
+    pub(crate) outputs: Outputs,
+    /// Messages that describe what was not restored.
+    pub(crate) left_out: Vec<String>,
+    /// The settings that exceed a limit. Concurrent writes on both sides of a partition can push a
+    /// document over the size limit of one write, or the settings over their quota.
+    pub(crate) rejected: Vec<(Path, WriteError)>,
+}
+
+impl Backup {
+    /// Writes the backup to `replica`, which has only the records of the cluster and of its founder,
+    /// called `name`. `new_incarnation` returns a random writer incarnation.
+    ///
+    /// # Errors
+    /// [`WriteError`] if a system record is rejected.
+    pub(crate) fn import(
+        &self,
+        replica: &mut Replica,
+        name: &str,
+        stamp: &AuditStamp,
+        new_incarnation: fn() -> u64,
+        now: Now,
+    ) -> Result<Import, WriteError> {
+        let ClusterRestorePlan { mut edits, left_out } =
+            self.plan(replica.node_id(), name, stamp, self.reseal_secrets(replica));
+        let mut import = Import { left_out, ..Import::default() };
+        let mut to_copy = Vec::new();
+        if self.restores_conflicts() {
+            to_copy.extend(self.replica.conflicts().map(|(path, _)| path.clone()));
+            edits.retain(|(path, _)| to_copy.binary_search(path).is_err());
+        }
+        let mut write = |edits: &[(Path, Edit)]| {
+            let written =
+                replica.write_all(edits.to_vec(), stamp.actor.clone(), new_incarnation(), now)?;
+            import.outputs.extend(written.1);
+            Ok(())
+        };
+        for batch in edits.chunks(DOCUMENTS_PER_BATCH) {
+            if write(batch).is_ok() {
+                continue;
+            }
+            for edit in batch {
+                match write(slice::from_ref(edit)) {
+                    Ok(()) => {}
+                    Err(error) if edit.0.is_reserved() => return Err(error),
+                    // A copy consists of the original changes, each of which was within the limits.
+                    Err(_) if self.restores_conflicts() => to_copy.push(edit.0.clone()),
+                    Err(error) => import.rejected.push((edit.0.clone(), error)),
+                }
+            }
+        }
+        let incarnation = new_incarnation();
+        for path in to_copy {
+            let Some(document) = self.replica.document(&path) else { continue };
+            match replica.copy_document(document, incarnation, now) {
+                Ok(outputs) => import.outputs.extend(outputs),
+                Err(error) => import.rejected.push((path, error)),
+            }
+        }
+        Ok(import)
+    }
+}

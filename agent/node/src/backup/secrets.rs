@@ -1,0 +1,132 @@
+//! The decrypted secrets that an encrypted backup carries as journal metadata.
+//!
+//! It holds the current values rather than the cluster's keys. With a key, its holder could also
+//! decrypt what the cluster stores later, even after losing the right to read it.
+
+use std::collections::BTreeMap;
+
+use data_encoding::HEXLOWER;
+use peerage_cluster::roster::Roster;
+use peerage_cluster::secrets::Sealer;
+use peerage_crdt::{Edit, Field, Path, Replica};
+use peerage_model::access::Subject;
+use peerage_model::certs::{Source, StoredCertificate};
+use peerage_types::hash::sha256;
+use peerage_types::sealing::is_sealed;
+use serde_json::Value;
+
+use super::Backup;
+
+/// The metadata name that marks a backup with secrets. The name of each secret starts with it.
+const SECRETS: &str = "secrets";
+
+/// The path prefix of the user records, which hold the TOTP keys.
+const USERS: &str = "@access/user/";
+
+/// A backup's secrets, encrypted for a new cluster.
+#[derive(Debug, Default)]
+pub(super) struct ResealedSecrets {
+    /// The new value of each sealed field.
+    pub(super) values: BTreeMap<Path, BTreeMap<Field, Value>>,
+    /// The records of the new key epoch and of the shared certificates.
+    pub(super) records: Vec<(Path, Edit)>,
+}
+
+impl ResealedSecrets {
+    pub(super) fn value(&self, path: &Path, field: &Field) -> Option<&Value> {
+        self.values.get(path)?.get(field)
+    }
+}
+
+/// Returns the metadata with every current secret that the replica's node can decrypt.
+pub(super) fn export(replica: &Replica) -> BTreeMap<String, Vec<u8>> {
+    let fields = sealed_fields(replica).filter_map(|(path, field, sealed)| {
+        Some((field_name(path, field, sealed), replica.open(path, field, sealed).ok()?.to_string()))
+    });
+    let keys = StoredCertificate::all(replica)
+        .filter_map(|certificate| Some((key_name(&certificate), certificate.open_key(replica)?)));
+    let entries = fields.chain(keys).chain([(SECRETS.to_owned(), String::new())]);
+    entries.map(|(name, text)| (name, text.into_bytes())).collect()
+}
+
+impl Backup {
+    /// Returns whether this is the content of an encrypted backup, which has decrypted secrets.
+    pub fn has_secrets(&self) -> bool {
+        self.file.image.meta.contains_key(SECRETS)
+    }
+
+    /// Returns the plaintext of a field's sealed value, if the backup has it.
+    pub fn secret(&self, path: &Path, field: &Field, sealed: &Value) -> Option<Value> {
+        serde_json::from_slice(self.file.image.meta.get(&field_name(path, field, sealed))?).ok()
+    }
+
+    fn certificate_key(&self, certificate: &StoredCertificate) -> Option<&str> {
+        str::from_utf8(self.file.image.meta.get(&key_name(certificate))?).ok()
+    }
+
+    /// Describes the secrets that a new cluster does not get from this backup, and that it cannot
+    /// replace by itself.
+    pub fn missing_secrets(&self) -> Vec<String> {
+        let fields = sealed_fields(&self.replica)
+            .filter(|(path, field, sealed)| self.secret(path, field, sealed).is_none())
+            .filter_map(|(path, field, _)| match Subject::at(path) {
+                Some(Subject::User(id)) => {
+                    let name = &self.access.account(&id)?.name.shown;
+                    Some(format!(
+                        "the TOTP key of {name}; `peerage user totp {name}` sets a new one"
+                    ))
+                }
+                _ => Some(format!("{path}: the secret {field}; set it again")),
+            });
+        let keys = StoredCertificate::all(&self.replica)
+            .filter(|it| it.issued.source == Source::Imported && self.certificate_key(it).is_none())
+            .map(|StoredCertificate { slot, .. }| {
+                let of = slot.node.map(|node| format!(" of {}", self.roster.name_of(&node)));
+                let (name, of) = (slot.name, of.unwrap_or_default());
+                format!("certs/{name}: the imported certificate{of}; import it again")
+            });
+        fields.chain(keys).collect()
+    }
+
+    /// Encrypts the backup's secrets for the new cluster whose replica is `new`.
+    pub(super) fn reseal_secrets(&self, new: &Replica) -> ResealedSecrets {
+        let (roster, rng) = (Roster::of(new), &mut rand::rng());
+        let (mut sealer, mut resealed) = (Sealer::new(new, &roster), ResealedSecrets::default());
+        for (path, field, sealed) in sealed_fields(&self.replica) {
+            if let Some(value) = self.secret(path, field, sealed) {
+                let value = sealer.seal(path, field, &value, rng);
+                resealed.values.entry(path.clone()).or_default().insert(field.clone(), value);
+            }
+        }
+        resealed.records.extend(sealer.into_new_epoch());
+        for certificate in StoredCertificate::all(&self.replica) {
+            if let Some(key) = self.certificate_key(&certificate) {
+                resealed.records.push(certificate.restore_edit(key, new, rng));
+            }
+        }
+        resealed
+    }
+}
+
+fn sealed_fields(replica: &Replica) -> impl Iterator<Item = (&Path, &Field, &Value)> {
+    let documents = replica.documents("").chain(replica.documents(USERS));
+    documents.flat_map(|(path, document)| {
+        let sealed = document.fields().filter(|(_, value, _)| is_sealed(value));
+        sealed.map(move |(field, value, _)| (path, field, value))
+    })
+}
+
+fn field_name(path: &Path, field: &Field, sealed: &Value) -> String {
+    metadata_name(path, field.as_str(), &sealed.to_string())
+}
+
+fn key_name(certificate: &StoredCertificate) -> String {
+    metadata_name(&certificate.slot.path(), "key", &certificate.issued.key.id)
+}
+
+/// Names a secret by a hash, because a metadata name is shorter than a path can be.
+fn metadata_name(path: &Path, field: &str, version: &str) -> String {
+    let hash =
+        sha256(&[path.as_str().as_bytes(), &[0], field.as_bytes(), &[0], version.as_bytes()]);
+    format!("{SECRETS}/{}", HEXLOWER.encode(&hash[..24]))
+}
