@@ -1,0 +1,11 @@
+---
+- name: Install the package
+  ansible.builtin.import_tasks: install.yml
+
+# In check mode, a host without the package has no binary and no units to check.
+- name: Configure the agent
+  ansible.builtin.include_tasks: configure.yml
+  when: peerage_installed_version != '' or not ansible_check_mode
+
+- name: Create or join a cluster
+  ansible.builtin.import_tasks: cluster.yml
