@@ -40,6 +40,7 @@ topics![
     "proxies",
     "compromised-host",
     "backup",
+    "installing",
     "upgrading",
     "limits",
     "benchmarks",
