@@ -247,8 +247,8 @@ fn migration_hint(folder: &Path) -> String {
     };
     let (moved, folder) = (quote(format!("{folder}.format0")), quote(folder));
     format!(
-        "To keep its settings, run as root on every host `mv -T {folder} {moved}` and `systemctl \
-         restart peerage`. Then run `peerage restore {moved}` on one host, and join the others to it"
+        "To keep its settings, run as root on every host `mv -T {folder} {moved}`, `install -d -o \
+         peerage -g peerage -m 700 {folder}` and `systemctl restart peerage`. Then run `peerage restore {moved}` on one host, and join the others to it"
     )
 }
 

@@ -2,6 +2,8 @@
 
 use axum::Form;
 use axum::extract::rejection::FormRejection;
+use axum::http::HeaderMap;
+use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::backup::{MakeBackup, MakeEncryptedBackup};
@@ -50,12 +52,15 @@ pub(super) fn render_backup_panel(view: &View) -> Markup {
 /// Sends the backup file, without this node's private keys.
 pub(super) async fn download_backup(
     view: View,
+    headers: HeaderMap,
     form: Result<Form<BackupForm>, FormRejection>,
 ) -> Response {
     let BackupForm { passphrase, repeated } = match form {
         Ok(Form(form)) => form,
         // A request without a body has no content type.
-        Err(FormRejection::InvalidFormContentType(_)) => BackupForm::default(),
+        Err(FormRejection::InvalidFormContentType(_)) if !headers.contains_key(CONTENT_TYPE) => {
+            BackupForm::default()
+        }
         Err(error) => {
             return view
                 .render_error_page(&ApiError::new(ErrorCode::BadRequest, error.body_text()));

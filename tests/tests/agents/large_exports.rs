@@ -20,6 +20,18 @@ fn apply(agent: &Agent, text: &str, options: &[&str]) -> Value {
 }
 
 #[test]
+fn small_file_with_an_overlong_name_writes_nothing() {
+    let agent = start_cluster();
+    let file = json!([
+        {"path": "app/a", "fields": {"size": 1}},
+        {"path": "storage/x", "fields": {"n".repeat(200): 1}},
+    ]);
+    let output = agent.run_cli_with_stdin(&["settings", "apply", "--file", "-"], &file.to_string());
+    assert!(output.code != 0 && !output.stderr.contains("parts"), "{}", output.stderr);
+    assert_eq!(agent.documents(), json!([]));
+}
+
+#[test]
 fn export_above_the_request_limit_is_applied_without_a_flag() {
     let (old, new) = (start_cluster(), start_cluster());
     for n in 0..18 {

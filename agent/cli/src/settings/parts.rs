@@ -25,16 +25,13 @@ pub(super) async fn apply(
     }
     let parts = apply_parts::split(documents);
     // Only the agent knows how many documents differ, and so whether they fit into one commit.
-    match send_all(vec![with(documents.to_vec())], client, console).await {
+    let whole = with(documents.to_vec());
+    let fits_one_request = check_size(&whole).is_ok();
+    match send_all(vec![whole], client, console).await {
         Err(error) if error.code == ErrorCode::TooLarge && parts.len() > 1 => {}
         whole => return whole,
     }
-    if !request.dry_run {
-        console.print_info(format_args!(
-            "the documents are too large for one commit, and are written in {} parts",
-            parts.len()
-        ));
-    }
+    let part_count = parts.len();
     let part_request = |part: Vec<&Document>| ApplyDocuments {
         prune: None,
         ..with(part.into_iter().cloned().collect())
@@ -49,6 +46,18 @@ pub(super) async fn apply(
         let kept = Vec::from_iter(kept);
         named_twice = kept.len();
         requests.push(with(kept));
+    }
+    // The agent gives the same code for one name or document that is too long, which no split helps.
+    for part in requests.iter().filter(|_| fits_one_request && !request.dry_run) {
+        match client.call(&ApplyDocuments { dry_run: true, ..part.clone() }).await {
+            Err(error) if error.code == ErrorCode::TooLarge => return Err(error),
+            _ => {}
+        }
+    }
+    if !request.dry_run {
+        console.print_info(format_args!(
+            "the documents are too large for one commit, and are written in {part_count} parts"
+        ));
     }
     let applied = send_all(requests, client, console).await?;
     Ok(Applied { unchanged: applied.unchanged.saturating_sub(named_twice), ..applied })
