@@ -31,6 +31,11 @@ fn main() -> ExitCode {
         helper::host_task_main();
         return ExitCode::SUCCESS;
     }
+    if std::env::args_os().nth(1).is_some_and(|word| word == helper::JOB) {
+        let ended = helper::job_main(std::env::args_os().nth(2).unwrap_or_default().as_ref());
+        let ended = ended.inspect_err(|error| eprintln!("{error}"));
+        return if ended.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
     if std::env::args_os().nth(1).is_some_and(|word| word == helper::RESTORE_NETWORK) {
         let restored = helper::restore_network_main().inspect_err(|why| eprintln!("{why}"));
         return if restored.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };

@@ -17,8 +17,9 @@ use super::table::Table;
 use super::{CliError, CliResult, Client, Console};
 
 /// The names that can be allowed.
-const NAMES: [&str; 9] =
-    ["storage", "network", "guests", "hosts", "time", "trust", "http-01", "disks", "logs"];
+const NAMES: [&str; 10] = [
+    "storage", "network", "guests", "hosts", "time", "trust", "http-01", "disks", "logs", "updates",
+];
 
 /// A subcommand of `peerage helper`.
 #[derive(Debug, Subcommand)]
@@ -55,7 +56,7 @@ pub enum AllowlistCommand {
 
 #[derive(Debug, Args)]
 pub struct NameArgs {
-    /// Any of storage, network, guests, hosts, time, trust, http-01, disks and logs
+    /// Any of storage, network, guests, hosts, time, trust, http-01, disks, logs and updates
     #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = NAMES, hide_possible_values = true)]
     names: Vec<String>,
 }
@@ -94,7 +95,7 @@ impl AllowlistCommand {
 #[derive(Debug, Args)]
 pub(super) struct AllowArgs {
     /// Afterwards, run `peerage helper allow` with these names, separated by commas: storage,
-    /// network, guests, hosts, time, trust, http-01, disks, logs. Requires root
+    /// network, guests, hosts, time, trust, http-01, disks, logs, updates. Requires root
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = NAMES, hide_possible_values = true)]
     allow: Vec<String>,
     /// With --allow: the allowlist to edit [default: /etc/peerage/helper.toml]
@@ -257,6 +258,9 @@ async fn allow(
                 status.details,
                 editor.path().display()
             ));
+        }
+        if name == "updates" {
+            console.warn("every member of the cluster can now upgrade and reboot this host");
         }
         if let Some(step) = status.manual_step {
             console.warn(step);

@@ -3,7 +3,7 @@
 use clap::Command;
 
 /// The headings and their commands, in the order in which they are shown.
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Cluster",
         &[
@@ -18,8 +18,6 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "reconnect",
             "remove",
             "leave",
-            "backup",
-            "restore",
             "import",
         ],
     ),
@@ -27,6 +25,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Nodes and guests",
         &["tree", "top", "guests", "guest", "node", "rename", "links", "who-has", "inventory"],
     ),
+    ("Maintenance", &["updates", "rollout", "backup", "backup-schedule", "restore"]),
     ("Diagnosis", &["tasks", "task", "logs", "doctor"]),
     ("Settings", &["settings", "storage"]),
     ("Certificates", &["cert", "acme", "ca"]),

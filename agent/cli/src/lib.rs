@@ -9,6 +9,7 @@ mod allowlist;
 mod allowlist_file;
 mod api_token;
 mod backup;
+mod backup_schedule;
 mod certs;
 mod client;
 mod compat;
@@ -45,6 +46,7 @@ mod reachability;
 mod reconnect;
 mod reset;
 mod restore;
+mod rollout;
 mod settings;
 mod source;
 mod sse;
@@ -56,6 +58,7 @@ mod text;
 mod token;
 mod top;
 mod ui;
+mod updates;
 mod user;
 
 use std::ffi::OsString;
@@ -174,6 +177,14 @@ pub enum Command {
     Logs(logs::AgentLogArgs),
     /// Check this node and its cluster, and show what to do about each problem
     Doctor(doctor::DoctorArgs),
+    /// Show the pending package updates of all nodes, and which need a reboot
+    Updates(updates::UpdatesArgs),
+    /// Run a command, such as an upgrade, on one node at a time
+    #[command(after_help = rollout::EXAMPLES, subcommand_negates_reqs = true)]
+    Rollout(rollout::RolloutArgs),
+    /// Make encrypted backups to a storage at intervals
+    #[command(subcommand)]
+    BackupSchedule(backup_schedule::ScheduleCommand),
     /// Show the state and usage of the storages
     #[command(subcommand)]
     Storage(storage::StorageCommand),
@@ -339,6 +350,11 @@ pub async fn run_with_client(command: Command, client: Client, console: &mut Con
         Command::Task(command) => tasks::show_task(command, &client, console).await,
         Command::Logs(args) => logs::print_agent_log(args, &client, console).await,
         Command::Doctor(args) => return doctor::run(args, None, &client, console).await,
+        Command::Updates(args) => updates::print_updates(args, &client, console).await,
+        Command::Rollout(args) => rollout::run_rollout_command(args, &client, console).await,
+        Command::BackupSchedule(command) => {
+            backup_schedule::run_schedule_command(command, &client, console).await
+        }
         Command::Storage(command) => storage::run_storage_command(command, &client, console).await,
         Command::Rename(args) => members::rename_member_or_cluster(args, &client, console).await,
         Command::Remove(args) => members::remove_member(args, &client, console).await,

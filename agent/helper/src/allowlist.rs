@@ -25,6 +25,10 @@ pub const FILE: &str = "/etc/peerage/helper.toml";
 /// Maximum command timeout that the allowlist may set, in seconds.
 pub(super) const TIMEOUT_SECONDS_MAX: u64 = 3600;
 
+/// The timeout of the commands in `[updates]`. It is long, because a package manager that is
+/// killed can leave the host half upgraded.
+const UPDATE_TIMEOUT_SECONDS: u64 = TIMEOUT_SECONDS_MAX;
+
 /// The parsed allowlist file.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -42,6 +46,9 @@ pub(super) struct Allowlist {
     pub(super) network: Option<EmptyTable>,
     /// `None` if the health of disks and pools may not be read.
     pub(super) disks: Option<EmptyTable>,
+    /// The commands that only rollouts may run. They run outside the helper's sandbox.
+    #[serde(default)]
+    updates: BTreeMap<String, Vec<String>>,
     #[serde(default)]
     logs: AllowedLogs,
     /// The port on which the agent is allowed to listen for ACME http-01 challenges. `None` forbids
@@ -159,7 +166,8 @@ impl Allowlist {
             .iter()
             .filter_map(|(name, one)| Some((name, one.post_change_command()?)));
         let listed = parsed.commands.iter().map(|(name, command)| (name, command.clone()));
-        for (name, command) in listed.chain(of_sections).chain(of_hooks) {
+        let of_updates = parsed.updates.iter().map(|(name, run)| (name, update_command(run)));
+        for (name, command) in listed.chain(of_sections).chain(of_hooks).chain(of_updates) {
             if command.run.first().is_none_or(String::is_empty) {
                 return Err(invalid(&format_args!("names no program for {name}")));
             }
@@ -188,6 +196,20 @@ impl Allowlist {
                 self.source.display()
             )
         })
+    }
+
+    /// Returns the names of the commands that a rollout may run.
+    pub(super) fn rollout_commands(&self) -> Vec<String> {
+        let others = self.commands.keys().filter(|name| !self.updates.contains_key(*name));
+        self.updates.keys().chain(others).cloned().collect()
+    }
+
+    /// Looks up a command for a rollout, and returns whether it runs outside the sandbox.
+    pub(super) fn find_rollout_command(&self, name: &str) -> Result<(Command, bool), String> {
+        match self.updates.get(name) {
+            Some(run) => Ok((update_command(run), true)),
+            None => Ok((self.find_command(name)?.clone(), false)),
+        }
     }
 
     /// Returns the http-01 port, or a message that says how to allow it.
@@ -269,4 +291,8 @@ impl Allowlist {
         }
         Ok(folder)
     }
+}
+
+fn update_command(run: &[String]) -> Command {
+    Command { run: run.to_vec(), timeout: Some(UPDATE_TIMEOUT_SECONDS) }
 }

@@ -5,7 +5,10 @@ use std::path::Path;
 
 use peerage_model::guests::Engine;
 use peerage_model::settings::Section;
+use peerage_model::updates::REBOOT;
 use toml::{Table, Value};
+
+use super::updates::PackageManager;
 
 /// The storage types that a `[storage]` table without `types` allows.
 const LEGACY_STORAGE_TYPES: [&str; 3] = ["nfs", "cifs", "dir"];
@@ -32,6 +35,8 @@ pub enum Capability {
     Disks,
     /// `[logs]`.
     Logs,
+    /// `[updates]`.
+    Updates,
 }
 
 /// What the allowlist permits of one capability.
@@ -52,7 +57,7 @@ pub struct CapabilityStatus {
 
 impl Capability {
     /// All capabilities, in the order in which they are listed.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Storage,
         Self::Network,
         Self::Guests,
@@ -62,6 +67,7 @@ impl Capability {
         Self::Http01,
         Self::Disks,
         Self::Logs,
+        Self::Updates,
     ];
 
     /// Returns the name used on the command line.
@@ -71,7 +77,7 @@ impl Capability {
 
     /// Returns the settings section that takes effect with this capability, if there is one.
     pub fn section(self) -> Option<&'static str> {
-        (!matches!(self, Self::Guests | Self::Http01 | Self::Disks | Self::Logs))
+        (!matches!(self, Self::Guests | Self::Http01 | Self::Disks | Self::Logs | Self::Updates))
             .then(|| self.name())
     }
 
@@ -87,6 +93,7 @@ impl Capability {
             Self::Http01 => &["http-01"],
             Self::Disks => &["disks"],
             Self::Logs => &["logs"],
+            Self::Updates => &["updates"],
         }
     }
 
@@ -108,6 +115,12 @@ impl Capability {
             Self::Network | Self::Http01 | Self::Disks => Vec::new(),
             Self::Guests => vec![("list", list(&engines())), ("power", list(&engines()))],
             Self::Logs => vec![("engines", list(&engines()))],
+            Self::Updates => {
+                let scripts =
+                    PackageManager::detect(root).into_iter().flat_map(PackageManager::scripts);
+                let commands = scripts.map(|(name, script)| (name, list(&["sh", "-c", &script])));
+                commands.chain([(REBOOT, list(&["systemctl", "reboot"]))]).collect()
+            }
             Self::Hosts => vec![("block", "/etc/hosts".into())],
             // A removed package leaves its files in /etc, so look for the program.
             Self::Time if has("usr/sbin/chronyd") || has("usr/bin/chronyd") => vec![
@@ -165,6 +178,7 @@ impl Capability {
             _ => (found.is_some(), false),
         };
         let describe = |(key, value): (&String, &Value)| match value {
+            _ if self == Self::Updates => key.clone(),
             Value::Array(_) | Value::String(_) => {
                 format!("{key}: {}", words(Some(value)).join(" "))
             }

@@ -1,6 +1,7 @@
 //! The agent's client for the privileged helper.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
@@ -8,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use peerage_model::guests::{PowerOrder, PowerOutcome, Report, Source};
+use peerage_model::helper::BackupUpload;
 use peerage_model::helper::{FilesOutcome, FilesRequest, HostRequest, HostResponse};
 use peerage_model::helper::{HelperResponse, REPORT_BYTES_MAX, RESPONSE_BYTES_MAX, Request};
 use serde::Serialize;
@@ -109,12 +111,47 @@ impl HelperClient {
             HostRequest::CheckNetwork | HostRequest::ApplyNetwork(_) => "network",
             HostRequest::CheckDisks => "disks",
             HostRequest::ReadGuestLog { .. } => "logs",
+            HostRequest::CheckUpdates | HostRequest::StartJob { .. } | HostRequest::CheckJob(_) => {
+                "updates"
+            }
             _ => "storage",
         };
         match self.exchange_host(request).await? {
             None => Err(helper_absent_message(capability)),
             Some(HostResponse::Failed(why)) => Err(why),
             Some(response) => Ok(response),
+        }
+    }
+
+    /// Sends a backup to a storage, and returns the path of the file.
+    ///
+    /// # Errors
+    /// If the helper does not run, does not allow the storage, or cannot write the file.
+    pub async fn store_backup(&self, upload: BackupUpload, file: File) -> Result<String, String> {
+        let exchange = async {
+            let stream = self.connect_and_send(&HostRequest::StoreBackup(upload)).await?;
+            let (mut stream, mut file) = (BufReader::new(stream), tokio::fs::File::from_std(file));
+            loop {
+                let mut line = Vec::new();
+                (&mut stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
+                match serde_json::from_slice(&line)? {
+                    // If the helper stops reading, its next line says why.
+                    HostResponse::Allowed => {
+                        let _ = tokio::io::copy(&mut file, &mut stream).await;
+                        let _ = stream.shutdown().await;
+                    }
+                    response => return Ok(response),
+                }
+            }
+        };
+        match with_response_timeout(exchange).await? {
+            Some(HostResponse::Stored(path)) => Ok(path),
+            Some(HostResponse::Failed(why)) => Err(why),
+            Some(_) => Err(
+                "this node does not allow the storage: as root, run `peerage helper allow storage`"
+                    .to_owned(),
+            ),
+            None => Err(helper_absent_message("storage")),
         }
     }
 

@@ -30,10 +30,10 @@ const KILL_GRACE: Duration = Duration::from_secs(5);
 
 /// Time to wait for remaining output after a command exits. It is bounded because a background
 /// process can keep the pipe open.
-const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+pub(super) const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Maximum length of a log line, in bytes. Longer lines are split.
-const LINE_MAX: u64 = 500;
+pub(super) const LINE_MAX: u64 = 500;
 
 /// Maximum length of a line that is masked and logged, in bytes.
 const MASKED_LINE_MAX: u64 = 16 * 1024;
@@ -132,7 +132,7 @@ pub(super) async fn run_command(
 }
 
 /// Spawns the command in its own process group, with one pipe for stdout and stderr.
-fn spawn_in_process_group(
+pub(super) fn spawn_in_process_group(
     argv: &[String],
     environment: &[(&str, &str)],
 ) -> io::Result<(Child, pipe::Receiver)> {

@@ -5,12 +5,14 @@
 //! The allowlist is a local file that only root can write ([`FILE`]). Settings can refer to
 //! directories and commands but never define them, so permission to write settings does not give
 //! root on a node. For certificates, the helper also deploys files, opens port 80 and runs DNS
-//! hooks. For guests, it talks to allowlisted engines. It also sets up networks and activates volumes.
+//! hooks. For guests, it talks to allowlisted engines. It also sets up networks and activates volumes,
+//! lists package updates, runs the commands of rollouts, and writes scheduled backups.
 
 mod allowlist;
 mod allowlist_edit;
 mod allowlist_file;
 mod attributes;
+mod backups;
 mod bundle;
 mod capability;
 mod client;
@@ -22,6 +24,7 @@ mod exec;
 mod guests;
 mod host_config;
 mod install;
+mod job;
 mod libvirt_pool;
 mod listen;
 mod mask;
@@ -37,6 +40,7 @@ mod server;
 mod tests;
 mod toml_text;
 mod unconfined;
+mod updates;
 mod volume;
 mod webroot;
 mod write;
@@ -45,6 +49,7 @@ pub use allowlist::FILE;
 pub use allowlist_edit::{AllowlistEditor, AllowlistError};
 pub use capability::{Capability, CapabilityStatus};
 pub use client::{EngineReports, HelperClient};
+pub use job::{JOB, job_main};
 pub use probe::{PROBE, probe_main};
 pub use server::{Options, serve};
 pub use unconfined::{HOST_TASK, RESTORE_NETWORK, host_task_main, restore_network_main};

@@ -35,6 +35,7 @@ use super::allowlist::Allowlist;
 use super::exec::{RunOptions, run_command};
 use super::guests::{self, EngineAccess};
 use super::install::{self, check_path_characters, run_blocking_at};
+use super::job;
 use super::mount::{ManagedMount, reload_systemd};
 use super::pool_records::remove_pools_except;
 use super::{deploy, listen, webroot};
@@ -98,7 +99,9 @@ pub fn serve(options: Options) -> anyhow::Result<()> {
                 }
                 // Exit when idle. A request that arrives now stays queued on the socket, and
                 // systemd starts a new process for it.
-                Err(_) if in_flight.is_empty() => return Ok(()),
+                Err(_) if in_flight.is_empty() && !job::is_running(&server.allowlist_path) => {
+                    return Ok(());
+                }
                 Err(_) => {}
             }
         }
@@ -164,7 +167,7 @@ impl HelperServer {
         }
         if let Some(request) = line.as_ref().ok().and_then(|line| serde_json::from_slice(line).ok())
         {
-            let outcome = self.execute_host_request(request, &stream).await;
+            let outcome = self.execute_host_request(request, &mut stream).await;
             let outcome = outcome.inspect_err(|why| warn!("not done: {why}"));
             return respond(&mut stream, &outcome.unwrap_or_else(HostResponse::Failed)).await;
         }
@@ -186,7 +189,7 @@ impl HelperServer {
                     Err(why) => Ok(HelperResponse::Failed(why)),
                 }
             }
-            Ok(request) => self.execute_request(request, &stream).await,
+            Ok(request) => self.execute_request(request, &mut stream).await,
             Err(why) => Err(why),
         };
         let answer = outcome
@@ -241,7 +244,7 @@ impl HelperServer {
     async fn execute_request(
         &self,
         request: Request,
-        stream: &UnixStream,
+        stream: &mut UnixStream,
     ) -> Result<HelperResponse, String> {
         let allowlist = self.read_allowlist().await?;
         let changed = match request {

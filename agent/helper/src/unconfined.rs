@@ -100,11 +100,15 @@ impl HostTask {
     }
 }
 
-fn subprocess_command() -> io::Result<Command> {
-    let is_confined = geteuid().is_root()
+/// Returns whether the helper runs in the sandbox of its systemd unit.
+pub(super) fn is_confined() -> io::Result<bool> {
+    Ok(geteuid().is_root()
         && !capabilities(None)?.effective.contains(CapabilitySet::NET_ADMIN)
-        && Path::new("/run/systemd/system").exists();
-    if !is_confined {
+        && Path::new("/run/systemd/system").exists())
+}
+
+fn subprocess_command() -> io::Result<Command> {
+    if !is_confined()? {
         return Ok(Command::new("/proc/self/exe"));
     }
     let mut command = Command::new("systemd-run");

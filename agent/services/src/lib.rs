@@ -1,5 +1,6 @@
 //! Services that run on top of a member: authentication, applying settings to the host,
-//! certificates, guests, host resources, and the outbound HTTP and mail clients.
+//! certificates, guests, host resources, rollouts, scheduled backups, and the outbound HTTP and
+//! mail clients.
 
 pub mod access;
 pub mod acme;
@@ -14,4 +15,6 @@ pub mod egress;
 mod field_tests;
 pub mod guests;
 pub mod resources;
+pub mod rollout;
+pub mod scheduled_backups;
 pub mod task_copies;

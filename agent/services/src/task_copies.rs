@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use peerage_cluster::wire::StreamKind;
 use peerage_mesh::{Session, read_frame, write_response};
+use peerage_model::node_meta::is_version_0_1;
 use peerage_model::tasks::{CopyRequest, SignedCopy, TaskRecord, keepers_of};
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
@@ -211,10 +212,7 @@ fn candidates(membership: &Membership) -> BTreeSet<NodeId> {
     let (mut alive, metadata) =
         (membership.members.alive(), membership.vitals.all().borrow().clone());
     let is_old = |node: &NodeId| {
-        metadata
-            .get(node)
-            .and_then(|it| it.vitals.version.as_ref())
-            .is_some_and(|it| it.starts_with("0.1."))
+        metadata.get(node).is_some_and(|it| is_version_0_1(it.vitals.version.as_deref()))
     };
     alive.retain(|node| *node != membership.me && !is_old(node));
     alive

@@ -25,6 +25,8 @@ use peerage_proto::address::Address;
 use peerage_proto::notice::{NoticeKind, NoticeText};
 use peerage_proto::roster::{NodeName, is_same_name};
 use peerage_services::resources::HISTORY_FILE;
+use peerage_services::rollout::Rollouts;
+use peerage_services::scheduled_backups;
 use peerage_services::task_copies::TaskCopies;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -209,6 +211,8 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     );
     let agent = agent.with_task_copies(task_copies.clone());
     let resources = agent.resources().clone();
+    let rollouts = Rollouts::spawn(node.clone(), guests.clone());
+    tokio::spawn(scheduled_backups::run(node.clone(), programs.clone(), helper.clone()));
     resources.start(helper, history, gossip).await;
     programs.start(&node, agent.sign_in().rights(), monitoring::meter(agent.clone()), dispatches);
     let pages =
@@ -261,6 +265,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         supervision::notify_stopping();
     }
     supervised.abort();
+    rollouts.stop().await;
     let _ = tokio::join!(guests.stop(), timeout(COPY_TIMEOUT, task_copies.send()));
     node.stop().await;
     if timeout(SAVE_TIMEOUT, async { tokio::join!(resources.save(), node.tasks().flush()) })

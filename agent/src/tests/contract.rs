@@ -18,7 +18,11 @@ use crate::cli::Client;
 
 /// The operations that cannot succeed without an ACME CA or the privileged helper. This test only
 /// checks that they return an error. The system tests cover their success.
-const NEED_CA_OR_HELPER: [&str; 7] = [
+const NEED_CA_OR_HELPER: [&str; 11] = [
+    "POST rollout",
+    "POST rollout/pause",
+    "POST rollout/continue",
+    "POST rollout/cancel",
     "GET guests/{node}/{engine}/{key}/log",
     "POST acme/accounts/{name}",
     "PATCH acme/accounts/{name}",
@@ -85,7 +89,8 @@ where
     match call_with_example_request::<O>(&first, &examples).await {
         Err(error) if NEED_CA_OR_HELPER.contains(&route.as_str()) => {
             assert!(
-                [ErrorCode::Refused, ErrorCode::Failed].contains(&error.code),
+                [ErrorCode::Refused, ErrorCode::Failed].contains(&error.code)
+                    || route.starts_with("POST rollout/") && error.code == ErrorCode::NotFound,
                 "{route}: {error:?}"
             );
         }
@@ -100,9 +105,12 @@ where
     }
 }
 
-/// Returns the commands that create the objects that a certificate operation refers to.
+/// Returns the commands that create the objects that an operation refers to.
 fn setup_commands(route: &str) -> &'static [&'static str] {
     match route {
+        "POST backup-schedule" => {
+            &["settings set storage/vault type=dir path=/mnt/vault content=backup"]
+        }
         "GET ca" | "POST ca/rotate" => &["ca init"],
         _ if route.contains(" certs") => &["ca init", "cert add pve-7 db.internal --ca internal"],
         _ if route.contains(" acme/") => &[

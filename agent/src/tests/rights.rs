@@ -76,6 +76,16 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("GET", "guests/{node}/{engine}/{key}/log", "guest.logs", "/nodes/x/guests/x"),
     ("GET", "hosts/{node}/log", "node.logs", "/nodes/x"),
     ("GET", "doctor", "node.audit", "/nodes/self"),
+    ("GET", "updates", "node.audit", "any"),
+    ("GET", "updates/{node}", "node.audit", "/nodes/x"),
+    ("GET", "rollout", "node.audit", "/"),
+    ("POST", "rollout", "node.rollout", "/"),
+    ("POST", "rollout/pause", "node.rollout", "/"),
+    ("POST", "rollout/continue", "node.rollout", "/"),
+    ("POST", "rollout/cancel", "node.rollout", "/"),
+    ("GET", "backup-schedule", "dc.audit", "/"),
+    ("POST", "backup-schedule", "access.modify", "/"),
+    ("DELETE", "backup-schedule", "access.modify", "/"),
     ("GET", "usage", "member.audit", "any"),
     ("GET", "usage/history", "member.audit", "/"),
     ("GET", "hosts/{node}", "node.audit", "/nodes/x"),
@@ -293,6 +303,12 @@ async fn check_permission_matrix(with_local_user: bool) {
             // Any status other than 403 counts as allowed. Most allowed requests fail with 400, but
             // the request for a sign-in link has no field that could be malformed.
             let may = who.has_privilege(verb, on);
+            // This needs every privilege, and has no body that could be rejected first.
+            if who == CallerKind::SettingsDenied
+                && (*method, &*path) == ("DELETE", "backup-schedule")
+            {
+                return assert_eq!(reply.status, 403, "{way}: {reply:?}");
+            }
             assert_eq!(reply.status != 403, may, "{who:?} {way} {method} {path}: {reply:?}");
             if !may {
                 let error = reply.json();

@@ -23,6 +23,7 @@ impl Icon {
     pub(super) const NOTIFICATIONS: Self = Self("M2 3.5h12v9H2zM2 4l6 5 6-5");
     pub(super) const TASKS: Self =
         Self("M2 4l1.5 1.5L6 3M2 11l1.5 1.5L6 10M8.5 4.5H14M8.5 11.5H14");
+    pub(super) const UPDATES: Self = Self("M8 2v8M4.8 7L8 10.2 11.2 7M2.5 11v2.8h11V11");
     pub(super) const METRICS: Self = Self("M2 2v12h12M4.5 10.5l3-4 2.5 2L13.5 4");
     pub(super) const FILES: Self = Self("M2 3.5h4.5L8 5h6v7.5H2z");
     pub(super) const EVENTS: Self = Self("M8 2a6 6 0 1 0 .01 0M8 4.5V8l2.5 1.5");

@@ -13,6 +13,7 @@ mod approval;
 mod assets;
 mod audit;
 mod backup;
+mod backup_schedule;
 mod certs;
 mod change;
 mod cluster;
@@ -67,6 +68,7 @@ mod tasks;
 mod token_input;
 mod totp;
 mod tree;
+mod updates;
 mod value;
 mod view;
 
@@ -152,6 +154,8 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         )
         .merge(tasks::routes())
         .merge(logs::routes())
+        .merge(updates::routes())
+        .merge(backup_schedule::routes())
         .route("/nodes/{node}/disks", get(resources::show_disks))
         .route("/nodes/{node}/accept", post(membership::accept_member).get(redirect_home))
         .route("/nodes/{node}/audit", get(audit::show_audit_log).post(audit::revert_node_changes))

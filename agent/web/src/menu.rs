@@ -12,6 +12,7 @@ use peerage_api::guests::{GetTree, Guest};
 use peerage_api::links::ListReach;
 use peerage_api::members::{ListMembers, MemberState};
 use peerage_api::settings::ListDocuments;
+use peerage_api::updates::ListUpdates;
 use peerage_model::access::{Area, Resource, Verb};
 use peerage_model::settings::Section;
 use peerage_types::notice::NoticeKind;
@@ -38,6 +39,7 @@ pub(super) enum Page {
     Notifications,
     Metrics,
     Files,
+    Updates,
     Tasks,
     Events,
     Settings,
@@ -58,7 +60,12 @@ const MENU: [&[(Page, Icon)]; 3] = [
         (Page::Metrics, Icon::METRICS),
         (Page::Files, Icon::FILES),
     ],
-    &[(Page::Tasks, Icon::TASKS), (Page::Events, Icon::EVENTS), (Page::Settings, Icon::SETTINGS)],
+    &[
+        (Page::Updates, Icon::UPDATES),
+        (Page::Tasks, Icon::TASKS),
+        (Page::Events, Icon::EVENTS),
+        (Page::Settings, Icon::SETTINGS),
+    ],
 ];
 
 impl Page {
@@ -80,6 +87,7 @@ impl Page {
             Self::Notifications => "/notifications",
             Self::Metrics => "/metric-servers",
             Self::Files => "/files",
+            Self::Updates => "/updates",
             Self::Tasks => "/tasks",
             Self::Events => "/events",
             Self::Settings => "/settings",
@@ -102,6 +110,7 @@ impl Page {
             Self::Notifications => labels.notifications,
             Self::Metrics => labels.metric_servers,
             Self::Files => labels.files,
+            Self::Updates => language.messages().updates.updates,
             Self::Tasks => language.messages().tasks.tasks,
             Self::Events => labels.events,
             Self::Settings => labels.settings,
@@ -141,6 +150,7 @@ impl Page {
             Self::Certs => "certificates",
             Self::Notifications => "notifications",
             Self::Files => "using-settings",
+            Self::Updates => "updates",
             Self::Tasks => "tasks-and-logs",
             Self::Events | Self::Metrics => "monitoring",
             Self::Reachability => "troubleshooting",
@@ -158,7 +168,7 @@ impl Page {
             "acme" | "ca" | "edit-cert" => Self::Certs,
             "add" | "edit" | "settings" | "history" | "apply-status" | "effects"
             | "remove-document" | "reveal" => Self::listing(rest).unwrap_or(Self::Settings),
-            "conflicts" | "import" | "earlier" | "checks" => Self::Settings,
+            "conflicts" | "import" | "earlier" | "checks" | "backup-schedule" => Self::Settings,
             _ => return Self::in_menu().find(|page| page.path()[1..] == *first),
         })
     }
@@ -183,6 +193,7 @@ impl View {
             Page::Guests => GetTree::VERB,
             Page::Certs => ListCerts::VERB,
             Page::Reachability => ListReach::VERB,
+            Page::Updates => ListUpdates::VERB,
             Page::Permissions => ListGrants::VERB,
             Page::Events | Page::Tasks => FollowEvents::VERB,
             _ => return page.sections().iter().any(|section| self.can_read_setting(section)),
@@ -231,6 +242,13 @@ impl View {
                     && self.denial_reason(Verb::audit(Area::Node).on(Resource::Node(id))).is_none(),
             ),
             ("network", labels.network, Icon::NETWORK, is_current && self.can_open(Page::Network)),
+            (
+                "updates",
+                self.messages().updates.updates,
+                Icon::UPDATES,
+                is_current
+                    && self.denial_reason(ListUpdates::VERB.on(Resource::Node(id))).is_none(),
+            ),
             ("tasks", self.messages().tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
             (
                 "logs",
@@ -303,6 +321,7 @@ impl View {
                 of_kind(NoticeKind::Certificates).min(1)
             }
             Page::Notifications => of_kind(NoticeKind::Notify),
+            Page::Updates => of_kind(NoticeKind::Rollout).min(1),
             _ => BTreeSet::from_iter(
                 words.filter(|word| word.contains('/') && Page::listing(word) == Some(page)),
             )

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::Query;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use peerage_api::secrets::{ExposedSecret, ListExposed, USER_PATH_PREFIX};
+use peerage_api::secrets::{BACKUP_SCHEDULE_PATH, ExposedSecret, ListExposed, USER_PATH_PREFIX};
 use peerage_api::settings::{Conflict, Document, ListConflicts, ListDocuments};
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Area, Resource, Verb};
@@ -213,6 +213,7 @@ fn rotation_hint(view: &View, path: &str, field: &str) -> Option<String> {
 fn rotation_url(path: &str) -> String {
     match path.starts_with(USER_PATH_PREFIX) {
         true => "/permissions".to_owned(),
+        false if path == BACKUP_SCHEDULE_PATH => super::backup_schedule::PATH.to_owned(),
         false if path == AUTHORITY => "/ca".to_owned(),
         false => document_url(path),
     }

@@ -27,6 +27,9 @@ impl Operation for ListExposed {
 /// follows.
 pub const USER_PATH_PREFIX: &str = "access/users/";
 
+/// Path of the secret that is the passphrase of scheduled backups.
+pub const BACKUP_SCHEDULE_PATH: &str = "@backup/schedule";
+
 /// A secret that must be replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExposedSecret {

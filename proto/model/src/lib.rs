@@ -3,6 +3,7 @@
 
 pub mod access;
 pub mod approval;
+pub mod backup_schedule;
 pub mod certs;
 mod compat;
 mod dns_provider;
@@ -14,6 +15,9 @@ pub mod network;
 pub mod node_meta;
 pub mod notify;
 pub mod resources;
+pub mod rollout;
 pub mod settings;
+mod system_record;
 pub mod tasks;
+pub mod updates;
 pub mod validation;

@@ -128,6 +128,11 @@ impl ChangeCount {
     }
 }
 
+/// Returns whether an agent's version is 0.1, which lacks the later features.
+pub fn is_version_0_1(version: Option<&str>) -> bool {
+    version.is_some_and(|version| version.starts_with("0.1."))
+}
+
 impl NodeMeta {
     /// Returns the agent's uptime in seconds, by the caller's clock. Clock skew makes it
     /// inaccurate, but never negative.

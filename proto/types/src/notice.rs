@@ -75,11 +75,15 @@ pub enum NoticeKind {
     Away,
     /// A disk, memory or CPU of this node is beyond its threshold, or a disk is failing.
     Resources,
+    /// A rollout has stopped at a node.
+    Rollout,
+    /// A scheduled backup failed.
+    Backups,
 }
 
 impl NoticeKind {
     /// All kinds, most severe first.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 25] = [
         Self::Copy,
         Self::Ended,
         Self::Removal,
@@ -103,6 +107,8 @@ impl NoticeKind {
         Self::Vitals,
         Self::Away,
         Self::Resources,
+        Self::Rollout,
+        Self::Backups,
     ];
 
     /// Returns the machine-readable name, used as the kind of events and of notices in `status`.
@@ -131,6 +137,8 @@ impl NoticeKind {
             Self::Vitals => "vitals",
             Self::Away => "away",
             Self::Resources => "resources",
+            Self::Rollout => "rollout",
+            Self::Backups => "backups",
         }
     }
 
@@ -162,6 +170,8 @@ impl NoticeKind {
             Self::Vitals => "all members exchange vitals with this node again",
             Self::Away => "no offline member holds back garbage collection any more",
             Self::Resources => "all resources of this node are within their limits again",
+            Self::Rollout => "this node no longer reports a failed rollout",
+            Self::Backups => "scheduled backups no longer fail on this node",
         }
     }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use peerage_api::audit::ListAuditEntries;
 use peerage_api::is_sealed;
-use peerage_api::secrets::{ExposedSecret, ListExposed, USER_PATH_PREFIX};
+use peerage_api::secrets::{BACKUP_SCHEDULE_PATH, ExposedSecret, ListExposed, USER_PATH_PREFIX};
 use peerage_api::settings::{
     Conflict, Edit, FieldMeta, Fields, GetDocument, GetHistory, ListConflicts, ListDocuments,
     LosingEdit,
@@ -303,6 +303,9 @@ pub(super) async fn list_exposed_secrets(client: &Client, console: &mut Console)
             ));
             if exposed.iter().any(|secret| secret.path.starts_with(USER_PATH_PREFIX)) {
                 console.print_info("`peerage user totp NAME` gives a user a new TOTP key");
+            }
+            if exposed.iter().any(|secret| secret.path == BACKUP_SCHEDULE_PATH) {
+                console.print_info("`peerage backup-schedule set --passphrase-stdin` changes the passphrase of backups");
             }
             if exposed.iter().any(|secret| secret.path == "ca") {
                 console

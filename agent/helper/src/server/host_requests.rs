@@ -1,30 +1,33 @@
-//! Serves the requests about the host's storage and network.
+//! Serves the requests about the host's storage, network, logs and packages.
 
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::timeout;
 
 use peerage_engines::{EngineError, read_guest_log, read_journal};
 use peerage_model::helper::{HostRequest, HostResponse, Volume};
 use peerage_model::logs::LogPage;
+use peerage_model::updates::UpdateReport;
 use tokio::net::UnixStream;
 
-use super::{HelperServer, has_hung_up};
+use super::{HelperServer, has_hung_up, respond};
 use crate::allowlist::Allowlist;
 use crate::guests::EngineAccess;
 use crate::libvirt_pool::Pool;
 use crate::mount::set_up_storage;
-use crate::network;
 use crate::pool_records::reconcile_pool;
 use crate::unconfined::HostTask;
 use crate::{AllowlistEditor, Capability};
+use crate::{backups, job, network, updates};
 
 const LOG_TIMEOUT: Duration = Duration::from_secs(8);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl HelperServer {
     pub(super) async fn execute_host_request(
         &self,
         request: HostRequest,
-        stream: &UnixStream,
+        stream: &mut UnixStream,
     ) -> Result<HostResponse, String> {
         let allowlist = self.read_allowlist().await?;
         let storage_of =
@@ -50,6 +53,40 @@ impl HelperServer {
             HostRequest::ReadGuestLog { query, place } => {
                 let site = self.authorize_engine(EngineAccess::Logs, query.source, place).await?;
                 log_response(read_guest_log(&site, &query)).await
+            }
+            // This only reads, so it needs no entry in the allowlist.
+            HostRequest::CheckUpdates => {
+                let _lock = self.lock_resource("packages".to_owned()).await;
+                if has_hung_up(stream) {
+                    return Err("the agent that asked is gone".to_owned());
+                }
+                let report = updates::check(&self.job_dir()?).await;
+                Ok(HostResponse::Updates(UpdateReport {
+                    commands: allowlist.rollout_commands(),
+                    ..report
+                }))
+            }
+            HostRequest::StartJob { id, command: name } => {
+                let (command, is_unconfined) = allowlist.find_rollout_command(&name)?;
+                let _lock = self.lock_resource("job".to_owned()).await;
+                let started = job::start(&self.job_dir()?, &id, command, is_unconfined).await;
+                started
+                    .map_err(|error| format!("the command {name} cannot be started: {error}"))?;
+                Ok(HostResponse::Allowed)
+            }
+            HostRequest::CheckJob(id) => {
+                let _lock = self.lock_resource("job".to_owned()).await;
+                Ok(HostResponse::Job(job::last_job(&self.job_dir()?).filter(|job| job.id == id)))
+            }
+            HostRequest::StoreBackup(upload) => {
+                let Some(allowed) = storage_of(upload.storage.type_name()) else {
+                    return Ok(HostResponse::NotAllowed);
+                };
+                let layout = allowed.checked_layout(&upload.id, &upload.storage)?;
+                let _lock = self.lock_storage(&layout.path, stream).await?;
+                respond(stream, &HostResponse::Allowed).await;
+                let stored = timeout(BACKUP_TIMEOUT, backups::store(upload, layout, stream)).await;
+                stored.map_err(|_| "the storage does not answer")?.map(HostResponse::Stored)
             }
             HostRequest::CheckDisks if allowlist.disks.is_some() => {
                 let _lock = self.lock_resource("disks".to_owned()).await;
@@ -93,6 +130,10 @@ impl HelperServer {
             }
             _ => Ok(HostResponse::NotAllowed),
         }
+    }
+
+    fn job_dir(&self) -> Result<PathBuf, String> {
+        job::state_dir(&self.allowlist_path).map_err(|error| error.to_string())
     }
 }
 

@@ -4,6 +4,7 @@ use peerage_cluster::roster::{Roster, is_same_name};
 use peerage_crdt::{Document, Edit, Path};
 use peerage_model::access::{Access, AuditStamp};
 use peerage_model::approval;
+use peerage_model::backup_schedule::BackupSchedule;
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 
@@ -74,7 +75,14 @@ impl Backup {
                 "{path}: the edits that lost in the conflict about {fields}; its history shows them"
             )
         });
-        let lost = lost.chain(self.missing_secrets());
+        // A trial restore must not begin to write to the storage of the real cluster.
+        let schedule = BackupSchedule::of(&self.replica).map(|schedule| {
+            format!(
+                "the schedule of backups to {}; `peerage backup-schedule set` sets it again",
+                schedule.storage
+            )
+        });
+        let lost = lost.chain(self.missing_secrets()).chain(schedule);
         ClusterRestorePlan { edits, left_out: access.left_out.into_iter().chain(lost).collect() }
     }
 }

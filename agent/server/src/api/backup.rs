@@ -52,7 +52,7 @@ impl Serve<MakeEncryptedBackup> for Agent {
 }
 
 impl Agent {
-    fn require_everywhere(&self, caller: &Caller, verbs: &[Verb]) -> ApiResult<()> {
+    pub(super) fn require_everywhere(&self, caller: &Caller, verbs: &[Verb]) -> ApiResult<()> {
         let policy = self.sign_in.rights().policy();
         let mut missing =
             verbs.iter().filter(|verb| !is_allowed_everywhere(&policy, caller, **verb));

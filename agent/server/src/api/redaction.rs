@@ -150,6 +150,9 @@ impl NoticeFilter {
                 "a disk, storage, memory or CPU is beyond its limit",
                 "`peerage top` and the node's Disks page show the details",
             )),
+            NoticeKind::Backups if !self.settings => {
+                Some(("a scheduled backup failed", "an administrator can see why"))
+            }
             NoticeKind::Certificates if !self.certificates => Some((
                 "a certificate or an ACME account needs attention",
                 "`peerage cert list` shows the certificates that you may read",

@@ -32,6 +32,12 @@ const ACTIONS: &[(Method, &str, &str)] = &[
     (Method::Post, "members/{node}/drain", "node.maintenance"),
     (Method::Post, "members/{node}/resume", "node.resume"),
     (Method::Patch, "guests/{node}/{engine}/{key}/tags", "guest.tag"),
+    (Method::Post, "rollout", "rollout.start"),
+    (Method::Post, "rollout/pause", "rollout.pause"),
+    (Method::Post, "rollout/continue", "rollout.continue"),
+    (Method::Post, "rollout/cancel", "rollout.cancel"),
+    (Method::Post, "backup-schedule", "backup-schedule.set"),
+    (Method::Delete, "backup-schedule", "backup-schedule.remove"),
     (Method::Patch, "links", "links.set"),
     (Method::Post, "links", "links.confirm"),
     (Method::Delete, "links", "links.reset"),
@@ -84,7 +90,8 @@ const ACTIONS: &[(Method, &str, &str)] = &[
 ];
 
 /// The fields that name what an operation on users and permissions applies to.
-const ACCESS_TARGETS: [&str; 8] = ["to", "user", "group", "role", "path", "name", "token", "id"];
+const ACCESS_TARGETS: [&str; 9] =
+    ["to", "user", "group", "role", "path", "name", "token", "id", "storage"];
 
 /// The fields of a larger request are not looked at.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
@@ -152,6 +159,9 @@ impl Agent {
         let own = (self.node.name(), self.node.id());
         let of_node = |(name, id)| (name, format!("node/{id}"));
         let (target, subject) = match (right.verb.area, right.on) {
+            _ if action == "rollout.start" => {
+                (fields["command"].as_str().unwrap_or_default().to_owned(), "cluster".to_owned())
+            }
             (Area::Access, on) => {
                 let named = Vec::from_iter(
                     ACCESS_TARGETS

@@ -9,6 +9,7 @@ use peerage_api::tasks::{GetTask, ListTasks, MissingNode, Task, TaskPage};
 use peerage_api::{ApiError, ErrorCode, Since};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Area, Caller, Resource, Verb, decide};
+use peerage_model::node_meta::is_version_0_1;
 use peerage_model::tasks::{TaskFilter, TaskRecord, TaskStatus};
 use peerage_types::id::NodeId;
 use serde::de::DeserializeOwned;
@@ -244,7 +245,7 @@ fn may_see_node(visibility: &VisibilityFilter, member: &Member) -> bool {
 
 fn missing_node(member: &Member, has_copy: bool) -> MissingNode {
     let name = &member.name;
-    let message = match member.version.as_ref().is_some_and(|version| version.starts_with("0.1.")) {
+    let message = match is_version_0_1(member.version.as_deref()) {
         true => format!("{name} runs version 0.1, which records no tasks"),
         false if has_copy => format!(
             "{name} does not answer: only its recent tasks are shown, from a copy on another node"

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use peerage_cluster::wire::StreamKind;
 use peerage_mesh::Message;
+use peerage_model::node_meta::is_version_0_1;
 use peerage_model::resources::gossip::{RecordTable, exchange_interval, record_interval};
 use peerage_model::resources::history::{Range, Series};
 use peerage_model::resources::{Figure, Record, node_prefix};
@@ -161,7 +162,7 @@ fn choose_partner(membership: &Membership) -> Option<NodeId> {
         metadata
             .get(peer)
             .and_then(|it| it.vitals.version.as_ref())
-            .is_some_and(|version| !version.starts_with("0.1."))
+            .is_some_and(|version| !is_version_0_1(Some(version)))
     });
     peers.choose(&mut rand::rng()).copied()
 }

@@ -26,6 +26,7 @@ macro_rules! text {
 mod account;
 mod all_settings;
 mod audit;
+mod backup_schedule;
 mod certs;
 mod cluster;
 mod events;
@@ -47,6 +48,7 @@ mod summary;
 mod tasks;
 mod template;
 mod translator;
+mod updates;
 
 use peerage_model::settings::Help;
 
@@ -146,6 +148,8 @@ pub(super) struct MessageCatalog {
     pub(super) forms: forms::Forms,
     pub(super) lists: lists::Lists,
     pub(super) tasks: tasks::Tasks,
+    pub(super) updates: updates::Updates,
+    pub(super) backup_schedule: backup_schedule::BackupSchedule,
     pub(super) resources: resources::Resources,
     pub(super) events: events::Events,
     pub(super) guests: guests::Guests,
@@ -171,6 +175,8 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     forms: forms::ENGLISH,
     lists: lists::ENGLISH,
     tasks: tasks::ENGLISH,
+    updates: updates::ENGLISH,
+    backup_schedule: backup_schedule::ENGLISH,
     resources: resources::ENGLISH,
     events: events::ENGLISH,
     guests: guests::ENGLISH,
@@ -196,6 +202,8 @@ static CHINESE: MessageCatalog = MessageCatalog {
     forms: forms::CHINESE,
     lists: lists::CHINESE,
     tasks: tasks::CHINESE,
+    updates: updates::CHINESE,
+    backup_schedule: backup_schedule::CHINESE,
     resources: resources::CHINESE,
     events: events::CHINESE,
     guests: guests::CHINESE,

@@ -15,6 +15,7 @@ use peerage_server::api::Agent;
 
 use self::actions::{OBJECTS, action_label};
 use super::menu::Page;
+use super::updates::render_unfinished_rollout;
 use super::view::View;
 
 /// The number of tasks in the bar.
@@ -32,7 +33,8 @@ pub(super) fn routes() -> Router<Agent> {
 }
 
 async fn show_cluster_tasks(view: View) -> Response {
-    let content = render_task_list(&view, None, None).await;
+    let rollout = render_unfinished_rollout(&view).await;
+    let content = html! { div.stack { (rollout) (render_task_list(&view, None, None).await) } };
     view.render_section_page(
         Page::Tasks,
         &html! { li { (view.messages().tasks.fact) } },

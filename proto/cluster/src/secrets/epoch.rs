@@ -304,7 +304,9 @@ pub fn exposed_secrets(replica: &Replica, roster: &Roster) -> Vec<SecretExposure
     let epochs: BTreeMap<_, _> = epochs(replica).map(gone).collect();
     let mut exposed = Vec::new();
     // Secrets are stored in the settings and in user records (TOTP keys).
-    for (path, document) in replica.documents("").chain(replica.documents("@access/user/")) {
+    for (path, document) in
+        ["", "@access/user/", "@backup/"].into_iter().flat_map(|it| replica.documents(it))
+    {
         for (field, value, _) in document.fields() {
             let Some(id) = epoch_of(value) else { continue };
             let to = match epochs.get(&id) {

@@ -58,6 +58,8 @@ pub enum VerbAction {
     Keys,
     /// Reading logs, which can contain secrets.
     Logs,
+    /// Running a command on one node after the other, and rebooting them.
+    Rollout,
 }
 
 impl VerbAction {
@@ -69,6 +71,7 @@ impl VerbAction {
             Self::Power => "power",
             Self::Keys => "keys",
             Self::Logs => "logs",
+            Self::Rollout => "rollout",
         }
     }
 }
@@ -100,9 +103,11 @@ impl Verb {
     pub const GUEST_LOGS: Self = Self { area: Area::Guest, deed: VerbAction::Logs };
     /// `node.logs`: reading the log of an agent.
     pub const NODE_LOGS: Self = Self { area: Area::Node, deed: VerbAction::Logs };
+    /// `node.rollout`: starting and controlling rollouts.
+    pub const ROLLOUT: Self = Self { area: Area::Node, deed: VerbAction::Rollout };
 
     /// All verbs.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::audit(Area::DataCenter),
         Self::modify(Area::DataCenter),
         Self::audit(Area::Node),
@@ -123,6 +128,7 @@ impl Verb {
         Self::audit(Area::Events),
         Self::GUEST_LOGS,
         Self::NODE_LOGS,
+        Self::ROLLOUT,
     ];
 
     /// Returns the verb for reading an area.

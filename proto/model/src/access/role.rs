@@ -98,7 +98,7 @@ impl BuiltIn {
             Self::SettingsEditor => "reads and writes settings",
             Self::Auditor => "views everything but secrets",
             Self::Operator => {
-                "does everything but secrets, logs and permissions; it invites nodes, as Inviter does"
+                "does everything but secrets, logs, rollouts and permissions; it invites nodes, as Inviter does"
             }
             Self::Administrator => "does everything",
         }
@@ -112,7 +112,9 @@ impl BuiltIn {
     /// Returns the verbs of the role.
     pub fn verbs(self) -> Verbs {
         let has = |verb: &Verb| match self {
-            _ if verb.deed == VerbAction::Logs => self == Self::Administrator,
+            _ if matches!(verb.deed, VerbAction::Logs | VerbAction::Rollout) => {
+                self == Self::Administrator
+            }
             Self::Inviter => *verb == Verb::INVITE || *verb == Verb::audit(Area::Member),
             Self::GuestOperator => verb.area == Area::Guest,
             Self::SettingsEditor => verb.area == Area::Settings,
@@ -183,6 +185,8 @@ mod tests {
         let has = |role: BuiltIn, verb: &str| role.verbs().has(verb.parse().unwrap());
         assert!(has(BuiltIn::Inviter, "member.invite") && !has(BuiltIn::Inviter, "member.modify"));
         assert!(has(BuiltIn::Operator, "node.modify") && !has(BuiltIn::Operator, "access.keys"));
+        let may_roll_out = BuiltIn::ALL.into_iter().filter(|role| has(*role, "node.rollout"));
+        assert_eq!(Vec::from_iter(may_roll_out), [BuiltIn::Administrator]);
         assert!(has(BuiltIn::Auditor, "access.audit") && !has(BuiltIn::Auditor, "secrets.audit"));
     }
 

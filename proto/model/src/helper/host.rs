@@ -10,6 +10,7 @@ use super::volume::{Usage, Volume};
 use crate::logs::{GuestLogQuery, LogPage, LogQuery};
 use crate::network::Plan;
 use crate::resources::disks::DiskReport;
+use crate::updates::{JobStatus, UpdateReport};
 
 /// A request to the helper. It shares the socket with [`Request`](super::Request), and is answered
 /// with a [`HostResponse`].
@@ -23,6 +24,20 @@ pub enum HostRequest {
     CheckDisks,
     /// Lists which capabilities the allowlist enables.
     ListCapabilities,
+    /// Reports pending package updates, and the commands that a rollout may run.
+    CheckUpdates,
+    /// Starts an allowlisted command as a job, unless a job with this ID was the last one.
+    StartJob {
+        /// The ID under which the job is asked for.
+        id: String,
+        /// The name of the command.
+        command: String,
+    },
+    /// Reports on the job with this ID.
+    CheckJob(String),
+    /// Writes a backup to a storage, and deletes the oldest ones. The helper first answers
+    /// [`HostResponse::Allowed`], then reads the file from the connection.
+    StoreBackup(BackupUpload),
     /// Reads the journal of the agent's own unit.
     ReadAgentLog(LogQuery),
     /// Reads the log of a guest.
@@ -58,6 +73,21 @@ pub enum HostRequest {
     },
 }
 
+/// A backup to write to a storage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupUpload {
+    /// The storage's name.
+    pub id: String,
+    /// Its settings.
+    pub storage: Box<Storage>,
+    /// The name of the file.
+    pub name: String,
+    /// Its size.
+    pub bytes: u64,
+    /// The number of this cluster's backups to keep.
+    pub keep: u32,
+}
+
 /// The response to a [`HostRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -71,6 +101,12 @@ pub enum HostResponse {
     Disks(DiskReport),
     /// Whether each capability is enabled, by its name.
     Capabilities(BTreeMap<String, bool>),
+    /// The host's packages.
+    Updates(UpdateReport),
+    /// The job, or `None` if the host has no record of it, as after a reboot.
+    Job(Option<JobStatus>),
+    /// The path of the backup that was written.
+    Stored(String),
     /// Lines of a log.
     Log(LogPage),
     /// The plan was applied, except for these problems, by document ID.

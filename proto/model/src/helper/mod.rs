@@ -17,7 +17,7 @@ use crate::guests::{PowerOrder, PowerOutcome, Source};
 
 pub use certs::{CertFiles, DnsChange, check_webroot_file};
 pub use files::{FileAttributes, FilesOutcome, FilesRequest, GeneratedFile};
-pub use host::{HostRequest, HostResponse};
+pub use host::{BackupUpload, HostRequest, HostResponse};
 pub use section::HostConfigKind;
 pub use storage::{Layout, MOUNT_SECONDS, MountUnit, Storage};
 pub use volume::{Usage, Volume, ceph_key};

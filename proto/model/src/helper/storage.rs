@@ -24,9 +24,11 @@ const OPTIONS: &str = "ac acdirmax acdirmin acl acregmax acregmin actimeo async 
     nodiratime noexec nolock noperm nordirplus noresvport noserverino nosharecache nosuid nounix port proto rdma \
     relatime retrans ro rsize rw seal sec serverino soft softerr softreval sync tcp timeo udp uid vers wsize xprtsec";
 
+const BACKUP_DIR: &str = "dump";
+
 /// The subdirectory for each content type, following Proxmox VE's storage layout.
 const CONTENT_DIRS: [(&str, &str); 7] = [
-    ("backup", "dump"),
+    ("backup", BACKUP_DIR),
     ("images", "images"),
     ("import", "import"),
     ("iso", "template/iso"),
@@ -148,6 +150,17 @@ impl Storage {
         let port =
             self.options.split(',').find_map(|it| it.trim().strip_prefix("port=")?.parse().ok());
         Some((server, port.unwrap_or(usual_port)))
+    }
+
+    /// Returns the subdirectory for backups.
+    ///
+    /// # Errors
+    /// If `content-dirs` names an invalid one.
+    pub fn backup_directory(&self) -> Result<&str, String> {
+        validate_path(
+            "content-dirs",
+            self.content_dirs.get("backup").map_or(BACKUP_DIR, String::as_str),
+        )
     }
 
     /// Returns the host layout of the storage `id`. `credentials` is the path of its credentials

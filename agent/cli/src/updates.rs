@@ -1,0 +1,73 @@
+//! The `peerage updates` command.
+
+use clap::Args;
+use peerage_api::HumanDuration;
+use peerage_api::updates::{GetUpdates, ListUpdates, NodeUpdates};
+
+use super::completion::node_completer;
+use super::table::Table;
+use super::text::or_unknown;
+use super::{CliResult, Client, Console};
+
+#[derive(Debug, Args)]
+pub struct UpdatesArgs {
+    /// List the packages of this node
+    #[arg(value_name = "NODE", add = node_completer())]
+    node: Option<String>,
+}
+
+pub(super) async fn print_updates(
+    args: UpdatesArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let Some(node) = args.node else {
+        let nodes =
+            console.with_progress("querying the nodes", client.call(&ListUpdates {})).await?;
+        return match console.wants_json() {
+            true => console.print_json(&nodes),
+            false => console.print_table(&summary_table(&nodes)),
+        };
+    };
+    let request = GetUpdates { node, summary: false };
+    let updates = console.with_progress("querying the node", client.call(&request)).await?;
+    if console.wants_json() {
+        return console.print_json(&updates);
+    }
+    console.print_table(&summary_table(std::slice::from_ref(&updates)))?;
+    if updates.packages.is_empty() {
+        return Ok(());
+    }
+    let mut table = Table::new(&["PACKAGE", "INSTALLED", "AVAILABLE", "ORIGIN"]);
+    for package in &updates.packages {
+        table.add_row([
+            &package.name,
+            or_unknown(package.installed.as_deref()),
+            &package.available,
+            &package.origin,
+        ]);
+    }
+    console.print_line("")?;
+    console.print_table(&table)
+}
+
+fn summary_table(nodes: &[NodeUpdates]) -> Table {
+    let mut table =
+        Table::new(&["NODE", "PEERAGE", "UPDATES", "LISTS AGE", "REBOOT", "COMMANDS", "MESSAGE"]);
+    for node in nodes {
+        let cells = [
+            Some(node.node.clone()),
+            node.version.clone(),
+            node.pending.map(|count| count.to_string()),
+            node.lists_age_s.map(|age| HumanDuration::ms(age.saturating_mul(1000)).to_string()),
+            node.reboot_required
+                .map(|is_required| if is_required { "required" } else { "no" }.to_owned()),
+            node.commands
+                .as_ref()
+                .map(|names| if names.is_empty() { "none".to_owned() } else { names.join(",") }),
+        ];
+        let cells = cells.iter().map(|cell| or_unknown(cell.as_deref()));
+        table.add_row(cells.chain([node.message.as_deref().unwrap_or_default()]));
+    }
+    table
+}

@@ -1,0 +1,106 @@
+//! Writes scheduled backups to a storage, and deletes the oldest.
+
+use std::fs::File;
+use std::hash::{BuildHasher as _, RandomState};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+use peerage_model::backup_schedule::cluster_of_file;
+use peerage_model::helper::{BackupUpload, Layout};
+use rustix::fs::{Dir, Mode, OFlags, fsync, openat, renameat};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::task::spawn_blocking;
+
+use super::nofollow::{open_descendant_dir, reopen_readable, unlink_if_exists};
+use super::probe::{StorageProbe, probe_storage, resolve_storage_dir};
+
+/// Maximum size of a backup.
+const BYTES_MAX: u64 = 2 << 30;
+
+/// Writes the backup that `source` delivers, and returns its path.
+pub(super) async fn store(
+    upload: BackupUpload,
+    layout: Layout,
+    source: impl AsyncRead + Unpin,
+) -> Result<String, String> {
+    if cluster_of_file(&upload.name).is_none() || !(1..=BYTES_MAX).contains(&upload.bytes) {
+        return Err(format!("{:.80} is not a backup that the helper stores", upload.name));
+    }
+    let (Layout { path, mount_point, .. }, below) =
+        (layout, upload.storage.backup_directory()?.to_owned());
+    let type_name = upload.storage.type_name().to_owned();
+    // The probe fails if the storage is not mounted or hangs.
+    let folders = vec![below.clone()];
+    probe_storage(&StorageProbe {
+        path: path.clone(),
+        creates: false,
+        mount_point,
+        folders,
+        type_name,
+    })
+    .await?;
+    let file = format!("{path}/{below}/{}", upload.name);
+    let open = move || {
+        let storage = resolve_storage_dir(Path::new(&path), false)?;
+        reopen_readable(open_descendant_dir(storage, Path::new(&below), false)?)
+    };
+    let writing = async { write_and_prune(spawn_blocking(open).await??, upload, source).await };
+    match writing.await {
+        Ok(()) => Ok(file),
+        Err(error) => Err(format!("{file}: {error}")),
+    }
+}
+
+async fn write_and_prune(
+    directory: OwnedFd,
+    BackupUpload { name, bytes, keep, .. }: BackupUpload,
+    source: impl AsyncRead + Unpin,
+) -> io::Result<()> {
+    // Two nodes can write the same backup at once.
+    let partial = format!(".{name}.{:x}.partial", RandomState::new().hash_one(&name));
+    let (parent, new_name) = (directory.try_clone()?, partial.clone());
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let create = move || openat(parent, new_name, flags, Mode::from_raw_mode(0o600));
+    let mut file = tokio::fs::File::from_std(File::from(spawn_blocking(create).await??));
+    let written = async {
+        if tokio::io::copy(&mut source.take(bytes), &mut file).await? != bytes {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        file.sync_all().await
+    };
+    let written = written.await;
+    let finish = move || {
+        if let Err(error) = written {
+            let _ = unlink_if_exists(&directory, &partial);
+            return Err(error);
+        }
+        renameat(&directory, &partial, &directory, &name)?;
+        // Some network file systems cannot sync a directory.
+        let _ = fsync(&directory);
+        prune(&directory, &name, keep)
+    };
+    spawn_blocking(finish).await?
+}
+
+/// Deletes all but `keep` backups of the cluster that `new` belongs to, and what interrupted writes
+/// left behind. `new` stays even if a wrong clock made it look old.
+fn prune(directory: &OwnedFd, new: &str, keep: u32) -> io::Result<()> {
+    let is_ours = |name: &str| name != new && cluster_of_file(name) == cluster_of_file(new);
+    let mut older = Vec::new();
+    for entry in Dir::read_from(directory)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name
+            .strip_prefix('.')
+            .and_then(|it| Some(it.strip_suffix(".partial")?.rsplit_once('.')?.0))
+            .is_some_and(|it| is_ours(it) && it < new)
+        {
+            unlink_if_exists(directory, name)?;
+        } else if is_ours(&name) {
+            older.push(name);
+        }
+    }
+    older.sort();
+    let mut surplus = older.iter().rev().skip(keep.saturating_sub(1) as usize);
+    surplus.try_for_each(|name| unlink_if_exists(directory, name).map(drop))
+}

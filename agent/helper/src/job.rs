@@ -1,0 +1,186 @@
+//! Jobs: the commands of rollouts, which run in a process of their own.
+//!
+//! A job that upgrades peerage restarts the helper and the agent. It therefore keeps its status in a
+//! file, which any later helper reads, and holds a lock for as long as it runs. A host runs one job
+//! at a time.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::Write as _;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+use std::{env, io};
+
+use peerage_model::updates::JobStatus;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::net::unix::pipe;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::allowlist::FILE;
+use super::exec::{
+    Command, LINE_MAX, OUTPUT_DRAIN_TIMEOUT, spawn_in_process_group, terminate_process_group,
+};
+use super::unconfined::is_confined;
+
+/// The first argument that selects the job's process. The second is the state directory.
+pub const JOB: &str = "@job";
+
+const STATE_DIR: &str = "/run/peerage-updates";
+const SPEC: &str = "job.json";
+const STATUS: &str = "status.json";
+const LOCK: &str = "lock";
+
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The status is saved at most this often.
+const SAVE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The input of the job's process.
+#[derive(Serialize, Deserialize)]
+struct JobSpec {
+    id: String,
+    run: Vec<String>,
+    timeout_s: u64,
+}
+
+/// Returns the state directory of the helper with this allowlist, and creates it.
+pub(super) fn state_dir(config: &Path) -> io::Result<PathBuf> {
+    let directory = match config == Path::new(FILE) {
+        true => STATE_DIR.into(),
+        false => std::path::absolute(config)?.with_file_name("updates"),
+    };
+    DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+    Ok(directory)
+}
+
+/// Returns the status of the last job.
+pub(super) fn last_job(state_dir: &Path) -> Option<JobStatus> {
+    // The lock is tested first: a job saves its result before it releases the lock.
+    let is_running = File::open(state_dir.join(LOCK)).is_ok_and(|it| it.try_lock_shared().is_err());
+    let mut status: JobStatus =
+        serde_json::from_slice(&fs::read(state_dir.join(STATUS)).ok()?).ok()?;
+    if !is_running {
+        status.result.get_or_insert(Err("the command was killed".to_owned()));
+    }
+    Some(status)
+}
+
+/// Returns whether a job runs. One that is a child of the helper would end with it.
+pub(super) fn is_running(config: &Path) -> bool {
+    state_dir(config).ok().and_then(|it| last_job(&it)).is_some_and(|job| job.result.is_none())
+}
+
+/// Starts a job, and returns once it runs. Does nothing if the last job had this ID.
+pub(super) async fn start(
+    state_dir: &Path,
+    id: &str,
+    command: Command,
+    is_unconfined: bool,
+) -> io::Result<()> {
+    match last_job(state_dir) {
+        Some(last) if last.id == id => return Ok(()),
+        Some(last) if last.result.is_none() => {
+            return Err(io::Error::other("the command of an earlier rollout still runs"));
+        }
+        _ => {}
+    }
+    let spec =
+        JobSpec { id: id.to_owned(), timeout_s: command.timeout().as_secs(), run: command.run };
+    fs::write(state_dir.join(SPEC), serde_json::to_vec(&spec)?)?;
+    let mut process = tokio::process::Command::new("/proc/self/exe");
+    if is_unconfined && is_confined()? {
+        process = tokio::process::Command::new("systemd-run");
+        process.args(["--collect", "--quiet", "--description=peerage rollout"]);
+        // needrestart restarts units whose libraries were replaced, which would kill the upgrade.
+        process.arg("--property=RefuseManualStop=yes");
+        process.arg("--property=SyslogIdentifier=peerage-rollout").arg(env::current_exe()?);
+    }
+    process.arg(JOB).arg(state_dir).stdin(Stdio::null()).process_group(0);
+    let mut child = process.spawn()?;
+    let started = async {
+        while last_job(state_dir).is_none_or(|last| last.id != id) {
+            if let Some(status) = child.try_wait()?.filter(|status| !status.success()) {
+                return Err(io::Error::other(format!("its process ended ({status})")));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    };
+    let started = timeout(START_TIMEOUT, started).await;
+    tokio::spawn(async move { child.wait().await });
+    started?
+}
+
+/// Runs the job that is described in `state_dir`, and saves its status there.
+///
+/// # Errors
+/// If the description cannot be read or the status cannot be saved.
+pub fn job_main(state_dir: &Path) -> io::Result<()> {
+    let lock = File::create(state_dir.join(LOCK))?;
+    lock.lock()?;
+    let spec: JobSpec = serde_json::from_slice(&fs::read(state_dir.join(SPEC))?)?;
+    if last_job(state_dir).is_some_and(|last| last.id == spec.id) {
+        return Err(io::Error::other("this job has already run"));
+    }
+    let (status, mut changes) = watch::channel(JobStatus::new(spec.id.clone()));
+    let save = || {
+        let new = state_dir.join(STATUS).with_extension("new");
+        fs::write(&new, serde_json::to_vec(&*status.borrow())?)?;
+        fs::rename(new, state_dir.join(STATUS))
+    };
+    save()?;
+    let saving = async {
+        while changes.changed().await.is_ok() {
+            // The command is not interrupted for the sake of its progress.
+            let _ = save();
+            sleep(SAVE_INTERVAL).await;
+        }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = runtime.block_on(async {
+        tokio::select! {
+            result = run(&spec, status.clone()) => result,
+            () = saving => unreachable!("the sender outlives the command"),
+        }
+    });
+    status.send_modify(|status| status.result = Some(result));
+    save()
+}
+
+async fn run(spec: &JobSpec, status: watch::Sender<JobStatus>) -> Result<(), String> {
+    let spawned = spawn_in_process_group(&spec.run, &[("DEBIAN_FRONTEND", "noninteractive")]);
+    let (mut child, output) =
+        spawned.map_err(|error| format!("{} cannot be run: {error}", spec.run[0]))?;
+    drop(child.stdin.take());
+    let (id, reading) = (child.id(), tokio::spawn(read_output(output, status)));
+    let result = match timeout(Duration::from_secs(spec.timeout_s), child.wait()).await {
+        Ok(Ok(status)) if status.success() => Ok(()),
+        Ok(Ok(status)) => Err(format!("the command failed ({status})")),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => {
+            terminate_process_group(&mut child, id).await;
+            Err(format!("the command took longer than {} s, and was ended", spec.timeout_s))
+        }
+    };
+    let _ = timeout(OUTPUT_DRAIN_TIMEOUT, reading).await;
+    result
+}
+
+/// Adds the output to the status, and prints all of it for the journal.
+async fn read_output(output: pipe::Receiver, status: watch::Sender<JobStatus>) {
+    let (mut lines, mut line) = (BufReader::new(output), Vec::new());
+    while let Ok(1..) = (&mut lines).take(LINE_MAX).read_until(b'\n', &mut line).await {
+        let text = String::from_utf8_lossy(&line);
+        // A progress bar redraws its line after a carriage return.
+        let text = text.trim_end().rsplit('\r').next().unwrap_or_default();
+        if !text.is_empty() {
+            let _ = writeln!(io::stderr(), "{text}");
+            status.send_modify(|status| status.push_line(text.to_owned()));
+        }
+        line.clear();
+    }
+}

@@ -1,0 +1,171 @@
+//! Handlers for the schedule of backups.
+
+use peerage_api::backup_schedule::{
+    GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule, StoredBackup,
+};
+use peerage_api::{ApiError, ErrorCode, Wait};
+use peerage_base::age;
+use peerage_cluster::roster::Roster;
+use peerage_cluster::secrets::Sealer;
+use peerage_crdt::Replica;
+use peerage_host::clock::rfc3339;
+use peerage_model::access::{Caller, Verb};
+use peerage_model::backup_schedule::{BackupSchedule, BackupStorage, LastBackup};
+use peerage_node::replica::{Edits, Views};
+use peerage_types::notice::NoticeKind;
+
+use super::commit::commit_and_wait;
+use super::failure::{require_membership, write_error_to_api};
+use super::members::list_members;
+use super::{Agent, ApiResult, Serve};
+
+const DEFAULT_EVERY_S: u64 = 86_400;
+const DEFAULT_AT_S: u64 = 2 * 3600;
+const DEFAULT_KEEP: u32 = 14;
+
+const EVERY_S: std::ops::RangeInclusive<u64> = 60..=366 * 86_400;
+const KEEP_MAX: u32 = 1000;
+
+impl Serve<GetBackupSchedule> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        _: GetBackupSchedule,
+    ) -> ApiResult<Option<ScheduledBackups>> {
+        self.scheduled_backups(caller).await
+    }
+}
+
+impl Serve<SetBackupSchedule> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: SetBackupSchedule,
+    ) -> ApiResult<ScheduledBackups> {
+        self.require_everywhere(caller, &Verb::ALL)?;
+        let now_ms = self.now_ms();
+        let decide = move |replica: &Replica, views: &Views, _: &_| {
+            schedule_edits(request, replica, &views.roster, now_ms)
+        };
+        commit_and_wait(&self.node, &self.visibility_filter(caller), Wait::Local, None, decide)
+            .await?;
+        let scheduled = self.scheduled_backups(caller).await?;
+        let scheduled = scheduled.ok_or_else(|| {
+            ApiError::new(ErrorCode::Failed, "the schedule has just been removed")
+        })?;
+        // A notice is still about the schedule before.
+        Ok(ScheduledBackups { problem: None, ..scheduled })
+    }
+}
+
+impl Serve<RemoveBackupSchedule> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        _: RemoveBackupSchedule,
+    ) -> ApiResult<Option<ScheduledBackups>> {
+        self.require_everywhere(caller, &Verb::ALL)?;
+        let before = self.scheduled_backups(caller).await?;
+        if before.is_some() {
+            let decide = |_: &Replica, _: &Views, _: &_| Ok(vec![BackupSchedule::removal_edit()]);
+            commit_and_wait(&self.node, &self.visibility_filter(caller), Wait::Local, None, decide)
+                .await?;
+        }
+        Ok(before)
+    }
+}
+
+impl Agent {
+    async fn scheduled_backups(&self, caller: &Caller) -> ApiResult<Option<ScheduledBackups>> {
+        let (membership, now_ms) = (require_membership(&self.node)?, self.now_ms());
+        let roster = membership.roster();
+        let read = move |replica: &Replica| {
+            let (schedule, last) = (BackupSchedule::of(replica)?, LastBackup::of(replica));
+            // Other members write these times, and a year beyond 9999 cannot be formatted.
+            let time = |ms: u64| rfc3339(ms.min(1 << 44));
+            Some(ScheduledBackups {
+                every_s: schedule.every_s,
+                at: format!("{:02}:{:02}", schedule.at_s / 3600, schedule.at_s / 60 % 60),
+                keep: schedule.keep,
+                next: time(schedule.next_ms(now_ms)),
+                due: schedule.is_due(last.as_ref(), now_ms),
+                last: last.map(|it| StoredBackup {
+                    time: time(it.made_ms),
+                    node: roster.name_of(&it.node),
+                    file: it.file,
+                }),
+                problem: schedule.pinned_storage(replica, &roster).err(),
+                storage: schedule.storage,
+            })
+        };
+        let Some(mut scheduled) =
+            membership.replica.read(read).await.map_err(write_error_to_api)?
+        else {
+            return Ok(None);
+        };
+        let filter = self.visibility_filter(caller).notice_filter();
+        let reported = list_members(&self.node).into_iter().find_map(|member| {
+            let notice =
+                member.notices.iter().find(|it| it.kind == NoticeKind::Backups.as_str())?;
+            Some(format!(
+                "{}: {}",
+                member.name,
+                filter.redact_message(&notice.kind, &notice.message)
+            ))
+        });
+        scheduled.problem = scheduled.problem.or(reported.filter(|_| scheduled.due));
+        Ok(Some(scheduled))
+    }
+}
+
+fn schedule_edits(
+    request: SetBackupSchedule,
+    replica: &Replica,
+    roster: &Roster,
+    now_ms: u64,
+) -> ApiResult<Edits> {
+    let invalid = |why: &str| ApiError::new(ErrorCode::BadRequest, why);
+    let mut schedule = BackupSchedule::of(replica).unwrap_or(BackupSchedule {
+        every_s: DEFAULT_EVERY_S,
+        at_s: DEFAULT_AT_S,
+        keep: DEFAULT_KEEP,
+        ..BackupSchedule::default()
+    });
+    if let Some(storage) = request.storage {
+        schedule.storage = storage.strip_prefix("storage/").unwrap_or(&storage).to_owned();
+    }
+    let storage_hint = "name a storage with a directory whose content includes backup; `peerage storage list` lists the storages";
+    if schedule.storage.is_empty() {
+        return Err(invalid("a new schedule needs a storage").hint(storage_hint));
+    }
+    let storage = BackupStorage::find(&schedule.storage, replica, roster);
+    schedule.location = storage.map_err(|why| invalid(&why).hint(storage_hint))?.location;
+    schedule.every_s = request.every.map_or(schedule.every_s, |every| every.duration().as_secs());
+    if !EVERY_S.contains(&schedule.every_s) {
+        return Err(invalid("the interval must be from 1m to 366d"));
+    }
+    if let Some(at) = request.at {
+        schedule.at_s = parse_time_of_day(&at)
+            .ok_or_else(|| invalid("the time must be HH:MM in UTC, such as 02:30"))?;
+    }
+    schedule.keep = request.keep.unwrap_or(schedule.keep);
+    if !(1..=KEEP_MAX).contains(&schedule.keep) {
+        return Err(invalid(&format!(
+            "the number of backups to keep must be from 1 to {KEEP_MAX}"
+        )));
+    }
+    let passphrase = request.passphrase.or_else(|| BackupSchedule::passphrase(replica));
+    let passphrase = passphrase.ok_or_else(|| {
+        invalid("a new schedule needs a passphrase").hint("give one with --passphrase-stdin")
+    })?;
+    age::check_passphrase(&passphrase).map_err(|error| invalid(&error.to_string()))?;
+    schedule.set_ms = now_ms;
+    Ok(schedule.edits(&passphrase, Sealer::new(replica, roster), &mut rand::rng()))
+}
+
+/// Parses `HH:MM` into seconds after midnight.
+fn parse_time_of_day(text: &str) -> Option<u64> {
+    let (hours, minutes) = text.split_once(':').filter(|(_, minutes)| minutes.len() == 2)?;
+    let (hours, minutes): (u64, u64) = (hours.parse().ok()?, minutes.parse().ok()?);
+    (hours < 24 && minutes < 60).then(|| hours * 3600 + minutes * 60)
+}

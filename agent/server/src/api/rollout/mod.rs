@@ -1,0 +1,126 @@
+//! Handlers that show and control rollouts. The nodes perform the steps by themselves.
+
+mod start;
+mod status;
+
+use std::collections::BTreeSet;
+
+use peerage_api::rollout::{
+    CancelRollout, ContinueRollout, GetRollout, PauseRollout, RolloutStatus,
+};
+use peerage_api::{ApiError, ErrorCode, Wait};
+use peerage_crdt::{Edit, Path, Replica};
+use peerage_model::access::{Caller, Verb, is_allowed_everywhere};
+use peerage_model::rollout::{Progress, Rollout, RolloutRecords, RolloutState};
+use peerage_node::replica::Views;
+
+use self::start::check_reachable;
+use super::commit::commit_and_wait;
+use super::failure::{require_membership, write_error_to_api};
+use super::{Agent, ApiResult, Serve};
+
+impl Serve<GetRollout> for Agent {
+    async fn serve(&self, _: &Caller, _: GetRollout) -> ApiResult<Option<RolloutStatus>> {
+        self.rollout_status().await
+    }
+}
+
+impl Serve<PauseRollout> for Agent {
+    async fn serve(&self, caller: &Caller, _: PauseRollout) -> ApiResult<RolloutStatus> {
+        self.control_rollout(caller, |mut rollout, progress| {
+            if progress.state == RolloutState::Failed {
+                return Err(ApiError::new(
+                    ErrorCode::Refused,
+                    "the rollout has already stopped at a failure",
+                )
+                .hint("continue or cancel it"));
+            }
+            rollout.control.paused = true;
+            Ok(rollout.control_edit())
+        })
+        .await
+    }
+}
+
+impl Serve<ContinueRollout> for Agent {
+    async fn serve(&self, caller: &Caller, request: ContinueRollout) -> ApiResult<RolloutStatus> {
+        let (membership, now_ms) = (require_membership(&self.node)?, self.now_ms());
+        let (roster, alive) = (membership.roster(), membership.members.alive());
+        let unreachable =
+            BTreeSet::from_iter(roster.others(membership.me).filter(|it| !alive.contains(it)));
+        let may_drain = self.authorize_drain(caller);
+        self.control_rollout(caller, move |mut rollout, progress| {
+            if rollout.plan.drain {
+                may_drain?;
+            }
+            let (control, is_stopped) =
+                (&mut rollout.control, progress.state != RolloutState::Running);
+            if !is_stopped && (request.skip || !control.paused) {
+                return Err(ApiError::new(ErrorCode::Refused, "the rollout is running")
+                    .hint("`peerage rollout status` shows the node that is at work"));
+            }
+            control.skipped.extend(progress.current.filter(|_| request.skip));
+            if is_stopped {
+                let unreachable = &unreachable - &control.skipped;
+                check_reachable(&unreachable, &roster, request.force)?;
+                control.skipped.extend(unreachable);
+            }
+            if progress.state == RolloutState::Failed {
+                control.attempt = control.attempt.saturating_add(1);
+            }
+            (control.paused, control.since_ms) = (false, now_ms);
+            Ok(rollout.control_edit())
+        })
+        .await
+    }
+}
+
+impl Serve<CancelRollout> for Agent {
+    async fn serve(&self, caller: &Caller, _: CancelRollout) -> ApiResult<RolloutStatus> {
+        let by = self.caller_label(caller);
+        self.control_rollout(caller, move |rollout, _| Ok(rollout.cancel_edit(&by))).await
+    }
+}
+
+impl Agent {
+    fn authorize_drain(&self, caller: &Caller) -> ApiResult<()> {
+        match is_allowed_everywhere(&self.sign_in.rights().policy(), caller, Verb::POWER) {
+            true => Ok(()),
+            false => Err(ApiError::new(
+                ErrorCode::Forbidden,
+                "draining the nodes needs guest.power on /",
+            )),
+        }
+    }
+
+    async fn rollout_status(&self) -> ApiResult<Option<RolloutStatus>> {
+        let membership = require_membership(&self.node)?;
+        let records =
+            membership.replica.read(RolloutRecords::of).await.map_err(write_error_to_api)?;
+        Ok(status::of_latest(&records, &membership.roster(), self.now_ms()))
+    }
+
+    /// Edits the latest rollout, unless it has ended.
+    async fn control_rollout(
+        &self,
+        caller: &Caller,
+        edit: impl FnOnce(Rollout, Progress) -> ApiResult<(Path, Edit)> + Send + 'static,
+    ) -> ApiResult<RolloutStatus> {
+        let now_ms = self.now_ms();
+        let none = || {
+            ApiError::new(ErrorCode::NotFound, "there is no unfinished rollout")
+                .hint("`peerage rollout COMMAND` starts one")
+        };
+        let decide = move |replica: &Replica, views: &Views, _: &_| {
+            let records = RolloutRecords::of(replica);
+            let progress = records.progress(|node| views.roster.is_current(node), now_ms);
+            let progress = progress.filter(|it| it.state != RolloutState::Done);
+            let rollout = records.latest.filter(|it| it.cancelled_by.is_none());
+            let (rollout, progress) = rollout.zip(progress).ok_or_else(none)?;
+            Ok(vec![edit(rollout, progress)?])
+        };
+        commit_and_wait(&self.node, &self.visibility_filter(caller), Wait::Local, None, decide)
+            .await?;
+        self.rollout_status().await?.ok_or_else(none)
+    }
+}

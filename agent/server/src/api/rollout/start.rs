@@ -1,0 +1,223 @@
+//! Checks a rollout on its nodes, and starts it unless another one runs.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use peerage_api::members::Member;
+use peerage_api::rollout::{RolloutStatus, StartRollout};
+use peerage_api::target::Target;
+use peerage_api::updates::NodeUpdates;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{Actor, Replica};
+use peerage_model::access::Caller;
+use peerage_model::rollout::{Control, Plan, Rollout, RolloutRecords, RolloutState};
+use peerage_model::updates::REBOOT;
+use peerage_node::membership::Membership;
+use peerage_node::replica::{TransactionError, Views};
+use peerage_types::id::NodeId;
+use tokio::time::Instant;
+
+use super::status;
+use crate::api::agent::run_to_completion;
+use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::members::list_members;
+use crate::api::{Agent, ApiResult, Serve};
+
+/// How long the members may take to store a proposal.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The number of nodes that an error names.
+const NAMED_MAX: usize = 5;
+
+impl Serve<StartRollout> for Agent {
+    async fn serve(&self, caller: &Caller, request: StartRollout) -> ApiResult<RolloutStatus> {
+        let membership = require_membership(&self.node)?;
+        if request.drain {
+            self.authorize_drain(caller)?;
+        }
+        let (roster, alive) = (membership.roster(), membership.members.alive());
+        let members = select_members(list_members(&self.node), &request.on)?;
+        let records =
+            membership.replica.read(RolloutRecords::of).await.map_err(write_error_to_api)?;
+        if records.blocks_start("", |node| roster.is_current(node), self.now_ms()) {
+            return Err(another_rollout_error());
+        }
+        let skipped =
+            BTreeSet::from_iter(roster.others(membership.me).filter(|it| !alive.contains(it)));
+        check_reachable(&skipped, &roster, request.force)?;
+        let nodes = Vec::from_iter(members.iter().filter_map(|it| it.id.parse().ok()));
+        let reachable =
+            members.into_iter().filter(|it| it.id.parse().is_ok_and(|id| !skipped.contains(&id)));
+        let updates = self.updates_of_members(caller, &Vec::from_iter(reachable)).await;
+        check_commands(&updates, &request)?;
+
+        let StartRollout { command, drain, reboot, force, dry_run, .. } = request;
+        let (by, started_ms) = (self.caller_label(caller), self.now_ms());
+        let rollout = Rollout {
+            id: format!("{:016x}", rand::random::<u64>()),
+            plan: Plan {
+                number: records.next_number(),
+                command,
+                nodes,
+                drain,
+                reboot,
+                by,
+                started_ms,
+            },
+            control: Control { skipped, ..Control::default() },
+            cancelled_by: None,
+        };
+        let planned = status::of_plan(&rollout, &roster);
+        if dry_run {
+            return Ok(planned);
+        }
+        let (agent, actor) = (self.clone(), caller.actor());
+        run_to_completion(async move {
+            let (path, withdrawal) = rollout.withdrawal_edit();
+            let started = agent.propose_and_confirm(&membership, &actor, rollout, force).await;
+            if started.is_err() {
+                // A proposal that cannot be withdrawn expires.
+                let _ = membership.replica.write(path, withdrawal, actor, false).await;
+            }
+            started.map(|()| RolloutStatus { state: RolloutState::Running, ..planned })
+        })
+        .await
+    }
+}
+
+impl Agent {
+    /// Starts a rollout in two phases, as [`RolloutRecords::blocks_start`] describes.
+    async fn propose_and_confirm(
+        &self,
+        membership: &Membership,
+        actor: &Actor,
+        mut rollout: Rollout,
+        force: bool,
+    ) -> ApiResult<()> {
+        let to_api = |error| match error {
+            TransactionError::Decided(error) => error,
+            TransactionError::Failed(failure) => write_error_to_api(failure),
+        };
+        let check = |id: String, now_ms| {
+            move |replica: &Replica, views: &Views| {
+                let records = RolloutRecords::of(replica);
+                let is_blocked =
+                    records.blocks_start(&id, |node| views.roster.is_current(node), now_ms);
+                if is_blocked { Err(another_rollout_error()) } else { Ok(()) }
+            }
+        };
+        let (is_free, proposal) =
+            (check(rollout.id.clone(), self.now_ms()), rollout.proposal_edit());
+        let propose =
+            move |replica: &Replica, views: &Views| Ok((is_free(replica, views)?, vec![proposal]));
+        let ((), write) =
+            membership.replica.transact(actor.clone(), true, propose).await.map_err(to_api)?;
+
+        let roster = membership.roster();
+        let expected =
+            &BTreeSet::from_iter(roster.others(membership.me)) - &rollout.control.skipped;
+        if let Some(receipts) = write.receipts {
+            let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+            let stored =
+                receipts.wait_for_confirmations(deadline, |nodes| expected.is_subset(nodes)).await;
+            check_reachable(&(&expected - &stored), &roster, force)?;
+        }
+
+        rollout.control.since_ms = self.now_ms();
+        let is_free = check(rollout.id.clone(), self.now_ms());
+        let confirm = move |replica: &Replica, views: &Views| {
+            Ok((is_free(replica, views)?, RolloutRecords::confirm_edits(replica, &rollout)))
+        };
+        membership.replica.transact(actor.clone(), false, confirm).await.map(drop).map_err(to_api)
+    }
+}
+
+/// Returns the members that a target or a list of names selects, sorted by name.
+fn select_members(mut members: Vec<Member>, on: &str) -> ApiResult<Vec<Member>> {
+    members.retain(|member| !member.state.is_gone());
+    let bad_request = |why: String| {
+        ApiError::new(ErrorCode::BadRequest, why)
+            .hint("give names of nodes, or a target such as tag:web or name:pve-*")
+    };
+    if on.contains(':') {
+        let target = Target::of_nodes(on).map_err(bad_request)?;
+        // A bare word matches part of a name, which is too loose for a reboot.
+        if !target.is_explicit() {
+            return Err(bad_request(format!("{on:?} mixes names and a target")));
+        }
+        members.retain(|member| target.matches(member));
+    } else if !on.is_empty() {
+        let names = Vec::from_iter(on.split([',', ' ']).filter(|name| !name.is_empty()));
+        let is_named = |member: &Member, name: &str| {
+            member.name.eq_ignore_ascii_case(name) || member.id == name
+        };
+        if let Some(name) = names.iter().find(|name| !members.iter().any(|it| is_named(it, name))) {
+            return Err(ApiError::new(ErrorCode::NotFound, format!("there is no node {name:.80}"))
+                .hint("`peerage members` lists the nodes"));
+        }
+        members.retain(|member| names.iter().any(|name| is_named(member, name)));
+    }
+    if members.is_empty() {
+        return Err(ApiError::new(ErrorCode::NotFound, format!("no node matches {on:.80}"))
+            .hint("`peerage members` lists the nodes"));
+    }
+    members.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(members)
+}
+
+pub(super) fn check_reachable(
+    unreachable: &BTreeSet<NodeId>,
+    roster: &Roster,
+    force: bool,
+) -> ApiResult<()> {
+    if force || unreachable.is_empty() {
+        return Ok(());
+    }
+    let names = list_names(unreachable.iter().map(|node| roster.name_of(node)).collect());
+    Err(ApiError::new(ErrorCode::NeedsForce, format!("not all members are reachable: {names}"))
+        .hint("bring them back or remove them; --force skips them, but they might run a rollout of their own"))
+}
+
+/// Fails unless each node allows the commands that the rollout needs.
+fn check_commands(nodes: &[NodeUpdates], request: &StartRollout) -> ApiResult<()> {
+    let refused = |why: String| ApiError::new(ErrorCode::Refused, why);
+    if nodes.is_empty() {
+        return Err(refused("none of the selected nodes is reachable".to_owned()));
+    }
+    if let Some(NodeUpdates { node, message, .. }) = nodes.iter().find(|it| it.commands.is_none()) {
+        return Err(refused(format!(
+            "{node} cannot take part: {}",
+            message.as_deref().unwrap_or_default()
+        ))
+        .hint("leave it out with --on"));
+    }
+    for command in [request.command.as_str()].into_iter().chain(request.reboot.then_some(REBOOT)) {
+        let lacking = Vec::from_iter(
+            nodes.iter().filter(|it| it.commands.iter().flatten().all(|name| name != command)),
+        );
+        let Some(first) = lacking.first() else { continue };
+        let names = list_names(lacking.iter().map(|it| it.node.clone()).collect());
+        let hint = match first.commands.as_deref().unwrap_or_default() {
+            [] => "as root on each of them, run `peerage helper allow updates`, or leave them out with --on".to_owned(),
+            allowed => format!("{} allows {}; root there adds others with `peerage helper allow updates`, or in [updates] of helper.toml", first.node, allowed.join(", ")),
+        };
+        return Err(
+            refused(format!("the command {command:.80} is not allowed on {names}")).hint(hint)
+        );
+    }
+    Ok(())
+}
+
+fn list_names(mut names: Vec<String>) -> String {
+    names.sort();
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => names.join(", "),
+        more => format!("{} (+{more})", names[..NAMED_MAX].join(", ")),
+    }
+}
+
+fn another_rollout_error() -> ApiError {
+    ApiError::new(ErrorCode::Refused, "another rollout is in progress")
+        .hint("wait for its end, or cancel it; `peerage rollout status` shows it")
+}

@@ -1,0 +1,59 @@
+//! Converts the records of a rollout to its status in the API.
+
+use peerage_api::rollout::{RolloutStatus, RolloutStep};
+use peerage_cluster::roster::Roster;
+use peerage_host::clock::rfc3339;
+use peerage_model::rollout::{Rollout, RolloutRecords, RolloutState, StepPhase};
+use peerage_types::id::NodeId;
+
+/// Returns the status of a rollout in which no node has begun.
+pub(super) fn of_plan(rollout: &Rollout, roster: &Roster) -> RolloutStatus {
+    let Rollout { id, plan, control, .. } = rollout;
+    let step = |node: &NodeId| {
+        let is_skipped = control.skipped.contains(node) || !roster.is_current(node);
+        let phase = if is_skipped { StepPhase::Skipped } else { StepPhase::Waiting };
+        RolloutStep {
+            node: roster.name_of(node),
+            id: node.to_string(),
+            phase,
+            message: String::new(),
+        }
+    };
+    RolloutStatus {
+        id: id.clone(),
+        command: plan.command.clone(),
+        drain: plan.drain,
+        reboot: plan.reboot,
+        by: plan.by.clone(),
+        // Another member wrote the time, and a year beyond 9999 cannot be formatted.
+        started: rfc3339(plan.started_ms.min(1 << 44)),
+        state: RolloutState::Planned,
+        stopping: false,
+        steps: plan.nodes.iter().map(step).collect(),
+    }
+}
+
+pub(super) fn of_latest(
+    records: &RolloutRecords,
+    roster: &Roster,
+    now_ms: u64,
+) -> Option<RolloutStatus> {
+    let rollout = records.latest.as_ref()?;
+    let progress = records.progress(|node| roster.is_current(node), now_ms)?;
+    let mut status = of_plan(rollout, roster);
+    for (node, shown) in rollout.plan.nodes.iter().zip(&mut status.steps) {
+        match (records.step(node), &progress.failure) {
+            (_, Some(why)) if progress.current == Some(*node) => {
+                (shown.phase, shown.message) = (StepPhase::Failed, why.clone());
+            }
+            (Some(step), _) if step.phase == StepPhase::Done || step.is_active(now_ms) => {
+                (shown.phase, shown.message) = (step.phase, step.message.clone());
+            }
+            (Some(step), _) if shown.phase == StepPhase::Skipped => shown.message = step.failure(),
+            _ => {}
+        }
+    }
+    let is_stopped = rollout.control.paused || rollout.cancelled_by.is_some();
+    let stopping = is_stopped && progress.state == RolloutState::Running;
+    Some(RolloutStatus { state: progress.state, stopping, ..status })
+}

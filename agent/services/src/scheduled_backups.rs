@@ -1,0 +1,228 @@
+//! Makes the scheduled backups.
+//!
+//! The nodes that have the storage are ranked by their IDs. Each waits in proportion to its rank,
+//! and makes the backup only if the replica does not show it by then. A node that is down or fails
+//! is thus replaced by the next. In a partition, each side makes its own.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_api::storage::StorageState;
+use peerage_crdt::{Actor, Replica};
+use peerage_helper::HelperClient;
+use peerage_host::clock::rfc3339;
+use peerage_model::backup_schedule::{BackupSchedule, BackupStorage, LastBackup, file_name};
+use peerage_model::helper::BackupUpload;
+use peerage_model::node_meta::is_version_0_1;
+use peerage_model::settings::applies_to_node;
+use peerage_model::tasks::{TaskRecord, TaskStatus};
+use peerage_node::membership::Membership;
+use peerage_node::node::Node;
+use peerage_types::id::NodeId;
+use peerage_types::notice::{NoticeKind, NoticeText};
+use tokio::time::sleep;
+
+use crate::apply::Programs;
+
+/// How much later each further node steps in.
+const RANK_DELAY_MS: u64 = 20_000;
+
+/// Delay before a node that failed tries again.
+const RETRY_MS: u64 = 15 * 60_000;
+
+/// The schedule is read at most this often.
+const READ_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest sleep, so that a step of the clock is noticed.
+const SLEEP_MAX: Duration = Duration::from_secs(60);
+
+/// An agent that has just started first learns which backups were made while it was away.
+const CATCH_UP_DELAY: Duration = Duration::from_secs(5);
+
+/// The schedule and what it refers to, from one state of the replica.
+struct Snapshot {
+    schedule: BackupSchedule,
+    last: Option<LastBackup>,
+    storage: Result<BackupStorage, String>,
+}
+
+struct Scheduler<'a> {
+    node: &'a Node,
+    membership: &'a Membership,
+    programs: &'a Programs,
+    helper: &'a HelperClient,
+    /// When the scheduler started. The ranks count from then at the earliest, or all nodes would
+    /// begin at once after a restart of the cluster.
+    started_ms: u64,
+    /// The due time of the backup that failed last, and when it did.
+    failed: Option<(u64, u64)>,
+}
+
+/// Makes backups whenever the schedule says so and it is this node's turn.
+pub async fn run(node: Arc<Node>, programs: Programs, helper: HelperClient) {
+    let mut memberships = node.watch_membership();
+    loop {
+        let membership = memberships.borrow_and_update().clone();
+        let working = async {
+            if let Some(membership) = &membership {
+                Scheduler {
+                    node: &node,
+                    membership,
+                    programs: &programs,
+                    helper: &helper,
+                    started_ms: node.now().wall_ms,
+                    failed: None,
+                }
+                .run()
+                .await;
+            }
+            pending().await
+        };
+        tokio::select! {
+            never = working => never,
+            changed = memberships.changed() => if changed.is_err() { return },
+        }
+        node.notices().forget(&[NoticeKind::Backups]);
+    }
+}
+
+impl Scheduler<'_> {
+    async fn run(mut self) {
+        sleep(CATCH_UP_DELAY).await;
+        let mut commits = self.membership.replica.progress();
+        loop {
+            commits.mark_unchanged();
+            let wake_ms = self.poll().await;
+            let delay =
+                wake_ms.map(|it| Duration::from_millis(it.saturating_sub(self.node.now().wall_ms)));
+            tokio::select! {
+                changed = commits.changed() => if changed.is_err() { return },
+                () = sleep(delay.unwrap_or_default().min(SLEEP_MAX)), if delay.is_some() => {}
+            }
+            sleep(READ_INTERVAL).await;
+        }
+    }
+
+    /// Makes a backup if one is due. Returns when to look again, if there is a schedule.
+    async fn poll(&mut self) -> Option<u64> {
+        let (roster, now_ms) = (self.membership.roster(), self.node.now().wall_ms);
+        let read = move |replica: &Replica| {
+            let schedule = BackupSchedule::of(replica)?;
+            Some(Snapshot {
+                storage: schedule.pinned_storage(replica, &roster),
+                last: LastBackup::of(replica),
+                schedule,
+            })
+        };
+        let Some(Snapshot { schedule, last, storage }) =
+            self.membership.replica.read(read).await.ok().flatten()
+        else {
+            self.node.notices().set(NoticeKind::Backups, None);
+            return None;
+        };
+        let (due_ms, next_ms) = (schedule.due_ms(now_ms), schedule.next_ms(now_ms));
+        let rank =
+            self.rank(storage.as_ref().ok()).filter(|_| schedule.is_due(last.as_ref(), now_ms));
+        let Some(rank) = rank else {
+            self.node.notices().set(NoticeKind::Backups, None);
+            return Some(next_ms);
+        };
+        let start_ms = match self.failed {
+            Some((failed_for_ms, failed_ms)) if failed_for_ms == due_ms => failed_ms + RETRY_MS,
+            _ => due_ms.max(self.started_ms.min(now_ms)).saturating_add(rank * RANK_DELAY_MS),
+        };
+        let path = format!("storage/{}", schedule.storage);
+        let state = self.programs.storage_status(&path, String::new()).state;
+        let is_mounting =
+            state == StorageState::Pending && now_ms < start_ms.saturating_add(RETRY_MS);
+        if now_ms < start_ms
+            || is_mounting
+                && storage.as_ref().is_ok_and(|it| self.has_storage(it, &self.membership.me))
+        {
+            return Some(start_ms.min(next_ms));
+        }
+        let task =
+            self.node.tasks().begin(TaskRecord::new("cluster.backup", &path, "cluster".to_owned()));
+        let result = match storage {
+            Ok(storage) if state == StorageState::Active => {
+                self.back_up(schedule, storage, due_ms).await
+            }
+            Ok(_) => Err(format!("{path} is not active on this node")),
+            Err(why) => Err(why),
+        };
+        self.failed = result.is_err().then(|| (due_ms, self.node.now().wall_ms));
+        match &result {
+            Ok(file) => task.end(TaskStatus::Ok, file),
+            Err(why) => task.end(TaskStatus::Failed, why),
+        }
+        let notice = result.err().map(|why| {
+            let hint = "fix the cause, then run `peerage backup-schedule set`, which accepts the storage as it is and tries again";
+            NoticeText::new(format!("the scheduled backup failed: {why}"), hint)
+        });
+        self.node.notices().set(NoticeKind::Backups, notice);
+        Some(now_ms)
+    }
+
+    fn has_storage(&self, storage: &BackupStorage, node: &NodeId) -> bool {
+        applies_to_node(&storage.fields, &self.membership.roster(), node)
+    }
+
+    /// Returns this node's rank among the living members that have the storage. If none has it,
+    /// the first member gets a rank, so that the failure is reported once.
+    fn rank(&self, storage: Option<&BackupStorage>) -> Option<u64> {
+        let (mut nodes, metadata) = (self.membership.members.alive(), self.membership.vitals.all());
+        nodes.retain(|node| {
+            !metadata
+                .borrow()
+                .get(node)
+                .is_some_and(|it| is_version_0_1(it.vitals.version.as_deref()))
+        });
+        nodes.insert(self.membership.me);
+        let mut ranked = Vec::from_iter(
+            nodes.iter().filter(|node| storage.is_some_and(|it| self.has_storage(it, node))),
+        );
+        if ranked.is_empty() {
+            ranked.extend(nodes.first());
+        }
+        ranked.iter().position(|node| **node == self.membership.me).map(|rank| rank as u64)
+    }
+
+    /// Makes a backup, stores it and records it. Returns the path of the file.
+    async fn back_up(
+        &self,
+        schedule: BackupSchedule,
+        storage: BackupStorage,
+        due_ms: u64,
+    ) -> Result<String, String> {
+        let decrypt = move |replica: &Replica| {
+            Some((BackupSchedule::passphrase(replica)?, storage.decrypt(replica)?))
+        };
+        let decrypted = self.membership.replica.read(decrypt).await.ok().flatten();
+        let (passphrase, storage) =
+            decrypted.ok_or("this node cannot decrypt the passphrase or the storage's password")?;
+        let made_ms = self.node.now().wall_ms;
+        let file = self
+            .node
+            .back_up_encrypted(&Actor::agent(), &passphrase)
+            .await
+            .map_err(|error| error.to_string())?;
+        let upload = BackupUpload {
+            id: schedule.storage,
+            storage: Box::new(storage),
+            // A second copy of the same backup replaces the first, and does not push an older one out.
+            name: file_name(&self.membership.datacenter.short(), &rfc3339(due_ms)),
+            bytes: file.metadata().map_err(|error| error.to_string())?.len(),
+            keep: schedule.keep,
+        };
+        let file = self.helper.store_backup(upload, file).await?;
+        let (path, edit) =
+            LastBackup { due_ms, made_ms, node: self.membership.me, file: file.clone() }.edit();
+        self.membership
+            .replica
+            .write(path, edit, Actor::agent(), false)
+            .await
+            .map_err(|error| error.to_string())?;
+        Ok(file)
+    }
+}

@@ -1,0 +1,165 @@
+//! The page that shows and edits the schedule of backups.
+
+use axum::Router;
+use axum::extract::Form;
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+use maud::{Markup, html};
+use peerage_api::backup_schedule::{
+    GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule,
+};
+use peerage_api::settings::ListDocuments;
+use peerage_api::{ApiError, ErrorCode, Operation as _, Span};
+use peerage_server::api::{Agent, ApiResult};
+use serde::Deserialize;
+
+use super::page::{render_field, with_error_status};
+use super::view::View;
+
+pub(super) const PATH: &str = "/backup-schedule";
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ScheduleForm {
+    storage: String,
+    every: String,
+    at: String,
+    keep: String,
+    passphrase: String,
+    repeated: String,
+    remove: bool,
+}
+
+pub(super) fn routes() -> Router<Agent> {
+    Router::new()
+        .route(PATH, get(async |view: View| render_page(&view, None).await).post(save_or_remove))
+}
+
+async fn save_or_remove(view: View, Form(form): Form<ScheduleForm>) -> Response {
+    let result = match form.remove {
+        true => view.call(RemoveBackupSchedule {}).await.map(drop),
+        false => async { view.call(form.to_request()?).await.map(drop) }.await,
+    };
+    match result {
+        Ok(()) => Redirect::to(PATH).into_response(),
+        Err(error) => render_page(&view, Some((form, error))).await,
+    }
+}
+
+impl ScheduleForm {
+    fn of(scheduled: Option<&ScheduledBackups>) -> Self {
+        let Some(scheduled) = scheduled else {
+            return Self {
+                every: "1d".into(),
+                at: "02:00".into(),
+                keep: "14".into(),
+                ..Self::default()
+            };
+        };
+        Self {
+            storage: scheduled.storage.clone(),
+            every: Span::seconds(scheduled.every_s).to_string(),
+            at: scheduled.at.clone(),
+            keep: scheduled.keep.to_string(),
+            ..Self::default()
+        }
+    }
+
+    fn to_request(&self) -> ApiResult<SetBackupSchedule> {
+        let invalid = |why: String| ApiError::new(ErrorCode::BadRequest, why);
+        if self.passphrase != self.repeated {
+            return Err(invalid("the two passphrases differ".to_owned()));
+        }
+        Ok(SetBackupSchedule {
+            storage: Some(self.storage.clone()),
+            every: Some(
+                self.every.trim().parse::<Span>().map_err(|error| invalid(error.to_string()))?,
+            ),
+            at: Some(self.at.trim().to_owned()),
+            // The agent explains the valid range.
+            keep: Some(self.keep.trim().parse().unwrap_or(0)),
+            passphrase: Some(self.passphrase.clone()).filter(|it| !it.is_empty()),
+        })
+    }
+}
+
+/// Renders the page, with the form as it was sent if that was rejected.
+async fn render_page(view: &View, rejected: Option<(ScheduleForm, ApiError)>) -> Response {
+    let scheduled = match view.call(GetBackupSchedule {}).await {
+        Ok(scheduled) => scheduled,
+        Err(error) => return view.render_error_page(&error),
+    };
+    let (labels, (form, error)) = (&view.messages().backup_schedule, rejected.unzip());
+    let form = form.unwrap_or_else(|| ScheduleForm::of(scheduled.as_ref()));
+    let content = html! {
+        header.head { div { h1 { (labels.title) } ul.facts { li { (labels.fact) } } } }
+        div.stack {
+            @if let Some(error) = &error { (view.render_error(error)) }
+            (render_status(view, scheduled.as_ref(), error.is_none()))
+            @match view.render_denied_notice(SetBackupSchedule::default().right()) {
+                Some(denied) => (denied),
+                None => (render_form(view, &form, scheduled.is_some()).await),
+            }
+        }
+    };
+    with_error_status(
+        error.as_ref(),
+        view.page_with_sidebar(labels.title, "backup", None, &content),
+    )
+}
+
+fn render_status(view: &View, scheduled: Option<&ScheduledBackups>, is_live: bool) -> Markup {
+    let labels = &view.messages().backup_schedule;
+    html! {
+        section.panel #backup-status aria-label=(labels.last) data-live[is_live && scheduled.is_some_and(|it| it.due && it.problem.is_none())] {
+            div.body {
+                @match scheduled {
+                    None => p.soft { (labels.none) },
+                    Some(scheduled) => {
+                        @if let Some(problem) = &scheduled.problem {
+                            div.notice.warned { i.g.warn aria-hidden="true" {} p { (view.render_message(problem)) } }
+                        }
+                        p {
+                            b { (labels.last) } " "
+                            @match &scheduled.last {
+                                Some(last) => { (view.render_time(&last.time)) " · " (last.node) " · " code.break { (last.file) } },
+                                None => (labels.not_yet),
+                            }
+                        }
+                        p { b { (labels.next) } " " @if scheduled.due { (labels.now) } @else { (view.render_time(&scheduled.next)) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+async fn render_form(view: &View, form: &ScheduleForm, exists: bool) -> Markup {
+    let labels = &view.messages().backup_schedule;
+    let storages = view
+        .visible_items(ListDocuments { prefix: "storage/".to_owned(), ..ListDocuments::default() })
+        .await;
+    let select = html! {
+        select #storage name="storage" {
+            @for id in storages.iter().filter_map(|it| it.path.strip_prefix("storage/")) { option selected[id == form.storage] { (id) } }
+        }
+    };
+    let secret = |name: &str| html! { input id=(name) name=(name) type="password" autocomplete="new-password" required[!exists]; };
+    html! {
+        form.panel #schedule method="post" action=(PATH) {
+            header { h2 { (labels.schedule) } }
+            div.body {
+                (render_field("storage", labels.storage, labels.storage_help, &select))
+                (render_field("every", labels.every, labels.every_help, &html! { input #every name="every" value=(form.every) required; }))
+                (render_field("at", labels.at, "", &html! { input #at name="at" value=(form.at) required; }))
+                (render_field("keep", labels.keep, "", &html! { input #keep name="keep" type="number" min="1" value=(form.keep) required; }))
+                (render_field("passphrase", labels.passphrase, labels.passphrase_help, &secret("passphrase")))
+                (render_field("repeated", labels.repeat, "", &secret("repeated")))
+            }
+            div.foot {
+                button.btn.primary { (labels.save) }
+                @if exists { button.btn name="remove" value="true" formnovalidate { (labels.remove) } }
+            }
+        }
+    }
+}

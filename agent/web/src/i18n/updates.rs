@@ -1,0 +1,59 @@
+//! Messages for updates and rollouts.
+
+texts! {
+    /// Messages for updates and rollouts.
+    Updates {
+        updates: "Updates", "更新";
+        fact: "Pending packages, and upgrades one node at a time", "待更新的套件，以及逐一升級節點";
+        pending: "Pending updates", "待更新";
+        up_to_date: "Up to date", "已是最新";
+        lists: "Package lists", "套件清單";
+        reboot: "Reboot", "重新開機";
+        required: "Required", "需要";
+        not_required: "Not needed", "不需要";
+        rollouts: "Rollouts", "滾動作業";
+        allowed: "Allowed", "已允許";
+        not_allowed: "Not allowed", "未允許";
+        package: "Package", "套件";
+        installed: "Installed", "已安裝";
+        available: "Available", "可用版本";
+        origin: "Repository", "套件庫";
+        new_rollout: "New rollout", "新增滾動作業";
+        allow_first: "No node allows rollouts yet. As root on each host, run `peerage helper allow updates`.", "尚無節點允許滾動作業。請在每台主機上以 root 執行 `peerage helper allow updates`。";
+        command: "Command", "指令";
+        command_help: "Each host defines these commands in its helper.toml.", "這些指令由各主機的 helper.toml 定義。";
+        upgrade: "Upgrade all packages", "升級所有套件";
+        upgrade_peerage: "Upgrade peerage", "升級 peerage";
+        refresh: "Refresh the package lists", "重新整理套件清單";
+        nodes: "Nodes", "節點";
+        nodes_help: "Names separated by commas, or a target such as tag:web. Leave it empty for all nodes.", "以逗號分隔的名稱，或 tag:web 這類目標。留空表示所有節點。";
+        drain: "Drain each node", "清空每個節點";
+        drain_help: "Shuts its guests down first, and starts them afterwards.", "先將客體關機，完成後再啟動。";
+        reboot_if_needed: "Reboot if needed", "必要時重新開機";
+        reboot_help: "A node reboots if its updates require it.", "更新需要時，節點會重新開機。";
+        force: "Skip unreachable members", "略過無法連線的成員";
+        force_help: "Otherwise a rollout needs every member online.", "否則所有成員都必須在線上。";
+        review: "Review", "檢閱";
+        start: "Start the rollout", "開始滾動作業";
+        plan_means: "The nodes take turns in this order. The rollout stops at the first failure, and goes on if this node reboots or you close the page.", "節點依此順序執行。遇到第一個失敗即停止；即使此節點重新開機或您關閉頁面，作業仍會繼續。";
+        output: "View output", "檢視輸出";
+        pause: "Pause after this node", "在此節點之後暫停";
+        go_on: "Continue", "繼續";
+        retry: "Try again", "重試";
+        skip: "Skip this node", "略過此節點";
+        cancel: "Cancel the rollout", "取消滾動作業";
+        stopping: "Stops after this node", "將在此節點之後停止";
+        paused: "Paused", "已暫停";
+        cancelled: "Cancelled", "已取消";
+        done: "Done", "完成";
+        waiting: "Waiting", "等待中";
+        draining: "Draining", "清空中";
+        rebooting: "Rebooting", "重新開機中";
+        checking: "Health check", "健康檢查";
+        resuming: "Starting guests", "啟動客體中";
+        skipped: "Skipped", "已略過";
+        title(&str): |command| format!("Rollout: {command}"), |command| format!("滾動作業：{command}");
+        progress(usize, usize): |done, all| format!("{done} of {all} done"), |done, all| format!("已完成 {done} / {all}");
+        started_by(&str): |user| format!("started by {user}"), |user| format!("由 {user} 啟動");
+    }
+}

@@ -1,0 +1,130 @@
+//! The Updates pages of the Data Center and of a node.
+
+mod new_rollout;
+mod rollout;
+
+use axum::Router;
+use axum::extract::Path;
+use axum::response::Response;
+use axum::routing::get;
+use maud::{Markup, html};
+use peerage_api::Operation as _;
+use peerage_api::rollout::{GetRollout, StartRollout};
+use peerage_api::text::url_encoded;
+use peerage_api::updates::{GetUpdates, ListUpdates, NodeUpdates};
+use peerage_server::api::Agent;
+
+pub(super) use self::rollout::render_unfinished_rollout;
+use super::menu::Page;
+use super::view::View;
+
+pub(super) fn routes() -> Router<Agent> {
+    Router::new()
+        .route(Page::Updates.path(), get(show_cluster_updates))
+        .route(new_rollout::PATH, get(new_rollout::show_form).post(new_rollout::review_or_start))
+        .route(rollout::PATH, get(rollout::show_rollout).post(rollout::control_rollout))
+        .route("/nodes/{node}/updates", get(show_node_updates))
+}
+
+async fn show_cluster_updates(view: View) -> Response {
+    let (nodes, latest) =
+        tokio::join!(view.visible_items(ListUpdates {}), view.call(GetRollout {}));
+    let content = html! {
+        div.stack {
+            @if let Ok(Some(latest)) = &latest { (rollout::render_panel(&view, latest, false)) }
+            (render_nodes(&view, &nodes))
+        }
+    };
+    view.render_section_page(
+        Page::Updates,
+        &html! { li { (view.messages().updates.fact) } },
+        &render_new_button(&view, ""),
+        &content,
+    )
+}
+
+async fn show_node_updates(view: View, Path(node): Path<String>) -> Response {
+    let updates = match view.call(GetUpdates { node, summary: false }).await {
+        Ok(updates) => updates,
+        Err(error) => return view.render_error_page(&error),
+    };
+    let labels = &view.messages().updates;
+    let content = html! {
+        header.head {
+            div { h1 { (labels.updates) } ul.facts { li { (updates.node) } } }
+            div.acts { (render_new_button(&view, &format!("?on={}", url_encoded(&updates.node, false)))) }
+        }
+        div.stack {
+            (render_nodes(&view, std::slice::from_ref(&updates)))
+            @if !updates.packages.is_empty() {
+                section.panel #packages aria-label=(labels.pending) {
+                    table.list.cards {
+                        thead { tr { @for heading in [labels.package, labels.installed, labels.available, labels.origin] { th { (heading) } } } }
+                        tbody {
+                            @for package in &updates.packages {
+                                tr {
+                                    td.lead-c.break { b { (package.name) } }
+                                    td.break data-th=(labels.installed) { (package.installed.as_deref().unwrap_or_default()) }
+                                    td.break data-th=(labels.available) { (package.available) }
+                                    td.break { (package.origin) }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    };
+    view.page_with_sidebar(labels.updates, Page::Updates.guide_topic(), Some(&updates.id), &content)
+}
+
+fn render_new_button(view: &View, query: &str) -> Markup {
+    let is_allowed = view.denial_reason(StartRollout::default().right()).is_none();
+    html! { @if is_allowed { a.btn.primary href={ (new_rollout::PATH) (query) } { (view.messages().updates.new_rollout) } } }
+}
+
+fn render_nodes(view: &View, nodes: &[NodeUpdates]) -> Markup {
+    let labels = &view.messages().updates;
+    let headings = [
+        view.messages().nodes.node,
+        "peerage",
+        labels.pending,
+        labels.lists,
+        labels.reboot,
+        labels.rollouts,
+    ];
+    html! {
+        section.panel #updates aria-label=(labels.updates) {
+            table.list.cards {
+                thead { tr { @for heading in headings { th { (heading) } } } }
+                tbody {
+                    @for node in nodes {
+                        tr data-key=(node.id) {
+                            td.lead-c { a href={ "/nodes/" (node.id) "/updates" } { (node.node) } }
+                            td data-th="peerage" { (node.version.as_deref().unwrap_or_default()) }
+                            td data-th=(labels.pending) {
+                                @match node.pending {
+                                    Some(0) => span.s.pass { (labels.up_to_date) },
+                                    Some(count) => b { (count) },
+                                    None => span.s.stale { (view.messages().tasks.unknown) },
+                                }
+                                @if let Some(message) = &node.message { span.sub2 { (view.render_message(message)) } }
+                            }
+                            td data-th=(labels.lists) { @if let Some(age) = node.lists_age_s { (view.render_age(age as f64)) } }
+                            td data-th=(labels.reboot) {
+                                @match node.reboot_required {
+                                    Some(true) => span.s.warn { (labels.required) },
+                                    Some(false) => (labels.not_required),
+                                    None => {},
+                                }
+                            }
+                            td data-th=(labels.rollouts) {
+                                @if let Some(commands) = &node.commands { (if commands.is_empty() { labels.not_allowed } else { labels.allowed }) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! The progress of a rollout, and the buttons that control it.
+
+use axum::extract::Form;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::rollout::{
+    CancelRollout, ContinueRollout, GetRollout, PauseRollout, RolloutState, RolloutStatus,
+    RolloutStep, StepPhase,
+};
+use peerage_api::{ApiError, ErrorCode, Operation as _};
+use serde::Deserialize;
+
+use crate::menu::Page;
+use crate::page::with_error_status;
+use crate::view::View;
+
+/// The page that follows a rollout. Updates itself does not, since it asks every node.
+pub(super) const PATH: &str = "/updates/rollout";
+
+#[derive(Deserialize)]
+pub(super) struct ControlForm {
+    action: ControlAction,
+    #[serde(default)]
+    force: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum ControlAction {
+    Pause,
+    Continue,
+    Skip,
+    Cancel,
+}
+
+pub(super) async fn show_rollout(view: View) -> Response {
+    render_page(&view, None).await
+}
+
+pub(super) async fn control_rollout(
+    view: View,
+    Form(ControlForm { action, force }): Form<ControlForm>,
+) -> Response {
+    let go_on = |skip| view.call(ContinueRollout { skip, force });
+    let result = match action {
+        ControlAction::Pause => view.call(PauseRollout {}).await,
+        ControlAction::Continue => go_on(false).await,
+        ControlAction::Skip => go_on(true).await,
+        ControlAction::Cancel => view.call(CancelRollout {}).await,
+    };
+    match result {
+        Ok(_) => Redirect::to(PATH).into_response(),
+        Err(error) => render_page(&view, Some((action, &error))).await,
+    }
+}
+
+async fn render_page(view: &View, refused: Option<(ControlAction, &ApiError)>) -> Response {
+    let (action, error) = refused.unzip();
+    let status = match view.call(GetRollout {}).await {
+        Ok(Some(status)) => status,
+        Ok(None) => return Redirect::to(Page::Updates.path()).into_response(),
+        Err(error) => return view.render_error_page(&error),
+    };
+    let labels = &view.messages().updates;
+    let content = html! {
+        div.stack {
+            @if let Some(error) = error {
+                (view.render_error(error))
+                @if error.code == ErrorCode::NeedsForce {
+                    form method="post" action=(PATH) {
+                        input type="hidden" name="action" value=(if action == Some(ControlAction::Skip) { "skip" } else { "continue" });
+                        button.btn name="force" value="true" { (labels.force) }
+                    }
+                }
+            }
+            (render_panel(view, &status, error.is_none()))
+        }
+    };
+    let back = html! { a.btn href=(Page::Updates.path()) { (labels.pending) } };
+    with_error_status(
+        error,
+        view.render_section_page(Page::Updates, &html! { li { (labels.fact) } }, &back, &content),
+    )
+}
+
+/// Renders the latest rollout, unless it has ended or the user may not see it.
+pub(crate) async fn render_unfinished_rollout(view: &View) -> Markup {
+    let latest = view.call(GetRollout {}).await.ok().flatten();
+    let unfinished =
+        latest.filter(|it| !matches!(it.state, RolloutState::Done | RolloutState::Cancelled));
+    html! { @if let Some(status) = unfinished { (render_panel(view, &status, false)) } }
+}
+
+pub(super) fn render_panel(view: &View, status: &RolloutStatus, is_live: bool) -> Markup {
+    let (labels, tasks) = (&view.messages().updates, &view.messages().tasks);
+    let (class, state) = match status.state {
+        RolloutState::Running if status.stopping => ("turning", labels.stopping),
+        RolloutState::Paused => ("warn", labels.paused),
+        RolloutState::Failed => ("down", tasks.failed),
+        RolloutState::Done => ("pass", labels.done),
+        RolloutState::Cancelled => ("left", labels.cancelled),
+        _ => ("turning", tasks.running),
+    };
+    let cancel = ("cancel", labels.cancel);
+    let mut actions = match status.state {
+        RolloutState::Running if !status.stopping => vec![("pause", labels.pause), cancel],
+        RolloutState::Running => vec![cancel],
+        RolloutState::Paused => vec![("continue", labels.go_on), cancel],
+        RolloutState::Failed => vec![("continue", labels.retry), ("skip", labels.skip), cancel],
+        _ => Vec::new(),
+    };
+    actions.retain(|_| view.denial_reason(PauseRollout {}.right()).is_none());
+    let done = status.steps.iter().filter(|step| step.phase == StepPhase::Done).count();
+    html! {
+        section.panel #rollout data-live[is_live && status.state == RolloutState::Running] {
+            header.ruled {
+                h2 { a href=(PATH) { ((labels.title)(&status.command)) } }
+                span.s.(class) #rollout-state { (state) }
+                small { ((labels.progress)(done, status.steps.len())) " · " ((labels.started_by)(&status.by)) " · " (view.render_time(&status.started)) }
+            }
+            div.body { (render_steps(view, &status.steps)) }
+            form.foot method="post" action=(PATH) {
+                a.btn href="/tasks?action=rollout" { (labels.output) }
+                @for (action, label) in actions { button.btn name="action" value=(action) { (label) } }
+            }
+        }
+    }
+}
+
+pub(super) fn render_steps(view: &View, steps: &[RolloutStep]) -> Markup {
+    let (labels, tasks) = (&view.messages().updates, &view.messages().tasks);
+    // The bar shows how far through its phases a node is.
+    let badge = |phase| match phase {
+        StepPhase::Waiting => (0, "left", labels.waiting),
+        StepPhase::Skipped => (0, "removed", labels.skipped),
+        StepPhase::Failed => (0, "down", tasks.failed),
+        StepPhase::Draining => (1, "turning", labels.draining),
+        StepPhase::Running => (2, "turning", tasks.running),
+        StepPhase::Rebooting => (3, "turning", labels.rebooting),
+        StepPhase::Checking => (4, "turning", labels.checking),
+        StepPhase::Resuming => (5, "turning", labels.resuming),
+        StepPhase::Done => (6, "pass", labels.done),
+        _ => (0, "turning", tasks.running),
+    };
+    html! {
+        ol.rollout {
+            @for step in steps {
+                @let (reached, class, label) = badge(step.phase);
+                li data-key=(step.id) {
+                    progress max="6" value=(reached) aria-label=(step.node) {}
+                    a href={ "/nodes/" (step.id) "/tasks" } { b { (step.node) } }
+                    span.s.(class) { (label) }
+                    @if !step.message.is_empty() { p { (view.render_message(&step.message)) } }
+                }
+            }
+        }
+    }
+}
