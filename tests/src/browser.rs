@@ -182,7 +182,15 @@ impl Browser {
     /// # Panics
     /// If the sign-in fails.
     pub fn sign_in(&mut self, agent: &Agent) {
-        let link = agent.run_cli(&["ui", "--json"]).assert_exit(0).json()["url"].clone();
+        self.sign_in_with_link(&agent.run_cli(&["ui", "--json"]).assert_exit(0).json());
+    }
+
+    /// Signs in with the output of `peerage ui --json`.
+    ///
+    /// # Panics
+    /// If the sign-in fails.
+    pub fn sign_in_with_link(&mut self, output: &Value) {
+        let link = &output["url"];
         let link = link.as_str().expect("a link is a text").to_owned();
         self.origin = link.split("/sign-in").next().unwrap_or_default().to_owned();
         self.goto(&link);

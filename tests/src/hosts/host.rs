@@ -192,6 +192,31 @@ impl Host {
         self.power_on();
     }
 
+    /// Boots the host again if it has shut down to reboot. Returns whether it has.
+    ///
+    /// # Panics
+    /// If it has shut down for another reason.
+    pub fn boot_if_rebooting(&mut self) -> bool {
+        let container = self.container.as_mut().expect("it is on");
+        if container.try_wait().expect("a child can be waited for").is_none() {
+            return false;
+        }
+        assert_eq!(
+            self.wait_for_shutdown().code(),
+            Some(REBOOT_EXIT_CODE),
+            "{} reboots",
+            self.name
+        );
+        self.power_on();
+        self.wait_booted();
+        true
+    }
+
+    /// Returns the host's network namespace.
+    pub fn namespace(&self) -> &Namespace {
+        &self.namespace
+    }
+
     /// Simulates a power cut: all processes stop at once, and the volume, if any, keeps only synced
     /// data.
     pub fn power_cut(&mut self) {

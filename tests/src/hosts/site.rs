@@ -54,6 +54,11 @@ impl Site {
     /// Installs the package on all hosts, creates a cluster on the first, and joins the others.
     pub fn form_cluster(&self) {
         self.for_each_parallel(Host::install);
+        self.create_and_join();
+    }
+
+    /// Creates a cluster on the first host, and joins the others.
+    pub fn create_and_join(&self) {
         self[0].cli(&["create", DATA_CENTER]).assert_exit(0);
         let token = self[0].cli(&["invite", "--uses", "any"]).assert_exit(0).stdout;
         thread::scope(|scope| {

@@ -1,11 +1,13 @@
 //! Tests with real agent processes.
 //!
 //! Tests that need root, an external tool or a long wait are in modules named `system`, which are
-//! compiled only with the `system` feature. All other tests use loopback and need only Rust.
+//! compiled only with the `system` feature. So are the long tests in `long`. All other tests
+//! use loopback and need only Rust.
 
 mod acceptance;
 mod audit;
 mod backup;
+mod backup_schedule;
 mod clocks;
 mod consumers;
 mod create_and_join;
@@ -32,6 +34,8 @@ mod large_exports;
 mod leaving;
 mod links;
 mod liveness;
+#[cfg(feature = "system")]
+mod long;
 mod mirror;
 mod missed_removals;
 mod names;
@@ -43,6 +47,7 @@ mod refusals;
 mod released_data;
 mod resources;
 mod restarts;
+mod rollouts;
 mod secret_destinations;
 mod settings;
 mod signals;

@@ -140,3 +140,18 @@ fn node_going_down_in_maintenance_raises_no_alert() {
     run_cli_line(&fleet[0], "node resume pve-2 --mark-only").assert_exit(0);
     assert_eq!(maintenance_phase(&fleet[0]), Value::Null);
 }
+
+#[test]
+fn rollout_drains_the_node_and_starts_its_guests_again() {
+    let (fleet, _dockerd) = fleet_with_containers(&["web"]);
+    let cluster = crate::rollouts::Cluster::of(fleet);
+    let first = &cluster.fleet[0];
+    cluster.set("hold-pve-2", true);
+    run_cli_line(first, "rollout work --on pve-2 --drain --detach").assert_exit(0);
+    cluster.wait_for_log("pve-2");
+    wait_for_guest(first, "web", |guest| guest["state"] == "stopped");
+    cluster.set("hold-pve-2", false);
+    run_cli_line(first, "rollout status --follow").assert_exit(0);
+    wait_for_guest(first, "web", |guest| guest["state"] == "running");
+    assert!(first.members().iter().all(|member| member["maintenance"].is_null()));
+}

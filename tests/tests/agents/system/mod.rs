@@ -8,7 +8,7 @@ mod detection;
 mod dns_names;
 mod doctor;
 mod host_users;
-mod hosts;
+pub(crate) mod hosts;
 mod hosts_in_namespaces;
 mod mtu_black_holes;
 mod networks;

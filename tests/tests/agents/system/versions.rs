@@ -2,6 +2,7 @@
 
 use crate::doctor::assert_diagnosed;
 use crate::resources::gossiped_usage;
+use crate::rollouts::Cluster;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -238,4 +239,54 @@ fn old_node_stays_connected_and_has_no_resource_data_or_tasks() {
     assert_eq!(fleet[0].client().get("hosts/pve-2/history").unwrap()["partial"], true);
     reports.read_new_events(&fleet);
     assert!(reports.of_kind("suspect").is_empty() && fleet[1].status()["notices"] == json!([]));
+}
+
+/// Uses the features that the release lacks, with one of its nodes relaying and storing their records.
+#[test]
+fn old_node_carries_the_records_of_newer_features_through_its_upgrade() {
+    let [founder, second, third] = three_agents();
+    let fleet = Fleet::create_from_agents(vec![founder, second.with_binary(&old_binary()), third]);
+    let mut cluster = Cluster::of(fleet);
+    let mut reports = StateReports::from_now(&cluster.fleet);
+    let run = |line: &str| {
+        cluster.fleet[0]
+            .run_cli_with_stdin(&Vec::from_iter(line.split(' ')), "violet tram under cheese")
+    };
+    for line in [
+        "role add patcher node.rollout node.logs guest.logs node.audit",
+        "settings set options alert-disk=99",
+        "settings set storage/vault type=dir path=/mnt/vault content=backup nodes=pve-3",
+        "settings set network/dmz type=bridge nodes=pve-3",
+        "settings set acme/plugins/cf type=dns api=cf",
+        "backup-schedule set --storage vault --passphrase-stdin",
+        "node tag pve-2 --add old",
+    ] {
+        run(line).assert_exit(0);
+    }
+    until(
+        "the versions are known",
+        LATER,
+        || run("updates").stdout,
+        |it| it.contains("runs version 0.1"),
+    );
+    run("rollout work").assert_exit(4).assert_stderr_contains(&["pve-2 cannot take part", "--on"]);
+    run("rollout work --on pve-1,pve-3 --drain").assert_exit(0);
+    cluster.fleet.wait_converged();
+    reports.assert_none_down(&cluster.fleet);
+    assert_eq!(cluster.fleet[1].status()["notices"], json!([]));
+    let expected = ["rollout", "access/roles", "settings"]
+        .map(|path| cluster.fleet[0].client().get(path).unwrap());
+
+    // With the others gone, all that the upgraded node shows is from its own disk.
+    cluster.fleet.iter_mut().for_each(|agent| assert!(agent.stop().success()));
+    cluster.fleet[1].upgrade();
+    cluster.fleet[1].restart();
+    let upgraded = cluster.fleet[1].client();
+    assert_eq!(
+        ["rollout", "access/roles", "settings"].map(|path| upgraded.get(path).unwrap()),
+        expected
+    );
+    // This needs the stored passphrase.
+    assert_eq!(upgraded.post("backup-schedule", &json!({"keep": 3})).unwrap()["storage"], "vault");
+    assert_eq!(cluster.log(), "pve-1 pve-3");
 }

@@ -20,6 +20,8 @@ const PAGES: &[(&str, &str)] = &[
     ("permissions", "/permissions?user=ada&right=settings.modify&path=/settings/storages"),
     ("storage", "/storage?open=storage/nas2"),
     ("tasks", "/tasks"),
+    ("updates", "/updates"),
+    ("backup-schedule", "/backup-schedule"),
     ("node-logs", "/nodes/pve-2/logs"),
     ("node-disks", "/nodes/pve-2/disks"),
     ("node-network", "/nodes/pve-2/network"),

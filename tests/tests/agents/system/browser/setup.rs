@@ -306,3 +306,25 @@ fn add_and_revoke_certificate(browser: &Browser) {
     let is_new = |serial: &Option<String>| serial.as_ref().is_some_and(|new| *new != revoked);
     until("another one replaces it", LATER, || browser.element_text("#serial"), is_new);
 }
+
+#[test]
+fn rollout_is_planned_followed_and_continued() {
+    let cluster = crate::rollouts::Cluster::of(Fleet::create(3));
+    let browser = Browser::start_signed_in(&cluster.fleet[0]);
+    cluster.set("fail-pve-2", true);
+    open_section(&browser, "Updates");
+    browser.click_text("New rollout");
+    browser.fill_field("Nodes", "pve-9");
+    browser.click_text("Review");
+    browser.wait_for_text("#main", "no node pve-9");
+    check_page(&browser, "new-rollout");
+    browser.fill_field("Nodes", "");
+    browser.click_text("Review");
+    browser.wait_for_text("#plan", "pve-3");
+    browser.click_text("Start the rollout");
+    browser.wait_for_text_within(LATER, "#rollout", "<b>broken</b>");
+    check_page(&browser, "rollout-failed");
+    browser.click_text("Skip this node");
+    browser.wait_for_text_within(LATER, "#rollout-state", "Done");
+    assert_eq!(cluster.log(), "pve-1 pve-2 pve-3");
+}

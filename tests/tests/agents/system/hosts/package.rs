@@ -10,7 +10,7 @@ use peerage_tests::{ProcessOutput, binary};
 use serde_json::json;
 
 /// Package version to upgrade to.
-const NEWER: &str = "99.0-1";
+pub(crate) const NEWER: &str = "99.0-1";
 
 #[test]
 fn rolling_upgrade_keeps_data_and_configuration() {
@@ -133,7 +133,7 @@ fn invite_and_join(seed: &Host, host: &Host) {
 }
 
 /// Repackages `package` with a higher version.
-fn newer_package(package: &Path, folder: &Path) -> PathBuf {
+pub(crate) fn newer_package(package: &Path, folder: &Path) -> PathBuf {
     repackage(package, folder, NEWER, |_| {})
 }
 
