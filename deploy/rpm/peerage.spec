@@ -37,8 +37,8 @@ cp -a "%{peerage_tree}/usr" "%{buildroot}"
 
 %postun -f %{_sourcedir}/postun
 
-# /etc/peerage and /var/lib/peerage are not listed, so an upgrade or a removal leaves them alone.
 %files
+# /etc/peerage and /var/lib/peerage are not listed, so an upgrade or a removal leaves them alone.
 /usr/bin/peerage
 /usr/lib/systemd/system/peerage*
 /usr/lib/sysusers.d/peerage.conf
