@@ -42,6 +42,7 @@ topics![
     "backup",
     "installing",
     "upgrading",
+    "updates",
     "limits",
     "benchmarks",
     "commands",
