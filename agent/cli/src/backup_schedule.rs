@@ -47,7 +47,12 @@ pub(super) async fn run_schedule_command(
         ScheduleCommand::Show => client.call(&GetBackupSchedule {}).await?,
         ScheduleCommand::Set { storage, every, at, keep, passphrase_stdin } => {
             let passphrase = passphrase_stdin.then(|| passphrase::read_new(console)).transpose()?;
-            Some(client.call(&SetBackupSchedule { storage, every, at, keep, passphrase }).await?)
+            let scheduled =
+                client.call(&SetBackupSchedule { storage, every, at, keep, passphrase }).await?;
+            console.print_info(
+                "a backup is being made: `peerage backup-schedule show` shows the result",
+            );
+            Some(scheduled)
         }
         ScheduleCommand::Remove => {
             let removed = client.call(&RemoveBackupSchedule {}).await?;
@@ -82,7 +87,7 @@ fn schedule_table(scheduled: &ScheduledBackups) -> Table {
         &format!("{}, from {at} UTC", HumanDuration::ms(every_s.saturating_mul(1000))),
     ]);
     table.add_row(["keep", &keep.to_string()]);
-    table.add_row(["next", if *due { "now" } else { next }]);
+    table.add_row(["next", if *due { "due" } else { next }]);
     table.add_row([
         "last",
         &last

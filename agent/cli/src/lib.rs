@@ -180,7 +180,7 @@ pub enum Command {
     /// Show the pending package updates of all nodes, and which need a reboot
     Updates(updates::UpdatesArgs),
     /// Run a command, such as an upgrade, on one node at a time
-    #[command(after_help = rollout::EXAMPLES, subcommand_negates_reqs = true)]
+    #[command(after_help = rollout::EXAMPLES, subcommand_negates_reqs = true, subcommand_value_name = "ACTION")]
     Rollout(rollout::RolloutArgs),
     /// Make encrypted backups to a storage at intervals
     #[command(subcommand)]

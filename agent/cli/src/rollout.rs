@@ -64,8 +64,9 @@ enum RolloutAction {
     /// Pause the rollout after the node that is at work
     Pause,
     /// Continue a paused rollout, or repeat the step at which it failed
+    #[command(alias = "resume")]
     Continue {
-        /// Leave out the node at which it stopped
+        /// Leave out the node that has failed
         #[arg(long)]
         skip: bool,
         /// Continue although members are unreachable, and skip them
@@ -104,6 +105,13 @@ pub(super) async fn run_rollout_command(
                 force,
                 dry_run,
             };
+            let before = client.call(&GetRollout {}).await.ok().flatten();
+            if let Some(failed) = before.filter(|it| it.state == RolloutState::Failed) {
+                console.warn(to_single_line(&format!(
+                    "the rollout of {} has failed, and cannot be continued once another starts",
+                    failed.command
+                )));
+            }
             if !dry_run && !yes && console.can_prompt() {
                 let check = StartRollout { dry_run: true, ..request.clone() };
                 let plan = console.with_progress("checking the nodes", client.call(&check)).await?;
@@ -167,7 +175,7 @@ async fn follow(mut status: RolloutStatus, client: &Client, console: &mut Consol
     let error = |message: String| ApiError::new(ErrorCode::Failed, message);
     match (status.state, status.steps.iter().find(|step| step.phase == StepPhase::Failed)) {
         (RolloutState::Failed, Some(step)) => Err(error(format!("the rollout failed on {}", step.node))
-            .hint(format!("`peerage tasks --on {}` lists its steps; then run `peerage rollout continue [--skip]` or `peerage rollout cancel`", step.node))
+            .hint(format!("`peerage tasks --on {}` and `peerage task show ID` have the output; then run `peerage rollout continue [--skip]` or `peerage rollout cancel`", step.node))
             .into()),
         (RolloutState::Done, _) => Ok(()),
         (state, _) => Err(error(format!("the rollout is {}", state.as_str())).into()),
@@ -188,14 +196,25 @@ fn print_status(status: &RolloutStatus, console: &mut Console) -> CliResult {
         console
             .print_line(&to_single_line(&format!("started {} by {}", status.started, status.by)))?;
     }
-    console.print_table(&steps_table(status))
+    console.print_table(&steps_table(status))?;
+    let failed = status.steps.iter().find(|step| step.phase == StepPhase::Failed);
+    if let Some(node) = failed.filter(|_| status.drain).map(|step| to_single_line(&step.node)) {
+        console.print_info(format_args!(
+            "{node} may still be drained: `peerage node resume {node}` starts its guests"
+        ));
+    }
+    Ok(())
 }
 
 fn describe(status: &RolloutStatus) -> String {
     let count = status.steps.iter().filter(|step| step.phase != StepPhase::Skipped).count();
     let drain = if status.drain { ", with drain" } else { "" };
     let reboot = if status.reboot { ", with a reboot where needed" } else { "" };
-    format!("{} on {}{drain}{reboot}", status.command, format_count(count as u64, "node"))
+    let skipped = match status.steps.len() - count {
+        0 => String::new(),
+        skipped => format!(" ({skipped} skipped)"),
+    };
+    format!("{} on {}{skipped}{drain}{reboot}", status.command, format_count(count as u64, "node"))
 }
 
 fn steps_table(status: &RolloutStatus) -> Table {

@@ -90,7 +90,7 @@ impl Operation for PauseRollout {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ContinueRollout {
-    /// Whether to leave out the node at which it stopped.
+    /// Whether to leave out the node that has failed.
     #[serde(default)]
     pub skip: bool,
     /// Whether to continue although members are unreachable. They are skipped.

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::helper::{Storage, Volume};
-use crate::settings::{TYPE, effective_fields};
+use crate::settings::{TYPE, deserialize_document, effective_fields};
 use crate::system_record;
 
 const SCHEDULE_PATH: &str = "@backup/schedule";
@@ -209,7 +209,7 @@ impl BackupStorage {
         for (name, value) in self.fields.iter_mut().filter(|(_, value)| is_sealed(value)) {
             *value = replica.open(&self.path, &name.parse().ok()?, value).ok()?;
         }
-        serde_json::from_value(json!(self.fields)).ok()
+        deserialize_document(self.path.as_str(), self.fields).ok()
     }
 }
 

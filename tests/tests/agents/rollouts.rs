@@ -137,6 +137,7 @@ fn paused_rollout_waits_and_keeps_another_from_starting() {
     cluster.set("hold-pve-1", false);
     cluster.wait_for_status(0, "paused done waiting");
     cluster.rollout(0, "work").assert_exit(4).assert_stderr_contains(&["another rollout"]);
+    cluster.rollout(0, "continue --skip").assert_exit(4).assert_stderr_contains(&["none to skip"]);
     assert_eq!(cluster.log(), "pve-1");
     cluster.rollout(0, "continue").assert_exit(0);
     assert_eq!(cluster.log(), "pve-1 pve-2");
@@ -173,6 +174,7 @@ fn start_is_refused_with_a_remedy_and_force_skips_unreachable_members() {
         ("work --on pve", 3, "there is no node pve"),
         ("work --on tag:none", 3, "no node matches"),
         ("work --on colour:red", 2, "colour"),
+        ("work --node pve-2", 4, "--on instead of --node"),
         ("--dry-run cancel", 2, "do not apply"),
     ] {
         cluster.rollout(0, words).assert_exit(code).assert_stderr_contains(&[text]);

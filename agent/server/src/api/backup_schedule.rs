@@ -1,5 +1,7 @@
 //! Handlers for the schedule of backups.
 
+use std::sync::Arc;
+
 use peerage_api::backup_schedule::{
     GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule, StoredBackup,
 };
@@ -16,7 +18,6 @@ use peerage_types::notice::NoticeKind;
 
 use super::commit::commit_and_wait;
 use super::failure::{require_membership, write_error_to_api};
-use super::members::list_members;
 use super::{Agent, ApiResult, Serve};
 
 const DEFAULT_EVERY_S: u64 = 86_400;
@@ -103,15 +104,11 @@ impl Agent {
         else {
             return Ok(None);
         };
-        let filter = self.visibility_filter(caller).notice_filter();
-        let reported = list_members(&self.node).into_iter().find_map(|member| {
+        let members = self.members_for(&Arc::new(caller.clone())).unwrap_or_default();
+        let reported = members.into_iter().find_map(|member| {
             let notice =
                 member.notices.iter().find(|it| it.kind == NoticeKind::Backups.as_str())?;
-            Some(format!(
-                "{}: {}",
-                member.name,
-                filter.redact_message(&notice.kind, &notice.message)
-            ))
+            Some(format!("{}: {}", member.name, notice.message))
         });
         scheduled.problem = scheduled.problem.or(reported.filter(|_| scheduled.due));
         Ok(Some(scheduled))

@@ -18,6 +18,9 @@ use super::{Agent, ApiResult, List, Serve, Target, authorize};
 /// The number of nodes that are asked at once. Each may take seconds to read its package lists.
 const CONCURRENCY: usize = 128;
 
+const NO_ANSWER: &str = "the node does not answer";
+const TOO_SLOW: &str = "the node is still reading its package lists: try again";
+
 impl Serve<ListUpdates> for Agent {
     async fn serve(&self, caller: &Caller, _: ListUpdates) -> ApiResult<List<NodeUpdates>> {
         require_membership(&self.node)?;
@@ -41,11 +44,9 @@ impl Serve<GetUpdates> for Agent {
             member.ok_or_else(|| ApiError::new(ErrorCode::NotFound, "there is no such node"))?;
         let updates =
             timeout(NODES_TIMEOUT, self.updates_of(caller, &member, request.summary)).await;
-        Ok(updates.unwrap_or_else(|_| unanswered(&member, NO_ANSWER)))
+        Ok(updates.unwrap_or_else(|_| unanswered(&member, TOO_SLOW)))
     }
 }
-
-const NO_ANSWER: &str = "the node does not answer";
 
 impl Agent {
     /// Returns the summary of each member, in their order.
@@ -62,7 +63,7 @@ impl Agent {
         let answers: Vec<NodeUpdates> = answers.collect().await;
         let mut answers = BTreeMap::from_iter(answers.into_iter().map(|it| (it.id.clone(), it)));
         let answer = |member: &Member| {
-            answers.remove(&member.id).unwrap_or_else(|| unanswered(member, NO_ANSWER))
+            answers.remove(&member.id).unwrap_or_else(|| unanswered(member, TOO_SLOW))
         };
         members.iter().map(answer).collect()
     }

@@ -133,11 +133,9 @@ async fn take_turns(
             let work = async {
                 let rollout = rollout.as_ref().ok_or("another rollout has replaced this one")?;
                 let jobs = Jobs::of(&recorder.step().await, guests.helper());
-                let runner = StepRunner { node, membership, guests, rollout, recorder, jobs };
-                if *is_new {
-                    runner.begin().await?;
-                }
-                runner.complete().await
+                StepRunner { node, membership, guests, rollout, recorder, jobs }
+                    .perform(*is_new)
+                    .await
             };
             recorder.hold_lease_during(work).await;
         }

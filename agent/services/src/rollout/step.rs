@@ -22,8 +22,8 @@ use super::jobs::Jobs;
 use super::recorder::StepRecorder;
 use crate::guests::{Drain, Guests};
 
-/// A shutdown can kill the reboot command before the agent. Only after this time has it failed.
-const REBOOT_GRACE: Duration = Duration::from_secs(120);
+/// A shutdown can kill the reboot command before the agent, so its failure counts only after this.
+const REBOOT_GRACE: Duration = Duration::from_secs(30);
 
 /// How long a node must be healthy, and how long it may take to get there.
 const HEALTHY_FOR: Duration = Duration::from_secs(2);
@@ -33,8 +33,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The reason of a maintenance that a rollout began, and therefore ends.
 const MAINTENANCE_REASON: &str = "rollout in progress";
-
-const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
 pub(super) struct StepRunner<'a> {
     pub(super) node: &'a Node,
@@ -58,8 +56,23 @@ impl Drop for ResumableTask {
 }
 
 impl StepRunner<'_> {
+    /// Performs the step, or the rest of it if an earlier agent began it.
+    pub(super) async fn perform(&self, is_new: bool) -> Result<(), String> {
+        let begun = if is_new { self.begin().await } else { Ok(()) };
+        let result = async {
+            begun?;
+            self.complete().await
+        }
+        .await;
+        // A drained node stays so for its administrator. A mere mark would only silence its alerts.
+        if result.is_err() && !self.rollout.plan.drain {
+            let _ = self.end_maintenance().await;
+        }
+        result
+    }
+
     /// Drains the node and starts the command or the reboot.
-    pub(super) async fn begin(&self) -> Result<(), String> {
+    async fn begin(&self) -> Result<(), String> {
         let (plan, commands) = (&self.rollout.plan, self.jobs.updates().await?.commands);
         let mut needed = [plan.command.as_str()].into_iter().chain(plan.reboot.then_some(REBOOT));
         if let Some(missing) = needed.find(|name| !commands.iter().any(|it| it == name)) {
@@ -95,7 +108,7 @@ impl StepRunner<'_> {
     }
 
     /// Waits for what was begun, and performs the phases after it.
-    pub(super) async fn complete(&self) -> Result<(), String> {
+    async fn complete(&self) -> Result<(), String> {
         loop {
             let step = self.recorder.step().await;
             match step.phase {
@@ -267,6 +280,12 @@ impl StepRunner<'_> {
     }
 }
 
+/// Returns a value that changes with each boot. A container can see the boot ID of its host's
+/// kernel, so the start time of PID 1 is part of it.
 fn boot_id() -> String {
-    std::fs::read_to_string(BOOT_ID_FILE).unwrap_or_default().trim().to_owned()
+    let read = |file| std::fs::read_to_string(file).unwrap_or_default();
+    let stat = read("/proc/1/stat");
+    // The start time is the 20th field after the command's name: see proc_pid_stat(5).
+    let started = stat.rsplit_once(')').and_then(|(_, fields)| fields.split_whitespace().nth(19));
+    format!("{}/{}", read("/proc/sys/kernel/random/boot_id").trim(), started.unwrap_or_default())
 }

@@ -55,7 +55,13 @@ impl Serve<ContinueRollout> for Agent {
             }
             let (control, is_stopped) =
                 (&mut rollout.control, progress.state != RolloutState::Running);
-            if !is_stopped && (request.skip || !control.paused) {
+            if request.skip && progress.state != RolloutState::Failed {
+                return Err(ApiError::new(
+                    ErrorCode::Refused,
+                    "no node has failed, so there is none to skip",
+                ));
+            }
+            if !is_stopped && !control.paused {
                 return Err(ApiError::new(ErrorCode::Refused, "the rollout is running")
                     .hint("`peerage rollout status` shows the node that is at work"));
             }
@@ -115,8 +121,11 @@ impl Agent {
             let records = RolloutRecords::of(replica);
             let progress = records.progress(|node| views.roster.is_current(node), now_ms);
             let progress = progress.filter(|it| it.state != RolloutState::Done);
-            let rollout = records.latest.filter(|it| it.cancelled_by.is_none());
-            let (rollout, progress) = rollout.zip(progress).ok_or_else(none)?;
+            let (rollout, progress) = records.latest.zip(progress).ok_or_else(none)?;
+            if rollout.cancelled_by.is_some() {
+                return Err(ApiError::new(ErrorCode::Refused, "the rollout was cancelled")
+                    .hint("`peerage rollout status` shows whether a node is still at work"));
+            }
             Ok(vec![edit(rollout, progress)?])
         };
         commit_and_wait(&self.node, &self.visibility_filter(caller), Wait::Local, None, decide)

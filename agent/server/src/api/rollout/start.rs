@@ -33,6 +33,13 @@ const NAMED_MAX: usize = 5;
 impl Serve<StartRollout> for Agent {
     async fn serve(&self, caller: &Caller, request: StartRollout) -> ApiResult<RolloutStatus> {
         let membership = require_membership(&self.node)?;
+        if matches!(caller, Caller::Forwarded(_)) {
+            return Err(ApiError::new(
+                ErrorCode::Refused,
+                "a rollout cannot be started through another node",
+            )
+            .hint("select the nodes with --on instead of --node"));
+        }
         if request.drain {
             self.authorize_drain(caller)?;
         }
