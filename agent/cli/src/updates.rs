@@ -22,14 +22,15 @@ pub(super) async fn print_updates(
     console: &mut Console,
 ) -> CliResult {
     let Some(node) = args.node else {
-        let nodes =
-            console.with_progress("querying the nodes", client.call(&ListUpdates {})).await?;
+        let nodes = console
+            .with_progress("querying the nodes", client.call(&ListUpdates::default()))
+            .await?;
         return match console.wants_json() {
             true => console.print_json(&nodes),
             false => console.print_table(&summary_table(&nodes)),
         };
     };
-    let request = GetUpdates { node, summary: false };
+    let request = GetUpdates { node, ..GetUpdates::default() };
     let updates = console.with_progress("querying the node", client.call(&request)).await?;
     if console.wants_json() {
         return console.print_json(&updates);

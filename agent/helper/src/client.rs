@@ -111,9 +111,9 @@ impl HelperClient {
             HostRequest::CheckNetwork | HostRequest::ApplyNetwork(_) => "network",
             HostRequest::CheckDisks => "disks",
             HostRequest::ReadGuestLog { .. } => "logs",
-            HostRequest::CheckUpdates | HostRequest::StartJob { .. } | HostRequest::CheckJob(_) => {
-                "updates"
-            }
+            HostRequest::CheckUpdates { .. }
+            | HostRequest::StartJob { .. }
+            | HostRequest::CheckJob(_) => "updates",
             _ => "storage",
         };
         match self.exchange_host(request).await? {

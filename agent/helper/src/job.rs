@@ -5,12 +5,12 @@
 //! at a time.
 
 use std::fs::{self, DirBuilder, File};
+use std::io;
 use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
-use std::{env, io};
 
 use peerage_model::updates::JobStatus;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ use super::allowlist::FILE;
 use super::exec::{
     Command, LINE_MAX, OUTPUT_DRAIN_TIMEOUT, spawn_in_process_group, terminate_process_group,
 };
-use super::unconfined::is_confined;
+use super::unconfined::{installed_binary, is_confined};
 
 /// The first argument that selects the job's process. The second is the state directory.
 pub const JOB: &str = "@job";
@@ -97,7 +97,7 @@ pub(super) async fn start(
         process.args(["--collect", "--quiet", "--description=peerage rollout"]);
         // needrestart restarts units whose libraries were replaced, which would kill the upgrade.
         process.arg("--property=RefuseManualStop=yes");
-        process.arg("--property=SyslogIdentifier=peerage-rollout").arg(env::current_exe()?);
+        process.arg("--property=SyslogIdentifier=peerage-rollout").arg(installed_binary()?);
     }
     process.arg(JOB).arg(state_dir).stdin(Stdio::null()).process_group(0);
     let mut child = process.spawn()?;

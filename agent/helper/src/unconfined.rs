@@ -107,6 +107,16 @@ pub(super) fn is_confined() -> io::Result<bool> {
         && Path::new("/run/systemd/system").exists())
 }
 
+/// Returns the path of the helper's binary. An upgrade that has not restarted the helper, as when
+/// another package fails, has put a newer one there.
+pub(super) fn installed_binary() -> io::Result<PathBuf> {
+    let path = env::current_exe()?;
+    Ok(path
+        .to_str()
+        .and_then(|it| it.strip_suffix(" (deleted)"))
+        .map_or(path.clone(), PathBuf::from))
+}
+
 fn subprocess_command() -> io::Result<Command> {
     if !is_confined()? {
         return Ok(Command::new("/proc/self/exe"));
@@ -114,7 +124,7 @@ fn subprocess_command() -> io::Result<Command> {
     let mut command = Command::new("systemd-run");
     command.args(["--pipe", "--wait", "--collect", "--quiet", "--description=peerage host task"]);
     command.arg(format!("--property=RuntimeMaxSec={}", TASK_TIMEOUT.as_secs()));
-    command.arg(env::current_exe()?);
+    command.arg(installed_binary()?);
     Ok(command)
 }
 

@@ -121,12 +121,15 @@ struct Cache {
     packages: Vec<PackageUpdate>,
 }
 
+/// Returns a report that only says whether the host needs a reboot.
+pub(super) fn check_reboot() -> UpdateReport {
+    UpdateReport { reboot_required: is_reboot_required(Path::new("/")), ..UpdateReport::default() }
+}
+
 /// Returns the report, without the commands.
 pub(super) async fn check(state_dir: &Path) -> UpdateReport {
-    let root = Path::new("/");
-    let mut report =
-        UpdateReport { reboot_required: is_reboot_required(root), ..Default::default() };
-    let Some(manager) = PackageManager::detect(root) else {
+    let mut report = check_reboot();
+    let Some(manager) = PackageManager::detect(Path::new("/")) else {
         report.error = Some("this host has neither apt nor dnf".to_owned());
         return report;
     };

@@ -15,7 +15,11 @@ pub const NODES_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lists how many updates are pending on each node, and whether it needs a reboot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ListUpdates {}
+pub struct ListUpdates {
+    /// Whether to leave the package manager alone, which makes the answer fast. `pending` is then null.
+    #[serde(default, deserialize_with = "deserialize_flag")]
+    pub skip_packages: bool,
+}
 
 impl Operation for ListUpdates {
     type Answer = Listed<NodeUpdates>;
@@ -42,6 +46,9 @@ pub struct GetUpdates {
     /// Whether to leave out the list of packages.
     #[serde(default, deserialize_with = "deserialize_flag")]
     pub summary: bool,
+    /// Whether to leave the package manager alone, which makes the answer fast. `pending` is then null.
+    #[serde(default, deserialize_with = "deserialize_flag")]
+    pub skip_packages: bool,
 }
 
 impl Operation for GetUpdates {

@@ -81,8 +81,7 @@ fn backups_are_pruned_restorable_and_cannot_be_redirected() {
     assert!(revealed.stdout.contains("hunter2"), "{}", revealed.stdout);
 
     // Whoever may edit storages can stop the backups, but not move them.
-    let elsewhere = root.path().join("elsewhere");
-    first.set_fields("storage/vault", json!({"path": elsewhere}));
+    first.set_fields("storage/vault", json!({"content-dirs": {"backup": "elsewhere"}}));
     let problem = schedule(first, "show --json").json()["problem"].to_string();
     assert!(problem.contains("storage/vault was changed"), "{problem}");
     first.run_cli(&["remove", "pve-2", "--force"]).assert_exit(0);

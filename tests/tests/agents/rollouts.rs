@@ -186,7 +186,7 @@ fn start_is_refused_with_a_remedy_and_force_skips_unreachable_members() {
     cluster.fleet[1].kill();
     cluster.fleet.wait_for_member_state("pve-2", &["down"], LATER);
     cluster.rollout(0, "work").assert_exit(4).assert_stderr_contains(&["pve-2", "--force"]);
-    let updates = cluster.fleet[0].client().get("updates").unwrap();
+    let updates = cluster.fleet[0].client().get("updates?skip_packages=true").unwrap();
     assert_eq!(
         [&updates[1]["commands"], &updates[2]["commands"]],
         [&Value::Null, &json!(["work"])]

@@ -54,8 +54,12 @@ impl HelperServer {
                 let site = self.authorize_engine(EngineAccess::Logs, query.source, place).await?;
                 log_response(read_guest_log(&site, &query)).await
             }
-            // This only reads, so it needs no entry in the allowlist.
-            HostRequest::CheckUpdates => {
+            // These only read, so they need no entry in the allowlist.
+            HostRequest::CheckUpdates { skip_packages: true } => {
+                let commands = allowlist.rollout_commands();
+                Ok(HostResponse::Updates(UpdateReport { commands, ..updates::check_reboot() }))
+            }
+            HostRequest::CheckUpdates { skip_packages: false } => {
                 let _lock = self.lock_resource("packages".to_owned()).await;
                 if has_hung_up(stream) {
                     return Err("the agent that asked is gone".to_owned());

@@ -11,6 +11,7 @@ use peerage_model::helper::{HostRequest, HostResponse};
 use peerage_model::node_meta::is_version_0_1;
 use tokio::time::{sleep, timeout};
 
+use super::calls::query_string;
 use super::failure::require_membership;
 use super::members::list_members;
 use super::{Agent, ApiResult, List, Serve, Target, authorize};
@@ -22,28 +23,27 @@ const NO_ANSWER: &str = "the node does not answer";
 const TOO_SLOW: &str = "the node is still reading its package lists: try again";
 
 impl Serve<ListUpdates> for Agent {
-    async fn serve(&self, caller: &Caller, _: ListUpdates) -> ApiResult<List<NodeUpdates>> {
+    async fn serve(&self, caller: &Caller, request: ListUpdates) -> ApiResult<List<NodeUpdates>> {
         require_membership(&self.node)?;
         let (policy, mut members) = (self.sign_in.rights().policy(), list_members(&self.node));
         members.retain(|it| {
             !it.state.is_gone()
                 && authorize(&policy, caller, GetUpdates::VERB.on(Resource::Node(&it.id))).is_ok()
         });
-        Ok(List::from_vec(self.updates_of_members(caller, &members).await))
+        Ok(List::from_vec(self.updates_of_members(caller, &members, request.skip_packages).await))
     }
 }
 
 impl Serve<GetUpdates> for Agent {
     async fn serve(&self, caller: &Caller, request: GetUpdates) -> ApiResult<NodeUpdates> {
         let id = match self.resolve_target(&request.node)? {
-            Target::Here => return Ok(self.local_updates(request.summary).await),
+            Target::Here => return Ok(self.local_updates(&request).await),
             Target::There(other) => other.id.to_string(),
         };
         let member = list_members(&self.node).into_iter().find(|it| it.id == id);
         let member =
             member.ok_or_else(|| ApiError::new(ErrorCode::NotFound, "there is no such node"))?;
-        let updates =
-            timeout(NODES_TIMEOUT, self.updates_of(caller, &member, request.summary)).await;
+        let updates = timeout(NODES_TIMEOUT, self.updates_of(caller, &member, &request)).await;
         Ok(updates.unwrap_or_else(|_| unanswered(&member, TOO_SLOW)))
     }
 }
@@ -54,10 +54,12 @@ impl Agent {
         &self,
         caller: &Caller,
         members: &[Member],
+        skip_packages: bool,
     ) -> Vec<NodeUpdates> {
+        let request = GetUpdates { summary: true, skip_packages, ..GetUpdates::default() };
         let _permit = self.fan_out_permits.acquire().await;
         let requests =
-            Vec::from_iter(members.iter().map(|member| self.updates_of(caller, member, true)));
+            Vec::from_iter(members.iter().map(|member| self.updates_of(caller, member, &request)));
         let answers =
             stream::iter(requests).buffer_unordered(CONCURRENCY).take_until(sleep(NODES_TIMEOUT));
         let answers: Vec<NodeUpdates> = answers.collect().await;
@@ -68,9 +70,14 @@ impl Agent {
         members.iter().map(answer).collect()
     }
 
-    async fn updates_of(&self, caller: &Caller, member: &Member, summary: bool) -> NodeUpdates {
+    async fn updates_of(
+        &self,
+        caller: &Caller,
+        member: &Member,
+        request: &GetUpdates,
+    ) -> NodeUpdates {
         let other = match self.resolve_target(&member.id) {
-            Ok(Target::Here) => return self.local_updates(summary).await,
+            Ok(Target::Here) => return self.local_updates(request).await,
             _ if is_version_0_1(member.version.as_deref()) => {
                 return unanswered(
                     member,
@@ -80,7 +87,7 @@ impl Agent {
             Ok(Target::There(other)) if member.state != MemberState::Down => other,
             _ => return unanswered(member, NO_ANSWER),
         };
-        let path = format!("updates/{}?summary={summary}", member.id);
+        let path = format!("updates/{}?{}", member.id, query_string(request, &["node"]));
         match self.get_from_member::<NodeUpdates>(caller, other, &path).await {
             Ok(updates) => {
                 NodeUpdates { node: member.name.clone(), id: member.id.clone(), ..updates }
@@ -90,18 +97,28 @@ impl Agent {
         }
     }
 
-    async fn local_updates(&self, summary: bool) -> NodeUpdates {
+    async fn local_updates(&self, request: &GetUpdates) -> NodeUpdates {
         let version = Some(self.node.version().to_owned());
         let updates =
             NodeUpdates { node: self.node.name(), id: self.id(), version, ..Default::default() };
-        let _permit = self.diagnosis_permits.acquire().await;
-        let report = match self.guests.helper().request_host(&HostRequest::CheckUpdates).await {
+        let GetUpdates { summary, skip_packages, .. } = *request;
+        let _permit = match skip_packages {
+            true => None,
+            false => Some(self.diagnosis_permits.acquire().await),
+        };
+        let report = match self
+            .guests
+            .helper()
+            .request_host(&HostRequest::CheckUpdates { skip_packages })
+            .await
+        {
             Ok(HostResponse::Updates(report)) => report,
             response => return NodeUpdates { message: response.err(), ..updates },
         };
         NodeUpdates {
             manager: report.manager,
-            pending: report.error.is_none().then_some(report.packages.len() as u64),
+            pending: (report.error.is_none() && !skip_packages)
+                .then_some(report.packages.len() as u64),
             lists_age_s: report.refreshed_ms.map(|it| self.now_ms().saturating_sub(it) / 1000),
             reboot_required: Some(report.reboot_required),
             commands: Some(report.commands),

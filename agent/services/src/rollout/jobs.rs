@@ -39,7 +39,7 @@ impl<'a> Jobs<'a> {
     }
 
     pub(super) async fn updates(&self) -> Result<UpdateReport, String> {
-        match self.ask(HostRequest::CheckUpdates).await? {
+        match self.ask(HostRequest::CheckUpdates { skip_packages: true }).await? {
             HostResponse::Updates(report) => Ok(report),
             _ => Ok(UpdateReport::default()),
         }

@@ -28,7 +28,7 @@ pub(super) fn routes() -> Router<Agent> {
 
 async fn show_cluster_updates(view: View) -> Response {
     let (nodes, latest) =
-        tokio::join!(view.visible_items(ListUpdates {}), view.call(GetRollout {}));
+        tokio::join!(view.visible_items(ListUpdates::default()), view.call(GetRollout {}));
     let content = html! {
         div.stack {
             @if let Ok(Some(latest)) = &latest { (rollout::render_panel(&view, latest, false)) }
@@ -44,7 +44,7 @@ async fn show_cluster_updates(view: View) -> Response {
 }
 
 async fn show_node_updates(view: View, Path(node): Path<String>) -> Response {
-    let updates = match view.call(GetUpdates { node, summary: false }).await {
+    let updates = match view.call(GetUpdates { node, ..GetUpdates::default() }).await {
         Ok(updates) => updates,
         Err(error) => return view.render_error_page(&error),
     };

@@ -49,7 +49,8 @@ async fn render_form(view: &View, form: &RolloutForm, error: Option<&ApiError>) 
     if let Some(denied) = view.render_denied_notice(StartRollout::default().right()) {
         return with_error_status(error, render_page(view, &denied));
     }
-    let (labels, nodes) = (&view.messages().updates, view.visible_items(ListUpdates {}).await);
+    let (labels, nodes) =
+        (&view.messages().updates, view.visible_items(ListUpdates { skip_packages: true }).await);
     let commands = BTreeSet::from_iter(nodes.into_iter().flat_map(|it| it.commands).flatten());
     let select = html! {
         select #command name="command" {

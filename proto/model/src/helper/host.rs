@@ -25,7 +25,10 @@ pub enum HostRequest {
     /// Lists which capabilities the allowlist enables.
     ListCapabilities,
     /// Reports pending package updates, and the commands that a rollout may run.
-    CheckUpdates,
+    CheckUpdates {
+        /// Whether to leave the package manager alone, which can take many seconds.
+        skip_packages: bool,
+    },
     /// Starts an allowlisted command as a job, unless a job with this ID was the last one.
     StartJob {
         /// The ID under which the job is asked for.

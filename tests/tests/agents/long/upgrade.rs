@@ -1,5 +1,6 @@
 //! Upgrades five hosts from the package of the last release, under writes.
 
+use std::time::Duration;
 use std::{env, fs};
 
 use peerage_tests::hosts::{Host, HostKit, Site};
@@ -8,6 +9,9 @@ use peerage_tests::{binary, fail_missing_dependency};
 use serde_json::{Value, json};
 
 use crate::system::hosts::writer::{Writer, wait_for_documents};
+
+/// An agent keeps only a few thousand events, and an alarm must not be pushed out by writes.
+const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 
 #[test]
 fn five_hosts_are_upgraded_from_the_release_without_loss_or_alarm() {
@@ -31,9 +35,9 @@ fn five_hosts_are_upgraded_from_the_release_without_loss_or_alarm() {
     let mut acknowledged = Vec::new();
     for (round, host) in site.iter().enumerate() {
         assert!(host.cli(&["--version"]).stdout.contains(" 0.1."));
-        let writers = Vec::from_iter(
-            site.iter().map(|it| Writer::start(it, &format!("by/{}/{round}", it.name()))),
-        );
+        let writers = Vec::from_iter(site.iter().map(|it| {
+            Writer::start_with_interval(it, &format!("by/{}/{round}", it.name()), WRITE_INTERVAL)
+        }));
         writers.iter().for_each(|writer| writer.wait_for_writes(10));
         // An agent forgets its events when it stops, and version 0.1 does not save them.
         assert_no_alarm(host);

@@ -254,7 +254,7 @@ fn old_node_carries_the_records_of_newer_features_through_its_upgrade() {
     };
     for line in [
         "role add patcher node.rollout node.logs guest.logs node.audit",
-        "settings set options alert-disk=99",
+        "settings set options alert-disk={\"above\":99}",
         "settings set storage/vault type=dir path=/mnt/vault content=backup nodes=pve-3",
         "settings set network/dmz type=bridge nodes=pve-3",
         "settings set acme/plugins/cf type=dns api=cf",
@@ -266,7 +266,7 @@ fn old_node_carries_the_records_of_newer_features_through_its_upgrade() {
     until(
         "the versions are known",
         LATER,
-        || run("updates").stdout,
+        || cluster.fleet[0].client().get("updates?skip_packages=true").unwrap().to_string(),
         |it| it.contains("runs version 0.1"),
     );
     run("rollout work").assert_exit(4).assert_stderr_contains(&["pve-2 cannot take part", "--on"]);

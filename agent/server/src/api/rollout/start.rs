@@ -56,7 +56,7 @@ impl Serve<StartRollout> for Agent {
         let nodes = Vec::from_iter(members.iter().filter_map(|it| it.id.parse().ok()));
         let reachable =
             members.into_iter().filter(|it| it.id.parse().is_ok_and(|id| !skipped.contains(&id)));
-        let updates = self.updates_of_members(caller, &Vec::from_iter(reachable)).await;
+        let updates = self.updates_of_members(caller, &Vec::from_iter(reachable), true).await;
         check_commands(&updates, &request)?;
 
         let StartRollout { command, drain, reboot, force, dry_run, .. } = request;

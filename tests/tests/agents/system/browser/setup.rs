@@ -312,8 +312,8 @@ fn rollout_is_planned_followed_and_continued() {
     let cluster = crate::rollouts::Cluster::of(Fleet::create(3));
     let browser = Browser::start_signed_in(&cluster.fleet[0]);
     cluster.set("fail-pve-2", true);
-    open_section(&browser, "Updates");
-    browser.click_text("New rollout");
+    // The Updates page would wait for this machine's own package manager.
+    browser.open_page("/updates/new");
     browser.fill_field("Nodes", "pve-9");
     browser.click_text("Review");
     browser.wait_for_text("#main", "no node pve-9");

@@ -23,6 +23,11 @@ pub(crate) struct Writer {
 impl Writer {
     /// Starts writing on `host`.
     pub(crate) fn start(host: &Host, prefix: &str) -> Self {
+        Self::start_with_interval(host, prefix, WRITE_INTERVAL)
+    }
+
+    /// Starts writing on `host`, with this delay between writes.
+    pub(crate) fn start_with_interval(host: &Host, prefix: &str, interval: Duration) -> Self {
         let (acknowledged, stop) =
             (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
         let (counted, stopped) = (acknowledged.clone(), stop.clone());
@@ -35,7 +40,7 @@ impl Writer {
                     return;
                 }
                 counted.store(number + 1, Ordering::Relaxed);
-                thread::sleep(WRITE_INTERVAL);
+                thread::sleep(interval);
             }
         });
         Self { prefix: prefix.to_owned(), acknowledged, stop, thread: writing }
