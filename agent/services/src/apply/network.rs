@@ -42,6 +42,13 @@ pub(super) fn consumer_path() -> Path {
     NETWORK.parse().expect("a word is a path")
 }
 
+impl LastRun {
+    /// Returns whether this run asked for another because a device was missing.
+    fn is_rechecked(&self) -> bool {
+        !self.devices.is_empty() && self.device_state.is_empty()
+    }
+}
+
 impl NetworkConsumer {
     /// Returns the status of one document, given its `stamp`.
     pub(super) fn status_of(&self, path: &Path, stamp: Option<Stamp>) -> ConsumerStatus {
@@ -75,8 +82,14 @@ impl NetworkConsumer {
         let (latest, documents) = read_documents(&context.membership).await?;
         let change = NetworkChange::load(documents, consumer_path(), context).await;
         let Applied { documents, problems, devices } = change.apply().await;
-        let run =
-            LastRun { latest, documents, problems, device_state: device_state(&devices), devices };
+        let mut state = device_state(&devices);
+        let is_present = |name: &String| state.iter().any(|it| it.split(' ').next() == Some(name));
+        // A device that was deleted just after the helper ran must not become the expected state.
+        // An empty state counts as drift. That is tried once, in case the device never appears.
+        if problems.is_empty() && !devices.iter().all(is_present) && !self.lock().is_rechecked() {
+            state.clear();
+        }
+        let run = LastRun { latest, documents, problems, device_state: state, devices };
         let status = match run.problems.first_key_value() {
             Some((id, why)) => Err(format!("{SECTION}{id}: {why}")),
             None if run.documents.is_empty() => Ok(ConsumerStatus::Off(None)),
