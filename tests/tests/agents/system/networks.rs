@@ -118,7 +118,11 @@ fn vxlan_connects_guests_and_follows_the_membership() {
     wait_for_ping(&newest, "10.5.0.2");
 
     site.fleet[3].run_cli(&["leave", "--yes"]).assert_exit(0);
-    site.wait_for_output(0, "bridge fdb show dev pvx100 | grep -c dst.10.77.0.44; true", "0\n");
+    // Only the flood entry is checked. The kernel learns the others again from any frame that the
+    // leaving host sends before it removes its tunnel, and ages them out.
+    let flood_entries =
+        "bridge fdb show dev pvx100 | grep -c ^00:00:00:00:00:00.dst.10.77.0.44; true";
+    site.wait_for_output(0, flood_entries, "0\n");
     site.set("overlay", json!({"disable": true}));
     site.wait_for_output(1, "ip -oneline link | wc -l", "3\n");
 }
