@@ -117,7 +117,9 @@ fn vxlan_connects_guests_and_follows_the_membership() {
     site.lab.host(3).run_ip("link delete dev pvx100").unwrap();
     wait_for_ping(&newest, "10.5.0.2");
 
-    site.fleet[3].run_cli(&["leave", "--yes"]).assert_exit(0);
+    // A leave is refused until the node reaches a member from its new address.
+    let leave = || site.fleet[3].run_cli(&["leave", "--yes"]).code;
+    until("it leaves", LATER, leave, |code| *code == 0);
     // Only the flood entry is checked. The kernel learns the others again from any frame that the
     // leaving host sends before it removes its tunnel, and ages them out.
     let flood_entries =
