@@ -179,7 +179,7 @@ impl StepRunner<'_> {
         if self.is_called_off().await {
             return self.enter_check("not rebooted, because the step was called off").await;
         }
-        // The reboot can end the helper before it answers, so only its job tells of a failure.
+        // The reboot can end the helper before it answers, so only its job shows a failure.
         if let Err(why) = self.jobs.start(REBOOT).await {
             warn!("{why}");
         }
