@@ -78,7 +78,7 @@ pub(super) struct Pool {
     ack_timeout: Mutex<AdaptiveTimeout>,
     /// This host's overload factor, by which timeouts are stretched; 1 if it is not overloaded.
     pub(super) overload_factor: AtomicU32,
-    dials: Semaphore,
+    pub(super) dials: Semaphore,
     pub(super) failovers: Semaphore,
     pub(super) upgrades: Semaphore,
     /// Wakes pending dials so that they re-check whether they should try relays now.
@@ -284,7 +284,11 @@ impl Pool {
         }
         let addresses = self.known_addresses(id);
         let hello_result = permit.run_dial(async {
-            let connection = self.dial_directly_or_via_relays(id, &addresses).await?;
+            let connection = tokio::select! {
+                biased;
+                () = self.wait_until_dial_is_over(id, &dial_token) => return Ok(None),
+                connection = self.dial_directly_or_via_relays(id, &addresses) => connection?,
+            };
             if self.is_dial_over(id, &dial_token) {
                 // The peer connected to us in the meantime. Drop our connection, because it is
                 // newer and would needlessly replace that one.
@@ -303,6 +307,20 @@ impl Pool {
     /// stopped.
     fn is_dial_over(&self, id: NodeId, dial_token: &Arc<()>) -> bool {
         self.read_state().is_dial_over(id, dial_token)
+    }
+
+    /// Waits until the dial is over. A node that starts dials the members that have been dialling it,
+    /// and their next retransmission would otherwise cost both a second handshake.
+    async fn wait_until_dial_is_over(&self, id: NodeId, dial_token: &Arc<()>) {
+        let in_progress = {
+            let table = self.read_state();
+            let dial = table.dials.get(&id).filter(|_| !table.is_dial_over(id, dial_token));
+            dial.map(|dial| dial.in_progress.subscribe())
+        };
+        if let Some(mut in_progress) = in_progress {
+            // Nothing is ever sent, so this returns only when the sender is dropped.
+            let _ = in_progress.changed().await;
+        }
     }
 
     /// Connects to a node directly or through relays.

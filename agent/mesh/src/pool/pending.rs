@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use peerage_cluster::wire::StreamKind;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::paths::dial::DialError;
 use crate::peer::Peer;
@@ -31,6 +31,8 @@ type Waiter = oneshot::Sender<Result<Arc<Peer>, DialError>>;
 pub(crate) struct PendingDial {
     /// Identity token that distinguishes this dial from a later one to the same node.
     pub(crate) token: Arc<()>,
+    /// Dropped when the dial is over, which wakes its task.
+    pub(crate) in_progress: watch::Sender<()>,
     pub(crate) waiters: Vec<Waiter>,
     /// Whether this dial is only for relaying other nodes' packets.
     pub(crate) is_for_relaying: bool,

@@ -22,6 +22,23 @@ async fn wrong_key_is_rejected_in_the_handshake() {
 }
 
 #[tokio::test]
+async fn dial_ends_when_the_node_connects() {
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
+    let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    network.set_socket_addrs(b.id, vec![silent.local_addr().unwrap()]);
+    let running_dials = || crate::pool::DIALS_MAX - a.mesh.pool.dials.available_permits();
+    a.mesh.connect_in_background(b.id);
+    wait_until("a dials", || running_dials() == 1).await;
+    with_timeout(b.mesh.connect(a.id)).await.unwrap();
+    wait_until("a is connected", || a.mesh.is_connected(b.id)).await;
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(running_dials(), 0);
+}
+
+#[tokio::test]
 async fn slow_host_limits_concurrent_dials() {
     let network = TestMeshNetwork::default();
     let a = network.start_member(1);
