@@ -1,6 +1,7 @@
 //! The shared state of the API handlers.
 
 use std::net::SocketAddr;
+use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
 use peerage_api::settings::Fields;
@@ -25,9 +26,22 @@ const FAN_OUTS_MAX: usize = 8;
 /// Maximum number of concurrent backups. Each needs as much disk space as the journal.
 const BACKUPS_MAX: usize = 2;
 
-/// The services of one node that the API handlers use.
+/// The services of one node that the API handlers use. Every route has a clone, so they are behind one
+/// `Arc`.
 #[derive(Clone)]
-pub struct Agent {
+pub struct Agent(Arc<AgentServices>);
+
+impl Deref for Agent {
+    type Target = AgentServices;
+
+    fn deref(&self) -> &AgentServices {
+        &self.0
+    }
+}
+
+/// The contents of an [`Agent`].
+#[derive(Clone)]
+pub struct AgentServices {
     pub(super) node: Arc<Node>,
     pub(super) links: LinksHandle,
     pub(super) sign_in: SignIn,
@@ -79,7 +93,7 @@ impl Agent {
     ) -> Self {
         let fan_out_permits = Arc::new(Semaphore::new(FAN_OUTS_MAX));
         let backup_permits = Arc::new(Semaphore::new(BACKUPS_MAX));
-        Self {
+        Self(Arc::new(AgentServices {
             resources: Resources::new(node.clone(), programs.clone(), guests.clone()),
             node,
             links,
@@ -94,13 +108,14 @@ impl Agent {
             live_permits: Arc::new(Semaphore::new(FAN_OUTS_MAX)),
             backup_permits,
             ui_options: Arc::default(),
-        }
+        }))
     }
 
     /// Adds the service that has the tasks of offline nodes.
     #[must_use]
-    pub fn with_task_copies(self, copies: TaskCopies) -> Self {
-        Self { task_copies: Some(copies), ..self }
+    pub fn with_task_copies(mut self, copies: TaskCopies) -> Self {
+        Arc::make_mut(&mut self.0).task_copies = Some(copies);
+        self
     }
 
     /// Returns the service that measures this host.
