@@ -17,6 +17,7 @@ use peerage_model::tasks::{CopyRequest, SignedCopy, TaskRecord, keepers_of};
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
 use peerage_node::tasks::replace_file;
+use peerage_swim::liveness::State;
 use peerage_types::id::NodeId;
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use sha2::{Digest, Sha256};
@@ -127,12 +128,19 @@ impl TaskCopies {
         let (mut memberships, mut changes) =
             (self.node.watch_membership(), self.node.tasks().changes());
         let mut bucket = TokenBucket::full(SEND_RATE_LIMIT, self.node.now().mono);
-        let mut sent = None;
+        let (mut sent, changes_at_start) = (None, *changes.borrow());
         loop {
             let membership = memberships.borrow_and_update().clone();
             let mut statuses = membership.as_ref().map(|it| it.members.watch_statuses());
             let due = membership.map(|it| (*changes.borrow_and_update(), keepers(&it)));
-            if due.as_ref().is_some_and(|due| !due.1.is_empty()) && due != sent {
+            // After a start, the keepers change with each member that appears. Wait for all of them,
+            // unless there are new tasks.
+            let is_starting = sent.is_none()
+                && *changes.borrow() == changes_at_start
+                && statuses.as_mut().is_some_and(|it| {
+                    it.borrow_and_update().values().any(|status| status.state == State::Unknown)
+                });
+            if due.as_ref().is_some_and(|due| !due.1.is_empty()) && due != sent && !is_starting {
                 bucket.refill(SEND_RATE_LIMIT, self.node.now().mono);
                 if bucket.take() && !self.send().await {
                     sent = due;

@@ -63,6 +63,8 @@ struct Node {
     connected: BTreeSet<usize>,
     /// Which of the two sides of a network partition this node is on.
     side: bool,
+    /// The end of the node's latest stall.
+    stalled_until: Duration,
 }
 
 impl Node {
@@ -77,6 +79,7 @@ impl Node {
             alive_count: 0,
             connected: BTreeSet::new(),
             side: false,
+            stalled_until: Duration::ZERO,
         }
     }
 }
@@ -191,6 +194,11 @@ impl SwimSim {
         self.nodes.iter_mut().enumerate().for_each(|(at, node)| node.side = is_apart(at));
     }
 
+    /// Stalls a node, as when its host is overloaded. Its packets and timers wait until the stall ends.
+    pub fn stall_node(&mut self, index: usize, duration: Duration) {
+        self.nodes[index].stalled_until = self.now + duration;
+    }
+
     /// Kills a node's host, without a leave message.
     pub fn kill_host(&mut self, index: usize) {
         self.nodes[index].up = false;
@@ -222,6 +230,19 @@ impl SwimSim {
     fn process_next_event(&mut self) {
         let Some(((at, _), event)) = self.queue.pop_first() else { return };
         self.now = at;
+        let (Event::Start(index)
+        | Event::Timer(index)
+        | Event::Arrival { to: index, .. }
+        | Event::Ack { to: index, .. }
+        | Event::Refusal { to: index, .. }) = event;
+        let node = &mut self.nodes[index];
+        if at < node.stalled_until {
+            let end = node.stalled_until;
+            if matches!(event, Event::Timer(_)) && node.timer == Some(at) {
+                node.timer = Some(end);
+            }
+            return self.enqueue(end, event);
+        }
         let now = Now { mono: at, wall_ms: 0 };
         match event {
             Event::Start(at) => self.start_node(at),

@@ -20,6 +20,10 @@ use super::tasks::Tasks;
 /// changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Interval between dials to members that are already known to be alive. Dozens enter the view at once
+/// shortly after a start, and no traffic waits for those connections.
+const DIAL_SPACING: Duration = Duration::from_millis(100);
+
 /// Dials the members of the active view and closes unneeded connections.
 pub(super) async fn maintain_connections(members: Members, mesh: Mesh, tasks: Tasks) {
     let (mut changes, mut before) = (members.watch_active_view(), ActiveView::default());
@@ -32,10 +36,15 @@ pub(super) async fn maintain_connections(members: Members, mesh: Mesh, tasks: Ta
             let upkeep =
                 active_view.upkeep(members.me, &list_open_connections(&mesh, &mut activity));
             let dials = upkeep.dial.into_iter().map(|node| (node, Duration::ZERO));
-            for (node, wait) in
+            let mut spacing = Duration::ZERO;
+            for (node, mut wait) in
                 dials.chain(upkeep.expect.into_iter().map(|it| (it, DIALLED_WITHIN)))
             {
                 if !before.contains(&node) {
+                    if active_view.alive.contains(&node) {
+                        wait += spacing;
+                        spacing += DIAL_SPACING;
+                    }
                     tasks.spawn(dial_after_delay(mesh.clone(), node, wait * mesh.lateness()));
                 } else if is_check_due {
                     mesh.connect_in_background(node);

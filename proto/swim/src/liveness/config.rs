@@ -214,6 +214,25 @@ const MEMBERS_PER_HEALTH: usize = 16;
 /// starting.
 pub(super) const STARTUP_SLOWDOWN_MAX: Duration = Duration::from_secs(60);
 
+/// Cluster size above which a starting node first connects to only a few members.
+pub(super) const STARTUP_VIEW_THRESHOLD: usize = 16;
+
+/// Returns how long a starting node connects to only a few members. The members that it has not seen
+/// by then have the other half of [`unknown_timeout`] to respond to it.
+pub(super) fn startup_view_time(members: usize) -> Duration {
+    unknown_timeout(members) / 2
+}
+
+/// Time after the last member has started during which silent members get longer timeouts. The hosts
+/// are still busy then, and the agents catch up on the metadata gossip that they had deferred.
+pub(super) const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(60);
+
+/// Returns the factor for the timeouts of a silent member during [`STARTUP_GRACE_PERIOD`]: 1 up to 79
+/// members, and 5 from 128.
+pub(super) fn startup_grace_factor(members: usize) -> u32 {
+    1 + initial_health_score(members).min(4)
+}
+
 /// Interval for contacting members that have not been seen yet.
 pub(super) const SEEK_UNKNOWN: Duration = Duration::from_millis(100);
 

@@ -14,7 +14,8 @@
 //!   independently. Only in its first 10 s may a node leave one side unmonitored, while it has not
 //!   seen that neighbour.
 //! - With hundreds of members, timeouts are up to nine times longer while the others are starting,
-//!   for at most the node's first minute.
+//!   for at most the node's first minute. For a minute after the last has started, a silent member
+//!   still gets up to five times as long to respond.
 //! - Members not yet seen are contacted until they respond, and down members are contacted forever
 //!   at a bounded rate, so every partition heals (`reconnect`).
 //! - A node that was wrongly declared down, or whose disk and boot number were rolled back, rejoins
@@ -37,6 +38,7 @@ mod identity;
 mod leave;
 mod receive;
 mod reconnect;
+mod startup;
 mod status;
 mod suspicion;
 mod table;
@@ -185,6 +187,7 @@ impl Liveness {
             if self.table.len() == 1 {
                 self.started = self.now;
                 self.timers.raise_health_score(config::initial_health_score(ring.ids().len()));
+                self.begin_startup_view(ring.ids().len());
             }
             let queued = self.broadcasts.take_queued_nodes(&mut self.table);
             for node in self.table.set_ring(ring, self.now) {
@@ -226,6 +229,7 @@ impl Liveness {
                 LivenessTimer::HeartbeatDeadline => self.on_missed_heartbeat(),
                 LivenessTimer::Gossip => self.send_gossip_round(),
                 LivenessTimer::Reconnect => self.run_reconnect(),
+                LivenessTimer::ExtendView => self.extend_view_if_due(),
                 LivenessTimer::ExpireUnknown => self.expire_unknown_members(),
                 LivenessTimer::Challenges => self.probe_unanswered_challenges(),
                 LivenessTimer::Member(node, ProbeStep::ProbeMonitored) => {

@@ -61,17 +61,6 @@ impl Liveness {
         }
     }
 
-    /// Returns whether other members appear to be starting too: some are unseen, and one appeared
-    /// recently. Their hosts are then busy, so this node keeps its longer startup timeouts.
-    pub(super) fn are_others_starting(&self) -> bool {
-        self.table.count_in_state(State::Unknown) > 0
-            && self
-                .reconnect
-                .last_first_seen
-                .is_some_and(|seen_at| self.now < seen_at + config::UNKNOWN_TIMEOUT)
-            && self.now < self.started + config::STARTUP_SLOWDOWN_MAX
-    }
-
     /// Contacts absent members immediately. Called when this node learns that it was considered
     /// down: a partition has probably healed, so the members that it considers down might be
     /// reachable again.
@@ -97,7 +86,8 @@ impl Liveness {
 
     pub(super) fn run_reconnect(&mut self) {
         if self.table.count_in_state(State::Unknown) > 0 {
-            self.contact_unseen_members();
+            let is_starting = self.overlay.is_starting();
+            self.contact_unseen_members(if is_starting { usize::MAX } else { config::SEEK_FANOUT });
             self.query_unseen_members();
         }
         if self.now >= self.reconnect.away_due {
@@ -116,14 +106,14 @@ impl Liveness {
         self.table.count_in_state(State::Down) + self.table.count_in_state(State::Left)
     }
 
-    /// Contacts a few unseen members of the active view, in rotation.
-    fn contact_unseen_members(&mut self) {
+    /// Contacts up to `count` unseen members of the active view, in rotation.
+    pub(super) fn contact_unseen_members(&mut self, count: usize) {
         let (view, last) =
             (&self.overlay.active_view().members, self.reconnect.last_contacted_unseen);
         let start = view.partition_point(|node| *node <= last.unwrap_or(self.generation.node));
         let unseen =
             view[start..].iter().chain(&view[..start]).filter(|it| self.should_contact(it));
-        for node in unseen.take(config::SEEK_FANOUT).copied().collect::<Vec<_>>() {
+        for node in unseen.take(count).copied().collect::<Vec<_>>() {
             self.reconnect.last_contacted_unseen = Some(node);
             self.announce_to(node);
         }
@@ -131,10 +121,12 @@ impl Liveness {
 
     /// Returns whether this node should contact a member of its active view that it has not seen
     /// yet. In a large cluster, the node with the higher ID first waits for the other to dial, to
-    /// avoid duplicate connections.
+    /// avoid duplicate connections. A starting node does not, since the other may have dialed in vain
+    /// before this one ran.
     fn should_contact(&self, node: &NodeId) -> bool {
         let Some(index) = self.table.index_of(node) else { return false };
         let waits = self.overlay.active_view().is_partial
+            && !self.overlay.is_starting()
             && !dials_first(self.generation.node, *node)
             && self.was_added_within(index, DIALLED_WITHIN);
         self.table.current_update(index).is_none() && !waits

@@ -85,7 +85,18 @@ impl Liveness {
             (_, _, None) => probe_time.max(config::RTT_UNMEASURED.mul_f64(1.5)),
             _ => probe_time,
         };
-        self.set_member_timer(node, ProbeStep::Suspect, probe_time);
+        let factor = self.timers.health_multiplier().max(self.grace_factor(node));
+        let deadline = self.now + self.response_timeout(probe_time, &node) * factor;
+        self.timers.set(deadline, LivenessTimer::Member(node, ProbeStep::Suspect));
+    }
+
+    /// Returns the factor for a member's timeouts after a start. It is 1 if the member's port refused
+    /// this node, which a busy host does not do.
+    fn grace_factor(&self, node: NodeId) -> u32 {
+        match self.details.get(&node).and_then(|details| details.evidence) {
+            Some(Evidence::Refused) => 1,
+            _ => self.startup_grace_factor(),
+        }
     }
 
     /// Returns the timeouts for a member whose port refused this node.
@@ -191,10 +202,11 @@ impl Liveness {
     }
 
     /// Sets the suspicion timeout. `base` is extended if the round trip to the member is long, or
-    /// if this host is slow or seems to be losing packets.
+    /// if this host is slow, seems to be losing packets or has just started.
     fn set_suspicion_timer(&mut self, node: NodeId, base: Duration) {
         let rtt = self.rtt(&node).unwrap_or(config::RTT_UNMEASURED);
-        let wait = base.max(rtt * 4) * self.timers.suspicion_multiplier();
+        let wait =
+            base.max(rtt * 4) * self.timers.suspicion_multiplier().max(self.grace_factor(node));
         self.timers.set_no_later_than(
             self.now + wait,
             LivenessTimer::Member(node, ProbeStep::DeclareDown),

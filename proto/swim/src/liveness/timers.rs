@@ -27,6 +27,8 @@ pub(super) enum LivenessTimer {
     Gossip,
     /// Contact unseen and absent members.
     Reconnect,
+    /// Extend the active view from the few members of the startup view to its full size.
+    ExtendView,
     /// Declare down the roster members that were never seen.
     ExpireUnknown,
     /// Probe the members that a peer's table listed as down and that have not refuted this.

@@ -9,6 +9,9 @@
 //!   hashes of the IDs (Law, Siu: "Distributed Construction of Random Expander Networks", 2003).
 //! - **Nearby members.** Up to four members with a much shorter round-trip time than the others.
 //!
+//! A node that has just started connects only to its neighbours on the first three rings, and learns
+//! about the other members by gossip. Handshakes are most of the work in a cold start.
+//!
 //! Guarantees:
 //! - Both ends derive a connection from the roster alone, without negotiation, and a new member
 //!   changes only its own neighbours' connections.
@@ -20,6 +23,7 @@
 mod ring;
 #[cfg(test)]
 mod tests;
+mod tree;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +35,7 @@ use rand::seq::IndexedRandom;
 
 pub use ring::{Ring, RingIndex, Side};
 pub(crate) use ring::{leading_bits, mix64};
+pub use tree::{BroadcastTree, OverlayGraph};
 pub use upkeep::{DIALLED_WITHIN, IDLE_TIMEOUT, OpenConnection, Upkeep, dials_first};
 
 /// Default maximum size of the active view.
@@ -45,6 +50,9 @@ pub const CIRCLE_MAX: usize = 384;
 
 /// Maximum number of rings, including the ring of IDs.
 const RINGS_MAX: usize = 8;
+
+/// Number of rings in the active view of a node that has just started.
+const STARTUP_RINGS: usize = 3;
 
 /// Interval between the rings that place the members of a circle (a group with a common ID prefix)
 /// next to each other. These rings let a circle exchange node metadata over existing connections.
@@ -106,6 +114,8 @@ pub struct Overlay {
     ring: Ring,
     me: RingIndex,
     view_max: usize,
+    /// Whether the view is limited to [`STARTUP_RINGS`].
+    is_starting: bool,
     /// The presence of each member, by ring index.
     presences: Vec<Presence>,
     /// The successor and predecessor on each ring; empty in a full mesh.
@@ -142,6 +152,7 @@ impl Overlay {
             ring: Ring::from_iter([me]),
             me: 0,
             view_max: view_max.max(ACTIVE_VIEW_MIN),
+            is_starting: false,
             presences: vec![Presence::Away],
             neighbours: Vec::new(),
             monitored: [None; 2],
@@ -164,6 +175,16 @@ impl Overlay {
         self.monitored = SIDES.map(|side| self.nearest_live_member(side));
         self.pending = PendingRefresh::Search;
         self.refresh();
+    }
+
+    /// Limits the active view to a few members while this node starts, or lifts that limit.
+    pub(crate) fn set_starting(&mut self, is_starting: bool) {
+        (self.is_starting, self.pending) = (is_starting, PendingRefresh::Search);
+    }
+
+    /// Returns whether the active view is limited because this node is starting.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.is_starting
     }
 
     /// Updates the presence of the member at this ring index, which must not be the local node's.
@@ -242,7 +263,11 @@ impl Overlay {
             PendingRefresh::Nothing => return,
             PendingRefresh::List => {}
             PendingRefresh::Search => {
-                let rings = if is_partial { RINGS_MAX.min(self.view_max / 2) } else { 0 };
+                let rings = match (self.is_starting, is_partial) {
+                    (true, _) => ring_count(self.view_max).min(STARTUP_RINGS),
+                    (false, true) => ring_count(self.view_max),
+                    (false, false) => 0,
+                };
                 self.neighbours = vec![[None; 2]; rings];
                 for ring_index in 0..self.presences.len() {
                     if self.presences[ring_index] != Presence::Away {
@@ -253,11 +278,13 @@ impl Overlay {
             }
         }
         let is_there = |ring_index: &RingIndex| self.presences[*ring_index] != Presence::Away;
-        let mut indexes: BTreeSet<RingIndex> = match is_partial {
+        let mut indexes: BTreeSet<RingIndex> = match is_partial || self.is_starting {
             true => self.neighbours.iter().flatten().flatten().copied().collect(),
             false => (0..self.presences.len()).filter(is_there).collect(),
         };
-        indexes.extend(self.nearby_members(&indexes));
+        if !self.is_starting {
+            indexes.extend(self.nearby_members(&indexes));
+        }
         let id = |ring_index: &RingIndex| self.ring.ids()[*ring_index];
         let is_alive = |ring_index: &&RingIndex| self.presences[**ring_index] == Presence::Alive;
         self.view = ActiveView {
@@ -283,8 +310,9 @@ impl Overlay {
         let is_unreached = self.undialable.contains(&self.ring.ids()[ring_index]);
         let rings = if is_unreached { self.neighbours.len().min(1) } else { self.neighbours.len() };
         for ring in 0..rings {
-            let own = self.position_on_ring(ring, self.me);
-            let ahead = |ring_index| self.position_on_ring(ring, ring_index).wrapping_sub(own);
+            let own = position_on_ring(&self.ring, ring, self.me);
+            let ahead =
+                |ring_index| position_on_ring(&self.ring, ring, ring_index).wrapping_sub(own);
             let [after, before] = self.neighbours[ring];
             let after =
                 after.filter(|after| ahead(*after) <= ahead(ring_index)).or(Some(ring_index));
@@ -292,19 +320,6 @@ impl Overlay {
                 before.filter(|before| ahead(*before) >= ahead(ring_index)).or(Some(ring_index));
             self.neighbours[ring] = [after, before];
         }
-    }
-
-    /// Returns a member's position on one ring. All nodes compute the same value.
-    fn position_on_ring(&self, ring: usize, ring_index: RingIndex) -> u64 {
-        if ring == 0 {
-            return ring_index as u64;
-        }
-        let id = leading_bits(&self.ring.ids()[ring_index]);
-        let hash = mix64(id ^ mix64(ring as u64));
-        let bits = circle_bits(self.ring.ids().len());
-        let of_circle =
-            if ring.is_multiple_of(CIRCLE_RING_EVERY) { !(u64::MAX >> bits) } else { 0 };
-        (id & of_circle) | (hash & !of_circle)
     }
 
     /// Returns the members with a short round-trip time to add to the view, excluding those already
@@ -328,6 +343,23 @@ impl Overlay {
         let capacity = NEAR_MAX.min(self.view_max.saturating_sub(selected.len()));
         near.into_iter().take(capacity).map(|(_, ring_index)| ring_index).collect()
     }
+}
+
+/// Returns the number of rings in a partial view of at most `view_max` members.
+fn ring_count(view_max: usize) -> usize {
+    RINGS_MAX.min(view_max.max(ACTIVE_VIEW_MIN) / 2)
+}
+
+/// Returns a member's position on one ring. All nodes compute the same value.
+fn position_on_ring(members: &Ring, ring: usize, ring_index: RingIndex) -> u64 {
+    if ring == 0 {
+        return ring_index as u64;
+    }
+    let id = leading_bits(&members.ids()[ring_index]);
+    let hash = mix64(id ^ mix64(ring as u64));
+    let bits = circle_bits(members.ids().len());
+    let of_circle = if ring.is_multiple_of(CIRCLE_RING_EVERY) { !(u64::MAX >> bits) } else { 0 };
+    (id & of_circle) | (hash & !of_circle)
 }
 
 /// Returns the length of the ID prefix that divides a cluster of this size into circles: groups of

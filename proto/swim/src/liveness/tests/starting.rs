@@ -214,3 +214,18 @@ fn huge_cluster_probes_before_report_is_repeated() {
     };
     assert_eq!([3_000, 3_001].map(tries), [false, true]);
 }
+
+/// The few members of the startup view may all be down.
+#[test]
+fn every_member_is_contacted_before_it_counts_as_never_seen() {
+    let core = Liveness::new(member_id(0), 1, ACTIVE_VIEW_MAX, StdRng::seed_from_u64(1));
+    let mut node =
+        SingleDetector { core, now: Now { mono: Duration::ZERO, wall_ms: 0 }, sent: Vec::new() };
+    node.set_roster(48);
+    node.start_members(1..=1, SECOND);
+    let contacted =
+        |node: &SingleDetector| BTreeSet::from_iter(node.sent.iter().map(|(_, to, _)| *to)).len();
+    assert!(contacted(&node) <= 6);
+    node.run_for(SECOND / 2);
+    assert_eq!((contacted(&node), node.never_seen_count()), (47, 0));
+}

@@ -1,0 +1,56 @@
+//! Behaviour after a start, when all other members may be starting too, as after a power failure.
+//!
+//! The node first connects to only a few members, the *startup view*, and learns about the rest by
+//! gossip. In a large cluster it also gives silent members more time, because their hosts are busy.
+
+use super::timers::LivenessTimer;
+use super::{Liveness, State, config};
+
+impl Liveness {
+    /// Limits the active view, unless the cluster is small enough to connect to all `members` at once.
+    pub(super) fn begin_startup_view(&mut self, members: usize) {
+        if members > config::STARTUP_VIEW_THRESHOLD {
+            self.overlay.set_starting(true);
+            self.timers
+                .set(self.now + config::startup_view_time(members), LivenessTimer::ExtendView);
+        }
+    }
+
+    /// Extends the active view to its full size, and contacts all of its unseen members. A slow host
+    /// waits longer.
+    pub(super) fn extend_view_if_due(&mut self) {
+        let due = self.started
+            + config::startup_view_time(self.table.len()) * self.timers.health_multiplier();
+        if self.now < due {
+            // Check again soon, because the wait shrinks as this host's health recovers.
+            let next_check = due.min(self.now + config::HEARTBEAT_INTERVAL);
+            return self.timers.set(next_check, LivenessTimer::ExtendView);
+        }
+        self.overlay.set_starting(false);
+        self.overlay.refresh();
+        self.contact_unseen_members(usize::MAX);
+    }
+
+    /// Returns whether other members appear to be starting too: some are unseen, and one appeared
+    /// recently. Their hosts are then busy, so this node keeps its longer startup timeouts.
+    pub(super) fn are_others_starting(&self) -> bool {
+        self.table.count_in_state(State::Unknown) > 0
+            && self
+                .reconnect
+                .last_first_seen
+                .is_some_and(|seen_at| self.now < seen_at + config::UNKNOWN_TIMEOUT)
+            && self.now < self.started + config::STARTUP_SLOWDOWN_MAX
+    }
+
+    /// Returns the factor for the timeouts of a silent member; see [`config::STARTUP_GRACE_PERIOD`].
+    ///
+    /// The local health multiplier does not cover this case, because it only measures this host's own
+    /// stalls.
+    pub(super) fn startup_grace_factor(&self) -> u32 {
+        let last_start = self.reconnect.last_first_seen.unwrap_or(self.started);
+        match self.now < last_start + config::STARTUP_GRACE_PERIOD {
+            true => config::startup_grace_factor(self.table.len()),
+            false => 1,
+        }
+    }
+}
