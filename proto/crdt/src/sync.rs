@@ -381,6 +381,20 @@ pub fn push_targets(
     }
 }
 
+/// Returns the members to forward a change to along its writer's broadcast tree: this node's `children`
+/// in that tree, and its ring successor, which repairs a gap in the tree. Adds random members if a
+/// child is not known to be alive and reachable.
+pub fn tree_targets(
+    children: &[NodeId],
+    active_view: &ActiveView,
+    rng: &mut impl Rng,
+) -> Vec<NodeId> {
+    let is_intact = children.iter().all(|child| active_view.alive.binary_search(child).is_ok());
+    let others = active_view.gossip_targets(if is_intact { 1 } else { FANOUT }, rng);
+    let others = others.into_iter().filter(|node| !children.contains(node));
+    children.iter().copied().chain(others).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use peerage_proto::id::{DataCenterId, NodeId};
 use peerage_proto::identity::Keypair;
-use peerage_proto::overlay::{ACTIVE_VIEW_MAX, ActiveView, Overlay, Presence, Ring};
-use peerage_proto::replica::sync::{PushFrame, chunks, push_targets, verify_changes};
+use peerage_proto::overlay::{ACTIVE_VIEW_MAX, ActiveView, Overlay, OverlayGraph, Presence, Ring};
+use peerage_proto::replica::sync::{PushFrame, chunks, push_targets, tree_targets, verify_changes};
 use peerage_proto::replica::{Actor, Edit, Limits, Replica, SignedChange};
 use peerage_proto::time::Now;
 use rand::rngs::StdRng;
@@ -87,6 +87,8 @@ pub fn simulate_write(nodes: usize, loss: Loss, seed: u64) -> SpreadResult {
     let (_, outputs) = written.expect("the write is in bounds");
     replicas[0].committed(&outputs.commit);
 
+    let graph = OverlayGraph::new(ring.clone(), ACTIVE_VIEW_MAX, |_| true);
+    let tree = graph.tree(&ids[0]);
     let mut spread = SpreadResult { pushed_to: 1, frames: 0, all_within: HOP.start };
     let mut queue: BTreeMap<(Duration, u64), (usize, Vec<u8>)> = BTreeMap::new();
     let mut send =
@@ -94,9 +96,14 @@ pub fn simulate_write(nodes: usize, loss: Loss, seed: u64) -> SpreadResult {
             if changes.is_empty() {
                 return;
             }
-            let others: Vec<NodeId> = ids.iter().filter(|id| **id != ids[from]).copied().collect();
-            let (receivers, relay) =
-                push_targets(&others, &steady_active_view(ids[from], &ring), &mut rng);
+            let view = steady_active_view(ids[from], &ring);
+            let (receivers, relay) = match tree.as_ref().filter(|_| view.is_partial) {
+                Some(tree) => (tree_targets(&tree.children(&ids[from]), &view, &mut rng), true),
+                None => {
+                    let others = Vec::from_iter(ids.iter().filter(|id| **id != ids[from]).copied());
+                    push_targets(&others, &view, &mut rng)
+                }
+            };
             for changes in chunks(changes) {
                 let frame =
                     PushFrame::Changes { changes, relay, receipt: false, floor: 0 }.encode();

@@ -7,6 +7,9 @@ use peerage_tests::sim::swim_sim::SwimSim;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
+/// The time after a start during which a large cluster detects silent members later.
+const STARTUP_GRACE_PERIOD: Duration = MINUTE;
+
 /// Returns the datagrams per second that each node sends in an idle cluster of `nodes` nodes.
 fn idle_datagrams_per_second(nodes: usize) -> f64 {
     let mut sim = SwimSim::new(nodes, 0.0, 7);
@@ -37,11 +40,45 @@ fn lossy_cold_start_of_150_converges() {
     assert_eq!(sim.false_downs(), 0);
 }
 
+/// Some hosts are still overloaded when all members have seen each other, while their monitors are not.
+#[test]
+fn stalls_after_a_cold_start_cause_no_false_positive() {
+    let mut sim = SwimSim::new(300, 0.01, 3);
+    sim.run_until_all_see_alive(299, MINUTE).expect("all see all");
+    for second in 0..50 {
+        sim.stall_node(second * 6, Duration::from_millis(500 + 50 * second as u64));
+        sim.advance(Duration::from_secs(1));
+    }
+    sim.advance(Duration::from_secs(5));
+    assert_eq!(sim.false_downs(), 0);
+}
+
+#[test]
+fn failures_right_after_a_cold_start_are_still_detected() {
+    let mut sim = SwimSim::new(150, 0.01, 5);
+    sim.run_until_all_see_alive(149, MINUTE).expect("all see all");
+    sim.advance(Duration::from_secs(10));
+    sim.kill_agent(17);
+    sim.run_until_all_see_alive(148, Duration::from_secs(1)).expect("a refusal gets no grace");
+    sim.kill_host(90);
+    sim.run_until_all_see_alive(147, Duration::from_secs(7)).expect("all know");
+}
+
+#[test]
+fn cold_start_needs_few_connections_and_ends_in_a_full_mesh() {
+    let mut sim = SwimSim::new(32, 0.0, 3);
+    sim.advance(Duration::from_millis(1_400));
+    assert_eq!(sim.run_until_all_see_alive(31, Duration::ZERO), Some(Duration::ZERO));
+    assert!(sim.active_view_max() <= 6, "{}", sim.active_view_max());
+    sim.advance(Duration::from_millis(1_200));
+    assert_eq!(sim.active_view_max(), 31);
+}
+
 #[test]
 fn failure_among_150_is_detected_within_seconds() {
     let mut sim = SwimSim::new(150, 0.01, 5);
     sim.run_until_all_see_alive(149, MINUTE).expect("all see all");
-    sim.advance(Duration::from_secs(20));
+    sim.advance(STARTUP_GRACE_PERIOD);
     sim.kill_host(17);
     let took = sim.run_until_all_see_alive(148, MINUTE).expect("all know");
     assert!(took < Duration::from_secs(2), "{took:?}");
@@ -96,7 +133,7 @@ fn anti_entropy_reaches_nodes_missed_by_push() {
     for seed in 0..5 {
         let spread = simulate_write(300, Loss::Frames(0.05), seed);
         assert!(spread.pushed_to >= 295, "{spread:?}");
-        assert!(spread.frames <= 300 * 5, "{spread:?}");
+        assert!(spread.frames <= 300 * 2, "{spread:?}");
         assert!(spread.all_within < Duration::from_secs(20), "{spread:?}");
     }
 }
@@ -124,7 +161,7 @@ mod system {
         for seed in 0..3 {
             let mut sim = SwimSim::new(300, 0.01, seed);
             sim.run_until_all_see_alive(299, MINUTE).expect("all see all");
-            sim.advance(Duration::from_secs(20));
+            sim.advance(STARTUP_GRACE_PERIOD);
             let dead = rand::seq::index::sample(&mut StdRng::seed_from_u64(seed), 300, 90);
             dead.into_iter().for_each(|node| sim.kill_host(node));
             sim.run_until_all_see_alive(209, Duration::from_secs(10)).expect("all know");

@@ -47,9 +47,12 @@ use super::refute_removal::RemovalRefuter;
 use super::rejections::MembershipRejections;
 use super::roster_watch::RosterWatcher;
 use super::sessions::Sessions;
-use super::state_changes::{forward_local_health, forward_relay_hints, handle_liveness_events};
+use super::state_changes::{
+    forward_local_health, forward_relay_hints, handle_liveness_events, publish_absent_members,
+};
 use super::tasks::Tasks;
 use crate::replica::receipts::Receipts;
+use crate::replica::routing::TreeRouter;
 use crate::replica::sync::Pusher;
 use crate::replica::{Disk, ReplicaTask, Views};
 
@@ -80,9 +83,12 @@ impl Membership {
         let receipts = Arc::new(Receipts::default());
         let large = Arc::new(Notify::new());
         let (keeps, kept) = watch::channel(ActiveView::default());
+        let absent = watch::Sender::default();
+        let router = TreeRouter::new(me, deps.connections, absent.subscribe());
         let outlet = |views: watch::Receiver<Views>| {
             let outbox = Arc::new(MeshOutbox(mesh.clone()));
             let pusher = Pusher::new(me, outbox, views.clone(), kept.clone(), rand::random());
+            let pusher = pusher.with_router(router);
             let (changes, events) = (deps.changes, deps.happenings.clone());
             CommitPublisher { pusher, changes, events, views, large: large.clone(), clock }
         };
@@ -110,6 +116,7 @@ impl Membership {
             messages,
             MeshMessages(mesh.clone()),
         );
+        tasks.spawn(publish_absent_members(liveness.statuses(), absent));
         tasks.spawn(run_replica(task, deps.ended.clone()));
 
         let greeting = HelloState::new(me, replica.clone(), hello);

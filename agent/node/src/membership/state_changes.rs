@@ -1,7 +1,7 @@
 //! Reacts to changes in member liveness and local health: publishes events, and has the mesh open
 //! or close connections and look for other paths.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_mesh::Mesh;
 use peerage_swim::liveness::{State, StateReason};
@@ -117,6 +117,27 @@ pub(super) async fn forward_relay_hints(mut statuses: watch::Receiver<MemberStat
             }
         }
         before = now;
+        if statuses.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Publishes the members that are down or have left.
+pub(super) async fn publish_absent_members(
+    mut statuses: watch::Receiver<MemberStatuses>,
+    absent: watch::Sender<BTreeSet<NodeId>>,
+) {
+    loop {
+        let now: BTreeSet<NodeId> = statuses
+            .borrow_and_update()
+            .iter()
+            .filter(|(_, status)| matches!(status.state, State::Down | State::Left))
+            .map(|(node, _)| *node)
+            .collect();
+        if *absent.borrow() != now {
+            absent.send_replace(now);
+        }
         if statuses.changed().await.is_err() {
             return;
         }

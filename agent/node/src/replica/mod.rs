@@ -8,6 +8,7 @@
 mod error;
 mod handle;
 pub mod receipts;
+pub(crate) mod routing;
 pub mod sync;
 mod sync_limiter;
 mod task;

@@ -27,6 +27,7 @@ use tokio::time::timeout;
 pub use crate::replica::error::SyncError;
 use crate::replica::handle::PushInfo;
 use crate::replica::receipts::Receipts;
+use crate::replica::routing::TreeRouter;
 use crate::replica::verification::VerifiedChanges;
 use crate::replica::{ReplicaHandle, Views, WriteFailure};
 
@@ -63,6 +64,8 @@ pub struct Pusher<B> {
     others: Vec<NodeId>,
     views: watch::Receiver<Views>,
     active_view: watch::Receiver<ActiveView>,
+    /// Without it, all changes are gossiped to random members.
+    router: Option<TreeRouter>,
     rng: StdRng,
 }
 
@@ -76,7 +79,13 @@ impl<B: Outbox> Pusher<B> {
         seed: u64,
     ) -> Self {
         let others = views.borrow_and_update().roster.others(me).collect();
-        Self { me, outbox, others, views, active_view: view_rx, rng: StdRng::seed_from_u64(seed) }
+        let rng = StdRng::seed_from_u64(seed);
+        Self { me, outbox, others, views, active_view: view_rx, router: None, rng }
+    }
+
+    /// Sends settings along broadcast trees, if the cluster is too large for a full mesh.
+    pub(crate) fn with_router(self, router: TreeRouter) -> Self {
+        Self { router: Some(router), ..self }
     }
 
     /// Queues changes for this node's push targets. `floor` is the id of this node's GC watermark.
@@ -88,21 +97,36 @@ impl<B: Outbox> Pusher<B> {
             // Also send to nodes that just left or were removed, so that they learn that their
             // membership ended.
             gone = std::mem::replace(&mut self.others, now);
+            if gone != self.others {
+                self.router.iter_mut().for_each(TreeRouter::clear);
+            }
             gone.retain(|node| !roster.is_current(node));
+        }
+        let send = |recipients: &[NodeId], changes: &[SignedChange], relay: bool| {
+            for changes in chunks(changes).filter(|_| !recipients.is_empty()) {
+                let frame =
+                    Bytes::from(PushFrame::Changes { changes, relay, receipt, floor }.encode());
+                recipients.iter().for_each(|node| self.outbox.enqueue(*node, frame.clone()));
+            }
+        };
+        let active_view = self.active_view.borrow();
+        let uses_trees = active_view.is_partial && !receipt;
+        if let Some(router) = self.router.as_mut().filter(|_| uses_trees) {
+            for (recipients, changes) in
+                router.route(changes, &self.others, &active_view, &mut self.rng)
+            {
+                send(&recipients, &changes, true);
+            }
+            return send(&gone, changes, true);
         }
         // If receipts are needed, send to every member directly: members do not forward changes
         // that they already know, and forwarded changes do not request a receipt.
         let (mut recipients, relay) = match receipt {
             true => (self.others.clone(), false),
-            false => push_targets(&self.others, &self.active_view.borrow(), &mut self.rng),
+            false => push_targets(&self.others, &active_view, &mut self.rng),
         };
         recipients.extend(gone);
-        for changes in chunks(changes) {
-            let frame = Bytes::from(PushFrame::Changes { changes, relay, receipt, floor }.encode());
-            for node in &recipients {
-                self.outbox.enqueue(*node, frame.clone());
-            }
-        }
+        send(&recipients, changes, relay);
     }
 }
 

@@ -95,9 +95,9 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             sync_limiter: Arc::default(),
             verifier: Arc::new(ChangeVerifier::new(clock)),
         };
-        let (pipeline, (early, pacing, bundle)) = (WritePipeline::new(replica), Default::default());
+        let batch = (PushBatcher::default(), replica.stored_gc_watermark().version().id);
         let task = Self {
-            pipeline,
+            pipeline: WritePipeline::new(replica),
             disk,
             outlet,
             receipts,
@@ -105,9 +105,9 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             requests,
             views,
             progress,
-            notified_early: early,
-            pacing,
-            batch: bundle,
+            notified_early: Vec::new(),
+            pacing: Pacing::default(),
+            batch,
         };
         (task, handle)
     }
@@ -178,6 +178,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     async fn wait_for_group_commit(&mut self, request_buffer: &mut Vec<Request>) {
         let since = self.clock.now().mono;
         loop {
+            self.queue_early_forwards();
             self.push_if_due();
             let early = self.pipeline.take_early_notifications();
             if !early.is_empty() {
@@ -215,6 +216,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                 () = sleep_or_pend(due) => self.push_batch(),
                 some = self.requests.recv_many(request_buffer, capacity), if capacity > 0 => {
                     self.handle_requests(request_buffer);
+                    self.queue_early_forwards();
                     if some == 0 {
                         return committing.await;
                     }
@@ -364,6 +366,16 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         }
         if stored {
             self.progress.send_replace(summarize_replica(self.pipeline.replica()));
+        }
+    }
+
+    /// Queues the received changes that need not wait for the local disk. A push names the sender's GC
+    /// watermark, so none are queued while a new one is being stored.
+    fn queue_early_forwards(&mut self) {
+        let replica = self.pipeline.replica();
+        if replica.gc_watermark().version().id == self.batch.1 {
+            let me = replica.node_id();
+            self.batch.0.add(me, self.pipeline.take_early_forwards(), self.clock.now().mono);
         }
     }
 

@@ -5,8 +5,8 @@
 //! follows the last push waits for more, and all are sent in one frame under one signature.
 //!
 //! A write after a pause of 0.8 s never waits. Nor do the writes of a sole writer, starting with
-//! its second batch after the others stop. Forwarded changes are batched in the same way and keep
-//! their signatures.
+//! its second batch after the others stop. Forwarded changes are batched only if they arrive
+//! in quick succession, and keep their signatures.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -40,6 +40,10 @@ const BUSY_WAIT_COMMITS_PER_NODE: u32 = 16;
 const CROWD_WAIT_PER_NODE: Duration = Duration::from_millis(25);
 const CROWD_WAIT_MAX: Duration = Duration::from_millis(800);
 
+/// Upper limit on the delay between pushes of forwarded changes, unless the last one combined several
+/// commits. Such a delay adds up over the hops, and only pays off under sustained writes.
+const FORWARD_WAIT_MAX: Duration = Duration::from_millis(10);
+
 /// Time without a local write, in mean commit times, after which a batch is sent early.
 const QUIET_COMMITS: u32 = 32;
 
@@ -66,6 +70,8 @@ pub struct PushBatcher {
     last_write: Duration,
     /// Whether the last push of local changes spanned several commits.
     is_busy: bool,
+    /// Whether the last push of forwarded changes spanned several commits.
+    is_busy_forwarding: bool,
     /// Moving average of the commit time. Invariant: [`WAIT_COMMITS`] times this is at most
     /// [`WAIT_MAX`].
     mean_commit_time: Duration,
@@ -145,7 +151,8 @@ impl PushBatcher {
     pub fn due(&self) -> Option<Duration> {
         let usual = self.mean_commit_time * WAIT_COMMITS;
         let own = if self.is_busy { self.busy_delay() } else { usual };
-        let [own, forwarded] = [own, usual].map(|wait| (!self.is_stopping).then_some(wait));
+        let forwarded = if self.is_busy_forwarding { usual } else { usual.min(FORWARD_WAIT_MAX) };
+        let [own, forwarded] = [own, forwarded].map(|wait| (!self.is_stopping).then_some(wait));
         let own = self.own.deadline(own.filter(|_| self.active_peer_count() > 0));
         let own = own.map(|due| due.min(self.last_write + self.mean_commit_time * QUIET_COMMITS));
         own.into_iter().chain(self.forwarded.deadline(forwarded)).min()
@@ -176,6 +183,9 @@ impl PushBatcher {
         }
         if commits > 1 {
             own = sign_again_in_batches(&own, key);
+        }
+        if self.forwarded.commits > 0 {
+            self.is_busy_forwarding = self.forwarded.commits > 1;
         }
         [self.forwarded.take_changes(now), own].concat()
     }
@@ -315,11 +325,24 @@ mod tests {
         changes[1..]
             .iter()
             .for_each(|change| batcher.add(me.node_id(), vec![change.clone()], 5 * MS));
-        assert_eq!(batcher.due(), Some((1 + WAIT_COMMITS) * MS));
+        assert_eq!(batcher.due(), Some(MS + FORWARD_WAIT_MAX));
         batcher.disable_batching();
         assert_eq!(batcher.due(), Some(Duration::ZERO));
         let sent = batcher.take_batch(&me, MS);
         assert!(sent.iter().map(SignedChange::bytes).eq(changes[1..].iter().map(|it| it.bytes())));
+    }
+
+    #[test]
+    fn forwarding_waits_longer_only_after_a_push_of_several_commits() {
+        let (mut batcher, me) = (PushBatcher::default(), Keypair::from_seed([2; 32]));
+        batcher.note_commit(SMOOTHING * MS);
+        batcher.add(me.node_id(), sample_changes(1), MS);
+        batcher.add(me.node_id(), sample_changes(1), MS);
+        for wait in [WAIT_COMMITS * MS, FORWARD_WAIT_MAX] {
+            batcher.take_batch(&me, MS);
+            batcher.add(me.node_id(), sample_changes(1), MS);
+            assert_eq!(batcher.due(), Some(MS + wait));
+        }
     }
 
     #[test]

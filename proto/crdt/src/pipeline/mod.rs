@@ -7,8 +7,9 @@
 //! last successful one is discarded, all waiting callers get an error, and the pipeline continues
 //! from the state on disk.
 //!
-//! There are two exceptions. Local watchers are notified of a setting that is already durable on
-//! another node as soon as reads can see it ([`WritePipeline::take_early_notifications`]). And views are read from
+//! There are two exceptions. A setting that is already durable on another node is forwarded, and
+//! local watchers are notified of it, as soon as reads can see it ([`WritePipeline::take_early_forwards`],
+//! [`WritePipeline::take_early_notifications`]). And views are read from
 //! [`WritePipeline::replica`], where a document that was just committed may already have been written again,
 //! so a view can show that second write one commit early.
 //!
@@ -406,6 +407,19 @@ impl<R> WritePipeline<R> {
             || group.has_local_write
             || !group.outputs.notify.iter().all(is_plain);
         if waits { Vec::new() } else { mem::take(&mut group.outputs.notify) }
+    }
+
+    /// Takes the changes that can be forwarded before the next commit: settings of other nodes, which
+    /// are already durable there. Returns none if they would overtake a change that must wait.
+    pub fn take_early_forwards(&mut self) -> Vec<SignedChange> {
+        let me = self.replica.node_id();
+        let is_remote_setting =
+            |change: &SignedChange| change.dot.writer.node != me && !change.path.is_reserved();
+        let waits = self.has_failed
+            || self.committing.as_ref().is_some_and(|(_, group)| !group.outputs.send.is_empty())
+            || !self.pending.receipt_dots.is_empty()
+            || !self.pending.outputs.send.iter().all(is_remote_setting);
+        if waits { Vec::new() } else { mem::take(&mut self.pending.outputs.send) }
     }
 
     /// Returns whether the next commit only writes to disk, with nothing to send or notify

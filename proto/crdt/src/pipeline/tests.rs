@@ -466,3 +466,25 @@ proptest! {
         prop_assert!(harness.pipeline.replica().undurable.is_empty());
     }
 }
+
+#[test]
+fn remote_settings_are_forwarded_once_and_before_their_commit() {
+    let (mut pipeline, changes) = (new_pipeline::<()>(), remote_commit(&[0, 1]));
+    pipeline.merge(changes.clone(), true, time_at_ms(1000));
+    assert_eq!(dots_of(&pipeline.take_early_forwards()), dots_of(&changes));
+    start_commit(&mut pipeline);
+    assert!(pipeline.committed().push.is_empty());
+}
+
+#[test]
+fn early_forwarding_neither_reveals_nor_overtakes_a_local_write() {
+    for is_committing in [false, true] {
+        let mut pipeline = new_pipeline::<()>();
+        write_documents(&mut pipeline, &[2], 1, false);
+        if is_committing {
+            start_commit(&mut pipeline);
+        }
+        pipeline.merge(remote_commit(&[0]), true, time_at_ms(1000));
+        assert!(pipeline.take_early_forwards().is_empty());
+    }
+}
