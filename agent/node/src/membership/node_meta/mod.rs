@@ -46,6 +46,10 @@ const SAMPLE_PER_MEMBER: Duration = Duration::from_secs(2);
 /// settings write changes every node's record, and every node verifies every record.
 const URGENT_PER_MEMBER: Duration = Duration::from_millis(200);
 
+/// Time after a start during which [`URGENT_PER_MEMBER`] does not apply. A node completes its record in
+/// its first seconds, and a delayed update would make all nodes repeat their fast exchanges.
+const STARTUP_PERIOD: Duration = Duration::from_secs(5);
+
 /// Time without contact after which a member counts as silent.
 const SILENT_AFTER: Duration = Duration::from_secs(600);
 
@@ -342,8 +346,9 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
     /// Signs an urgent update, subject to the rate limit for large clusters.
     fn sign_if_urgent(&mut self) {
         if self.own.borrow().is_urgent_after(&self.last_signed.0) {
-            let members =
-                if self.active_view.borrow().is_partial { self.table.entries() - 1 } else { 0 };
+            let is_limited =
+                self.active_view.borrow().is_partial && self.started.elapsed() >= STARTUP_PERIOD;
+            let members = if is_limited { self.table.entries() - 1 } else { 0 };
             if self.last_signed.1.elapsed() >= URGENT_PER_MEMBER * members as u32 {
                 self.sign_own();
                 self.fast_rounds_left = FAST_ROUNDS;
@@ -374,13 +379,14 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
     }
 
     /// Returns the candidates for an exchange: the subset's live members in the active view, or
-    /// else the whole subset.
+    /// else the whole subset. There are none while a limited view waits for its first connection.
     fn exchange_candidates(&self) -> Vec<NodeId> {
         let view = self.active_view.borrow();
         let inside = view.alive.iter().filter(|node| self.subset.binary_search(node).is_ok());
         let partners: Vec<NodeId> = inside.copied().collect();
-        let waits_for_kept = view.is_partial && view.alive.is_empty();
-        if partners.is_empty() && !waits_for_kept { self.subset.clone() } else { partners }
+        let is_limited = view.is_partial || (1..self.subset.len()).contains(&view.members.len());
+        let waits = is_limited && view.alive.is_empty();
+        if partners.is_empty() && !waits { self.subset.clone() } else { partners }
     }
 
     /// Picks the peer for the next exchange, normally a random member that was heard from recently.
