@@ -1,4 +1,4 @@
-//! A table that compares the benchmark results of peerage and another system.
+//! A table that compares the benchmark results of peerage and other systems.
 
 use std::fmt;
 
@@ -6,6 +6,9 @@ use crate::stats::quantile;
 
 /// The label of peerage in a comparison.
 pub const OURS: &str = "peerage";
+
+/// The start of the heading of a column with ratios. The other system's name follows.
+pub const ADVANTAGE: &str = "Advantage over";
 
 /// The unit of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,17 +60,17 @@ struct Part {
     results: BenchResults,
 }
 
-/// The results of both systems at all sizes. Displays as a Markdown table.
+/// The results of all systems at all sizes. Displays as a Markdown table.
 #[derive(Debug)]
 pub struct Comparison {
-    rival: &'static str,
+    rivals: &'static [&'static str],
     parts: Vec<Part>,
 }
 
 impl Comparison {
-    /// Creates an empty comparison between peerage and the system named `rival`.
-    pub fn against(rival: &'static str) -> Self {
-        Self { rival, parts: Vec::new() }
+    /// Creates an empty comparison between peerage and the systems named in `rivals`.
+    pub fn against(rivals: &'static [&'static str]) -> Self {
+        Self { rivals, parts: Vec::new() }
     }
 
     /// Adds the results of one system at one cluster size.
@@ -93,26 +96,24 @@ impl fmt::Display for Comparison {
         }
         let mut sizes: Vec<_> = self.parts.iter().map(|part| part.nodes).collect();
         sizes.dedup();
-        let rival = self.rival;
-        writeln!(f, "| | N | {OURS} | {rival} | {OURS} is ahead by |")?;
-        writeln!(f, "|---|---:|---:|---:|---:|")?;
+        let heads = self.rivals.iter().map(|rival| format!(" {rival} | {ADVANTAGE} {rival} |"));
+        writeln!(f, "| | N | {OURS} |{}", heads.collect::<String>())?;
+        writeln!(f, "| --- |{}", " ---: |".repeat(2 + 2 * self.rivals.len()))?;
         for (name, unit) in names {
+            let text = |cell: Option<&[f64]>| {
+                cell.map_or("-".to_owned(), |it| format_median_and_range(unit, it))
+            };
             for &nodes in &sizes {
-                let cell = |system| self.samples(system, nodes, name);
-                let (ours, theirs) = (cell(OURS), cell(rival));
-                let text = |cell: Option<&[f64]>| {
-                    cell.map_or("-".to_owned(), |c| format_median_and_range(unit, c))
-                };
-                let ratio = ours
-                    .zip(theirs)
-                    .and_then(|(ours, theirs)| format_advantage(unit, ours, theirs));
-                writeln!(
-                    f,
-                    "| {name} | {nodes} | {} | {} | {} |",
-                    text(ours),
-                    text(theirs),
-                    ratio.unwrap_or("-".to_owned())
-                )?;
+                let ours = self.samples(OURS, nodes, name);
+                write!(f, "| {name} | {nodes} | {} |", text(ours))?;
+                for rival in self.rivals {
+                    let theirs = self.samples(rival, nodes, name);
+                    let ratio = ours
+                        .zip(theirs)
+                        .and_then(|(ours, theirs)| format_advantage(unit, ours, theirs));
+                    write!(f, " {} | {} |", text(theirs), ratio.as_deref().unwrap_or("-"))?;
+                }
+                writeln!(f)?;
             }
         }
         Ok(())
@@ -138,9 +139,9 @@ fn format_advantage(unit: Unit, ours: &[f64], theirs: &[f64]) -> Option<String> 
         _ => (theirs, ours),
     };
     (more > 0.0 && less > 0.0).then(|| match more / less {
-        ratio if ratio < 1.0 => format!("{ratio:.2} x"),
-        ratio if ratio < 10.0 => format!("{ratio:.1} x"),
-        ratio => format!("{ratio:.0} x"),
+        ratio if ratio < 1.0 => format!("{ratio:.2}×"),
+        ratio if ratio < 10.0 => format!("{ratio:.1}×"),
+        ratio => format!("{ratio:.0}×"),
     })
 }
 
@@ -149,6 +150,7 @@ impl Unit {
         match self {
             Self::Seconds if figure < 0.01 => format!("{:.1} ms", figure * 1e3),
             Self::Seconds if figure < 1.0 => format!("{:.0} ms", figure * 1e3),
+            Self::Seconds if figure < 10.0 => format!("{figure:.2} s"),
             Self::Seconds => format!("{figure:.1} s"),
             Self::Bytes => format!("{:.1} MB", figure / 1e6),
             Self::BytesPerSecond => format!("{figure:.0} B/s"),

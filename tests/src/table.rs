@@ -43,7 +43,7 @@ impl fmt::Display for Table {
             }
             writeln!(f)?;
             if at == 0 {
-                writeln!(f, "|---|{}", "---:|".repeat(self.sizes.len()))?;
+                writeln!(f, "| --- |{}", " ---: |".repeat(self.sizes.len()))?;
             }
         }
         Ok(())

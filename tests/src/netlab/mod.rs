@@ -12,6 +12,7 @@
 mod faults;
 mod layout;
 mod namespace;
+mod sites;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use std::time::Instant;
 pub use faults::NetworkFault;
 pub use layout::{Families, Layout};
 pub use namespace::{LabError, Namespace};
+pub use sites::{SiteLink, SiteLinks};
 
 use crate::agent::Agent;
 use crate::skip::{report_skip, require_programs};

@@ -21,6 +21,11 @@ const WINDOW: Duration = Duration::from_secs(12);
 /// Long enough for a new resource record from each of 64 nodes.
 const COMPARISON_WINDOW: Duration = Duration::from_secs(60);
 
+/// The number of agents that are restarted before the traffic is measured, and the length of each window
+/// in which it is measured.
+const RESTARTS: usize = 3;
+const TRAFFIC_WINDOW: Duration = Duration::from_secs(30);
+
 /// Number of documents to store.
 const DOCUMENTS: usize = 1000;
 
@@ -95,6 +100,36 @@ pub(crate) fn measure_idle(
     );
 }
 
+/// Measures the traffic of an idle cluster, and how soon it returns to that level after a few agents
+/// are killed and restarted.
+pub(crate) fn measure_traffic_after_restarts(
+    fleet: &mut Fleet,
+    record_result: &mut impl FnMut(&str, String),
+) {
+    let measure_window = |fleet: &Fleet| {
+        let total = || {
+            fleet.iter().filter_map(|it| ResourceCounters::sample(it).traffic_bytes).sum::<f64>()
+        };
+        let (before, started) = (total(), Instant::now());
+        thread::sleep(TRAFFIC_WINDOW);
+        let rate = (total() - before) / started.elapsed().as_secs_f64() / fleet.len() as f64;
+        format!("{:.2} kB/s", rate / 1e3)
+    };
+    thread::sleep(2 * COMPARISON_WINDOW);
+    record_result("Before the restarts", measure_window(fleet));
+    for victim in 0..RESTARTS.min(fleet.len()) {
+        let name = fleet[victim].name().to_owned();
+        fleet[victim].kill();
+        fleet.wait_for_member_state(&name, &["down"], crate::STATE_TIMEOUT);
+        fleet[victim].restart();
+        fleet.wait_all_alive();
+    }
+    for window in 0..3 {
+        let [from, to] = [window, window + 1].map(|it| it * TRAFFIC_WINDOW.as_secs());
+        record_result(&format!("{from} to {to} s after them"), measure_window(fleet));
+    }
+}
+
 /// Measures what an idle agent uses beyond one of the previous release. Both clusters run at once.
 pub(crate) fn compare_with_old_version(
     nodes: usize,
@@ -137,11 +172,11 @@ pub(crate) fn compare_with_old_version(
             Vec::from_iter(windows.iter().map(|[old, new]| value(old[at], new[at])))
         };
         record_result(
-            &format!("idle, previous release: {name}"),
+            &format!("Idle agent of 0.1: {name}"),
             format_median_range(&row(|old, _| old), unit),
         );
         record_result(
-            &format!("idle, added since: {name}"),
+            &format!("Added since 0.1: {name}"),
             format_median_range(&row(|old, new| new - old), unit),
         );
     }

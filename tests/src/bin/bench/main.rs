@@ -27,11 +27,12 @@ use peerage_tests::table::Table;
 use peerage_tests::{Agent, Fleet, binary};
 
 /// The benchmark groups that `--rows` can select, in the order in which they are run.
-const ROWS: [&str; 22] = [
+const ROWS: [&str; 23] = [
     "join",
     "cold",
     "write",
     "down",
+    "settle",
     "idle",
     "disk",
     "sustained",
@@ -126,6 +127,9 @@ fn measure_cluster_size(nodes: usize, args: &BenchArgs, table: &mut Table) {
     }
     if wants("down") {
         mesh::measure_failure_detection(&mut fleet, args.runs, &mut record_result);
+    }
+    if wants("settle") {
+        idle::measure_traffic_after_restarts(&mut fleet, &mut record_result);
     }
     if wants("idle") {
         idle::measure_idle(&fleet, args.runs, &mut record_result);

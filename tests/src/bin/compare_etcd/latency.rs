@@ -84,15 +84,19 @@ pub(crate) async fn measure_latency(store: &impl StoreUnderTest, results: &mut B
         }
     }
     let rows = [
-        ("one 256 B write, acknowledged (peerage: on one disk, etcd: on most)", acknowledged),
-        ("one 256 B write, shown by all", shown),
-        ("one 256 B write, acknowledged by all", on_all),
+        ("Write, until acknowledged", acknowledged),
+        ("Write, until visible on all", shown),
+        ("Write, until acknowledged by all", on_all),
     ];
     for (row, times) in rows {
         if !times.is_empty() {
-            results.add_samples(&format!("{row}, p50"), Unit::Seconds, vec![quantile(&times, 0.5)]);
             results.add_samples(
-                &format!("{row}, p99"),
+                &format!("{row}: median"),
+                Unit::Seconds,
+                vec![quantile(&times, 0.5)],
+            );
+            results.add_samples(
+                &format!("{row}: p99"),
                 Unit::Seconds,
                 vec![quantile(&times, 0.99)],
             );

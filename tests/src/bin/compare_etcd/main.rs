@@ -53,7 +53,7 @@ fn main() -> ExitCode {
     };
     let runtime = runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime can be made");
-    let mut comparison = Comparison::against("etcd");
+    let mut comparison = Comparison::against(&["etcd"]);
     for &nodes in &args.nodes {
         let [ours, theirs] = LocalSet::new().block_on(&runtime, measure_both_systems(nodes, &args));
         comparison.add_results(OURS, nodes, ours);

@@ -43,6 +43,6 @@ pub(crate) async fn measure_throughput(
     }
     let written: u64 = writers.join_all().await.into_iter().sum();
     let took = time_until_converged(store, started).await;
-    let row = format!("sustained 256 B writes over {connections} connections, until all hold them");
+    let row = format!("Sustained writes over {connections} connections");
     results.add_samples(&row, Unit::PerSecond, vec![written as f64 / took.as_secs_f64()]);
 }

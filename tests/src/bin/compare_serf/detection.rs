@@ -11,6 +11,9 @@ use crate::side::{
 };
 use peerage_tests::comparison::{BenchResults, Unit};
 
+pub(crate) const KILL_ROW: &str = "Agent killed, until all detect it";
+pub(crate) const LINK_CUT_ROW: &str = "Link cut, until all detect it";
+
 /// Time for which a host's network link stays cut. The benchmark does not wait until the isolated
 /// agent has declared all others failed, because in a large cluster Serf needs minutes for that.
 const LINK_CUT_DURATION: Duration = Duration::from_secs(30);
@@ -33,7 +36,7 @@ pub(crate) fn measure_leave_detection(
         system.restart_agent(victim);
         wait_all_live(system);
     }
-    results.add_samples("a graceful leave, until all others know", Unit::Seconds, measured);
+    results.add_samples("Graceful stop, until all detect it", Unit::Seconds, measured);
 }
 
 /// Measures how soon the other agents in an idle cluster notice a killed agent. A different agent
@@ -54,7 +57,7 @@ pub(crate) fn measure_kill_detection(
         system.restart_agent(victim);
         wait_all_live(system);
     }
-    results.add_samples("kill -9 at rest, until all survivors say down", Unit::Seconds, measured);
+    results.add_samples(KILL_ROW, Unit::Seconds, measured);
 }
 
 /// Cuts one host's network link, and measures how soon the others notice and how soon the cluster
@@ -77,7 +80,8 @@ pub(crate) fn measure_link_cut(
         lab.restore_link(victim, 0);
         back.push(time_until_member_count(system, 0..hosts, hosts, started).as_secs_f64());
     }
-    results.add_samples("cable pulled, until all survivors say down", Unit::Seconds, down);
-    let row = format!("cable put back after {} s, until all see all", LINK_CUT_DURATION.as_secs());
+    results.add_samples(LINK_CUT_ROW, Unit::Seconds, down);
+    let row =
+        format!("Link restored after {} s, until all see each other", LINK_CUT_DURATION.as_secs());
     results.add_samples(&row, Unit::Seconds, back);
 }

@@ -29,7 +29,7 @@ pub(crate) fn form_cluster_and_measure_join(
         measured.push(time_until_member_count(system, 0..hosts, hosts, started).as_secs_f64());
     }
     if runs > 0 {
-        results.add_samples("one node joins, until all see all", Unit::Seconds, measured);
+        results.add_samples("Join, until all see each other", Unit::Seconds, measured);
     }
 }
 
@@ -47,5 +47,5 @@ pub(crate) fn measure_cold_start(
         (0..hosts).for_each(|host| system.restart_agent(host));
         measured.push(time_until_member_count(system, 0..hosts, hosts, started).as_secs_f64());
     }
-    results.add_samples("cold start of all, until all see all", Unit::Seconds, measured);
+    results.add_samples("Cold start, until all see each other", Unit::Seconds, measured);
 }

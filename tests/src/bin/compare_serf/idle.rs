@@ -43,9 +43,9 @@ pub(crate) fn measure_idle(
         rss.push(read(rss_bytes) / pids.len() as f64);
         own.push(read(anon_rss_bytes) / pids.len() as f64);
     }
-    results.add_samples("idle, per agent: CPU", Unit::Percent, cpu);
-    results.add_samples("idle, per agent: memory (RSS)", Unit::Bytes, rss);
-    results.add_samples("idle, per agent: memory that is in no file", Unit::Bytes, own);
-    results.add_samples("idle, per agent: network, in and out", Unit::BytesPerSecond, traffic);
-    results.add_samples("idle, per agent: packets, in and out", Unit::PacketsPerSecond, packets);
+    results.add_samples("Idle agent: CPU", Unit::Percent, cpu);
+    results.add_samples("Idle agent: memory (RSS)", Unit::Bytes, rss);
+    results.add_samples("Idle agent: anonymous memory", Unit::Bytes, own);
+    results.add_samples("Idle agent: bytes in and out", Unit::BytesPerSecond, traffic);
+    results.add_samples("Idle agent: packets in and out", Unit::PacketsPerSecond, packets);
 }

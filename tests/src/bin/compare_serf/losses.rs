@@ -37,7 +37,7 @@ pub(crate) fn measure_freezes(system: &mut impl MembershipUnderTest, results: &m
     }
     let downs = system.down_report_count() - before;
     wait_all_live(system);
-    let row = format!("false downs: {FREEZES} agents frozen for 1 s each, in turn");
+    let row = format!("False failure reports while {FREEZES} agents are frozen for 1 s each");
     results.add_samples(&row, Unit::Count, vec![downs as f64]);
 }
 
@@ -51,16 +51,26 @@ pub(crate) fn measure_packet_loss(
     results: &mut BenchResults,
 ) {
     wait_all_live(system);
-    let before = system.down_report_count();
     lab.inject(NetworkFault::Loss(percent));
-    let started = Instant::now();
+    measure_false_reports(system, &format!(" with {percent} % packet loss"), duration, results);
+    lab.heal();
+    wait_all_live(system);
+}
+
+/// Counts how often a live agent is wrongly declared down within `duration`. `condition` ends the
+/// row's name.
+pub(crate) fn measure_false_reports(
+    system: &mut impl MembershipUnderTest,
+    condition: &str,
+    duration: Duration,
+    results: &mut BenchResults,
+) {
+    let (before, started) = (system.down_report_count(), Instant::now());
     let mut downs = 0;
     while started.elapsed() < duration {
         thread::sleep(READ_EVERY.min(duration.saturating_sub(started.elapsed())));
         downs = system.down_report_count() - before;
     }
-    lab.heal();
-    wait_all_live(system);
-    let row = format!("false downs: {percent} % of all packets lost for {} s", duration.as_secs());
+    let row = format!("False failure reports in {} s{condition}", duration.as_secs());
     results.add_samples(&row, Unit::Count, vec![downs as f64]);
 }

@@ -4,9 +4,12 @@
 //! join,idle] [--runs 5] [--loss-seconds 300]`. Requires root and Debian's packages `serf`,
 //! `nftables` and `iproute2`. Serf runs with default settings, including its lan profile. Both
 //! systems are polled the same way: for their number of live members, over a persistent connection.
+//!
+//! With `--wan`, the hosts are at three distant sites, and etcd is measured too; see [`wan`].
 
 mod detection;
 mod discovery;
+mod etcd;
 mod idle;
 mod losses;
 mod messages;
@@ -14,6 +17,7 @@ mod peerage;
 mod rpc;
 mod serf;
 mod side;
+mod wan;
 
 use std::process::ExitCode;
 use std::thread;
@@ -47,6 +51,9 @@ struct SerfBenchArgs {
     /// Duration of each packet-loss test, in seconds
     #[arg(long, default_value = "300")]
     loss_seconds: u64,
+    /// Measure nine hosts at three distant sites instead, and etcd too
+    #[arg(long, conflicts_with_all = ["nodes", "rows"])]
+    wan: bool,
 }
 
 fn main() -> ExitCode {
@@ -58,7 +65,19 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let mut comparison = Comparison::against("Serf");
+    if args.wan {
+        return match wan::compare_systems(args.runs, Duration::from_secs(args.loss_seconds)) {
+            Ok(comparison) => {
+                println!("{comparison}");
+                ExitCode::SUCCESS
+            }
+            Err(error) => {
+                eprintln!("{error}");
+                ExitCode::FAILURE
+            }
+        };
+    }
+    let mut comparison = Comparison::against(&["Serf"]);
     for &nodes in &args.nodes {
         for which in ["peerage", "Serf"] {
             // Build new network namespaces for each system, so that the runs do not affect each

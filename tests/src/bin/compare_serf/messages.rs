@@ -58,12 +58,12 @@ pub(crate) fn measure_broadcast(system: &mut impl MembershipUnderTest, results: 
     assert!(!took.is_empty(), "{}: not one message arrived on all", system.name());
     let p99 = quantile(&took, 0.99);
     results.add_samples(
-        "a 256 B message to all, median",
+        "Write, until visible on all: median",
         Unit::Seconds,
         vec![quantile(&took, 0.5)],
     );
-    results.add_samples("a 256 B message to all, 99th percentile", Unit::Seconds, vec![p99]);
-    let row = format!("messages of {MESSAGES} that did not reach all within 10 s");
+    results.add_samples("Write, until visible on all: p99", Unit::Seconds, vec![p99]);
+    let row = format!("Writes of {MESSAGES} that missed a node for 10 s");
     results.add_samples(&row, Unit::Count, vec![f64::from(lost)]);
 }
 

@@ -108,29 +108,13 @@ async fn simulate_metadata_gossip(
     let per_node = |total: f64| total / size as f64 / WINDOW.as_secs_f64();
     let [messages, bytes] = [0, 1].map(|at| per_node(after[at] - before[at]));
     let cpu = per_node(cpu_after - cpu_before) * 1e6;
-    record_result(
-        "idle: node metadata messages per node and second",
-        format!("{messages:.2}"),
-        Some(messages),
-    );
-    record_result(
-        "idle: node metadata bytes per node and second",
-        format!("{bytes:.0}"),
-        Some(bytes),
-    );
-    record_result(
-        "idle: CPU of node metadata, µs per node and second",
-        format!("{cpu:.0}"),
-        Some(cpu),
-    );
+    record_result("Idle: node metadata, messages/s", format!("{messages:.2}"), Some(messages));
+    record_result("Idle: node metadata, B/s", format!("{bytes:.0}"), Some(bytes));
+    record_result("Idle: node metadata, µs of CPU time per second", format!("{cpu:.0}"), Some(cpu));
     let subset_size = nodes[0].1.subset_size();
-    record_result(
-        "node metadata: other members in a node's peer subset",
-        subset_size.to_string(),
-        None,
-    );
+    record_result("Node metadata: peers", subset_size.to_string(), None);
     let longest = net.longest.load(Ordering::Relaxed) as f64;
-    record_result("node metadata: longest message, bytes", format!("{longest:.0}"), Some(longest));
+    record_result("Node metadata: longest message, B", format!("{longest:.0}"), Some(longest));
 
     let (origin, node_meta) = &nodes[0];
     let updated_at = tokio::time::Instant::now();
@@ -145,9 +129,5 @@ async fn simulate_metadata_gossip(
     }
     let took = updated_at.elapsed().as_secs_f64();
     let figure = if knowing < subset_size { "never".to_owned() } else { format!("{took:.1} s") };
-    record_result(
-        "node metadata: a change, until the whole peer subset has it",
-        figure,
-        Some(took),
-    );
+    record_result("Node metadata: a change, until on all peers", figure, Some(took));
 }

@@ -2,6 +2,7 @@
 //! results are worse than they would be on separate hosts.
 
 use std::fs;
+use std::path::PathBuf;
 use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
@@ -41,16 +42,24 @@ pub(crate) fn measure_process_clusters(sizes: &[usize], at_once: usize, window: 
             table.set_cell(row, size, figure);
         };
         let mut fleet = measure_join(size, at_once, &mut record_result);
-        measure_cold_start(&mut fleet, &mut record_result);
+        let while_joining = measure_cold_start(&mut fleet, &mut record_result);
         measure_idle(&fleet, window, &mut record_result);
+        let reports = count_log_lines(&fleet, is_member_down_log_line);
+        record_result("False failure reports while joining", while_joining.to_string());
+        record_result(
+            "False failure reports from the cold start on",
+            (reports - while_joining).to_string(),
+        );
+        if reports > 0 {
+            eprintln!("The agents' logs are in {}", save_logs(&fleet).display());
+        }
         measure_write_propagation(&fleet, &mut record_result);
         measure_failure_detection(&mut fleet, &mut record_result);
         let logged =
             count_log_lines(&fleet, |line| line.contains(" WARN ") || line.contains("ERROR "));
-        record_result(
-            "warnings and errors in all logs, from first start to last",
-            logged.to_string(),
-        );
+        record_result("Warnings and errors in all logs", logged.to_string());
+        // Otherwise the survivors would react to each agent that is killed.
+        fleet.iter().for_each(Agent::pause);
     }
     table
 }
@@ -83,14 +92,15 @@ fn measure_join(
     });
     wait_until_all_see_all_alive(&fleet, started);
     record_result(
-        &format!("all join, {at_once} at a time, until all see all"),
+        &format!("All join, {at_once} at a time, until all see each other"),
         format_seconds(started.elapsed()),
     );
     fleet
 }
 
-/// Measures a restart of all agents after killing them.
-fn measure_cold_start(fleet: &mut Fleet, record_result: &mut impl FnMut(&str, String)) {
+/// Measures a restart of all agents after killing them. Returns the number of failure reports that the
+/// logs had before the restart.
+fn measure_cold_start(fleet: &mut Fleet, record_result: &mut impl FnMut(&str, String)) -> usize {
     // Pause all agents before killing them. Killing them all takes a moment, during which the
     // survivors would start to detect failures.
     fleet.iter().for_each(Agent::pause);
@@ -98,42 +108,38 @@ fn measure_cold_start(fleet: &mut Fleet, record_result: &mut impl FnMut(&str, St
     let before = count_log_lines(fleet, is_member_down_log_line);
     let started = Instant::now();
     fleet.iter_mut().for_each(Agent::spawn);
-    record_result("cold start: all processes are started", format_seconds(started.elapsed()));
+    record_result("Cold start, until all processes are started", format_seconds(started.elapsed()));
     let half = wait_until_all_see_all_alive(fleet, started);
-    record_result("cold start: half of all agents see all", format_seconds(half));
-    record_result("cold start: all see all", format_seconds(started.elapsed()));
+    record_result("Cold start, until half of the agents see all", format_seconds(half));
+    record_result("Cold start, until all see each other", format_seconds(started.elapsed()));
     let used = fleet.iter().map(|agent| cpu_seconds(agent.pid())).sum::<f64>();
     let used = used / fleet.len() as f64 * 1e3;
-    record_result("cold start: CPU per agent until then", format!("{used:.0} ms"));
-    let down = count_log_lines(fleet, is_member_down_log_line) - before;
-    record_result("cold start: members called down meanwhile", down.to_string());
+    record_result("Cold start: CPU time per agent", format!("{used:.0} ms"));
+    before
 }
 
-/// Measures the resource use of an idle cluster, and counts how often a live member is wrongly
-/// declared down.
+/// Measures the resource use of an idle cluster.
 fn measure_idle(fleet: &Fleet, window: Duration, record_result: &mut impl FnMut(&str, String)) {
     thread::sleep(SETTLE);
     let cpu = || fleet.iter().map(|agent| cpu_seconds(agent.pid())).sum::<f64>();
     let traffic = || fleet.iter().map(bytes_out).sum::<f64>();
-    let down = count_log_lines(fleet, is_member_down_log_line);
     let bytes_before = traffic();
     let (cpu_before, started) = (cpu(), Instant::now());
     thread::sleep(window);
     let (took, cores) = (started.elapsed().as_secs_f64(), cpu_core_count());
     let used = (cpu() - cpu_before) / took;
     let sent = (traffic() - bytes_before) / took / fleet.len() as f64;
-    let down = count_log_lines(fleet, is_member_down_log_line) - down;
+
     let rss: Vec<_> = fleet.iter().map(|agent| rss_bytes(agent.pid())).collect();
-    record_result("idle: CPU per agent", format!("{:.2} %", used / fleet.len() as f64 * 100.0));
+    record_result("Idle agent: CPU", format!("{:.2} %", used / fleet.len() as f64 * 100.0));
     record_result(
-        "idle: CPU left on the machine",
+        "Idle: CPU left on the machine",
         format!("{:.0} %", (1.0 - used / cores) * 100.0),
     );
-    record_result("idle: sent per agent", format!("{:.1} kB/s", sent / 1e3));
-    record_result("idle: memory per agent (RSS)", format!("{:.1} MB", quantile(&rss, 0.5) / 1e6));
+    record_result("Idle agent: bytes out", format!("{:.1} kB/s", sent / 1e3));
+    record_result("Idle agent: memory (RSS)", format!("{:.1} MB", quantile(&rss, 0.5) / 1e6));
     let own: Vec<_> = fleet.iter().map(|agent| anon_rss_bytes(agent.pid())).collect();
-    record_result("idle: of that in no file", format!("{:.1} MB", quantile(&own, 0.5) / 1e6));
-    record_result("idle: members called down, none of which was", down.to_string());
+    record_result("Idle agent: anonymous memory", format!("{:.1} MB", quantile(&own, 0.5) / 1e6));
 }
 
 /// Measures how long one write takes to reach all nodes.
@@ -142,7 +148,7 @@ fn measure_write_propagation(fleet: &Fleet, record_result: &mut impl FnMut(&str,
     fleet[fleet.len() / 2].set_fields("scale/one", json!({ "value": "x".repeat(256) }));
     let digest = fleet[fleet.len() / 2].settings_digest();
     wait_until_all_satisfy(fleet, started, |agent| agent.settings_digest() == digest);
-    record_result("one 256 B write, until all hold it", format_seconds(started.elapsed()));
+    record_result("Write, until on all nodes", format_seconds(started.elapsed()));
 }
 
 /// Kills agents one at a time. Measures how soon all others detect each failure, and how soon they
@@ -167,8 +173,11 @@ fn measure_failure_detection(fleet: &mut Fleet, record_result: &mut impl FnMut(&
         back.push(started.elapsed());
     }
     let down = Vec::from_iter(down.iter().map(Duration::as_secs_f64));
-    record_result("kill -9 at rest, until all others say down", format_median_range(&down, "s"));
-    record_result("it starts again, until all see all", format_seconds(quantile(&back, 0.5)));
+    record_result("Agent killed, until all detect it", format_median_range(&down, "s"));
+    record_result(
+        "Agent restarted, until all see each other",
+        format_seconds(quantile(&back, 0.5)),
+    );
 }
 
 /// Returns how long after `killed` the agent logged that member `name` is down.
@@ -238,6 +247,17 @@ fn is_member_down_log_line(line: &str) -> bool {
 /// Counts the matching lines in all agents' logs.
 fn count_log_lines(fleet: &Fleet, predicate: impl Fn(&str) -> bool) -> usize {
     fleet.iter().map(|agent| whole_log(agent).lines().filter(|line| predicate(line)).count()).sum()
+}
+
+/// Copies all agents' logs to a new directory that outlives this process, and returns its path.
+fn save_logs(fleet: &Fleet) -> PathBuf {
+    let folder = tempfile::Builder::new().prefix("peerage-scale-logs-").tempdir();
+    let folder = folder.expect("a temporary directory can be created").keep();
+    for agent in fleet.iter() {
+        let path = folder.join(format!("{}.log", agent.name()));
+        fs::write(path, whole_log(agent)).expect("the log can be saved");
+    }
+    folder
 }
 
 fn whole_log(agent: &Agent) -> String {

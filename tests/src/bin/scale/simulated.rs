@@ -81,21 +81,17 @@ fn measure_liveness(size: usize, record_result: &mut CellWriter<'_>) {
     let used = || cpu_seconds(std::process::id());
     let before = used();
     match simulation.run_until_all_see_alive(size - 1, STATE_TIMEOUT) {
-        Some(took) => record_result(
-            "cold start within a second, until all see all",
-            format_seconds(took),
-            None,
-        ),
-        None => {
-            record_result("cold start within a second, until all see all", "never".into(), None)
+        Some(took) => {
+            record_result("Cold start, until all see each other", format_seconds(took), None)
         }
+        None => record_result("Cold start, until all see each other", "never".into(), None),
     }
     let cpu = (used() - before) * 1e3 / size as f64;
-    record_result("cold start: CPU of the detector, ms per node", format!("{cpu:.2}"), Some(cpu));
+    record_result("Cold start: CPU time of failure detection, ms", format!("{cpu:.2}"), Some(cpu));
     let memory = (rss_bytes(std::process::id()) - memory_before).max(0.0) / 1e3 / size as f64;
-    record_result("memory of the detector, kB per node", format!("{memory:.0}"), None);
+    record_result("Memory of failure detection, kB", format!("{memory:.0}"), None);
     let kept = simulation.active_view_max() as f64;
-    record_result("kept connections, most", format!("{kept}"), Some(kept));
+    record_result("Persistent connections: maximum", format!("{kept}"), Some(kept));
     simulation.advance(SETTLE);
     let (before, used_before) = (simulation.sent_traffic(), used());
     simulation.advance(WINDOW);
@@ -104,23 +100,19 @@ fn measure_liveness(size: usize, record_result: &mut CellWriter<'_>) {
     let bytes = per_node(simulation.sent_traffic().bytes - before.bytes);
     let cpu = (used() - used_before) * 1e6 / size as f64 / WINDOW.as_secs_f64();
     record_result(
-        "idle: liveness datagrams per node and second",
+        "Idle: failure detection, datagrams/s",
         format!("{datagrams:.2}"),
         Some(datagrams),
     );
-    record_result("idle: liveness bytes per node and second", format!("{bytes:.0}"), Some(bytes));
+    record_result("Idle: failure detection, B/s", format!("{bytes:.0}"), Some(bytes));
     record_result(
-        "idle: CPU of the detector, µs per node and second",
+        "Idle: failure detection, µs of CPU time per second",
         format!("{cpu:.0}"),
         Some(cpu),
     );
     let downs = simulation.false_downs();
     measure_failure_detection(&mut simulation, size, record_result);
-    record_result(
-        "called down, though up",
-        (simulation.false_downs().max(downs)).to_string(),
-        None,
-    );
+    record_result("False failure reports", (simulation.false_downs().max(downs)).to_string(), None);
 }
 
 /// Measures failure detection: first for dead hosts, which stop responding, then for dead agent
@@ -133,7 +125,7 @@ fn measure_failure_detection(
     record_result: &mut CellWriter<'_>,
 ) {
     let (mut dead, mut dialling, each) = (0, 0, KILLED.min(size.div_ceil(4)));
-    for (row, refuses) in [("a host dies", false), ("an agent is killed", true)] {
+    for (row, refuses) in [("Host failure", false), ("Agent killed", true)] {
         let mut detected = Vec::new();
         for _ in 0..each {
             dead += 1;
@@ -153,17 +145,13 @@ fn measure_failure_detection(
         }
         let (median, worst) = (quantile(&detected, 0.5), quantile(&detected, 1.0));
         record_result(
-            &format!("{row}, until all know: median"),
+            &format!("{row}, until all detect it: median"),
             format_seconds(median),
             Some(median.as_secs_f64()),
         );
-        record_result(&format!("{row}, until all know: worst"), format_seconds(worst), None);
+        record_result(&format!("{row}, until all detect it: maximum"), format_seconds(worst), None);
     }
-    record_result(
-        "an agent is killed: nodes that try it until then, most",
-        dialling.to_string(),
-        None,
-    );
+    record_result("Agent killed: nodes that probe it, maximum", dialling.to_string(), None);
 }
 
 fn measure_writes(size: usize, record_result: &mut CellWriter<'_>) {
@@ -172,18 +160,22 @@ fn measure_writes(size: usize, record_result: &mut CellWriter<'_>) {
         format_seconds(spreads.iter().map(|spread| spread.all_within).max().unwrap_or_default())
     };
     let spreads = write(Loss::Packets(LOSS));
-    record_result("a write: on all nodes, worst", worst(&spreads), None);
+    record_result("Write, until on all nodes: maximum", worst(&spreads), None);
     let frames: Vec<_> = spreads.iter().map(|s| s.frames as f64 / size as f64).collect();
     let frames = quantile(&frames, 0.5);
-    record_result("a write: frames per node", format!("{frames:.1}"), Some(frames));
+    record_result("Write: frames per node", format!("{frames:.1}"), Some(frames));
     let spreads = write(Loss::Frames(LOSS));
     let missed = spreads.iter().map(|spread| size - spread.pushed_to).max().unwrap_or(0);
     record_result(
-        "a write while connections break: nodes that the push missed",
+        "Write with 1 % of frames lost: nodes missed by the push",
         missed.to_string(),
         None,
     );
-    record_result("a write while connections break: on all nodes, worst", worst(&spreads), None);
+    record_result(
+        "Write with 1 % of frames lost, until on all nodes: maximum",
+        worst(&spreads),
+        None,
+    );
 }
 
 fn format_seconds(time: Duration) -> String {
