@@ -25,18 +25,6 @@ pub(super) struct VerifiedChanges {
 }
 
 impl ReplicaHandle {
-    fn verify_small_frame(&self, changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, SyncError> {
-        let mut recent = self.verifier.recent_frames.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(verified) = recent.get(&changes) {
-            return Ok(verified);
-        }
-        let mut cache =
-            self.verifier.signature_cache.lock().unwrap_or_else(PoisonError::into_inner);
-        let verified = verify_changes_cached(&changes, &mut cache)?;
-        recent.insert(changes, &verified);
-        Ok(verified)
-    }
-
     /// Verifies changes from a peer, skipping those that are already on disk.
     ///
     /// # Errors
@@ -50,7 +38,9 @@ impl ReplicaHandle {
         let mut bucket = bucket.lock().await;
         let is_light_sender = self.verifier.acquire_tokens(&mut bucket, changes.len()).await;
         if is_light_sender && changes.len() <= INLINE_VERIFY_MAX {
-            let new = self.verify_small_frame(changes)?;
+            let mut checked =
+                self.verifier.signature_cache.lock().unwrap_or_else(PoisonError::into_inner);
+            let new = verify_changes_cached(&changes, &mut checked)?;
             return Ok(VerifiedChanges {
                 dots: new.iter().map(|change| change.dot).collect(),
                 new,

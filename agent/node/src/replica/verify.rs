@@ -3,7 +3,6 @@
 //! bucket. A peer that exceeds its rate is read more slowly.
 
 use std::collections::BTreeMap;
-use std::collections::VecDeque;
 use std::panic::resume_unwind;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -40,29 +39,6 @@ pub(super) struct ChangeVerifier {
     permit: Semaphore,
     /// Cache of the verified signatures of recent small frames, from any peer.
     pub(super) signature_cache: Mutex<SignatureCache>,
-    pub(super) recent_frames: Mutex<RecentFrames>,
-}
-
-/// The changes of the latest small frames, encoded and verified. Without a full mesh, each frame arrives
-/// at least twice, and comparing its bytes is much faster than decoding and hashing them again.
-#[derive(Default)]
-pub(super) struct RecentFrames(VecDeque<(Vec<ByteBuf>, Vec<SignedChange>)>);
-
-impl RecentFrames {
-    /// Maximum number of frames, and maximum size of each in bytes.
-    const FRAMES_MAX: usize = 4;
-    const FRAME_BYTES_MAX: usize = 16 * 1024;
-
-    pub(super) fn get(&self, encoded: &[ByteBuf]) -> Option<Vec<SignedChange>> {
-        self.0.iter().find(|(known, _)| known == encoded).map(|(_, verified)| verified.clone())
-    }
-
-    pub(super) fn insert(&mut self, encoded: Vec<ByteBuf>, verified: &[SignedChange]) {
-        if encoded.iter().map(|bytes| bytes.len()).sum::<usize>() <= Self::FRAME_BYTES_MAX {
-            self.0.truncate(Self::FRAMES_MAX - 1);
-            self.0.push_front((encoded, verified.to_vec()));
-        }
-    }
 }
 
 impl ChangeVerifier {
@@ -72,7 +48,6 @@ impl ChangeVerifier {
             peers: Mutex::default(),
             permit: Semaphore::new(1),
             signature_cache: Mutex::default(),
-            recent_frames: Mutex::default(),
         }
     }
 

@@ -46,10 +46,6 @@ const SAMPLE_PER_MEMBER: Duration = Duration::from_secs(2);
 /// settings write changes every node's record, and every node verifies every record.
 const URGENT_PER_MEMBER: Duration = Duration::from_millis(200);
 
-/// Time after a start during which [`URGENT_PER_MEMBER`] does not apply. A node completes its record in
-/// its first seconds, and a delayed update would make all nodes repeat their fast exchanges.
-const STARTUP_PERIOD: Duration = Duration::from_secs(5);
-
 /// Time without contact after which a member counts as silent.
 const SILENT_AFTER: Duration = Duration::from_secs(600);
 
@@ -346,9 +342,8 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
     /// Signs an urgent update, subject to the rate limit for large clusters.
     fn sign_if_urgent(&mut self) {
         if self.own.borrow().is_urgent_after(&self.last_signed.0) {
-            let is_limited =
-                self.active_view.borrow().is_partial && self.started.elapsed() >= STARTUP_PERIOD;
-            let members = if is_limited { self.table.entries() - 1 } else { 0 };
+            let members =
+                if self.active_view.borrow().is_partial { self.table.entries() - 1 } else { 0 };
             if self.last_signed.1.elapsed() >= URGENT_PER_MEMBER * members as u32 {
                 self.sign_own();
                 self.fast_rounds_left = FAST_ROUNDS;
