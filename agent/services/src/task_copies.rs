@@ -39,6 +39,10 @@ const COPIES_MAX: usize = 32;
 const SEND_RATE_LIMIT: RateLimit = RateLimit { per_second: 0.1, burst: 6.0 };
 const SEND_DELAY: Duration = Duration::from_millis(250);
 
+/// How long a node waits after its start before it sends a copy without new tasks. The keepers normally
+/// have that copy, and connecting to them would slow down a cold start.
+const START_DELAY: Duration = Duration::from_secs(3);
+
 /// How often a peer may make this node write a copy.
 const KEEP_RATE_LIMIT: RateLimit = RateLimit { per_second: 0.5, burst: 20.0 };
 
@@ -129,6 +133,7 @@ impl TaskCopies {
             (self.node.watch_membership(), self.node.tasks().changes());
         let mut bucket = TokenBucket::full(SEND_RATE_LIMIT, self.node.now().mono);
         let (mut sent, changes_at_start) = (None, *changes.borrow());
+        let _ = timeout(START_DELAY, changes.changed()).await;
         loop {
             let membership = memberships.borrow_and_update().clone();
             let mut statuses = membership.as_ref().map(|it| it.members.watch_statuses());
@@ -137,8 +142,8 @@ impl TaskCopies {
             // unless there are new tasks.
             let is_starting = sent.is_none()
                 && *changes.borrow() == changes_at_start
-                && statuses.as_mut().is_some_and(|it| {
-                    it.borrow_and_update().values().any(|status| status.state == State::Unknown)
+                && statuses.as_ref().is_some_and(|it| {
+                    it.borrow().values().any(|status| status.state == State::Unknown)
                 });
             if due.as_ref().is_some_and(|due| !due.1.is_empty()) && due != sent && !is_starting {
                 bucket.refill(SEND_RATE_LIMIT, self.node.now().mono);
@@ -157,12 +162,8 @@ impl TaskCopies {
     }
 
     async fn request(&self, peer: NodeId, request: &[u8], limit: Duration) -> Option<Vec<u8>> {
-        self.node
-            .mesh()
-            .request(peer, StreamKind::Tasks, request, limit)
-            .await
-            .ok()
-            .map(|(response, _)| response.into())
+        let response = self.node.mesh().dial_and_request(peer, StreamKind::Tasks, request);
+        Some(timeout(limit, response).await.ok()?.ok()?.into())
     }
 
     async fn serve(self, mut sessions: mpsc::Receiver<Session>) {

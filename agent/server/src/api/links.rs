@@ -81,9 +81,9 @@ impl Serve<GetNodeLinks> for Agent {
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
         let id = roster.resolve(&request.node).map_err(|e| resolve_error_to_api(&e))?.id;
-        // In a large cluster most members are not connected. Connect, so that there is a path and a
-        // latency to report. If that fails, the response has no measurement.
-        if membership.members.active_view().is_partial && membership.members.alive().contains(&id) {
+        // In a large cluster, and just after a start, most members are not connected. Connect, so that
+        // there is a path and a latency to report. If that fails, the response has no measurement.
+        if membership.members.alive().contains(&id) {
             let _ = timeout(MEASURE_TIMEOUT, membership.mesh.connect(id)).await;
         }
         let id = id.to_string();

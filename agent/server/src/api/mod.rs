@@ -56,7 +56,7 @@ mod updates;
 mod validation;
 mod write_options;
 
-pub use agent::{Agent, WebStatus};
+pub use agent::{Agent, AgentServices, WebStatus};
 pub use calls::{Calls, OtherNode, Target};
 pub use change_notify::ChangeWatcher;
 pub use failure::{backup_error, node_error};
