@@ -382,8 +382,8 @@ pub fn push_targets(
 }
 
 /// Returns the members to forward a change to along its writer's broadcast tree: this node's `children`
-/// in that tree, and its ring successor, which repairs a gap in the tree. Adds random members if a
-/// child is not known to be alive and reachable.
+/// in that tree, and its ring successor, which repairs a gap in the tree. A random member replaces a
+/// successor outside the active view, and several are added if a child is not known to be alive.
 pub fn tree_targets(
     children: &[NodeId],
     active_view: &ActiveView,

@@ -61,7 +61,7 @@ impl Lab {
             }
             let hub = running.sockets.path().join(&taps[0]);
             let mut command = Command::new("vde_switch");
-            command.args(["--hub", "--nostdin", "--tap", &taps[0], "--sock"]).arg(&hub);
+            command.args(["--hub", "--tap", &taps[0], "--sock"]).arg(&hub);
             running.programs.push(self.spawn_in_switch(command));
             eventually("the hub listens", SOON, || hub.join("ctl").metadata());
             let mut command = Command::new("wirefilter");
@@ -78,7 +78,7 @@ impl Lab {
     }
 
     fn spawn_in_switch(&self, mut command: Command) -> Child {
-        // wirefilter exits at the end of its input.
+        // Both programs exit at the end of their input.
         command.stdin(Stdio::piped()).stdout(Stdio::null());
         self.switch.enter_on_spawn(&mut command);
         kill_on_parent_exit(&mut command);

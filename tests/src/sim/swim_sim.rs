@@ -61,6 +61,8 @@ struct Node {
     alive_count: usize,
     /// The nodes that this node has connected to.
     connected: BTreeSet<usize>,
+    /// The size of the active view when the node last connected to its members.
+    view_size: usize,
     /// Which of the two sides of a network partition this node is on.
     side: bool,
     /// The end of the node's latest stall.
@@ -78,6 +80,7 @@ impl Node {
             timer: None,
             alive_count: 0,
             connected: BTreeSet::new(),
+            view_size: 0,
             side: false,
             stalled_until: Duration::ZERO,
         }
@@ -338,6 +341,22 @@ impl SwimSim {
             node.timer = next;
             if let Some(deadline) = next {
                 self.enqueue(deadline, Event::Timer(index));
+            }
+        }
+        self.connect_active_view(index);
+    }
+
+    /// Connects a node to the live members of its active view if that has grown, as the agent does.
+    fn connect_active_view(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
+        let view = node.core.active_view();
+        if std::mem::replace(&mut node.view_size, view.members.len()) < view.members.len() {
+            for peer in view.alive.clone() {
+                let peer = self.index_of(&peer);
+                if self.nodes[peer].up && self.nodes[peer].side == self.nodes[index].side {
+                    self.connect_nodes(index, peer);
+                    self.connect_nodes(peer, index);
+                }
             }
         }
     }

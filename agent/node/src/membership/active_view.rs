@@ -21,7 +21,7 @@ use super::tasks::Tasks;
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Interval between dials to members that are already known to be alive. Dozens enter the view at once
-/// shortly after a start, and no traffic waits for those connections.
+/// shortly after a start, and a message that needs one of those connections dials at once anyway.
 const DIAL_SPACING: Duration = Duration::from_millis(100);
 
 /// Dials the members of the active view and closes unneeded connections.

@@ -1,5 +1,6 @@
 //! The task that owns the replica. It feeds requests to the [`WritePipeline`] and executes its outputs: it
-//! commits first, and only then publishes, pushes, acknowledges and notifies watchers.
+//! commits first, and only then publishes, pushes, acknowledges and notifies watchers. Only settings
+//! that are already durable on their writer are forwarded and notified earlier.
 //!
 //! The task waits for the disk, and briefly for more writes to group into a commit, but never for a
 //! peer: outgoing messages go into non-blocking queues.
@@ -38,7 +39,7 @@ pub trait Disk: Send + Sync + 'static {
     fn reload(&self) -> impl Future<Output = Result<Replica, Arc<str>>> + Send;
 }
 
-/// The destination for committed changes: peers and local watchers.
+/// The destination for changes that are durable, here or on their writer: peers and local watchers.
 pub trait Outlet: Send + 'static {
     /// Pushes changes to other nodes. With `receipt`, they confirm once they have stored them.
     /// `floor` is the id of this node's GC watermark. Never blocks.

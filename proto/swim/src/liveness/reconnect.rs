@@ -36,6 +36,8 @@ pub(super) struct ReconnectState {
     /// The last time that a member of the startup roster was seen for the first time. A recent
     /// value means that other members are still starting.
     pub(super) last_first_seen: Option<Duration>,
+    /// When the startup view was extended to the full active view.
+    pub(super) view_extended_at: Option<Duration>,
 }
 
 impl ReconnectState {
@@ -121,8 +123,8 @@ impl Liveness {
 
     /// Returns whether this node should contact a member of its active view that it has not seen
     /// yet. In a large cluster, the node with the higher ID first waits for the other to dial, to
-    /// avoid duplicate connections. A starting node does not, since the other may have dialed in vain
-    /// before this one ran.
+    /// avoid duplicate connections. A starting node does not, because the other node's dial may have
+    /// failed before this one started.
     fn should_contact(&self, node: &NodeId) -> bool {
         let Some(index) = self.table.index_of(node) else { return false };
         let waits = self.overlay.active_view().is_partial
@@ -218,11 +220,17 @@ impl Liveness {
     }
 
     /// Declares down the members that were not seen within the timeout. The timeout is longer if
-    /// this host is slow.
+    /// this host is slow, and always leaves time to respond to members outside the startup view.
     pub(super) fn expire_unknown_members(&mut self) {
         let timeout = config::unknown_timeout(self.table.len()) * self.timers.health_multiplier();
+        let extended_at = if self.overlay.is_starting() {
+            Some(self.now)
+        } else {
+            self.reconnect.view_extended_at
+        };
+        let earliest = extended_at.map_or(Duration::ZERO, |at| at + config::UNKNOWN_TIMEOUT / 2);
         for index in self.unknown_members().collect::<Vec<_>>() {
-            let deadline = self.table.state_since(index) + timeout;
+            let deadline = (self.table.state_since(index) + timeout).max(earliest);
             if self.now < deadline {
                 // Check again within one heartbeat interval, because the timeout shrinks as this
                 // host's health recovers.

@@ -26,6 +26,7 @@ impl Liveness {
             let next_check = due.min(self.now + config::HEARTBEAT_INTERVAL);
             return self.timers.set(next_check, LivenessTimer::ExtendView);
         }
+        self.reconnect.view_extended_at = Some(self.now);
         self.overlay.set_starting(false);
         self.overlay.refresh();
         self.contact_unseen_members(usize::MAX);

@@ -7,6 +7,8 @@
 //!
 //! No tree uses the link from a member to its successor on the ring of IDs. A node that forwards to its
 //! children and to that successor thus gives every member two different senders.
+//! That successor link alone completes a broadcast where nodes disagree on the trees: for a moment after
+//! a failure, or if their views have different numbers of rings.
 
 use std::collections::VecDeque;
 

@@ -706,6 +706,7 @@ fn staggered_start_mostly_uses_the_active_view() {
         net.run_for(50 * MS);
     }
     net.run_until(2 * SECOND, |net| net.all_in_state(State::Alive)).expect("all meet");
+    net.run_for(config::startup_view_time(32));
     let is_kept = |from: usize, to| {
         net.detectors[from].as_ref().is_some_and(|it| it.active_view().contains(&node_id(to)))
     };

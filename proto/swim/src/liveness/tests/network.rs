@@ -97,6 +97,12 @@ impl Network {
         let mut net = Self::new(seed, nodes);
         net.run_for(3 * SECOND);
         net.assert_all_in_state(State::Alive);
+        // The agent connects to its whole active view, which measures the round trips.
+        for core in net.detectors.iter_mut().flatten() {
+            for node in core.active_view().members.clone() {
+                core.overlay.record_rtt(node, 4 * MS);
+            }
+        }
         net.down_transitions = 0;
         net
     }

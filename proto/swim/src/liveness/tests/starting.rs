@@ -22,9 +22,13 @@ struct SingleDetector {
 
 impl SingleDetector {
     fn new() -> Self {
+        Self::with_members(MEMBERS)
+    }
+
+    fn with_members(members: u16) -> Self {
         let core = Liveness::new(member_id(0), 1, ACTIVE_VIEW_MAX, StdRng::seed_from_u64(1));
         let mut it = Self { core, now: Now { mono: Duration::ZERO, wall_ms: 0 }, sent: Vec::new() };
-        it.set_roster(MEMBERS);
+        it.set_roster(members);
         it
     }
 
@@ -83,6 +87,8 @@ impl SingleDetector {
         it.set_roster(members);
         it.start_members(1..members, Duration::ZERO);
         it.run_for(SECOND);
+        it.core.overlay.set_starting(false);
+        it.core.overlay.refresh();
         it.sent.clear();
         let other =
             (members / 2..).map(member_id).find(|node| !it.core.active_view().contains(node));
@@ -218,14 +224,25 @@ fn huge_cluster_probes_before_report_is_repeated() {
 /// The few members of the startup view may all be down.
 #[test]
 fn every_member_is_contacted_before_it_counts_as_never_seen() {
-    let core = Liveness::new(member_id(0), 1, ACTIVE_VIEW_MAX, StdRng::seed_from_u64(1));
-    let mut node =
-        SingleDetector { core, now: Now { mono: Duration::ZERO, wall_ms: 0 }, sent: Vec::new() };
-    node.set_roster(48);
+    let mut node = SingleDetector::with_members(48);
     node.start_members(1..=1, SECOND);
     let contacted =
         |node: &SingleDetector| BTreeSet::from_iter(node.sent.iter().map(|(_, to, _)| *to)).len();
     assert!(contacted(&node) <= 6);
     node.run_for(SECOND / 2);
     assert_eq!((contacted(&node), node.never_seen_count()), (47, 0));
+}
+
+/// Both the startup view and the timeout for unseen members shrink as the local health recovers.
+#[test]
+fn unseen_members_get_time_to_respond_after_the_view_is_extended() {
+    let mut node = SingleDetector::with_members(90);
+    node.start_members(1..=1, Duration::ZERO);
+    while node.core.overlay.is_starting() {
+        node.run_for(10 * MS);
+    }
+    node.run_for(1_400 * MS);
+    assert_eq!(node.never_seen_count(), 0);
+    node.run_for(9 * SECOND);
+    assert_eq!(node.never_seen_count(), 88);
 }
