@@ -1,7 +1,7 @@
 //! Runs the benchmarks of `docs/benchmarks.md`, and replaces that page's tables and its chart.
 //!
 //! `tests/benchmarks` builds all programs and runs this one. Each table stands between the comments
-//! `<!-- NAME -->` and `<!-- end -->`. The page is saved after each table.
+//! `<!-- NAME -->` and `<!-- end -->`. The page and the chart are saved after each table.
 
 mod chart;
 mod page;
@@ -26,7 +26,7 @@ const EXCLUSIVE: [Section; 4] = [
 
 /// The sections that mostly wait. The lists run at the same time.
 const CONCURRENT: [&[Section]; 3] = [
-    &[("wan", "compare_serf --wan --runs 5 --loss-seconds 600")],
+    &[("wan", "compare_serf --wan --runs 3 --loss-seconds 600")],
     &[
         ("serf-idle", "compare_serf --nodes 32 --rows idle,cable --runs 3"),
         ("settle", "bench --nodes 64 --rows settle"),
@@ -73,20 +73,24 @@ fn write_report(args: &ReportArgs) -> io::Result<()> {
             let _guard = page_lock.lock();
             let mut text = fs::read_to_string(&path)?;
             text.replace_range(page::find_table(&text, name)?, &table);
-            fs::write(&path, text)?;
+            fs::write(&path, &text)?;
+            fs::write(path.with_extension("svg"), draw_chart(&text)?)?;
         }
         Ok(())
     };
-    measure_all(&EXCLUSIVE)?;
     thread::scope(|scope| {
         let threads = CONCURRENT.map(|sections| scope.spawn(|| measure_all(sections)));
         threads.into_iter().try_for_each(|it| it.join().expect("the thread does not panic"))
     })?;
-    let (text, mut groups) = (fs::read_to_string(&path)?, Vec::new());
+    measure_all(&EXCLUSIVE)
+}
+
+fn draw_chart(text: &str) -> io::Result<String> {
+    let mut groups = Vec::new();
     for (name, suffix) in CHARTED {
-        page::add_ratios(&text[page::find_table(&text, name)?], suffix, &mut groups);
+        page::add_ratios(&text[page::find_table(text, name)?], suffix, &mut groups);
     }
-    fs::write(path.with_extension("svg"), chart::draw(&groups))
+    Ok(chart::draw(&groups))
 }
 
 /// Runs one of the benchmark programs beside this one, and returns the Markdown table that it prints.
