@@ -33,8 +33,8 @@ fn detection_times(nodes: usize, refusing: bool) -> (Duration, Duration) {
     let mut times = Vec::new();
     for seed in 0..40_u32 {
         let mut net = Network::converged(seed.into(), nodes);
-        // Vary the moment of the crash between two heartbeats.
-        net.run_for(seed * 37 * MS);
+        // Let the neighbours' heartbeats get out of phase, then vary the moment of the crash between two.
+        net.run_for(20 * SECOND + seed * 37 * MS);
         net.refusing = refusing;
         net.kill_node(0);
         let took = net.run_until(6 * SECOND, |net| net.all_survivors_see_state(0, State::Down));
