@@ -14,7 +14,8 @@ fn unconnected_members(agent: &Agent) -> Vec<Value> {
 fn gossip_reaches_unconnected_members() {
     let mut fleet = Fleet::create_sparsely_connected(NODES);
     let missing: usize = fleet.iter().map(|agent| unconnected_members(agent).len()).sum();
-    assert!(missing > NODES * (NODES - 1) / 4, "only {missing} connections are spared");
+    // Task copies and guest inventories open connections outside the active view.
+    assert!(missing > NODES, "only {missing} connections are spared");
 
     fleet[3].set_fields("notes/a", json!({"n": 1}));
     fleet.wait_for_fields("notes/a", &json!({"n": 1}));
