@@ -52,7 +52,11 @@ impl Costs {
 /// Measures clusters of these sizes, and returns a table with the growth of each cost.
 pub(crate) fn measure_simulated_clusters(sizes: &[usize]) -> String {
     let (mut table, mut costs) = (Table::new(sizes), Costs::default());
-    for &size in sizes {
+    // The failure detectors go first: memory that the others free would hide their growth.
+    let measurements: [fn(usize, &mut CellWriter<'_>); 2] = [measure_liveness, measure_replication];
+    for (measure, &size) in
+        measurements.iter().flat_map(|it| sizes.iter().map(move |size| (it, size)))
+    {
         let mut record_result = |row: &str, figure: String, cost: Option<f64>| {
             eprintln!("N = {size}: {row}: {figure}");
             table.set_cell(row, size, figure);
@@ -60,11 +64,7 @@ pub(crate) fn measure_simulated_clusters(sizes: &[usize]) -> String {
                 costs.record(row, size, cost);
             }
         };
-        measure_liveness(size, &mut record_result);
-        measure_writes(size, &mut record_result);
-        if size <= NODE_META_SIZE_MAX {
-            node_meta::measure_metadata_gossip(size, &mut record_result);
-        }
+        measure(size, &mut record_result);
     }
     let exponents = costs.0.iter().filter_map(|(row, measured)| {
         let exponent = growth_exponent(measured)?;
@@ -88,11 +88,11 @@ fn measure_liveness(size: usize, record_result: &mut CellWriter<'_>) {
     }
     let cpu = (used() - before) * 1e3 / size as f64;
     record_result("Cold start: CPU time of failure detection, ms", format!("{cpu:.2}"), Some(cpu));
+    simulation.advance(SETTLE);
     let memory = (rss_bytes(std::process::id()) - memory_before).max(0.0) / 1e3 / size as f64;
     record_result("Memory of failure detection, kB", format!("{memory:.0}"), None);
     let kept = simulation.active_view_max() as f64;
     record_result("Persistent connections: maximum", format!("{kept}"), Some(kept));
-    simulation.advance(SETTLE);
     let (before, used_before) = (simulation.sent_traffic(), used());
     simulation.advance(WINDOW);
     let per_node = |count: u64| count as f64 / size as f64 / WINDOW.as_secs_f64();
@@ -152,6 +152,15 @@ fn measure_failure_detection(
         record_result(&format!("{row}, until all detect it: maximum"), format_seconds(worst), None);
     }
     record_result("Agent killed: nodes that probe it, maximum", dialling.to_string(), None);
+}
+
+fn measure_replication(size: usize, record_result: &mut CellWriter<'_>) {
+    measure_writes(size, record_result);
+    if size <= NODE_META_SIZE_MAX {
+        node_meta::measure_metadata_gossip(size, &mut |row: &str, figure, cost| {
+            record_result(row, figure, cost)
+        });
+    }
 }
 
 fn measure_writes(size: usize, record_result: &mut CellWriter<'_>) {
