@@ -157,9 +157,7 @@ fn measure_failure_detection(
 fn measure_replication(size: usize, record_result: &mut CellWriter<'_>) {
     measure_writes(size, record_result);
     if size <= NODE_META_SIZE_MAX {
-        node_meta::measure_metadata_gossip(size, &mut |row: &str, figure, cost| {
-            record_result(row, figure, cost)
-        });
+        node_meta::measure_metadata_gossip(size, record_result);
     }
 }
 
