@@ -372,14 +372,14 @@ fn ui_reports_lost_node_and_reconnects() {
 
 #[test]
 fn ui_measures_latency_of_unconnected_nodes_on_click() {
-    let fleet = Fleet::create_sparsely_connected(10);
+    let fleet = Fleet::create_sparsely_connected(14);
     let browser = Browser::start_signed_in(&fleet[0]);
     browser.open_page("/reachability");
     browser.wait_for_text("main", "not measured");
     let button = "a[href*='measure=true']";
     browser.click(button);
     until("every pair is measured", LATER, || browser.count_elements(button), |left| *left == 0);
-    assert!(browser.count_elements("main td") >= 90, "the map is still there");
+    assert!(browser.count_elements("main td") >= 14 * 13, "the map is still there");
     browser.assert_no_errors();
 }
 
