@@ -309,8 +309,8 @@ impl Pool {
         self.read_state().is_dial_over(id, dial_token)
     }
 
-    /// Waits until the dial is over. A node that starts dials the members that have been dialling it,
-    /// and their next retransmission would otherwise cost both a second handshake.
+    /// Waits until the dial is no longer needed, usually because the node has connected to us. Letting
+    /// it continue would cost both nodes a second handshake.
     async fn wait_until_dial_is_over(&self, id: NodeId, dial_token: &Arc<()>) {
         let in_progress = {
             let table = self.read_state();

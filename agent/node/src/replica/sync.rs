@@ -64,7 +64,7 @@ pub struct Pusher<B> {
     others: Vec<NodeId>,
     views: watch::Receiver<Views>,
     active_view: watch::Receiver<ActiveView>,
-    /// Without it, all changes are gossiped to random members.
+    /// The broadcast trees. If `None`, all changes are gossiped to random members.
     router: Option<TreeRouter>,
     rng: StdRng,
 }
