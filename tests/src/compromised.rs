@@ -92,11 +92,8 @@ impl CompromisedMember {
         let policy = Arc::new(Mutex::new(policy));
         let gate =
             ImpostorGate { hello, policy: policy.clone(), incoming_count: incoming_count.clone() };
-        let mut runtime = Builder::new_multi_thread();
-        // Run the attacker at the lowest priority. A real attacker would be on another host and
-        // could not take CPU time from the other nodes.
-        runtime.worker_threads(1).on_thread_start(lower_thread_priority);
-        let runtime = runtime.enable_all().build().expect("a runtime starts");
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let runtime = runtime.expect("a runtime starts");
         let mut router = Router::new();
         let datagrams = router.datagrams(DATAGRAMS_MAX);
         let mesh = {
@@ -111,6 +108,16 @@ impl CompromisedMember {
     /// Sets whether incoming connections are accepted or rejected from now on.
     pub fn set_dial_policy(&self, policy: DialPolicy) {
         *self.policy.lock().unwrap_or_else(PoisonError::into_inner) = policy;
+    }
+
+    /// Gives the attacker the lowest CPU priority, permanently. Call it before a flood: a real
+    /// attacker is on another host and cannot take CPU time from the other nodes.
+    ///
+    /// On a busy host the attacker can then stall for longer than a handshake may take, so first
+    /// finish every step that must succeed.
+    pub fn lower_priority(&self) {
+        // The runtime has only one worker thread, so this task runs on it.
+        self.spawn(async { lower_thread_priority() });
     }
 
     /// Returns the member's key.

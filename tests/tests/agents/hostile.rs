@@ -86,6 +86,7 @@ fn replay_flood_does_not_stall_other_members() {
     until("they are known", LATER, known, |fields| *fields == json!({"x": 1}));
     let before = rss_bytes(fleet[0].pid());
 
+    hostile.lower_priority();
     let noise = Bytes::from(vec![0; 60_000]);
     let mut longest = Duration::ZERO;
     for n in 0..50 {
@@ -129,6 +130,7 @@ fn blocked_frames_do_not_delay_other_members_changes() {
         // that answers no probes is soon declared down.
         let changes = member.sign_changes(BLOCKED_FRAMES);
         member.connect_to_all();
+        member.lower_priority();
         for change in changes {
             let changes = vec![ByteBuf::from(change.bytes().to_vec())];
             // Refer to a GC watermark ID that does not exist, so that the receiver has to hold the

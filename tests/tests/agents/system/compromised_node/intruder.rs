@@ -25,7 +25,9 @@ use peerage_proto::replica::{
 use peerage_proto::roster::{Roster, datacenter_path, invite_path, member_path};
 use peerage_proto::time::{Hlc, Now};
 use peerage_proto::wire::{CloseCode, Refusal, RefusalCode, RelayMessage, StreamKind};
-use peerage_tests::compromised::{CompromisedMember, DialPolicy, now, sign_change};
+use peerage_tests::compromised::{
+    CompromisedMember, DialPolicy, lower_thread_priority, now, sign_change,
+};
 use peerage_tests::sim::rng::SimRng;
 use peerage_tests::wait::{LATER, POLL};
 use rand::SeedableRng;
@@ -228,6 +230,12 @@ impl Intruder {
     /// Pushes the recent frames again, since frames on a closed connection are lost.
     pub(crate) fn replay_frames(&self) {
         self.recent_frames.iter().for_each(|frame| _ = self.member.push_frame_to_all(frame));
+    }
+
+    /// Gives the calling thread and the attacker's transport the lowest CPU priority.
+    pub(crate) fn lower_priority(&self) {
+        lower_thread_priority();
+        self.member.lower_priority();
     }
 
     /// Consumes the intruder and returns how often each attack ran.

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_tests::compromised::{CompromisedMember, DialPolicy, lower_thread_priority};
+use peerage_tests::compromised::{CompromisedMember, DialPolicy};
 use peerage_tests::process::rss_bytes;
 use peerage_tests::sim::rng::SimRng;
 use peerage_tests::soak::env_duration;
@@ -146,7 +146,7 @@ fn run_attacks(
     let (begun, is_over) = (Instant::now(), AtomicBool::new(false));
     thread::scope(|scope| {
         let striking = scope.spawn(|| {
-            lower_thread_priority();
+            intruder.lower_priority();
             while begun.elapsed() < lasts && !is_over.load(Ordering::Relaxed) {
                 intruder.reconnect_and_attack(
                     *rng.pick(&attacks).expect("PEERAGE_DEEDS names a known attack"),

@@ -56,6 +56,7 @@ fn compromised_node_cannot_forge_or_freeze_a_resource_record() {
     };
     until("its own record", LATER, resend, |it| it["figures"]["cpus"] == FALSE_CPUS);
 
+    member.lower_priority();
     let rss_before = rss_bytes(fleet[0].pid());
     let record = sign(member.key());
     // The flood goes on while the records of pve-2 are awaited.
