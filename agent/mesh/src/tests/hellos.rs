@@ -83,6 +83,20 @@ async fn missing_or_malformed_hello_closes_the_connection() {
 }
 
 #[tokio::test]
+async fn connection_closed_during_the_hello_reports_the_reason() {
+    let network = TestMeshNetwork::default();
+    let (a, b) = (network.start_member(1), network.start_member(2));
+    *b.gate.hello_delay.lock().unwrap() = BOUND;
+    let stop_once_dialled = async {
+        wait_until("b reads the hello", || b.gate.hellos_read.load(Ordering::Relaxed) > 0).await;
+        b.mesh.pool.dialler.endpoint.close(CloseCode::Shutdown.number().into(), b"the agent stops");
+    };
+    let (dialled, ()) = tokio::join!(with_timeout(a.mesh.connect(b.id)), stop_once_dialled);
+    let error = dialled.unwrap_err().to_string();
+    assert!(error.starts_with("reached, but closed by peer: the agent stops"), "{error}");
+}
+
+#[tokio::test]
 async fn other_cluster_and_standalone_nodes_are_rejected() {
     let network = TestMeshNetwork::default();
     let (a, b) = (network.start_member(1), network.start_member(2));

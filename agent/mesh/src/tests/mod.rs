@@ -14,6 +14,7 @@ mod replace;
 
 use std::collections::{HashMap, HashSet};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -104,6 +105,7 @@ impl TestMeshNetwork {
             members: self.members.clone(),
             refusals: Mutex::default(),
             hello_delay: Mutex::default(),
+            hellos_read: AtomicU32::new(0),
             source_addresses: Mutex::default(),
         });
         let mut router = Router::new();
@@ -152,6 +154,7 @@ struct TestGate {
     members: Arc<Mutex<HashSet<NodeId>>>,
     refusals: Mutex<Vec<(NodeId, Refusal)>>,
     hello_delay: Mutex<Duration>,
+    hellos_read: AtomicU32,
     /// The last source address of each node.
     source_addresses: Mutex<HashMap<NodeId, SocketAddr>>,
 }
@@ -164,6 +167,7 @@ impl TestGate {
 
 impl Gate for TestGate {
     async fn settled(&self) {
+        self.hellos_read.fetch_add(1, Ordering::Relaxed);
         let wait = *self.hello_delay.lock().unwrap();
         tokio::time::sleep(wait).await;
     }

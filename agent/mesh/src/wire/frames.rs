@@ -7,7 +7,7 @@ use std::io;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use peerage_cluster::wire::StreamKind;
-use quinn::{ConnectionError, WriteError};
+use quinn::{ConnectionError, ReadError, WriteError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Size of the length prefix.
@@ -35,6 +35,19 @@ pub enum FrameError {
     /// The stream or its connection failed.
     #[error(transparent)]
     Stream(io::Error),
+}
+
+impl FrameError {
+    /// Returns why the connection ended, if that is what failed the stream.
+    pub(crate) fn connection_error(&self) -> Option<&ConnectionError> {
+        let Self::Stream(error) = self else { return None };
+        let cause = error.get_ref()?;
+        match (cause.downcast_ref(), cause.downcast_ref()) {
+            (Some(ReadError::ConnectionLost(cause)), _)
+            | (_, Some(WriteError::ConnectionLost(cause))) => Some(cause),
+            _ => None,
+        }
+    }
 }
 
 /// Why a stream was not opened.

@@ -192,7 +192,10 @@ pub(crate) enum HelloError {
 
 impl From<FrameError> for HelloError {
     fn from(error: FrameError) -> Self {
-        Self::Malformed(error.to_string())
+        match error.connection_error() {
+            Some(cause) => Self::Connection(cause.clone()),
+            None => Self::Malformed(error.to_string()),
+        }
     }
 }
 
