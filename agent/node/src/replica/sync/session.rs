@@ -1,44 +1,31 @@
-//! Replication: pushes new changes immediately, merges pushes from peers, and runs the anti-entropy
-//! sessions that repair what pushes missed.
+//! Anti-entropy sessions: two nodes compare version vectors and send each other what is missing.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use peerage_crdt::gc_watermark::RECENT_ROUNDS_MAX;
 use peerage_crdt::sync::{
-    FRAGMENTS_MAX, FRAME_BYTES_MAX, ProvenVector, PushFrame, SyncFrame, SyncSummary, chunks,
-    push_targets, watermark_fragments,
+    FRAGMENTS_MAX, FRAME_BYTES_MAX, ProvenVector, SyncFrame, SyncSummary, chunks,
+    watermark_fragments,
 };
-use peerage_crdt::{
-    Dot, GcWatermark, Replica, ReplicaSnapshot, SignedChange, VersionVector, Writer,
-};
+use peerage_crdt::{GcWatermark, Replica, ReplicaSnapshot, SignedChange, VersionVector, Writer};
 use peerage_mesh::{read_frame, write_frame};
-use peerage_swim::overlay::ActiveView;
 use peerage_types::id::NodeId;
-use rand::SeedableRng;
-use rand::rngs::StdRng;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-pub use crate::replica::error::SyncError;
-use crate::replica::handle::PushInfo;
+use crate::replica::error::SyncError;
 use crate::replica::receipts::Receipts;
-use crate::replica::routing::TreeRouter;
 use crate::replica::verification::VerifiedChanges;
-use crate::replica::{ReplicaHandle, Views, WriteFailure};
+use crate::replica::{ReplicaHandle, WriteFailure};
 
 /// Timeout for the peer's next frame in a session.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Timeout for a peer to apply this node's full snapshot.
 const RESYNC_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// Maximum time that a pushed change waits for a dependency that is still in flight.
-const REORDER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum size of a snapshot received in a full resync, in bytes.
 const SNAPSHOT_BYTES_MAX: usize = 512 * 1024 * 1024;
@@ -49,152 +36,6 @@ const DEFERRED_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// Maximum number of verified frames that a sync session queues for merging.
 const FRAMES_AHEAD: usize = 4;
-
-/// A queue of outgoing frames for peers.
-pub trait Outbox: Send + Sync + 'static {
-    /// Queues a frame for a peer, dialling it if necessary. Never blocks. If the peer is
-    /// unreachable the frame is dropped, and anti-entropy repairs the loss.
-    fn enqueue(&self, peer: NodeId, frame: Bytes);
-}
-
-/// Pushes committed changes to other members.
-pub struct Pusher<B> {
-    me: NodeId,
-    outbox: Arc<B>,
-    others: Vec<NodeId>,
-    views: watch::Receiver<Views>,
-    active_view: watch::Receiver<ActiveView>,
-    /// The broadcast trees. If `None`, all changes are gossiped to random members.
-    router: Option<TreeRouter>,
-    rng: StdRng,
-}
-
-impl<B: Outbox> Pusher<B> {
-    /// Creates a pusher that sends from `me` to the members of the roster in `views`.
-    pub fn new(
-        me: NodeId,
-        outbox: Arc<B>,
-        mut views: watch::Receiver<Views>,
-        view_rx: watch::Receiver<ActiveView>,
-        seed: u64,
-    ) -> Self {
-        let others = views.borrow_and_update().roster.others(me).collect();
-        let rng = StdRng::seed_from_u64(seed);
-        Self { me, outbox, others, views, active_view: view_rx, router: None, rng }
-    }
-
-    /// Sends settings along broadcast trees, if the cluster is too large for a full mesh.
-    pub(crate) fn with_router(self, router: TreeRouter) -> Self {
-        Self { router: Some(router), ..self }
-    }
-
-    /// Queues changes for this node's push targets. `floor` is the id of this node's GC watermark.
-    pub fn push(&mut self, changes: &[SignedChange], receipt: bool, floor: u64) {
-        let mut gone = Vec::new();
-        if self.views.has_changed().unwrap_or(false) {
-            let roster = &self.views.borrow_and_update().roster;
-            let now = roster.others(self.me).collect();
-            // Also send to nodes that just left or were removed, so that they learn that their
-            // membership ended.
-            gone = std::mem::replace(&mut self.others, now);
-            if gone != self.others {
-                self.router.iter_mut().for_each(TreeRouter::clear);
-            }
-            gone.retain(|node| !roster.is_current(node));
-        }
-        let send = |recipients: &[NodeId], changes: &[SignedChange], relay: bool| {
-            for changes in chunks(changes).filter(|_| !recipients.is_empty()) {
-                let frame =
-                    Bytes::from(PushFrame::Changes { changes, relay, receipt, floor }.encode());
-                recipients.iter().for_each(|node| self.outbox.enqueue(*node, frame.clone()));
-            }
-        };
-        let active_view = self.active_view.borrow();
-        let uses_trees = active_view.is_partial && !receipt;
-        if let Some(router) = self.router.as_mut().filter(|_| uses_trees) {
-            for (recipients, changes) in
-                router.route(changes, &self.others, &active_view, &mut self.rng)
-            {
-                send(&recipients, &changes, true);
-            }
-            return send(&gone, changes, true);
-        }
-        // If receipts are needed, send to every member directly: members do not forward changes
-        // that they already know, and forwarded changes do not request a receipt.
-        let (mut recipients, relay) = match receipt {
-            true => (self.others.clone(), false),
-            false => push_targets(&self.others, &active_view, &mut self.rng),
-        };
-        recipients.extend(gone);
-        send(&recipients, changes, relay);
-    }
-}
-
-/// Handles one frame of a peer's push stream on node `me`. Returns once its changes are on disk.
-///
-/// # Errors
-/// [`SyncError`]; the frame had no effect.
-pub async fn handle_push<B: Outbox>(
-    me: NodeId,
-    from: NodeId,
-    frame: &[u8],
-    replica: &ReplicaHandle,
-    receipts: &Receipts,
-    outbox: &B,
-) -> Result<(), SyncError> {
-    match PushFrame::decode(frame)? {
-        PushFrame::Receipt(dots) => receipts.record(from, dots),
-        PushFrame::Changes { changes, relay, receipt, floor } => {
-            let VerifiedChanges { dots, new } = replica.verify_new_changes(from, changes).await?;
-            let mut owed: BTreeMap<NodeId, Vec<Dot>> = BTreeMap::new();
-            for dot in dots.iter().filter(|_| receipt) {
-                // Send the receipt to the pushing node as well as to the change's writer. If the
-                // pusher's own write repeated an existing value, it is waiting for the receipts of
-                // that older change.
-                for node in BTreeSet::from([dot.writer.node, from]) {
-                    owed.entry(node).or_default().push(*dot);
-                }
-            }
-            let push = PushInfo { from, gc_watermark_id: floor, receipt };
-            if !replica.merge_pushed(new.clone(), relay, push).await? {
-                let rests =
-                    move |replica: &Replica| replica.stored_gc_watermark().descends_from(floor);
-                let kept = move |replica: &Replica| dots.iter().all(|dot| replica.is_durable(dot));
-                let comes = wait_briefly_for(replica, rests).await
-                    && (replica.merge_pushed(new, relay, push).await?
-                        || !owed.is_empty() && wait_briefly_for(replica, kept).await);
-                if !comes {
-                    // Send no receipt yet; anti-entropy will deliver the missing changes.
-                    return Ok(());
-                }
-            }
-            for (node, dots) in owed.into_iter().filter(|(node, _)| *node != me) {
-                outbox.enqueue(node, PushFrame::Receipt(dots).encode().into());
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Waits briefly for `is_reached` to become true, because the changes that it needs could still be
-/// in flight on another connection. Returns whether it became true.
-async fn wait_briefly_for(
-    replica: &ReplicaHandle,
-    is_reached: impl Fn(&Replica) -> bool + Clone + Send + 'static,
-) -> bool {
-    let mut progress = replica.progress();
-    let reaching = async {
-        loop {
-            progress.mark_unchanged();
-            match replica.read(is_reached.clone()).await {
-                Ok(true) => return true,
-                Ok(false) if progress.changed().await.is_ok() => {}
-                _ => return false,
-            }
-        }
-    };
-    timeout(REORDER_WAIT_MAX, reaching).await.unwrap_or(false)
-}
 
 /// The result of an anti-entropy session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -527,136 +368,4 @@ async fn read_sync_frame_with_timeout<R: AsyncRead + Unpin>(
         }
     }
     Err(SyncError::Peer("sent a version vector with too many writers"))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Mutex;
-
-    use peerage_cluster::roster::{Roster, member_path};
-    use peerage_crdt::{Actor, Edit, Limits};
-    use peerage_host::clock::Clock;
-    use peerage_types::id::DataCenterId;
-    use peerage_types::identity::Keypair;
-    use serde_bytes::ByteBuf;
-
-    use super::*;
-    use crate::replica::memory;
-
-    #[derive(Default)]
-    struct RecordingOutbox(Mutex<Vec<(NodeId, PushFrame)>>);
-
-    impl Outbox for RecordingOutbox {
-        fn enqueue(&self, peer: NodeId, frame: Bytes) {
-            let frame = PushFrame::decode(&frame).expect("it was encoded here");
-            self.0.lock().expect("no test panics with it").push((peer, frame));
-        }
-    }
-
-    fn test_keypair(n: u8) -> Keypair {
-        Keypair::from_seed([n; 32])
-    }
-
-    fn new_replica(n: u8) -> Replica {
-        Replica::new(DataCenterId([1; 16]), test_keypair(n), Limits::default())
-    }
-
-    fn write_and_commit(replica: &mut Replica, path: &str, edit: Edit) -> SignedChange {
-        let actor = Actor { who: "root".into(), via: "test".into() };
-        let path = path.parse().expect("a path");
-        let written = replica.write(&path, edit, actor, 1, Clock::start().now());
-        let (written, outputs) = written.expect("the write is in bounds");
-        replica.committed(&outputs.commit);
-        written.change.expect("it says something new")
-    }
-
-    /// An unknown kind of push or session frame must not count as a protocol violation.
-    #[tokio::test]
-    async fn unknown_frame_means_newer_version_not_peer_fault() {
-        #[derive(serde::Serialize)]
-        struct Colours {
-            colours: Vec<u8>,
-        }
-        let (me, peer) = (test_keypair(1).node_id(), test_keypair(2).node_id());
-        let (here, receipts) =
-            (memory::spawn_in_memory_replica(new_replica(1), Clock::start()), Receipts::default());
-        let frame = peerage_types::codec::encode(&Colours { colours: vec![1] });
-        let mut stream = Vec::new();
-        write_frame(&mut stream, &frame, FRAME_BYTES_MAX).await.expect("it is short");
-
-        let pushed =
-            handle_push(me, peer, &frame, &here, &receipts, &RecordingOutbox::default()).await;
-        let confirm_watermark = |_| Box::pin(async { true }) as BoxFuture<'static, bool>;
-        let sink = tokio::io::sink();
-        let session =
-            run_session(peer, sink, &stream[..], &here, &receipts, confirm_watermark).await;
-
-        for error in [pushed.unwrap_err(), session.unwrap_err()] {
-            assert!(error.is_of_a_newer_version() && !error.is_the_peers_fault(), "{error}");
-            let message = error.to_string();
-            assert!(
-                message.contains("\"colours\"") && message.contains("upgrade this node"),
-                "{message}"
-            );
-        }
-    }
-
-    /// When a write repeats a value that another node already set, `settings set --wait all` waits
-    /// for that node's change. It would time out if receipts went only to the original writer.
-    #[tokio::test]
-    async fn receipts_go_to_both_the_writer_and_the_pusher() {
-        let [me, writer, waiting] = [1, 2, 3].map(|n| test_keypair(n).node_id());
-        let set = [("f".parse().expect("a field"), 1.into())].into();
-        let change = write_and_commit(&mut new_replica(2), "x/y", Edit { set, ..Edit::default() });
-        let frame = PushFrame::Changes {
-            changes: vec![ByteBuf::from(change.bytes().to_vec())],
-            relay: false,
-            receipt: true,
-            floor: 0,
-        };
-        let (here, sent) = (
-            memory::spawn_in_memory_replica(new_replica(1), Clock::start()),
-            RecordingOutbox::default(),
-        );
-        let receipts = Receipts::default();
-        let took = handle_push(me, waiting, &frame.encode(), &here, &receipts, &sent).await;
-        took.expect("the frame holds");
-        let mut sent = sent.0.into_inner().expect("no test panics with it");
-        sent.sort_by_key(|(node, _)| *node);
-        let mut expected = [writer, waiting].map(|n| (n, PushFrame::Receipt(vec![change.dot])));
-        expected.sort_by_key(|(node, _)| *node);
-        assert_eq!(sent, expected);
-    }
-
-    /// Above 64 members a write is pushed to a few members, which forward it. Forwarded changes
-    /// produce no receipt, so `--wait majority` needs a direct push to everyone.
-    #[tokio::test]
-    async fn push_with_receipts_goes_directly_to_every_member() {
-        let mut founder = new_replica(1);
-        for n in 1..=80 {
-            let (id, name) = (test_keypair(n).node_id(), format!("n{n}").parse().expect("a name"));
-            let roster = Roster::of(&founder);
-            let admission = roster.admission(&id, &name, &[], None, 1);
-            let _ = write_and_commit(&mut founder, member_path(&id).as_str(), admission);
-        }
-        let set = [("f".parse().expect("a field"), 1.into())].into();
-        let change = write_and_commit(&mut founder, "x/y", Edit { set, ..Edit::default() });
-        let (_, views) = watch::channel(Views::of(&founder));
-        let sent = Arc::new(RecordingOutbox::default());
-        let members = (2..18).map(|n| test_keypair(n).node_id()).collect();
-        let (_, kept) =
-            watch::channel(ActiveView { is_partial: true, members, ..ActiveView::default() });
-        let mut pusher = Pusher::new(test_keypair(1).node_id(), sent.clone(), views, kept, 1);
-        let pushed =
-            |sent: &RecordingOutbox| std::mem::take(&mut *sent.0.lock().expect("no test panics"));
-        pusher.push(std::slice::from_ref(&change), false, 0);
-        assert!(pushed(&sent).len() < 79);
-        pusher.push(&[change], true, 0);
-        let pushed = pushed(&sent);
-        assert_eq!(pushed.len(), 79);
-        let direct = |(_, frame): &(NodeId, PushFrame)| {
-            matches!(frame, PushFrame::Changes { relay: false, receipt: true, .. })
-        };
-        assert!(pushed.iter().all(direct));
-    }
 }

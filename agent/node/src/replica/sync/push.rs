@@ -1,0 +1,171 @@
+//! Pushes: sends new changes to members immediately, and merges the changes that peers push.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerage_crdt::sync::{PushFrame, chunks, push_targets};
+use peerage_crdt::{Dot, Replica, SignedChange};
+use peerage_swim::overlay::ActiveView;
+use peerage_types::id::NodeId;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::replica::error::SyncError;
+use crate::replica::handle::PushInfo;
+use crate::replica::receipts::Receipts;
+use crate::replica::routing::TreeRouter;
+use crate::replica::verification::VerifiedChanges;
+use crate::replica::{ReplicaHandle, Views};
+
+/// Maximum time that a pushed change waits for a dependency that is still in flight.
+const REORDER_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// A queue of outgoing frames for peers.
+pub trait Outbox: Send + Sync + 'static {
+    /// Queues a frame for a peer, dialling it if necessary. Never blocks. If the peer is
+    /// unreachable the frame is dropped, and anti-entropy repairs the loss.
+    fn enqueue(&self, peer: NodeId, frame: Bytes);
+}
+
+/// Pushes committed changes to other members.
+pub struct Pusher<B> {
+    me: NodeId,
+    outbox: Arc<B>,
+    others: Vec<NodeId>,
+    views: watch::Receiver<Views>,
+    active_view: watch::Receiver<ActiveView>,
+    /// The broadcast trees. If `None`, all changes are gossiped to random members.
+    router: Option<TreeRouter>,
+    rng: StdRng,
+}
+
+impl<B: Outbox> Pusher<B> {
+    /// Creates a pusher that sends from `me` to the members of the roster in `views`.
+    pub fn new(
+        me: NodeId,
+        outbox: Arc<B>,
+        mut views: watch::Receiver<Views>,
+        view_rx: watch::Receiver<ActiveView>,
+        seed: u64,
+    ) -> Self {
+        let others = views.borrow_and_update().roster.others(me).collect();
+        let rng = StdRng::seed_from_u64(seed);
+        Self { me, outbox, others, views, active_view: view_rx, router: None, rng }
+    }
+
+    /// Sends settings along broadcast trees, if the cluster is too large for a full mesh.
+    pub(crate) fn with_router(self, router: TreeRouter) -> Self {
+        Self { router: Some(router), ..self }
+    }
+
+    /// Queues changes for this node's push targets. `floor` is the id of this node's GC watermark.
+    pub fn push(&mut self, changes: &[SignedChange], receipt: bool, floor: u64) {
+        let mut gone = Vec::new();
+        if self.views.has_changed().unwrap_or(false) {
+            let roster = &self.views.borrow_and_update().roster;
+            let now = roster.others(self.me).collect();
+            // Also send to nodes that just left or were removed, so that they learn that their
+            // membership ended.
+            gone = std::mem::replace(&mut self.others, now);
+            if gone != self.others {
+                self.router.iter_mut().for_each(TreeRouter::clear);
+            }
+            gone.retain(|node| !roster.is_current(node));
+        }
+        let send = |recipients: &[NodeId], changes: &[SignedChange], relay: bool| {
+            for changes in chunks(changes).filter(|_| !recipients.is_empty()) {
+                let frame =
+                    Bytes::from(PushFrame::Changes { changes, relay, receipt, floor }.encode());
+                recipients.iter().for_each(|node| self.outbox.enqueue(*node, frame.clone()));
+            }
+        };
+        let active_view = self.active_view.borrow();
+        let uses_trees = active_view.is_partial && !receipt;
+        if let Some(router) = self.router.as_mut().filter(|_| uses_trees) {
+            for (recipients, changes) in
+                router.route(changes, &self.others, &active_view, &mut self.rng)
+            {
+                send(&recipients, &changes, true);
+            }
+            return send(&gone, changes, true);
+        }
+        // If receipts are needed, send to every member directly: members do not forward changes
+        // that they already know, and forwarded changes do not request a receipt.
+        let (mut recipients, relay) = match receipt {
+            true => (self.others.clone(), false),
+            false => push_targets(&self.others, &active_view, &mut self.rng),
+        };
+        recipients.extend(gone);
+        send(&recipients, changes, relay);
+    }
+}
+
+/// Handles one frame of a peer's push stream on node `me`. Returns once its changes are on disk.
+///
+/// # Errors
+/// [`SyncError`]; the frame had no effect.
+pub async fn handle_push<B: Outbox>(
+    me: NodeId,
+    from: NodeId,
+    frame: &[u8],
+    replica: &ReplicaHandle,
+    receipts: &Receipts,
+    outbox: &B,
+) -> Result<(), SyncError> {
+    match PushFrame::decode(frame)? {
+        PushFrame::Receipt(dots) => receipts.record(from, dots),
+        PushFrame::Changes { changes, relay, receipt, floor } => {
+            let VerifiedChanges { dots, new } = replica.verify_new_changes(from, changes).await?;
+            let mut owed: BTreeMap<NodeId, Vec<Dot>> = BTreeMap::new();
+            for dot in dots.iter().filter(|_| receipt) {
+                // Send the receipt to the pushing node as well as to the change's writer. If the
+                // pusher's own write repeated an existing value, it is waiting for the receipts of
+                // that older change.
+                for node in BTreeSet::from([dot.writer.node, from]) {
+                    owed.entry(node).or_default().push(*dot);
+                }
+            }
+            let push = PushInfo { from, gc_watermark_id: floor, receipt };
+            if !replica.merge_pushed(new.clone(), relay, push).await? {
+                let rests =
+                    move |replica: &Replica| replica.stored_gc_watermark().descends_from(floor);
+                let kept = move |replica: &Replica| dots.iter().all(|dot| replica.is_durable(dot));
+                let comes = wait_briefly_for(replica, rests).await
+                    && (replica.merge_pushed(new, relay, push).await?
+                        || !owed.is_empty() && wait_briefly_for(replica, kept).await);
+                if !comes {
+                    // Send no receipt yet; anti-entropy will deliver the missing changes.
+                    return Ok(());
+                }
+            }
+            for (node, dots) in owed.into_iter().filter(|(node, _)| *node != me) {
+                outbox.enqueue(node, PushFrame::Receipt(dots).encode().into());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Waits briefly for `is_reached` to become true, because the changes that it needs could still be
+/// in flight on another connection. Returns whether it became true.
+async fn wait_briefly_for(
+    replica: &ReplicaHandle,
+    is_reached: impl Fn(&Replica) -> bool + Clone + Send + 'static,
+) -> bool {
+    let mut progress = replica.progress();
+    let reaching = async {
+        loop {
+            progress.mark_unchanged();
+            match replica.read(is_reached.clone()).await {
+                Ok(true) => return true,
+                Ok(false) if progress.changed().await.is_ok() => {}
+                _ => return false,
+            }
+        }
+    };
+    timeout(REORDER_WAIT_MAX, reaching).await.unwrap_or(false)
+}
