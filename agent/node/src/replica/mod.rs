@@ -1,6 +1,8 @@
 //! The replica task and replication between nodes.
 //!
-//! Invariant: a change is sent to peers, and a write is acknowledged, only after it is on disk.
+//! Invariant: a write is sent to peers and acknowledged only after it is on disk. The settings of
+//! other nodes are already on their writers' disks, so they may be forwarded earlier.
+//!
 //! [`ReplicaTask`] owns the replica, [`ReplicaHandle`] sends it requests, [`Views`] are snapshots
 //! derived from it, [`sync`] exchanges changes with members, and [`receipts`] tracks which nodes
 //! have stored a change.
