@@ -45,8 +45,16 @@ impl Fleet {
     /// Creates a cluster in which each agent keeps connections to at most four others. All agents
     /// are restarted once, to drop the extra connections that were opened while joining.
     pub fn create_sparsely_connected(node_count: usize) -> Self {
-        let agent = |i| Agent::new(&format!("pve-{i}")).with_config("connections = 4");
-        let mut fleet = Self::create_from_agents((1..=node_count).map(agent).collect());
+        Self::create_sparsely_connected_from(
+            (1..=node_count).map(|i| Agent::new(&format!("pve-{i}"))).collect(),
+        )
+    }
+
+    /// Creates a cluster like [`Fleet::create_sparsely_connected`] from the given agents, which must
+    /// not be running yet.
+    pub fn create_sparsely_connected_from(agents: Vec<Agent>) -> Self {
+        let agents = agents.into_iter().map(|agent| agent.with_config("connections = 4"));
+        let mut fleet = Self::create_from_agents(agents.collect());
         fleet.wait_converged();
         fleet.iter_mut().for_each(Agent::kill);
         let fleet = Self::start_standalone_from(fleet.0);

@@ -18,6 +18,9 @@ use serde_json::{Value, json};
 /// Number of nodes in the rolling upgrade.
 const NODES: usize = 5;
 
+/// Number of nodes in the sparse overlay. Above 16, a node also starts with a reduced active view.
+const OVERLAY_NODES: usize = 18;
+
 /// Number of writes on each node between two upgrade steps.
 const WRITES: u64 = 10;
 
@@ -37,6 +40,41 @@ fn old_nodes_join_new_cluster() {
     let old = old_binary();
     let [founder, second, third] = three_agents();
     assert_interoperate([founder, second.with_binary(&old), third.with_binary(&old)]);
+}
+
+/// New nodes forward settings along broadcast trees, which old nodes do not compute.
+#[test]
+fn old_and_new_nodes_share_a_sparse_overlay() {
+    let old = old_binary();
+    let agents = (1..=OVERLAY_NODES).map(|n| match Agent::new(&format!("pve-{n}")) {
+        agent if n % 2 == 0 => agent.with_binary(&old),
+        agent => agent,
+    });
+    let mut fleet = Fleet::create_sparsely_connected_from(agents.collect());
+    let write_on_each_node = |fleet: &Fleet, round: u32| {
+        for agent in fleet.iter() {
+            let (path, fields) = (format!("by/{}", agent.name()), json!({"round": round}));
+            agent.set_fields(&path, fields.clone());
+            fleet.wait_for_fields(&path, &fields);
+        }
+    };
+    write_on_each_node(&fleet, 1);
+
+    // The last two nodes are one of each version.
+    let killed = [OVERLAY_NODES - 1, OVERLAY_NODES - 2];
+    fleet.kill_agents(&killed);
+    let killed = killed.map(|index| fleet.take_agent(index));
+    for agent in &killed {
+        fleet.wait_for_member_state(agent.name(), &["down"], LATER);
+    }
+    write_on_each_node(&fleet, 2);
+
+    for mut agent in killed {
+        agent.restart();
+        fleet.push(agent);
+    }
+    fleet.wait_all_alive();
+    fleet.wait_converged();
 }
 
 /// Restarts each node in turn with the new binary on its existing data, while the others take
