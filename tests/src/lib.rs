@@ -16,6 +16,7 @@
 pub mod acme;
 pub mod agent;
 pub mod arguments;
+pub mod benchmark_page;
 pub mod binary;
 pub mod browser;
 pub mod client;

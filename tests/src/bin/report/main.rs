@@ -4,13 +4,13 @@
 //! `<!-- NAME -->` and `<!-- end -->`. The page and the chart are saved after each table.
 
 mod chart;
-mod page;
 
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Mutex;
 use std::{env, fs, io, thread};
 
 use clap::Parser;
+use peerage_tests::benchmark_page::{add_ratios, find_table};
 use peerage_tests::binary::workspace_root;
 
 /// A table of the page: its name, and the command that prints it.
@@ -64,7 +64,7 @@ fn write_report(args: &ReportArgs) -> io::Result<()> {
     let path = workspace_root().join("docs/benchmarks.md");
     // Check the page first, since the measurements take long.
     let text = fs::read_to_string(&path)?;
-    section_names().into_iter().try_for_each(|name| page::find_table(&text, name).map(drop))?;
+    section_names().into_iter().try_for_each(|name| find_table(&text, name).map(drop))?;
     let page_lock = Mutex::new(());
     let measure_all = |sections: &[Section]| -> io::Result<()> {
         let is_wanted = |name: &str| args.only.is_empty() || args.only.iter().any(|it| it == name);
@@ -72,7 +72,7 @@ fn write_report(args: &ReportArgs) -> io::Result<()> {
             let table = run_benchmark(command)?;
             let _guard = page_lock.lock();
             let mut text = fs::read_to_string(&path)?;
-            text.replace_range(page::find_table(&text, name)?, &table);
+            text.replace_range(find_table(&text, name)?, &table);
             fs::write(&path, &text)?;
             fs::write(path.with_extension("svg"), draw_chart(&text)?)?;
         }
@@ -88,7 +88,7 @@ fn write_report(args: &ReportArgs) -> io::Result<()> {
 fn draw_chart(text: &str) -> io::Result<String> {
     let mut groups = Vec::new();
     for (name, suffix) in CHARTED {
-        page::add_ratios(&text[page::find_table(text, name)?], suffix, &mut groups);
+        add_ratios(&text[find_table(text, name)?], suffix, &mut groups);
     }
     Ok(chart::draw(&groups))
 }

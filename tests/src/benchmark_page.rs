@@ -3,18 +3,22 @@
 use std::io;
 use std::ops::Range;
 
-use peerage_tests::comparison::ADVANTAGE;
+use crate::comparison::ADVANTAGE;
 
 /// The ratios of peerage to one other system.
 #[derive(Debug, PartialEq)]
-pub(crate) struct RatioGroup {
-    pub(crate) heading: String,
+pub struct RatioGroup {
+    /// The heading of the ratios' column.
+    pub heading: String,
     /// The name of each measurement, with its cluster sizes and their ratios.
-    pub(crate) rows: Vec<(String, Vec<(usize, f64)>)>,
+    pub rows: Vec<(String, Vec<(usize, f64)>)>,
 }
 
 /// Returns the byte range of the table `name`, without its marker comments.
-pub(crate) fn find_table(page: &str, name: &str) -> io::Result<Range<usize>> {
+///
+/// # Errors
+/// If a marker is missing.
+pub fn find_table(page: &str, name: &str) -> io::Result<Range<usize>> {
     let marker = format!("<!-- {name} -->\n");
     let start = page.find(&marker).map(|at| at + marker.len());
     let range = start.and_then(|start| Some(start..start + page[start..].find("<!--")?));
@@ -24,7 +28,7 @@ pub(crate) fn find_table(page: &str, name: &str) -> io::Result<Range<usize>> {
 }
 
 /// Adds the ratios in a comparison table to `groups`. `suffix` is appended to the columns' headings.
-pub(crate) fn add_ratios(table: &str, suffix: &str, groups: &mut Vec<RatioGroup>) {
+pub fn add_ratios(table: &str, suffix: &str, groups: &mut Vec<RatioGroup>) {
     let rows =
         Vec::from_iter(table.lines().map(|row| Vec::from_iter(row.split('|').map(str::trim))));
     let headings = rows.first().into_iter().flatten().enumerate();
@@ -49,7 +53,7 @@ pub(crate) fn add_ratios(table: &str, suffix: &str, groups: &mut Vec<RatioGroup>
 
 #[cfg(test)]
 mod tests {
-    use peerage_tests::comparison::{BenchResults, Comparison, OURS, Unit};
+    use crate::comparison::{BenchResults, Comparison, OURS, Unit};
 
     use super::*;
 
