@@ -27,9 +27,10 @@ use self::black_hole::{
 };
 use self::outbox::{EnqueueOutcome, OUTBOX_BYTES_MAX, Outbox, write_frames};
 use self::router::poll_or_spawn;
-use self::stats::{Counters, DisconnectReason, PeerStatus};
+use self::stats::{Counters, PeerStatus};
 use super::paths::relay::RelayPaths;
 use super::wire::congestion_observer::AckObserver;
+use super::wire::disconnect::DisconnectReason;
 use super::wire::frames::{OpenError, kind_byte};
 use super::wire::hello::HelloOutcome;
 use super::wire::tls::derive_connection_id;
@@ -288,19 +289,11 @@ impl Peer {
 
     /// Converts a connection error to a [`DisconnectReason`].
     pub(super) fn disconnect_reason(&self, error: &ConnectionError) -> DisconnectReason {
-        match error {
-            ConnectionError::ApplicationClosed(close) => DisconnectReason::ByPeer {
-                code: CloseCode::from(close.error_code.into_inner()),
-                message: String::from_utf8_lossy(&close.reason).into_owned(),
-            },
-            ConnectionError::LocallyClosed => {
-                let (code, message) =
-                    self.closed_with.get().cloned().unwrap_or((CloseCode::Dropped, String::new()));
+        match (error, self.closed_with.get().cloned()) {
+            (ConnectionError::LocallyClosed, Some((code, message))) => {
                 DisconnectReason::Here { code, message }
             }
-            ConnectionError::TimedOut => DisconnectReason::Silent,
-            ConnectionError::Reset => DisconnectReason::Reset,
-            other => DisconnectReason::Failed(other.to_string()),
+            _ => DisconnectReason::from_error(error),
         }
     }
 

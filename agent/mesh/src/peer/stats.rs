@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use peerage_cluster::mesh::Path;
-use peerage_cluster::wire::{CloseCode, Hello};
+use peerage_cluster::wire::Hello;
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
 
 use crate::paths::dial::DialError;
+use crate::wire::disconnect::DisconnectReason;
 
 /// A change in a peer's connection. Events for one peer arrive in order.
 #[derive(Debug, Clone)]
@@ -70,36 +71,6 @@ pub enum Event {
         /// Why the dial failed.
         error: DialError,
     },
-}
-
-/// Why a connection ended.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DisconnectReason {
-    /// The peer closed the connection.
-    #[error("closed by the peer: {code} {message:?}")]
-    ByPeer {
-        /// The peer's code.
-        code: CloseCode,
-        /// The peer's message.
-        message: String,
-    },
-    /// This node closed the connection.
-    #[error("closed here: {code} {message:?}")]
-    Here {
-        /// The close code that this node sent.
-        code: CloseCode,
-        /// The close message that this node sent.
-        message: String,
-    },
-    /// No packet arrived within [`crate::IDLE_TIMEOUT`].
-    #[error("silent for too long")]
-    Silent,
-    /// A stateless reset arrived: the peer's agent has restarted.
-    #[error("the peer restarted")]
-    Reset,
-    /// Anything else, such as a violation of QUIC.
-    #[error("{0}")]
-    Failed(String),
 }
 
 /// A snapshot of a peer's connection.

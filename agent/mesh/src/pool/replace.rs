@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep};
 use super::Pool;
 use crate::peer::Peer;
 use crate::peer::router::dispatch_incoming;
-use crate::peer::stats::{DisconnectReason, Event};
+use crate::peer::stats::Event;
+use crate::wire::disconnect::DisconnectReason;
 
 /// Idle time after which a superseded connection is closed. The delay allows in-flight data to
 /// arrive. [`RETIREMENT_MAX`] limits the total wait.

@@ -87,13 +87,14 @@ async fn connection_closed_during_the_hello_reports_the_reason() {
     let network = TestMeshNetwork::default();
     let (a, b) = (network.start_member(1), network.start_member(2));
     *b.gate.hello_delay.lock().unwrap() = BOUND;
-    let stop_once_dialled = async {
+    let close_during_hello = async {
         wait_until("b reads the hello", || b.gate.hellos_read.load(Ordering::Relaxed) > 0).await;
-        b.mesh.pool.dialler.endpoint.close(CloseCode::Shutdown.number().into(), b"the agent stops");
+        b.mesh.pool.dialler.endpoint.close(CloseCode::Shutdown.number().into(), b"two\nlines");
     };
-    let (dialled, ()) = tokio::join!(with_timeout(a.mesh.connect(b.id)), stop_once_dialled);
+    let (dialled, ()) = tokio::join!(with_timeout(a.mesh.connect(b.id)), close_during_hello);
     let error = dialled.unwrap_err().to_string();
-    assert!(error.starts_with("reached, but closed by peer: the agent stops"), "{error}");
+    let code = CloseCode::Shutdown;
+    assert_eq!(error, format!(r#"reached, but closed by the peer: {code} "two\nlines""#));
 }
 
 #[tokio::test]

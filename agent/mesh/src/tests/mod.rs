@@ -154,6 +154,7 @@ struct TestGate {
     members: Arc<Mutex<HashSet<NodeId>>>,
     refusals: Mutex<Vec<(NodeId, Refusal)>>,
     hello_delay: Mutex<Duration>,
+    /// The number of hellos that have reached `hello_delay`.
     hellos_read: AtomicU32,
     /// The last source address of each node.
     source_addresses: Mutex<HashMap<NodeId, SocketAddr>>,

@@ -38,7 +38,7 @@ pub enum FrameError {
 }
 
 impl FrameError {
-    /// Returns why the connection ended, if that is what failed the stream.
+    /// Returns the connection error, if the stream failed because its connection was lost.
     pub(crate) fn connection_error(&self) -> Option<&ConnectionError> {
         let Self::Stream(error) = self else { return None };
         let cause = error.get_ref()?;

@@ -21,6 +21,7 @@ use peerage_types::time::HumanDuration;
 use quinn::{Connection, ConnectionError};
 use tokio::time::Instant;
 
+use super::disconnect::DisconnectReason;
 use super::frames::{FrameError, read_frame, write_frame};
 
 /// Timeout for the exchange, from the end of the TLS handshake.
@@ -187,13 +188,19 @@ pub(crate) enum HelloError {
     #[error("the answer is of a newer version: {0}")]
     Newer(DecodeError),
     #[error(transparent)]
-    Connection(#[from] ConnectionError),
+    Connection(DisconnectReason),
+}
+
+impl From<ConnectionError> for HelloError {
+    fn from(error: ConnectionError) -> Self {
+        Self::Connection(DisconnectReason::from_error(&error))
+    }
 }
 
 impl From<FrameError> for HelloError {
     fn from(error: FrameError) -> Self {
         match error.connection_error() {
-            Some(cause) => Self::Connection(cause.clone()),
+            Some(cause) => cause.clone().into(),
             None => Self::Malformed(error.to_string()),
         }
     }

@@ -2,6 +2,7 @@
 
 mod batching;
 pub(super) mod congestion_observer;
+pub(super) mod disconnect;
 pub(super) mod endpoint;
 pub(super) mod frames;
 pub(super) mod hello;
