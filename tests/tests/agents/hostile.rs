@@ -125,12 +125,11 @@ fn blocked_frames_do_not_delay_other_members_changes() {
     let hostile = taken
         .each_mut()
         .map(|agent| CompromisedMember::impersonate_agent(agent, DialPolicy::Accept));
-    for member in &hostile {
-        // Sign the changes before connecting, because signing takes time and a connected member
-        // that answers no probes is soon declared down.
-        let changes = member.sign_changes(BLOCKED_FRAMES);
-        member.connect_to_all();
-        member.lower_priority();
+    // Sign the changes before connecting, because signing takes time and a connected member that
+    // answers no probes is soon declared down.
+    let changes = hostile.each_ref().map(|member| member.sign_changes(BLOCKED_FRAMES));
+    hostile.iter().for_each(CompromisedMember::connect_to_all);
+    for (member, changes) in hostile.iter().zip(changes) {
         for change in changes {
             let changes = vec![ByteBuf::from(change.bytes().to_vec())];
             // Refer to a GC watermark ID that does not exist, so that the receiver has to hold the
@@ -138,6 +137,7 @@ fn blocked_frames_do_not_delay_other_members_changes() {
             let frame = PushFrame::Changes { changes, relay: false, receipt: false, floor: 7 };
             assert!(member.push_frame_to_all(&frame.encode().into()));
         }
+        member.lower_priority();
     }
 
     let mut longest = Duration::ZERO;
