@@ -1,7 +1,7 @@
 //! The replica task and replication between nodes.
 //!
-//! Invariant: a write is sent to peers and acknowledged only after it is on disk. The settings of
-//! other nodes are already on their writers' disks, so they may be forwarded earlier.
+//! Invariant: a local write is sent to peers and acknowledged only after it is on disk. Settings
+//! written by other nodes are already on those nodes' disks, so they may be forwarded earlier.
 //!
 //! [`ReplicaTask`] owns the replica, [`ReplicaHandle`] sends it requests, [`Views`] are snapshots
 //! derived from it, [`sync`] exchanges changes with members, and [`receipts`] tracks which nodes
