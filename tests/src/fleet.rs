@@ -51,7 +51,7 @@ impl Fleet {
     }
 
     /// Creates a cluster like [`Fleet::create_sparsely_connected`] from the given agents, which must
-    /// not be running yet.
+    /// not be running yet. Replaces their configuration.
     pub fn create_sparsely_connected_from(agents: Vec<Agent>) -> Self {
         let agents = agents.into_iter().map(|agent| agent.with_config("connections = 4"));
         let mut fleet = Self::create_from_agents(agents.collect());

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 const NODES: usize = 14;
 
-fn unconnected_members(agent: &Agent) -> Vec<Value> {
+pub(crate) fn unconnected_members(agent: &Agent) -> Vec<Value> {
     agent.members().into_iter().filter(|member| member["path"] == "-").collect()
 }
 

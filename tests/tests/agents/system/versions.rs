@@ -1,6 +1,7 @@
 //! Mixed-version clusters: the binary under test together with an older release.
 
 use crate::doctor::assert_diagnosed;
+use crate::overlay::unconnected_members;
 use crate::resources::gossiped_usage;
 use crate::rollouts::Cluster;
 use std::collections::BTreeSet;
@@ -18,8 +19,8 @@ use serde_json::{Value, json};
 /// Number of nodes in the rolling upgrade.
 const NODES: usize = 5;
 
-/// Number of nodes in the sparse overlay. Above 16, a node also starts with a reduced active view.
-const OVERLAY_NODES: usize = 18;
+/// Number of nodes in the sparse overlay.
+const OVERLAY_NODES: usize = 14;
 
 /// Number of writes on each node between two upgrade steps.
 const WRITES: u64 = 10;
@@ -42,7 +43,8 @@ fn old_nodes_join_new_cluster() {
     assert_interoperate([founder, second.with_binary(&old), third.with_binary(&old)]);
 }
 
-/// New nodes forward settings along broadcast trees, which old nodes do not compute.
+/// New nodes push settings along broadcast trees, which old nodes do not compute. Every write must
+/// still reach all nodes, by a push or by anti-entropy.
 #[test]
 fn old_and_new_nodes_share_a_sparse_overlay() {
     let old = old_binary();
@@ -51,6 +53,8 @@ fn old_and_new_nodes_share_a_sparse_overlay() {
         agent => agent,
     });
     let mut fleet = Fleet::create_sparsely_connected_from(agents.collect());
+    let unconnected: usize = fleet.iter().map(|agent| unconnected_members(agent).len()).sum();
+    assert!(unconnected > OVERLAY_NODES, "only {unconnected} connections are spared");
     let write_on_each_node = |fleet: &Fleet, round: u32| {
         for agent in fleet.iter() {
             let (path, fields) = (format!("by/{}", agent.name()), json!({"round": round}));
