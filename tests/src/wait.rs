@@ -52,3 +52,43 @@ pub fn until<T: Debug>(
         if predicate(&seen) { Ok(seen) } else { Err(seen) }
     })
 }
+
+/// Polls until a count reaches `target`. The timeout restarts whenever the count rises, so bulk
+/// work may take as long as a busy machine needs.
+///
+/// # Panics
+/// If the count does not rise within `stall_timeout`.
+#[track_caller]
+pub fn until_count_reaches(
+    description: &str,
+    stall_timeout: Duration,
+    target: u64,
+    mut count: impl FnMut() -> u64,
+) {
+    let mut reached = count();
+    while reached < target {
+        let description = format!("{description}: more than {reached} of {target}");
+        reached = until(&description, stall_timeout, &mut count, |now| *now > reached);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rising_count_outlasts_the_stall_timeout() {
+        let mut count = 0;
+        until_count_reaches("steps", Duration::ZERO, 5, || {
+            count += 1;
+            count
+        });
+        assert_eq!(count, 5);
+    }
+
+    #[test]
+    #[should_panic(expected = "steps: more than 3 of 5")]
+    fn stalled_count_times_out() {
+        until_count_reaches("steps", POLL, 5, || 3);
+    }
+}

@@ -88,8 +88,9 @@ mod system {
 
     use super::*;
 
-    /// Timeout for the schemathesis run, in seconds.
-    const SCHEMATHESIS_TIMEOUT: &str = "240";
+    /// Timeout for the schemathesis run, in seconds. It only ends a run that hangs: the run is
+    /// CPU-bound, and takes several minutes on a busy machine.
+    const SCHEMATHESIS_TIMEOUT: &str = "900";
 
     /// Calls every operation with valid and invalid input. Any undocumented response or server
     /// error fails the test.

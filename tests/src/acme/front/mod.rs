@@ -89,6 +89,11 @@ impl Front {
         self.proxy.state().log.clone()
     }
 
+    /// Counts the logged requests to one kind of ACME resource.
+    pub fn request_count(&self, call: AcmeResource) -> usize {
+        self.proxy.state().log.iter().filter(|request| request.call == call).count()
+    }
+
     /// Returns the logged requests to one kind of ACME resource.
     pub fn requests_to_resource(&self, call: AcmeResource) -> Vec<LoggedRequest> {
         self.proxy.state().log.iter().filter(|request| request.call == call).cloned().collect()

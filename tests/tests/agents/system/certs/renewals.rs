@@ -8,15 +8,15 @@ use peerage_tests::Agent;
 use peerage_tests::acme::{
     AcmeResource, AcmeSite, CaFeatures, PebbleConfig, SiteOptions, cert_serial, now_ms, poll_slowly,
 };
-use peerage_tests::wait::{LATER, until};
+use peerage_tests::wait::{LATER, until, until_count_reaches};
 use serde_json::json;
 
 use super::{cert_dns_name, is_full_run};
 
 const MANY: usize = 200;
 
-/// Timeout for ordering [`MANY`] certificates.
-const MANY_BOUND: Duration = Duration::from_secs(300);
+/// Maximum time without a new certificate while [`MANY`] are being ordered.
+const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Number of equal time buckets into which the renewal window is divided, to check that the orders
 /// are spread evenly.
@@ -140,9 +140,8 @@ fn set_renewal_window(site: &AcmeSite, after_ms: u64, length_ms: u64) -> Range<u
 
 /// Waits until the CA has issued `issued` certificates and all are deployed.
 fn wait_until_all_valid(site: &AcmeSite, issued: usize) -> Vec<Cert> {
-    poll_slowly("all are issued", MANY_BOUND, || {
-        let count = site.front.requests_to_resource(AcmeResource::Certificate).len();
-        if count >= issued { Ok(()) } else { Err(count) }
+    until_count_reaches("issued certificates", STALL_TIMEOUT, issued as u64, || {
+        site.front.request_count(AcmeResource::Certificate) as u64
     });
     poll_slowly("all are deployed", LATER, || {
         let all: Vec<Cert> =
