@@ -3,9 +3,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use peerage::mesh::{ClosedGate, Mesh, Router, Underlay, write_frame};
 use peerage_proto::admission::exchange::JoinerFrame;
@@ -16,22 +16,29 @@ use peerage_proto::wire::WIRE_VERSION;
 use quinn::Connection;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::Agent;
+use crate::wait::{LATER, until_count_reaches};
 
 /// The source address of single-source attacks. No test agent uses it.
 pub const ATTACKER_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 66));
 
-/// Number of source addresses in a distributed attack. The agent has 256 slots for unauthenticated
-/// connections, so one connection from each address is enough to fill them all.
+/// Number of source addresses in a distributed attack. It exceeds the agent's 256 slots for
+/// handshakes and its 192 slots for unverified joins.
 pub const MANY_SOURCES: usize = 320;
 
 /// Minimum number of concurrent attack connections in total. `CONNECTIONS_PER_SOURCE` is the minimum per
 /// source.
 const CONNECTIONS_MIN: usize = 200;
 const CONNECTIONS_PER_SOURCE: usize = 2;
+
+/// The initial and lowest value of a [`HandshakeLimit`].
+const HANDSHAKES_MIN: usize = 16;
+
+/// A handshake that takes longer than this lowers the [`HandshakeLimit`]. A dial times out after 5 s.
+const SLOW_HANDSHAKE: Duration = Duration::from_secs(2);
 
 /// Delay before an attacker reconnects.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -95,6 +102,15 @@ impl RunningAttack {
     pub fn connection_count(&self) -> u64 {
         self.connection_count.load(Ordering::Relaxed)
     }
+
+    /// Waits until the attack has established `total` connections since its start.
+    ///
+    /// # Panics
+    /// If it establishes none for [`LATER`].
+    #[track_caller]
+    pub fn wait_for_connections(&self, total: u64) {
+        until_count_reaches("the attack's connections", LATER, total, || self.connection_count());
+    }
 }
 
 impl Drop for RunningAttack {
@@ -103,6 +119,37 @@ impl Drop for RunningAttack {
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
+    }
+}
+
+/// An adaptive limit on concurrent handshakes. An attack runs on one thread, so on a busy host
+/// hundreds of handshakes would time out together, and no connection would be established.
+struct HandshakeLimit {
+    permits: Semaphore,
+    limit: AtomicUsize,
+    limit_max: usize,
+}
+
+impl HandshakeLimit {
+    fn new(limit_max: usize) -> Self {
+        Self { permits: Semaphore::new(HANDSHAKES_MIN), limit: HANDSHAKES_MIN.into(), limit_max }
+    }
+
+    /// Runs `handshake` within the limit. A fast one raises the limit by one, and a slow one lowers it.
+    async fn run<T>(&self, handshake: impl Future<Output = T>) -> T {
+        let permit = self.permits.acquire().await.expect("the semaphore is never closed");
+        let started = Instant::now();
+        let result = handshake.await;
+        let (is_slow, limit) =
+            (started.elapsed() > SLOW_HANDSHAKE, self.limit.load(Ordering::Relaxed));
+        if is_slow && limit > HANDSHAKES_MIN {
+            self.limit.fetch_sub(1, Ordering::Relaxed);
+            permit.forget();
+        } else if !is_slow && limit < self.limit_max {
+            self.limit.fetch_add(1, Ordering::Relaxed);
+            self.permits.add_permits(1);
+        }
+        result
     }
 }
 
@@ -117,11 +164,13 @@ async fn run_attack(
     let meshes: Vec<_> =
         (0..sources).map(|n| Arc::new(start_attacker_mesh(source_address(n)))).collect();
     let connections = CONNECTIONS_MIN.max(sources * CONNECTIONS_PER_SOURCE);
+    let limit = Arc::new(HandshakeLimit::new(connections));
     for mesh in meshes.iter().cycle().take(connections) {
-        let (mesh, connection_count) = (mesh.clone(), connection_count.clone());
+        let (mesh, limit, connection_count) =
+            (mesh.clone(), limit.clone(), connection_count.clone());
         tokio::spawn(async move {
             loop {
-                if let Ok(connection) = mesh.dial_join(node, &[address.into()]).await {
+                if let Ok(connection) = limit.run(mesh.dial_join(node, &[address.into()])).await {
                     connection_count.fetch_add(1, Ordering::Relaxed);
                     attack_connection(attack, &connection).await;
                 }

@@ -11,7 +11,7 @@ use peerage_tests::http2::{AbuseKind, abusive_requests};
 use peerage_tests::https::{connect_https, connect_with_alpn, open_stream};
 use peerage_tests::process::rss_bytes;
 use peerage_tests::unauthenticated::{ATTACKER_ADDRESS, Attack, RunningAttack};
-use peerage_tests::wait::{LATER, until};
+use peerage_tests::wait::until;
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
@@ -29,7 +29,7 @@ const HTTP_GROWTH_BYTES_MAX: f64 = 100e6;
 const LINES_MAX: usize = 20;
 
 /// Minimum number of attacker connections before the join starts. An attack from more addresses
-/// than this waits for one connection per address, to fill all of the agent's connection slots.
+/// than this must establish as many connections as it has addresses.
 const CONNECTIONS: u64 = 150;
 
 /// Maximum size of a handshake packet, in bytes.
@@ -49,9 +49,8 @@ fn assert_agent_withstands_attack(attack: Attack, sources: usize) {
     let lines = fleet[0].log_tail().lines().count();
     // Attack all seeds listed in the Join Information.
     let attackers = [0, 1].map(|index| RunningAttack::start(attack, sources, &fleet[index]));
-    let enough = CONNECTIONS.max(sources as u64);
     for attacker in &attackers {
-        until("it is under way", LATER, || attacker.connection_count(), |begun| *begun >= enough);
+        attacker.wait_for_connections(CONNECTIONS.max(sources as u64));
     }
 
     let newcomer = Agent::start("pve-3");
@@ -68,6 +67,9 @@ fn assert_agent_withstands_attack(attack: Attack, sources: usize) {
     until("the member is back", BACK_WITHIN, alive, |state| state == "alive");
     fleet.wait_all_alive();
     println!("{attack:?}: joined in {joined:?}, back in {:?}", begun.elapsed());
+
+    // The attack must still be effective, or the results above would say nothing.
+    attackers[0].wait_for_connections(attackers[0].connection_count() + 1);
 
     let more = rss_bytes(fleet[0].pid()) - before;
     assert!(more < GROWTH_BYTES_MAX, "{attack:?}: the agent grew by {:.1} MB", more / 1e6);
