@@ -2,6 +2,7 @@
 //! implements the admission transport on the mesh.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -181,21 +182,61 @@ impl AdmissionTransport for MeshAdmissionTransport {
             Ok(Ok(())) if mesh.is_responsive(member, PROBE_TIMEOUT).await => {
                 Presence::There("it answers".into())
             }
-            // The host has the member's key, but is standalone or in another cluster.
-            Ok(Err(DialError::Refused(refusal))) if is_outside_this_cluster(refusal.code) => {
-                Presence::Gone
-            }
-            Ok(Err(DialError::Refused(refusal) | DialError::RefusedHere(refusal))) => {
-                Presence::There(format!("it answers: {refusal}"))
-            }
-            Ok(Err(DialError::Unmet { .. })) => {
-                Presence::Lately("it could not be asked yet".into())
-            }
-            _ => Presence::Gone,
+            Ok(Err(error)) => presence_after_failed_dial(&error),
+            Ok(Ok(())) | Err(_) => Presence::Gone,
         }
+    }
+}
+
+/// Decides what a failed dial says about a member that is marked down or has left.
+fn presence_after_failed_dial(error: &DialError) -> Presence {
+    let answers = |refusal: &dyn Display| Presence::There(format!("it answers: {refusal}"));
+    match error {
+        // The host has the member's key, but is standalone or in another cluster.
+        DialError::Refused(refusal) if is_outside_this_cluster(refusal.code) => Presence::Gone,
+        // The TLS handshake proved the member's key, so its agent is running.
+        DialError::Refused(refusal) | DialError::RefusedHere(refusal) => answers(refusal),
+        DialError::NoHello(reason) => answers(reason),
+        DialError::Full => Presence::Lately("an agent at its address is too busy to answer".into()),
+        // These say nothing about whether the member is running.
+        DialError::Unmet { .. }
+        | DialError::Resting { .. }
+        | DialError::Stalled
+        | DialError::Stopped
+        | DialError::Standalone
+        | DialError::Own => Presence::Lately("it could not be asked yet".into()),
+        DialError::NoAddress
+        | DialError::Unresolved(_)
+        | DialError::Unreachable { .. }
+        | DialError::WrongKey { .. }
+        | DialError::Lost(_) => Presence::Gone,
     }
 }
 
 fn is_outside_this_cluster(code: RefusalCode) -> bool {
     matches!(code, RefusalCode::Standalone | RefusalCode::WrongDataCenter)
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_cluster::wire::Refusal;
+
+    use super::*;
+
+    #[test]
+    fn failed_hello_or_full_agent_is_not_gone() {
+        let no_hello = DialError::NoHello("too many callers".into());
+        let there = Presence::There("it answers: too many callers".into());
+        assert_eq!(presence_after_failed_dial(&no_hello), there);
+        assert!(matches!(presence_after_failed_dial(&DialError::Full), Presence::Lately(_)));
+    }
+
+    #[test]
+    fn silent_or_standalone_host_is_gone() {
+        let silent = DialError::Unreachable { tried: Vec::new(), after: PROBE_TIMEOUT };
+        let standalone = DialError::Refused(Refusal::new(RefusalCode::Standalone, "left"));
+        for error in [silent, standalone] {
+            assert_eq!(presence_after_failed_dial(&error), Presence::Gone, "{error}");
+        }
+    }
 }
