@@ -1,5 +1,7 @@
 // Progressive enhancement: the web UI works without this script. It adds live updates by refetching the
 // page and patching the DOM in place, which preserves the user's input, selections and scroll position.
+//
+// .ci/lint-js checks the JSDoc types. A cast states what the server's markup guarantees.
 
 const root = document.documentElement;
 root.classList.add('js');
@@ -7,9 +9,12 @@ root.classList.add('js');
 // --- Ages: rendered by the server, advanced here every second. ----------------------------------------
 
 const units = (root.dataset.units || 's min h d').split(' ');
+/** @type {(count: number, unit: number) => string} */
 const formatUnit = (count, unit) => `${count}\u00a0${units[unit]}`;
+/** @type {(major: number, unit: number, minor: number) => string} */
 const formatTwoUnits = (major, unit, minor) => (minor ? `${formatUnit(major, unit)} ${formatUnit(minor, unit - 1)}` : formatUnit(major, unit));
 
+/** @param {number} s whole seconds */
 function formatDuration(s) {
   if (s < 60) return formatUnit(s, 0);
   if (s < 3600) return formatUnit(Math.floor(s / 60), 1);
@@ -18,14 +23,15 @@ function formatDuration(s) {
 }
 
 let renderedAt = performance.now(); // when the displayed content was received
+/** @param {number} timestamp a value of `performance.now()` */
 const secondsSince = (timestamp) => Math.max(0, Math.floor((performance.now() - timestamp) / 1000));
 
 function updateAges() {
-  for (const time of document.querySelectorAll('[data-age]')) {
+  for (const time of /** @type {NodeListOf<HTMLElement>} */ (document.querySelectorAll('[data-age]'))) {
     const text = formatDuration(Number(time.dataset.age) + secondsSince(renderedAt));
     if (time.textContent !== text) time.textContent = text;
   }
-  for (const timer of document.querySelectorAll('[data-left]')) {
+  for (const timer of /** @type {NodeListOf<HTMLElement>} */ (document.querySelectorAll('[data-left]'))) {
     timer.textContent = formatDuration(Math.max(0, Number(timer.dataset.left) - secondsSince(renderedAt)));
   }
 }
@@ -35,13 +41,15 @@ function updateAges() {
 const localTime = new Intl.DateTimeFormat(root.lang, { month: 'short', day: '2-digit', hour: '2-digit', minute: '2-digit', second: '2-digit', hourCycle: 'h23' });
 const exactTime = new Intl.DateTimeFormat(root.lang, { dateStyle: 'medium', timeStyle: 'long', hourCycle: 'h23' });
 
+/** @type {Record<string, Intl.DateTimeFormat>} */
 const axisTime = {
   clock: new Intl.DateTimeFormat(root.lang, { hour: '2-digit', minute: '2-digit', hourCycle: 'h23' }),
   date: new Intl.DateTimeFormat(root.lang, { month: 'short', day: 'numeric' }),
 };
 
+/** @param {Document} page */
 function localizeTimes(page) {
-  for (const time of page.querySelectorAll('time[datetime]')) {
+  for (const time of /** @type {NodeListOf<HTMLTimeElement>} */ (page.querySelectorAll('time[datetime]'))) {
     const date = new Date(time.dateTime);
     if (Number.isNaN(date.getTime())) continue;
     time.title = exactTime.format(date);
@@ -55,24 +63,55 @@ localizeTimes(document);
 
 // --- DOM patching. ------------------------------------------------------------------------------------
 
-// Uses getAttribute because a form field named "id" shadows form.id.
-const keyOf = (node) => (node.nodeType === 1 && (node.getAttribute('id') || node.dataset.key)) || '';
+/** @typedef {HTMLElement | SVGElement} PageElement */
+/** @typedef {HTMLInputElement | HTMLTextAreaElement} TextField */
+
+/**
+ * @param {Node} node
+ * @returns {node is PageElement}
+ */
+const isElement = (node) => node.nodeType === 1;
+
+/**
+ * Uses getAttribute because a form field named "id" shadows form.id.
+ * @param {Node} node
+ */
+const keyOf = (node) => (isElement(node) && (node.getAttribute('id') || node.dataset.key)) || '';
+/** @type {(a: Node, b: Node) => boolean} */
 const nodesMatch = (a, b) => a.nodeType === b.nodeType && a.nodeName === b.nodeName && keyOf(a) === keyOf(b);
+/** @param {PageElement} list */
 const isListInUse = (list) => list.dataset?.calm !== undefined && (list.matches(':hover') || list.contains(document.activeElement));
 let deferredCount = 0; // new items deferred while their list is hovered or focused
 
-// Attributes that hold user state and survive a patch: expanded elements and filtered tree items.
+/**
+ * Attributes that hold user state and survive a patch: expanded elements and filtered tree items.
+ * @param {Element} element
+ * @param {string} name
+ */
 const isUserState = (element, name) => name === 'open' || (name === 'hidden' && element.closest('.tree, .picker'));
 
 const EDITABLE = 'input:not([type=hidden], [type=checkbox], [type=radio]), textarea, select';
-const isDirty = (field) => field.matches(EDITABLE) && (field.options
+
+/**
+ * @param {Element} element
+ * @returns {element is TextField | HTMLSelectElement}
+ */
+const isEditable = (element) => element.matches(EDITABLE);
+/** @param {Element} field */
+const isDirty = (field) => isEditable(field) && ('options' in field
   ? [...field.options].some((option) => option.selected !== option.defaultSelected)
   : field.value !== field.defaultValue);
-const hasDirtyField = (node) => node.nodeType === 1 && (node.dataset.touched !== undefined || isDirty(node) || [...node.querySelectorAll(EDITABLE)].some(isDirty));
-const baseValueOf = (row) => row.querySelector('[name=was], [name^="_was."]')?.value;
+/** @param {Node} node */
+const hasDirtyField = (node) => isElement(node) && (node.dataset.touched !== undefined || isDirty(node) || [...node.querySelectorAll(EDITABLE)].some(isDirty));
+/** @param {Element} row */
+const baseValueOf = (row) => /** @type {HTMLInputElement | null} */ (row.querySelector('[name=was], [name^="_was."]'))?.value;
 
+/**
+ * @param {Node} current
+ * @param {Node} incoming a node of the same type
+ */
 function patchNode(current, incoming) {
-  if (current.nodeType !== 1) {
+  if (!isElement(current) || !isElement(incoming)) {
     if (current.nodeValue !== incoming.nodeValue) current.nodeValue = incoming.nodeValue;
     return;
   }
@@ -84,7 +123,7 @@ function patchNode(current, incoming) {
     return;
   }
   const previousText = current.dataset.mark !== undefined && current.textContent;
-  const wasPristine = current.matches(EDITABLE) && !isDirty(current);
+  const wasPristine = isEditable(current) && !isDirty(current);
   for (const { name, value } of [...incoming.attributes]) {
     if (!isUserState(current, name) && current.getAttribute(name) !== value) current.setAttribute(name, value);
   }
@@ -93,7 +132,7 @@ function patchNode(current, incoming) {
   }
   if (current.nodeName !== 'TEMPLATE') patchChildren(current, incoming);
   if (wasPristine && isDirty(current)) {
-    if (current.options) for (const option of current.options) option.selected = option.defaultSelected;
+    if ('options' in current) for (const option of current.options) option.selected = option.defaultSelected;
     else current.value = current.defaultValue;
   }
   if (previousText !== false && previousText !== current.textContent) {
@@ -102,14 +141,21 @@ function patchNode(current, incoming) {
   }
 }
 
-// Removes an obsolete node, or flags it if it has unsaved input. Returns its next sibling.
+/**
+ * Removes an obsolete node, or flags it if it has unsaved input. Returns its next sibling.
+ * @param {ChildNode} node
+ */
 function removeUnlessDirty(node) {
   const next = node.nextSibling;
-  if (hasDirtyField(node)) node.classList.add('overtaken');
+  if (hasDirtyField(node)) /** @type {Element} */ (node).classList.add('overtaken');
   else node.remove();
   return next;
 }
 
+/**
+ * @param {PageElement} current
+ * @param {PageElement} incoming
+ */
 function patchChildren(current, incoming) {
   const isInUse = isListInUse(current);
   const incomingKeys = new Set([...incoming.childNodes].map(keyOf));
@@ -124,7 +170,7 @@ function patchChildren(current, incoming) {
       if (match === cursor) cursor = cursor.nextSibling;
       else if (!isInUse) current.insertBefore(match, cursor);
     } else if (isInUse) {
-      deferredCount += child.nodeType === 1 ? 1 : 0;
+      deferredCount += isElement(child) ? 1 : 0;
     } else {
       current.insertBefore(document.importNode(child, true), cursor);
     }
@@ -138,6 +184,7 @@ let revision = root.dataset.edition;
 let lastSeenAt = performance.now(); // time of the node's last response or heartbeat
 const loadedAt = performance.now();
 let requestedAt = -Infinity;
+/** @type {number | undefined} */
 let refreshTimer;
 let isRefreshing = false;
 let isSignedOut = false; // the session has ended
@@ -168,7 +215,7 @@ async function refresh() {
     localizeTimes(page);
     patchNode(document.body, page.body);
     updateLegends();
-    const newItemsButton = document.querySelector('[data-new]');
+    const newItemsButton = /** @type {HTMLElement | null} */ (document.querySelector('[data-new]'));
     if (newItemsButton) {
       newItemsButton.hidden = !deferredCount;
       newItemsButton.textContent = `${deferredCount} ${newItemsButton.dataset.new}`;
@@ -184,7 +231,9 @@ async function refresh() {
 
 // --- Heartbeat stream: shows that the node is reachable and carries the current revision. --------------
 
+/** @type {EventSource | undefined} */
 let stream;
+/** @type {number | undefined} */
 let reconnectTimer;
 
 function openStream() {
@@ -192,28 +241,33 @@ function openStream() {
   clearTimeout(reconnectTimer);
   if (document.hidden || !revision || isSignedOut) return;
   stream = new EventSource('/live');
-  stream.addEventListener('beat', (heartbeat) => {
+  stream.addEventListener('beat', (/** @type {MessageEvent<string>} */ heartbeat) => {
     lastSeenAt = performance.now();
     if (heartbeat.data !== revision || secondsSince(renderedAt) * 1000 >= MAX_PAGE_AGE_MS) scheduleRefresh();
   });
   // The node may have closed the stream because the session ended. A refresh detects that.
   stream.addEventListener('error', () => {
     scheduleRefresh();
-    if (stream.readyState === EventSource.CLOSED) reconnectTimer = setTimeout(openStream, 5000);
+    if (stream?.readyState === EventSource.CLOSED) reconnectTimer = setTimeout(openStream, 5000);
   });
 }
 
-// Reopens the stream and refreshes. A hidden tab only closes the stream, so it puts no load on the node.
+/**
+ * Reopens the stream and refreshes. A hidden tab only closes the stream, so it puts no load on the node.
+ * @param {boolean} resetLastSeen
+ */
 function reconnect(resetLastSeen) {
   if (resetLastSeen) lastSeenAt = performance.now();
   openStream();
   scheduleRefresh();
 }
 
+/** @param {'lost' | 'signed-out'} id the ID of the banner's template */
 function showBanner(id) {
   const main = document.getElementById('main');
   if (document.getElementById(`${id}-now`) || !main) return;
-  const banner = document.importNode(document.getElementById(id).content, true).firstElementChild;
+  const template = /** @type {HTMLTemplateElement} */ (document.getElementById(id));
+  const banner = /** @type {Element} */ (document.importNode(template.content, true).firstElementChild);
   banner.id = `${id}-now`;
   main.prepend(banner);
 }
@@ -236,7 +290,7 @@ function updateLiveStatus() {
   if (document.hidden || isSignedOut) return;
   updateAges();
   const silentSeconds = secondsSince(lastSeenAt);
-  const indicator = document.querySelector('#live .s');
+  const indicator = /** @type {HTMLElement | null} */ (document.querySelector('#live .s'));
   const isLost = silentSeconds >= 10;
   if (indicator && silentSeconds >= 5) {
     indicator.className = 's stale js-only';
@@ -263,34 +317,42 @@ if (revision) {
 
 // A sign-in link carries its secret in the URL fragment, which reaches no server or log. Copy it into
 // the form but let the user submit it, so that a link preview cannot consume it.
-const linkInput = document.querySelector('input[name="link"][required]');
+const linkInput = /** @type {HTMLInputElement & { form: HTMLFormElement } | null} */ (document.querySelector('input[name="link"][required]'));
 const secret = location.hash.slice(1);
 if (linkInput && secret) {
   linkInput.value = secret;
   // Keep the secret across the redirect that follows a change of language or theme.
-  const preferencesForm = document.querySelector('form[action="/preferences"]');
+  const preferencesForm = /** @type {HTMLFormElement | null} */ (document.querySelector('form[action="/preferences"]'));
   if (preferencesForm) preferencesForm.action += location.hash;
   history.replaceState(null, '', location.pathname + location.search);
-  linkInput.form.querySelector('button').focus();
+  /** @type {HTMLElement} */ (linkInput.form.querySelector('button')).focus();
 }
 
-const checkboxesNamed = (name) => [...document.querySelectorAll(`input[type=checkbox][name="${name}"]`)];
+/** @param {string} name */
+const checkboxesNamed = (name) => [.../** @type {NodeListOf<HTMLInputElement>} */ (document.querySelectorAll(`input[type=checkbox][name="${name}"]`))];
 
 function updateSelectionCounts() {
-  for (const counter of document.querySelectorAll('[data-count]')) {
-    counter.textContent = checkboxesNamed(counter.dataset.count).filter((checkbox) => checkbox.checked).length;
+  for (const counter of /** @type {NodeListOf<HTMLElement>} */ (document.querySelectorAll('[data-count]'))) {
+    const checkboxes = checkboxesNamed(/** @type {string} */ (counter.dataset.count));
+    counter.textContent = String(checkboxes.filter((checkbox) => checkbox.checked).length);
   }
 }
 
-const closeMenus = (except) => {
-  for (const menu of document.querySelectorAll('.pop[open]')) if (!menu.contains(except)) menu.open = false;
+/** @param {Node | null} except the menu that contains this node stays open */
+const closeMenus = (except = null) => {
+  const menus = /** @type {NodeListOf<HTMLDetailsElement>} */ (document.querySelectorAll('.pop[open]'));
+  for (const menu of menus) if (!menu.contains(except)) menu.open = false;
 };
 
-// Protects a field of a form from live updates, after an edit that leaves no text behind.
+/**
+ * Protects a field of a form from live updates, after an edit that leaves no text behind.
+ * @param {Element} control
+ */
 const markTouched = (control) => control.closest('[data-whole]')?.setAttribute('data-touched', '');
 
+/** @param {Element} row */
 function clearRow(row) {
-  for (const input of row.querySelectorAll('input, textarea')) {
+  for (const input of /** @type {NodeListOf<TextField>} */ (row.querySelectorAll('input, textarea'))) {
     input.value = '';
     input.removeAttribute('aria-invalid');
   }
@@ -298,45 +360,52 @@ function clearRow(row) {
 
 // Adds and removes the rows of a list. Without script, the server adds a row and drops empty ones.
 document.addEventListener('click', (event) => {
-  const button = event.target.closest('[name="_row"], [data-remove-row]');
+  const target = /** @type {Element} */ (event.target);
+  const button = /** @type {HTMLButtonElement | null} */ (target.closest('[name="_row"], [data-remove-row]'));
   if (!button) return;
   event.preventDefault();
   markTouched(button);
-  const rows = button.closest('fieldset').querySelector('.input-rows');
-  if (button.name) clearRow(rows.appendChild(rows.lastElementChild.cloneNode(true)));
-  else if (rows.children.length > 1) button.parentElement.remove();
+  const fieldset = /** @type {Element} */ (button.closest('fieldset'));
+  const rows = /** @type {Element} */ (fieldset.querySelector('.input-rows'));
+  const lastRow = () => /** @type {Element} */ (rows.lastElementChild);
+  if (button.name) clearRow(rows.appendChild(/** @type {Element} */ (lastRow().cloneNode(true))));
+  else if (rows.children.length > 1) /** @type {Element} */ (button.parentElement).remove();
   else clearRow(rows);
-  rows.lastElementChild.firstElementChild.focus();
+  /** @type {HTMLElement} */ (lastRow().firstElementChild).focus();
 });
 
-document.addEventListener('click', async ({ target }) => {
-  const copyButton = target.closest('[data-copy]');
+document.addEventListener('click', async (event) => {
+  const target = /** @type {Element} */ (event.target);
+  const copyButton = /** @type {HTMLElement & { dataset: { copy: string, done: string } } | null} */ (target.closest('[data-copy]'));
   if (copyButton) {
-    await navigator.clipboard.writeText(document.getElementById(copyButton.dataset.copy).textContent);
-    const label = copyButton.lastChild;
+    const source = /** @type {Element} */ (document.getElementById(copyButton.dataset.copy));
+    await navigator.clipboard.writeText(source.textContent);
+    const label = /** @type {Text} */ (copyButton.lastChild);
     const previousText = label.nodeValue;
     label.nodeValue = copyButton.dataset.done;
     setTimeout(() => { label.nodeValue = previousText; }, 2000);
   }
   closeMenus(target);
   if (target.closest('[data-new]')) {
-    document.activeElement.blur();
-    document.querySelectorAll('[data-calm]').forEach((list) => delete list.dataset.calm);
+    /** @type {HTMLElement} */ (document.activeElement).blur();
+    /** @type {NodeListOf<HTMLElement>} */ (document.querySelectorAll('[data-calm]')).forEach((list) => delete list.dataset.calm);
     scheduleRefresh();
   }
 });
 
-document.addEventListener('change', ({ target }) => {
+document.addEventListener('change', (event) => {
+  const target = /** @type {HTMLInputElement} */ (event.target);
   if (target.matches('[type=checkbox], [type=radio]')) markTouched(target);
   if (target.dataset.all) checkboxesNamed(target.dataset.all).forEach((checkbox) => { checkbox.checked = target.checked; });
   updateSelectionCounts();
 });
 
-document.addEventListener('input', ({ target }) => {
+document.addEventListener('input', (event) => {
+  const target = /** @type {TextField | HTMLSelectElement} */ (event.target);
   // Typing a custom value selects its radio button.
-  const radio = target.closest('.neither')?.querySelector('input[type=radio]');
+  const radio = /** @type {HTMLInputElement | null | undefined} */ (target.closest('.neither')?.querySelector('input[type=radio]'));
   if (radio) radio.checked = true;
-  const list = document.getElementById(target.dataset.filters);
+  const list = document.getElementById(target.dataset.filters ?? '');
   const query = target.value.trim().toLowerCase();
   for (const item of list?.querySelectorAll('li') ?? []) {
     item.hidden = !item.textContent.toLowerCase().includes(query);
@@ -345,19 +414,23 @@ document.addEventListener('input', ({ target }) => {
 });
 
 // Pasted Join Information opens the join form at once. That page then fetches its own checks.
-document.addEventListener('input', ({ target, inputType, data }) => {
-  const isPasted = /^insertFrom/.test(inputType) || data?.length > 40;
+document.addEventListener('input', (event) => {
+  const target = /** @type {TextField & { form: HTMLFormElement }} */ (event.target);
+  const { inputType, data } = /** @type {InputEvent} */ (event);
+  const isPasted = /^insertFrom/.test(inputType) || (data?.length ?? 0) > 40;
   if (target.dataset.sends === undefined || !isPasted) return;
   target.form.append(Object.assign(document.createElement('input'), { type: 'hidden', name: 'pasted', value: 'true' }));
   target.form.requestSubmit();
 });
 
+/** @param {HTMLFormElement} form a form without file inputs */
 async function loadJoinChecks(form) {
-  const checks = document.getElementById('checks');
+  const checks = /** @type {Element} */ (document.getElementById('checks'));
   try {
-    const response = await fetch('/join', { method: 'POST', body: new URLSearchParams(new FormData(form)) });
+    const fields = /** @type {string[][]} */ ([...new FormData(form)]);
+    const response = await fetch('/join', { method: 'POST', body: new URLSearchParams(fields) });
     const page = new DOMParser().parseFromString(await response.text(), 'text/html');
-    checks.replaceChildren(...page.getElementById('checks').childNodes);
+    checks.replaceChildren(.../** @type {Element} */ (page.getElementById('checks')).childNodes);
   } catch {
     // The button that repeats the checks shows what went wrong.
     checks.replaceChildren();
@@ -365,11 +438,13 @@ async function loadJoinChecks(form) {
 }
 
 const deferredChecks = document.querySelector('[data-deferred]');
-if (deferredChecks) loadJoinChecks(deferredChecks.closest('form'));
+if (deferredChecks) loadJoinChecks(/** @type {HTMLFormElement} */ (deferredChecks.closest('form')));
 
-document.addEventListener('submit', ({ target, submitter }) => {
+document.addEventListener('submit', (event) => {
+  const target = /** @type {HTMLFormElement} */ (event.target);
+  const submitter = /** @type {HTMLButtonElement | null} */ (event.submitter);
   if (!target.dataset.steps || submitter?.name !== 'join') return;
-  const progress = document.getElementById(target.dataset.steps);
+  const progress = /** @type {Element} */ (document.getElementById(target.dataset.steps));
   const deadline = performance.now() + 60_000;
   const pollProgress = async () => {
     progress.innerHTML = await (await fetch('/joining')).text();
@@ -379,43 +454,51 @@ document.addEventListener('submit', ({ target, submitter }) => {
 });
 
 document.addEventListener('keydown', (event) => {
-  const { key, target } = event;
+  const { key } = event;
+  const target = /** @type {HTMLElement} */ (event.target);
   if (key === 'Escape') closeMenus();
   if (key === '/' && !target.closest('input, textarea, select')) {
     event.preventDefault();
-    document.querySelector('.find input')?.focus();
+    /** @type {HTMLElement | null} */ (document.querySelector('.find input'))?.focus();
   }
   const step = { ArrowDown: 1, ArrowUp: -1 }[key];
   if (step && target.closest('.tree')) {
     event.preventDefault();
-    const items = [...document.querySelectorAll('.tree a, .tree summary')].filter((item) => item.checkVisibility());
+    const allItems = /** @type {NodeListOf<HTMLElement>} */ (document.querySelectorAll('.tree a, .tree summary'));
+    const items = [...allItems].filter((item) => item.checkVisibility());
     items[items.indexOf(target) + step]?.focus();
   }
 });
 
 // The legend of a chart shows the values under the pointer, and otherwise the latest.
 
-let hovered; // the chart under the pointer, and the share of its width that is left of the pointer
+/**
+ * The chart under the pointer, and the share of its width that is left of the pointer.
+ * @type {{ chart: Element | null, share: number } | null | undefined}
+ */
+let hovered;
 
 function updateLegends() {
-  for (const chart of document.querySelectorAll('.chart')) {
+  for (const chart of /** @type {NodeListOf<HTMLElement>} */ (document.querySelectorAll('.chart'))) {
+    /** @type {number | undefined} */
     let at;
-    for (const legend of chart.querySelectorAll('[data-values]')) {
-      const values = legend.dataset.values.split(' ');
+    for (const legend of /** @type {NodeListOf<HTMLElement>} */ (chart.querySelectorAll('[data-values]'))) {
+      const values = /** @type {string} */ (legend.dataset.values).split(' ');
       at = chart === hovered?.chart ? Math.min(values.length - 1, Math.floor(hovered.share * values.length)) : undefined;
-      legend.textContent = values.at(at ?? -1);
+      legend.textContent = /** @type {string} */ (values.at(at ?? -1));
     }
     const { start, step } = chart.dataset;
     const time = at === undefined ? undefined : (Number(start) + at * Number(step)) * 1000;
-    chart.querySelector('[data-hovered]').textContent = time ? `${axisTime.date.format(time)} ${axisTime.clock.format(time)}` : '';
+    const label = /** @type {Element} */ (chart.querySelector('[data-hovered]'));
+    label.textContent = time ? `${axisTime.date.format(time)} ${axisTime.clock.format(time)}` : '';
   }
 }
 
 document.addEventListener('pointermove', ({ target, clientX }) => {
-  const plot = target.closest?.('.chart > svg');
+  const plot = /** @type {Partial<Element>} */ (target).closest?.('.chart > svg');
   if (!plot && !hovered) return;
   const box = plot?.getBoundingClientRect();
-  hovered = plot && { chart: plot.parentElement, share: Math.max(0, (clientX - box.left) / box.width) };
+  hovered = plot && box && { chart: plot.parentElement, share: Math.max(0, (clientX - box.left) / box.width) };
   updateLegends();
 });
 
@@ -425,7 +508,7 @@ const TASK_BAR_INTERVAL_MS = 10_000;
 let isLoadingTasks = false;
 
 async function loadTaskBar() {
-  const bar = document.querySelector('[data-tasks]');
+  const bar = /** @type {HTMLDetailsElement | null} */ (document.querySelector('[data-tasks]'));
   if (!bar || document.hidden || isSignedOut || isLoadingTasks || (bar.dataset.tasks === 'open' && !bar.open)) return;
   isLoadingTasks = true;
   try {
@@ -433,7 +516,9 @@ async function loadTaskBar() {
     if (!response.ok || response.redirected) return;
     const contents = new DOMParser().parseFromString(await response.text(), 'text/html');
     localizeTimes(contents);
-    for (const id of ['task-summary', 'task-rows']) patchChildren(document.getElementById(id), contents.getElementById(id));
+    for (const id of ['task-summary', 'task-rows']) {
+      patchChildren(/** @type {HTMLElement} */ (document.getElementById(id)), /** @type {HTMLElement} */ (contents.getElementById(id)));
+    }
   } catch {
     // The page's own status reports a lost node.
   } finally {
