@@ -24,9 +24,6 @@ use crate::wait::{SOON, eventually};
 /// Size of the log tail, in bytes, that tests can read and that is printed when a test fails.
 const LOG_TAIL_BYTES: u64 = 6000;
 
-/// Timeout for a graceful stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-
 /// An agent under test, running or stopped. Dropping it kills the process and removes its
 /// directory.
 #[derive(Debug)]
@@ -244,7 +241,7 @@ impl Agent {
             .stderr(Stdio::piped())
             .spawn()
             .expect("the agent starts");
-        if wait_with_timeout(&mut child, STOP_TIMEOUT).is_none() {
+        if wait_with_timeout(&mut child, SOON).is_none() {
             child.kill().expect("a child can be killed");
             panic!("{} was expected to end and still runs", self.name);
         }
@@ -262,7 +259,7 @@ impl Agent {
     /// Sends SIGTERM, as systemd does, and waits for the agent to exit.
     ///
     /// # Panics
-    /// If it takes longer than a service manager would wait.
+    /// As [`Agent::wait_for_exit`].
     pub fn stop(&mut self) -> ExitStatus {
         self.request_stop();
         self.wait_for_exit()
@@ -276,14 +273,14 @@ impl Agent {
     /// Waits for the agent to exit after a stop request.
     ///
     /// # Panics
-    /// If the agent does not exit within the stop timeout.
+    /// If the agent does not exit within [`SOON`].
     pub fn wait_for_exit(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("the agent runs");
-        match wait_with_timeout(&mut child, STOP_TIMEOUT) {
+        match wait_with_timeout(&mut child, SOON) {
             Some(status) => status,
             None => {
                 child.kill().expect("a child can be killed");
-                panic!("{} did not stop within {STOP_TIMEOUT:?}", self.name)
+                panic!("{} did not stop within {SOON:?}", self.name)
             }
         }
     }
@@ -406,6 +403,15 @@ impl Agent {
     pub fn settings_digest(&self) -> String {
         let status = self.client().get("status").unwrap_or_default();
         status["settings"]["digest"].as_str().unwrap_or_default().to_owned()
+    }
+
+    /// Returns the value of a metric that has no labels.
+    #[track_caller]
+    pub fn metric(&self, name: &str) -> f64 {
+        let metrics = self.client().get("/metrics").expect("it serves metrics");
+        let mut lines = metrics.as_str().unwrap_or_default().lines();
+        let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+        value.unwrap_or_else(|| panic!("{} has no metric {name}", self.name))
     }
 
     /// Opens an event stream.

@@ -1,12 +1,9 @@
 //! Collects the member state changes that agents report in their event streams.
 
 use std::fmt;
-use std::time::Duration;
 
 use crate::agent::Agent;
-
-/// Timeout for reading an event.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::wait::SOON;
 
 /// A state change of one node, as reported by another.
 #[derive(Debug, Clone)]
@@ -58,7 +55,7 @@ impl StateReports {
                 .client()
                 .open_event_stream("events?follow=false", last.as_deref())
                 .unwrap_or_else(|why| panic!("{} does not stream its events: {why}", agent.name()));
-            while let Some(event) = events.next(READ_TIMEOUT) {
+            while let Some(event) = events.next(SOON) {
                 let is_whole = last.is_none() || event.data["missed"].is_null();
                 assert!(is_whole, "{} has forgotten some: {}", agent.name(), event.data);
                 let word = |field: &str| event.data[field].as_str().unwrap_or_default().to_owned();

@@ -5,14 +5,19 @@ use std::fmt::Debug;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Interval between polls.
+/// Interval between the first polls.
 pub const POLL: Duration = Duration::from_millis(10);
 
-/// Timeout for operations that take a few round trips on a busy machine.
-pub const SOON: Duration = Duration::from_secs(10);
+/// Interval between polls of a long wait. Each poll costs an unoptimized agent milliseconds, so
+/// waiting tests would otherwise keep the processors busy. Benchmarks need the resolution instead.
+const POLL_MAX: Duration = if cfg!(feature = "bench") { POLL } else { Duration::from_millis(100) };
+
+/// Timeout for operations that take a few round trips. Like [`LATER`], it only ends a test that
+/// hangs, and says nothing about latency.
+pub const SOON: Duration = Duration::from_secs(60);
 
 /// Timeout for operations that depend on mesh timeouts, such as rediscovering a node.
-pub const LATER: Duration = Duration::from_secs(45);
+pub const LATER: Duration = Duration::from_secs(120);
 
 /// Polls until the check returns `Ok`, and returns that value.
 ///
@@ -31,7 +36,7 @@ pub fn eventually<T, E: Debug>(
             Err(seen) if started.elapsed() >= timeout => {
                 panic!("not within {timeout:?}: {description}; last seen: {seen:#?}")
             }
-            Err(_) => thread::sleep(POLL),
+            Err(_) => thread::sleep((started.elapsed() / 10).clamp(POLL, POLL_MAX)),
         }
     }
 }
