@@ -212,6 +212,11 @@ impl CompromisedMember {
     }
 }
 
+/// Returns the bytes that an agent has received from members, by which a test sees its flood arrive.
+pub fn received_bytes(agent: &Agent) -> u64 {
+    agent.metric("peerage_mesh_received_bytes_total") as u64
+}
+
 /// Returns the current time from the real clock.
 pub fn now() -> Now {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -1,19 +1,15 @@
-//! Limits on what a compromised member can do to the others.
+//! Limits on what a compromised member can do to the others. Its floods are in `member_floods`.
 
-use std::time::{Duration, Instant};
-
-use bytes::Bytes;
 use peerage::mesh::{read_frame, write_frame};
 use peerage_proto::id::NodeId;
 use peerage_proto::identity::Keypair;
 use peerage_proto::replica::sync::{
-    FRAME_BYTES_MAX, ProvenVector, PushFrame, SyncFrame, SyncSummary, chunks, verify_changes,
+    FRAME_BYTES_MAX, ProvenVector, PushFrame, SyncFrame, SyncSummary, verify_changes,
 };
 use peerage_proto::replica::{Change, SignedChange, VersionVector, Writer};
 use peerage_proto::roster::is_admission;
 use peerage_proto::wire::{BootId, DuplicateIdentityProof, Refusal, RefusalCode, StreamKind};
 use peerage_tests::compromised::{CompromisedMember, DialPolicy, sign_change};
-use peerage_tests::process::rss_bytes;
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_bytes::ByteBuf;
@@ -23,15 +19,6 @@ use tokio::time::timeout;
 /// Number of connection attempts that the compromised member must have rejected before the test
 /// checks the result.
 const DIALS: u64 = 6;
-
-/// Maximum memory growth of an agent under a flood, in bytes.
-const MORE_BYTES: f64 = 30e6;
-
-/// Maximum write latency while a compromised member floods the node.
-const WRITE_LATENCY_MAX: Duration = Duration::from_secs(2);
-
-/// Delay after which the test assumes that its frames were dropped, and pushes them again.
-const PUSH_AGAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// A member must not be able to shut other nodes out by claiming that their keys are in use on
 /// another host.
@@ -59,103 +46,6 @@ fn forged_duplicate_identity_claim_evicts_no_node() {
     }
     fleet[1].set_fields("a/b", json!({"x": 1}));
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
-}
-
-/// A member replays already known changes at a high rate. If the agent verified their signatures
-/// again, its only thread would stall and honest nodes would be declared down.
-#[test]
-fn replay_flood_does_not_stall_other_members() {
-    let mut fleet = Fleet::create(3);
-    let mut taken = fleet.take_agent(2);
-    let hostile = CompromisedMember::impersonate_agent(&mut taken, DialPolicy::Accept);
-    let frames: Vec<Bytes> = chunks(&hostile.sign_changes(6_000))
-        .map(|changes| PushFrame::Changes { changes, relay: false, receipt: false, floor: 0 })
-        .map(|frame| frame.encode().into())
-        .collect();
-    // Push the frames repeatedly. The compromised member answers no probes, so it is soon declared
-    // down, and its unread frames are then dropped.
-    let mut pushed_at: Option<Instant> = None;
-    let known = || {
-        if pushed_at.is_none_or(|at| at.elapsed() >= PUSH_AGAIN_AFTER) {
-            let _ = hostile.try_connect_to_all();
-            frames.iter().for_each(|frame| _ = hostile.push_frame_to_all(frame));
-            pushed_at = Some(Instant::now());
-        }
-        fleet[0].document_fields("hostile/5999")
-    };
-    until("they are known", LATER, known, |fields| *fields == json!({"x": 1}));
-    let before = rss_bytes(fleet[0].pid());
-
-    hostile.lower_priority();
-    let noise = Bytes::from(vec![0; 60_000]);
-    let mut longest = Duration::ZERO;
-    for n in 0..50 {
-        for frame in &frames {
-            let _ = hostile.push_frame_to_all(frame);
-        }
-        hostile.send_to_all(StreamKind::Vitals, &noise);
-        let begun = Instant::now();
-        fleet[n % 2].set_fields("a/b", json!({"x": n}));
-        longest = longest.max(begun.elapsed());
-    }
-
-    println!("a write took {longest:?} at most");
-    assert!(longest < WRITE_LATENCY_MAX, "{longest:?}");
-    for (agent, other) in [(&fleet[0], "pve-2"), (&fleet[1], "pve-1")] {
-        assert_eq!(agent.member_state(other), "alive");
-        assert!(!agent.log_tail().contains(&format!("{other} down")), "{}", agent.log_tail());
-    }
-    let more = rss_bytes(fleet[0].pid()) - before;
-    assert!(more < MORE_BYTES, "it grew by {:.0} MB", more / 1e6);
-}
-
-/// Number of frames with unmet dependencies that each member pushes.
-const BLOCKED_FRAMES: usize = 2_000;
-
-/// Maximum replication latency between honest members while compromised members flood them with
-/// frames that cannot be applied.
-const REPLICATION_LATENCY_MAX: Duration = Duration::from_millis(500);
-
-/// Frames that wait for their dependencies must not occupy all slots and block other members'
-/// changes.
-#[test]
-fn blocked_frames_do_not_delay_other_members_changes() {
-    let mut fleet = Fleet::create(4);
-    let mut taken = [fleet.take_agent(3), fleet.take_agent(2)];
-    let hostile = taken
-        .each_mut()
-        .map(|agent| CompromisedMember::impersonate_agent(agent, DialPolicy::Accept));
-    // Sign the changes before connecting, because signing takes time and a connected member that
-    // answers no probes is soon declared down.
-    let changes = hostile.each_ref().map(|member| member.sign_changes(BLOCKED_FRAMES));
-    hostile.iter().for_each(CompromisedMember::connect_to_all);
-    for (member, changes) in hostile.iter().zip(changes) {
-        for change in changes {
-            let changes = vec![ByteBuf::from(change.bytes().to_vec())];
-            // Refer to a GC watermark ID that does not exist, so that the receiver has to hold the
-            // frame back.
-            let frame = PushFrame::Changes { changes, relay: false, receipt: false, floor: 7 };
-            assert!(member.push_frame_to_all(&frame.encode().into()));
-        }
-        member.lower_priority();
-    }
-
-    let mut longest = Duration::ZERO;
-    for n in 0..20 {
-        let begun = Instant::now();
-        fleet[n % 2].set_fields("a/b", json!({"x": n}));
-        let other = &fleet[1 - n % 2];
-        until(
-            "it is heard",
-            LATER,
-            || other.document_fields("a/b"),
-            |heard| *heard == json!({"x": n}),
-        );
-        longest = longest.max(begun.elapsed());
-    }
-
-    println!("a change was heard within {longest:?}");
-    assert!(longest < REPLICATION_LATENCY_MAX, "{longest:?}");
 }
 
 /// One member that opens idle sync sessions must not prevent the others from syncing with a node.

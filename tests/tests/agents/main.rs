@@ -1,8 +1,8 @@
 //! Tests with real agent processes.
 //!
 //! Tests that need root, an external tool or a long wait are in modules named `system`, which are
-//! compiled only with the `system` feature. So are the long tests in `long`. All other tests
-//! use loopback and need only Rust.
+//! compiled only with the `system` feature. So are the modules named `long`, whose tests take minutes
+//! or limit real time. All other tests use loopback and need only Rust.
 
 mod acceptance;
 mod audit;
@@ -36,6 +36,7 @@ mod links;
 mod liveness;
 #[cfg(feature = "system")]
 mod long;
+mod member_floods;
 mod mirror;
 mod missed_removals;
 mod names;

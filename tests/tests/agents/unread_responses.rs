@@ -45,33 +45,36 @@ mod system {
     /// Number of responses left unread.
     const UNREAD: usize = 60;
 
-    /// Maximum latency of a status request. It is ten times the result of the `users` benchmark.
-    const STATUS_WITHIN: Duration = Duration::from_millis(500);
-
     const GROWS_BY_MAX_BYTES: f64 = 400e6;
 
     /// Responses must be streamed. If they were buffered in full, 60 unread responses from a 20 MB
     /// store would take 2,400 MB and get the node declared down.
     #[test]
-    fn unread_responses_use_bounded_memory_and_time() {
-        let Some(agent) = start_multi_user_agent() else { return };
+    fn unread_responses_use_bounded_memory() {
+        if let Some(agent) = start_agent_with_documents() {
+            assert_bounded_memory(&agent);
+        }
+    }
+
+    fn start_agent_with_documents() -> Option<Agent> {
+        let agent = start_multi_user_agent()?;
         agent.create_cluster("north");
         for n in 0..DOCUMENTS {
             agent
                 .set_fields(&format!("logs/{n:02}"), json!({ "text": "x".repeat(DOCUMENT_BYTES) }));
         }
-        // Scale the latency limit to five times the time for one full response, because a debug
-        // build encodes JSON much more slowly.
-        let began = Instant::now();
-        assert_eq!(User::ROOT.get(&agent, "settings").unwrap().status, 200);
-        let bound = STATUS_WITHIN.max(began.elapsed() * 5);
+        Some(agent)
+    }
+
+    /// Leaves responses unread as several users, and returns the slowest status request meanwhile.
+    fn assert_bounded_memory(agent: &Agent) -> Duration {
+        let mut slowest = Duration::ZERO;
         let user = User::nth(0).unwrap();
         for (who, path) in
             [(user, "settings?full=true"), (user, "settings"), (User::ROOT, "settings")]
         {
             let before = rss_bytes(agent.pid());
-            let mut slowest = Duration::ZERO;
-            let unread = send_unread_requests(who, &agent, path);
+            let unread = send_unread_requests(who, agent, path);
             let most = eventually("each was answered", LATER, || {
                 let began = Instant::now();
                 assert_eq!(agent.status()["node"]["name"], "pve-1");
@@ -80,10 +83,10 @@ mod system {
                 if unread.iter().all(has_unread_data) { Ok(rss) } else { Err(rss) }
             });
             let grown = most - before;
-            eprintln!("{who:?} {path}: +{:.0} MB, status in {slowest:?} of {bound:?}", grown / 1e6);
+            eprintln!("{who:?} {path}: +{:.0} MB", grown / 1e6);
             assert!(grown < GROWS_BY_MAX_BYTES, "{who:?} {path}: +{:.0} MB", grown / 1e6);
-            assert!(slowest < bound, "{who:?} {path}: {slowest:?} of {bound:?}");
         }
+        slowest
     }
 
     /// Sends [`UNREAD`] requests for `path`, and returns their connections without reading the
@@ -92,5 +95,24 @@ mod system {
         let open = user.request_without_reading(agent, path, UNREAD);
         assert_eq!(open.len(), UNREAD);
         open
+    }
+
+    mod long {
+        use super::*;
+
+        /// Maximum latency of a status request. It is ten times the result of the `users` benchmark.
+        const STATUS_WITHIN: Duration = Duration::from_millis(500);
+
+        #[test]
+        fn unread_responses_use_bounded_memory_and_time() {
+            let Some(agent) = start_agent_with_documents() else { return };
+            // Scale the latency limit to five times the time for one full response, because a debug
+            // build encodes JSON much more slowly.
+            let began = Instant::now();
+            assert_eq!(User::ROOT.get(&agent, "settings").unwrap().status, 200);
+            let bound = STATUS_WITHIN.max(began.elapsed() * 5);
+            let slowest = assert_bounded_memory(&agent);
+            assert!(slowest < bound, "{slowest:?} of {bound:?}");
+        }
     }
 }

@@ -1,40 +1,18 @@
-//! One of ten nodes is compromised: an attacker uses its key for every available attack. After the
+//! One node is compromised: an attacker uses its key for every available attack. After the
 //! node is removed, only the audit trail remains.
-//!
-//! - `PEERAGE_OWNED=n` runs the attack for `n` seconds.
-//! - `PEERAGE_SEED=n` sets the random seed.
-//! - `PEERAGE_DEEDS=A,B` runs only the named attacks.
 
 mod intruder;
+mod long;
 mod resource_gossip;
 mod writers;
 
-use std::env;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
-
-use peerage_tests::compromised::{CompromisedMember, DialPolicy};
+use peerage_tests::compromised::{CompromisedMember, DialPolicy, received_bytes};
 use peerage_tests::process::rss_bytes;
-use peerage_tests::sim::rng::SimRng;
-use peerage_tests::soak::env_duration;
-use peerage_tests::wait::{LATER, eventually, until};
+use peerage_tests::wait::{LATER, eventually, until, until_count_reaches};
 use peerage_tests::{Agent, Fleet, StateReports};
 
-use intruder::{GUEST, Intruder, IntruderAttack, OWN};
-use writers::{StopFlagGuard, Writers, documents_below};
-
-/// Number of agents.
-const NODES: usize = 10;
-
-/// Duration of the attack, unless `PEERAGE_OWNED` is set.
-const ATTACK_DURATION: Duration = Duration::from_secs(20);
-
-/// Maximum delay between two attacks, in milliseconds.
-const ATTACK_DELAY_MS_MAX: u64 = 60;
-
-/// Interval between checks of the honest nodes.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+use intruder::{Intruder, IntruderAttack, OWN};
+use writers::{Writers, documents_below};
 
 /// Maximum growth of an agent's memory in bytes, excluding the settings and their history.
 const GROWTH_BYTES_MAX: f64 = 150e6;
@@ -43,27 +21,40 @@ const GROWTH_BYTES_MAX: f64 = 150e6;
 /// to 315 bytes and takes 1.4 kB of memory.
 const MEMORY_PER_BYTE: f64 = 4.5;
 
-/// Timeout for convergence after the intruder is removed.
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
-
 /// Substrings that the audit log of the compromised node must contain. The attacks that produce
 /// them run first, since the random selection might never pick them.
 const TRACES: [&str; 4] = ["gave ", "made the invitation", "admitted guest", OWN];
 
+/// How much an honest node must receive during the attacks, in bytes.
+const FLOOD_BYTES: u64 = 1_000_000;
+
 #[test]
-fn compromised_node_is_contained_and_reverted() {
-    let seed = env::var("PEERAGE_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed = seed.unwrap_or_else(rand::random::<u32>);
-    println!("PEERAGE_SEED={seed}");
-    let mut fleet = Fleet::create(NODES);
-    let mut compromised = fleet.take_agent(NODES - 1);
+fn every_attack_is_contained_and_reverted() {
+    assert_contained_and_reverted(5, 0, |intruder, fleet, reports| {
+        for attack in IntruderAttack::ALL {
+            intruder.reconnect_and_attack(attack);
+            // Poll often: an agent keeps only a few thousand events.
+            reports.read_new_events(fleet);
+        }
+    });
+}
+
+/// Runs `attack` as the last of `nodes` nodes while the others write, removes that node, and reverts
+/// its changes. Returns the writes and the reports of the honest nodes.
+fn assert_contained_and_reverted(
+    nodes: usize,
+    seed: u64,
+    attack: impl FnOnce(&mut Intruder, &Fleet, &mut StateReports),
+) -> (Writers, StateReports) {
+    let mut fleet = Fleet::create(nodes);
+    let mut compromised = fleet.take_agent(nodes - 1);
     let id = compromised.status()["node"]["id"].as_str().expect("a node has an id").to_owned();
     let mut reports = StateReports::from_now(&fleet);
     let before: Vec<f64> = fleet.iter().map(|agent| rss_bytes(agent.pid())).collect();
 
     let mut intruder = Intruder::new(
         CompromisedMember::impersonate_agent(&mut compromised, DialPolicy::Accept),
-        seed.into(),
+        seed,
     );
     let used_up = intruder.exhaust_removal_allowance();
     intruder.run_audited_attacks();
@@ -78,7 +69,15 @@ fn compromised_node_is_contained_and_reverted() {
     });
 
     let kept = Writers::write_during(&fleet, || {
-        run_attacks(&mut intruder, &fleet, &mut reports, SimRng::new(seed.into()));
+        let flood_target = received_bytes(&fleet[0]) + FLOOD_BYTES;
+        attack(&mut intruder, &fleet, &mut reports);
+        until_count_reaches("the floods arrive", LATER, flood_target, || {
+            let received = received_bytes(&fleet[0]);
+            if received < flood_target {
+                intruder.reconnect_and_attack(IntruderAttack::FloodsWithNews);
+            }
+            received
+        });
         // Use `--force`, because the attacker has added so many unreachable fake members that this
         // node can consider itself isolated.
         fleet[0].run_cli(&["remove", &id, "--force"]).assert_exit(0);
@@ -87,12 +86,13 @@ fn compromised_node_is_contained_and_reverted() {
     println!("{:?}", intruder.into_attack_counts());
     println!("{kept}");
 
-    eventually("all honest nodes hold the same", CONVERGENCE_TIMEOUT, || {
+    eventually("all honest nodes hold the same", LATER, || {
         reports.read_new_events(&fleet);
         check_converged(&fleet)
     });
     kept.assert_replicated(&fleet);
-    assert_honest_nodes_up(&fleet, &mut reports);
+    reports.read_new_events(&fleet);
+    assert_all_members(&fleet);
     let grown = |(agent, before): (&Agent, &f64)| {
         let (more, kept) = (rss_bytes(agent.pid()) - before, stored_bytes(agent) * MEMORY_PER_BYTE);
         ((more / 1e6).round(), (kept / 1e6).round())
@@ -112,8 +112,9 @@ fn compromised_node_is_contained_and_reverted() {
         left.filter(|path| !is_named(path)).collect::<Vec<_>>()
     };
     until("nothing else is left of its settings", LATER, left, Vec::is_empty);
-    eventually("all hold the same again", CONVERGENCE_TIMEOUT, || check_converged(&fleet));
+    eventually("all hold the same again", LATER, || check_converged(&fleet));
     kept.assert_replicated(&fleet);
+    (kept, reports)
 }
 
 /// Checks that the agent's audit log of the compromised node contains all [`TRACES`].
@@ -130,53 +131,9 @@ fn stored_bytes(agent: &Agent) -> f64 {
     parts.iter().filter_map(|part| usage[part].as_f64()).sum()
 }
 
-/// Runs random attacks for the configured time while monitoring the honest nodes.
-fn run_attacks(
-    intruder: &mut Intruder,
-    fleet: &Fleet,
-    reports: &mut StateReports,
-    mut rng: SimRng,
-) {
-    let chosen = env::var("PEERAGE_DEEDS").unwrap_or_default();
-    let is_chosen = |attack: &IntruderAttack| {
-        chosen.is_empty() || chosen.split(',').any(|name| name == format!("{attack:?}"))
-    };
-    let attacks: Vec<IntruderAttack> = IntruderAttack::ALL.into_iter().filter(is_chosen).collect();
-    let lasts = env_duration("PEERAGE_OWNED").unwrap_or(ATTACK_DURATION);
-    let (begun, is_over) = (Instant::now(), AtomicBool::new(false));
-    thread::scope(|scope| {
-        let striking = scope.spawn(|| {
-            intruder.lower_priority();
-            while begun.elapsed() < lasts && !is_over.load(Ordering::Relaxed) {
-                intruder.reconnect_and_attack(
-                    *rng.pick(&attacks).expect("PEERAGE_DEEDS names a known attack"),
-                );
-                thread::sleep(Duration::from_millis(rng.below(ATTACK_DELAY_MS_MAX)));
-            }
-            // In half of the runs, end with the attacker refusing connections. Removing it must
-            // work even then.
-            if rng.chance(50) {
-                intruder.reconnect_and_attack(IntruderAttack::RefusesDials);
-            }
-        });
-        let _over = StopFlagGuard(&is_over);
-        while !striking.is_finished() {
-            // Poll often: an agent keeps only a few thousand events.
-            assert_honest_nodes_up(fleet, reports);
-            thread::sleep(CHECK_INTERVAL);
-        }
-    });
-}
-
-/// Asserts that every honest node is still a member and none was declared down.
+/// Asserts that every honest node is still a member.
 #[track_caller]
-fn assert_honest_nodes_up(fleet: &Fleet, reports: &mut StateReports) {
-    reports.read_new_events(fleet);
-    let compromised = format!("pve-{NODES}");
-    let is_honest = |name: &str| name != compromised && !name.starts_with(GUEST);
-    let down = reports.of_kind("down").into_iter().filter(|verdict| is_honest(&verdict.subject));
-    let down: Vec<String> = down.map(ToString::to_string).collect();
-    assert!(down.is_empty(), "{down:#?}");
+fn assert_all_members(fleet: &Fleet) {
     for agent in fleet.iter() {
         let status = agent.status();
         assert_eq!(status["node"]["state"], "member", "{}: {status:#}", agent.name());

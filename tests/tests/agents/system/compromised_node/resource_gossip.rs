@@ -5,8 +5,9 @@ use peerage_model::resources::{Figure, Figures, Record, SignedRecord, node_prefi
 use peerage_proto::identity::{Keypair, SIGNATURE_LEN};
 use peerage_proto::wire::StreamKind;
 use peerage_tests::Fleet;
+use peerage_tests::compromised::received_bytes;
 use peerage_tests::process::rss_bytes;
-use peerage_tests::wait::{LATER, until};
+use peerage_tests::wait::{LATER, until, until_count_reaches};
 
 use super::{CompromisedMember, DialPolicy};
 use crate::resources::gossiped_usage;
@@ -16,6 +17,9 @@ const FALSE_CPUS: f64 = 4321.0;
 
 /// The queue of incoming messages holds up to 16 MB.
 const GROWTH_BYTES_MAX: f64 = 50e6;
+
+/// How much of the flood must have arrived before the records are awaited.
+const FLOOD_BYTES: u64 = 1_000_000;
 
 #[test]
 fn compromised_node_cannot_forge_or_freeze_a_resource_record() {
@@ -56,12 +60,20 @@ fn compromised_node_cannot_forge_or_freeze_a_resource_record() {
     };
     until("its own record", LATER, resend, |it| it["figures"]["cpus"] == FALSE_CPUS);
 
-    member.lower_priority();
     let rss_before = rss_bytes(fleet[0].pid());
+    let flood_target = received_bytes(&fleet[0]) + FLOOD_BYTES;
     let record = sign(member.key());
     // The flood goes on while the records of pve-2 are awaited.
-    let victim = || {
+    let flood = || {
+        let _ = member.try_connect_to_all();
         (0..5).for_each(|_| send(MessageKind::SynAck, record.clone()));
+    };
+    until_count_reaches("the flood arrives", LATER, flood_target, || {
+        flood();
+        received_bytes(&fleet[0])
+    });
+    let victim = || {
+        flood();
         gossiped_usage(&fleet[0], "pve-2")
     };
     let before = until("a record of pve-2", LATER, victim, |it| it["uptime_s"].is_u64());

@@ -18,23 +18,20 @@ const DOCUMENTS: u64 = 100;
 /// Delay after each write.
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Maximum duration of a write.
-const WRITE_WITHIN: Duration = Duration::from_secs(5);
-
 /// A record of the background writes that the honest nodes have acknowledged.
 #[derive(Default)]
 pub(crate) struct Writers {
     /// The last value written to each document.
     last_values: BTreeMap<String, u64>,
     writes: usize,
-    max_latency: Duration,
+    pub(crate) max_latency: Duration,
 }
 
 impl Writers {
     /// Writes on all nodes while the callback runs.
     ///
     /// # Panics
-    /// If a write is refused or takes too long.
+    /// If a write is refused.
     pub(crate) fn write_during(fleet: &Fleet, action: impl FnOnce()) -> Self {
         let is_over = AtomicBool::new(false);
         let mut all = Self::default();
@@ -65,7 +62,6 @@ impl Writers {
             let begun = Instant::now();
             agent.set_fields(&path, json!({"n": n}));
             let took = begun.elapsed();
-            assert!(took < WRITE_WITHIN, "a write on {} took {took:?}", agent.name());
             one.last_values.insert(path, n);
             one.writes += 1;
             one.max_latency = one.max_latency.max(took);
