@@ -70,11 +70,11 @@ impl NetworkFault {
                     rule(format!("iifname {} oifname {} drop", ports(&[*from]), ports(&[*to])));
                 }
             }
-            Self::Loss(percent) => rule(format!("numgen random mod 100 < {percent} drop")),
+            Self::Loss(percent) => rule(format!("numgen random mod 100 < {percent} counter drop")),
             Self::LossAt(host, percent) => {
                 for way in ["iifname", "oifname"] {
                     let port = ports(&[*host]);
-                    rule(format!("{way} {port} numgen random mod 100 < {percent} drop"));
+                    rule(format!("{way} {port} numgen random mod 100 < {percent} counter drop"));
                 }
             }
         }

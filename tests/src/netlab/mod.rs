@@ -141,6 +141,14 @@ impl Lab {
         self.apply_faults();
     }
 
+    /// Returns how many packets the active loss faults have dropped since the faults last changed.
+    pub fn lost_packets(&self) -> u64 {
+        let rules = self.switch.run_shell("nft list table bridge faults");
+        let rules = rules.expect("a fault is active");
+        let counts = rules.split("counter packets ").skip(1);
+        counts.filter_map(|rest| rest.split(' ').next()?.parse::<u64>().ok()).sum()
+    }
+
     /// Takes a host's link to a network down.
     pub fn cut_link(&self, host: usize, network: usize) {
         self.set_port_state(host, network, "down");

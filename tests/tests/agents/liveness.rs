@@ -1,29 +1,15 @@
-//! Failure detection: the state that each member sees for the others, and the detection latency.
+//! Failure detection: the state that each member sees for the others.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use peerage_tests::agent::kill_on_parent_exit;
-use peerage_tests::freeze::Freezes;
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::Value;
-
-/// Maximum time from the stop signal until all nodes have seen the leave message.
-const LEAVE_LATENCY_MAX: Duration = Duration::from_millis(200);
-
-/// Number of attempts to meet a time limit. Only the fastest attempt is judged, since load on the
-/// test machine can only add latency.
-const TRIES: usize = 5;
-
-/// Maximum actual duration of an intended one-second freeze. A freeze that took longer is repeated.
-const FREEZE_MAX: Duration = Duration::from_millis(1_050);
-
-/// Maximum time until all five nodes detect a kill, on a loaded machine.
-const DOWN_WITHIN: Duration = Duration::from_secs(5);
 
 #[test]
 fn member_list_is_identical_on_all_nodes() {
@@ -48,7 +34,7 @@ fn member_version_is_known_from_the_handshake() {
         let others = rows.iter().filter(|row| row["self"] == false);
         others.clone().count() == 1 && others.clone().all(|row| row["path"] == "direct")
     };
-    for round in 0..TRIES {
+    for round in 0..5 {
         fleet.kill_agents(&[1]);
         fleet[1].restart();
         let look = || fleet[1].members();
@@ -59,29 +45,13 @@ fn member_version_is_known_from_the_handshake() {
 }
 
 #[test]
-fn graceful_stop_is_seen_by_all_immediately() {
-    let mut fleet = Fleet::create(5);
-    let (mut best, mut name) = (Duration::MAX, String::new());
-    for _ in 0..TRIES {
-        let started = Instant::now();
-        fleet[2].request_stop();
-        let mut stopped = fleet.take_agent(2);
-        name = stopped.name().to_owned();
-        fleet.wait_for_member_state(&name, &["down"], SOON);
-        best = best.min(started.elapsed());
-        let status = stopped.wait_for_exit();
-        assert!(status.success(), "{status}");
-        if best <= LEAVE_LATENCY_MAX {
-            break;
-        }
-        stopped.restart();
-        fleet.push(stopped);
-        fleet.wait_all_alive();
-    }
-    assert!(best <= LEAVE_LATENCY_MAX, "{best:?}");
+fn graceful_stop_is_reported_as_such() {
+    let mut fleet = Fleet::create(3);
+    assert!(fleet.take_agent(2).stop().success());
+    let leave_message = "pve-3 stopped: shut down gracefully".to_owned();
     for agent in fleet.iter() {
-        let leave_message = format!("{name} stopped: shut down gracefully");
-        assert!(event_messages(agent, &name).contains(&leave_message));
+        let messages = || event_messages(agent, "pve-3");
+        until("the stop is reported", SOON, messages, |all| all.contains(&leave_message));
     }
 }
 
@@ -114,50 +84,6 @@ fn failure_is_reported_once_per_node_with_reason() {
     }
     assert!(witnesses > 0, "somebody saw it");
     assert!(asked_others > 0, "and asked the others, too");
-}
-
-#[test]
-fn one_second_freeze_causes_no_false_positive() {
-    let fleet = Fleet::create(5);
-    let downs = || -> Vec<String> {
-        let messages = fleet.iter().flat_map(|agent| event_messages(agent, ""));
-        messages.filter(|message| message.contains(" down: ")).collect()
-    };
-    let mut freezes = Freezes::new(fleet.len(), FREEZE_MAX);
-    while freezes.remaining() > 0 {
-        let (before, frozen) = (downs(), &fleet[freezes.remaining() - 1]);
-        let is_short = freezes.freeze_and_thaw(|| frozen.pause(), || frozen.resume());
-        fleet.wait_all_alive();
-        if is_short {
-            assert_eq!(downs(), before);
-        }
-    }
-}
-
-#[test]
-fn a_killed_node_is_down_on_all_of_five_within_five_seconds() {
-    let mut fleet = Fleet::create(5);
-    let mut best = Duration::MAX;
-    for _ in 0..TRIES {
-        let started = Instant::now();
-        fleet.kill_agents(&[0]);
-        let mut killed = fleet.take_agent(0);
-        let name = killed.name().to_owned();
-        fleet.wait_for_member_state(&name, &["down"], LATER);
-        best = best.min(started.elapsed());
-        for agent in fleet.iter() {
-            assert_eq!(agent.status()["members"]["down"], 1, "nobody else is called down");
-        }
-
-        killed.restart();
-
-        fleet.push(killed);
-        fleet.wait_all_alive();
-        if best <= DOWN_WITHIN {
-            break;
-        }
-    }
-    assert!(best <= DOWN_WITHIN, "{best:?}");
 }
 
 #[test]
@@ -206,4 +132,98 @@ fn event_messages(agent: &Agent, name: &str) -> Vec<String> {
     let events = printed.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let events = events.filter(|event| name.is_empty() || event["node"] == name);
     events.map(|event| event["message"].as_str().unwrap_or_default().to_owned()).collect()
+}
+
+/// The same faults with limits on real time. `agent_sim` checks those limits in virtual time.
+#[cfg(feature = "system")]
+mod long {
+    use std::time::Duration;
+
+    use peerage_tests::freeze::Freezes;
+
+    use super::*;
+
+    /// Maximum time from the stop signal until all nodes have seen the leave message.
+    const LEAVE_LATENCY_MAX: Duration = Duration::from_millis(200);
+
+    /// Number of attempts to meet a time limit. Only the fastest attempt is judged, since load on the
+    /// test machine can only add latency.
+    const TRIES: usize = 5;
+
+    /// Maximum actual duration of an intended one-second freeze. A freeze that took longer is repeated.
+    const FREEZE_MAX: Duration = Duration::from_millis(1_050);
+
+    /// Maximum time until all five nodes detect a kill, on a loaded machine.
+    const DOWN_WITHIN: Duration = Duration::from_secs(5);
+
+    #[test]
+    fn graceful_stop_is_seen_by_all_immediately() {
+        let mut fleet = Fleet::create(5);
+        let (mut best, mut name) = (Duration::MAX, String::new());
+        for _ in 0..TRIES {
+            let started = Instant::now();
+            fleet[2].request_stop();
+            let mut stopped = fleet.take_agent(2);
+            name = stopped.name().to_owned();
+            fleet.wait_for_member_state(&name, &["down"], SOON);
+            best = best.min(started.elapsed());
+            let status = stopped.wait_for_exit();
+            assert!(status.success(), "{status}");
+            if best <= LEAVE_LATENCY_MAX {
+                break;
+            }
+            stopped.restart();
+            fleet.push(stopped);
+            fleet.wait_all_alive();
+        }
+        assert!(best <= LEAVE_LATENCY_MAX, "{best:?}");
+        for agent in fleet.iter() {
+            let leave_message = format!("{name} stopped: shut down gracefully");
+            assert!(event_messages(agent, &name).contains(&leave_message));
+        }
+    }
+
+    #[test]
+    fn one_second_freeze_causes_no_false_positive() {
+        let fleet = Fleet::create(5);
+        let downs = || -> Vec<String> {
+            let messages = fleet.iter().flat_map(|agent| event_messages(agent, ""));
+            messages.filter(|message| message.contains(" down: ")).collect()
+        };
+        let mut freezes = Freezes::new(fleet.len(), FREEZE_MAX);
+        while freezes.remaining() > 0 {
+            let (before, frozen) = (downs(), &fleet[freezes.remaining() - 1]);
+            let is_short = freezes.freeze_and_thaw(|| frozen.pause(), || frozen.resume());
+            fleet.wait_all_alive();
+            if is_short {
+                assert_eq!(downs(), before);
+            }
+        }
+    }
+
+    #[test]
+    fn a_killed_node_is_down_on_all_of_five_within_five_seconds() {
+        let mut fleet = Fleet::create(5);
+        let mut best = Duration::MAX;
+        for _ in 0..TRIES {
+            let started = Instant::now();
+            fleet.kill_agents(&[0]);
+            let mut killed = fleet.take_agent(0);
+            let name = killed.name().to_owned();
+            fleet.wait_for_member_state(&name, &["down"], LATER);
+            best = best.min(started.elapsed());
+            for agent in fleet.iter() {
+                assert_eq!(agent.status()["members"]["down"], 1, "nobody else is called down");
+            }
+
+            killed.restart();
+
+            fleet.push(killed);
+            fleet.wait_all_alive();
+            if best <= DOWN_WITHIN {
+                break;
+            }
+        }
+        assert!(best <= DOWN_WITHIN, "{best:?}");
+    }
 }

@@ -1,4 +1,5 @@
-//! Upgrades and reboots of real hosts, which take minutes: `.ci/system-tests long::`.
+//! Modules whose tests all take minutes or limit real time: `tests/run --long`.
 
+mod detection;
 mod rollouts;
 mod upgrade;

@@ -4,10 +4,6 @@
 //! A member behind such a path must not be declared down just because its heartbeats were packed
 //! into large packets. It also must not appear healthy while no settings reach it.
 
-use std::thread;
-use std::time::{Duration, Instant};
-
-use peerage_tests::netlab::NetworkFault;
 use peerage_tests::wait::{LATER, eventually, until};
 use peerage_tests::{Agent, Fleet, Lab, Layout, StateReports};
 use serde_json::{Value, json};
@@ -17,12 +13,6 @@ use serde_json::{Value, json};
 /// would grow to 1,100 bytes and be dropped too.
 const NARROW_BYTES: u32 = 1100;
 const USUAL_BYTES: u32 = 1500;
-
-/// Timeout for detecting a black hole, which takes about 10 s.
-const DETECTION_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// How long a lossy link is observed.
-const OBSERVATION_TIME: Duration = Duration::from_secs(20);
 
 #[test]
 fn black_hole_is_reported_and_member_stays_alive() {
@@ -54,7 +44,7 @@ fn black_hole_is_reported_and_member_stays_alive() {
     assert!(notices.as_array().unwrap().iter().any(|one| one["kind"] == "bulk"), "{notices}");
     // A small write and its acknowledgement get through.
     fleet[0]
-        .run_cli(&["settings", "set", "a/b", "x=1", "--wait", "all", "--timeout", "20s"])
+        .run_cli(&["settings", "set", "a/b", "x=1", "--wait", "all", "--timeout", "2m"])
         .assert_exit(0);
     let large = format!("x={}", "y".repeat(2_000));
     let waited =
@@ -107,7 +97,7 @@ fn black_hole_fails_over_to_other_link() {
 
     fleet.wait_for_fields("a/big", &big);
     // The third node may have relayed the document, so check the link itself.
-    eventually("it is reached by the wider path", DETECTION_TIMEOUT, || {
+    eventually("it is reached by the wider path", LATER, || {
         let row = member_row(&fleet[0], "pve-2");
         let link = row["link"].as_str().unwrap_or_default();
         match link.contains("10.78.") || link.contains("fd77:1:") {
@@ -118,29 +108,6 @@ fn black_hole_fails_over_to_other_link() {
     reports.assert_none_down(&fleet);
 }
 
-/// Packet loss that is independent of size must not be mistaken for a black hole.
-#[test]
-fn packet_loss_is_not_reported_as_black_hole() {
-    let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(3)) else { return };
-    let fleet = Fleet::create_in_lab(&lab);
-    let mut reports = StateReports::from_now(&fleet);
-
-    lab.inject(NetworkFault::Loss(25));
-    let start = Instant::now();
-    for round in 0.. {
-        fleet[round % 3].set_fields(&format!("a/{round}"), large_document(100_000));
-        thread::sleep(Duration::from_millis(500));
-        if start.elapsed() > OBSERVATION_TIME {
-            break;
-        }
-    }
-    lab.heal();
-
-    fleet.wait_converged();
-    reports.read_new_events(&fleet);
-    assert!(reports.of_kind("bulk").is_empty(), "{:#?}", reports.of_kind("bulk"));
-}
-
 fn large_document(bytes: usize) -> Value {
     json!({ "x": "y".repeat(bytes) })
 }
@@ -148,7 +115,7 @@ fn large_document(bytes: usize) -> Value {
 /// Waits until the member is reported as behind a black hole, and asserts that it is alive.
 #[track_caller]
 fn wait_for_black_hole(agent: &Agent, name: &str) -> Value {
-    let row = eventually("it is shown", DETECTION_TIMEOUT, || {
+    let row = eventually("it is shown", LATER, || {
         let row = member_row(agent, name);
         match row["stalled_s"].is_number() {
             true => Ok(row),
@@ -167,4 +134,40 @@ fn wait_for_black_hole(agent: &Agent, name: &str) -> Value {
 fn member_row(agent: &Agent, name: &str) -> Value {
     let members = agent.members();
     members.into_iter().find(|member| member["name"] == name).unwrap_or_default()
+}
+
+mod long {
+    use std::thread;
+    use std::time::{Duration, Instant};
+
+    use peerage_tests::netlab::NetworkFault;
+
+    use super::*;
+
+    /// How long a lossy link is observed.
+    const OBSERVATION_TIME: Duration = Duration::from_secs(20);
+
+    /// Packet loss that is independent of size must not be mistaken for a black hole.
+    #[test]
+    fn packet_loss_is_not_reported_as_black_hole() {
+        let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(3)) else { return };
+        let fleet = Fleet::create_in_lab(&lab);
+        let mut reports = StateReports::from_now(&fleet);
+
+        lab.inject(NetworkFault::Loss(25));
+        let start = Instant::now();
+        for round in 0.. {
+            fleet[round % 3].set_fields(&format!("a/{round}"), large_document(100_000));
+            thread::sleep(Duration::from_millis(500));
+            if start.elapsed() > OBSERVATION_TIME {
+                break;
+            }
+        }
+        assert!(lab.lost_packets() > 0);
+        lab.heal();
+
+        fleet.wait_converged();
+        reports.read_new_events(&fleet);
+        assert!(reports.of_kind("bulk").is_empty(), "{:#?}", reports.of_kind("bulk"));
+    }
 }

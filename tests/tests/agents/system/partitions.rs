@@ -1,60 +1,12 @@
 //! Network partitions: every side keeps working, and the cluster heals automatically.
 
-use std::thread;
-use std::time::Duration;
-
-use peerage_tests::soak::soak_duration;
 use peerage_tests::wait::{LATER, eventually};
 use peerage_tests::{Agent, Fleet, Lab, Layout};
 use serde_json::{Value, json};
 
 #[test]
-fn even_partition_heals() {
-    partition_and_heal(&[&[0, 1, 2, 3, 4], &[5, 6, 7, 8, 9]]);
-}
-
-#[test]
-fn isolated_first_node_rejoins() {
-    partition_and_heal(&[&[0], &[1, 2, 3, 4, 5, 6, 7, 8, 9]]);
-}
-
-#[test]
-fn three_way_partition_heals() {
-    partition_and_heal(&[&[0, 1, 2], &[3, 4, 5], &[6, 7, 8]]);
-}
-
-/// The two sides of a partition must reconnect even though the node that invited them is gone. In
-/// soak mode, the partition lasts longer than every connection timeout.
-#[test]
-fn long_partition_heals_without_original_seed() {
-    let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(6)) else { return };
-    let mut fleet = Fleet::create_in_lab(&lab);
-    lab.partition(&[&[0, 1, 2], &[3, 4, 5]]);
-    wait_for_partition(&fleet, &[&[0, 1, 2], &[3, 4, 5]]);
-    // Destroy the first node, both its process and its disk.
-    fleet.kill_agents(&[0]);
-    drop(fleet.take_agent(0));
-    let sides: [&[usize]; 2] = [&[0, 1], &[2, 3, 4]];
-    wait_for_partition(&fleet, &sides);
-    // This node reaches too few members to know which side failed, so the removal needs `--force`.
-    // Only part of the message is checked, because it varies with whether the node considers itself
-    // isolated.
-    fleet[0]
-        .run_cli(&["remove", "pve-1"])
-        .assert_exit(4)
-        .assert_stderr_contains(&["this node reaches", "--force"]);
-    fleet[0].run_cli(&["remove", "pve-1", "--force"]).assert_exit(0);
-    fleet[0].set_fields("split/one", json!({"by": "pve-2"}));
-    fleet[4].set_fields("split/other", json!({"by": "pve-6"}));
-
-    thread::sleep(soak_duration(Duration::from_secs(20), Duration::from_secs(200)));
-    lab.heal();
-
-    fleet.wait_all_alive();
-    fleet.wait_for_fields("split/one", &json!({"by": "pve-2"}));
-    fleet.wait_for_fields("split/other", &json!({"by": "pve-6"}));
-    fleet.wait_for_member_state("pve-1", &["removed"], LATER);
-    fleet.wait_converged();
+fn partition_of_four_heals() {
+    partition_and_heal(&[&[0, 1], &[2, 3]]);
 }
 
 /// Partitions a cluster, writes on every side, then heals it and checks convergence.
@@ -117,4 +69,63 @@ fn wait_for_fields(agent: &Agent, path: &str, fields: &Value) {
         let found = agent.document_fields(path);
         if found == *fields { Ok(()) } else { Err(found) }
     });
+}
+
+/// More nodes, and long waits. `agent_sim` checks the same in virtual time.
+mod long {
+    use std::thread;
+    use std::time::Duration;
+
+    use peerage_tests::soak::soak_duration;
+
+    use super::*;
+
+    #[test]
+    fn even_partition_heals() {
+        partition_and_heal(&[&[0, 1, 2, 3, 4], &[5, 6, 7, 8, 9]]);
+    }
+
+    #[test]
+    fn isolated_first_node_rejoins() {
+        partition_and_heal(&[&[0], &[1, 2, 3, 4, 5, 6, 7, 8, 9]]);
+    }
+
+    #[test]
+    fn three_way_partition_heals() {
+        partition_and_heal(&[&[0, 1, 2], &[3, 4, 5], &[6, 7, 8]]);
+    }
+
+    /// The two sides of a partition must reconnect even though the node that invited them is gone. In
+    /// soak mode, the partition lasts longer than every connection timeout.
+    #[test]
+    fn long_partition_heals_without_original_seed() {
+        let Some(mut lab) = Lab::build_or_skip(Layout::with_hosts(6)) else { return };
+        let mut fleet = Fleet::create_in_lab(&lab);
+        lab.partition(&[&[0, 1, 2], &[3, 4, 5]]);
+        wait_for_partition(&fleet, &[&[0, 1, 2], &[3, 4, 5]]);
+        // Destroy the first node, both its process and its disk.
+        fleet.kill_agents(&[0]);
+        drop(fleet.take_agent(0));
+        let sides: [&[usize]; 2] = [&[0, 1], &[2, 3, 4]];
+        wait_for_partition(&fleet, &sides);
+        // This node reaches too few members to know which side failed, so the removal needs `--force`.
+        // Only part of the message is checked, because it varies with whether the node considers itself
+        // isolated.
+        fleet[0]
+            .run_cli(&["remove", "pve-1"])
+            .assert_exit(4)
+            .assert_stderr_contains(&["this node reaches", "--force"]);
+        fleet[0].run_cli(&["remove", "pve-1", "--force"]).assert_exit(0);
+        fleet[0].set_fields("split/one", json!({"by": "pve-2"}));
+        fleet[4].set_fields("split/other", json!({"by": "pve-6"}));
+
+        thread::sleep(soak_duration(Duration::from_secs(20), Duration::from_secs(200)));
+        lab.heal();
+
+        fleet.wait_all_alive();
+        fleet.wait_for_fields("split/one", &json!({"by": "pve-2"}));
+        fleet.wait_for_fields("split/other", &json!({"by": "pve-6"}));
+        fleet.wait_for_member_state("pve-1", &["removed"], LATER);
+        fleet.wait_converged();
+    }
 }

@@ -8,15 +8,15 @@ use peerage_tests::wait::{LATER, eventually};
 use peerage_tests::{Agent, Fleet, Lab, Layout, StateReports};
 use serde_json::{Value, json};
 
-/// Maximum latency of a write after its preferred link is cut.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
-
 #[test]
 fn traffic_fails_over_to_second_network_and_back() {
-    let Some(lab) = Lab::build_or_skip(Layout::with_hosts(3).networks(2).families(Families::V4))
-    else {
-        return;
-    };
+    fail_over_and_back(LATER);
+}
+
+/// Cuts a node's preferred link and restores it. After each step, a write must arrive within
+/// `write_timeout`. Returns the reports since before the cut.
+fn fail_over_and_back(write_timeout: Duration) -> Option<StateReports> {
+    let lab = Lab::build_or_skip(Layout::with_hosts(3).networks(2).families(Families::V4))?;
     let fleet =
         Fleet::create_from_agents((0..3).map(|host| multihomed_agent(&lab, host)).collect());
     let [first, second] = lab.addresses(1)[..] else { panic!("two networks, two addresses") };
@@ -26,11 +26,10 @@ fn traffic_fails_over_to_second_network_and_back() {
     let cut = Instant::now();
     lab.cut_link(1, 0);
     fleet[0].set_fields("after/cut", json!({"x": 1}));
-    wait_for_document(&fleet[1], "after/cut", FAILOVER_TIMEOUT);
+    wait_for_document(&fleet[1], "after/cut", write_timeout);
     eprintln!("a write arrived {:?} after its link was cut", cut.elapsed());
     wait_for_link(&fleet, "pve-2", second, LATER);
     eprintln!("all moved to the second network after {:?}", cut.elapsed());
-    reports.assert_none_down(&fleet);
 
     let restored = Instant::now();
     lab.restore_link(1, 0);
@@ -38,32 +37,9 @@ fn traffic_fails_over_to_second_network_and_back() {
     wait_for_link(&fleet, "pve-2", first, LATER);
     eprintln!("all moved back after {:?}", restored.elapsed());
     fleet[0].set_fields("after/return", json!({"x": 1}));
-    wait_for_document(&fleet[1], "after/return", FAILOVER_TIMEOUT);
-    reports.assert_none_down(&fleet);
-}
-
-#[test]
-fn network_outage_causes_no_false_positive() {
-    let Some(lab) = Lab::build_or_skip(Layout::with_hosts(4).networks(2).families(Families::V4))
-    else {
-        return;
-    };
-    let fleet =
-        Fleet::create_from_agents((0..4).map(|host| multihomed_agent(&lab, host)).collect());
-    for agent in fleet.iter() {
-        let host = lab_host_index(agent);
-        wait_for_link(&fleet, agent.name(), lab.addresses(host)[0], LATER);
-    }
-    let mut reports = StateReports::from_now(&fleet);
-
-    (0..4).for_each(|host| lab.cut_link(host, 0));
-
-    for agent in fleet.iter() {
-        wait_for_link(&fleet, agent.name(), lab.addresses(lab_host_index(agent))[1], LATER);
-    }
-    fleet[3].set_fields("after/cut", json!({"x": 1}));
-    fleet.wait_for_fields("after/cut", &json!({"x": 1}));
-    reports.assert_none_down(&fleet);
+    wait_for_document(&fleet[1], "after/return", write_timeout);
+    reports.read_new_events(&fleet);
+    Some(reports)
 }
 
 #[test]
@@ -243,14 +219,54 @@ fn member_row(agent: &Agent, name: &str) -> Value {
     members.into_iter().find(|member| member["name"] == name).unwrap_or_default()
 }
 
-/// Returns the index of the lab host that the agent runs on.
-fn lab_host_index(agent: &Agent) -> usize {
-    let number: usize = agent.name().trim_start_matches("pve-").parse().expect("a number");
-    number - 1
-}
-
 /// Returns the IP address of `ADDRESS:PORT`.
 fn parse_ip(text: &str) -> IpAddr {
     let address: std::net::SocketAddr = text.parse().expect("agents write whole addresses");
     address.ip().to_canonical()
+}
+
+/// More nodes, and limits on real time. `agent_sim` checks the same in virtual time.
+mod long {
+    use super::*;
+
+    /// Maximum latency of a write after its preferred link is cut.
+    const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
+
+    #[test]
+    fn failover_is_prompt_and_causes_no_false_positive() {
+        if let Some(reports) = fail_over_and_back(FAILOVER_TIMEOUT) {
+            assert!(reports.of_kind("down").is_empty(), "{reports:#?}");
+        }
+    }
+
+    #[test]
+    fn network_outage_causes_no_false_positive() {
+        let Some(lab) =
+            Lab::build_or_skip(Layout::with_hosts(4).networks(2).families(Families::V4))
+        else {
+            return;
+        };
+        let fleet =
+            Fleet::create_from_agents((0..4).map(|host| multihomed_agent(&lab, host)).collect());
+        for agent in fleet.iter() {
+            let host = lab_host_index(agent);
+            wait_for_link(&fleet, agent.name(), lab.addresses(host)[0], LATER);
+        }
+        let mut reports = StateReports::from_now(&fleet);
+
+        (0..4).for_each(|host| lab.cut_link(host, 0));
+
+        for agent in fleet.iter() {
+            wait_for_link(&fleet, agent.name(), lab.addresses(lab_host_index(agent))[1], LATER);
+        }
+        fleet[3].set_fields("after/cut", json!({"x": 1}));
+        fleet.wait_for_fields("after/cut", &json!({"x": 1}));
+        reports.assert_none_down(&fleet);
+    }
+
+    /// Returns the index of the lab host that the agent runs on.
+    fn lab_host_index(agent: &Agent) -> usize {
+        let number: usize = agent.name().trim_start_matches("pve-").parse().expect("a number");
+        number - 1
+    }
 }

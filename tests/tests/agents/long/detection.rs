@@ -108,6 +108,7 @@ fn assert_no_false_positive_under_loss(percent: u8) {
 
     let suspected = reports.of_kind("suspect").len();
     eprintln!("{percent} % lost over {lasts:?}: nobody down, {suspected} times somebody suspect");
+    assert!(lab.lost_packets() > 0);
     lab.heal();
     fleet.wait_all_alive();
 }
