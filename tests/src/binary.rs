@@ -44,7 +44,6 @@ fn build_binary() -> PathBuf {
     let target = folder.parent().expect("a profile's folder lies in the target folder");
     // Use the same features as `cargo test --workspace`, which has already built this binary.
     let of: &[&str] = match profile {
-        "dev" if cfg!(feature = "system") => &["--features", "system"],
         "dev" => &[],
         _ => &["--package", "peerage"],
     };

@@ -431,7 +431,7 @@ async fn connect_as_nobody(socket: &Path) -> UnixStream {
     stream
 }
 
-#[cfg(feature = "system")]
+/// These are ignored instead of left out, so that all tiers share one build of this crate.
 mod system {
     use std::io::{Read as _, Write as _};
     use std::path::PathBuf;
@@ -442,11 +442,13 @@ mod system {
     use super::*;
 
     #[tokio::test]
+    #[cfg_attr(not(feature = "system"), ignore = "needs root: `tests/run --system` runs it")]
     async fn permissions_hold_for_local_users_too() {
         check_permission_matrix(true).await;
     }
 
     #[tokio::test]
+    #[cfg_attr(not(feature = "system"), ignore = "needs root: `tests/run --system` runs it")]
     async fn private_cluster_shows_local_users_only_status_and_members() {
         let first = Agent::start().await;
         first.run_cli_ok("create lab --private").await;
@@ -479,6 +481,7 @@ mod system {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(feature = "system"), ignore = "needs root: `tests/run --system` runs it")]
     async fn group_member_writes_and_is_recorded_as_the_actor() {
         let (_folder, groups) = write_group_file(&format!("peerage:x:{NOBODY}:\n"));
         let agent = Agent::start_with_groups(groups).await;
@@ -494,6 +497,7 @@ mod system {
     /// Checks that group membership is evaluated for each request, and not only when the connection
     /// is opened.
     #[tokio::test]
+    #[cfg_attr(not(feature = "system"), ignore = "needs root: `tests/run --system` runs it")]
     async fn group_removal_applies_to_an_open_connection() {
         let (_folder, groups) = write_group_file("peerage:x:64999:\n");
         let agent = Agent::start_with_groups(groups.clone()).await;
@@ -514,6 +518,7 @@ mod system {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(feature = "system"), ignore = "needs root: `tests/run --system` runs it")]
     async fn lists_and_streams_are_filtered_by_permission() {
         let agent = Agent::start().await;
         agent.run_cli_ok("create lab").await;

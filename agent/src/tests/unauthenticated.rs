@@ -161,20 +161,12 @@ async fn password_guessing_is_limited_per_address() {
     assert_eq!(parse_reply(&answer).status, 303);
 }
 
-#[cfg(feature = "system")]
-mod system {
-    use tokio::time::timeout;
-
-    use super::super::DEADLINE;
-    use super::*;
-
-    #[tokio::test]
-    async fn incomplete_request_headers_time_out() {
-        let agent = Agent::start().await;
-        let mut stream = agent.connect_https().await;
-        stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\nx-slow: ").await.unwrap();
-        let mut answer = Vec::new();
-        let ended = timeout(DEADLINE, stream.read_to_end(&mut answer)).await;
-        assert!(ended.is_ok(), "the agent ends the connection by itself");
-    }
+#[tokio::test]
+async fn incomplete_request_headers_time_out() {
+    let agent = Agent::start().await;
+    let mut stream = agent.connect_https().await;
+    stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\nx-slow: ").await.unwrap();
+    let mut answer = Vec::new();
+    let ended = tokio::time::timeout(super::DEADLINE, stream.read_to_end(&mut answer)).await;
+    assert!(ended.is_ok(), "the agent ends the connection by itself");
 }
