@@ -1,13 +1,12 @@
 //! Drives the web UI with a real browser (Chromium over WebDriver).
 //!
 //! Any browser error fails the test: a script error, a Content Security Policy violation or a 5xx
-//! response. Only one browser runs at a time, because each uses a whole core.
+//! response. `.config/nextest.toml` limits how many browsers run at once.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use fantoccini::elements::Element;
@@ -25,9 +24,6 @@ use crate::agent::kill_on_parent_exit;
 use crate::skip::fail_missing_dependency;
 use crate::wait::{SOON, eventually};
 use crate::{Agent, ProcessOutput, binary, require_programs};
-
-/// A lock that limits the tests to one running browser at a time.
-static BROWSER_LOCK: Mutex<()> = Mutex::new(());
 
 /// Initial window width and height, in pixels.
 const WINDOW: (u32, u32) = (1400, 900);
@@ -75,7 +71,6 @@ pub struct Browser {
     /// A temporary home directory for the browser, which holds the root certificates that it
     /// trusts.
     _home: Option<TempDir>,
-    _lock: MutexGuard<'static, ()>,
 }
 
 /// A Chromium-specific WebDriver command.
@@ -143,7 +138,6 @@ impl Browser {
     /// Launches Chromium. Without `home` it accepts any certificate.
     fn launch(home: Option<TempDir>) -> Self {
         require_programs(&["chromedriver"]);
-        let lock_guard = BROWSER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let (driver, port) = start_driver(home.as_ref());
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build().expect("a runtime starts");
@@ -174,7 +168,7 @@ impl Browser {
             builder.capabilities(capabilities).connect(&format!("http://127.0.0.1:{port}")).await
         };
         let client = runtime.block_on(connecting).expect("the browser starts");
-        Self { runtime, client, driver, origin: String::new(), _home: home, _lock: lock_guard }
+        Self { runtime, client, driver, origin: String::new(), _home: home }
     }
 
     /// Signs in with a login link from `peerage ui`.
