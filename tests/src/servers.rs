@@ -115,7 +115,7 @@ impl RecordingServer {
         let fits = |one: &String| substrings.iter().all(|word| one.contains(word));
         let got = until(
             &format!("the server gets {substrings:?}"),
-            2 * LATER,
+            LATER,
             || self.received(),
             |got| got.iter().any(fits),
         );

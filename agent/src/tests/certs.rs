@@ -287,13 +287,13 @@ async fn start_agent_with_ca() -> Agent {
 
 /// Repeats a command until its output contains `text`.
 async fn wait_for_output(agent: &Agent, command_line: &str, text: &str) {
-    let begun = tokio::time::Instant::now();
+    let deadline = tokio::time::Instant::now() + DEADLINE;
     loop {
         let output = agent.run_cli_ok(command_line).await;
         if output.out.contains(text) || output.err.contains(text) {
             return;
         }
-        assert!(begun.elapsed() < DEADLINE, "never {text:?}: {output:?}");
+        assert!(tokio::time::Instant::now() < deadline, "never {text:?}: {output:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

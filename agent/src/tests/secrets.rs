@@ -7,11 +7,9 @@ use peerage_proto::certs::KeyType;
 use peerage_proto::replica::{Actor, Edit};
 use serde_json::{Value, json};
 
+use super::DEADLINE;
 use super::agent::Agent;
 use super::certs::generate_self_signed_cert;
-
-/// Timeout for each wait in these tests.
-const DEADLINE: Duration = Duration::from_secs(20);
 
 const CIFS: &str =
     "settings set storage/w1 type=cifs server=10.0.0.9 share=b path=/w username=u password=-";

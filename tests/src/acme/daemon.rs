@@ -5,12 +5,13 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::process::Signal;
 
 use crate::agent::wait_with_timeout;
 use crate::netlab::Namespace;
-use crate::wait::{LATER, SOON};
+use crate::wait::LATER;
 use crate::{eventually, process, report_skip};
 
 /// A running server. It is stopped on drop, or when the thread that started it exits.
@@ -42,10 +43,13 @@ impl Daemon {
     }
 }
 
+/// How long a daemon has to exit after SIGTERM, before it is killed.
+const KILL_AFTER: Duration = Duration::from_secs(10);
+
 impl Drop for Daemon {
     fn drop(&mut self) {
         process::send_signal(self.0.id(), Signal::TERM);
-        if wait_with_timeout(&mut self.0, SOON).is_none() {
+        if wait_with_timeout(&mut self.0, KILL_AFTER).is_none() {
             let _ = self.0.kill();
             let _ = self.0.wait();
         }

@@ -20,7 +20,7 @@ fn schedule(agent: &Agent, words: &str) -> ProcessOutput {
 #[track_caller]
 fn wait_for_backup(agent: &Agent) -> Value {
     let status = || agent.client().get("backup-schedule").unwrap();
-    until("the backup is made", 2 * LATER, status, |status| status["due"] == false)["last"].clone()
+    until("the backup is made", LATER, status, |status| status["due"] == false)["last"].clone()
 }
 
 fn file_names(folder: &Path) -> Vec<String> {

@@ -38,7 +38,7 @@ fn retry_after_pauses_all_nodes_and_keeps_the_order() {
         fleet.wait_converged();
     }
 
-    until("it is retried", 2 * LATER, || hook.received().len(), |count| *count > 1);
+    until("it is retried", LATER, || hook.received().len(), |count| *count > 1);
     assert!(begun.elapsed() >= Duration::from_secs(13), "{:?}", notified_paths(&hook));
     wait_until_applied(&fleet, "notify/out");
     assert_eq!(notified_paths(&hook), ["app/0", "app/0", "app/1", "app/2"]);
@@ -74,7 +74,7 @@ fn message_that_a_firewall_refuses_does_not_block_later_ones() {
     }
 
     let why = || fleet[0].reason_not_applied("notify/out").to_string();
-    until("it is dropped", 4 * LATER, why, |why| why.contains("rejected were dropped: 1"));
+    until("it is dropped", 2 * LATER, why, |why| why.contains("rejected were dropped: 1"));
     assert!(notified_paths(&hook).contains(&"app/good".into()));
 }
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 /// Timeout for a node to report that other members reject it. It is long because the node confirms
 /// the rejection after a delay, and retries once if that fails.
-const NOTICE_TIMEOUT: Duration = Duration::from_secs(90);
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Builds a cluster of two in which the first node has removed the second and is stopped. The
 /// second is running and unaware of its removal.

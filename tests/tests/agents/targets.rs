@@ -240,9 +240,7 @@ mod system {
         let _helper = HelperProcess::start_for_agent(other, &list);
 
         let mail = || fs::read_to_string(other.temp_file_path("mail")).unwrap_or_default();
-        until("the other one sends", 2 * LATER, mail, |mail| {
-            mail.contains("To: ops@example.org\n")
-        });
+        until("the other one sends", LATER, mail, |mail| mail.contains("To: ops@example.org\n"));
         wait_until_applied(&fleet, "notify/mail");
         assert_eq!(mail().matches("app/x: n by").count(), 1);
     }

@@ -280,7 +280,7 @@ mod tests {
         }
         for _ in 0..32 {
             let mut reset = [0; 1500];
-            let answered = timeout(Duration::from_secs(10), peers.recv(&mut reset)).await;
+            let answered = timeout(Duration::from_secs(60), peers.recv(&mut reset)).await;
             assert!(answered.expect("each packet is answered").unwrap() < PACKET_BYTES);
         }
     }

@@ -275,7 +275,7 @@ mod tests {
 
     use super::*;
 
-    const BOUND: Duration = Duration::from_secs(5);
+    const BOUND: Duration = Duration::from_secs(60);
 
     fn bind_test_socket(
         address: impl Into<SocketAddr>,

@@ -2,12 +2,11 @@
 //! send invalid responses.
 
 use std::fs;
-use std::time::Duration;
 
 use peerage_tests::Agent;
 use peerage_tests::dockerd::{Dockerd, DockerdMode, engines_config};
 use peerage_tests::process::rss_bytes;
-use peerage_tests::wait::{LATER, until};
+use peerage_tests::wait::{LATER, SOON, until};
 use serde_json::{Value, json};
 
 use super::{guest_names, list_guests, run_cli_line, tree_branch, wait_for_guest};
@@ -135,12 +134,7 @@ fn hung_engine_is_reported_blocks_no_other_and_recovers() {
     assert!(agent.status().to_string().contains("docker (hung)"));
     docker.set_mode(DockerdMode::Healthy);
     wait_for_guest(&agent, "web", |web| web["state"] == "stopped" && web["age_s"].is_null());
-    until(
-        "the notice ends",
-        Duration::from_secs(5),
-        || agent.status().to_string(),
-        |it| !it.contains("hung"),
-    );
+    until("the notice ends", SOON, || agent.status().to_string(), |it| !it.contains("hung"));
 }
 
 #[test]

@@ -168,7 +168,7 @@ fn boot_until(site: &mut Site, expected: &str) -> Vec<String> {
         };
         Vec::from_iter(site.iter_mut().map(status))
     };
-    until(expected, 10 * LATER, statuses, |all: &Vec<Value>| {
+    until(expected, 4 * LATER, statuses, |all: &Vec<Value>| {
         all.iter().all(|it| summary(it) == expected)
     });
     rebooted
