@@ -23,23 +23,23 @@ async fn pair_with_black_hole(network: &TestMeshNetwork) -> (Node, Node) {
     (a, b)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ethernet_mtu_is_found_with_one_probe() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     let peer = a.mesh.pool.peer(b.id).unwrap();
     let path = || peer.connection.stats().path;
     wait_until("it sends packets of the full size", || path().current_mtu == 1452).await;
-    // Lost probes are subtracted, because on a busy machine a late ACK makes a probe count as lost.
+    // Lost probes are subtracted, because a late ACK makes a probe count as lost.
     assert_eq!(path().sent_plpmtud_probes - path().lost_plpmtud_probes, 1);
 }
 
 /// Small frames must still be sent during an MTU black hole. They include write acknowledgements,
 /// without which other nodes cannot learn that this node stored a write.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn small_frames_arrive_in_order_in_a_black_hole() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, mut b) = pair_with_black_hole(&network).await;
     assert!(!a.mesh.push(b.id, vec![8; 2_000].into()));
     let sent: Vec<Bytes> = (0..30).map(|n| vec![n; 100].into()).collect();
@@ -60,9 +60,9 @@ async fn small_frames_arrive_in_order_in_a_black_hole() {
 
 /// With several small messages in flight, QUIC could retransmit them together in one large packet,
 /// which would be dropped.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn black_hole_allows_one_small_message_in_flight() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, mut b) = pair_with_black_hole(&network).await;
     let peer = a.mesh.pool.peer(b.id).unwrap();
     let send_guard = with_timeout(peer.black_hole.lock_send()).await;

@@ -4,9 +4,9 @@ use peerage_cluster::mesh::{BACKOFF_MAX, BACKOFF_MIN, DIAL_TIMEOUT};
 
 use super::*;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wrong_key_is_rejected_in_the_handshake() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b, c) = (network.start_member(1), network.start_member(2), network.start_member(3));
     let address = c.address();
     network.set_socket_addrs(b.id, vec![address]);
@@ -21,9 +21,9 @@ async fn wrong_key_is_rejected_in_the_handshake() {
     assert_eq!(a.mesh.peer(b.id).unwrap().path, Path::Direct(b.address()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dial_ends_when_the_node_connects() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     network.set_socket_addrs(b.id, vec![silent.local_addr().unwrap()]);
@@ -38,9 +38,9 @@ async fn dial_ends_when_the_node_connects() {
     assert_eq!(running_dials(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_host_limits_concurrent_dials() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let a = network.start_member(1);
     // This socket is never read, so dials to it hang.
     let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -63,9 +63,9 @@ async fn slow_host_limits_concurrent_dials() {
     assert!(began.elapsed() < DIAL_TIMEOUT, "not only when the first had failed");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn backoff_grows_and_is_reset_by_a_connection() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (mut a, b, other) =
         (network.start_member(1), network.start_member(2), network.start_member(3));
     // Pointing b's address at a node with another key makes each dial fail at once, without a
@@ -126,9 +126,9 @@ async fn backoff_grows_and_is_reset_by_a_connection() {
 
 /// A dial that started while a member was down can fail after the member has restarted. The member
 /// must not be reported as unreachable because of that.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dial_started_before_a_restart_is_retried() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (mut a, b) = (network.start_member(1), network.start_member(2));
     let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let dead = Keypair::from_seed([3; 32]).node_id();
@@ -149,9 +149,9 @@ async fn dial_started_before_a_restart_is_retried() {
     assert_eq!(a.mesh.totals().dials, 4, "each was dialled once more, and no more");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dual_stack_socket_reports_ipv4_addresses() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let a = network.start_node(1, (Ipv6Addr::UNSPECIFIED, 0).into(), 1);
     let b = network.start_node(2, (Ipv6Addr::UNSPECIFIED, 0).into(), 1);
     let port = b.mesh.local_address().unwrap().port();
@@ -161,9 +161,9 @@ async fn dual_stack_socket_reports_ipv4_addresses() {
     assert_eq!(a.mesh.peer(b.id).unwrap().path, Path::Direct(known));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dial_to_self_or_unknown_node_fails() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let a = network.start_member(1);
     assert!(matches!(with_timeout(a.mesh.connect(a.id)).await, Err(DialError::Own)));
     let unknown = NodeId([9; 32]);

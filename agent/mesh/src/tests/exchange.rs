@@ -5,9 +5,9 @@ use quinn::VarInt;
 
 use super::*;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn peers_exchange_all_kinds_of_traffic() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, mut b) = (network.start_member(1), network.start_member(2));
 
     a.mesh.send_datagram(b.id, Bytes::from_static(b"ping"));
@@ -47,9 +47,9 @@ async fn peers_exchange_all_kinds_of_traffic() {
     assert!(into.bytes_in > 64 * 1024 && out.bytes_out > 64 * 1024);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unknown_stream_kind_only_fails_that_stream() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, mut b) = (network.start_member(1), network.start_member(2));
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     let connection = a.mesh.pool.peer(b.id).unwrap().connection.clone();
@@ -83,9 +83,9 @@ async fn unknown_stream_kind_only_fails_that_stream() {
     assert_eq!(wait_for_close_code(&connection).await, CloseCode::Protocol);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_queues_drop_or_refuse_without_blocking() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, mut b) = (network.start_member(1), network.start_member(2));
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     for _ in 0..QUEUE + 10 {
@@ -118,9 +118,9 @@ async fn full_queues_drop_or_refuse_without_blocking() {
     assert_eq!(with_timeout(b.frames.recv()).await.unwrap().bytes, "a frame");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn oversized_payloads_are_not_sent() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, mut b) = (network.start_member(1), network.start_member(2));
     let long = vec![0; StreamKind::Push.frame_bytes_max() + 1];
     assert!(!a.mesh.push(b.id, long.into()));
@@ -132,9 +132,9 @@ async fn oversized_payloads_are_not_sent() {
     assert_eq!((totals.frames_dropped, totals.messages_dropped), (1, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_peer_is_disconnected_without_affecting_others() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (mut a, mut slow, mut good) =
         (network.start_member(1), network.start_member(2), network.start_member(3));
     with_timeout(a.mesh.connect(slow.id)).await.unwrap();

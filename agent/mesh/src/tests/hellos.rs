@@ -2,9 +2,9 @@
 
 use super::*;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn clock_offset_is_measured_on_both_sides() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     b.gate.modify_hello(|hello| hello.wall_ms += 5000);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
@@ -16,9 +16,9 @@ async fn clock_offset_is_measured_on_both_sides() {
 }
 
 /// A joining node delays incoming hellos. The delay must not be mistaken for clock skew.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn delayed_hello_gives_no_clock_sample() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     *b.gate.hello_delay.lock().unwrap() = Duration::from_millis(1500);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
@@ -27,9 +27,9 @@ async fn delayed_hello_gives_no_clock_sample() {
     assert_eq!(b.mesh.peer(a.id).unwrap().clock_ahead_ms, None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn non_member_is_rejected_and_its_data_dropped() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (mut a, non_member) = (network.start_member(1), network.start_non_member(9));
 
     let error = with_timeout(non_member.mesh.connect(a.id)).await.unwrap_err();
@@ -58,9 +58,9 @@ async fn non_member_is_rejected_and_its_data_dropped() {
     assert_eq!(a.mesh.totals().refused, 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn missing_or_malformed_hello_closes_the_connection() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     let silent = b.connect_without_hello(&a).await;
     let claims = b.connect_without_hello(&a).await;
@@ -82,9 +82,9 @@ async fn missing_or_malformed_hello_closes_the_connection() {
     assert!(!a.mesh.is_connected(b.id));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn connection_closed_during_the_hello_reports_the_reason() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     *b.gate.hello_delay.lock().unwrap() = BOUND;
     let close_during_hello = async {
@@ -97,9 +97,9 @@ async fn connection_closed_during_the_hello_reports_the_reason() {
     assert_eq!(error, format!(r#"reached, but closed by the peer: {code} "two\nlines""#));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn other_cluster_and_standalone_nodes_are_rejected() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     let refused_with =
         async |from: &Node, to: &Node| match with_timeout(from.mesh.connect(to.id)).await {

@@ -3,9 +3,9 @@
 use super::*;
 use crate::preauth::UNVERIFIED_JOINS_MAX;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn join_connections_are_isolated_and_limited() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (mut seed, joiner) = (network.start_member(1), network.start_non_member(9));
     *joiner.gate.hello.lock().unwrap() = None;
     let at = [seed.address().into()];

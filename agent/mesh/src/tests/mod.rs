@@ -1,5 +1,8 @@
 //! Mesh tests over real QUIC on loopback, with an in-memory gate. This file holds the shared
 //! fixtures.
+//!
+//! The tests run on tokio's paused clock, so the mesh's timeouts and the time limits in the tests
+//! do not depend on the speed of the host.
 
 mod black_hole;
 mod dials;
@@ -34,8 +37,14 @@ use tokio::time::{Instant, timeout};
 use super::wire::tls;
 use super::*;
 
-/// A generous timeout for any wait in these tests.
+/// Timeout for any wait in these tests, in virtual time.
 const BOUND: Duration = Duration::from_secs(10);
+
+/// The largest step of the virtual clock, and so the latency of a packet.
+const TICK: Duration = Duration::from_millis(1);
+
+/// The wall clock at the start of a test, in milliseconds since the Unix epoch.
+const START_WALL_MS: u64 = 1_800_000_000_000;
 
 const QUEUE: usize = 64;
 
@@ -44,8 +53,8 @@ const LOCAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHO
 const SESSIONS_WAITING: usize = 4;
 
 /// The test network: its members, their addresses, and injected faults.
-#[derive(Default, Clone)]
 struct TestMeshNetwork {
+    started: Instant,
     members: Arc<Mutex<HashSet<NodeId>>>,
     addresses: Arc<Mutex<HashMap<NodeId, Vec<Address>>>>,
     faults: NetworkFaults,
@@ -66,6 +75,25 @@ struct Node {
 }
 
 impl TestMeshNetwork {
+    /// Creates an empty network, and limits the steps of the paused clock to [`TICK`].
+    ///
+    /// Whenever all tasks wait, tokio advances a paused clock to the next timer, even if a socket
+    /// has become readable. Without a frequent timer, a timeout would overtake every packet.
+    fn start() -> Self {
+        tokio::spawn(async {
+            loop {
+                tokio::time::sleep(TICK).await;
+            }
+        });
+        Self {
+            started: Instant::now(),
+            members: Arc::default(),
+            addresses: Arc::default(),
+            faults: NetworkFaults::default(),
+            names: Zone::default(),
+        }
+    }
+
     fn start_member(&self, number: u8) -> Node {
         let node = self.start_node(number, LOCAL, 1);
         self.set_socket_addrs(node.id, vec![node.address()]);
@@ -101,6 +129,7 @@ impl TestMeshNetwork {
             version: None,
         };
         let gate = Arc::new(TestGate {
+            started: self.started,
             hello: Mutex::new(Some(hello)),
             members: self.members.clone(),
             refusals: Mutex::default(),
@@ -150,6 +179,8 @@ impl Node {
 
 /// A `Gate` that accepts peers according to an in-memory member list.
 struct TestGate {
+    /// The instant at which the wall clock was [`START_WALL_MS`].
+    started: Instant,
     hello: Mutex<Option<Hello>>,
     members: Arc<Mutex<HashSet<NodeId>>>,
     refusals: Mutex<Vec<(NodeId, Refusal)>>,
@@ -175,9 +206,8 @@ impl Gate for TestGate {
 
     fn hello(&self) -> Option<Hello> {
         // In these tests the stored `wall_ms` is the node's clock offset.
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
         let mut hello = self.hello.lock().unwrap().clone()?;
-        hello.wall_ms += now.as_millis() as u64;
+        hello.wall_ms += START_WALL_MS + self.started.elapsed().as_millis() as u64;
         Some(hello)
     }
 
@@ -208,11 +238,12 @@ async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
 }
 
 async fn wait_until(description: &str, done: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !done() {
-        assert!(start.elapsed() < BOUND, "never true: {description}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let poll = async {
+        while !done() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(BOUND, poll).await.unwrap_or_else(|_| panic!("never true: {description}"));
 }
 
 async fn wait_for_close_code(connection: &quinn::Connection) -> CloseCode {

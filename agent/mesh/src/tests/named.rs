@@ -6,9 +6,9 @@ fn named_address(name: &str, node: &Node) -> Address {
     format!("{name}:{}", node.address().port()).parse().unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn name_is_resolved_again_after_its_address_changes() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     network.names.set("b.lan", &["127.0.0.1"]);
     network.set_addresses(b.id, vec![named_address("b.lan", &b)]);
@@ -33,9 +33,9 @@ async fn name_is_resolved_again_after_its_address_changes() {
     assert_eq!(a.mesh.peer(b.id).unwrap().path, Path::Direct(b.address()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_lookup_does_not_delay_other_addresses() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     network.names.set_latency(Duration::from_secs(3600));
     network.set_addresses(b.id, vec![named_address("b.lan", &b), b.address().into()]);
@@ -45,9 +45,9 @@ async fn slow_lookup_does_not_delay_other_addresses() {
     assert_eq!(a.mesh.peer(b.id).unwrap().path, Path::Direct(b.address()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unresolvable_name_is_reported() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     network.set_addresses(b.id, vec![named_address("b.lan", &b)]);
     let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err();
@@ -67,9 +67,9 @@ async fn unresolvable_name_is_reported() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn joiner_dials_its_seed_by_name() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (seed, joiner) = (network.start_member(1), network.start_non_member(9));
     // Nothing listens on the name's first address.
     network.names.set("seed.lan", &["127.0.0.9", "127.0.0.1"]);
@@ -90,9 +90,9 @@ async fn joiner_dials_its_seed_by_name() {
 
 /// A host can have a member's address on a local bridge, so that the dial reaches the host itself.
 /// That must not be reported as the member having a different key.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dial_reaching_own_host_is_not_reported_as_wrong_key() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     let nowhere = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 9), 9));
     network.faults.block_address(nowhere);

@@ -2,16 +2,15 @@
 
 use super::*;
 
-/// Time limit for a failover. The design target is two seconds; the rest is slack for a loaded test
-/// machine.
+/// Time limit for a failover, in virtual time. The design target is two seconds.
 const MOVED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Interval between sends while waiting for a failover.
 const SEND_EVERY: Duration = Duration::from_millis(20);
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn traffic_fails_over_and_returns_to_the_best_address() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (mut a, mut b) = (network.start_member(1), network.member_with_two_addresses(2));
     let [best, second] = network.addresses_of(&b);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
@@ -37,9 +36,9 @@ async fn traffic_fails_over_and_returns_to_the_best_address() {
     wait_until("the others are closed", || open(&a) == 1 && open(&b) == 1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn connection_upgrades_to_the_best_address() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.member_with_two_addresses(2));
     let [best, second] = network.addresses_of(&b);
     network.faults.block_address(best);
@@ -49,9 +48,9 @@ async fn connection_upgrades_to_the_best_address() {
     wait_until("it moved", || current_path(&a, &b) == Some(Path::Direct(best))).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn connection_follows_changed_address_priority() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.member_with_two_addresses(2));
     let [best, second] = network.addresses_of(&b);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
@@ -61,9 +60,9 @@ async fn connection_follows_changed_address_priority() {
     wait_until("it moved", || current_path(&a, &b) == Some(Path::Direct(second))).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn simultaneous_failovers_end_in_one_connection() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     for round in 0..4 {
         let (a, b) = (
             network.member_with_two_addresses(2 * round + 1),
@@ -98,9 +97,9 @@ async fn simultaneous_failovers_end_in_one_connection() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn moved_node_is_dialled_at_its_hello_address() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     // b's roster address is unreachable, but b knows a's address.
     let nowhere = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 9), 9));
@@ -115,9 +114,9 @@ async fn moved_node_is_dialled_at_its_hello_address() {
     assert_eq!(current_path(&a, &b), Some(Path::Direct(b.address())));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn timely_ack_stops_the_ack_monitor_without_redialling() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, mut b) = (network.start_member(1), network.start_member(2));
     assert_frames_pass(&a, &mut b, 1, MOVED_WITHIN).await;
     let looked_at = || a.mesh.pool.peer(b.id).unwrap().ack_state.is_monitored();
@@ -127,9 +126,9 @@ async fn timely_ack_stops_the_ack_monitor_without_redialling() {
     assert_eq!((totals.doubts, totals.dials), (0, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn presumed_dead_peer_is_closed_only_if_unresponsive() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     a.mesh.abandon(b.id);
@@ -188,12 +187,17 @@ pub(super) fn current_path(from: &Node, to: &Node) -> Option<Path> {
 /// time limit.
 pub(super) async fn assert_frames_pass(from: &Node, to: &mut Node, mark: u8, within: Duration) {
     let start = Instant::now();
-    loop {
-        from.mesh.push(to.id, Bytes::from(vec![mark]));
-        match timeout(SEND_EVERY, to.frames.recv()).await {
-            Ok(Some(frame)) if frame.from == from.id && frame.bytes[..] == [mark] => break,
-            _ => assert!(start.elapsed() < within, "nothing came within {within:?}"),
+    let send = async {
+        loop {
+            from.mesh.push(to.id, Bytes::from(vec![mark]));
+            if let Ok(Some(frame)) = timeout(SEND_EVERY, to.frames.recv()).await
+                && frame.from == from.id
+                && frame.bytes[..] == [mark]
+            {
+                return;
+            }
         }
-    }
+    };
+    timeout(within, send).await.unwrap_or_else(|_| panic!("nothing came within {within:?}"));
     println!("frames pass after {:?}", start.elapsed());
 }

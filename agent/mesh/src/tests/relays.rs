@@ -6,13 +6,12 @@ use super::paths::{assert_frames_pass, current_path};
 use super::*;
 use crate::wire::endpoint::create_endpoint;
 
-/// Time limit for a failover. The design target is two seconds; the rest is slack for a loaded test
-/// machine.
+/// Time limit for a failover, in virtual time. The design target is two seconds.
 const MOVED_WITHIN: Duration = Duration::from_secs(6);
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn partitioned_pair_uses_a_relay_until_healed() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, mut b, mut c) =
         (network.start_member(1), network.start_member(2), network.start_member(3));
     connect_to_all(&c, &[&a, &b]).await;
@@ -61,9 +60,9 @@ async fn partitioned_pair_uses_a_relay_until_healed() {
     assert_frames_pass(&a, &mut b, 9, MOVED_WITHIN).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn relayed_connection_reports_its_relay() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b, c) = (network.start_member(1), network.start_member(2), network.start_member(3));
     connect_to_all(&c, &[&a, &b]).await;
     network.faults.block_between(a.address(), b.address());
@@ -78,10 +77,10 @@ async fn relayed_connection_reports_its_relay() {
     assert_eq!(format!("{:#}", b.mesh.path_of(direct)), format!("at {}", c.address()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_way_partition_fails_over_to_a_relay() {
     for a_is_cut in [true, false] {
-        let network = TestMeshNetwork::default();
+        let network = TestMeshNetwork::start();
         let (mut a, mut b, c) =
             (network.start_member(1), network.start_member(2), network.start_member(3));
         connect_to_all(&c, &[&a, &b]).await;
@@ -99,9 +98,9 @@ async fn one_way_partition_fails_over_to_a_relay() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dead_relay_is_replaced_by_another() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, mut b) = (network.start_member(1), network.start_member(2));
     let between = [network.start_member(3), network.start_member(4)];
     for other in &between {
@@ -124,9 +123,9 @@ async fn dead_relay_is_replaced_by_another() {
     assert_eq!(current_path(&a, &b), Some(Path::Through(left.id)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn relay_that_cannot_reach_the_peer_is_skipped() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b) = (network.start_member(1), network.start_member(2));
     let (useless, useful) = (network.start_member(3), network.start_member(4));
     connect_to_all(&useless, &[&a]).await;
@@ -142,9 +141,9 @@ async fn relay_that_cannot_reach_the_peer_is_skipped() {
 
 /// A relay must not ask other relays to reach the target for it. Such requests would cascade until
 /// all members were endlessly dialling a dead node.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn relay_does_not_chain_through_other_relays() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b, c, d) = (
         network.start_member(1),
         network.start_member(2),
@@ -182,9 +181,9 @@ async fn relay_does_not_chain_through_other_relays() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn relaying_is_single_hop_and_members_only() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b, c, d) = (
         network.start_member(1),
         network.start_member(2),
@@ -214,9 +213,9 @@ async fn relaying_is_single_hop_and_members_only() {
     assert!(!a.mesh.pool.relays.contains(non_member, c.id));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn relay_flood_is_dropped_without_blocking_other_traffic() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, mut b, mut c) =
         (network.start_member(1), network.start_member(2), network.start_member(3));
     connect_to_all(&c, &[&a, &b]).await;
@@ -236,9 +235,9 @@ async fn relay_flood_is_dropped_without_blocking_other_traffic() {
     assert_frames_pass(&a, &mut b, 1, MOVED_WITHIN).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn node_without_relay_support_is_not_used() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, b, old) = (network.start_member(1), network.start_member(2), network.start_member(3));
     old.gate.modify_hello(|hello| hello.carries = false);
     connect_to_all(&old, &[&a, &b]).await;
@@ -253,7 +252,7 @@ async fn node_without_relay_support_is_not_used() {
 }
 
 /// The test acts as the relay and inspects the packets that it forwards.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn relay_cannot_read_the_traffic() {
     let [mut a, mut b] = [1, 2].map(|number| {
         let keypair = Keypair::from_seed([number; 32]);

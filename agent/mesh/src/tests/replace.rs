@@ -3,9 +3,9 @@
 use super::*;
 use crate::wire::hello::initiate_hello;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn simultaneous_dials_end_in_one_connection_on_both_sides() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let pairs: Vec<_> = (0..24)
         .map(|n| (network.start_member(2 * n + 1), network.start_member(2 * n + 2)))
         .collect();
@@ -35,44 +35,38 @@ async fn simultaneous_dials_end_in_one_connection_on_both_sides() {
             assert!(node.events.try_recv().is_err(), "a superseded connection is no event");
         }
     }
-    // Only one raced pair is required, because on a busy host most dials do not overlap.
     assert!(raced > 0, "none of 24 pairs dialled each other at once");
 }
 
-#[test]
-fn killed_and_restarted_peer_is_reached_immediately() {
-    let runtime =
-        || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let ours = runtime().unwrap();
-    let network = TestMeshNetwork::default();
-    let mut a = ours.block_on(async { network.start_member(1) });
-
-    let theirs = runtime().unwrap();
-    let b = theirs.block_on(async { network.start_member(2) });
+#[tokio::test(start_paused = true)]
+async fn killed_and_restarted_peer_is_reached_immediately() {
+    let network = TestMeshNetwork::start();
+    let (mut a, b) = (network.start_member(1), network.start_member(2));
     let (id, address) = (b.id, b.address());
-    ours.block_on(with_timeout(a.mesh.connect(id))).unwrap();
-    // Dropping the runtime simulates a kill: nothing more is sent.
+    with_timeout(a.mesh.connect(id)).await.unwrap();
+    // Let the connection become idle, so that a misses no ACK.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    // A shutdown whose packets are dropped looks like a kill.
+    network.faults.block_one_way(address, a.address());
+    b.mesh.shutdown(CloseCode::Shutdown, "").await;
     drop(b);
-    theirs.shutdown_timeout(BOUND);
+    wait_until("b's port is closed", || std::net::UdpSocket::bind(address).is_ok()).await;
+    network.faults.heal();
     assert!(a.mesh.is_connected(id));
 
-    let theirs = runtime().unwrap();
-    let mut b = theirs.block_on(async { network.start_node(2, address, 2) });
-    let (took, first) = ours.block_on(async {
-        let start = Instant::now();
-        let first = with_timeout(async {
-            loop {
-                a.mesh.send_datagram(id, Bytes::from_static(b"are you there"));
-                if let Ok(first) = timeout(Duration::from_millis(10), b.datagrams.recv()).await {
-                    return first.unwrap();
-                }
+    let mut b = network.start_node(2, address, 2);
+    let start = Instant::now();
+    let first = with_timeout(async {
+        loop {
+            a.mesh.send_datagram(id, Bytes::from_static(b"are you there"));
+            if let Ok(first) = timeout(Duration::from_millis(10), b.datagrams.recv()).await {
+                return first.unwrap();
             }
-        })
-        .await;
-        (start.elapsed(), first)
-    });
+        }
+    })
+    .await;
     assert_eq!(first.from, a.id);
-    assert!(took < Duration::from_secs(2), "{took:?}");
+    assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
     assert_eq!(a.mesh.peer(id).unwrap().boot, 2);
     // `Refused` events are ignored, because b's port is closed while b restarts.
     let refused = |event: &Event| matches!(event, Event::Refused { .. });
@@ -87,12 +81,11 @@ fn killed_and_restarted_peer_is_reached_immediately() {
         panic!("{seen:?}")
     };
     assert_eq!((reason, hello.boot), (&DisconnectReason::Reset, 2));
-    theirs.shutdown_timeout(BOUND);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_newer_agent_run_replaces_a_connection() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (mut a, b) = (network.start_member(1), network.start_member(2));
     with_timeout(b.mesh.connect(a.id)).await.unwrap();
     wait_until("a knows b", || a.mesh.is_connected(b.id)).await;
@@ -113,9 +106,9 @@ async fn only_a_newer_agent_run_replaces_a_connection() {
     assert!(again.mesh.is_connected(a.id));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn close_reason_reaches_the_peer() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, mut b) = (network.start_member(1), network.start_member(2));
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     assert!(matches!(with_timeout(b.events.recv()).await, Ok(Event::Connected { .. })));
@@ -142,9 +135,9 @@ async fn close_reason_reaches_the_peer() {
     assert!(matches!(with_timeout(a.mesh.connect(b.id)).await, Err(DialError::Stopped)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dropped_connection_is_not_a_graceful_leave() {
-    let network = TestMeshNetwork::default();
+    let network = TestMeshNetwork::start();
     let (a, mut b) = (network.start_member(1), network.start_member(2));
     let connection = a.connect_without_hello(&b).await;
     let dial = initiate_hello(&connection, b.id, None, &*a.mesh.pool.gate);
