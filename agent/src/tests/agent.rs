@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     CliOutput, DEADLINE, Reply, build_http_request, run_cli_on_socket, send_and_read_reply,
-    wait_until,
+    use_virtual_time, wait_until,
 };
 use crate::access::{Rights, SignIn};
 use crate::api::{self, Calls, ReplyShape, Serve, WebStatus};
@@ -66,6 +66,7 @@ pub(super) struct Agent {
     /// The HTTPS address.
     pub(super) web: SocketAddr,
     api_agent: api::Agent,
+    clock: Clock,
     /// Cancelled on drop. It stops the tasks, such as the HTTPS server, that keep running while the
     /// Unix socket is closed.
     lifetime: CancellationToken,
@@ -85,12 +86,22 @@ impl Agent {
 
     /// Starts an agent on a host whose groups are in the file `groups`.
     pub(super) async fn start_with_groups(groups: PathBuf) -> Self {
-        Self::start_named("pve-1", groups, Variant::Plain).await
+        Self::start_named("pve-1", groups, Variant::Plain, Clock::start()).await
     }
 
     /// Starts an agent that has created the cluster `lab`.
     pub(super) async fn start_with_cluster() -> Self {
         let agent = Self::start().await;
+        agent.run_cli_ok("create lab").await;
+        agent
+    }
+
+    /// Switches the test to virtual time, then starts an agent that has created the cluster `lab`.
+    /// Its wall clock, and that of each member added to it, follows the virtual time.
+    pub(super) async fn start_with_cluster_in_virtual_time() -> Self {
+        use_virtual_time();
+        let clock = Clock::start_at(Clock::start().now().wall_ms);
+        let agent = Self::start_named("pve-1", PathBuf::new(), Variant::Plain, clock).await;
         agent.run_cli_ok("create lab").await;
         agent
     }
@@ -106,23 +117,24 @@ impl Agent {
     /// Starts another agent, joins it to this agent's cluster, and waits until both see all members
     /// as alive.
     pub(super) async fn add_member(&self, name: &str) -> Self {
-        self.admit_to_cluster(Self::start_named(name, PathBuf::new(), Variant::Plain).await).await
+        self.start_and_admit(name, Variant::Plain).await
     }
 
     /// Adds a member like [`add_member`](Self::add_member), but the new agent does not accept
     /// forwarded API calls.
     pub(super) async fn add_older_member(&self, name: &str) -> Self {
-        self.admit_to_cluster(Self::start_named(name, PathBuf::new(), Variant::Older).await).await
+        self.start_and_admit(name, Variant::Older).await
     }
 
     /// Adds a member like [`add_member`](Self::add_member), but the new agent has a stopped
     /// guest, `lxc:web`.
     pub(super) async fn add_member_with_guest(&self, name: &str) -> Self {
-        self.admit_to_cluster(Self::start_named(name, PathBuf::new(), Variant::WithGuest).await)
-            .await
+        self.start_and_admit(name, Variant::WithGuest).await
     }
 
-    async fn admit_to_cluster(&self, joiner: Self) -> Self {
+    async fn start_and_admit(&self, name: &str, variant: Variant) -> Self {
+        let clock = if self.clock.is_simulated() { self.clock } else { Clock::start() };
+        let joiner = Self::start_named(name, PathBuf::new(), variant, clock).await;
         let token = self.run_cli_ok("invite").await.out;
         joiner.run_cli_ok(&format!("join {}", token.trim())).await;
         let members = joiner.node.membership().unwrap().roster().count();
@@ -132,7 +144,7 @@ impl Agent {
         joiner
     }
 
-    async fn start_named(name: &str, groups: PathBuf, variant: Variant) -> Self {
+    async fn start_named(name: &str, groups: PathBuf, variant: Variant, clock: Clock) -> Self {
         let folder = tempfile::tempdir().unwrap();
         // Make the directory accessible to all, so that tests can connect to the socket as another
         // user.
@@ -140,10 +152,10 @@ impl Agent {
         let (replaced, renewals) = mpsc::channel(1);
         let key_location = KeyLocation { folder: folder.path().to_owned(), replaced };
         let (AssembledAgent { node, calls, dispatches, challenges, inquiries, .. }, links, store) =
-            assemble_in_memory(name, key_location).await;
+            assemble_in_memory(name, key_location, clock).await;
         let rights = Rights::new(node.clone(), "peerage".into(), groups);
         let source = certs::Source::Own(Box::new(|| vec!["localhost".into(), "127.0.0.1".into()]));
-        let certificate = WebCertificate::new(source, None, store, Clock::start());
+        let certificate = WebCertificate::new(source, None, store, clock);
         let listener = http::bind_web((Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
         let web = listener.local_addr().unwrap();
         let web_status = WebStatus::Serving { address: web, certificate: certificate.clone() };
@@ -191,6 +203,7 @@ impl Agent {
         tokio::spawn(http::serve_web(listening, guarded, whole_life.clone()));
         let mut agent = Self {
             api_agent: served,
+            clock,
             node,
             web,
             socket: folder.path().join("peerage.sock"),
@@ -381,11 +394,11 @@ async fn decline_calls(mut calls: Calls) {
 async fn assemble_in_memory(
     name: &str,
     key_location: KeyLocation,
+    clock: Clock,
 ) -> (AssembledAgent, LinksHandle, Store) {
     let backups = key_location.folder.join("backup");
     let (store, owner) = Store::with_disk(MemoryDisk::default(), backups);
     tokio::spawn(owner.serve(|| Duration::ZERO));
-    let clock = Clock::start();
     let underlay = Underlay::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let bound = underlay.local_address().unwrap();
     let address: SocketAddr = bound;

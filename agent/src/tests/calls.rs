@@ -60,7 +60,8 @@ async fn older_node_without_forwarding_is_reported() {
 
 #[tokio::test]
 async fn call_to_a_down_node_fails_fast_with_last_seen_time() {
-    let (first, second) = Agent::start_pair().await;
+    let first = Agent::start_with_cluster_in_virtual_time().await;
+    let second = first.add_member("pve-2").await;
     second.stop().await;
     first.wait_for_members(1, "down").await;
     let begun = Instant::now();

@@ -178,3 +178,17 @@ async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     };
     tokio::time::timeout(DEADLINE, poll).await.unwrap_or_else(|_| panic!("never: {description}"));
 }
+
+/// Switches the test to virtual time, which passes only while all tasks wait.
+///
+/// tokio advances a paused clock to the next timer even if a socket has become readable. A timer
+/// that fires every millisecond keeps timeouts from overtaking the data. The clock stands still
+/// while a blocking task runs, so a request that waits for a timer must not be sent from one.
+fn use_virtual_time() {
+    tokio::time::pause();
+    tokio::spawn(async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    });
+}

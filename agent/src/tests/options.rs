@@ -127,9 +127,14 @@ async fn max_workers_bounds_a_bulk_action() {
         let reply = agent.request("GET /api/v1/settings/options", "").await;
         (reply.status, reply.json())
     };
-    assert!(peak_concurrency(&tree, read_options().await).await > 2);
+    let unlimited = read_options().await;
     set_options(&agent, json!({"max_workers": 2})).await;
-    assert_eq!(peak_concurrency(&tree, read_options().await).await, 2);
+    let limited = read_options().await;
+
+    // In virtual time, the simulated actions overlap however slowly the requests are sent.
+    super::use_virtual_time();
+    assert!(peak_concurrency(&tree, unlimited).await > 2);
+    assert_eq!(peak_concurrency(&tree, limited).await, 2);
     let denied = json!({"code": "forbidden", "message": "mock"});
     assert_eq!(peak_concurrency(&tree, (403, denied)).await, 1);
 }

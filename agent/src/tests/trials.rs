@@ -5,10 +5,8 @@ use std::time::Duration;
 use peerage_proto::api::Exit;
 use serde_json::json;
 
+use super::DEADLINE;
 use super::agent::Agent;
-
-/// Timeout for each wait in these tests.
-const DEADLINE: Duration = Duration::from_secs(20);
 
 async fn wait_for_value(agent: &Agent, path: &str, field: &str, value: &str) {
     let polling = async {
@@ -26,7 +24,8 @@ async fn wait_for_value(agent: &Agent, path: &str, field: &str, value: &str) {
 
 #[tokio::test]
 async fn trial_is_reverted_even_if_the_writing_node_stops() {
-    let (first, second) = Agent::start_pair().await;
+    let first = Agent::start_with_cluster_in_virtual_time().await;
+    let second = first.add_member("pve-2").await;
     first.run_cli_ok("settings set app/web port=80 name=shop --wait all").await;
     let output =
         first.run_cli_ok("settings try app/web port=81 --unset name --for 3s --wait all").await;
@@ -48,7 +47,7 @@ async fn trial_is_reverted_even_if_the_writing_node_stops() {
 
 #[tokio::test]
 async fn confirmed_trial_is_kept() {
-    let agent = Agent::start_with_cluster().await;
+    let agent = Agent::start_with_cluster_in_virtual_time().await;
     agent.run_cli_ok("settings try app/web port=81 --for 2s").await;
     agent.run_cli_ok("settings try app/db port=5432 --for 2s").await;
     agent.run_cli_ok("settings confirm app/web").await;

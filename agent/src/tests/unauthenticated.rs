@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::agent::Agent;
-use super::{build_http_request, parse_reply};
+use super::{build_http_request, parse_reply, use_virtual_time};
 
 /// A second loopback address, which the agent sees as another host.
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
@@ -107,6 +107,7 @@ async fn open_stalled_connections(agent: &Agent, count: usize, bytes: &[u8]) -> 
 #[tokio::test]
 async fn stalled_connections_do_not_block_other_clients() {
     let agent = Agent::start().await;
+    use_virtual_time();
     // Some connections send nothing, others only the start of a TLS handshake.
     let handshake = [0x16, 3, 1, 2, 0, 1];
     let (_silent, _half) = (
