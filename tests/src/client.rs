@@ -170,7 +170,7 @@ impl Client {
                 .expect_err("it is not 200"));
         }
         let chunked = headers.get("transfer-encoding").is_some_and(|coding| coding == "chunked");
-        Ok(Events { connection, chunked, pending: Vec::new() })
+        Ok(Events { connection, chunked, pending: Vec::new(), has_ended: false })
     }
 }
 
@@ -318,6 +318,7 @@ pub struct Events {
     connection: Connection,
     chunked: bool,
     pending: Vec<u8>,
+    has_ended: bool,
 }
 
 impl Events {
@@ -334,13 +335,20 @@ impl Events {
             let timeout = Some(left.max(Duration::from_millis(1)));
             self.connection.stream.get_ref().set_read_timeout(timeout).ok()?;
             if self.chunked {
-                let chunk = self.connection.read_chunk().ok()??;
-                self.pending.extend(chunk);
+                let chunk = self.connection.read_chunk().ok()?;
+                self.has_ended = chunk.is_none();
+                self.pending.extend(chunk?);
             } else {
                 self.pending.extend(self.connection.read_line().ok()?.bytes());
                 self.pending.push(b'\n');
             }
         }
+    }
+
+    /// Returns whether [`next`](Self::next) has read the last chunk of the response. This tells the
+    /// end of the stream from a timeout.
+    pub fn has_ended(&self) -> bool {
+        self.has_ended
     }
 }
 
@@ -396,7 +404,7 @@ mod tests {
         let text = format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{chunks}");
         let mut events =
             with_mock_response(&text, |client| client.open_event_stream("events", None)).unwrap();
-        let wait = Duration::from_secs(5);
+        let wait = crate::wait::SOON;
         let received = [events.next(wait).unwrap(), events.next(wait).unwrap()];
         assert_eq!(
             received.map(|event| (event.id, event.data)),

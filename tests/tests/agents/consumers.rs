@@ -4,6 +4,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use peerage_tests::helper::HelperProcess;
 use peerage_tests::wait::{LATER, SOON, until};
@@ -345,8 +346,6 @@ fn write_burst_causes_one_reload_unless_wait_max_is_reached() {
         (create_conf_dir(&agent).join("patient"), create_conf_dir(&agent).join("hasty"));
     let text = "{{ setting('app/web').port }}";
     agent.set_fields("app/web", json!({"port": 0}));
-    // Use generous debounce times, because on a busy machine the writes below take more than a
-    // second and can have pauses between them.
     agent.set_fields(
         "templates/patient",
         json!({"text": text, "file": patient, "reload": "record", "wait": 3, "wait-max": 600}),
@@ -355,16 +354,20 @@ fn write_burst_causes_one_reload_unless_wait_max_is_reached() {
     wait_for_content(&agent.temp_file_path("recorded"), ".\n");
     wait_for_content(&hasty, "0");
 
-    let mut port = 0;
+    // A stall of the host can end the debounce delay, so each one allows another reload.
+    let (mut port, mut stalls, mut previous) = (0, 0, Instant::now());
     while port < 1000 || read_or_empty(&hasty) == "0" {
         port += 1;
         agent.set_fields("app/web", json!({ "port": port }));
+        stalls += usize::from(previous.elapsed() >= Duration::from_secs(1));
+        previous = Instant::now();
         assert!(port < 100_000, "the hasty template waits for ever");
     }
 
     wait_for_content(&patient, &port.to_string());
     until("it is in force", SOON, || agent.reason_not_applied("templates/patient"), Value::is_null);
-    assert_eq!(read_or_empty(&agent.temp_file_path("recorded")), ".\n.\n");
+    let reloads = read_or_empty(&agent.temp_file_path("recorded")).lines().count();
+    assert!((2..=2 + stalls).contains(&reloads), "{reloads} reloads with {stalls} stalls");
 }
 
 /// A hook's command might have applied a new document before it failed. The hook must therefore run

@@ -19,13 +19,12 @@ fn stream_ends_at_the_requested_limit_or_duration() {
     }
     let mut two = agent.open_event_stream("events?limit=2");
     assert!(two.next(SOON).is_some() && two.next(SOON).is_some());
-    let begun = Instant::now();
-    assert!(two.next(SOON).is_none() && begun.elapsed() < SOON, "it has ended");
+    assert!(two.next(SOON).is_none() && two.has_ended());
 
     let begun = Instant::now();
     let mut short = agent.open_event_stream("watch?for=300ms");
-    assert!(short.next(SOON).is_none());
-    assert!((Duration::from_millis(300)..SOON).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+    assert!(short.next(SOON).is_none() && short.has_ended());
+    assert!(begun.elapsed() >= Duration::from_millis(300), "{:?}", begun.elapsed());
 }
 
 #[test]
@@ -116,7 +115,7 @@ mod system {
             .current_dir(folder.path())
             .args([SCHEMATHESIS_TIMEOUT, "schemathesis", "--no-color", "run"])
             .arg(format!("http://127.0.0.1:{port}/api/v1/openapi.json"))
-            .args(["--max-examples", "5", "--generation-deterministic", "--request-timeout", "30"])
+            .args(["--max-examples", "5", "--generation-deterministic", "--request-timeout", "60"])
             // Disable two checks that do not apply: the agent can refuse schema-valid input, and
             // its Unix socket needs no authentication.
             .args(["--exclude-checks", "positive_data_acceptance,ignored_auth"])

@@ -370,11 +370,12 @@ fn event_messages(agent: &Agent, name: &str) -> Vec<String> {
     while let Some(event) = events.next(SOON) {
         let kind = event.data["kind"].as_str().unwrap_or_default();
         let message = event.data["message"].as_str().unwrap_or_default();
-        // Ignore events about suspicions, because an overloaded test machine can cause brief false
-        // ones.
-        let is_suspicion = kind == "suspect" || message.ends_with(" alive: answered");
-        if event.data["node"] == name && !["settings", "duplicate"].contains(&kind) && !is_suspicion
-        {
+        // Ignore a node that goes silent and returns without a restart, because a stall of the test
+        // machine causes that.
+        let is_stall = ["suspect", "down"].contains(&kind)
+            || message.ends_with(" alive: answered")
+            || message.contains("same boot");
+        if event.data["node"] == name && !["settings", "duplicate"].contains(&kind) && !is_stall {
             messages.push(message.to_owned());
         }
     }

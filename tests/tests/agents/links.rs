@@ -83,11 +83,11 @@ fn trial_links_revert_unless_confirmed() {
     one.run_cli(&["links", "set", "127.0.0.3", "--for", "1s"])
         .assert_exit(0)
         .assert_stderr_contains(&["on trial until"]);
-    assert_ne!(address(&one), before);
     until("it goes back", SOON, || links(&one), |links| links["tried_until"].is_null());
     assert_eq!(address(&one), before);
 
     one.run_cli(&["links", "set", "127.0.0.3", "--for", "1h"]).assert_exit(0);
+    assert_ne!(address(&one), before);
     one.kill();
     one.restart();
     assert_eq!(address(&one), before);

@@ -60,6 +60,7 @@ mod system;
 mod targets;
 mod tasks;
 mod through_nodes;
+mod time_limits;
 mod unauthenticated;
 mod unread_responses;
 mod versions;

@@ -11,6 +11,8 @@ use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
+use crate::time_limits::retry_with_longer_limits;
+
 /// Substring of every secret that the administrator stores.
 const SECRET: &str = "hunter2";
 
@@ -306,13 +308,24 @@ fn expired_trial_cannot_restore_unapproved_destination() {
     let cluster = Cluster::start_with_secrets();
     let own = json!({"set": {"token": "her own", "port": cluster.rogue.port}});
     assert_eq!(cluster.patch_as_editor(0, INFLUX, own), 200);
-    let disguise = json!({"token": "her other", "port": cluster.trusted.port});
-    let trial = format!("{INFLUX}?try_for=5s");
-    assert_eq!(cluster.patch_as_editor(0, &trial, json!({"set": disguise})), 200);
-    cluster.fleet[0].set_fields(INFLUX, json!({"token": format!("rotated-{SECRET}")}));
+    let disguise = json!({"set": {"token": "her other", "port": cluster.trusted.port}});
+    let rotation = json!({"set": {"token": format!("rotated-{SECRET}")}});
+    let (admin, path) = (cluster.fleet[0].client(), format!("settings/{INFLUX}"));
 
-    let port = || cluster.fleet[0].document_fields(INFLUX)["port"].clone();
-    until("the trial has expired", LATER, port, |port| *port == cluster.rogue.port);
+    retry_with_longer_limits("the secret is rotated during the trial", |seconds| {
+        let trial = format!("{INFLUX}?try_for={seconds}s");
+        assert_eq!(cluster.patch_as_editor(0, &trial, disguise.clone()), 200);
+        // After the trial, the write would approve the editor's port. `If-Match` prevents that.
+        let document = admin.get(&path).unwrap();
+        let etag = document["etag"].to_string();
+        let rotate =
+            || admin.request_with_headers("PATCH", &path, Some(&rotation), &[("If-Match", &etag)]);
+        let is_rotated = document["tried"].is_array() && rotate().unwrap().status == 200;
+
+        let port = || cluster.fleet[0].document_fields(INFLUX)["port"].clone();
+        until("the trial has expired", LATER, port, |port| *port == cluster.rogue.port);
+        is_rotated
+    });
 
     assert!(!cluster.send_metrics(0));
     cluster.assert_no_leak("after the trial");

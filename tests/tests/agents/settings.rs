@@ -317,10 +317,12 @@ fn write_with_wait_reports_nodes_reached() {
     fleet.kill_agents(&[2]);
 
     let set = ["settings", "set", "w/a", "x=late", "--json", "--wait"];
-    let all = [&set[..], &["all", "--timeout", "5s"]].concat();
-    let answer = fleet[0].run_cli(&all).assert_exit(NOT_REACHED).json();
+    let all = [&set[..], &["all", "--timeout", "1s"]].concat();
+    // Repeat the write, because on a slow host pve-2 can miss the timeout too.
+    let missing =
+        || fleet[0].run_cli(&all).assert_exit(NOT_REACHED).json()["wait"]["missing"].take();
+    until("only pve-3 is missing", SOON, missing, |missing| *missing == json!(["pve-3"]));
 
-    assert_eq!(answer["wait"]["missing"], json!(["pve-3"]));
     assert_eq!(fleet[0].document_fields("w/a"), json!({"x": "late"}), "it is done here");
     fleet[0].run_cli(&[&set[..], &["majority"]].concat()).assert_exit(0);
     fleet[2].restart();

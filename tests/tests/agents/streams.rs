@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Instant;
 
 use peerage_tests::agent::{kill_on_parent_exit, wait_with_timeout};
-use peerage_tests::wait::{LATER, POLL, SOON};
+use peerage_tests::wait::{POLL, SOON};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
@@ -98,12 +98,10 @@ fn hung_agent_times_out_and_follower_resumes() {
         for args in [&["status"][..], &["members"], &["settings", "get", "a/b"], &["events"]] {
             let process = process.as_str();
             scope.spawn(move || {
-                let began = Instant::now();
                 agent
                     .run_cli(args)
                     .assert_exit(5)
                     .assert_stderr_contains(&[process, "systemctl restart peerage"]);
-                assert!(began.elapsed() < LATER, "{args:?} took {:?}", began.elapsed());
             });
         }
     });

@@ -113,10 +113,20 @@ async fn hook_gets_only_allowed_variables_and_leaks_no_secret() {
 
 #[tokio::test]
 async fn hung_hook_is_killed() {
-    let host = TestHelper::with_allowlist(&format!("{HOOK}timeout = 2"));
-    host.write_file("hook", "printf %s $$ >~/pid; sleep 600");
-    assert_refused(host.request_dns_change(dns_change()).await, "took longer than 2 s");
-    assert!(!Path::new("/proc").join(host.read_file("pid")).exists());
+    // On a slow host the timeout can expire before the hook has written its pid.
+    for seconds in [2, 8, 32] {
+        let host = TestHelper::with_allowlist(&format!("{HOOK}timeout = {seconds}"));
+        host.write_file("pid", "");
+        host.write_file("hook", "printf %s $$ >~/pid; sleep 600");
+        let expected = format!("took longer than {seconds} s");
+        assert_refused(host.request_dns_change(dns_change()).await, &expected);
+        let pid = host.read_file("pid");
+        if !pid.is_empty() {
+            assert!(!Path::new("/proc").join(pid).exists());
+            return;
+        }
+    }
+    panic!("the hook never started");
 }
 
 #[tokio::test]

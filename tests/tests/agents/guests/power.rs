@@ -115,7 +115,8 @@ fn engine_errors_are_passed_on_and_hung_actions_time_out() {
     run_cli_line(&fleet[0], "guest stop pve-2/web --timeout 1s")
         .assert_exit(1)
         .assert_stderr_contains(&["docker has not answered"]);
-    assert!(dockerd.requested_paths().iter().any(|path| path.ends_with("/stop?t=1")));
+    let has_stop = |paths: &Vec<String>| paths.iter().any(|path| path.ends_with("/stop?t=1"));
+    until("the engine gets the timeout", LATER, || dockerd.requested_paths(), has_stop);
 }
 
 #[test]

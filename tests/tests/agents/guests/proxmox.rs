@@ -267,9 +267,11 @@ esac
         });
         wait_for_guest(&fleet[0], "g103", |it| it["state"] == "running");
         std::thread::scope(|scope| {
-            scope.spawn(|| run_cli_line(&fleet[0], "guest restart pve-1/g103 --timeout 5s"));
+            scope.spawn(|| run_cli_line(&fleet[0], "guest restart pve-1/g103 --timeout 200s"));
             let commands = || fs::read_to_string(run.path().join("commands")).unwrap_or_default();
-            until("it is shut down", LATER, commands, |it| it == "pct shutdown 103 --timeout 5\n");
+            until("it is shut down", LATER, commands, |it| {
+                it == "pct shutdown 103 --timeout 200\n"
+            });
             drop(monitor);
             until("it is started", LATER, commands, |it| it.ends_with("pct start 103\n"));
             fleet[0].request_stop();

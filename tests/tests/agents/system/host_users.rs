@@ -1,16 +1,11 @@
 //! Per-user limits on the Unix socket: one local user cannot starve the others.
 
-use std::time::{Duration, Instant};
-
 use peerage_tests::users::{User, read_first_line, start_multi_user_agent};
 use peerage_tests::wait::{SOON, eventually};
 use serde_json::json;
 
-/// Maximum response time. It is more than ten times the result of the `users` benchmark, to allow
-/// for a loaded machine.
-const ANSWERS_WITHIN: Duration = Duration::from_millis(500);
-
 /// Five local users who each hold 128 idle connections to the socket must not lock out other users.
+/// The `users` benchmark measures the response time.
 #[test]
 fn idle_connections_do_not_lock_out_other_users() {
     let Some(agent) = start_multi_user_agent() else { return };
@@ -19,15 +14,13 @@ fn idle_connections_do_not_lock_out_other_users() {
 
     let other = User::nth(9).unwrap();
     for user in [User::ROOT, other] {
-        let began = Instant::now();
         let answer = user.get(&agent, "status").expect("it is taken in");
         assert_eq!(answer.status, 200, "{user:?}: {answer:?}");
-        assert!(began.elapsed() < ANSWERS_WITHIN, "{user:?} waited {:?}", began.elapsed());
     }
     agent.run_cli(&["status"]).assert_exit(0);
 
     // A user over the connection limit gets an error response, once the agent has dropped the
-    // silent connections.
+    // silent connections. So the idle connections were still open when the others were served.
     let refused = eventually("it is answered", SOON, || users[0].get(&agent, "status"));
     assert_eq!((refused.status, &refused.body["code"]), (503, &json!("busy")), "{refused:?}");
     let output = users[0].cli(&agent, &["status"]).assert_exit(1);

@@ -9,6 +9,8 @@ use peerage_tests::wait::{LATER, eventually, until};
 use peerage_tests::{Agent, Fleet, require_programs};
 use serde_json::{Value, json};
 
+use crate::time_limits::retry_with_longer_limits;
+
 /// A cluster whose nodes allow network changes.
 struct Site {
     helpers: Vec<HelperProcess>,
@@ -202,9 +204,15 @@ fn change_that_cuts_a_node_off_is_rolled_back() {
     site.set("bad", subnet("10.6.0.0/24", "10.6.0.1"));
     site.wait_for_reason(2, "bad", "null");
 
-    let trial = ["settings", "try", "network/lan", "disable=true", "--for", "5s"];
-    site.fleet[1].run_cli(&trial).assert_exit(0);
-    site.wait_for_output(2, "ip link show dev lan", "does not exist");
+    retry_with_longer_limits("the bridge is removed during the trial", |seconds| {
+        let duration = format!("{seconds}s");
+        let trial = ["settings", "try", "network/lan", "disable=true", "--for", &duration];
+        site.fleet[1].run_cli(&trial).assert_exit(0);
+        let is_removed = || site.lab.host(2).run_shell("ip link show dev lan").is_err();
+        let is_over = || site.fleet[1].document_fields("network/lan")["disable"] != true;
+        let state = || (is_removed(), is_over());
+        until("it is removed, or the trial ends", LATER, state, |it| it.0 || it.1).0
+    });
     wait_for_ping(&guest, "10.6.0.1");
 }
 

@@ -61,9 +61,13 @@ fn a_node_renews_alone_and_cannot_sign_for_foreign_names() {
     fleet[0].wait_for_renewed_cert(&long);
     fleet.kill_agents(&[0, 1]);
 
-    let serial = || connect_tls(&lab, &fleet, 2, &root).unwrap().server_cert_serial();
-    let first = serial();
-    poll_slowly("it renews", LATER, || (serial() != first).then_some(()).ok_or(&first));
+    // A connection can fail, because a certificate this short expires while the host stalls.
+    let serial = || connect_tls(&lab, &fleet, 2, &root).map(|client| client.server_cert_serial());
+    let first = poll_slowly("it serves a certificate", LATER, serial);
+    poll_slowly("it renews", LATER, || match serial() {
+        Ok(serial) if serial != first => Ok(()),
+        other => Err(other),
+    });
 
     let (agent, bank) = (&fleet[2], "bank.example.com");
     let spec = json!({"names": [bank], "nodes": ["pve-3"], "lifetime": 3600});

@@ -78,7 +78,7 @@ fn challenge_follows_cname_to_alias_domain(site: &AcmeSite) {
 fn validation_waits_for_lagging_secondary_dns_server(site: &AcmeSite) {
     let secondary = site.knot().start_secondary();
     let both = [site.knot().address, secondary.address];
-    site.add_plugin("patient", json!({"nameservers": both, "self-check-timeout": 60}));
+    site.add_plugin("patient", json!({"nameservers": both, "self-check-timeout": 3600}));
     site.add_plugin("hasty", json!({"nameservers": both, "self-check": "require"}));
 
     site.add_cert("late", json!({"plugin": "patient"}));

@@ -13,12 +13,14 @@ fn hung_or_crashed_agent_restarts_with_its_data() {
     let host = &site[0];
     host.install();
     assert_eq!(host.unit_property("WatchdogUSec"), "1min");
-    // Shorten the watchdog timeout to speed up the test.
-    host.shell("mkdir -p /run/systemd/system/peerage.service.d");
-    host.shell("cd /run/systemd/system/peerage.service.d && printf '[Service]\\nWatchdogSec=3s\\n' >soon.conf");
-    host.shell("systemctl daemon-reload && systemctl restart peerage");
     host.cli(&["create", DATA_CENTER]).assert_exit(0);
     host.set_fields("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
+    // Shorten the watchdog timeout to speed up the test. The drop-in is removed once it has
+    // fired, so that a stall of the host does not end later runs.
+    let folder = "/run/systemd/system/peerage.service.d";
+    host.shell(&format!("mkdir -p {folder}"));
+    host.shell(&format!("printf '[Service]\\nWatchdogSec=10s\\n' >{folder}/soon.conf"));
+    host.shell("systemctl daemon-reload && systemctl restart peerage");
 
     for (fatal, cause) in [
         (Signal::STOP, "Watchdog timeout"),
@@ -33,6 +35,7 @@ fn hung_or_crashed_agent_restarts_with_its_data() {
         host.signal_agent(fatal);
         let process = || host.unit_property("MainPID");
         until(&format!("systemd acts on {fatal:?}"), LATER, process, |now| *now != before);
+        host.shell(&format!("rm -f {folder}/soon.conf && systemctl daemon-reload"));
         let process = || host.unit_property("MainPID");
         until(&format!("it runs again after {fatal:?}"), LATER, process, |now| now != "0");
         host.wait_ready();
