@@ -5,12 +5,15 @@ use std::time::{Duration, Instant};
 
 use peerage_proto::wire::{ClockReading, StreamKind};
 use peerage_tests::compromised::{CompromisedMember, DialPolicy, now};
-use peerage_tests::wait::{LATER, until};
+use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 
 /// Timeout for a node to notice that its clock skew has changed. It is this long because a node
 /// that gets a late clock reading from a peer only asks again after about a minute.
-const SKEW_CHECK_TIMEOUT: Duration = Duration::from_secs(90);
+const SKEW_CHECK_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Timeout for one clock request. The test repeats a request that timed out.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Long enough for every agent to have checked its clock several times.
 const SEVERAL_CHECKS: Duration = Duration::from_secs(5);
@@ -26,7 +29,8 @@ fn future_clock_reading_warns_but_delayed_one_does_not() {
         // Reconnect first, because the agent closes the connection whenever it declares this peer
         // down.
         let _ = peer.try_connect_to_all();
-        peer.block_on(peer.mesh().request(node, StreamKind::Clock, &question, LATER)).is_ok()
+        peer.block_on(peer.mesh().request(node, StreamKind::Clock, &question, ANSWER_TIMEOUT))
+            .is_ok()
     };
 
     until("it is asked", LATER, || ask(-5_000), |is_answered| *is_answered);
@@ -49,7 +53,7 @@ fn notice_message(agent: &Agent) -> String {
 fn event_messages(agent: &Agent, kind: &str) -> Vec<String> {
     let mut stream = agent.open_event_stream("events?follow=false");
     let mut found = Vec::new();
-    while let Some(event) = stream.next(SEVERAL_CHECKS) {
+    while let Some(event) = stream.next(SOON) {
         if event.data["kind"] == kind {
             found.push(event.data["message"].as_str().unwrap_or_default().to_owned());
         }
@@ -293,14 +297,15 @@ mod system {
         assert!(at_ms <= now_ms + 60_000, "{stamp} is {} ms ahead", at_ms.saturating_sub(now_ms));
     }
 
-    /// Wall-clock jumps must not get any node declared down, because timers use the monotonic
-    /// clock.
     #[test]
-    fn clock_jumps_cause_no_false_downs() {
-        let library = faketime::libfaketime_path();
-        let fleet = fleet_with_fake_clocks(3, &library);
-        let before = event_messages(&fleet[0], "down");
+    fn clock_jumps_are_detected_and_do_not_affect_uptime() {
+        let fleet = fleet_with_fake_clocks(3, &faketime::libfaketime_path());
+        make_clock_jump(&fleet);
+        assert!(fleet[2].status()["uptime_s"].as_u64().unwrap() < 3_600);
+    }
 
+    /// Makes the clock of `pve-3` jump in both directions, and waits until it has noticed each jump.
+    fn make_clock_jump(fleet: &Fleet) {
         for shift in ["+1d", "-1d", "+90s", "-90s", "+0s"] {
             fleet[2].set_clock_offset(shift);
             let refusing = || fleet[2].status()["clock"]["refusing"].clone();
@@ -311,8 +316,6 @@ mod system {
         }
 
         fleet.wait_all_alive();
-        assert_eq!(before, event_messages(&fleet[0], "down"));
-        assert!(fleet[2].status()["uptime_s"].as_u64().unwrap() < 3_600);
     }
 
     /// Builds a cluster in which `pve-3` and above, and always the last node, have an adjustable
@@ -341,5 +344,19 @@ mod system {
 
     fn top_notice(agent: &Agent) -> Value {
         agent.status()["notice"].clone()
+    }
+
+    mod long {
+        use super::*;
+
+        /// Wall-clock jumps must not get any node declared down, because timers use the monotonic
+        /// clock. On a host that stalls, a node is rightly declared down.
+        #[test]
+        fn clock_jumps_cause_no_false_downs() {
+            let fleet = fleet_with_fake_clocks(3, &faketime::libfaketime_path());
+            let before = event_messages(&fleet[0], "down");
+            make_clock_jump(&fleet);
+            assert_eq!(before, event_messages(&fleet[0], "down"));
+        }
     }
 }

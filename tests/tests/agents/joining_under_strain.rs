@@ -9,19 +9,20 @@ use peerage_tests::wait::{LATER, SOON, eventually, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// Maximum shutdown time of an agent that is not blocked on a peer.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(4);
-
 /// Number of nodes that join concurrently, more than the invitation allows.
 const JOINERS: usize = 6;
 
 /// Use limit of the invitation.
 const USES: usize = 2;
 
-/// Shutdown must interrupt a join in progress. If it waited for every contacted member to time out,
-/// the service manager would kill the agent.
+/// The agent retries the join for as long as the seed hangs, so shutdown must end the retries.
 #[test]
-fn shutdown_does_not_wait_for_hung_seed() {
+fn shutdown_ends_join_through_hung_seed() {
+    stop_while_seed_hangs();
+}
+
+/// Stops an agent that is joining through a frozen seed, and returns how long that took.
+fn stop_while_seed_hangs() -> Duration {
     let seed = Agent::start("pve-1");
     seed.create_cluster("north");
     let token = seed.create_join_token(json!({"uses": "any"}));
@@ -31,9 +32,10 @@ fn shutdown_does_not_wait_for_hung_seed() {
 
     let stop_requested = Instant::now();
     assert!(joiner.stop().success());
+    let took = stop_requested.elapsed();
 
-    assert!(stop_requested.elapsed() < SHUTDOWN_MAX, "it took {:?}", stop_requested.elapsed());
     seed.resume();
+    took
 }
 
 /// The token's first seed has left the cluster and says so. The joining node must then try the
@@ -166,4 +168,20 @@ fn udp_socket_count(agent: &Agent) -> usize {
     let inodes = rows.iter().flat_map(|table| table.lines().skip(1));
     let inodes = inodes.filter_map(|row| row.split_whitespace().nth(9));
     inodes.filter(|inode| held.iter().any(|own| own == inode)).count()
+}
+
+#[cfg(feature = "system")]
+mod long {
+    use super::*;
+
+    /// Maximum shutdown time of an agent that is not blocked on a peer.
+    const SHUTDOWN_MAX: Duration = Duration::from_secs(4);
+
+    /// Shutdown must interrupt a join in progress. If it waited for every contacted member to time
+    /// out, the service manager would kill the agent.
+    #[test]
+    fn shutdown_does_not_wait_for_hung_seed() {
+        let took = stop_while_seed_hangs();
+        assert!(took < SHUTDOWN_MAX, "it took {took:?}");
+    }
 }

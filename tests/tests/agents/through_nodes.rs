@@ -7,35 +7,38 @@ use std::time::{Duration, Instant};
 use peerage_tests::Fleet;
 use peerage_tests::wait::{LATER, until};
 
-/// Maximum time for a request to a hung node to fail: two seconds plus a margin for load.
-const FAILURE_TIME_MAX: Duration = Duration::from_secs(6);
-
 #[test]
-fn frozen_node_delays_only_requests_to_it() {
+fn frozen_node_fails_only_requests_to_it() {
+    request_from_frozen_and_running_node();
+}
+
+/// Sends requests to a frozen node and to a running one at the same time, then thaws the first.
+/// Returns the longest time until a request to the first failed, and until one to the second
+/// succeeded.
+fn request_from_frozen_and_running_node() -> (Duration, Duration) {
     let fleet = Fleet::create(3);
+    let request = |node| fleet[0].run_cli(&["--node", node, "status"]);
+    let time_to_fail = || {
+        let asked = Instant::now();
+        request("pve-2").assert_exit(5).assert_stderr_contains(&["pve-2 does not answer"]);
+        asked.elapsed()
+    };
+    let time_to_succeed = |node| {
+        let asked = Instant::now();
+        until("the running node answers", LATER, || request(node), |output| output.code == 0);
+        asked.elapsed()
+    };
+
     fleet[1].pause();
-    thread::scope(|scope| {
-        for _ in 0..8 {
-            scope.spawn(|| {
-                let asked = Instant::now();
-                let output = fleet[0].run_cli(&["--node", "pve-2", "status"]).assert_exit(5);
-                assert!(asked.elapsed() < FAILURE_TIME_MAX, "{:?}", asked.elapsed());
-                output.assert_stderr_contains(&["pve-2 does not answer"]);
-            });
-        }
-        for _ in 0..8 {
-            let asked = Instant::now();
-            fleet[0].run_cli(&["--node", "pve-3", "status"]).assert_exit(0);
-            assert!(asked.elapsed() < Duration::from_secs(2), "{:?}", asked.elapsed());
-        }
+    let longest = thread::scope(|scope| {
+        let failing: Vec<_> = (0..8).map(|_| scope.spawn(time_to_fail)).collect();
+        let success = (0..8).map(|_| time_to_succeed("pve-3")).max().unwrap();
+        let failure = failing.into_iter().map(|it| it.join().unwrap()).max().unwrap();
+        (failure, success)
     });
     fleet[1].resume();
-    until(
-        "it answers again",
-        LATER,
-        || fleet[0].run_cli(&["--node", "pve-2", "status", "--json"]).code,
-        |code| *code == 0,
-    );
+    time_to_succeed("pve-2");
+    longest
 }
 
 /// Root on a compromised host must not be able to make other nodes leave or remove each other.
@@ -135,5 +138,20 @@ mod system {
     fn is_allowed(agent: &Agent, user: &str, right: &str) -> bool {
         let output = agent.run_cli(&["user", "can", user, right, "/settings/dns", "--json"]);
         output.code == 0 && output.json()["allowed"] == true
+    }
+}
+
+#[cfg(feature = "system")]
+mod long {
+    use super::*;
+
+    /// Maximum time for a request to a hung node to fail: two seconds plus a margin for load.
+    const FAILURE_TIME_MAX: Duration = Duration::from_secs(6);
+
+    #[test]
+    fn frozen_node_delays_only_requests_to_it() {
+        let (failure, success) = request_from_frozen_and_running_node();
+        assert!(failure < FAILURE_TIME_MAX, "{failure:?}");
+        assert!(success < Duration::from_secs(2), "{success:?}");
     }
 }

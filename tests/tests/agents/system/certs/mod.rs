@@ -2,7 +2,7 @@
 //! servers.
 //!
 //! The test environment takes seconds to build, so one test can run several scenarios in it.
-//! `PEERAGE_FULL=1` runs the long scenarios at full length.
+//! The modules named `long` run the long scenarios at full length.
 
 mod accounts;
 mod authority;
@@ -20,10 +20,6 @@ mod web_ui;
 
 use peerage_tests::Agent;
 use serde_json::Value;
-
-fn is_full_run() -> bool {
-    std::env::var("PEERAGE_FULL").is_ok_and(|value| value == "1")
-}
 
 /// Returns the DNS name that `Site::add_cert` gives a certificate.
 fn cert_dns_name(name: &str) -> String {

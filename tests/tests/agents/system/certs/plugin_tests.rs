@@ -4,13 +4,13 @@
 use std::fs;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use serde_json::json;
 
 use peerage_proto::certs::Finding;
 use peerage_tests::acme::{AcmeSite, Nginx, SiteOptions};
 use peerage_tests::require_programs;
+use peerage_tests::wait::LATER;
 
 const NAME: &str = "www.example.test";
 const RECORD: &str = "_acme-challenge.www.example.test";
@@ -29,14 +29,10 @@ fn plugin_test_checks_each_address_from_three_nodes() {
 }
 
 #[test]
-fn plugin_test_does_not_wait_for_frozen_peer_or_missing_route() {
-    let Some(site) = AcmeSite::with_nodes(3) else { return };
-    site.add_plugin("usual", json!({"self-check-timeout": 60}));
-    site.mock_dns().add_addresses("six.example.test", &["2001:db8:dead::1".parse().unwrap()]);
+fn plugin_test_reports_missing_route_and_skips_frozen_peer() {
+    let Some(site) = site_with_unroutable_name() else { return };
 
-    let began = Instant::now();
     assert_plugin_test_fails(&site, "usual", "six.example.test", "no IPv6 route");
-    assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
     site.fleet[2].pause();
     assert_eq!(assert_plugin_test_passes(&site, "usual", NAME).len(), 2);
 }
@@ -140,7 +136,7 @@ fn run_resolver(
     const RECURSION_AVAILABLE: u8 = 0x80;
     let mut message = [0; 512];
     for each in [socket, upstream] {
-        each.set_read_timeout(Some(Duration::from_secs(10)))?;
+        each.set_read_timeout(Some(LATER))?;
     }
     loop {
         let (length, client) = socket.recv_from(&mut message)?;
@@ -149,6 +145,14 @@ fn run_resolver(
         message[3] |= RECURSION_AVAILABLE;
         socket.send_to(&message[..length], client)?;
     }
+}
+
+/// Starts three nodes that have no route to the address of `six.example.test`.
+fn site_with_unroutable_name() -> Option<AcmeSite> {
+    let site = AcmeSite::with_nodes(3)?;
+    site.add_plugin("usual", json!({"self-check-timeout": 60}));
+    site.mock_dns().add_addresses("six.example.test", &["2001:db8:dead::1".parse().unwrap()]);
+    Some(site)
 }
 
 fn site_with_knot() -> Option<AcmeSite> {
@@ -175,4 +179,18 @@ fn run_plugin_test(site: &AcmeSite, plugin: &str, domain: &str) -> Result<Vec<Fi
         return Err(answer.to_string());
     }
     Ok(serde_json::from_value(answer["findings"].take()).unwrap())
+}
+
+mod long {
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
+    #[test]
+    fn plugin_test_does_not_wait_for_missing_route() {
+        let Some(site) = site_with_unroutable_name() else { return };
+        let began = Instant::now();
+        assert_plugin_test_fails(&site, "usual", "six.example.test", "no IPv6 route");
+        assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
+    }
 }

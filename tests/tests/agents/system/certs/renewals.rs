@@ -11,7 +11,7 @@ use peerage_tests::acme::{
 use peerage_tests::wait::{LATER, until, until_count_reaches};
 use serde_json::json;
 
-use super::{cert_dns_name, is_full_run};
+use super::cert_dns_name;
 
 const MANY: usize = 200;
 
@@ -92,9 +92,18 @@ fn minority_leaves_renewal_to_majority_unless_forced() {
     );
 }
 
+/// A slow host can only delay an order, so this test checks that orders are not early.
 #[test]
-fn bulk_renewals_are_spread_over_window() {
-    let Some(mut site) = AcmeSite::with_nodes(3) else { return };
+fn bulk_renewals_do_not_crowd_the_start_of_the_window() {
+    let Some(parts) = renew_in_bulk(20_000) else { return };
+    let early = parts.iter().filter(|part| **part < PARTS / 2).count();
+    assert!(early <= MANY * 3 / 4, "{parts:?}");
+}
+
+/// Has [`MANY`] certificates renewed in a window of `length_ms`, and returns the part of the window
+/// in which each order came. Returns `None` after reporting a skip.
+fn renew_in_bulk(length_ms: u64) -> Option<Vec<u64>> {
+    let mut site = AcmeSite::with_nodes(3)?;
     // Set long retry and takeover delays, so that a failed order cannot be hidden by a retry during
     // the test.
     (0..MANY).for_each(|number| {
@@ -102,7 +111,6 @@ fn bulk_renewals_are_spread_over_window() {
     });
     let old = wait_until_all_valid(&site, MANY);
 
-    let length_ms = if is_full_run() { 120_000 } else { 30_000 };
     let window = set_renewal_window(&site, 8000, length_ms);
     // Restart the nodes to make them fetch the new renewal window, which they otherwise poll only
     // every few hours.
@@ -120,15 +128,11 @@ fn bulk_renewals_are_spread_over_window() {
     let refused =
         Vec::from_iter(site.front.request_log().into_iter().filter(|it| it.status >= 400));
     assert!(refused.is_empty(), "{refused:?}");
-    let part = |at_ms: u64| (at_ms - window.start) * PARTS / length_ms;
-    let parts = renewals.chunk_by(|one, next| part(one.at_ms) == part(next.at_ms));
-    let counts = Vec::from_iter(parts.map(<[_]>::len));
-    println!("orders in each tenth of the window: {counts:?}");
-    assert!(counts.iter().all(|count| *count <= MANY / 4), "{counts:?}");
     for node in 0..3 {
         let own = renewals.iter().filter(|order| order.from == site.node_address(node)).count();
         assert!(own >= MANY / 10, "pve-{} made {own} orders", node + 1);
     }
+    Some(renewals.iter().map(|order| (order.at_ms - window.start) * PARTS / length_ms).collect())
 }
 
 /// Makes the CA suggest a renewal window that opens in `after_ms`.
@@ -149,4 +153,16 @@ fn wait_until_all_valid(site: &AcmeSite, issued: usize) -> Vec<Cert> {
         let behind = all.iter().find(|cert| cert.state != CertState::Valid);
         behind.map(|cert| format!("{cert:?}")).map_or(Ok(all), Err)
     })
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn bulk_renewals_are_spread_over_window() {
+        let Some(parts) = renew_in_bulk(120_000) else { return };
+        let counts = Vec::from_iter(parts.chunk_by(u64::eq).map(<[_]>::len));
+        println!("orders in each tenth of the window: {counts:?}");
+        assert!(counts.iter().all(|count| *count <= MANY / 4), "{counts:?}");
+    }
 }

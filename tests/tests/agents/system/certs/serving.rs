@@ -13,11 +13,17 @@ use peerage_tests::require_programs;
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 
-use super::{cert_dns_name, certificate_notice, is_full_run};
+use super::{cert_dns_name, certificate_notice};
 
+/// A certificate this short expires if the host stalls, so that is the one failure allowed.
 #[test]
-fn nginx_clients_never_fail_during_renewals() {
-    let (validity_seconds, renewals) = if is_full_run() { (60, 20) } else { (14, 2) };
+fn nginx_stays_available_during_renewals() {
+    visit_nginx_during_renewals(14, 2, |error| error.to_lowercase().contains("expired"));
+}
+
+/// Connects to nginx repeatedly until its certificate was renewed `renewals` times. Panics on a
+/// connection error that `is_allowed` rejects.
+fn visit_nginx_during_renewals(validity_seconds: u64, renewals: u64, is_allowed: fn(&str) -> bool) {
     let policy = PebbleConfig { validity_seconds, ..PebbleConfig::default() };
     let ca_features = CaFeatures { has_ari: false, ..CaFeatures::default() };
     let Some((site, _nginx)) = site_with_nginx(SiteOptions {
@@ -31,14 +37,15 @@ fn nginx_clients_never_fail_during_renewals() {
 
     poll_slowly(
         "it is renewed again and again",
-        Duration::from_secs(validity_seconds * renewals),
+        LATER + Duration::from_secs(validity_seconds * renewals),
         || {
             let mut visit =
                 VerifiedClient::connect(site.lab.host(0), 443, &cert_dns_name("www"), &root)
-                    .unwrap();
+                    .map_err(|error| error.to_string())
+                    .inspect_err(|error| assert!(is_allowed(error), "{error}"))?;
             assert_eq!(visit.get("/").unwrap().status(), 200);
             serials.insert(visit.server_cert_serial());
-            if serials.len() as u64 > renewals { Ok(()) } else { Err(serials.len()) }
+            if serials.len() as u64 > renewals { Ok(()) } else { Err(format!("{serials:?}")) }
         },
     );
 
@@ -121,4 +128,13 @@ fn nginx_config(site: &AcmeSite) -> String {
         "listen 443 ssl; ssl_certificate {0}/fullchain.pem; ssl_certificate_key {0}/privkey.pem; return 200;",
         folder.display()
     )
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn nginx_clients_never_fail_during_renewals() {
+        visit_nginx_during_renewals(60, 20, |_| false);
+    }
 }

@@ -3,15 +3,11 @@
 use std::thread;
 use std::time::Duration;
 
-use peerage_tests::freeze::Freezes;
 use peerage_tests::hosts::{Host, HostKit, Site};
 use peerage_tests::wait::{LATER, SOON, until};
 use serde_json::{Value, json};
 
 use super::writer::{Writer, wait_for_documents};
-
-/// Maximum actual duration of an intended one-second stall. A stall that took longer is repeated.
-const STALL_MAX: Duration = Duration::from_millis(1_100);
 
 /// Duration of a long pause of a host. It exceeds every failure detector timeout, but is shorter
 /// than the systemd watchdog timeout.
@@ -88,24 +84,11 @@ fn acknowledged_writes_survive_power_cuts() {
 }
 
 #[test]
-fn short_stall_is_tolerated_and_paused_host_returns() {
+fn paused_host_returns() {
     let Some(kit) = HostKit::detect() else { return };
     let site = Site::with_cluster(&kit, 3);
     let paused = &site[2];
     let agent = paused.unit_property("MainPID");
-    let down = || -> Vec<Value> {
-        let reported = site.iter().flat_map(Host::events);
-        reported.filter(|event| event["kind"] == "down").collect()
-    };
-    let mut freezes = Freezes::new(1, STALL_MAX);
-    while freezes.remaining() > 0 {
-        let before = down();
-        let is_short = freezes.freeze_and_thaw(|| paused.freeze(), || paused.thaw());
-        site.wait_all_alive();
-        if is_short {
-            assert_eq!(down(), before, "neither it nor the others");
-        }
-    }
 
     paused.freeze();
     site.wait_for_state("pve-3", &["down"], LATER);
@@ -125,7 +108,12 @@ fn short_stall_is_tolerated_and_paused_host_returns() {
 #[test]
 fn rolling_restart_is_graceful_and_loses_nothing() {
     let Some(kit) = HostKit::detect() else { return };
-    let site = Site::with_cluster(&kit, 5);
+    restart_each_agent_during_writes(&Site::with_cluster(&kit, 5));
+}
+
+/// Restarts one agent after the other. Checks that each announces its stop, and that no write is
+/// lost.
+fn restart_each_agent_during_writes(site: &Site) {
     let mut acknowledged = Vec::new();
     for (index, host) in site.iter().enumerate() {
         let other = &site[(index + 1) % site.len()];
@@ -141,9 +129,6 @@ fn rolling_restart_is_graceful_and_loses_nothing() {
     for host in site.iter() {
         wait_for_documents(host, &acknowledged);
         assert_eq!(host.client().get("conflicts").unwrap(), json!([]));
-        let down = host.events().into_iter().filter(|event| event["kind"] == "down");
-        assert_eq!(down.collect::<Vec<_>>(), Vec::<Value>::new(), "{}", host.name());
-        assert_eq!(host.journal(&["--priority=warning"]), "", "{}", host.name());
     }
 }
 
@@ -162,4 +147,45 @@ fn member_identities(host: &Host) -> Vec<Value> {
     let mut known: Vec<_> = list.as_array().into_iter().flatten().cloned().collect();
     known.sort_by_key(|member| member["name"].to_string());
     known.iter().map(|member| json!([member["name"], member["id"]])).collect()
+}
+
+/// These tests fail on a host that stalls, because a node is then rightly declared down.
+mod long {
+    use peerage_tests::freeze::Freezes;
+
+    use super::*;
+
+    /// Maximum actual duration of an intended one-second stall. A stall that took longer is
+    /// repeated.
+    const STALL_MAX: Duration = Duration::from_millis(1_100);
+
+    #[test]
+    fn short_stall_is_tolerated() {
+        let Some(kit) = HostKit::detect() else { return };
+        let site = Site::with_cluster(&kit, 3);
+        let mut freezes = Freezes::new(1, STALL_MAX);
+        while freezes.remaining() > 0 {
+            let before = down_events(&site);
+            let is_short = freezes.freeze_and_thaw(|| site[2].freeze(), || site[2].thaw());
+            site.wait_all_alive();
+            if is_short {
+                assert_eq!(down_events(&site), before, "neither it nor the others");
+            }
+        }
+    }
+
+    #[test]
+    fn rolling_restart_causes_no_down_or_warning() {
+        let Some(kit) = HostKit::detect() else { return };
+        let site = Site::with_cluster(&kit, 5);
+        restart_each_agent_during_writes(&site);
+        assert_eq!(down_events(&site), Vec::<Value>::new());
+        for host in site.iter() {
+            assert_eq!(host.journal(&["--priority=warning"]), "", "{}", host.name());
+        }
+    }
+
+    fn down_events(site: &Site) -> Vec<Value> {
+        site.iter().flat_map(Host::events).filter(|event| event["kind"] == "down").collect()
+    }
 }
