@@ -7,4 +7,5 @@ mod cycles;
 mod imports;
 mod manifests;
 mod messages;
+mod time_bounds;
 mod translations;
