@@ -38,7 +38,7 @@ use crate::injected_bugs::AgentSimBug;
 use crate::wire::{SimMedium, socket_binder};
 
 /// Mesh port of every host.
-const PORT: u16 = 4747;
+pub(crate) const PORT: u16 = 4747;
 
 /// Wall-clock time at the start of every run, in milliseconds since the Unix epoch.
 const START_TIME_MS: i64 = 1_800_000_000_000;
@@ -145,10 +145,14 @@ pub(crate) type NumberedCommand = (u64, SimCommand);
 /// A response with its request number.
 pub(crate) type NumberedReply = (u64, ApiResult<SimReply>);
 
+/// A function that runs on a host, with its agent.
+pub(crate) type Job = Box<dyn FnOnce(Agent, Arc<Node>) + Send>;
+
 /// State shared between the simulation driver and a host's agent.
 #[derive(Debug, Default)]
 struct HostMailbox {
     commands: Option<mpsc::UnboundedSender<NumberedCommand>>,
+    jobs: Option<mpsc::UnboundedSender<Job>>,
     replies: Vec<NumberedReply>,
     node: Weak<Node>,
     start_count: u64,
@@ -206,7 +210,11 @@ impl Host {
     }
 
     pub(crate) fn ip(&self) -> IpAddr {
-        Ipv4Addr::new(10, 77, 0, self.number as u8 + 1).into()
+        self.ipv4().into()
+    }
+
+    pub(crate) fn ipv4(&self) -> Ipv4Addr {
+        Ipv4Addr::new(10, 77, 0, self.number as u8 + 1)
     }
 
     /// Sets the clock offset, effective from the agent's next start.
@@ -217,6 +225,12 @@ impl Host {
     /// Sends a command to the agent. Returns `false` if no agent is running.
     pub(crate) fn send_command(&self, command: NumberedCommand) -> bool {
         self.mailbox().commands.as_ref().is_some_and(|orders| orders.send(command).is_ok())
+    }
+
+    /// Runs `job` in the agent's runtime during the next step. Returns `false` if no agent is
+    /// running.
+    pub(crate) fn send_job(&self, job: Job) -> bool {
+        self.mailbox().jobs.as_ref().is_some_and(|jobs| jobs.send(job).is_ok())
     }
 
     /// Takes the responses received since the last call.
@@ -238,6 +252,7 @@ impl Host {
     pub(crate) fn clear_agent_handles(&self) {
         let mut mailbox = self.mailbox();
         mailbox.commands = None;
+        mailbox.jobs = None;
         mailbox.node = Weak::new();
     }
 
@@ -255,9 +270,11 @@ impl Host {
 
     async fn serve_commands(self: Arc<Self>) -> turmoil::Result {
         let (orders, mut command_rx) = mpsc::unbounded_channel();
+        let (jobs, mut job_rx) = mpsc::unbounded_channel();
         let boots = {
             let mut mailbox = self.mailbox();
             mailbox.commands = Some(orders);
+            mailbox.jobs = Some(jobs);
             mailbox.start_count += 1;
             mailbox.start_count
         };
@@ -269,13 +286,11 @@ impl Host {
             let slow = if rng.chance(10) { 10 } else { 1 };
             Duration::from_millis(rng.below(DISK_MS_MAX) * slow)
         }));
-        let bind = socket_binder(&self.network);
+        let bind = socket_binder(&self.network, self.ipv4());
         let underlay = bind((Ipv4Addr::UNSPECIFIED, PORT).into())?;
         let clock = Clock::start_at(self.wall_ms());
-        let place = SocketAddr::from((self.ip(), PORT)).to_string().parse()?;
-        let link = Link { address: place, priority: Priority::default(), name: None };
         let link_sources = LinkInputs {
-            configured: Some((vec![link], "the simulation".into())),
+            configured: Some((self.links(), "the simulation".into())),
             kept: image.meta.get(META_LINKS).cloned(),
             bound: underlay.local_address()?,
         };
@@ -313,6 +328,7 @@ impl Host {
             tokio::select! {
                 biased;
                 Some(cause) = breaks.recv() => return Err(cause.to_string().into()),
+                Some(job) = job_rx.recv() => job(agent.clone(), node.clone()),
                 Some((number, command)) = command_rx.recv() => {
                     if matches!(command, SimCommand::Stop) {
                         node.stop().await;
@@ -337,6 +353,17 @@ impl Host {
         }
     }
 
+    /// Returns a link for each of the host's addresses, best first.
+    fn links(&self) -> Vec<Link> {
+        let link = |(index, ip): (usize, Ipv4Addr)| Link {
+            address: SocketAddr::from((ip, PORT)).to_string().parse().expect("an address"),
+            priority: Priority::from_index(index),
+            name: None,
+        };
+        let routes = self.network.routes();
+        [self.ipv4()].into_iter().chain(routes.aliases(self.ipv4())).enumerate().map(link).collect()
+    }
+
     fn wall_ms(&self) -> u64 {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default();
         let skew_ms = *self.skew_ms.lock().unwrap_or_else(PoisonError::into_inner);
@@ -344,11 +371,14 @@ impl Host {
     }
 }
 
+/// Returns the caller of all operator commands.
+pub(crate) fn root_caller() -> Caller {
+    Caller::Process(Process { uid: 0, gid: 0, user: None, groups: Vec::new(), session: None })
+}
+
 /// Executes an operator command as root.
 async fn execute_command(agent: &Agent, command: SimCommand) -> ApiResult<SimReply> {
-    let root = Process { uid: 0, gid: 0, user: None, groups: Vec::new(), session: None };
-    let root = Caller::Process(root);
-    let root = &root;
+    let root = &root_caller();
     Ok(match command {
         SimCommand::Create => {
             agent.serve(root, Create { name: "Simulated".into() }).await?;

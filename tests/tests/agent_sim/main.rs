@@ -1,6 +1,9 @@
 //! Deterministic simulation of complete agents: all tasks and real QUIC with TLS, on a simulated
 //! network with simulated disks and clocks. A seed determines every byte of every packet.
 //!
+//! [`scenario`] injects random faults and checks invariants. [`scripted`] has a directed test for
+//! each fault, with its latency bounds.
+//!
 //! Each run is a child process of this test binary, because tokio counts runtimes per process and
 //! mixes that count into the seed of every `select!`.
 //!
@@ -15,7 +18,9 @@ mod host;
 mod hostile;
 mod injected_bugs;
 mod panics;
+mod routes;
 mod scenario;
+mod scripted;
 mod wire;
 
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::future::Future;
 use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -17,6 +17,8 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::task::AbortHandle;
 use turmoil::net::UdpSocket;
+
+use crate::routes::Routes;
 
 /// Length of a socket's receive queue, in packets. Further packets are dropped.
 const RECEIVE_QUEUE_MAX: usize = 1024;
@@ -32,6 +34,7 @@ const FNV: (u64, u64) = (0xcbf2_9ce4_8422_2325, 0x0000_0100_0000_01b3);
 #[derive(Debug)]
 pub(crate) struct SimMedium {
     state: Mutex<SimMediumState>,
+    routes: Mutex<Routes>,
 }
 
 #[derive(Debug)]
@@ -40,6 +43,7 @@ struct SimMediumState {
     loss_percent: u64,
     duplicate_percent: u64,
     packets: u64,
+    dropped: u64,
     digest: u64,
 }
 
@@ -50,9 +54,19 @@ impl SimMedium {
             loss_percent: 0,
             duplicate_percent: 0,
             packets: 0,
+            dropped: 0,
             digest: FNV.0,
         };
-        Arc::new(Self { state: Mutex::new(state) })
+        Arc::new(Self { state: Mutex::new(state), routes: Mutex::default() })
+    }
+
+    pub(crate) fn routes(&self) -> MutexGuard<'_, Routes> {
+        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the number of packets that were lost or sent on a blocked path.
+    pub(crate) fn dropped_count(&self) -> u64 {
+        self.lock().dropped
     }
 
     /// Sets the percentage of packets lost, and the percentage of the remainder that is duplicated.
@@ -68,7 +82,8 @@ impl SimMedium {
     }
 
     /// Records a packet and returns how many copies to deliver: 0, 1 or 2.
-    fn record_packet(&self, to: SocketAddr, bytes: &[u8]) -> usize {
+    fn record_packet(&self, from: Ipv4Addr, to: SocketAddr, bytes: &[u8]) -> usize {
+        let is_blocked = self.routes().is_blocked(from, to.ip());
         let elapsed = turmoil::sim_elapsed().unwrap_or_default();
         let mut state = self.lock();
         state.packets += 1;
@@ -87,7 +102,8 @@ impl SimMedium {
             state.digest = (state.digest ^ word).wrapping_mul(FNV.1).rotate_left(23);
         }
         let SimMediumState { loss_percent, duplicate_percent: twice_percent, .. } = *state;
-        if state.rng.chance(loss_percent) {
+        if is_blocked || state.rng.chance(loss_percent) {
+            state.dropped += 1;
             0
         } else if state.rng.chance(twice_percent) {
             2
@@ -101,11 +117,11 @@ impl SimMedium {
     }
 }
 
-/// Returns a function that binds a socket on the simulated host that calls it.
-pub(crate) fn socket_binder(medium: &Arc<SimMedium>) -> Bind {
+/// Returns a function that binds a socket on `host`, which must be the host that calls it.
+pub(crate) fn socket_binder(medium: &Arc<SimMedium>, host: Ipv4Addr) -> Bind {
     let medium = medium.clone();
     Arc::new(move |address| {
-        let socket = Arc::new(SimUdpSocket::bind(address, medium.clone())?);
+        let socket = Arc::new(SimUdpSocket::bind(host, address, medium.clone())?);
         Ok(Underlay {
             socket,
             // Use an empty source of ICMP errors, because the simulated network does not generate
@@ -120,7 +136,12 @@ pub(crate) fn socket_binder(medium: &Arc<SimMedium>) -> Bind {
 }
 
 /// Adapts a simulated UDP socket to quinn's [`AsyncUdpSocket`].
+///
+/// turmoil knows only one address per host, so each datagram starts with its source address.
 struct SimUdpSocket {
+    host: Ipv4Addr,
+    /// The alias that the socket is bound to. `None` if it is bound to all of the host's addresses.
+    alias: Option<Ipv4Addr>,
     socket: Arc<UdpSocket>,
     receive_queue: Arc<Mutex<SimReceiveQueue>>,
     receive_task: AbortHandle,
@@ -134,7 +155,11 @@ struct SimReceiveQueue {
 }
 
 impl SimUdpSocket {
-    fn bind(address: SocketAddr, medium: Arc<SimMedium>) -> io::Result<Self> {
+    fn bind(host: Ipv4Addr, mut address: SocketAddr, medium: Arc<SimMedium>) -> io::Result<Self> {
+        let alias = medium.routes().aliases(host).find(|alias| *alias == address.ip());
+        if alias.is_some() {
+            address.set_ip(Ipv4Addr::UNSPECIFIED.into());
+        }
         // Binding on the simulated network completes immediately.
         let binding = pin!(UdpSocket::bind(address));
         let Poll::Ready(socket) = binding.poll(&mut Context::from_waker(Waker::noop())) else {
@@ -144,16 +169,18 @@ impl SimUdpSocket {
         let receive_queue = Arc::<Mutex<SimReceiveQueue>>::default();
         let pump =
             tokio::spawn(run_receive_loop(socket.clone(), receive_queue.clone())).abort_handle();
-        Ok(Self { socket, receive_queue, receive_task: pump, medium })
+        Ok(Self { host, alias, socket, receive_queue, receive_task: pump, medium })
     }
 }
 
 async fn run_receive_loop(socket: Arc<UdpSocket>, receive_queue: Arc<Mutex<SimReceiveQueue>>) {
     let mut buffer = vec![0; PACKET_BYTES_MAX];
     while let Ok((len, from)) = socket.recv_from(&mut buffer).await {
+        let (source, packet) = buffer[..len].split_first_chunk::<4>().expect("it has a source");
+        let from = SocketAddr::from((*source, from.port()));
         let mut receive_queue = lock_queue(&receive_queue);
         if receive_queue.packets.len() < RECEIVE_QUEUE_MAX {
-            receive_queue.packets.push_back((buffer[..len].to_vec(), from));
+            receive_queue.packets.push_back((packet.to_vec(), from));
         }
         let reader = receive_queue.reader.take();
         drop(receive_queue);
@@ -187,9 +214,12 @@ impl AsyncUdpSocket for SimUdpSocket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let to = transmit.destination;
-        for _ in 0..self.medium.record_packet(to, transmit.contents) {
+        let from = self.alias.unwrap_or_else(|| self.medium.routes().source(self.host, to.ip()));
+        let next_hop = SocketAddr::new(self.medium.routes().owner(to.ip()), to.port());
+        let datagram = [&from.octets(), transmit.contents].concat();
+        for _ in 0..self.medium.record_packet(from, to, transmit.contents) {
             // A packet to an unbound address is dropped.
-            let _ = self.socket.try_send_to(transmit.contents, to);
+            let _ = self.socket.try_send_to(&datagram, next_hop);
         }
         Ok(())
     }
