@@ -1,5 +1,5 @@
 //! Rate limiting of log lines that a peer could trigger indefinitely. The policy is in
-//! `peerage_types::repeats`.
+//! `peerage_types::log_throttle`.
 
 use std::sync::Mutex;
 

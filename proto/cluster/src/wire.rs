@@ -380,7 +380,7 @@ pub enum StreamKind {
     /// Unidirectional: padding that probes the path MTU. No node serves this kind; the receiver
     /// stops the stream, which shows the sender that it arrived.
     Trial,
-    /// Unidirectional: one notification message, a `peerage_model::notify_systemd::Dispatch`.
+    /// Unidirectional: one notification message, a `peerage_model::notify::Dispatch`.
     Notify,
     /// Bidirectional: an anti-entropy session.
     Sync,
@@ -393,9 +393,9 @@ pub enum StreamKind {
     /// Bidirectional: a forwarded API call. A frame that identifies the caller
     /// (`peerage_model::access::CallHead`), an empty frame when the peer accepts it, then HTTP/1.1.
     Call,
-    /// Bidirectional: a `peerage_model::cert_completer::challenge_member::ChallengeRequest` about ACME challenges.
+    /// Bidirectional: a `peerage_model::certs::challenge::ChallengeRequest` about ACME challenges.
     Challenge,
-    /// Bidirectional: a `peerage_model::list_guests::GuestRpcRequest` about guests.
+    /// Bidirectional: a `peerage_model::guests::GuestRpcRequest` about guests.
     Guests,
     /// One message of the gossip about host resources. Version 0.1 refuses it.
     Resources,

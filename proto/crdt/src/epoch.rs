@@ -2,7 +2,7 @@
 //! generation of the cluster's encryption key.
 //!
 //! Each epoch is stored as the document `@epoch/<id>`. It has one field `key:<node id>` for each
-//! node that the key was wrapped for. `peerage_cluster::list_exposed_secrets` decides which nodes those are.
+//! node that the key was wrapped for. `peerage_cluster::secrets` decides which nodes those are.
 
 use peerage_types::id::NodeId;
 use peerage_types::sealing::{EpochId, EpochKey, SecretLocation, epoch_of};

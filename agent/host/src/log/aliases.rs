@@ -1,7 +1,7 @@
 //! Lets log filters name modules by their public paths, such as `peerage::mesh`.
 //!
 //! The target of a log event is its module path in the internal crate that emits it, such as
-//! `peerage_mesh::pool_mut`.
+//! `peerage_mesh::pool`.
 
 use super::compat::RENAMED_MODULES;
 

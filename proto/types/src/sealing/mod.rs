@@ -1,7 +1,7 @@
 //! Sealing: encrypts a value bound to its location, and wraps the encryption key for individual
 //! nodes.
 //!
-//! `peerage_cluster::list_exposed_secrets` decides which keys exist and which nodes get them. The hidden methods
+//! `peerage_cluster::secrets` decides which keys exist and which nodes get them. The hidden methods
 //! that wrap and unwrap keys are public only for that module and for the replica.
 
 mod envelope;

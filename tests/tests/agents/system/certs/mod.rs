@@ -21,7 +21,7 @@ mod web_ui;
 use peerage_tests::Agent;
 use serde_json::Value;
 
-/// Returns the DNS name that `Site::add_cert` gives a certificate.
+/// Returns the DNS name that `AcmeSite::add_cert` gives a certificate.
 fn cert_dns_name(name: &str) -> String {
     format!("{name}.example.test")
 }
