@@ -9,8 +9,15 @@ use std::sync::OnceLock;
 /// Environment variable with the path of a prebuilt binary to test.
 const BIN_VAR: &str = "PEERAGE_BIN";
 
-/// Environment variable with the path of an older version's binary, which `.ci/old` builds.
-const OLD_BIN_VAR: &str = "PEERAGE_OLD_BIN";
+/// Environment variable with a directory that has each release's binary at `COMMIT/peerage`, where
+/// `COMMIT` is the first seven characters of the commit.
+const OLD_BINS_VAR: &str = "PEERAGE_OLD_BINS";
+
+/// The commit of release 0.1.
+pub const RELEASE_0_1: &str = "7aa0ab4";
+
+/// The commit of release 0.2.
+pub const RELEASE_0_2: &str = "8b12463e";
 
 /// Returns the path of an up-to-date `peerage` binary.
 ///
@@ -24,9 +31,10 @@ pub fn peerage_binary() -> &'static Path {
     })
 }
 
-/// Returns the path of an older version's binary, if `PEERAGE_OLD_BIN` is set.
-pub fn old_version_binary() -> Option<PathBuf> {
-    env::var_os(OLD_BIN_VAR).filter(|path| !path.is_empty()).map(PathBuf::from)
+/// Returns the path of the binary of a released commit, if `PEERAGE_OLD_BINS` has it.
+pub fn old_version_binary(commit: &str) -> Option<PathBuf> {
+    let folder = env::var_os(OLD_BINS_VAR).filter(|path| !path.is_empty())?;
+    Some(Path::new(&folder).join(&commit[..7]).join("peerage")).filter(|path| path.exists())
 }
 
 /// Returns the workspace root.

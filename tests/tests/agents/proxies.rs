@@ -92,8 +92,8 @@ mod system {
 
     #[test]
     fn proxy_that_an_older_version_stored_is_inactive_until_confirmed() {
-        let old = binary::old_version_binary()
-            .unwrap_or_else(|| fail_missing_dependency("PEERAGE_OLD_BIN"));
+        let old = binary::old_version_binary(binary::RELEASE_0_1)
+            .unwrap_or_else(|| fail_missing_dependency("release 0.1 in PEERAGE_OLD_BINS"));
         for confirm in ["settings approve options --yes", "settings set options http_proxy=URL"] {
             let [proxy, hook] = [Protocol::Http; 2].map(RecordingServer::start);
             let mut fleet = Fleet::create_from_agents(vec![Agent::new("pve-1").with_binary(&old)]);

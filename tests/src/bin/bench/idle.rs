@@ -136,8 +136,8 @@ pub(crate) fn compare_with_old_version(
     runs: usize,
     record_result: &mut impl FnMut(&str, String),
 ) {
-    let Some(old) = binary::old_version_binary() else {
-        return eprintln!("  not measured: PEERAGE_OLD_BIN is not set");
+    let Some(old) = binary::old_version_binary(binary::RELEASE_0_1) else {
+        return eprintln!("  not measured: PEERAGE_OLD_BINS has no binary of 0.1");
     };
     let fleets = [old.as_path(), binary::peerage_binary()].map(|program| {
         Fleet::create_from_agents(

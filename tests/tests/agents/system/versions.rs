@@ -5,15 +5,16 @@ use crate::overlay::unconnected_members;
 use crate::resources::gossiped_usage;
 use crate::rollouts::Cluster;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use peerage_tests::binary::{RELEASE_0_1, RELEASE_0_2, old_version_binary};
 use peerage_tests::fleet::DATA_CENTER;
 use peerage_tests::wait::{LATER, SOON, until};
-use peerage_tests::{Agent, Client, Fleet, StateReports, binary, fail_missing_dependency};
+use peerage_tests::{Agent, Client, Fleet, StateReports, fail_missing_dependency};
 use serde_json::{Value, json};
 
 /// Number of nodes in the rolling upgrade.
@@ -29,27 +30,45 @@ const WRITES: u64 = 10;
 /// and the test must not miss one that declares a node down.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 
-#[test]
-fn new_nodes_join_old_cluster() {
-    let old = old_binary();
-    let [founder, second, third] = three_agents();
-    assert_interoperate([founder.with_binary(&old), second, third]);
+/// Turns each function into a module with one test for each release.
+macro_rules! test_with_each_release {
+    ($($test:ident),*) => {$(
+        mod $test {
+            #[test]
+            fn with_0_1() {
+                super::$test(&super::old_binary(super::RELEASE_0_1));
+            }
+
+            #[test]
+            fn with_0_2() {
+                super::$test(&super::old_binary(super::RELEASE_0_2));
+            }
+        }
+    )*};
 }
 
-#[test]
-fn old_nodes_join_new_cluster() {
-    let old = old_binary();
+test_with_each_release!(
+    new_nodes_join_old_cluster,
+    old_nodes_join_new_cluster,
+    old_and_new_nodes_share_a_sparse_overlay,
+    rolling_upgrade_under_load_loses_nothing
+);
+
+fn new_nodes_join_old_cluster(old: &Path) {
     let [founder, second, third] = three_agents();
-    assert_interoperate([founder, second.with_binary(&old), third.with_binary(&old)]);
+    assert_interoperate([founder.with_binary(old), second, third]);
 }
 
-/// New nodes push settings along broadcast trees, which old nodes do not compute. Every write must
-/// still reach all nodes, by a push or by anti-entropy.
-#[test]
-fn old_and_new_nodes_share_a_sparse_overlay() {
-    let old = old_binary();
+fn old_nodes_join_new_cluster(old: &Path) {
+    let [founder, second, third] = three_agents();
+    assert_interoperate([founder, second.with_binary(old), third.with_binary(old)]);
+}
+
+/// New nodes push settings along broadcast trees, which those of 0.1 do not compute. Every write
+/// must still reach all nodes, by a push or by anti-entropy.
+fn old_and_new_nodes_share_a_sparse_overlay(old: &Path) {
     let agents = (1..=OVERLAY_NODES).map(|n| match Agent::new(&format!("pve-{n}")) {
-        agent if n % 2 == 0 => agent.with_binary(&old),
+        agent if n % 2 == 0 => agent.with_binary(old),
         agent => agent,
     });
     let mut fleet = Fleet::create_sparsely_connected_from(agents.collect());
@@ -83,10 +102,8 @@ fn old_and_new_nodes_share_a_sparse_overlay() {
 
 /// Restarts each node in turn with the new binary on its existing data, while the others take
 /// writes.
-#[test]
-fn rolling_upgrade_under_load_loses_nothing() {
-    let old = old_binary();
-    let agents = (1..=NODES).map(|n| Agent::new(&format!("pve-{n}")).with_binary(&old));
+fn rolling_upgrade_under_load_loses_nothing(old: &Path) {
+    let agents = (1..=NODES).map(|n| Agent::new(&format!("pve-{n}")).with_binary(old));
     let mut fleet = Fleet::create_from_agents(agents.collect());
     let old_version = fleet[0].run_cli(&["--version"]).stdout;
     let mut reports = StateReports::from_now(&fleet);
@@ -140,9 +157,9 @@ fn rolling_upgrade_under_load_loses_nothing() {
     eprintln!("{written} writes while {NODES} nodes were upgraded from {old_version}");
 }
 
-fn old_binary() -> PathBuf {
-    binary::old_version_binary()
-        .unwrap_or_else(|| fail_missing_dependency("PEERAGE_OLD_BIN, the path that .ci/old prints"))
+fn old_binary(commit: &str) -> PathBuf {
+    old_version_binary(commit)
+        .unwrap_or_else(|| fail_missing_dependency(&format!("{commit} in PEERAGE_OLD_BINS")))
 }
 
 /// Forms a cluster in which the first agent has a different version from the other two, and checks
@@ -263,7 +280,8 @@ impl Drop for StopWritersOnDrop<'_> {
 #[test]
 fn old_node_stays_connected_and_has_no_resource_data_or_tasks() {
     let [founder, second, third] = three_agents();
-    let fleet = Fleet::create_from_agents(vec![founder, second.with_binary(&old_binary()), third]);
+    let second = second.with_binary(&old_binary(RELEASE_0_1));
+    let fleet = Fleet::create_from_agents(vec![founder, second, third]);
     let mut reports = StateReports::from_now(&fleet);
     until(
         "a record of pve-3",
@@ -283,11 +301,12 @@ fn old_node_stays_connected_and_has_no_resource_data_or_tasks() {
     assert!(reports.of_kind("suspect").is_empty() && fleet[1].status()["notices"] == json!([]));
 }
 
-/// Uses the features that the release lacks, with one of its nodes relaying and storing their records.
+/// Uses the features that 0.1 lacks, with one of its nodes relaying and storing their records.
 #[test]
 fn old_node_carries_the_records_of_newer_features_through_its_upgrade() {
     let [founder, second, third] = three_agents();
-    let fleet = Fleet::create_from_agents(vec![founder, second.with_binary(&old_binary()), third]);
+    let second = second.with_binary(&old_binary(RELEASE_0_1));
+    let fleet = Fleet::create_from_agents(vec![founder, second, third]);
     let mut cluster = Cluster::of(fleet);
     let mut reports = StateReports::from_now(&cluster.fleet);
     let run = |line: &str| {

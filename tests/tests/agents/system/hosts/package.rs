@@ -141,8 +141,8 @@ pub(crate) fn newer_package(package: &Path, folder: &Path) -> PathBuf {
 /// and `hands.toml` are conffiles.
 fn version_0_1_package(package: &Path, folder: &Path) -> PathBuf {
     repackage(package, folder, "0.1.0-1", |tree| {
-        let binary =
-            binary::old_version_binary().expect("PEERAGE_OLD_BIN is set, as by .ci/system-tests");
+        let binary = binary::old_version_binary(binary::RELEASE_0_1)
+            .expect("PEERAGE_OLD_BINS has release 0.1");
         fs::copy(binary, tree.join("usr/bin/peerage")).unwrap();
         fs::remove_dir_all(tree.join("usr/share/peerage")).unwrap();
         fs::create_dir_all(tree.join("etc/peerage")).unwrap();
