@@ -6,12 +6,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use peerage_model::resources::Figure;
+use peerage_model::resources::history::{History, Range};
+use peerage_tests::binary::{RELEASE_0_1, RELEASE_0_2};
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, ProcessOutput};
 use serde_json::{Value, json};
 
 const FORMAT_0: &str = "a154ff7";
-const FORMAT_1: &str = "7aa0ab4";
+const FORMAT_1: [&str; 2] = [RELEASE_0_1, RELEASE_0_2];
 const REFUSED: i32 = 4;
 
 fn golden(release: &str, name: &str) -> PathBuf {
@@ -60,13 +63,11 @@ fn conflicts(agent: &Agent) -> Value {
 #[test]
 fn data_of_every_release_is_read_as_that_release_printed_it() {
     let no_agent = Agent::new("pve-1");
-    for (release, name) in [
-        (FORMAT_0, "data"),
-        (FORMAT_0, "archive"),
-        (FORMAT_1, "data"),
-        (FORMAT_1, "plain.peerage"),
-        (FORMAT_1, "identity.peerage"),
-    ] {
+    let format_0 = ["data", "archive"].map(|name| (FORMAT_0, name));
+    let format_1 = FORMAT_1.into_iter().flat_map(|release| {
+        ["data", "plain.peerage", "identity.peerage"].map(|name| (release, name))
+    });
+    for (release, name) in format_0.into_iter().chain(format_1) {
         let read = |words| run(&no_agent, words, &golden(release, name)).assert_exit(0);
         let list = read("settings list --json --in");
         assert_eq!((list.json(), &*list.stderr), (printed(release, "list.json"), ""), "{name}");
@@ -82,8 +83,9 @@ fn data_of_every_release_is_read_as_that_release_printed_it() {
             }
         }
     }
-    let archive = golden(FORMAT_1, "archive");
-    assert_eq!(run(&no_agent, "settings get app/last a --in", &archive).stdout, "1\n");
+    for archive in FORMAT_1.map(|release| golden(release, "archive")) {
+        assert_eq!(run(&no_agent, "settings get app/last a --in", &archive).stdout, "1\n");
+    }
 }
 
 #[test]
@@ -159,26 +161,70 @@ fn damage_in_format_0_is_reported_but_an_unfinished_commit_is_not() {
 
 #[test]
 fn agent_starts_on_the_data_directory_and_on_the_identity_backup_of_format_1() {
-    let restored = Agent::new("pve-1");
-    fs::create_dir(restored.data()).unwrap();
-    let restore = format!("restore --identity --data-dir {}", restored.data().display());
-    run(&restored, &restore, &golden(FORMAT_1, "identity.peerage")).assert_exit(0);
-    for mut agent in [agent_with_data_of(FORMAT_1), restored] {
-        agent.restart();
-        assert_eq!(agent.documents(), printed(FORMAT_1, "list.json"));
-        assert_eq!(conflicts(&agent), printed(FORMAT_1, "conflicts.json"));
-        let secret = agent.run_cli(&["settings", "get", "app/db", "password", "--reveal"]);
-        assert_eq!(secret.assert_exit(0).stdout, "golden-secret\n");
-        agent.set_fields("app/db", json!({"port": 1}));
+    for release in FORMAT_1 {
+        let restored = Agent::new("pve-1");
+        fs::create_dir(restored.data()).unwrap();
+        let restore = format!("restore --identity --data-dir {}", restored.data().display());
+        run(&restored, &restore, &golden(release, "identity.peerage")).assert_exit(0);
+        for mut agent in [agent_with_data_of(release), restored] {
+            agent.restart();
+            assert_eq!(agent.documents(), printed(release, "list.json"));
+            assert_eq!(conflicts(&agent), printed(release, "conflicts.json"));
+            let secret = agent.run_cli(&["settings", "get", "app/db", "password", "--reveal"]);
+            assert_eq!(secret.assert_exit(0).stdout, "golden-secret\n");
+            agent.set_fields("app/db", json!({"port": 1}));
+        }
     }
 }
 
 #[test]
 fn backup_of_format_1_is_restored() {
-    let agent = Agent::start("new-1");
+    for release in FORMAT_1 {
+        let agent = Agent::start("new-1");
 
-    run(&agent, "restore", &golden(FORMAT_1, "plain.peerage")).assert_exit(0);
+        run(&agent, "restore", &golden(release, "plain.peerage")).assert_exit(0);
 
-    assert_eq!(agent.documents(), printed(FORMAT_1, "list.json"));
-    agent.run_cli(&["user", "can", "ada", "settings.audit", "/settings/app/db"]).assert_exit(0);
+        assert_eq!(agent.documents(), printed(release, "list.json"));
+        agent.run_cli(&["user", "can", "ada", "settings.audit", "/settings/app/db"]).assert_exit(0);
+    }
+}
+
+#[test]
+fn task_log_of_0_2_is_listed_as_that_release_printed_it() {
+    // The tasks are older than the default retention.
+    let mut agent = agent_with_data_of(RELEASE_0_2).with_config("task_log_days = 3650\n");
+    agent.restart();
+
+    let tasks = agent.run_cli(&["tasks", "--json"]).assert_exit(0).json();
+
+    let expected = printed(RELEASE_0_2, "tasks.json");
+    assert!(!expected.as_array().unwrap().is_empty());
+    for expected in expected.as_array().unwrap() {
+        let task = tasks.as_array().unwrap().iter().find(|task| task["id"] == expected["id"]);
+        let task = task.unwrap_or_else(|| panic!("{expected} is not in {tasks}"));
+        for (key, value) in expected.as_object().unwrap() {
+            assert_eq!(&task[key], value, "{key} of {expected}");
+        }
+    }
+}
+
+/// The samples are older than any range of the API, so the test decodes the file itself.
+#[test]
+fn history_file_of_0_2_has_the_averages_that_that_release_printed() {
+    let mut agent = agent_with_data_of(RELEASE_0_2);
+    let file = agent.data().join("history");
+    let usage = printed(RELEASE_0_2, "usage.json");
+    let end_s = usage["start_s"].as_u64().unwrap() + 3600 - 1;
+
+    let history = History::decode(&fs::read(&file).unwrap()).unwrap();
+
+    let column = Figure::ALL.iter().position(|it| *it == Figure::Cpus).unwrap();
+    let expected = Vec::from_iter(usage["cpus"].as_array().unwrap().iter().map(Value::as_f64));
+    assert!(expected.iter().any(Option::is_some));
+    let averages = history.series("node").unwrap().averages(column, Range::Hour, end_s);
+    // The agent may have taken another sample between printing and stopping.
+    let mut pairs = expected.iter().zip(&averages);
+    assert!(pairs.all(|(printed, read)| printed.is_none() || printed == read), "{averages:?}");
+    agent.restart();
+    assert!(!file.with_extension("damaged").exists());
 }
