@@ -1,8 +1,8 @@
 //! A caching resolver for the host names in node addresses.
 //!
 //! Names are resolved on use by the system resolver (`/etc/hosts` and DNS). A result is fresh for
-//! [`CACHE_TTL`]. After that it is still served while a refresh runs (stale-while-revalidate), so a
-//! DNS outage does not make known nodes unreachable. A caller waits at most [`WAIT_MAX`], and one
+//! `CACHE_TTL`. After that it is still served while a refresh runs (stale-while-revalidate), so a
+//! DNS outage does not make known nodes unreachable. A caller waits at most `WAIT_MAX`, and one
 //! that cannot wait uses the cache.
 
 #[cfg(any(test, feature = "test-util"))]
@@ -169,7 +169,7 @@ impl Resolver {
     }
 
     /// Returns the addresses of a name: from the cache if present, otherwise by waiting up to
-    /// [`WAIT_MAX`] for a lookup. Requires a tokio runtime.
+    /// `WAIT_MAX` for a lookup. Requires a tokio runtime.
     ///
     /// # Errors
     /// [`UnresolvedNameError`] if the lookup fails or times out.

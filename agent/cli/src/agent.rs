@@ -1,5 +1,7 @@
 //! The options of `peerage agent`.
 
+#![allow(rustdoc::broken_intra_doc_links, reason = "the doc comments are help texts")]
+
 use std::ffi::OsString;
 use std::path::PathBuf;
 

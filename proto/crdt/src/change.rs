@@ -347,7 +347,7 @@ const SIGNED_HEAD_BYTES_MAX: usize = 512;
 
 /// A change with a verified signature. Clones are cheap and share the content.
 ///
-/// Local changes are signed shortly after they are written, in a batch ([`sign_all`]), and always
+/// Local changes are signed shortly after they are written, in a batch (`sign_all`), and always
 /// before their bytes are used.
 #[derive(Clone)]
 pub struct SignedChange(Arc<SignedChangeInner>);
@@ -576,7 +576,7 @@ impl SignedChange {
     /// Returns the wire and disk encoding. Each call encodes the change again.
     ///
     /// # Panics
-    /// If the change is local and not signed yet; see [`sign_all`].
+    /// If the change is local and not signed yet; see `sign_all`.
     pub fn bytes(&self) -> Arc<[u8]> {
         self.0.bytes.clone().unwrap_or_else(|| self.encoded().into())
     }

@@ -4,7 +4,7 @@
 //! event: what operators write, which messages are lost, duplicated, delayed or reordered, and
 //! which hosts are partitioned, killed, rolled back or destroyed. The invariants in
 //! [`invariant::Invariant`] are checked after each event. Once the faults stop, the members must
-//! converge, and must match a [`reference`] model that knows only what the writers wrote.
+//! converge, and must match a [`mod@reference`] model that knows only what the writers wrote.
 
 pub mod disk;
 pub mod host;

@@ -365,7 +365,7 @@ impl SignIn {
     /// Hashes a new password.
     ///
     /// # Errors
-    /// [`Overloaded`] if the hashing queue is full.
+    /// `Overloaded` if the hashing queue is full.
     pub async fn hash(&self, password: String) -> Result<String, Overloaded> {
         self.0.passwords.hash_password(password).await
     }

@@ -6,7 +6,7 @@
 //! public half is in the terms: a joiner proves that it holds that key, and never sends the secret.
 //!
 //! The header is big-endian, and its top two bits select the format. `10` is the short format
-//! ([`short`]), and the other bits are the content length. Such a token has at most 300 characters
+//! (`short`), and the other bits are the content length. Such a token has at most 300 characters
 //! for one seed with one IPv4 address, names of up to 16 bytes and no pattern, plus 60 for each
 //! further such seed. `00` is the long format, `terms (MessagePack) | signature (64) | secret (16
 //! bytes or none)`, and the other bits are the length of the terms. This version reads it, and

@@ -1,13 +1,13 @@
 //! The roster: cluster membership, derived from the replica's member records.
 //!
 //! Each member is the document `@member/<node id>`. Its `removed` field is terminal (see
-//! [`peerage_crdt::document`]): every removal vote is kept forever, and [`removal`] decides when
+//! [`peerage_crdt::document`]): every removal vote is kept forever, and `removal` decides when
 //! votes take effect. Author and time always come from the signed change, never from a field value.
 //!
 //! Names are only labels. If two members took the same name during a partition, every node gives it
-//! to the earlier claimant and adds a suffix to the other's ([`precedence`]). If an invitation was
+//! to the earlier claimant and adds a suffix to the other's (`precedence`). If an invitation was
 //! used beyond its limit during a partition, the excess nodes cannot admit others until they are
-//! accepted ([`acceptance`]).
+//! accepted (`acceptance`).
 
 mod acceptance;
 mod decode;

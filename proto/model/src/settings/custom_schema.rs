@@ -138,7 +138,7 @@ fn check_schema(schema: &Value, field_path: &str, faults: &mut Vec<Violation>) {
     }
 }
 
-/// Validates a document against a user-defined schema, and returns up to [`VIOLATIONS_MAX`] violations.
+/// Validates a document against a user-defined schema, and returns up to `VIOLATIONS_MAX` violations.
 /// Unsupported keywords are ignored.
 pub fn custom_violations(schema: &Value, fields: &Fields) -> Vec<Violation> {
     let (mut faults, Value::Object(keywords)) = (Vec::new(), schema) else { return Vec::new() };

@@ -2,7 +2,7 @@
 //! minimal stand-ins for peer authentication, sync sessions and operator requests. It uses no
 //! threads and never blocks.
 //!
-//! An action that must wait for a commit is queued in the pipeline as a reply ([`DeferredAction`]) and runs
+//! An action that must wait for a commit is queued in the pipeline as a reply (`DeferredAction`) and runs
 //! when the pipeline returns it.
 
 mod gc_round;
