@@ -6,28 +6,37 @@
 //! whatever is to be stored or sent goes out as values. So the same code runs in the agent and in
 //! simulations that replay from a seed.
 //!
-//! This crate re-exports the crates in the folders below it. Its paths are the stable ones; those
-//! crates are internal and may change in any release.
+//! This crate re-exports a fixed list of items from the crates in the folders below it. Its paths
+//! are the stable ones; those crates are internal and may change in any release.
 
-mod compat;
-
-pub use compat::*;
-
-/// The public modules under their current names. `compat` re-exports them and adds aliases for the
-/// names of earlier releases.
-#[allow(unreachable_pub, reason = "`compat` shadows some of them")]
-mod modules {
-    pub use peerage_api::{self as api, operations};
-    pub use peerage_cluster::{
-        admission, black_hole, invitation, leave_check, mesh, preauth, roster, secrets, wire,
-    };
-    pub use peerage_crdt as replica;
-    pub use peerage_model::{
-        access, approval, certs, guests, helper, metrics, node_meta, notify, settings, validation,
-    };
-    pub use peerage_swim::{isolation, liveness, overlay};
-    pub use peerage_types::{
-        address, backoff, codec, hash, id, identity, links, log_throttle, notice, sealing, size,
-        skew, text, time, token_bucket, values, web_request,
-    };
+/// Names each stable item, so that a new public item of an internal crate is not exported. A hidden
+/// `New as Old` keeps the path of an earlier release. See `docs/compatibility.md`.
+mod exports {
+    pub(crate) mod cluster;
+    pub(crate) mod crdt;
+    pub(crate) mod http_api;
+    pub(crate) mod model;
+    pub(crate) mod swim;
+    pub(crate) mod types;
 }
+
+pub use exports::cluster::{
+    admission, black_hole, invitation, leave_check, mesh, preauth, roster, secrets, wire,
+};
+pub use exports::crdt::replica;
+pub use exports::http_api::api;
+pub use exports::model::{
+    access, approval, certs, guests, helper, metrics, node_meta, notify, settings, validation,
+};
+pub use exports::swim::{isolation, liveness, overlay};
+pub use exports::types::{
+    address, backoff, codec, hash, id, identity, links, log_throttle, notice, sealing, size, skew,
+    text, time, token_bucket, values, web_request,
+};
+pub use peerage_api::operations;
+
+#[doc(hidden)]
+pub use self::{
+    black_hole as bulk, helper as hands, leave_check as departure, log_throttle as repeats,
+    node_meta as vitals, preauth as door, token_bucket as allowance,
+};

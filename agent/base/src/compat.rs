@@ -28,3 +28,18 @@ impl Resolver {
         self.resolve_cached(addresses)
     }
 }
+
+/// Keeps its input only with this crate's feature `test-util`, which a facade cannot see in `cfg`.
+#[cfg(feature = "test-util")]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! if_test_util {
+    ($($item:item)*) => { $($item)* };
+}
+
+#[cfg(not(feature = "test-util"))]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! if_test_util {
+    ($($item:item)*) => {};
+}
