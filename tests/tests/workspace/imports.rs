@@ -58,10 +58,13 @@ pub(super) fn crate_local_paths(text: &str) -> Vec<Name> {
 
 /// Returns all paths that `text` imports with `use`.
 pub(super) fn imports(text: &str) -> Vec<Leaf> {
+    text.match_indices("use ").flat_map(|(at, head)| use_tree(&text[at + head.len()..])).collect()
+}
+
+/// Returns the paths of the `use` tree at the start of `text`.
+pub(super) fn use_tree(text: &str) -> Vec<Leaf> {
     let mut leaves = Vec::new();
-    for (at, head) in text.match_indices("use ") {
-        parse_use_tree(&mut text[at + head.len()..].chars().peekable(), &[], &mut leaves);
-    }
+    parse_use_tree(&mut text.chars().peekable(), &[], &mut leaves);
     leaves
 }
 

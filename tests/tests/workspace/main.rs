@@ -1,10 +1,12 @@
 //! Source tree checks for rules that Cargo and the compiler do not enforce.
 
+mod api;
 mod compat;
 mod compat_a154ff7;
 mod consumers;
 mod cycles;
 mod imports;
+mod items;
 mod manifests;
 mod messages;
 mod time_bounds;

@@ -42,7 +42,7 @@ const IO_FREE: &[&str] = &[
 pub(super) struct Crate {
     /// Directory relative to the workspace root.
     pub(super) folder: String,
-    name: String,
+    pub(super) name: String,
     dependencies: Vec<String>,
 }
 
