@@ -1,6 +1,6 @@
 //! Deterministic simulation: checks the invariants in thousands of runs with injected faults.
 //!
-//! - `cargo test --test simulation` runs the first 60 seeds, and `--features system` 1,000 in all.
+//! - `cargo test --test simulation` runs the first 60 seeds, and `tests/run --system` 1,000 in all.
 //! - `PEERAGE_SEEDS=100000` runs that many instead of the first 60.
 //! - `PEERAGE_SEED=17` runs only that seed and prints its full event log, even if it passes.
 //!
