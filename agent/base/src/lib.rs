@@ -1,9 +1,10 @@
 //! Utilities for the agent's other crates: a caching DNS resolver, an HTTP client connection,
-//! passphrase encryption, log throttling and atomic file replacement.
+//! passphrase encryption, log throttling, atomic file replacement and a process runner.
 
 pub mod age;
 pub mod atomic_file;
 mod compat;
 pub mod http;
 pub mod log_throttle;
+pub mod process;
 pub mod resolver;
