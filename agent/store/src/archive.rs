@@ -6,7 +6,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use super::files::sync_parent_dir;
+use peerage_base::atomic_file::{rename_durably, sync_parent_dir};
+
 use super::{Disk, RecoveredState, StoreError, Write, journal};
 
 /// Maximum number of backups kept. The oldest is removed first.
@@ -71,9 +72,7 @@ pub(super) fn ensure_backup_dir(backups: &Path) -> Result<(), StoreError> {
 /// Renames the finished copy to its final name, which makes it a backup.
 fn publish_backup(partial: &Path, backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
     let backup = unused_backup_path(backups, name);
-    fs::rename(partial, &backup)
-        .and_then(|()| sync_parent_dir(&backup))
-        .map_err(|e| StoreError::from_io("create", &backup, &e))?;
+    rename_durably(partial, &backup).map_err(|e| StoreError::from_io("create", &backup, &e))?;
     Ok(backup)
 }
 

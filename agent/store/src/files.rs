@@ -5,7 +5,7 @@
 //! the agent read or overwrite its target.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -39,30 +39,6 @@ pub(super) fn read_small_file(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let mut bytes = Vec::new();
     file.take(SMALL_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(Some(bytes))
-}
-
-/// Creates a new file with mode 0600 and syncs its contents. The caller must sync the directory to
-/// make the file name durable.
-pub(super) fn write_new_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut options = OpenOptions::new();
-    let mut file = open_regular_file(path, options.write(true).create_new(true).mode(0o600))?;
-    file.write_all(bytes)?;
-    file.sync_all()
-}
-
-/// Atomically replaces a file by writing to `temp_path` and renaming it.
-pub(super) fn replace_atomically(path: &Path, temp_path: &Path, bytes: &[u8]) -> io::Result<()> {
-    remove_if_exists(temp_path)?;
-    write_new_file(temp_path, bytes)?;
-    fs::rename(temp_path, path)?;
-    sync_parent_dir(path)
-}
-
-/// Syncs the parent directory of `path`, so that a created or renamed file survives a power
-/// failure.
-pub(super) fn sync_parent_dir(path: &Path) -> io::Result<()> {
-    let parent = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-    File::open(parent)?.sync_all()
 }
 
 /// Removes a file if it exists.
@@ -135,6 +111,5 @@ mod tests {
         let pipe = dir.path().join("pipe");
         rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, 0o600.into()).unwrap();
         assert_eq!(read_small_file(&pipe).unwrap_err().kind(), io::ErrorKind::InvalidInput);
-        assert!(write_new_file(&link, b"x").is_err() && fs::read(&target).unwrap() == b"kept");
     }
 }

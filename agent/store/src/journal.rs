@@ -5,12 +5,13 @@
 //! copies the live records into a new file, syncs it and renames it over the old one, so a crash
 //! leaves one of the two.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use peerage_base::atomic_file;
 use peerage_crdt::GcWatermark;
 use peerage_types::id::NodeId;
 
@@ -525,7 +526,7 @@ pub(super) fn write_journal_file<V>(
         put(RecordSubject::Mark, &[])?;
         out.flush()?;
         file.sync_all()?;
-        files::sync_parent_dir(path)
+        atomic_file::sync_parent_dir(path)
     };
     attempt().map_err(|e| StoreError::from_io("create", path, &e))
 }
@@ -545,9 +546,7 @@ pub(super) fn into_recovered_state(contents: JournalContents<Value>) -> Recovere
 
 /// Renames a file and syncs its directory.
 pub(super) fn rename_durably(from: &Path, to: &Path) -> Result<(), StoreError> {
-    fs::rename(from, to)
-        .and_then(|()| files::sync_parent_dir(to))
-        .map_err(|e| StoreError::from_io("create", to, &e))
+    atomic_file::rename_durably(from, to).map_err(|e| StoreError::from_io("create", to, &e))
 }
 
 /// Reads from the start of a file until `bytes` is full or the file ends.

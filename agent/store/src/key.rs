@@ -9,11 +9,11 @@
 //! written under a temporary name ([`NewKey`]), then the journal is rebound to the new node, and
 //! then the key is renamed. After a crash, the next start completes the change.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
+use peerage_base::atomic_file::{Replacement, rename_durably};
 use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -117,7 +117,9 @@ impl NewKey {
 /// Writes a key beside the current one, for [`publish`] to rename.
 pub(super) fn write_pending_key(folder: &Path, key: &Keypair) -> Result<(), StoreError> {
     let path = folder.join(PENDING_NAME);
-    files::replace_atomically(&path, &folder.join(PARTIAL), serialize_key(key).as_bytes())
+    Replacement::new(&path)
+        .temp_path(folder.join(PARTIAL))
+        .write(serialize_key(key).as_bytes())
         .map_err(|e| StoreError::from_io("create", &path, &e))
 }
 
@@ -125,9 +127,7 @@ pub(super) fn write_pending_key(folder: &Path, key: &Keypair) -> Result<(), Stor
 pub(super) fn activate_pending_key(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
     let (path, pending_path) = (folder.join(NAME), folder.join(PENDING_NAME));
     let old_key_path = archive_current_key(folder)?;
-    fs::rename(&pending_path, &path)
-        .and_then(|()| files::sync_parent_dir(&path))
-        .map_err(|e| StoreError::from_io("create", &path, &e))?;
+    rename_durably(&pending_path, &path).map_err(|e| StoreError::from_io("create", &path, &e))?;
     Ok(old_key_path)
 }
 
@@ -142,9 +142,7 @@ pub(super) fn archive_current_key(folder: &Path) -> Result<Option<PathBuf>, Stor
         let suffix = if number == 1 { String::new() } else { format!("-{number}") };
         let old_key_path = folder.join(format!("{OLD_NAME}{suffix}"));
         if !files::exists(&old_key_path).map_err(fail)? {
-            fs::rename(&path, &old_key_path)
-                .and_then(|()| files::sync_parent_dir(&old_key_path))
-                .map_err(fail)?;
+            rename_durably(&path, &old_key_path).map_err(fail)?;
             return Ok(Some(old_key_path));
         }
     }
@@ -184,6 +182,7 @@ fn is_legacy_format(bytes: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::MetadataExt;
 
     use super::super::Folder;

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use peerage_base::atomic_file::Replacement;
 use peerage_types::id::{DataCenterId, NodeId};
 
 use super::StoreError;
@@ -64,7 +65,9 @@ impl NodeInfoFile {
     /// Replaces the file atomically.
     pub(super) fn write(&self, folder: &Path) -> Result<(), StoreError> {
         let path = folder.join(NAME);
-        files::replace_atomically(&path, &folder.join(TEMP_NAME), self.to_text().as_bytes())
+        Replacement::new(&path)
+            .temp_path(folder.join(TEMP_NAME))
+            .write(self.to_text().as_bytes())
             .map_err(|e| StoreError::from_io("write", &path, &e))
     }
 
