@@ -10,13 +10,13 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use peerage_base::atomic_file::Replacement;
 use peerage_cluster::wire::StreamKind;
 use peerage_mesh::{Session, read_frame, write_response};
 use peerage_model::node_meta::is_version_0_1;
 use peerage_model::tasks::{CopyRequest, SignedCopy, TaskRecord, keepers_of};
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
-use peerage_node::tasks::replace_file;
 use peerage_swim::liveness::State;
 use peerage_types::id::NodeId;
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
@@ -197,9 +197,8 @@ impl TaskCopies {
         bucket.take().then_some(())?;
         SignedCopy::verify(&bytes, &owner, self.node.membership()?.datacenter)?;
         let path = self.path_of(owner);
-        spawn_blocking(move || drop(replace_file(&path, &bytes).map(|()| remove_oldest(&path))))
-            .await
-            .ok()
+        let save = move || Replacement::new(&path).write(&bytes).map(|()| remove_oldest(&path));
+        spawn_blocking(move || drop(save())).await.ok()
     }
 
     async fn read(&self, owner: NodeId) -> Vec<u8> {

@@ -9,9 +9,10 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use peerage_base::atomic_file::Replacement;
 use peerage_model::tasks::{OUTPUT_BYTES_MAX, TaskRecord, TaskStatus};
 
-use super::segments::{Segments, replace_file, scan};
+use super::segments::{Segments, scan};
 use super::{Retention, StoredEvent};
 
 /// The classes of tasks, with their share of the space in 32nds.
@@ -94,7 +95,7 @@ impl Files {
         }
         self.events.append(events.iter(), now_ms)?;
         if running != self.running {
-            replace_file(&self.running_path, &serde_json::to_vec(&running)?)?;
+            Replacement::new(&self.running_path).write(&serde_json::to_vec(&running)?)?;
             self.running = running;
         }
         Ok(())

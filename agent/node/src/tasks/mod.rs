@@ -16,7 +16,6 @@ use peerage_host::clock::Clock;
 use peerage_model::tasks::{TaskFilter, TaskRecord, TaskStatus};
 use peerage_types::id::NodeId;
 pub use running::RunningTask;
-pub use segments::replace_file;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::{Semaphore, oneshot, watch};

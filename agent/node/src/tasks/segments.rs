@@ -109,20 +109,6 @@ pub(super) fn scan<T: DeserializeOwned>(paths: &[PathBuf], mut visit: impl FnMut
     }
 }
 
-/// Replaces a file atomically and durably.
-///
-/// # Errors
-/// The file cannot be written.
-pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    // It must be a new file, so that a symbolic link in its place is not followed.
-    let _ = fs::remove_file(&temporary);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_data()?;
-    fs::rename(temporary, path)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
