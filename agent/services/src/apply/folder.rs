@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fs::{self, OpenOptions, Permissions};
+use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+use peerage_base::atomic_file::{Durability, Replacement};
 use peerage_crdt as replica;
 
 use super::permissions::Readers;
@@ -292,24 +293,25 @@ impl MirrorDir {
         for folder in parents.collect::<Vec<_>>().into_iter().rev() {
             ensure_dir(folder, self.dir_mode(folder))?;
         }
-        let new = self.root.join(TEMP_NAME);
-        remove_file_if_exists(&new)?;
-        // Create the file with mode 0600, because it can hold secrets. Its final mode is set
-        // afterwards.
-        let mut written = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
-        written.write_all(text)?;
-        if let Readers::Group(group) = readers
-            && written.metadata()?.gid() != group
-        {
-            chown(&new, None, Some(group)).map_err(|error| {
-                let why = "the agent's user must be in that group";
-                io::Error::other(format!(
-                    "cannot give the file to the group {group}: {error}; {why}"
-                ))
-            })?;
-        }
-        fs::set_permissions(&new, Permissions::from_mode(readers.mode()))?;
-        fs::rename(&new, file)
+        // The mirror is rebuilt at every start, so its many files are not synced.
+        let replacement = Replacement::new(file)
+            .temp_path(self.root.join(TEMP_NAME))
+            .durability(Durability::Volatile);
+        replacement.write_with(|new| {
+            new.write_all(text)?;
+            if let Readers::Group(group) = readers
+                && new.metadata()?.gid() != group
+            {
+                fchown(&*new, None, Some(group)).map_err(|error| {
+                    let why = "the agent's user must be in that group";
+                    io::Error::other(format!(
+                        "cannot give the file to the group {group}: {error}; {why}"
+                    ))
+                })?;
+            }
+            // The mode comes last, because the file can hold secrets.
+            new.set_permissions(Permissions::from_mode(readers.mode()))
+        })
     }
 }
 

@@ -4,18 +4,18 @@
 //! certificate they are in its record, with the key sealed for the recipient nodes.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write as _};
+use std::fs::{self, DirBuilder};
+use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use peerage_base::atomic_file::{Replacement, sync_parent_dir};
 use peerage_crdt::Replica;
 use peerage_model::certs::{CertCase, Key, KeyType, Material, Slot};
 use peerage_node::replica::ReplicaHandle;
 use peerage_types::sealing::Envelope;
 use serde::{Deserialize, Serialize};
-use tempfile::NamedTempFile;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
@@ -144,13 +144,11 @@ impl Vault {
 fn write_key_file(folder: &Path, id: &str, pair: &KeyAndChain) -> io::Result<()> {
     if !folder.exists() {
         DirBuilder::new().mode(0o700).recursive(true).create(folder)?;
-        File::open(folder.join(".."))?.sync_all()?;
+        sync_parent_dir(folder)?;
     }
-    let mut file = NamedTempFile::new_in(folder)?;
-    file.write_all(&serde_json::to_vec(pair)?)?;
-    file.as_file().sync_all()?;
-    file.persist(folder.join(id))?;
-    File::open(folder)?.sync_all()
+    // Two certificates with the same key can be stored at once.
+    let temp_path = folder.join(format!(".tmp{:x}", rand::random::<u64>()));
+    Replacement::new(folder.join(id)).temp_path(temp_path).write(&serde_json::to_vec(pair)?)
 }
 
 fn read_key_file(folder: &Path, id: &str) -> io::Result<Option<KeyAndChain>> {

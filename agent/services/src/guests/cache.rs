@@ -1,10 +1,11 @@
 //! Cache files about guests in the data directory. Losing any of them does not harm a guest.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use peerage_base::atomic_file::Replacement;
 use peerage_types::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -43,19 +44,13 @@ impl FileCache {
     ) {
         let folder = self.0.clone().lock_owned().await;
         let writing = spawn_blocking(move || {
-            let (file, new) = (
-                folder.join(name).with_extension(EXTENSION),
-                folder.join(name).with_extension("new"),
-            );
+            let file = folder.join(name).with_extension(EXTENSION);
             let written = || -> io::Result<()> {
                 if items.is_empty() {
                     return if file.exists() { fs::remove_file(&file) } else { Ok(()) };
                 }
                 fs::create_dir_all(&*folder)?;
-                let mut out = File::create(&new)?;
-                out.write_all(&codec::encode(&items))?;
-                out.sync_all()?;
-                fs::rename(&new, &file)
+                Replacement::new(&file).mode(0o666).write(&codec::encode(&items))
             };
             if let Err(error) = written() {
                 warn!(

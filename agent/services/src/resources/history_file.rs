@@ -2,9 +2,9 @@
 
 use std::fs;
 use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use peerage_base::atomic_file::Replacement;
 use peerage_model::resources::history::{FILE_BYTES, History};
 use tracing::warn;
 
@@ -43,13 +43,8 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Replaces the file atomically. Its unused part is a hole.
 pub(super) fn save(path: &Path, encoded: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    // It must be a new file, so that a symbolic link in its place is not followed.
-    let _ = fs::remove_file(&temporary);
-    let mut file =
-        fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    file.write_all(encoded)?;
-    file.set_len(FILE_BYTES as u64)?;
-    file.sync_all()?;
-    fs::rename(temporary, path)
+    Replacement::new(path).write_with(|file| {
+        file.write_all(encoded)?;
+        file.set_len(FILE_BYTES as u64)
+    })
 }
