@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use data_encoding::HEXLOWER;
+use peerage_base::atomic_file::Replacement;
 use peerage_crdt::Path;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -32,12 +33,15 @@ pub(super) struct CheckpointStore {
     /// Checkpoints that could not be written to disk, by file. They are kept in memory so that a
     /// full disk does not cause commands to be repeated.
     unsaved: Arc<Mutex<BTreeMap<PathBuf, Arc<[u8]>>>>,
+    /// A lock for each file that is being changed. The write of an aborted consumer can still be
+    /// syncing when its successor changes the same file.
+    file_locks: Arc<Mutex<BTreeMap<PathBuf, Arc<Mutex<()>>>>>,
 }
 
 impl CheckpointStore {
     /// Creates a store in `folder`, which is created on the first write.
     pub(super) fn new(folder: PathBuf) -> Self {
-        Self { folder: Arc::new(folder), unsaved: Arc::default() }
+        Self { folder: Arc::new(folder), unsaved: Arc::default(), file_locks: Arc::default() }
     }
 
     /// Loads a consumer's checkpoint. Returns `None` if there is none; the consumer then applies
@@ -59,10 +63,8 @@ impl CheckpointStore {
         let text = Arc::<[u8]>::from(serde_json::to_vec(checkpoint).unwrap_or_default());
         self.lock_unsaved().insert(file.clone(), text.clone());
         self.run_blocking(move || {
-            let new = file.with_extension("new");
             fs::create_dir_all(file.parent().unwrap_or(&file))?;
-            fs::write(&new, text)?;
-            fs::rename(new, &file)?;
+            records.with_file_lock(&file, || Replacement::new(&file).mode(0o666).write(&text))?;
             records.lock_unsaved().remove(&file);
             Ok(())
         })
@@ -71,9 +73,9 @@ impl CheckpointStore {
 
     /// Removes a consumer's checkpoint.
     pub(super) async fn remove(&self, consumer: &Path) {
-        let file = self.checkpoint_path(consumer);
+        let (file, records) = (self.checkpoint_path(consumer), self.clone());
         self.lock_unsaved().remove(&file);
-        self.run_blocking(move || remove_if_exists(&file)).await;
+        self.run_blocking(move || records.with_file_lock(&file, || remove_if_exists(&file))).await;
     }
 
     /// Returns whether the latest checkpoint of a consumer, if there is one, has reached its file.
@@ -86,9 +88,9 @@ impl CheckpointStore {
         let retained: BTreeSet<_> =
             consumers.into_iter().map(|consumer| self.checkpoint_path(consumer)).collect();
         self.lock_unsaved().retain(|file, _| retained.contains(file));
-        let folder = self.folder.clone();
+        let records = self.clone();
         self.run_blocking(move || {
-            let entries = match fs::read_dir(&*folder) {
+            let entries = match fs::read_dir(&*records.folder) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 entries => entries?,
             };
@@ -98,7 +100,7 @@ impl CheckpointStore {
                 if file.extension().is_some_and(|ending| ending == "json")
                     && !retained.contains(&file)
                 {
-                    remove_if_exists(&file)?;
+                    records.with_file_lock(&file, || remove_if_exists(&file))?;
                 }
             }
             Ok(())
@@ -113,6 +115,16 @@ impl CheckpointStore {
                 self.folder.display()
             );
         }
+    }
+
+    /// Runs `change` once no other thread changes this file. It blocks.
+    fn with_file_lock<T>(&self, file: &std::path::Path, change: impl FnOnce() -> T) -> T {
+        let mut locks = self.file_locks.lock().unwrap_or_else(PoisonError::into_inner);
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        let lock = locks.entry(file.to_owned()).or_default().clone();
+        drop(locks);
+        let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
+        change()
     }
 
     fn lock_unsaved(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Arc<[u8]>>> {
