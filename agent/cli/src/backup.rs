@@ -10,6 +10,7 @@ use clap::Args;
 use peerage_api::ByteSize;
 use peerage_api::backup::{BackupContents, MakeBackup, MakeEncryptedBackup};
 use peerage_api::{ApiError, ErrorCode};
+use peerage_base::atomic_file::{Durability, Replacement};
 use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -122,15 +123,9 @@ pub(super) async fn run_backup(
     drop(to);
     partial.as_file().sync_all().map_err(|error| write_error(&error))?;
     let contents = request.verify(partial.path(), client, console)?;
-    let persisted = match force {
-        true => partial.persist(&file),
-        false => partial.persist_noclobber(&file),
-    };
-    persisted.map_err(|error| write_error(&error.error))?;
-    if let Ok(folder) = fs::File::open(folder) {
-        // Errors are ignored, because not every file system supports syncing a directory.
-        let _ = folder.sync_all();
-    }
+    let replacement = Replacement::new(&file).temp_path(partial.path()).overwrite(force);
+    partial.disable_cleanup(true);
+    replacement.durability(Durability::BestEffort).commit().map_err(|error| write_error(&error))?;
     if console.wants_json() {
         return console.print_json(&contents);
     }
