@@ -1,14 +1,14 @@
 //! Writes scheduled backups to a storage, and deletes the oldest.
 
-use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 
+use peerage_base::atomic_file::{Durability, Replacement};
 use peerage_model::backup_schedule::cluster_of_file;
 use peerage_model::helper::{BackupUpload, Layout};
-use rustix::fs::{Dir, Mode, OFlags, fsync, openat, renameat};
+use rustix::fs::Dir;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::task::spawn_blocking;
 
@@ -59,10 +59,9 @@ async fn write_and_prune(
 ) -> io::Result<()> {
     // Two nodes can write the same backup at once.
     let partial = format!(".{name}.{:x}.partial", RandomState::new().hash_one(&name));
-    let (parent, new_name) = (directory.try_clone()?, partial.clone());
-    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let create = move || openat(parent, new_name, flags, Mode::from_raw_mode(0o600));
-    let mut file = tokio::fs::File::from_std(File::from(spawn_blocking(create).await??));
+    let (parent, names) = (directory.try_clone()?, (name.clone(), partial.clone()));
+    let create = move || replacement(&parent, &names.0, &names.1).create_temp_file();
+    let mut file = tokio::fs::File::from_std(spawn_blocking(create).await??);
     let written = async {
         if tokio::io::copy(&mut source.take(bytes), &mut file).await? != bytes {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -71,16 +70,18 @@ async fn write_and_prune(
     };
     let written = written.await;
     let finish = move || {
-        if let Err(error) = written {
-            let _ = unlink_if_exists(&directory, &partial);
-            return Err(error);
-        }
-        renameat(&directory, &partial, &directory, &name)?;
-        // Some network file systems cannot sync a directory.
-        let _ = fsync(&directory);
+        let replacement = replacement(&directory, &name, &partial);
+        written.inspect_err(|_| drop(replacement.discard()))?;
+        replacement.commit()?;
         prune(&directory, &name, keep)
     };
     spawn_blocking(finish).await?
+}
+
+fn replacement<'a>(directory: &'a OwnedFd, name: &str, partial: &str) -> Replacement<'a> {
+    Replacement::in_dir(directory.as_fd(), name)
+        .temp_path(partial)
+        .durability(Durability::BestEffort)
 }
 
 /// Deletes all but `keep` backups of the cluster that `new` belongs to, and what interrupted writes

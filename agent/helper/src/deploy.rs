@@ -7,9 +7,10 @@
 
 use std::fmt;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 
+use peerage_base::atomic_file::rename_durably_at;
 use peerage_model::helper::{CertFiles, NewFile};
 use rustix::fs::{
     AtFlags, Mode, RenameFlags, fchmod, fstat, fsync, mkdirat, readlinkat, renameat, renameat_with,
@@ -166,8 +167,7 @@ impl VersionsDir<'_> {
         }
         fchmod(&new, Mode::from_raw_mode(FOLDER_MODE))?;
         fsync(&new)?;
-        renameat(&self.folder, UNFINISHED, &self.folder, name)?;
-        Ok(fsync(&self.folder)?)
+        rename_durably_at(self.folder.as_fd(), UNFINISHED.as_ref(), name.as_ref())
     }
 
     fn switch_current_link(&self, name: &str) -> io::Result<()> {

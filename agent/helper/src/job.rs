@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use peerage_base::atomic_file::{Durability, Replacement};
 use peerage_model::updates::JobStatus;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
@@ -127,11 +128,9 @@ pub fn job_main(state_dir: &Path) -> io::Result<()> {
         return Err(io::Error::other("this job has already run"));
     }
     let (status, mut changes) = watch::channel(JobStatus::new(spec.id.clone()));
-    let save = || {
-        let new = state_dir.join(STATUS).with_extension("new");
-        fs::write(&new, serde_json::to_vec(&*status.borrow())?)?;
-        fs::rename(new, state_dir.join(STATUS))
-    };
+    let file =
+        Replacement::new(state_dir.join(STATUS)).mode(0o666).durability(Durability::Volatile);
+    let save = || file.write(&serde_json::to_vec(&*status.borrow())?);
     save()?;
     let saving = async {
         while changes.changed().await.is_ok() {

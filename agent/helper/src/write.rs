@@ -4,11 +4,12 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
+use peerage_base::atomic_file::{Replacement, rename_durably_at};
 use peerage_model::helper::{FileAttributes, NewFile};
-use rustix::fs::{AtFlags, Mode, OFlags, fstat, fsync, linkat, openat, renameat, statat};
+use rustix::fs::{AtFlags, Mode, OFlags, fstat, fsync, linkat, openat, statat};
 use rustix::io::Errno;
 
 use super::attributes::Attributes;
@@ -153,35 +154,26 @@ impl FileDraft {
     /// # Errors
     /// If the write fails.
     pub(super) fn write_temp_file(&self) -> io::Result<()> {
-        self.remove_temp_file()?;
-        let written =
-            self.write_new_file(&self.sibling_name("new"), &self.contents, &self.attributes);
-        written.inspect_err(|_| drop(self.remove_temp_file()))
+        self.replacement().stage(|new| fill(new, &self.contents, &self.attributes))
     }
 
     /// Writes the file directly to its destination, not atomically. Use only in a new directory
     /// that has no readers yet.
     pub(super) fn write_in_place(&self) -> io::Result<()> {
-        self.write_new_file(&self.name, &self.contents, &self.attributes)
-    }
-
-    fn write_new_file(
-        &self,
-        name: &OsStr,
-        contents: &[u8],
-        attributes: &Attributes,
-    ) -> io::Result<()> {
         let flags =
             OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let mut new = File::from(openat(&self.folder, name, flags, Mode::RUSR | Mode::WUSR)?);
-        attributes.apply_to(&new)?;
-        new.write_all(contents)?;
+        let mut new = File::from(openat(&self.folder, &self.name, flags, Mode::RUSR | Mode::WUSR)?);
+        fill(&mut new, &self.contents, &self.attributes)?;
         new.sync_all()
     }
 
     /// Removes the temporary file.
     pub(super) fn remove_temp_file(&self) -> io::Result<()> {
-        self.unlink(&self.sibling_name("new"))
+        self.replacement().discard()
+    }
+
+    fn replacement(&self) -> Replacement<'_> {
+        Replacement::in_dir(self.folder.as_fd(), &self.name).temp_path(self.sibling_name("new"))
     }
 
     /// Renames the temporary file to the destination.
@@ -191,9 +183,9 @@ impl FileDraft {
 
     /// Moves a sibling file to the destination.
     fn replace_with(&self, sibling: &OsStr) -> io::Result<()> {
-        match renameat(&self.folder, sibling, &self.folder, &self.name) {
+        match rename_durably_at(self.folder.as_fd(), sibling.as_ref(), self.name.as_ref()) {
             // A bind mount, like /etc/hosts in a container, can only be overwritten.
-            Err(Errno::BUSY) => {
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
                 let (contents, attributes) = self.read_whole(sibling)?;
                 let mounted = self.open_regular_file(&self.name, OFlags::WRONLY)?;
                 let mut mounted = mounted.ok_or(io::ErrorKind::NotFound)?;
@@ -207,9 +199,11 @@ impl FileDraft {
             }
             renamed => renamed?,
         }
-        // `rename` does nothing if both names link to the same file.
-        self.unlink(sibling)?;
-        Ok(fsync(&self.folder)?)
+        // The sibling also remains if both names link to the same file: `rename` then does nothing.
+        if nofollow::unlink_if_exists(&self.folder, sibling)? {
+            fsync(&self.folder)?;
+        }
+        Ok(())
     }
 
     fn read_whole(&self, name: &OsStr) -> io::Result<(Vec<u8>, Attributes)> {
@@ -233,12 +227,10 @@ impl FileDraft {
             // The file is a bind mount, or the file system has no hard links. The copy gets its name
             // only when it is complete.
             Err(Errno::XDEV | Errno::PERM | Errno::NOTSUP) => {
-                let ((contents, attributes), copy) =
-                    (self.read_whole(&self.name)?, self.sibling_name("copy"));
-                self.unlink(&copy)?;
-                self.write_new_file(&copy, &contents, &attributes)
-                    .inspect_err(|_| drop(self.unlink(&copy)))?;
-                Ok(renameat(&self.folder, &copy, &self.folder, &last)?)
+                let (contents, attributes) = self.read_whole(&self.name)?;
+                Replacement::in_dir(self.folder.as_fd(), last)
+                    .temp_path(self.sibling_name("copy"))
+                    .write_with(|copy| fill(copy, &contents, &attributes))
             }
             done => Ok(done?),
         }
@@ -279,4 +271,10 @@ impl FileDraft {
     fn unlink(&self, name: &OsStr) -> io::Result<()> {
         nofollow::unlink_if_exists(&self.folder, name).map(drop)
     }
+}
+
+/// Gives a new file its attributes, and then its contents.
+fn fill(new: &mut File, contents: &[u8], attributes: &Attributes) -> io::Result<()> {
+    attributes.apply_to(new)?;
+    new.write_all(contents)
 }

@@ -12,11 +12,11 @@ mod observe;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use peerage_base::atomic_file::Replacement;
 use peerage_model::network::Plan;
-use tempfile::NamedTempFile;
 
 use super::allowlist::FILE;
 
@@ -79,10 +79,7 @@ fn save_plan(plan: &Plan, state_dir: &Path) -> io::Result<()> {
     if plan.links.is_empty() {
         return fs::remove_file(state_dir.join(PLAN_FILE));
     }
-    let mut file = NamedTempFile::new_in(state_dir)?;
-    file.write_all(&serde_json::to_vec(plan)?)?;
-    file.as_file().sync_all()?;
-    Ok(file.persist(state_dir.join(PLAN_FILE)).map(drop)?)
+    Replacement::new(state_dir.join(PLAN_FILE)).write(&serde_json::to_vec(plan)?)
 }
 
 fn report(problems: &mut Problems, document: &str, outcome: Result<(), String>) {
