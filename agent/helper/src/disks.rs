@@ -2,15 +2,15 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::thread;
 
 use peerage_model::resources::FileSystem;
 use peerage_model::resources::disks::{Disk, DiskReport, parse_zpool_list};
 use peerage_model::resources::procfs::{Mount, local_mounts};
+use tokio::process::Command;
 
 use super::exec::PATH;
-use super::program::{is_installed, require_installed, run};
+use super::program::{capture, is_installed, require_installed, run};
 
 /// How many disks are checked at the same time.
 const CONCURRENT_CHECKS: usize = 16;
@@ -96,7 +96,8 @@ fn check_disk(name: &str) -> Disk {
     let device = format!("/dev/{name}");
     let mut command = Command::new("smartctl");
     command.args(["--json", "--nocheck=standby", "--info", "--health", "--attributes", &device]);
-    let output = command.env_clear().env("PATH", PATH).stdin(Stdio::null()).output();
+    command.env_clear().env("PATH", PATH);
+    let output = capture(command, "");
     Disk::from_smartctl(
         &device,
         &output.ok().and_then(|it| serde_json::from_slice(&it.stdout).ok()).unwrap_or_default(),

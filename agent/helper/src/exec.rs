@@ -1,17 +1,11 @@
 //! Runs commands as child processes with a timeout.
 
-use std::io;
 use std::path::Path;
-use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use peerage_base::process::{RunError, Runner};
 use serde::Deserialize;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::unix::pipe;
-use tokio::process::{Child, ChildStdin};
 use tokio::sync::watch;
-use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::mask::SecretMask;
@@ -24,13 +18,6 @@ pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin
 
 /// Placeholder in a command's arguments for the file that it validates.
 pub(super) const FILE_PLACEHOLDER: &str = "{file}";
-
-/// Grace period between SIGTERM and SIGKILL for a command that timed out.
-const KILL_GRACE: Duration = Duration::from_secs(5);
-
-/// Time to wait for remaining output after a command exits. It is bounded because a background
-/// process can keep the pipe open.
-pub(super) const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Maximum length of a log line, in bytes. Longer lines are split.
 pub(super) const LINE_MAX: u64 = 500;
@@ -90,36 +77,33 @@ pub(super) async fn run_command(
     let argv: Vec<_> =
         command.run.iter().map(|word| word.replace(FILE_PLACEHOLDER, &checked_file)).collect();
     let failed = |why: &dyn std::fmt::Display| format!("the command {name} {why}");
-    let (mut child, output) = spawn_in_process_group(&argv, options.environment)
-        .map_err(|error| failed(&format_args!("cannot be started ({}): {error}", argv[0])))?;
+    let runner = command_runner(&argv, options.environment, command.timeout())
+        .input(options.input.as_bytes());
     let (printed, last) = watch::channel(String::new());
-    let logged_as = (!options.is_quiet).then(|| name.to_owned());
-    let printing = match options.mask {
-        Some(mask) => tokio::spawn(log_masked_output(name.to_owned(), output, mask.clone())),
-        None => tokio::spawn(capture_output(
-            logged_as,
-            output,
-            printed,
-            !options.has_secrets,
-            options.reports_all_output,
-        )),
-    };
-    let (id, stdin) = (child.id(), child.stdin.take());
-    let ended =
-        timeout(command.timeout(), write_stdin_and_wait(&mut child, stdin, options.input)).await;
-    let outcome = match ended {
-        Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(failed(&format_args!("failed ({status})"))),
-        Ok(Err(error)) => Err(failed(&format_args!("cannot be waited for: {error}"))),
-        Err(_) => {
-            terminate_process_group(&mut child, id).await;
-            Err(failed(&format_args!(
-                "took longer than {} s, and was ended",
-                command.timeout().as_secs()
-            )))
+    let ended = match options.mask {
+        Some(mask) => {
+            runner.stream_lines(MASKED_LINE_MAX, masked_logger(name.to_owned(), mask.clone())).await
+        }
+        None if options.has_secrets => runner.stream_lines(LINE_MAX, |_| {}).await,
+        None => {
+            let logged_as = (!options.is_quiet).then(|| name.to_owned());
+            let keeps_all = options.reports_all_output;
+            let on_line =
+                move |line: &[u8]| record_line(line, logged_as.as_deref(), &printed, keeps_all);
+            runner.stream_lines(LINE_MAX, on_line).await
         }
     };
-    let _ = timeout(OUTPUT_DRAIN_TIMEOUT, printing).await;
+    let outcome = match ended {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => Err(failed(&format_args!("failed ({status})"))),
+        Err(RunError::Spawn(error)) => {
+            return Err(failed(&format_args!("cannot be started ({}): {error}", argv[0])));
+        }
+        Err(RunError::TimedOut(timeout)) => {
+            Err(failed(&format_args!("took longer than {} s, and was ended", timeout.as_secs())))
+        }
+        Err(error) => Err(failed(&format_args!("cannot be waited for: {error}"))),
+    };
     let last = last.borrow().clone();
     let outcome =
         outcome.map_err(|why| if last.is_empty() { why } else { format!("{why}: {last}") });
@@ -131,103 +115,51 @@ pub(super) async fn run_command(
     outcome.map(|()| last)
 }
 
-/// Spawns the command in its own process group, with one pipe for stdout and stderr.
-pub(super) fn spawn_in_process_group(
+/// Returns a runner for a command in its own process group, with a clean environment.
+pub(super) fn command_runner<'a>(
     argv: &[String],
     environment: &[(&str, &str)],
-) -> io::Result<(Child, pipe::Receiver)> {
-    let (output, printed) = io::pipe()?;
-    let child = tokio::process::Command::new(&argv[0])
-        .args(&argv[1..])
-        .env_clear()
-        .envs(environment.iter().copied())
-        .env("PATH", PATH)
-        .env("LANG", "C.UTF-8")
-        .current_dir("/")
-        .process_group(0)
-        .stdin(Stdio::piped())
-        .stdout(printed.try_clone()?)
-        .stderr(printed)
-        .spawn()?;
-    Ok((child, pipe::Receiver::from_owned_fd(output.into())?))
+    timeout: Duration,
+) -> Runner<'a> {
+    let mut command = tokio::process::Command::new(&argv[0]);
+    command.args(&argv[1..]).env_clear().envs(environment.iter().copied());
+    command.env("PATH", PATH).env("LANG", "C.UTF-8").current_dir("/");
+    Runner::new(command, timeout).own_process_group()
 }
 
-/// Writes `input` to the command and waits for it to exit, even if it does not read all of it.
-async fn write_stdin_and_wait(
-    child: &mut Child,
-    stdin: Option<ChildStdin>,
-    input: &str,
-) -> io::Result<ExitStatus> {
-    let feeding = async {
-        if let Some(mut stdin) = stdin {
-            let _ = stdin.write_all(input.as_bytes()).await;
-        }
-        std::future::pending::<()>().await;
-    };
-    tokio::select! {
-        ended = child.wait() => ended,
-        () = feeding => unreachable!("it waits for the end"),
-    }
-}
-
-/// Terminates a command that timed out, together with its process group.
-pub(super) async fn terminate_process_group(child: &mut Child, id: Option<u32>) {
-    let Some(group) = id.and_then(|id| Pid::from_raw(id.cast_signed())) else { return };
-    let _ = kill_process_group(group, Signal::TERM);
-    let _ = timeout(KILL_GRACE, child.wait()).await;
-    // Kill whatever is left of the process group. This is safe because Linux allocates pids
-    // cyclically, so its id has not been reused yet.
-    let _ = kill_process_group(group, Signal::KILL);
-    let _ = child.wait().await;
-}
-
-/// Logs a command's output with its secrets masked. An overlong line is left out, because a secret
-/// would escape the mask where the line is split.
-async fn log_masked_output(name: String, output: pipe::Receiver, mask: SecretMask) {
-    let (mut lines, mut line, mut is_rest) = (BufReader::new(output), Vec::new(), false);
-    while let Ok(read @ 1..) = (&mut lines).take(MASKED_LINE_MAX).read_until(b'\n', &mut line).await
-    {
-        let is_split = read as u64 == MASKED_LINE_MAX && !line.ends_with(b"\n");
-        match String::from_utf8_lossy(&line).trim() {
+/// Returns a function that logs a command's lines with their secrets masked. An overlong line is left
+/// out, because a secret would escape the mask where the line is split.
+fn masked_logger(name: String, mask: SecretMask) -> impl FnMut(&[u8]) {
+    let mut is_rest = false;
+    move |line| {
+        let is_split = line.len() as u64 == MASKED_LINE_MAX && !line.ends_with(b"\n");
+        match String::from_utf8_lossy(line).trim() {
             _ if is_rest => {}
             _ if is_split => info!("{name}: (a line that is too long to show)"),
             "" => {}
             text => info!("{name}: {}", mask.apply(text)),
         }
         is_rest = is_split;
-        line.clear();
     }
 }
 
-/// Reads a command's output unless it is secret. With a `name`, logs each line and keeps the last
-/// one, or all with `keeps_all`. Without a `name`, logs nothing and keeps the first lines.
-async fn capture_output(
-    name: Option<String>,
-    output: pipe::Receiver,
-    last: watch::Sender<String>,
-    is_public: bool,
-    keeps_all: bool,
-) {
-    let mut lines = BufReader::new(output);
-    let mut line = Vec::new();
-    while let Ok(1..) = (&mut lines).take(LINE_MAX).read_until(b'\n', &mut line).await {
-        let text = String::from_utf8_lossy(&line).trim().to_owned();
-        if is_public && !text.is_empty() {
-            match &name {
-                Some(name) => {
-                    info!("{name}: {text}");
-                    last.send_modify(|kept| match kept.len() {
-                        _ if !keeps_all => *kept = text,
-                        0 => *kept = text,
-                        1..OUTPUT_BYTES_MAX => kept.extend(["\n", &text]),
-                        _ if kept.ends_with(OUTPUT_CUT) => {}
-                        _ => *kept += OUTPUT_CUT,
-                    });
-                }
-                None if last.borrow().len() as u64 >= LINE_MAX => {}
-                None => last.send_modify(|all| *all = format!("{all} {text}").trim().to_owned()),
-            }
+/// Records a line of a command's output. With a `name`, logs it and keeps the last line, or all with
+/// `keeps_all`. Without a `name`, logs nothing and keeps the first lines.
+fn record_line(line: &[u8], name: Option<&str>, last: &watch::Sender<String>, keeps_all: bool) {
+    let text = String::from_utf8_lossy(line).trim().to_owned();
+    match name {
+        _ if text.is_empty() => {}
+        Some(name) => {
+            info!("{name}: {text}");
+            last.send_modify(|kept| match kept.len() {
+                _ if !keeps_all => *kept = text,
+                0 => *kept = text,
+                1..OUTPUT_BYTES_MAX => kept.extend(["\n", &text]),
+                _ if kept.ends_with(OUTPUT_CUT) => {}
+                _ => *kept += OUTPUT_CUT,
+            });
         }
-        line.clear();
+        None if last.borrow().len() as u64 >= LINE_MAX => {}
+        None => last.send_modify(|all| *all = format!("{all} {text}").trim().to_owned()),
     }
 }

@@ -13,17 +13,14 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use peerage_base::atomic_file::{Durability, Replacement};
+use peerage_base::process::RunError;
 use peerage_model::updates::JobStatus;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
-use tokio::net::unix::pipe;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::allowlist::FILE;
-use super::exec::{
-    Command, LINE_MAX, OUTPUT_DRAIN_TIMEOUT, spawn_in_process_group, terminate_process_group,
-};
+use super::exec::{Command, LINE_MAX, command_runner};
 use super::unconfined::{installed_binary, is_confined};
 
 /// The first argument that selects the job's process. The second is the state directory.
@@ -151,35 +148,26 @@ pub fn job_main(state_dir: &Path) -> io::Result<()> {
 }
 
 async fn run(spec: &JobSpec, status: watch::Sender<JobStatus>) -> Result<(), String> {
-    let spawned = spawn_in_process_group(&spec.run, &[("DEBIAN_FRONTEND", "noninteractive")]);
-    let (mut child, output) =
-        spawned.map_err(|error| format!("{} cannot be run: {error}", spec.run[0]))?;
-    drop(child.stdin.take());
-    let (id, reading) = (child.id(), tokio::spawn(read_output(output, status)));
-    let result = match timeout(Duration::from_secs(spec.timeout_s), child.wait()).await {
-        Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(format!("the command failed ({status})")),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => {
-            terminate_process_group(&mut child, id).await;
+    let environment = [("DEBIAN_FRONTEND", "noninteractive")];
+    let runner = command_runner(&spec.run, &environment, Duration::from_secs(spec.timeout_s));
+    match runner.input(b"").stream_lines(LINE_MAX, move |line| record_line(line, &status)).await {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => Err(format!("the command failed ({status})")),
+        Err(RunError::Spawn(error)) => Err(format!("{} cannot be run: {error}", spec.run[0])),
+        Err(RunError::TimedOut(_)) => {
             Err(format!("the command took longer than {} s, and was ended", spec.timeout_s))
         }
-    };
-    let _ = timeout(OUTPUT_DRAIN_TIMEOUT, reading).await;
-    result
+        Err(error) => Err(error.to_string()),
+    }
 }
 
-/// Adds the output to the status, and prints all of it for the journal.
-async fn read_output(output: pipe::Receiver, status: watch::Sender<JobStatus>) {
-    let (mut lines, mut line) = (BufReader::new(output), Vec::new());
-    while let Ok(1..) = (&mut lines).take(LINE_MAX).read_until(b'\n', &mut line).await {
-        let text = String::from_utf8_lossy(&line);
-        // A progress bar redraws its line after a carriage return.
-        let text = text.trim_end().rsplit('\r').next().unwrap_or_default();
-        if !text.is_empty() {
-            let _ = writeln!(io::stderr(), "{text}");
-            status.send_modify(|status| status.push_line(text.to_owned()));
-        }
-        line.clear();
+/// Adds a line of output to the status, and prints it for the journal.
+fn record_line(line: &[u8], status: &watch::Sender<JobStatus>) {
+    let text = String::from_utf8_lossy(line);
+    // A progress bar redraws its line after a carriage return.
+    let text = text.trim_end().rsplit('\r').next().unwrap_or_default();
+    if !text.is_empty() {
+        let _ = writeln!(io::stderr(), "{text}");
+        status.send_modify(|status| status.push_line(text.to_owned()));
     }
 }

@@ -1,12 +1,19 @@
 //! Runs the host's administration programs and returns their output. For use in the subprocess of
 //! [`unconfined`](super::unconfined), whose parent enforces the timeout.
 
-use std::io::{self, Write};
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::thread;
+use std::time::Duration;
+
+use peerage_base::process::{Output, RunError, Runner};
+use tokio::process::Command;
 
 use super::exec::PATH;
+
+/// A backstop for one program. The timeout of the whole subprocess expires first.
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Maximum output of a program, in bytes. `ip -json -details` prints a few kilobytes for each device.
+const OUTPUT_BYTES_MAX: u64 = 256 << 20;
 
 /// Maximum length of a program's error output in a message, in characters.
 const MESSAGE_CHARS_MAX: usize = 400;
@@ -40,6 +47,11 @@ pub(super) fn require_installed(program: &str) -> Result<(), String> {
     Err(format!("{program} is missing on this host: install the package {package}"))
 }
 
+/// Runs a command in this process group, so that the parent's timeout also kills it.
+pub(super) fn capture(command: Command, input: &str) -> Result<Output, RunError> {
+    Runner::new(command, PROGRAM_TIMEOUT).input(input.as_bytes()).capture_blocking(OUTPUT_BYTES_MAX)
+}
+
 /// Runs a command line whose words are separated by spaces. Every value in it must have been
 /// validated to be one word.
 pub(super) fn run(line: &str) -> Result<String, String> {
@@ -57,15 +69,10 @@ pub(super) fn run_with(
     let mut command = Command::new(program);
     command.args(args).env_clear().envs([("PATH", PATH), ("LC_ALL", "C")]);
     command.envs(variables.iter().copied()).current_dir("/");
-    let failed = |error: io::Error| format!("{program} cannot be run: {error}");
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(failed)?;
-    let stdin = child.stdin.take();
-    let output = thread::scope(|scope| {
-        scope.spawn(|| stdin.map(|mut stdin| stdin.write_all(input.as_bytes())));
-        child.wait_with_output()
-    });
-    let output = output.map_err(failed)?;
+    let output = capture(command, input).map_err(|error| match error {
+        RunError::Spawn(error) => format!("{program} cannot be run: {error}"),
+        error => format!("{program}: {error}"),
+    })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

@@ -6,20 +6,18 @@
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
-use std::{env, io};
+use std::{env, fmt, io};
 
+use peerage_base::process::{RunError, Runner};
 use peerage_model::helper::{HostResponse, Volume};
 use peerage_model::network::Plan;
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
-use tokio::time::timeout;
 
 use super::allowlist::{Allowlist, FILE};
 use super::disks;
-use super::exec::terminate_process_group;
 use super::libvirt_pool::{self, Pool};
 use super::{network, volume};
 
@@ -30,6 +28,9 @@ pub const HOST_TASK: &str = "@host-task";
 pub const RESTORE_NETWORK: &str = "@restore-network";
 
 const TASK_TIMEOUT: Duration = Duration::from_secs(100);
+
+/// Maximum size of the subprocess's response, in bytes.
+const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 
 /// The input of the subprocess.
 #[derive(Debug, Serialize, Deserialize)]
@@ -56,28 +57,21 @@ pub(super) enum HostTask {
 
 impl HostTask {
     pub(super) async fn run(&self) -> Result<HostResponse, String> {
-        let failed = |error: io::Error| format!("the helper's subprocess failed: {error}");
-        let mut command = subprocess_command().map_err(failed)?;
-        command.arg(HOST_TASK).env_remove("INVOCATION_ID").process_group(0);
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(failed)?;
-        let pipes = child.stdin.take().zip(child.stdout.take());
-        let exchange = async {
-            let (mut stdin, mut stdout) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
-            stdin.write_all(&serde_json::to_vec(self)?).await?;
-            drop(stdin);
-            let mut output = Vec::new();
-            stdout.read_to_end(&mut output).await?;
-            Ok(serde_json::from_slice(&output)?)
-        };
-        match timeout(TASK_TIMEOUT, exchange).await {
-            Ok(Ok(HostResponse::Failed(why))) => Err(why),
-            Ok(response) => response.map_err(failed),
-            Err(_) => {
-                let id = child.id();
-                terminate_process_group(&mut child, id).await;
-                Err(format!("there was no answer within {} s", TASK_TIMEOUT.as_secs()))
+        let failed = |error: &dyn fmt::Display| format!("the helper's subprocess failed: {error}");
+        let mut command = subprocess_command().map_err(|error| failed(&error))?;
+        command.arg(HOST_TASK).env_remove("INVOCATION_ID");
+        let request = serde_json::to_vec(self).map_err(|error| failed(&error))?;
+        let runner = Runner::new(command, TASK_TIMEOUT).own_process_group().input(&request);
+        let output = runner.redirect_stderr(Stdio::inherit()).capture(RESPONSE_BYTES_MAX).await;
+        let output = output.map_err(|error| match error {
+            RunError::TimedOut(_) => {
+                format!("there was no answer within {} s", TASK_TIMEOUT.as_secs())
             }
+            error => failed(&error),
+        })?;
+        match serde_json::from_slice(&output.stdout).map_err(|error| failed(&error))? {
+            HostResponse::Failed(why) => Err(why),
+            response => Ok(response),
         }
     }
 

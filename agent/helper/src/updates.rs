@@ -4,19 +4,21 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use peerage_base::process::{RunError, Runner};
 use peerage_model::updates::{
     PackageUpdate, UpdateReport, parse_apt_simulation, parse_dnf_check_update,
 };
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
-use tokio::time::timeout;
 
 use super::exec::PATH;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Maximum output of the package manager, in bytes. It prints about 300 for each update.
+const LIST_BYTES_MAX: u64 = 64 << 20;
 
 /// How long a list is reused while the package database and the package lists are unchanged.
 const CACHE_MS: u64 = 600_000;
@@ -95,10 +97,12 @@ impl PackageManager {
         };
         let mut command = Command::new(program);
         command.args(args).env_clear().envs([("PATH", PATH), ("LC_ALL", "C")]);
-        let output =
-            timeout(LIST_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output());
-        let output = output.await.map_err(|_| format!("{program} does not answer"))?;
-        let output = output.map_err(|error| format!("{program} cannot be run: {error}"))?;
+        let output = Runner::new(command, LIST_TIMEOUT).capture(LIST_BYTES_MAX).await;
+        let output = output.map_err(|error| match error {
+            RunError::Spawn(error) => format!("{program} cannot be run: {error}"),
+            RunError::TimedOut(_) => format!("{program} does not answer"),
+            error => format!("{program}: {error}"),
+        })?;
         let printed = String::from_utf8_lossy(&output.stdout);
         match (self, output.status.code()) {
             (Self::Apt, Some(0)) => Ok(parse_apt_simulation(&printed)),
