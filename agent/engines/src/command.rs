@@ -1,12 +1,19 @@
 //! Runs the command-line tools of engines that have no socket.
 
 use std::path::Path;
-use std::process::Stdio;
+use std::time::Duration;
 
-use peerage_model::guests::Health;
+use peerage_base::process::{RunError, Runner};
+use peerage_model::guests::{DEADLINE_MAX, Health};
 use tokio::process::Command;
 
 use super::driver::EngineError;
+
+/// A backstop that is longer than any power action. The caller enforces the action's own deadline.
+const COMMAND_TIMEOUT: Duration = DEADLINE_MAX.saturating_mul(2);
+
+/// Maximum output of a command, in bytes.
+const OUTPUT_BYTES_MAX: u64 = 16 << 20;
 
 /// Runs a command as root, or as `user`, and returns its stdout. Under systemd it runs in a
 /// transient unit, so that a guest inherits neither the sandbox nor the cgroup of this process.
@@ -35,10 +42,14 @@ pub(super) async fn run_command(user: Option<u32>, argv: &[&str]) -> Result<Stri
             "a name that contains $ cannot be passed on a command line",
         ));
     }
-    command.args(&argv[1..]).stdin(Stdio::null()).kill_on_drop(true);
-    let output = command.output().await;
-    let output = output
-        .map_err(|error| EngineError::failed(format!("{} cannot be started: {error}", argv[0])))?;
+    command.args(&argv[1..]);
+    let output = Runner::new(command, COMMAND_TIMEOUT).capture(OUTPUT_BYTES_MAX).await;
+    let output = output.map_err(|error| match error {
+        RunError::Spawn(error) => {
+            EngineError::failed(format!("{} cannot be started: {error}", argv[0]))
+        }
+        error => EngineError::failed(format!("{}: {error}", argv[0])),
+    })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

@@ -5,11 +5,12 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
+use peerage_base::process::{Output, RunError, Runner};
 use peerage_model::guests::{Engine, Health};
 use peerage_model::logs::{GuestLogQuery, LogPage, LogQuery};
 use rustix::fs::{Mode, OFlags};
-use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::task::spawn_blocking;
 
@@ -21,6 +22,9 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// How much of journalctl's output is read.
 const JOURNAL_BYTES_MAX: u64 = 16 << 20;
+
+/// A backstop for journalctl. Callers that answer a request give up sooner.
+const JOURNAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads lines of a guest's log.
 ///
@@ -83,33 +87,19 @@ pub async fn read_journal(units: &[String], query: &LogQuery) -> Result<LogPage,
     ]);
     command.args(units.iter().map(|unit| format!("--unit={unit}")));
     command.args(query.after.iter().map(|cursor| format!("--after-cursor={cursor}")));
-    let child = command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn();
-    let (mut child, mut output) = (
-        child.map_err(|error| {
-            EngineError::failed(format!("journalctl cannot be started: {error}"))
-        })?,
-        Vec::new(),
-    );
-    if let Some(stdout) = child.stdout.take() {
-        stdout
-            .take(JOURNAL_BYTES_MAX)
-            .read_to_end(&mut output)
-            .await
-            .map_err(EngineError::failed)?;
-    }
-    if output.len() as u64 == JOURNAL_BYTES_MAX {
-        return Err(EngineError::failed("its lines are too long: ask for fewer"));
-    }
-    match child.wait().await {
-        Ok(status) if output.is_empty() && !status.success() => {
+    let runner = Runner::new(command, JOURNAL_TIMEOUT).redirect_stderr(Stdio::null());
+    match runner.capture(JOURNAL_BYTES_MAX).await {
+        Ok(Output { status, stdout, .. }) if stdout.is_empty() && !status.success() => {
             Err(EngineError::failed(format!("journalctl failed ({status})")))
         }
-        _ => Ok(LogPage::from_journal(&output, query)),
+        Ok(output) => Ok(LogPage::from_journal(&output.stdout, query)),
+        Err(RunError::Spawn(error)) => {
+            Err(EngineError::failed(format!("journalctl cannot be started: {error}")))
+        }
+        Err(RunError::OutputTooLarge(_)) => {
+            Err(EngineError::failed("its lines are too long: ask for fewer"))
+        }
+        Err(error) => Err(EngineError::failed(error)),
     }
 }
 
