@@ -16,13 +16,12 @@ use std::time::Duration;
 
 use minijinja::value::{Serde, Value};
 use minijinja::{Environment, Error, ErrorKind, context};
+use peerage_base::process::{RunError, Runner};
 use peerage_crdt::Path;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde::{Deserialize, Serialize};
-use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
 use tracing::warn;
 
 use super::jinja;
@@ -44,6 +43,9 @@ const COMPILED_AT_ONCE: usize = 16;
 
 /// Maximum size of a rendered file, in bytes.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
+
+/// Maximum output of the render subprocess, in bytes. JSON can make a file six times as long.
+const OUTCOME_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// A dependency of a template: one document, or all documents below a path.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -136,32 +138,19 @@ pub(super) async fn render_in_subprocess(job: &RenderJob) -> io::Result<RenderOu
 }
 
 async fn run_subprocess(job: &SubprocessJob<&RenderJob>) -> io::Result<RenderOutcome> {
-    let mut child = Command::new("/proc/self/exe")
-        .arg(RENDER)
-        .env_clear()
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()?;
-    let request = serde_json::to_vec(job)?;
-    let mut stdin = child.stdin.take();
-    let exchange = async {
-        if let Some(stdin) = &mut stdin {
-            stdin.write_all(&request).await?;
-        }
-        drop(stdin);
-        child.wait_with_output().await
-    };
+    let (mut command, request) = (Command::new("/proc/self/exe"), serde_json::to_vec(job)?);
+    command.arg(RENDER).env_clear();
+    let runner =
+        Runner::new(command, RENDER_TIMEOUT).input(&request).redirect_stderr(Stdio::null());
     let render_error = |why: &str| Ok(RenderOutcome::Wrong(why.to_owned()));
-    match timeout(RENDER_TIMEOUT, exchange).await {
-        Ok(Ok(ended)) if ended.status.success() => Ok(serde_json::from_slice(&ended.stdout)?),
-        Ok(Ok(_)) => render_error("it takes too much memory or time, or it is nested too deeply"),
-        Ok(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
-            render_error("what it reads is too much for one file")
+    match runner.capture(OUTCOME_BYTES_MAX).await {
+        Ok(ended) if ended.is_input_cut => render_error("what it reads is too much for one file"),
+        Ok(ended) if ended.status.success() => Ok(serde_json::from_slice(&ended.stdout)?),
+        Ok(_) | Err(RunError::OutputTooLarge(_)) => {
+            render_error("it takes too much memory or time, or it is nested too deeply")
         }
-        Ok(Err(error)) => Err(error),
-        Err(_) => render_error("it takes too much time"),
+        Err(RunError::TimedOut(_)) => render_error("it takes too much time"),
+        Err(error) => Err(io::Error::other(error)),
     }
 }
 
