@@ -9,5 +9,6 @@ mod imports;
 mod items;
 mod manifests;
 mod messages;
+mod shared_utilities;
 mod time_bounds;
 mod translations;

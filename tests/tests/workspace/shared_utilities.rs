@@ -1,0 +1,75 @@
+//! Checks that the agent replaces files and runs processes only through `agent/base`, because a
+//! copy easily omits a sync, a timeout or an output limit.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use peerage_tests::binary;
+
+use super::imports::production_code;
+use super::manifests::workspace_crates;
+
+/// The names of files and directories that only tests use.
+const TEST_FILES: [&str; 3] = ["crash", "testing", "tests"];
+
+#[test]
+fn files_are_replaced_only_by_atomic_file() {
+    let calls = ["fs::rename", "renameat", ".persist(", ".persist_noclobber("];
+    let allowed = [
+        "agent/base/src/atomic_file.rs",
+        // Switches a symbolic link.
+        "agent/helper/src/deploy.rs",
+        // Moves a damaged file aside.
+        "agent/services/src/resources/history_file.rs",
+        // Moves several files into a backup, and syncs once.
+        "agent/store/src/archive.rs",
+    ];
+    assert_only_in(&allowed, &calls, "peerage_base::atomic_file");
+}
+
+#[test]
+fn processes_are_run_only_by_the_runner() {
+    let calls = [".spawn()", ".output()", ".status().await", "wait_with_output"];
+    let allowed = [
+        "agent/base/src/process.rs",
+        // The user's editor, on the terminal.
+        "agent/cli/src/settings/edit.rs",
+        // A job's process outlives the helper.
+        "agent/helper/src/job.rs",
+        // These run for as long as the demo does.
+        "agent/src/demo/node.rs",
+        "agent/src/demo/temp_dir.rs",
+    ];
+    assert_only_in(&allowed, &calls, "peerage_base::process");
+}
+
+/// Asserts that exactly the `allowed` files contain one of the `calls`.
+fn assert_only_in(allowed: &[&str], calls: &[&str], utility: &str) {
+    let mut found = BTreeSet::new();
+    for member in workspace_crates().iter().filter(|member| member.folder.starts_with("agent")) {
+        find_callers(&Path::new(&member.folder).join("src"), calls, &mut found);
+    }
+    let allowed = BTreeSet::from_iter(allowed.iter().map(ToString::to_string));
+    let (new, stale) = (found.difference(&allowed), allowed.difference(&found));
+    assert!(found.is_subset(&allowed), "use {utility} in {:?}", Vec::from_iter(new));
+    assert!(allowed.is_subset(&found), "remove the exceptions for {:?}", Vec::from_iter(stale));
+}
+
+/// Adds the source files at or below `path`, which is relative to the workspace, that have a call.
+fn find_callers(path: &Path, calls: &[&str], found: &mut BTreeSet<String>) {
+    if path.file_stem().is_some_and(|stem| TEST_FILES.iter().any(|name| stem == *name)) {
+        return;
+    }
+    let absolute = binary::workspace_root().join(path);
+    for entry in fs::read_dir(&absolute).into_iter().flatten() {
+        find_callers(&path.join(entry.unwrap().file_name()), calls, found);
+    }
+    if path.extension().is_some_and(|extension| extension == "rs") {
+        let code = production_code(&fs::read_to_string(absolute).unwrap());
+        let code = String::from_iter(code.split_whitespace());
+        if calls.iter().any(|call| code.contains(call)) {
+            found.insert(path.display().to_string());
+        }
+    }
+}
