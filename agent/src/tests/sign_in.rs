@@ -314,7 +314,7 @@ async fn only_root_can_remove_the_last_administrator() {
 
 #[tokio::test]
 async fn own_password_change_requires_the_current_password() {
-    let agent = Agent::start_with_cluster().await;
+    let agent = Agent::start_with_cluster_in_virtual_time().await;
     let add = "user add ada --password-stdin";
     agent.run_cli_with_input(add, &format!("{PASSWORD}\n"), Terminal::default()).await;
     let form = format!("name=ada&password={}", PASSWORD.replace(' ', "+"));

@@ -101,8 +101,14 @@ fn argon2_hasher() -> Argon2<'static> {
 
 /// Gives this thread the lowest CPU priority, so that the agent stays responsive. The priority is
 /// not restored: other work on blocking threads is I/O-bound.
+///
+/// A debug build keeps its priority. Beside other tests, a hash would otherwise take so long that
+/// rate limits refill and one-time codes expire.
 fn lower_thread_priority() {
     const NICE_MAX: i32 = 19;
+    if cfg!(debug_assertions) {
+        return;
+    }
     // Ignore a failure, which only makes the agent slower during a sign-in.
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE_MAX);
 }

@@ -16,8 +16,9 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 #[test]
 fn five_hosts_are_upgraded_from_the_release_without_loss_or_alarm() {
     let Some(kit) = HostKit::detect() else { return };
-    let old = env::var_os("PEERAGE_OLD_DEB")
-        .unwrap_or_else(|| fail_missing_dependency("PEERAGE_OLD_DEB, as `tests/run --long` sets it"));
+    let old = env::var_os("PEERAGE_OLD_DEB").unwrap_or_else(|| {
+        fail_missing_dependency("PEERAGE_OLD_DEB, as `tests/run --long` sets it")
+    });
     let site = Site::booted(&kit, 5);
     site.for_each_parallel(|host| {
         fs::copy(&old, host.path("/srv/old.deb")).unwrap();
