@@ -45,8 +45,10 @@ fn every_operation_responds_on_a_member_or_standalone() {
     thread::scope(|scope| {
         for half in checks.chunks(checks.len().div_ceil(2)) {
             scope.spawn(move || {
-                let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-                half.iter().for_each(|check| runtime.block_on(check()));
+                for check in half {
+                    // A new runtime ends the tasks of the previous cluster.
+                    Builder::new_current_thread().enable_all().build().unwrap().block_on(check());
+                }
             });
         }
     });
@@ -80,7 +82,7 @@ where
     api::Agent: api::Serve<O>,
 {
     let route = format!("{} {}", O::METHOD.name(), O::PATH);
-    let first = Agent::start_with_cluster().await;
+    let first = Agent::start_with_cluster_in_virtual_time().await;
     let second = first.add_member_with_guest("pve-2").await;
     let examples = Examples::create_in_cluster(&first, &second).await;
     for words in setup_commands(&route) {
