@@ -64,11 +64,29 @@ impl CheckpointStore {
         self.lock_unsaved().insert(file.clone(), text.clone());
         self.run_blocking(move || {
             fs::create_dir_all(file.parent().unwrap_or(&file))?;
-            records.with_file_lock(&file, || Replacement::new(&file).mode(0o666).write(&text))?;
-            records.lock_unsaved().remove(&file);
-            Ok(())
+            records.with_file_lock(&file, || records.write_if_latest(&file, &text))
         })
         .await;
+    }
+
+    /// Writes a checkpoint, unless it has been superseded or removed. The caller holds the file's lock.
+    fn write_if_latest(&self, file: &std::path::Path, text: &Arc<[u8]>) -> io::Result<()> {
+        if !self.lock_unsaved().get(file).is_some_and(|latest| Arc::ptr_eq(latest, text)) {
+            return Ok(());
+        }
+        Replacement::new(file).mode(0o666).write(text)?;
+        let mut unsaved = self.lock_unsaved();
+        match unsaved.get(file).map(|latest| Arc::ptr_eq(latest, text)) {
+            Some(true) => drop(unsaved.remove(file)),
+            // The successor's write is waiting for the lock.
+            Some(false) => {}
+            // The consumer was deleted during the write, when `retain` could not see the file yet.
+            None => {
+                drop(unsaved);
+                remove_if_exists(file)?;
+            }
+        }
+        Ok(())
     }
 
     /// Removes a consumer's checkpoint.
@@ -157,5 +175,21 @@ mod tests {
         assert_eq!(records.load(&hook).await, Some(7));
         records.remove(&hook).await;
         assert_eq!(records.load::<u8>(&hook).await, None);
+    }
+
+    #[tokio::test]
+    async fn late_write_of_an_aborted_consumer_changes_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = CheckpointStore::new(folder.path().to_owned());
+        let consumer: Path = "hooks/a".parse().unwrap();
+        let (file, aborted) = (store.checkpoint_path(&consumer), Arc::<[u8]>::from(&b"1"[..]));
+
+        store.lock_unsaved().insert(file.clone(), Arc::from(&b"2"[..]));
+        store.write_if_latest(&file, &aborted).unwrap();
+        assert!(!store.is_saved(&consumer), "the successor has not written yet");
+
+        store.retain([]).await;
+        store.write_if_latest(&file, &aborted).unwrap();
+        assert_eq!(store.load::<u8>(&consumer).await, None);
     }
 }
