@@ -82,7 +82,16 @@ impl StateReports {
         self.reports.iter().filter(|verdict| verdict.kind == kind).collect()
     }
 
-    /// Asserts that no node was declared down.
+    /// Reads the new events like [`StateReports::read_new_events`], and returns the collection.
+    #[must_use]
+    #[track_caller]
+    pub fn finish(mut self, agents: &[Agent]) -> Self {
+        self.read_new_events(agents);
+        self
+    }
+
+    /// Asserts that no node was declared down. A host that stalls makes this fail, so it is for the
+    /// long tests.
     ///
     /// # Panics
     /// If one was. The message names the reporter and the reason.

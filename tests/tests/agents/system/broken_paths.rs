@@ -25,7 +25,7 @@ fn assert_relayed(
 ) -> Option<StateReports> {
     let mut lab = Lab::build_or_skip(Layout::with_hosts(nodes))?;
     let fleet = Fleet::create_in_lab(&lab);
-    let mut verdicts = StateReports::from_now(&fleet);
+    let verdicts = StateReports::from_now(&fleet);
 
     lab.inject(fault);
 
@@ -56,8 +56,7 @@ fn assert_relayed(
         });
     }
     fleet.wait_converged();
-    verdicts.read_new_events(&fleet);
-    Some(verdicts)
+    Some(verdicts.finish(&fleet))
 }
 
 /// Returns the agent's member list entry for `name`.

@@ -16,9 +16,13 @@ const USUAL_BYTES: u32 = 1500;
 
 #[test]
 fn black_hole_is_reported_and_member_stays_alive() {
-    let Some(lab) = Lab::build_or_skip(Layout::with_hosts(3)) else { return };
+    report_and_heal_black_hole();
+}
+
+fn report_and_heal_black_hole() -> Option<StateReports> {
+    let lab = Lab::build_or_skip(Layout::with_hosts(3))?;
     let fleet = Fleet::create_in_lab(&lab);
-    let mut reports = StateReports::from_now(&fleet);
+    let reports = StateReports::from_now(&fleet);
 
     lab.set_path_mtu(1, 0, NARROW_BYTES);
     let big = large_document(200_000);
@@ -55,7 +59,6 @@ fn black_hole_is_reported_and_member_stays_alive() {
     let lag = fleet[0].client().get("lag").unwrap();
     let lag = lag.as_array().unwrap().iter().find(|lag| lag["name"] == "pve-2").unwrap();
     assert!(lag["message"].as_str().unwrap().contains("nothing larger"), "{lag}");
-    reports.assert_none_down(&fleet);
 
     lab.set_path_mtu(1, 0, USUAL_BYTES);
 
@@ -66,10 +69,11 @@ fn black_hole_is_reported_and_member_stays_alive() {
         until("it is over", LATER, standing, |notices| *notices == json!([]));
     }
     assert_eq!(member_row(&fleet[0], "pve-2")["stalled_s"], Value::Null);
-    reports.assert_none_down(&fleet);
+    let reports = reports.finish(&fleet);
     let reported = reports.of_kind("bulk");
     let of_first: Vec<_> = reported.iter().filter(|one| one.reporter == "pve-1").collect();
     assert_eq!(of_first.len(), 2, "one notice begins and ends: {reported:#?}");
+    Some(reports)
 }
 
 #[test]
@@ -87,9 +91,13 @@ fn black_hole_message_includes_the_interface_mtu() {
 
 #[test]
 fn black_hole_fails_over_to_other_link() {
-    let Some(lab) = Lab::build_or_skip(Layout::with_hosts(3).networks(2)) else { return };
+    fail_over_from_black_hole();
+}
+
+fn fail_over_from_black_hole() -> Option<StateReports> {
+    let lab = Lab::build_or_skip(Layout::with_hosts(3).networks(2))?;
     let fleet = Fleet::create_in_lab(&lab);
-    let mut reports = StateReports::from_now(&fleet);
+    let reports = StateReports::from_now(&fleet);
 
     lab.set_path_mtu(1, 0, NARROW_BYTES);
     let big = large_document(200_000);
@@ -105,24 +113,23 @@ fn black_hole_fails_over_to_other_link() {
             false => Err(row),
         }
     });
-    reports.assert_none_down(&fleet);
+    Some(reports.finish(&fleet))
 }
 
 fn large_document(bytes: usize) -> Value {
     json!({ "x": "y".repeat(bytes) })
 }
 
-/// Waits until the member is reported as behind a black hole, and asserts that it is alive.
+/// Waits until the member is reported as alive and behind a black hole.
 #[track_caller]
 fn wait_for_black_hole(agent: &Agent, name: &str) -> Value {
     let row = eventually("it is shown", LATER, || {
         let row = member_row(agent, name);
-        match row["stalled_s"].is_number() {
+        match row["stalled_s"].is_number() && row["state"] == "alive" {
             true => Ok(row),
             false => Err(row),
         }
     });
-    assert_eq!(row["state"], "alive", "{row}");
     assert!(
         row["message"].as_str().unwrap().contains("nothing larger than a small packet"),
         "{row}"
@@ -169,5 +176,13 @@ mod long {
         fleet.wait_converged();
         reports.read_new_events(&fleet);
         assert!(reports.of_kind("bulk").is_empty(), "{:#?}", reports.of_kind("bulk"));
+    }
+
+    #[test]
+    fn black_hole_causes_no_false_positive() {
+        for reports in [report_and_heal_black_hole(), fail_over_from_black_hole()].iter().flatten()
+        {
+            assert!(reports.of_kind("down").is_empty(), "{reports:#?}");
+        }
     }
 }

@@ -21,7 +21,7 @@ fn fail_over_and_back(write_timeout: Duration) -> Option<StateReports> {
         Fleet::create_from_agents((0..3).map(|host| multihomed_agent(&lab, host)).collect());
     let [first, second] = lab.addresses(1)[..] else { panic!("two networks, two addresses") };
     wait_for_link(&fleet, "pve-2", first, LATER);
-    let mut reports = StateReports::from_now(&fleet);
+    let reports = StateReports::from_now(&fleet);
 
     let cut = Instant::now();
     lab.cut_link(1, 0);
@@ -38,8 +38,7 @@ fn fail_over_and_back(write_timeout: Duration) -> Option<StateReports> {
     eprintln!("all moved back after {:?}", restored.elapsed());
     fleet[0].set_fields("after/return", json!({"x": 1}));
     wait_for_document(&fleet[1], "after/return", write_timeout);
-    reports.read_new_events(&fleet);
-    Some(reports)
+    Some(reports.finish(&fleet))
 }
 
 #[test]

@@ -102,7 +102,7 @@ fn old_and_new_nodes_share_a_sparse_overlay(old: &Path) {
 
 /// Restarts each node in turn with the new binary on its existing data, while the others take
 /// writes.
-fn rolling_upgrade_under_load_loses_nothing(old: &Path) {
+fn rolling_upgrade_under_load_loses_nothing(old: &Path) -> StateReports {
     let agents = (1..=NODES).map(|n| Agent::new(&format!("pve-{n}")).with_binary(old));
     let mut fleet = Fleet::create_from_agents(agents.collect());
     let old_version = fleet[0].run_cli(&["--version"]).stdout;
@@ -138,8 +138,6 @@ fn rolling_upgrade_under_load_loses_nothing(old: &Path) {
     });
 
     fleet.wait_converged();
-    reports.assert_none_down(&fleet);
-    assert_eq!(reports.of_kind("stopped").len(), NODES * (NODES - 1), "{reports:#?}");
     let written: Vec<u64> = writers.iter().map(|writer| *writer.lock_counter()).collect();
     for agent in fleet.iter() {
         let documents = agent.documents();
@@ -149,12 +147,11 @@ fn rolling_upgrade_under_load_loses_nothing(old: &Path) {
             let lost = (1..=*last).find(|i| !paths.contains(&*format!("by/{n}/{i}")));
             assert_eq!(lost, None, "what {} acknowledged, on {}", fleet[n].name(), agent.name());
         }
-        // A notice raised while a node was down may take a moment to clear.
-        let notices = || agent.status()["notices"].clone();
-        until("no notice is open", LATER, notices, |notices| *notices == json!([]));
+        wait_for_no_notice(agent);
     }
     let written: u64 = written.iter().sum();
     eprintln!("{written} writes while {NODES} nodes were upgraded from {old_version}");
+    reports.finish(&fleet)
 }
 
 fn old_binary(commit: &str) -> PathBuf {
@@ -279,10 +276,14 @@ impl Drop for StopWritersOnDrop<'_> {
 
 #[test]
 fn old_node_stays_connected_and_has_no_resource_data_or_tasks() {
+    query_old_node();
+}
+
+fn query_old_node() -> StateReports {
     let [founder, second, third] = three_agents();
     let second = second.with_binary(&old_binary(RELEASE_0_1));
     let fleet = Fleet::create_from_agents(vec![founder, second, third]);
-    let mut reports = StateReports::from_now(&fleet);
+    let reports = StateReports::from_now(&fleet);
     until(
         "a record of pve-3",
         LATER,
@@ -297,18 +298,23 @@ fn old_node_stays_connected_and_has_no_resource_data_or_tasks() {
     fleet[0].run_cli(&["tasks"]).assert_exit(0).assert_stderr_contains(&["pve-2 runs version 0.1"]);
     assert_diagnosed(&fleet[0], &["--all"], "WARNING", "the versions differ");
     assert_eq!(fleet[0].client().get("hosts/pve-2/history").unwrap()["partial"], true);
-    reports.read_new_events(&fleet);
-    assert!(reports.of_kind("suspect").is_empty() && fleet[1].status()["notices"] == json!([]));
+    wait_for_no_notice(&fleet[1]);
+    reports.finish(&fleet)
 }
 
 /// Uses the features that 0.1 lacks, with one of its nodes relaying and storing their records.
 #[test]
 fn old_node_carries_the_records_of_newer_features_through_its_upgrade() {
+    use_newer_features_and_upgrade();
+}
+
+/// Returns the reports from before the upgrade.
+fn use_newer_features_and_upgrade() -> StateReports {
     let [founder, second, third] = three_agents();
     let second = second.with_binary(&old_binary(RELEASE_0_1));
     let fleet = Fleet::create_from_agents(vec![founder, second, third]);
     let mut cluster = Cluster::of(fleet);
-    let mut reports = StateReports::from_now(&cluster.fleet);
+    let reports = StateReports::from_now(&cluster.fleet);
     let run = |line: &str| {
         cluster.fleet[0]
             .run_cli_with_stdin(&Vec::from_iter(line.split(' ')), "violet tram under cheese")
@@ -333,8 +339,8 @@ fn old_node_carries_the_records_of_newer_features_through_its_upgrade() {
     run("rollout work").assert_exit(4).assert_stderr_contains(&["pve-2 cannot take part", "--on"]);
     run("rollout work --on pve-1,pve-3 --drain").assert_exit(0);
     cluster.fleet.wait_converged();
-    reports.assert_none_down(&cluster.fleet);
-    assert_eq!(cluster.fleet[1].status()["notices"], json!([]));
+    let reports = reports.finish(&cluster.fleet);
+    wait_for_no_notice(&cluster.fleet[1]);
     let expected = ["rollout", "access/roles", "settings"]
         .map(|path| cluster.fleet[0].client().get(path).unwrap());
 
@@ -350,4 +356,32 @@ fn old_node_carries_the_records_of_newer_features_through_its_upgrade() {
     // This needs the stored passphrase.
     assert_eq!(upgraded.post("backup-schedule", &json!({"keep": 3})).unwrap()["storage"], "vault");
     assert_eq!(cluster.log(), "pve-1 pve-3");
+    reports
+}
+
+/// A notice raised while a node was down or slow may take a moment to clear.
+#[track_caller]
+fn wait_for_no_notice(agent: &Agent) {
+    let notices = || agent.status()["notices"].clone();
+    until("no notice is open", LATER, notices, |notices| *notices == json!([]));
+}
+
+mod long {
+    use super::*;
+
+    test_with_each_release!(rolling_upgrade_causes_no_false_positive);
+
+    fn rolling_upgrade_causes_no_false_positive(old: &Path) {
+        let reports = rolling_upgrade_under_load_loses_nothing(old);
+        assert!(reports.of_kind("down").is_empty(), "{reports:#?}");
+        assert_eq!(reports.of_kind("stopped").len(), NODES * (NODES - 1), "{reports:#?}");
+    }
+
+    #[test]
+    fn newer_features_cause_no_false_positive_on_old_node() {
+        let reports = query_old_node();
+        assert!(reports.of_kind("suspect").is_empty(), "{reports:#?}");
+        let reports = use_newer_features_and_upgrade();
+        assert!(reports.of_kind("down").is_empty(), "{reports:#?}");
+    }
 }
