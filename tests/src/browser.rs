@@ -71,6 +71,8 @@ pub struct Browser {
     /// A temporary home directory for the browser, which holds the root certificates that it
     /// trusts.
     _home: Option<TempDir>,
+    /// The `TMPDIR` of the driver and the browser, which do not remove their files when killed.
+    _temp_dir: TempDir,
 }
 
 /// A Chromium-specific WebDriver command.
@@ -138,7 +140,8 @@ impl Browser {
     /// Launches Chromium. Without `home` it accepts any certificate.
     fn launch(home: Option<TempDir>) -> Self {
         require_programs(&["chromedriver"]);
-        let (driver, port) = start_driver(home.as_ref());
+        let temp_dir = tempfile::tempdir().expect("a folder can be made");
+        let (driver, port) = start_driver(home.as_ref(), &temp_dir);
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build().expect("a runtime starts");
         let mut arguments = vec![
@@ -168,7 +171,7 @@ impl Browser {
             builder.capabilities(capabilities).connect(&format!("http://127.0.0.1:{port}")).await
         };
         let client = runtime.block_on(connecting).expect("the browser starts");
-        Self { runtime, client, driver, origin: String::new(), _home: home }
+        Self { runtime, client, driver, origin: String::new(), _home: home, _temp_dir: temp_dir }
     }
 
     /// Signs in with a login link from `peerage ui`.
@@ -480,13 +483,13 @@ impl Browser {
 ///
 /// It takes a free IPv6 port, and exits if the IPv4 port of the same number is in use. That happens
 /// while other tests open connections, so it is started again.
-fn start_driver(home: Option<&TempDir>) -> (Child, u16) {
+fn start_driver(home: Option<&TempDir>, temp_dir: &TempDir) -> (Child, u16) {
     const ATTEMPTS_MAX: usize = 10;
     let mut printed = Vec::new();
     for _ in 0..ATTEMPTS_MAX {
         let mut driver = Command::new("chromedriver");
         driver.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null());
-        driver.envs(home.map(|home| ("HOME", home.path())));
+        driver.envs(home.map(|home| ("HOME", home.path()))).env("TMPDIR", temp_dir.path());
         kill_on_parent_exit(&mut driver);
         let mut driver = driver.spawn().expect("the driver starts");
         let lines = BufReader::new(driver.stdout.take().expect("it is piped")).lines();
