@@ -48,7 +48,8 @@ fn check_list_paging_and_filter(browser: &Browser) {
 fn check_live_updates_across_dockerd_restart(browser: &Browser, dockerd: &Dockerd) {
     browser.open_page("/guests?q=name:db,web");
     dockerd.stop();
-    browser.wait_for_text("#troubles", "docker on pve-2 (absent)");
+    // The next resource sample adds the number of running containers.
+    browser.wait_for_text("#troubles", "docker on pve-2 (absent");
     browser.wait_for_text("main tbody", "db Unknown");
     screenshot_and_check_accessibility(browser, "guests");
     dockerd.set_container_state("db", "paused");
