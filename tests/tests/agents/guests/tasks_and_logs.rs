@@ -78,7 +78,9 @@ fn task_that_a_crash_cuts_off_is_unknown_and_then_interrupted() {
         .unwrap();
     wait_for_task(&fleet[0], "--action stop", "running");
     let has_task = |agent: &Agent| {
-        std::fs::read_dir(agent.data().join("tasks")).unwrap().flatten().any(|it| {
+        let files = std::fs::read_dir(agent.data().join("tasks")).unwrap().flatten();
+        // A file with an extension has not been renamed yet, and does not survive the crash.
+        files.filter(|it| it.path().extension().is_none()).any(|it| {
             std::fs::read(it.path())
                 .is_ok_and(|bytes| bytes.windows(10).any(|it| it == b"guest.stop"))
         })
