@@ -27,6 +27,7 @@ use std::collections::BTreeSet;
 use std::env;
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
+use std::ops::Range;
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -94,20 +95,20 @@ fn invariants_hold_in_every_scenario() {
         return;
     }
     let seconds = env_number("PEERAGE_SECONDS").map(Duration::from_secs);
-    run_seeds(env_number("PEERAGE_SEEDS").unwrap_or(SEEDS), seconds);
+    run_seeds(0..env_number("PEERAGE_SEEDS").unwrap_or(SEEDS), seconds);
 }
 
-/// Runs simulations with consecutive seeds, starting at 0. Stops after the duration `seconds` if it
-/// is given, and otherwise after `seeds` runs.
-fn run_seeds(seeds: u64, seconds: Option<Duration>) {
+/// Runs a simulation for each seed. If `seconds` is given, it stops after that time instead of at
+/// the end of the range.
+fn run_seeds(seeds: Range<u64>, seconds: Option<Duration>) {
     let started = Instant::now();
-    let next = AtomicU64::new(0);
+    let next = AtomicU64::new(seeds.start);
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let run = || {
         let mut sums = RunTotals::default();
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
-            let over = seconds.map_or(seed >= seeds, |seconds| started.elapsed() >= seconds);
+            let over = seconds.map_or(seed >= seeds.end, |seconds| started.elapsed() >= seconds);
             if over {
                 return sums;
             }
@@ -316,7 +317,7 @@ mod system {
 
     /// Runs enough seeds that every kind of fault must be injected at least once.
     #[test]
-    fn invariants_hold_for_24_seeds() {
-        run_seeds(24, None);
+    fn invariants_hold_for_20_more_seeds() {
+        run_seeds(SEEDS..SEEDS + RUNS_FOR_ALL_FAULTS, None);
     }
 }
