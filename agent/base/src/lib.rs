@@ -1,5 +1,5 @@
 //! Utilities for the agent's other crates: a caching DNS resolver, an HTTP client connection,
-//! passphrase encryption, log throttling, atomic file replacement and a process runner.
+//! passphrase encryption, log throttling, atomic file replacement, a process runner and route lookups.
 
 pub mod age;
 pub mod atomic_file;
@@ -8,3 +8,4 @@ pub mod http;
 pub mod log_throttle;
 pub mod process;
 pub mod resolver;
+pub mod route;
