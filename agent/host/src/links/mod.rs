@@ -5,6 +5,7 @@
 //! change. A change is advertised immediately, with backoff if the addresses keep flapping
 //! ([`FlapDamper`]).
 
+mod devices;
 mod guests;
 mod interfaces;
 mod names;
@@ -26,6 +27,7 @@ use tracing::{info, warn};
 
 use crate::clock::Clock;
 
+pub use devices::{Device, learned_macs, list_devices};
 pub use interfaces::{HostAddress, default_route_addresses, host_addresses, host_network};
 pub use names::warn_unresolved_names;
 
