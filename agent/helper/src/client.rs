@@ -108,7 +108,9 @@ impl HelperClient {
     /// A message that says why the request failed. It may have been partly executed.
     pub async fn request_host(&self, request: &HostRequest) -> Result<HostResponse, String> {
         let capability = match request {
-            HostRequest::CheckNetwork | HostRequest::ApplyNetwork(_) => "network",
+            HostRequest::CheckNetwork
+            | HostRequest::ApplyNetwork(_)
+            | HostRequest::ReconcileNetwork(_) => "network",
             HostRequest::CheckDisks => "disks",
             HostRequest::ReadGuestLog { .. } => "logs",
             HostRequest::CheckUpdates { .. }

@@ -10,7 +10,7 @@ use std::{env, fmt, io};
 
 use peerage_base::process::{RunError, Runner};
 use peerage_model::helper::{HostResponse, Volume};
-use peerage_model::network::Plan;
+use peerage_model::network::{NetworkRequest, Plan};
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,10 @@ const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 pub(super) enum HostTask {
     Network {
         plan: Plan,
+        state_dir: PathBuf,
+    },
+    ReconcileNetwork {
+        request: NetworkRequest,
         state_dir: PathBuf,
     },
     Volume {
@@ -78,7 +82,10 @@ impl HostTask {
     fn execute(self) -> Result<HostResponse, String> {
         match self {
             Self::Network { plan, state_dir } => {
-                network::apply(&plan, &state_dir).map(HostResponse::Network)
+                network::apply_and_confirm(plan, &state_dir).map(HostResponse::Network)
+            }
+            Self::ReconcileNetwork { request, state_dir } => {
+                network::reconcile(&request, &state_dir).map(HostResponse::NetworkReport)
             }
             Self::Volume { volume, is_active } => {
                 volume::activate(&volume, is_active).map(HostResponse::Active)
@@ -118,6 +125,8 @@ fn subprocess_command() -> io::Result<Command> {
     let mut command = Command::new("systemd-run");
     command.args(["--pipe", "--wait", "--collect", "--quiet", "--description=peerage host task"]);
     command.arg(format!("--property=RuntimeMaxSec={}", TASK_TIMEOUT.as_secs()));
+    // The network is checked every few seconds, and systemd would log each start and end.
+    command.arg("--property=LogLevelMax=notice");
     command.arg(installed_binary()?);
     Ok(command)
 }
@@ -137,7 +146,7 @@ pub fn host_task_main() {
 pub fn restore_network_main() -> Result<(), String> {
     if Allowlist::read(Path::new(FILE))?.network.is_some() {
         let state_dir = network::state_dir(Path::new(FILE));
-        for (document, problem) in network::apply(&network::saved_plan(&state_dir), &state_dir)? {
+        for (document, problem) in network::restore(&state_dir)? {
             eprintln!("network/{document}: {problem}");
         }
     }

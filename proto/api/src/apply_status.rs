@@ -59,7 +59,8 @@ impl Item for NodeApplyStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Use {
     /// What applies the document: `mirror` (the copy of the settings in local files), or the path
-    /// of a hook, template, storage or target. Newer versions can add values.
+    /// of a hook, template, storage or target. With `warning`, `at` has a warning about a document
+    /// that does take effect. Newer versions can add values.
     pub by: String,
     /// Where the document is applied: a file (for the mirror, without its format extension), or the
     /// command that is notified.
@@ -75,6 +76,10 @@ impl Use {
     pub const QUEUED: &str = "it is about to be done";
     /// The reason of a use that the node is applying.
     pub const RUNNING: &str = "it is being done";
+
+    /// The `by` of an entry that is no use, but has a warning in `at`.
+    #[doc(hidden)]
+    pub const WARNING: &str = "warning";
 
     /// Returns whether the node will apply the document without anyone's help.
     pub fn is_pending(&self) -> bool {

@@ -8,29 +8,27 @@ use std::{env, fs, thread};
 use peerage_model::network::{Link, Plan, dnsmasq_options};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{Problems, observe, report};
+use super::pass::{NO_DOCUMENT, Pass};
 use crate::program::{require_installed, run_with};
 
 const CONFIG: &str = "conf";
 
-pub(super) fn reconcile(
-    plan: &Plan,
-    state_dir: &Path,
-    problems: &mut Problems,
-) -> Result<(), String> {
+pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), String> {
     let mut served = BTreeSet::new();
     for link in plan.links.iter().filter(|link| dnsmasq_options(link).is_some()) {
-        let config = state_dir.join(format!("{}.{CONFIG}", link.name));
-        let outcome = start(link, &config);
-        for subnet in link.subnets.iter().filter(|subnet| !subnet.dhcp_ranges.is_empty()) {
-            report(problems, &subnet.document, outcome.clone());
-        }
+        let config = pass.state_dir.join(format!("{}.{CONFIG}", link.name));
+        let subnets = Vec::from_iter(link.subnets.iter().filter(|it| !it.dhcp_ranges.is_empty()));
+        let outcome = start(link, &subnets[0].document, &config, pass);
+        subnets.iter().for_each(|subnet| pass.report(&subnet.document, outcome.clone()));
         served.insert(config);
     }
-    let files = fs::read_dir(state_dir).map_err(|error| error.to_string())?.flatten();
+    let files = fs::read_dir(pass.state_dir).map_err(|error| error.to_string())?.flatten();
     let is_unused =
         |it: &PathBuf| it.extension().is_some_and(|it| it == CONFIG) && !served.contains(it);
     for config in files.map(|entry| entry.path()).filter(is_unused) {
+        if !pass.needs(NO_DOCUMENT, "kill dnsmasq") {
+            break;
+        }
         stop(&config);
         // The leases stay, in case the ranges come back.
         let _ = fs::remove_file(config.with_extension("pid"));
@@ -39,10 +37,9 @@ pub(super) fn reconcile(
     Ok(())
 }
 
-fn start(link: &Link, config: &Path) -> Result<(), String> {
+fn start(link: &Link, document: &str, config: &Path, pass: &mut Pass<'_>) -> Result<(), String> {
     require_installed("dnsmasq")?;
-    let device = observe::device(&link.name).ok().filter(observe::Device::is_owned);
-    let device = device.ok_or("its vnet is not applied")?;
+    let device = pass.host.owned(&link.name).ok_or("its vnet is not applied")?;
     let options =
         dnsmasq_options(&Link { mtu: Some(device.mtu), ..link.clone() }).unwrap_or_default();
     // The index is included so that dnsmasq restarts when the bridge is recreated.
@@ -53,7 +50,8 @@ fn start(link: &Link, config: &Path) -> Result<(), String> {
         config.with_extension("leases").display(),
         options.join("\n")
     );
-    if running(config).is_some() && fs::read_to_string(config).is_ok_and(|old| old == text) {
+    let is_current = fs::read_to_string(config).is_ok_and(|old| old == text);
+    if is_current && running(config).is_some() || !pass.needs(document, "dnsmasq") {
         return Ok(());
     }
     stop(config);
@@ -62,7 +60,23 @@ fn start(link: &Link, config: &Path) -> Result<(), String> {
     let description = format!("--description=peerage DHCP server for {}", link.name);
     let scope = ["systemd-run", "--scope", "--collect", "--quiet", &description];
     let scope = if env::var_os("INVOCATION_ID").is_some() { &scope[..] } else { &[] };
-    run_with(&[scope, &["dnsmasq", &config_argument(config)]].concat(), "", &[]).map(drop)
+    let started = run_with(&[scope, &["dnsmasq", &config_argument(config)]].concat(), "", &[]);
+    started.map(drop).map_err(explain_port_conflict)
+}
+
+/// Names the port in dnsmasq's errors, which do not (`dhcp.c`, `dhcp6.c` and `network.c`).
+fn explain_port_conflict(why: String) -> String {
+    if !why.contains("Address already in use") {
+        why
+    } else if why.contains("DHCP") {
+        "another DHCP server on this host uses port 67 or 547 on all interfaces: restrict it to its \
+         own interfaces"
+            .to_owned()
+    } else {
+        "a DNS server on this host uses port 53 on all addresses, so DHCP cannot start: restrict it \
+         to its own addresses, or set `dhcp-dns-server`"
+            .to_owned()
+    }
 }
 
 fn stop(config: &Path) {

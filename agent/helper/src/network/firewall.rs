@@ -1,66 +1,174 @@
-//! Sets up forwarding, NAT and packet filters.
+//! Loads the rules for NAT and packet filters, and notices when another program has changed them.
 
-use std::fs;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 
-use peerage_model::network::{Plan, forward_rules, nft_tables};
+use peerage_model::network::{LinkKind, NftTable, Plan, forward_rules, nft_tables};
+use sha2::{Digest, Sha256};
 
-use super::{Problems, report};
+use super::observe;
+use super::pass::{NO_DOCUMENT, Pass};
 use crate::program::{is_installed, run, run_with};
-
-const IPV4_FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
-const IPV6_FORWARDING: &str = "/proc/sys/net/ipv6/conf/all/forwarding";
 
 const CHAIN: &str = "PEERAGE-FORWARD";
 
-pub(super) fn reconcile(plan: &Plan, previous: &Plan, problems: &mut Problems) {
-    for (table, before) in nft_tables(plan).into_iter().zip(nft_tables(previous)) {
-        if !table.documents.is_empty() || !before.documents.is_empty() {
-            let loaded = run_with(&["nft", "-f", "-"], &table.script, &[]).map(drop);
-            table.documents.iter().for_each(|id| report(problems, id, loaded.clone()));
+pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) {
+    let [nat, others @ ..] = nft_tables(plan);
+    if load_table(&nat, pass) == Ok(true) {
+        forget_untranslated_flows(plan);
+    }
+    for table in &others {
+        let _ = load_table(table, pass);
+    }
+    for (program, is_ipv6) in [("iptables", false), ("ip6tables", true)] {
+        if let Ok(listing) = run(&format!("{program} --wait --list-rules")) {
+            reconcile_iptables(program, is_ipv6, &listing, plan, pass);
         }
     }
-    let is_on = |file| fs::read_to_string(file).is_ok_and(|text| text.trim() != "0");
-    for subnet in plan.links.iter().flat_map(|link| &link.subnets) {
-        let outcome = match subnet.gateway.address().is_ipv6() {
-            false if !is_on(IPV4_FORWARDING) => fs::write(IPV4_FORWARDING, "1")
-                .map_err(|error| format!("IPv4 forwarding cannot be turned on: {error}")),
-            // Turning it on would make the host ignore router advertisements, and lose its own route.
-            true if subnet.snat && !is_on(IPV6_FORWARDING) => {
-                Err("IPv6 forwarding is off on this \
-                host: set net.ipv6.conf.all.forwarding=1, and accept_ra=2 on its uplink"
-                    .to_owned())
-            }
-            _ => Ok(()),
-        };
-        report(problems, &subnet.document, outcome);
+}
+
+/// Makes an nftables table match, and reports a failure. Returns whether it loaded the table.
+pub(super) fn load_table(table: &NftTable<'_>, pass: &mut Pass<'_>) -> Result<bool, ()> {
+    let name = table.name;
+    let observe =
+        || digest(&table.script, &run(&format!("nft list table {name}")).unwrap_or_default());
+    let is_current = match (table.documents.is_empty(), pass.state.rules.get(name)) {
+        (true, loaded) => loaded.is_none(),
+        (false, loaded) => loaded.is_some_and(|loaded| *loaded == observe()),
+    };
+    if is_current || !needs_all(&table.documents, &format!("nft add table {name}"), pass) {
+        return Ok(false);
     }
-    for program in ["iptables", "ip6tables"].into_iter().filter(|it| is_installed(it)) {
-        // At boot this runs before Docker has created its chains.
-        let has_docker = program == "iptables" && is_installed("dockerd")
-            || run(&format!("{program} --wait --list-rules DOCKER-USER")).is_ok();
-        if has_docker {
-            let outcome = allow_forwarding(program, &forward_rules(plan));
-            let vnets = plan.links.iter().filter(|link| link.is_of_vnet);
-            vnets.for_each(|link| report(problems, &link.document, outcome.clone()));
+    let loaded = run_with(&["nft", "-f", "-"], &table.script, &[]).map(drop);
+    table.documents.iter().for_each(|id| pass.report(id, loaded.clone()));
+    match (&loaded, table.documents.is_empty()) {
+        (_, true) => pass.state.rules.remove(name),
+        (Ok(()), false) => pass.state.rules.insert(name.to_owned(), observe()),
+        (Err(_), false) => None,
+    };
+    loaded.map(|()| true).map_err(drop)
+}
+
+fn needs_all(documents: &[&str], change: &str, pass: &mut Pass<'_>) -> bool {
+    let first = pass.needs(documents.first().unwrap_or(&NO_DOCUMENT), change);
+    documents.iter().fold(first, |_, id| pass.needs(id, change))
+}
+
+/// Hashes a script together with the kernel's listing, whose syntax varies between versions.
+fn digest(script: &str, listing: &str) -> String {
+    let digest = Sha256::new().chain_update(script).chain_update(listing).finalize();
+    data_encoding::HEXLOWER.encode(&digest)
+}
+
+/// Deletes the tracked flows that began while there was no NAT. They would stay untranslated for as
+/// long as the guest keeps sending.
+fn forget_untranslated_flows(plan: &Plan) {
+    let subnets = plan.links.iter().flat_map(|link| &link.subnets).filter(|subnet| subnet.snat);
+    for network in
+        subnets.map(|subnet| subnet.gateway.network()).filter(|_| is_installed("conntrack"))
+    {
+        let flows = run(&format!("conntrack --dump --orig-src {network}")).unwrap_or_default();
+        // A line has the original direction, then that of the reply.
+        let untranslated_source = |line: &str| {
+            let source = line.split(' ').find_map(|word| word.strip_prefix("src="))?;
+            let reply_to = line.rsplit(' ').find_map(|word| word.strip_prefix("dst="))?;
+            source.parse::<IpAddr>().ok().filter(|_| source == reply_to)
+        };
+        for guest in BTreeSet::from_iter(flows.lines().filter_map(untranslated_source)) {
+            // It fails if the flows have ended meanwhile.
+            let _ = run(&format!("conntrack --delete --orig-src {guest} --reply-dst {guest}"));
+        }
+    }
+}
+
+fn reconcile_iptables(
+    program: &str,
+    is_ipv6: bool,
+    listing: &str,
+    plan: &Plan,
+    pass: &mut Pass<'_>,
+) {
+    let has_line = |line: &str| listing.lines().any(|it| it == line);
+    // At boot this runs before Docker has created its chains.
+    if has_line("-N DOCKER-USER")
+        || !is_ipv6 && is_installed("dockerd")
+        || has_line(&format!("-N {CHAIN}"))
+    {
+        let links = plan.links.iter().filter(|link| link.is_of_vnet || link.is_guest_only);
+        let documents = Vec::from_iter(links.map(|link| link.document.as_str()));
+        let outcome =
+            allow_forwarding(program, &forward_rules(plan, is_ipv6), listing, &documents, pass);
+        documents.iter().for_each(|id| pass.report(id, outcome.clone()));
+    } else if has_line("-P FORWARD DROP") {
+        report_drop_policy(program, is_ipv6, listing, plan, pass);
+    }
+}
+
+/// Reports the networks whose traffic a policy of the administrator's drops. Whether one of the rules
+/// accepts it is unknown, unless there is none.
+fn report_drop_policy(
+    program: &str,
+    is_ipv6: bool,
+    listing: &str,
+    plan: &Plan,
+    pass: &mut Pass<'_>,
+) {
+    let filters_bridges =
+        observe::sysctl(&format!("bridge/bridge-nf-call-{program}")).is_some_and(|it| it == "1");
+    let has_rules = listing.lines().any(|line| line.starts_with("-A FORWARD "));
+    for link in plan
+        .links
+        .iter()
+        .filter(|link| !listing.split_whitespace().any(|it| it == link.name.as_str()))
+    {
+        let subnets = link.subnets.iter().filter(|it| it.gateway.address().is_ipv6() == is_ipv6);
+        let is_filtered =
+            filters_bridges && !is_ipv6 && matches!(link.kind, LinkKind::Bridge { .. });
+        for id in subnets.map(|it| &it.document).chain(is_filtered.then_some(&link.document)) {
+            let name = &link.name;
+            let text = format!(
+                "this host's firewall drops forwarded packets, and no rule names {name}: allow its traffic"
+            );
+            if has_rules { pass.warn(id, text) } else { pass.report(id, Err(text)) }
         }
     }
 }
 
 /// Accepts the bridges' traffic at the end of `FORWARD`, whose policy Docker sets to `DROP`. A table of
 /// our own could not override that. Docker's and the administrator's rules still come first.
-fn allow_forwarding(program: &str, rules: &[String]) -> Result<(), String> {
-    let jump = |action| run(&format!("{program} --wait {action} FORWARD -j {CHAIN}"));
-    let is_linked = jump("--check").is_ok();
-    if rules.is_empty() && !is_linked {
+fn allow_forwarding(
+    program: &str,
+    rules: &[String],
+    listing: &str,
+    documents: &[&str],
+    pass: &mut Pass<'_>,
+) -> Result<(), String> {
+    let jump = format!("FORWARD -j {CHAIN}");
+    let observe = |listing: &str| {
+        digest(
+            &rules.join("\n"),
+            &String::from_iter(listing.lines().filter(|it| it.contains(CHAIN))),
+        )
+    };
+    let is_current = match rules.is_empty() {
+        true => !listing.contains(CHAIN),
+        false => pass.state.rules.get(program) == Some(&observe(listing)),
+    };
+    if is_current || !needs_all(documents, &format!("{program} --append {CHAIN}"), pass) {
         return Ok(());
     }
+    let is_linked = listing.lines().any(|line| line == format!("-A {jump}"));
     let mut script = format!("*filter\n:{CHAIN} - [0:0]\n");
     script.extend(rules.iter().map(|rule| format!("-A {CHAIN} {rule}\n")));
-    if rules.is_empty() {
-        script += &format!("-D FORWARD -j {CHAIN}\n-X {CHAIN}\n");
-    } else if !is_linked {
-        script += &format!("-A FORWARD -j {CHAIN}\n");
+    match (rules.is_empty(), is_linked) {
+        (true, true) => script += &format!("-D {jump}\n-X {CHAIN}\n"),
+        (true, false) => script += &format!("-X {CHAIN}\n"),
+        (false, false) => script += &format!("-A {jump}\n"),
+        (false, true) => {}
     }
-    let restore = format!("{program}-restore");
-    run_with(&[&restore, "--wait", "--noflush"], &(script + "COMMIT\n"), &[]).map(drop)
+    run_with(&[&format!("{program}-restore"), "--wait", "--noflush"], &(script + "COMMIT\n"), &[])?;
+    pass.state
+        .rules
+        .insert(program.to_owned(), observe(&run(&format!("{program} --wait --list-rules"))?));
+    Ok(())
 }

@@ -1,12 +1,14 @@
-//! Reattaches guests to a bridge that comes back, as after a rollback or `settings try`.
+//! Tracks the guests whose bridge a setting has removed, and reattaches them if it comes back, as
+//! after a rollback or `settings try`.
 
 use std::fs;
 use std::path::Path;
 
-use peerage_model::network::Plan;
 use serde::{Deserialize, Serialize};
 
-use super::observe::{self, Device};
+use super::observe::Device;
+use super::pass::{Mode, Pass};
+use super::state::write_json;
 use crate::program::run_with;
 
 const FILE: &str = "detached.json";
@@ -19,51 +21,53 @@ struct Detached {
     ifindex: u32,
 }
 
-/// Records the guests' ports on the bridges that `plan` no longer has.
-pub(super) fn record(plan: &Plan, previous: &Plan, state_dir: &Path) -> Result<(), String> {
-    let is_gone = |name| plan.links.iter().all(|link| link.name != name);
-    let gone = Vec::from_iter(previous.links.iter().filter(|link| is_gone(link.name.clone())));
-    if gone.is_empty() {
-        return Ok(());
-    }
-    let (devices, mut detached) = (observe::devices()?, load(state_dir));
-    for link in gone.into_iter().filter(|link| has_bridge(&devices, link.name.as_str())) {
-        let ports = devices.iter().filter(|it| it.master.as_deref() == Some(link.name.as_str()));
-        let guests = ports.filter(|it| link.ports.iter().all(|own| own.as_str() != it.ifname));
-        detached.extend(guests.map(|it| Detached {
-            bridge: link.name.to_string(),
-            name: it.ifname.clone(),
-            ifindex: it.ifindex,
-        }));
-    }
-    save(&detached, state_dir)
-}
-
-/// Attaches the recorded ports whose bridge exists again, and forgets those that are gone or in use.
-pub(super) fn reattach(state_dir: &Path) -> Result<(), String> {
-    let mut detached = load(state_dir);
-    if detached.is_empty() {
-        return Ok(());
-    }
-    let devices = observe::devices()?;
-    detached.retain(|Detached { bridge, name, ifindex }| {
-        let is_free =
-            |it: &Device| it.ifindex == *ifindex && it.ifname == *name && it.master.is_none();
-        let attach = || run_with(&["ip", "link", "set", "dev", name, "master", bridge], "", &[]);
-        devices.iter().any(is_free) && !(has_bridge(&devices, bridge) && attach().is_ok())
+/// Records the guests' ports on the devices that are about to be deleted.
+pub(super) fn record(stale: &[Device], pass: &Pass<'_>) -> Result<(), String> {
+    let is_ours = |port: &Device| pass.state.ports.iter().any(|(_, it)| it.as_str() == port.ifname);
+    let ports = pass.host.foreign().filter(|port| !is_ours(port)).filter_map(|port| {
+        let bridge = stale
+            .iter()
+            .find(|it| it.kind() == "bridge" && port.master.as_ref() == Some(&it.ifname))?;
+        Some(Detached {
+            bridge: bridge.ifname.clone(),
+            name: port.ifname.clone(),
+            ifindex: port.ifindex,
+        })
     });
-    save(&detached, state_dir)
+    let mut detached = Vec::from_iter(ports);
+    if detached.is_empty() || pass.mode == Mode::Compare {
+        return Ok(());
+    }
+    detached.extend(load(pass.state_dir));
+    write_json(&pass.state_dir.join(FILE), &detached)
 }
 
-fn has_bridge(devices: &[Device], name: &str) -> bool {
-    devices.iter().any(|it| it.ifname == name && it.is_owned() && it.kind() == "bridge")
+/// Attaches the recorded ports whose bridge exists again, forgets those that are gone or in use, and
+/// reports the others.
+pub(super) fn reattach(pass: &mut Pass<'_>) -> Result<(), String> {
+    let mut detached = load(pass.state_dir);
+    let count = detached.len();
+    detached.retain(|Detached { bridge, name, ifindex }| {
+        let devices = &pass.host.devices;
+        if !devices.get(name).is_some_and(|it| it.ifindex == *ifindex && it.master.is_none()) {
+            return false;
+        }
+        let is_back = devices.get(bridge).is_some_and(|it| it.is_owned() && it.kind() == "bridge");
+        let is_attached = is_back
+            && pass.needs(bridge, &format!("ip link set dev {name} master {bridge}"))
+            && run_with(&["ip", "link", "set", "dev", name, "master", bridge], "", &[]).is_ok();
+        if !is_back {
+            pass.report.detached.entry(bridge.clone()).or_default().push(name.clone());
+        }
+        !is_attached
+    });
+    // A later port could get the same name and index, as after a boot, so this is not left to a change.
+    match detached.len() == count {
+        true => Ok(()),
+        false => write_json(&pass.state_dir.join(FILE), &detached),
+    }
 }
 
 fn load(state_dir: &Path) -> Vec<Detached> {
     serde_json::from_slice(&fs::read(state_dir.join(FILE)).unwrap_or_default()).unwrap_or_default()
-}
-
-fn save(detached: &[Detached], state_dir: &Path) -> Result<(), String> {
-    let (file, text) = (state_dir.join(FILE), serde_json::to_vec(detached).unwrap_or_default());
-    fs::write(&file, text).map_err(|error| format!("{}: {error}", file.display()))
 }

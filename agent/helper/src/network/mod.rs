@@ -1,29 +1,36 @@
-//! Makes the host's network match a [`Plan`].
+//! Compares the host's network with a [`Plan`], and makes it match.
 //!
 //! It uses the host's `ip`, `bridge` and `nft` instead of a netlink crate: they match the running
 //! kernel, their errors are those that administrators know, and they add nothing to the build. Only
 //! devices in peerage's two device groups are changed or deleted.
 
+mod addresses;
+mod devices;
 mod dhcp;
 mod firewall;
+mod forwarding;
 mod guest_ports;
-mod links;
 mod observe;
+mod pass;
+mod ports;
+mod probe;
+mod safety;
+mod state;
+mod sysctls;
+mod tunnels;
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::io;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use peerage_base::atomic_file::Replacement;
-use peerage_model::network::Plan;
+use peerage_model::network::{NetworkAction, NetworkReport, NetworkRequest, Plan};
 
+use self::pass::{Mode, Pass};
 use super::allowlist::FILE;
 
 /// Directory for the saved plan and the DHCP leases. `peerage-network.service` names it too.
 const STATE_DIR: &str = "/var/lib/peerage-network";
-
-const PLAN_FILE: &str = "plan.json";
 
 /// The first problem of each document, by ID.
 type Problems = BTreeMap<String, String>;
@@ -36,54 +43,96 @@ pub(super) fn state_dir(config: &Path) -> PathBuf {
     }
 }
 
-/// Returns the plan that was applied last.
-pub(super) fn saved_plan(state_dir: &Path) -> Plan {
-    let text = fs::read(state_dir.join(PLAN_FILE)).unwrap_or_default();
-    serde_json::from_slice(&text).unwrap_or_default()
-}
-
-/// Applies and saves a plan. A problem with one document does not stop the others.
-pub(super) fn apply(plan: &Plan, state_dir: &Path) -> Result<Problems, String> {
-    let failed = |error: io::Error| format!("{}: {error}", state_dir.display());
-    fs::create_dir_all(state_dir).map_err(failed)?;
-    // The unit at boot and the helper can run at the same time.
-    let lock = fs::File::open(state_dir).map_err(failed)?;
-    lock.lock().map_err(failed)?;
-    let (previous, mut problems) = (saved_plan(state_dir), Problems::new());
-    guest_ports::record(plan, &previous, state_dir)?;
-    links::reconcile(plan, &previous, &mut problems)?;
-    guest_ports::reattach(state_dir)?;
-    let applied = applied_part(plan)?;
-    firewall::reconcile(&applied, &previous, &mut problems);
-    dhcp::reconcile(&applied, state_dir, &mut problems)?;
-    if *plan != previous {
-        save_plan(plan, state_dir).map_err(failed)?;
+/// Executes a request. A problem with one document does not stop the others.
+pub(super) fn reconcile(
+    request: &NetworkRequest,
+    state_dir: &Path,
+) -> Result<NetworkReport, String> {
+    let NetworkRequest { plan, members, action } = request;
+    let lock = lock(state_dir)?;
+    let run = |mode| run_pass(plan, members, state_dir, mode);
+    let applied = match action {
+        NetworkAction::Apply => Some(run(Mode::Change)?.report),
+        _ => None,
+    };
+    let mut pass = run(Mode::Compare)?;
+    let (saved, restorable) = (pass.saved.clone(), safety::restorable_part(plan, &pass));
+    pass.report.is_saved = restorable == saved;
+    match action {
+        NetworkAction::Check(probes) => {
+            drop(lock);
+            pass.report.probes = probe::send(probes, plan, &pass);
+        }
+        NetworkAction::Confirm if !pass.report.is_saved => {
+            state::save_plan(&restorable, state_dir)?;
+            pass.report.is_saved = true;
+        }
+        _ => {}
     }
-    Ok(problems)
-}
-
-/// Returns the plan without the devices and gateways that were refused. Their rules would affect the
-/// host's own networks.
-fn applied_part(plan: &Plan) -> Result<Plan, String> {
-    let (devices, mut plan) = (observe::devices()?, plan.clone());
-    plan.links.retain_mut(|link| {
-        let device = devices.iter().find(|it| it.is_owned() && it.ifname == link.name.as_str());
-        let addresses = || device.into_iter().flat_map(|it| it.configured_addresses());
-        link.subnets.retain(|subnet| addresses().any(|(ip, _)| ip == subnet.gateway.address()));
-        device.is_some()
-    });
-    Ok(plan)
-}
-
-fn save_plan(plan: &Plan, state_dir: &Path) -> io::Result<()> {
-    if plan.links.is_empty() {
-        return fs::remove_file(state_dir.join(PLAN_FILE));
+    let mut report = pass.report;
+    if let Some(applied) = applied {
+        report.problems.extend(applied.problems);
+        report.refusals.extend(applied.refusals);
     }
-    Replacement::new(state_dir.join(PLAN_FILE)).write(&serde_json::to_vec(plan)?)
+    Ok(report)
 }
 
-fn report(problems: &mut Problems, document: &str, outcome: Result<(), String>) {
-    if let Err(why) = outcome {
-        problems.entry(document.to_owned()).or_insert(why);
+/// Applies a plan and saves it at once, for an agent of 8b12463e.
+pub(super) fn apply_and_confirm(plan: Plan, state_dir: &Path) -> Result<Problems, String> {
+    let request = NetworkRequest { plan, members: BTreeSet::new(), action: NetworkAction::Apply };
+    let report = reconcile(&request, state_dir)?;
+    reconcile(&NetworkRequest { action: NetworkAction::Confirm, ..request }, state_dir)?;
+    Ok(problems_and_refusals(report))
+}
+
+/// Applies the plan that was confirmed last.
+pub(super) fn restore(state_dir: &Path) -> Result<Problems, String> {
+    let _lock = lock(state_dir)?;
+    let pass = run_pass(&state::saved_plan(state_dir), &BTreeSet::new(), state_dir, Mode::Change)?;
+    Ok(problems_and_refusals(pass.report))
+}
+
+fn problems_and_refusals(NetworkReport { mut problems, refusals, .. }: NetworkReport) -> Problems {
+    problems
+        .extend(refusals.into_iter().map(|(element, why)| (element.document().to_owned(), why)));
+    problems
+}
+
+/// Locks the state directory, because the unit at boot and the helper can run at the same time.
+fn lock(state_dir: &Path) -> Result<File, String> {
+    let lock = fs::create_dir_all(state_dir).and_then(|()| File::open(state_dir));
+    let lock = lock.and_then(|lock| lock.lock().map(|()| lock));
+    lock.map_err(|error| format!("{}: {error}", state_dir.display()))
+}
+
+fn run_pass<'d>(
+    plan: &Plan,
+    members: &BTreeSet<IpAddr>,
+    state_dir: &'d Path,
+    mode: Mode,
+) -> Result<Pass<'d>, String> {
+    let mut pass = Pass::begin(state_dir, mode)?;
+    pass.report.missing = safety::missing_elements(plan, &pass.host);
+    let plan = safety::without_hazards(plan, members, &mut pass);
+    safety::keep_devices_in_use(&plan, members, &mut pass);
+    devices::delete_stale(&plan, &mut pass)?;
+    ports::release_stale(&plan, &mut pass);
+    addresses::delete_stale(&plan, &mut pass);
+    for link in &plan.links {
+        if let Err(why) = devices::reconcile(link, &mut pass) {
+            let documents = link.subnet_documents().chain([&link.document]);
+            documents.for_each(|id| pass.report(id, Err(why.clone())));
+        }
     }
+    pass.observe_again()?;
+    // Rules for a device or an address that was refused would affect the host's own networks.
+    let plan = pass.host.part_in_effect(&plan);
+    addresses::reconcile_routes(&plan, &mut pass);
+    guest_ports::reattach(&mut pass)?;
+    firewall::reconcile(&plan, &mut pass);
+    forwarding::reconcile(&plan, &mut pass);
+    dhcp::reconcile(&plan, &mut pass)?;
+    addresses::announce_new_gateways(&plan, &mut pass);
+    pass.save_state()?;
+    Ok(pass)
 }

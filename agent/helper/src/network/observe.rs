@@ -1,14 +1,77 @@
 //! Reads the host's network state from the JSON output of iproute2.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 
-use peerage_model::network::{HOST_GROUP, LinkName, VNET_GROUP};
-use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
+use peerage_model::network::{Cidr, HOST_GROUP, LinkName, Plan, VNET_GROUP};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::program::run;
+
+/// The directory of the kernel's network parameters.
+pub(super) const SYSCTLS: &str = "/proc/sys/net";
+
+/// The host's devices and routes.
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) devices: BTreeMap<String, Device>,
+    /// The unicast routes of all tables, with one entry for each next hop.
+    pub(super) routes: Vec<Route>,
+}
+
+impl Host {
+    pub(super) fn observe() -> Result<Self, String> {
+        let devices: Vec<Device> = query("ip -json -details address show")?;
+        let devices = devices.into_iter().map(|device| (device.ifname.clone(), device)).collect();
+        let mut routes = routes("-4", Ipv4Addr::UNSPECIFIED.into())?;
+        // This fails on a host without IPv6.
+        routes.extend(self::routes("-6", Ipv6Addr::UNSPECIFIED.into()).unwrap_or_default());
+        Ok(Self { devices, routes })
+    }
+
+    pub(super) fn get(&self, name: &LinkName) -> Result<&Device, String> {
+        self.devices.get(name.as_str()).ok_or_else(|| {
+            format!("this node has no device {name}: create it, or leave this node out of `nodes`")
+        })
+    }
+
+    /// Returns the device of this name if peerage created it.
+    pub(super) fn owned(&self, name: &LinkName) -> Option<&Device> {
+        self.devices.get(name.as_str()).filter(|device| device.is_owned())
+    }
+
+    /// Returns the devices that peerage did not create.
+    pub(super) fn foreign(&self) -> impl Iterator<Item = &Device> {
+        self.devices.values().filter(|device| !device.is_owned())
+    }
+
+    /// Returns the device that has this address.
+    pub(super) fn holder_of(&self, address: IpAddr) -> Option<&Device> {
+        self.devices.values().find(|it| it.configured_addresses().any(|(ip, _)| ip == address))
+    }
+
+    /// Returns the route of the main table that packets to `address` take.
+    pub(super) fn route_to(&self, address: IpAddr) -> Option<&Route> {
+        let matching =
+            self.routes.iter().filter(|it| it.is_in_main_table && it.network.contains(address));
+        matching.min_by_key(|it| (u8::MAX - it.network.prefix_len(), it.metric))
+    }
+
+    /// Returns the plan without the devices and gateways that the host does not have.
+    pub(super) fn part_in_effect(&self, plan: &Plan) -> Plan {
+        let mut plan = plan.clone();
+        plan.links.retain_mut(|link| {
+            let device = self.owned(&link.name);
+            link.subnets.retain(|subnet| device.is_some_and(|it| it.has_address(&subnet.gateway)));
+            device.is_some()
+        });
+        plan
+    }
+}
 
 /// A device, as `ip -details address show` prints it.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -23,7 +86,7 @@ pub(super) struct Device {
     pub(super) link: Option<String>,
     /// The MAC address.
     pub(super) address: String,
-    pub(super) addr_info: Vec<Address>,
+    addr_info: Vec<Address>,
     flags: Vec<String>,
     group: String,
     linkinfo: Value,
@@ -31,11 +94,9 @@ pub(super) struct Device {
 
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Address {
-    pub(super) local: Option<IpAddr>,
+    local: Option<IpAddr>,
     #[serde(default)]
     pub(super) prefixlen: u8,
-    #[serde(default)]
-    pub(super) dynamic: bool,
 }
 
 impl Device {
@@ -43,16 +104,29 @@ impl Device {
         self.group.parse().is_ok_and(|group| [HOST_GROUP, VNET_GROUP].contains(&group))
     }
 
+    pub(super) fn is_of_vnet(&self) -> bool {
+        self.group.parse() == Ok(VNET_GROUP)
+    }
+
+    pub(super) fn has_flag(&self, flag: &str) -> bool {
+        self.flags.iter().any(|it| it == flag)
+    }
+
     pub(super) fn is_up(&self) -> bool {
-        self.flags.iter().any(|flag| flag == "UP")
+        self.has_flag("UP")
     }
 
     pub(super) fn kind(&self) -> &str {
         self.linkinfo["info_kind"].as_str().unwrap_or_default()
     }
 
+    /// Returns a parameter of its type.
+    pub(super) fn parameter(&self, name: &str) -> &Value {
+        &self.linkinfo["info_data"][name]
+    }
+
     pub(super) fn filters_vlans(&self) -> bool {
-        self.linkinfo["info_data"]["vlan_filtering"] == 1
+        self.parameter("vlan_filtering") == 1
     }
 
     /// Returns its addresses, except for the link-local IPv6 ones that the kernel assigns.
@@ -62,26 +136,85 @@ impl Device {
             .iter()
             .filter_map(move |it| Some((it.local.filter(|ip| !is_automatic(ip))?, it)))
     }
+
+    /// Returns its configured addresses with their prefixes.
+    pub(super) fn cidrs(&self) -> impl Iterator<Item = Cidr> {
+        self.configured_addresses().filter_map(|(ip, it)| Cidr::new(ip, it.prefixlen))
+    }
+
+    pub(super) fn has_address(&self, address: &Cidr) -> bool {
+        self.addr_info
+            .iter()
+            .any(|it| it.local == Some(address.address()) && it.prefixlen == address.prefix_len())
+    }
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone)]
 pub(super) struct Route {
+    pub(super) network: Cidr,
     pub(super) dev: String,
     pub(super) gateway: Option<IpAddr>,
+    pub(super) source: Option<IpAddr>,
     pub(super) metric: u32,
-    nexthops: Vec<Route>,
+    pub(super) is_in_main_table: bool,
 }
 
-/// A forwarding entry of a VXLAN device.
+impl Route {
+    /// Returns whether it is the route to `fe80::/64`, which every device has.
+    pub(super) fn is_link_local(&self) -> bool {
+        matches!(self.network.address(), IpAddr::V6(ip) if ip.is_unicast_link_local())
+    }
+
+    /// Returns whether it leads to everything else. VPNs cover the address space with two halves, or
+    /// IPv6 with a few prefixes, to override the host's default route.
+    pub(super) fn is_default(&self) -> bool {
+        self.network.prefix_len() <= if self.network.address().is_ipv6() { 4 } else { 1 }
+    }
+}
+
+/// A route or one of its next hops, as `ip route show` prints it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ListedRoute {
+    dst: String,
+    dev: Option<String>,
+    gateway: Option<IpAddr>,
+    prefsrc: Option<IpAddr>,
+    metric: u32,
+    table: Option<String>,
+    nexthops: Vec<Self>,
+}
+
+fn routes(family: &str, any: IpAddr) -> Result<Vec<Route>, String> {
+    let listed: Vec<ListedRoute> =
+        query(&format!("ip -json {family} route show table all type unicast"))?;
+    let mut routes = Vec::new();
+    for route in &listed {
+        let network = match route.dst.parse() {
+            Ok(address) => Some(Cidr::host(address)),
+            Err(_) if route.dst == "default" => Cidr::new(any, 0),
+            Err(_) => Cidr::try_from(route.dst.clone()).ok(),
+        };
+        routes.extend(route.nexthops.iter().chain([route]).filter_map(|hop| {
+            Some(Route {
+                network: network?,
+                dev: hop.dev.clone()?,
+                gateway: hop.gateway,
+                source: route.prefsrc,
+                metric: route.metric,
+                is_in_main_table: route.table.as_ref().is_none_or(|it| it == "main"),
+            })
+        }));
+    }
+    Ok(routes)
+}
+
+/// A forwarding entry of a bridge or a VXLAN device.
 #[derive(Debug, Deserialize)]
 pub(super) struct FdbEntry {
     pub(super) mac: String,
     pub(super) dst: Option<IpAddr>,
-}
-
-pub(super) fn devices() -> Result<Vec<Device>, String> {
-    query("ip -json -details address show")
+    pub(super) master: Option<String>,
 }
 
 pub(super) fn device(name: &LinkName) -> Result<Device, String> {
@@ -89,28 +222,24 @@ pub(super) fn device(name: &LinkName) -> Result<Device, String> {
     found.pop().ok_or_else(|| format!("the device {name} has disappeared"))
 }
 
-/// Returns the default routes of all routing tables, with one entry for each next hop.
-pub(super) fn default_routes() -> Result<Vec<Route>, String> {
-    let mut routes: Vec<Route> = query("ip -json -4 route show default table all")?;
-    // This fails on a host without IPv6.
-    routes.extend(query("ip -json -6 route show default table all").unwrap_or_default());
-    let hops =
-        Vec::from_iter(routes.iter_mut().flat_map(|route| std::mem::take(&mut route.nexthops)));
-    routes.extend(hops);
-    Ok(routes)
-}
-
 pub(super) fn fdb(name: &LinkName) -> Result<Vec<FdbEntry>, String> {
     query(&format!("bridge -json fdb show dev {name}"))
 }
 
-/// Returns the MTU of the route to `peer`. Sends no packet.
-pub(super) fn path_mtu(peer: IpAddr, port: u16) -> Option<u32> {
-    let any: IpAddr =
-        if peer.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((peer, port)).ok()?;
-    if peer.is_ipv6() { ipv6_mtu(&socket).ok() } else { ip_mtu(&socket).ok() }
+/// Returns the ranges of VLANs that a bridge or one of its ports carries.
+pub(super) fn vlans(name: &LinkName) -> Result<Vec<(u64, u64)>, String> {
+    let ports: Vec<Value> = query(&format!("bridge -json -compressvlans vlan show dev {name}"))?;
+    let listed = ports.iter().filter_map(|port| port["vlans"].as_array()).flatten();
+    let range = |it: &Value| {
+        let first = it["vlan"].as_u64()?;
+        Some((first, it["vlanEnd"].as_u64().unwrap_or(first)))
+    };
+    Ok(listed.filter_map(range).collect())
+}
+
+/// Returns a kernel parameter below [`SYSCTLS`].
+pub(super) fn sysctl(key: &str) -> Option<String> {
+    Some(fs::read_to_string(Path::new(SYSCTLS).join(key)).ok()?.trim().to_owned())
 }
 
 fn query<T: DeserializeOwned>(line: &str) -> Result<Vec<T>, String> {

@@ -105,6 +105,14 @@ impl HelperServer {
                     .run()
                     .await
             }
+            HostRequest::ReconcileNetwork(request) if allowlist.network.is_some() => {
+                let _lock = self.lock_resource("network".to_owned()).await;
+                if has_hung_up(stream) {
+                    return Err("network: the agent that asked is gone".to_owned());
+                }
+                let state_dir = network::state_dir(&self.allowlist_path);
+                HostTask::ReconcileNetwork { request, state_dir }.run().await
+            }
             HostRequest::ActivateDirectory { id, storage, libvirt } => {
                 let Some(allowed) = storage_of(storage.type_name()) else {
                     return Ok(HostResponse::NotAllowed);

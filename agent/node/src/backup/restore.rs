@@ -3,8 +3,8 @@
 use peerage_cluster::roster::{Roster, is_same_name};
 use peerage_crdt::{Document, Edit, Path};
 use peerage_model::access::{Access, AuditStamp};
-use peerage_model::approval;
 use peerage_model::backup_schedule::BackupSchedule;
+use peerage_model::{approval, network};
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 
@@ -55,7 +55,13 @@ impl Backup {
         let old_member = find_matching_old_member(&self.roster, me, name);
         let takes_place = |node: &NodeId| (Some(*node) == old_member).then_some(me);
         let access = Access::plan_restore(&self.access, &self.roster, takes_place, audit_stamp);
-        let mut edits = Vec::from_iter(self.replica.documents("").map(to_edit).chain(access.edits));
+        let mut edits = Vec::from_iter(
+            ["", network::RECORDS]
+                .into_iter()
+                .flat_map(|it| self.replica.documents(it))
+                .map(to_edit)
+                .chain(access.edits),
+        );
         for (path, edit) in &mut edits {
             // A TOTP key that is in conflict is restored as null, and must stay so.
             for (field, value) in edit.set.iter_mut().filter(|(_, value)| is_sealed(value)) {

@@ -9,8 +9,10 @@ use peerage_crdt::{Edit, EditOutcome, Path, Replica, SignedChange};
 use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_node::replica::{Edits, Views, WriteFailure};
+use peerage_services::apply::HostUnderlay;
 
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
+use super::network_records::with_network_records;
 use super::template_syntax::check_templates;
 use super::write_options::WriteOptions;
 use super::{Agent, ApiResult, Serve, VisibilityFilter, commit, settings, validation};
@@ -37,8 +39,9 @@ async fn apply_documents(
         validation::prepare_edits(replica, edits, WriteOptions::new(visibility))
     };
     if !dry_run {
-        let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
-            edits(replica, visibility)
+        let underlay = HostUnderlay(require_membership(node)?);
+        let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
+            Ok(with_network_records(edits(replica, visibility)?, replica, views, &underlay))
         };
         let committed = commit::commit_and_wait(node, visibility, wait, timeout, decide).await?;
         let outcomes =

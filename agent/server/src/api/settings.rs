@@ -21,12 +21,14 @@ use peerage_model::access::Caller;
 use peerage_model::settings;
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
+use peerage_services::apply::HostUnderlay;
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
 use super::commit::{commit_and_wait, single_write_outcome};
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
+use super::network_records::with_network_records;
 use super::template_syntax::check_templates;
 use super::write_options::{RevertScope, WriteOptions};
 use super::{Agent, ApiResult, Lazy, List, Serve, VisibilityFilter, secrets, validation};
@@ -228,9 +230,11 @@ async fn set_fields(
 ) -> ApiResult<WriteOutcome> {
     let (wait, timeout, secret) = (request.wait, request.timeout, request.secret);
     let edit = parse_edit(node, request).await?;
-    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+    let underlay = HostUnderlay(require_membership(node)?);
+    let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
         let options = WriteOptions { all_secret: secret, ..WriteOptions::new(visibility) };
-        validation::prepare_edits(replica, vec![edit], options)
+        let edits = validation::prepare_edits(replica, vec![edit], options)?;
+        Ok(with_network_records(edits, replica, views, &underlay))
     };
     single_write_outcome(commit_and_wait(node, visibility, wait, timeout, decide).await?)
 }

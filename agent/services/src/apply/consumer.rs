@@ -275,6 +275,10 @@ impl Consumer {
         }
     }
 
+    pub(super) fn as_network(&self) -> Option<&NetworkConsumer> {
+        if let Ok(ConsumerKind::Network(network)) = &self.kind { Some(network) } else { None }
+    }
+
     /// Returns the usage of a storage that has been active.
     pub(super) fn usage(&self) -> Option<Usage> {
         if let Ok(ConsumerKind::Storage(storage)) = &self.kind { storage.usage() } else { None }

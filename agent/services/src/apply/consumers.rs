@@ -291,7 +291,16 @@ impl Consumers {
         let running = self.lock_running();
         let failing = running.values().flat_map(|one| one.consumer.failed_paths());
         let failing = BTreeSet::from_iter(failing.chain(self.units.awaited_secret_paths()));
-        let state = failure_notice(&failing).map(|(what, hint)| NoticeText::new(what, hint));
+        let networks = running.values().filter_map(|one| one.consumer.as_network());
+        let detached = networks.flat_map(|it| it.paths_with_detached_guests()).next().map(|path| {
+            let message = format!(
+                "guests have no network, because {path} was removed while they were attached"
+            );
+            (message, format!("`peerage settings status {path}` shows what to do"))
+        });
+        let join = |(what, hint): (String, String), (more, _)| (format!("{what}; {more}"), hint);
+        let state = failure_notice(&failing).into_iter().chain(detached).reduce(join);
+        let state = state.map(|(what, hint)| NoticeText::new(what, hint));
         node.notices().set(NoticeKind::Consumers, state);
         node.notices().share_current(NoticeKind::Consumers);
         if let Some((what, hint)) =

@@ -18,7 +18,6 @@ mod hook;
 mod jinja;
 mod mirror;
 mod network;
-mod network_change;
 mod notifier;
 mod permissions;
 mod queue;
@@ -30,6 +29,7 @@ mod status;
 mod storage;
 mod template;
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::path::{Path as File, PathBuf};
 use std::sync::Arc;
@@ -50,6 +50,7 @@ use self::checkpoint::CheckpointStore;
 use self::consumers::Consumers;
 use self::delivery::{TargetSender, with_timeout};
 use self::mirror::Mirror;
+use self::network::NetworkConsumer;
 use self::notifier::{Notifier, NotifierStatus};
 use self::status::ConsumerStatus;
 use crate::access::Rights;
@@ -58,6 +59,7 @@ use crate::egress::Egress;
 pub use self::consumers::ConsumerCounts;
 pub use self::delivery::MetricsSource;
 pub use self::mirror::MirrorCounts;
+pub use self::network::HostUnderlay;
 pub use self::notifier::NotifyCounts;
 pub use self::render::{RENDER, find_syntax_error, render_main};
 
@@ -223,13 +225,30 @@ impl Programs {
             let stamp = stamp.filter(|_| why.is_none()).map(|stamp| stamp.to_string());
             Some(Use { by: own.to_string(), at: consumer.destination(), stamp, why })
         });
+        let warning = self.network(|network| network.warning_of(path)).flatten().map(|at| Use {
+            by: Use::WARNING.to_owned(),
+            at,
+            stamp: stamp.map(|stamp| stamp.to_string()),
+            why: None,
+        });
         let notified = self.notifications.borrow().uses.get(path).cloned();
         shown
             .into_iter()
             .chain(given.filter(|one| exists || one.why.is_some()))
+            .chain(warning)
             .chain(notified)
             .chain(self.consumers.units.unit_statuses(path, stamp))
             .collect()
+    }
+
+    /// Returns the names of the devices that the network settings create or use on this host.
+    #[doc(hidden)]
+    pub fn network_devices(&self) -> BTreeSet<String> {
+        self.network(NetworkConsumer::devices).unwrap_or_default()
+    }
+
+    fn network<T>(&self, read: impl FnOnce(&NetworkConsumer) -> T) -> Option<T> {
+        self.consumers.get(network::NETWORK)?.as_network().map(read)
     }
 
     /// Returns the state of the storage at `path` on this node, whose name is `node`.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::storage::Storage;
 use super::volume::{Usage, Volume};
 use crate::logs::{GuestLogQuery, LogPage, LogQuery};
-use crate::network::Plan;
+use crate::network::{NetworkReport, NetworkRequest, Plan};
 use crate::resources::disks::DiskReport;
 use crate::updates::{JobStatus, UpdateReport};
 
@@ -52,6 +52,9 @@ pub enum HostRequest {
     },
     /// Make the host's network match the plan, and restore it at boot.
     ApplyNetwork(Plan),
+    /// Check, apply or confirm a plan.
+    #[doc(hidden)]
+    ReconcileNetwork(NetworkRequest),
     /// Report whether storages of this type are allowed.
     CheckStorageType(String),
     /// Mount or check a storage that is a directory.
@@ -114,6 +117,9 @@ pub enum HostResponse {
     Log(LogPage),
     /// The plan was applied, except for these problems, by document ID.
     Network(BTreeMap<String, String>),
+    /// How the host's network compares with a plan.
+    #[doc(hidden)]
+    NetworkReport(NetworkReport),
     /// The storage is active.
     Active(Usage),
     /// The request failed, for the given reason.

@@ -87,8 +87,7 @@ fn check(id: &str, document: &Document, all: &Parsed<'_>) -> Result<(), String> 
         return Err("a device cannot be its own port".to_owned());
     }
     if let Some(interface) = document.interface() {
-        let has_one_node = document.nodes.as_ref().is_some_and(|nodes| nodes.len() == 1);
-        if interface.cidr.or(interface.cidr6).is_some() && !has_one_node {
+        if interface.cidr.or(interface.cidr6).is_some() && document.single_node().is_none() {
             return Err("it has an address, so `nodes` must name exactly one node".to_owned());
         }
         for (gateway, cidr) in

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::plan::{Cidr, DhcpRange, Keyword, LinkName};
@@ -23,8 +23,21 @@ pub(super) struct Document {
     /// The nodes that it is restricted to.
     pub(super) nodes: Option<Vec<String>>,
     pub(super) mtu: Option<u32>,
+    legacy: Option<bool>,
+    #[serde(rename = "@record")]
+    pub(super) record: Option<Record>,
     #[serde(flatten)]
     pub(super) kind: Kind,
+}
+
+/// What was decided when a vnet or bridge was created. The module `record` has the reasons.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// Whether the document is older than the record, which then counts only with `legacy=false`.
+    pub(super) is_adopted: bool,
+    /// The MTU of the network that carries the vnet.
+    pub(super) underlay_mtu: u32,
+    pub(super) is_ipv6: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -44,6 +57,7 @@ pub(super) enum Kind {
     Vxlan {
         peers: Option<Vec<String>>,
         vxlan_port: u16,
+        family: Option<String>,
     },
     Vnet(Vnet),
     Subnet(Subnet),
@@ -107,6 +121,30 @@ pub(super) struct Interface {
 }
 
 impl Document {
+    /// Returns whether a vnet or bridge follows the rules of 8b12463e.
+    pub(super) fn is_legacy(&self) -> bool {
+        self.legacy.unwrap_or(self.record.is_none_or(|record| record.is_adopted))
+    }
+
+    /// Returns whether it is legacy although nobody has chosen that.
+    pub(super) fn awaits_adoption(&self) -> bool {
+        self.legacy.is_none() && self.is_legacy()
+    }
+
+    /// Returns the only node that it names itself.
+    pub(super) fn single_node(&self) -> Option<&String> {
+        if let Some([node]) = self.nodes.as_deref() { Some(node) } else { None }
+    }
+
+    /// Returns the ID of the document that it belongs to.
+    pub(super) fn parent_id(&self) -> Option<&str> {
+        match &self.kind {
+            Kind::Subnet(subnet) => Some(&subnet.vnet),
+            Kind::Vnet(vnet) => Some(&vnet.zone),
+            _ => None,
+        }
+    }
+
     pub(super) fn interface(&self) -> Option<&Interface> {
         match &self.kind {
             Kind::Bridge { interface, .. }
@@ -173,4 +211,52 @@ pub(super) fn parse(documents: &Documents) -> Parsed<'_> {
     let read = |id: &str, fields| deserialize_document(&format!("{SECTION}{id}"), fields);
     let enabled = documents.iter().filter(|(_, fields)| has_effect(fields));
     enabled.map(|(id, fields)| (id.as_str(), read(id, fields.clone()))).collect()
+}
+
+/// Returns the nodes on which each document takes effect, by ID. `None` means all. A document is
+/// absent if it or a parent is disabled or stored only.
+pub fn nodes_by_document(documents: &Documents) -> BTreeMap<&str, Option<Vec<String>>> {
+    let all = parse(documents);
+    let entries = documents.iter().filter_map(|(id, fields)| {
+        let nodes = match all.get(id.as_str())? {
+            Ok(document) if broken_reference(document, &all, documents).is_none() => {
+                let zone = std::iter::successors(Some(document), |it| it.parent(&all)).last()?;
+                if zone.parent_id().is_some() {
+                    return None;
+                }
+                document.effective_nodes(&all).map(|it| it.into_iter().cloned().collect())
+            }
+            // It fails on the nodes that it names itself.
+            _ => fields.get("nodes").and_then(|nodes| serde_json::from_value(nodes.clone()).ok()),
+        };
+        Some((id.as_str(), nodes))
+    });
+    entries.collect()
+}
+
+/// Returns the bridges that the document `id` or one in it describes, each with its nodes.
+pub fn guest_bridges(documents: &Documents, id: &str) -> BTreeMap<String, Option<Vec<String>>> {
+    let all = parse(documents);
+    let bridges = nodes_by_document(documents).into_iter().filter_map(|(own, nodes)| {
+        let document = all.get(own)?.as_ref().ok()?;
+        let is_bridge = matches!(document.kind, Kind::Vnet(_) | Kind::Bridge { .. });
+        let is_affected = is_bridge && (own == id || document.parent_id() == Some(id));
+        Some((document.device_name(own).filter(|_| is_affected)?.to_owned(), nodes))
+    });
+    bridges.collect()
+}
+
+/// Says which zone or vnet a document has lost, directly or through its vnet.
+pub(super) fn broken_reference(
+    document: &Document,
+    all: &Parsed<'_>,
+    documents: &Documents,
+) -> Option<String> {
+    let last = std::iter::successors(Some(document), |it| it.parent(all)).last()?;
+    let id = last.parent_id()?;
+    let is_off = documents.contains_key(id) && !all.contains_key(id);
+    (!is_off).then(|| match last.kind {
+        Kind::Vnet(_) => format!("its zone {id} does not exist: create it, or choose another zone"),
+        _ => format!("its vnet {id} does not exist: create it, or choose another vnet"),
+    })
 }

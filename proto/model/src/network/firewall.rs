@@ -1,10 +1,15 @@
 //! The packet filter rules of a plan.
 
-use super::plan::{Link, LinkKind, Plan};
+use super::plan::{BlockedRoute, Cidr, Link, LinkKind, LinkName, Plan};
+
+const NAT_CHAIN: &str = "nat hook postrouting priority srcnat";
+const FORWARD_CHAIN: &str = "filter hook forward priority 0";
 
 /// An nftables table that peerage owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NftTable<'p> {
+    /// Its family and name.
+    pub name: &'static str,
     /// A script for `nft -f` that replaces the table atomically, or removes it if it has no rules.
     pub script: String,
     /// The IDs of the documents that have rules in it.
@@ -12,19 +17,37 @@ pub struct NftTable<'p> {
 }
 
 /// Returns the tables for a plan. They are separate because a kernel may support only some of them.
-pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 3] {
-    let (mut nat, mut anycast, mut isolation) = (Vec::new(), Vec::new(), Vec::new());
+pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 5] {
+    let (mut nat, mut routing, mut anycast, mut isolation) = (vec![], vec![], vec![], vec![]);
+    let mut gateways = Vec::new();
+    let vnets = plan.links.iter().filter(|it| it.is_of_vnet && is_bridge(it)).map(|it| &it.name);
+    let vnets = name_set(vnets);
     for link in &plan.links {
         let Link { name, document, .. } = link;
         for subnet in link.subnets.iter().filter(|subnet| subnet.snat) {
-            let family = if subnet.gateway.address().is_ipv6() { "ip6" } else { "ip" };
-            let network = subnet.gateway.0.trunc();
-            let rule = format!("{family} saddr {network} oifname != \"{name}\" masquerade");
-            nat.push((subnet.document.as_str(), rule));
+            let (id, network) = (subnet.document.as_str(), subnet.gateway.network());
+            let source = format!("{} saddr {network}", family(&network));
+            if link.is_guest_only {
+                nat.push((id, format!("{source} oifname != {vnets} masquerade")));
+                // NAT skips the packets that connection tracking rejects, and they would leak.
+                let leaving = format!("iifname \"{name}\" {source} oifname != {vnets}");
+                routing.push((id, format!("{leaving} ct state invalid drop")));
+            } else {
+                nat.push((id, format!("{source} oifname != \"{name}\" masquerade")));
+            }
         }
         // The other nodes have the same addresses, so what this gateway sends must stay on this node.
-        for uplink in link.ports.iter().filter(|_| link.is_anycast) {
-            anycast.push((document.as_str(), format!("oifname \"{uplink}\" drop")));
+        let bridge =
+            plan.links.iter().find(|it| link.is_anycast && it.name == *link.guest_bridge());
+        for uplink in bridge.iter().flat_map(|bridge| &bridge.ports) {
+            let sender = link.mac_text().filter(|_| !is_bridge(link));
+            let sender = sender.map(|mac| format!("ether saddr {mac} ")).unwrap_or_default();
+            anycast.push((document.as_str(), format!("oifname \"{uplink}\" {sender}drop")));
+        }
+        // `br_netfilter` takes a frame for a macvlan device for another host's, and has connection
+        // tracking confirm it before NAT is set up (`br_nf_local_in` in Linux 6.8).
+        if let Some(mac) = link.mac_text().filter(|_| link.is_anycast && !is_bridge(link)) {
+            gateways.push((document.as_str(), format!("ether daddr {mac} meta pkttype set host")));
         }
         if link.isolates_ports {
             let not_uplink = |it| format!("iifname != \"{it}\" oifname != \"{it}\" ");
@@ -33,14 +56,51 @@ pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 3] {
                 .push((document.as_str(), format!("meta ibrname \"{name}\" {between_guests}drop")));
         }
     }
+    for BlockedRoute { document, input, output, destination } in &plan.blocked_routes {
+        let to = format!("oifname \"{output}\" {} daddr {destination}", family(destination));
+        routing.push((document.as_str(), format!("iifname \"{input}\" {to} drop")));
+    }
     [
-        table("inet peerage_sdn", "nat hook postrouting priority srcnat", nat),
+        table("inet peerage_sdn", NAT_CHAIN, nat),
+        table("inet peerage_routing", FORWARD_CHAIN, routing),
         table("bridge peerage_anycast", "filter hook output priority 0", anycast),
-        table("bridge peerage_isolation", "filter hook forward priority 0", isolation),
+        table("bridge peerage_gateways", "filter hook prerouting priority -200", gateways),
+        table("bridge peerage_isolation", FORWARD_CHAIN, isolation),
     ]
 }
 
-fn table<'p>(name: &str, chain_type: &str, rules: Vec<(&'p str, String)>) -> NftTable<'p> {
+/// Returns the table that keeps the host from routing between its own interfaces. `enabled` has the
+/// indexes of those on which peerage turns forwarding on for the subnets `documents`, `bridges`
+/// those of the bridges among them, and `all` those of all that have routes.
+pub fn guard_table<'p>(
+    documents: &[&'p str],
+    enabled: &[u32],
+    bridges: &[u32],
+    all: &[u32],
+) -> NftTable<'p> {
+    let set = |indexes: &[u32]| Vec::from_iter(indexes.iter().map(u32::to_string)).join(", ");
+    // With `br_netfilter`, the chain also sees what the host's own bridges switch.
+    let mut rules =
+        String::from_iter(bridges.iter().map(|it| format!("iif {it} oif {it} accept\n")));
+    rules += &format!("iif {{ {} }} oif {{ {} }} drop", set(enabled), set(all));
+    let rules = documents.first().filter(|_| !enabled.is_empty()).map(|id| (*id, rules));
+    let documents = if rules.is_some() { documents.to_vec() } else { Vec::new() };
+    NftTable { documents, ..table("ip peerage_guard", FORWARD_CHAIN, Vec::from_iter(rules)) }
+}
+
+fn is_bridge(link: &Link) -> bool {
+    matches!(link.kind, LinkKind::Bridge { .. })
+}
+
+fn family(network: &Cidr) -> &'static str {
+    if network.address().is_ipv6() { "ip6" } else { "ip" }
+}
+
+fn name_set<'p>(names: impl Iterator<Item = &'p LinkName>) -> String {
+    format!("{{ {} }}", Vec::from_iter(names.map(|name| format!("\"{name}\""))).join(", "))
+}
+
+fn table<'p>(name: &'static str, chain_type: &str, rules: Vec<(&'p str, String)>) -> NftTable<'p> {
     let (documents, rules): (Vec<_>, Vec<_>) = rules.into_iter().unzip();
     // Deleting a missing table is an error, and creating an existing one is not.
     let mut script = format!("table {name}\ndelete table {name}\n");
@@ -48,19 +108,25 @@ fn table<'p>(name: &str, chain_type: &str, rules: Vec<(&'p str, String)>) -> Nft
         let rules = rules.join("\n");
         script += &format!("table {name} {{\nchain main {{\ntype {chain_type};\n{rules}\n}}\n}}\n");
     }
-    NftTable { script, documents }
+    NftTable { name, script, documents }
 }
 
 /// Returns the iptables rules that let the traffic of the plan's bridges pass a `FORWARD` chain with the
 /// policy `DROP`. With `br_netfilter`, that chain also sees traffic within a bridge.
-pub fn forward_rules(plan: &Plan) -> Vec<String> {
-    let bridges = plan.links.iter().filter(|link| matches!(link.kind, LinkKind::Bridge { .. }));
-    let rules = |Link { name, subnets, .. }: &Link| match subnets.is_empty() {
-        true => vec![format!("-i {name} -o {name} -j ACCEPT")],
-        false => vec![
-            format!("-i {name} -j ACCEPT"),
-            format!("-o {name} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"),
-        ],
-    };
-    bridges.flat_map(rules).collect()
+pub fn forward_rules(plan: &Plan, is_ipv6: bool) -> Vec<String> {
+    let mut rules = Vec::new();
+    for link in plan.links.iter().filter(|link| is_bridge(link) || !link.subnets.is_empty()) {
+        let (name, bridge) = (&link.name, link.guest_bridge());
+        if link.subnets.is_empty() {
+            rules.push(format!("-i {name} -o {name} -j ACCEPT"));
+            continue;
+        }
+        rules.push(format!("-i {name} -j ACCEPT"));
+        rules.push(format!("-o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"));
+        let routed = link.subnets.iter().filter(|it| link.is_guest_only && !it.snat);
+        let routed =
+            routed.map(|it| it.gateway.network()).filter(|it| it.address().is_ipv6() == is_ipv6);
+        rules.extend(routed.map(|network| format!("-d {network} -o {bridge} -j ACCEPT")));
+    }
+    rules
 }

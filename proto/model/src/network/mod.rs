@@ -3,20 +3,36 @@
 //! The agent builds a [`Plan`] and sends it to the helper, which makes the host match it. The helper
 //! does not trust the agent, so a plan consists only of types that are validated when deserialized.
 
+mod checkpoint;
+mod cluster;
 mod conflicts;
 mod dhcp;
 mod documents;
+mod elements;
 mod firewall;
+mod gateways;
+mod monitor;
 mod plan;
 mod planner;
+mod record;
+mod request;
 #[cfg(test)]
 mod tests;
+mod tunnels;
 
+pub use checkpoint::Checkpoint;
+pub use cluster::{Cluster, Host};
 pub use conflicts::{Conflict, find_conflicts};
 pub use dhcp::dnsmasq_options;
-pub use documents::{Documents, SECTION};
-pub use firewall::{NftTable, forward_rules, nft_tables};
+pub use documents::{Documents, SECTION, guest_bridges, nodes_by_document};
+pub use elements::Element;
+pub use firewall::{NftTable, forward_rules, guard_table, nft_tables};
+pub use gateways::small_mtu_problem;
+pub use monitor::{CHECK_INTERVAL, TunnelMonitor, TunnelState};
 pub use plan::{
-    Cidr, DhcpRange, HOST_GROUP, Keyword, Link, LinkKind, LinkName, Plan, Subnet, VNET_GROUP,
+    Cidr, DhcpRange, ETHERNET_MTU, HOST_GROUP, IPV6_MTU_MIN, Keyword, Link, LinkKind, LinkName,
+    Plan, Route, Subnet, VLAN_TAG_BYTES, VNET_GROUP, vxlan_overhead,
 };
-pub use planner::{Host, NodePlan, plan_for_host};
+pub use planner::{NodePlan, plan_for_host};
+pub use record::{RECORDS, Underlay, read_documents, record_edits};
+pub use request::{NetworkAction, NetworkReport, NetworkRequest, Probe, ProbeOutcome};

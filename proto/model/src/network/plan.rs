@@ -1,7 +1,7 @@
 //! The desired network state of one node.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -12,11 +12,36 @@ pub const HOST_GROUP: u32 = 4747;
 /// The device group of the vnets' bridges and their uplinks.
 pub const VNET_GROUP: u32 = 4748;
 
+/// The MTU of Ethernet, in bytes.
+pub const ETHERNET_MTU: u32 = 1500;
+
+/// The smallest MTU of a device that has IPv6 (RFC 8200), in bytes.
+pub const IPV6_MTU_MIN: u32 = 1280;
+
+/// The size of a VLAN tag, in bytes.
+pub const VLAN_TAG_BYTES: u32 = 4;
+
 /// The devices of one node. Each comes after those that it is built on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// The devices.
     pub links: Vec<Link>,
+    /// The pairs of subnets between which the host must not route.
+    #[serde(default)]
+    pub blocked_routes: Vec<BlockedRoute>,
+}
+
+/// Traffic from one subnet to another that would arrive only for some placements of the guests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlockedRoute {
+    /// The ID of the source subnet's document.
+    pub document: String,
+    /// The device that has the source's gateway.
+    pub input: LinkName,
+    /// The bridge of the destination.
+    pub output: LinkName,
+    /// The destination subnet.
+    pub destination: Cidr,
 }
 
 /// A device that peerage owns.
@@ -44,8 +69,19 @@ pub struct Link {
     pub gateways: Vec<IpAddr>,
     /// The subnets for which this host is the gateway.
     pub subnets: Vec<Subnet>,
+    /// The subnets that the host routes into this bridge, although it has no address in them there.
+    #[serde(default)]
+    pub routes: Vec<Route>,
+    /// An address without a route. A tunnel answers probes for it, and a bridge sends ARP requests
+    /// from it.
+    #[serde(default)]
+    pub link_local: Option<Ipv4Addr>,
     /// Whether other nodes have the same gateway and MAC address on this network.
     pub is_anycast: bool,
+    /// Whether the host stays out of the guests' network, and forwards for nobody else. It is false
+    /// for a legacy network.
+    #[serde(default)]
+    pub is_guest_only: bool,
     /// Whether the guests on this node's bridge are kept from reaching each other.
     pub isolates_ports: bool,
 }
@@ -65,7 +101,10 @@ impl Link {
             addresses: Vec::new(),
             gateways: Vec::new(),
             subnets: Vec::new(),
+            routes: Vec::new(),
+            link_local: None,
             is_anycast: false,
+            is_guest_only: false,
             isolates_ports: false,
         }
     }
@@ -73,10 +112,32 @@ impl Link {
     /// Returns the devices that must exist before this one is complete.
     pub fn lower_devices(&self) -> impl Iterator<Item = &LinkName> {
         let parent = match &self.kind {
-            LinkKind::Vlan { parent, .. } => Some(parent),
+            LinkKind::Vlan { parent, .. } | LinkKind::Macvlan { parent } => Some(parent),
             _ => None,
         };
         parent.into_iter().chain(&self.ports)
+    }
+
+    /// Returns its fixed MAC address, as `ip` prints it.
+    pub fn mac_text(&self) -> Option<String> {
+        self.mac.map(|mac| mac.map(|byte| format!("{byte:02x}")).join(":"))
+    }
+
+    /// Returns the bridge to which the guests of its subnets are attached.
+    pub fn guest_bridge(&self) -> &LinkName {
+        if let LinkKind::Macvlan { parent } = &self.kind { parent } else { &self.name }
+    }
+
+    /// Returns the ID of the document that defines one of its addresses.
+    pub fn document_of(&self, address: &Cidr) -> &str {
+        let subnet = self.subnets.iter().find(|subnet| subnet.gateway == *address);
+        subnet.map_or(&self.document, |subnet| &subnet.document)
+    }
+
+    /// Returns the IDs of the subnets that depend on it.
+    pub fn subnet_documents(&self) -> impl Iterator<Item = &String> {
+        let routed = self.routes.iter().map(|route| &route.document);
+        self.subnets.iter().map(|subnet| &subnet.document).chain(routed)
     }
 }
 
@@ -120,7 +181,32 @@ pub enum LinkKind {
         is_ipv6: bool,
         /// The endpoints that get broadcasts. The helper skips the host's own addresses.
         peers: Vec<IpAddr>,
+        /// The addresses of this host that the peers expect as the source, best first. If there are
+        /// none, the routes to the peers decide.
+        #[serde(default)]
+        sources: Vec<IpAddr>,
     },
+    /// A second MAC address on a bridge, for the gateways that all nodes share.
+    Macvlan {
+        /// The bridge.
+        parent: LinkName,
+    },
+}
+
+/// Returns the bytes that VXLAN adds to a guest's IP packet.
+pub const fn vxlan_overhead(is_ipv6: bool) -> u32 {
+    if is_ipv6 { 70 } else { 50 }
+}
+
+/// A route to a subnet on a bridge.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Route {
+    /// The ID of the subnet's document.
+    pub document: String,
+    /// The subnet.
+    pub network: Cidr,
+    /// The source of the host's own packets, if it has the subnet's gateway.
+    pub source: Option<IpAddr>,
 }
 
 /// A subnet whose gateway is on this host.
@@ -148,20 +234,39 @@ pub struct DhcpRange {
 }
 
 /// An address with a prefix length.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Cidr(pub(super) IpNet);
 
 impl Cidr {
+    /// Combines an address and a prefix length, unless that is too long.
+    pub fn new(address: IpAddr, prefix_len: u8) -> Option<Self> {
+        IpNet::new(address, prefix_len).ok().map(Self)
+    }
+
+    /// Returns the network of one address.
+    pub fn host(address: IpAddr) -> Self {
+        Self(address.into())
+    }
+
     /// Returns the address.
     pub fn address(&self) -> IpAddr {
         self.0.addr()
     }
 
-    /// Returns whether its network and that of `address/prefix_len` have addresses in common.
-    pub fn overlaps(&self, address: IpAddr, prefix_len: u8) -> bool {
-        IpNet::new(address, prefix_len)
-            .is_ok_and(|other| self.0.contains(&other) || other.contains(&self.0))
+    /// Returns its network, without the host bits.
+    pub fn network(&self) -> Self {
+        Self(self.0.trunc())
+    }
+
+    /// Returns whether `address` is in its network.
+    pub fn contains(&self, address: IpAddr) -> bool {
+        self.0.contains(&address)
+    }
+
+    /// Returns whether the two networks have addresses in common.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.0.contains(&other.0) || other.0.contains(&self.0)
     }
 
     /// Returns the prefix length.

@@ -1,23 +1,16 @@
 //! Builds the plan of one node from the documents and the members.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
-use ipnet::IpNet;
 use sha2::{Digest, Sha256};
 
+use super::cluster::Cluster;
 use super::conflicts::conflicts_of;
-use super::documents::{self, Document, Documents, Kind, Parsed, Vnet};
-use super::plan::{Cidr, Keyword, Link, LinkKind, LinkName, Plan, Subnet};
-
-/// A member of the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Host {
-    /// Its name, as the documents' `nodes` spell it.
-    pub name: String,
-    /// Its addresses, best first.
-    pub addresses: Vec<IpAddr>,
-}
+use super::documents::{self, Document, Documents, Kind, Parsed, SECTION, Vnet};
+use super::plan::{
+    ETHERNET_MTU, Keyword, Link, LinkKind, LinkName, Plan, VLAN_TAG_BYTES, vxlan_overhead,
+};
+use super::tunnels::{self, Tunnel};
 
 /// What the documents mean for one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,55 +21,72 @@ pub struct NodePlan {
     pub documents: BTreeSet<String>,
     /// Why a document cannot take effect in full, by ID.
     pub problems: BTreeMap<String, String>,
+    /// What users should know about a document that does take effect, by ID.
+    pub warnings: BTreeMap<String, String>,
+    /// The tunnels to probe.
+    pub tunnels: Vec<Tunnel>,
 }
 
-/// Returns the plan for the member named `me`.
-pub fn plan_for_host(documents: &Documents, hosts: &[Host], me: &str) -> NodePlan {
+/// Returns the plan for this node.
+pub fn plan_for_host(documents: &Documents, cluster: &Cluster) -> NodePlan {
     let all = documents::parse(documents);
-    let mut planner = Planner { all: &all, hosts, me, result: NodePlan::default() };
-    let is_own = |id: &str| match &all[id] {
-        Ok(document) => applies_to(document, me, &all),
-        Err(_) => {
-            let nodes = documents[id].get("nodes").and_then(|nodes| nodes.as_array());
-            nodes.is_none_or(|nodes| nodes.iter().any(|node| node == me))
+    let mut planner = Planner { all: &all, cluster, result: NodePlan::default() };
+    let nodes = documents::nodes_by_document(documents);
+    let own = nodes.iter().filter(|(_, nodes)| cluster.me.is_among(nodes.as_deref()));
+    let own = BTreeSet::from_iter(own.map(|(id, _)| *id));
+    planner.result.documents = own.iter().map(|id| (*id).to_owned()).collect();
+    let mut usable = own.clone();
+    for id in &own {
+        let document = all[id].as_ref().ok();
+        if let Some(why) = document.and_then(|it| documents::broken_reference(it, &all, documents))
+        {
+            usable.remove(id);
+            planner.report(id, &why);
         }
-    };
-    planner.result.documents =
-        all.keys().filter(|id| is_own(id)).map(|id| (*id).to_owned()).collect();
+    }
     // Concurrent writes can store conflicting documents. The one whose ID sorts first wins.
-    let mut skipped = BTreeSet::new();
     for conflict in conflicts_of(&all) {
-        let loses = conflict.other.as_ref().is_none_or(|it| *it < conflict.document && is_own(it));
-        if loses && is_own(&conflict.document) {
-            skipped.insert(conflict.document.clone());
+        let wins = |other: &String| *other < conflict.document && own.contains(other.as_str());
+        if conflict.other.as_ref().is_none_or(wins) && usable.remove(conflict.document.as_str()) {
             planner.report(&conflict.document, &conflict.to_string());
         }
     }
-    let own = all.iter().filter(|(id, _)| is_own(id) && !skipped.contains(**id));
-    let own = Vec::from_iter(own.filter_map(|(id, it)| Some((*id, it.as_ref().ok()?))));
-    own.iter().for_each(|(id, document)| planner.add_device(id, document));
-    own.iter().for_each(|(id, document)| planner.add_subnet(id, document));
+    let usable = Vec::from_iter(usable.iter().filter_map(|id| Some((*id, all[id].as_ref().ok()?))));
+    usable.iter().for_each(|(id, document)| planner.add_device(id, document));
+    usable.iter().for_each(|(id, document)| planner.add_subnet(id, document));
+    planner.route_between_vnets();
     planner.sort_by_dependency();
     planner.result
 }
 
-fn applies_to(document: &Document, node: &str, all: &Parsed<'_>) -> bool {
-    document.effective_nodes(all).is_none_or(|nodes| nodes.iter().any(|it| *it == node))
-}
-
-struct Planner<'p> {
-    all: &'p Parsed<'p>,
-    hosts: &'p [Host],
-    me: &'p str,
-    result: NodePlan,
+pub(super) struct Planner<'p> {
+    pub(super) all: &'p Parsed<'p>,
+    pub(super) cluster: &'p Cluster,
+    pub(super) result: NodePlan,
 }
 
 impl Planner<'_> {
-    fn report(&mut self, id: &str, problem: &str) {
+    pub(super) fn report(&mut self, id: &str, problem: &str) {
         self.result.problems.entry(id.to_owned()).or_insert_with(|| problem.to_owned());
     }
 
+    fn warn_if_legacy(&mut self, id: &str, document: &Document) {
+        if document.awaits_adoption() {
+            let warning = format!(
+                "it keeps the behaviour of the version that created it, which `peerage guide \
+                 upgrading` describes; `peerage settings try {SECTION}{id} legacy=false` adopts the \
+                 corrections"
+            );
+            self.result.warnings.insert(id.to_owned(), warning);
+        }
+    }
+
     fn add_device(&mut self, id: &str, document: &Document) {
+        if let Kind::Vxlan { peers: Some(_), .. } = document.kind {
+            let ends = tunnels::named_hosts(document, document, self.all, self.cluster.hosts());
+            let unknown = ends.iter().find_map(|host| tunnels::unknown_name_problem(host));
+            return unknown.iter().for_each(|problem| self.report(id, problem));
+        }
         let name = document.device_name(id).map(|name| LinkName::try_from(name.to_owned()));
         let Some(Ok(name)) = name else { return };
         let kind = match &document.kind {
@@ -95,11 +105,17 @@ impl Planner<'_> {
             _ => return,
         };
         let Some(interface) = document.interface() else { return };
+        let addresses = Vec::from_iter(interface.cidr.into_iter().chain(interface.cidr6));
+        let is_for_guests = matches!(kind, LinkKind::Bridge { .. }) && addresses.is_empty();
+        if is_for_guests {
+            self.warn_if_legacy(id, document);
+        }
         self.result.plan.links.push(Link {
+            is_guest_only: is_for_guests && !document.is_legacy(),
             autostart: interface.autostart,
             mtu: document.mtu,
             ports: document.ports().to_vec(),
-            addresses: interface.cidr.into_iter().chain(interface.cidr6).collect(),
+            addresses,
             gateways: interface.gateway.into_iter().chain(interface.gateway6).collect(),
             ..Link::new(id, name, kind)
         });
@@ -107,9 +123,15 @@ impl Planner<'_> {
 
     fn add_vnet(&mut self, name: LinkName, vnet: &Vnet, document: &Document) {
         let (id, Some(zone)) = (name.as_str(), document.parent(self.all)) else { return };
+        self.warn_if_legacy(id, document);
+        let underlay_mtu = document.record.map_or(ETHERNET_MTU, |record| record.underlay_mtu);
+        let mtu_less = |overhead: u32| {
+            zone.mtu.or((!document.is_legacy()).then(|| underlay_mtu.saturating_sub(overhead)))
+        };
+        let mut mtu = mtu_less(0);
         let uplink = match (&zone.kind, vnet.tag) {
             (Kind::Vlan { bridge }, Some(tag)) => {
-                Some(self.add_uplink(id, vlan(bridge, tag, false), zone.mtu))
+                Some(self.add_uplink(id, vlan(bridge, tag, false), mtu))
             }
             (Kind::Qinq { bridge, tag: outer_tag, vlan_protocol }, tag) => {
                 let (parent, protocol) = (bridge.clone(), vlan_protocol.clone());
@@ -117,22 +139,41 @@ impl Planner<'_> {
                 // The outer device keeps the MTU of the bridge, which leaves room for the inner tag.
                 let outer = self.add_uplink(&vnet.zone, outer, None);
                 Some(tag.map_or(outer.clone(), |tag| {
-                    self.add_uplink(id, vlan(&outer, tag, true), zone.mtu)
+                    mtu = mtu_less(VLAN_TAG_BYTES);
+                    self.add_uplink(id, vlan(&outer, tag, true), mtu)
                 }))
             }
-            (Kind::Vxlan { peers, vxlan_port }, Some(vni)) => {
-                let (is_ipv6, peers) = self.tunnel_peers(&vnet.zone, peers.as_deref(), document);
-                let kind = LinkKind::Vxlan { vni, port: *vxlan_port, is_ipv6, peers };
-                Some(self.add_uplink(id, kind, zone.mtu))
+            (Kind::Vxlan { vxlan_port: port, .. }, Some(vni)) => {
+                let ends = tunnels::tunnel_ends(id, document, zone, self.all, self.cluster);
+                for problem in &ends.problems {
+                    [&vnet.zone, id].into_iter().for_each(|id| self.report(id, problem));
+                }
+                let (is_ipv6, sources) = (ends.is_ipv6, ends.sources);
+                let peers = BTreeSet::from_iter(ends.peers.iter().map(|peer| peer.address));
+                let peers = peers.into_iter().collect();
+                mtu = mtu_less(vxlan_overhead(is_ipv6));
+                let kind = LinkKind::Vxlan { vni, port: *port, is_ipv6, peers, sources };
+                let device = self.add_uplink(id, kind, mtu);
+                let tunnel = Tunnel {
+                    vnet: id.to_owned(),
+                    zone: vnet.zone.clone(),
+                    device: device.clone(),
+                    port: *port,
+                    is_ipv6,
+                    peers: ends.peers,
+                };
+                self.result.tunnels.push(tunnel);
+                Some(device)
             }
             _ => None,
         };
         let kind = LinkKind::Bridge { vlans: vnet.vlanaware.then(|| vec![(2, 4094)]) };
         self.result.plan.links.push(Link {
             is_of_vnet: true,
-            mtu: zone.mtu,
+            is_guest_only: !document.is_legacy(),
+            mtu,
             // Without a fixed address, a bridge takes that of a port, and changes it as guests start.
-            mac: Some(derived_mac(&format!("{id} {}", self.me))),
+            mac: Some(derived_mac(&format!("{id} {}", self.cluster.mac_seed))),
             ports: uplink.into_iter().collect(),
             isolates_ports: vnet.isolate_ports,
             ..Link::new(id, name.clone(), kind)
@@ -150,97 +191,14 @@ impl Planner<'_> {
             _ => unreachable!("an uplink is a tunnel or a VLAN"),
         };
         let name = LinkName::try_from(name).expect("it has at most 14 characters");
+        let is_tunnel = matches!(kind, LinkKind::Vxlan { .. });
+        let link_local = is_tunnel.then(|| self.cluster.me.link_local());
         let links = &mut self.result.plan.links;
         if links.iter().all(|link| link.name != name) {
-            links.push(Link { is_of_vnet: true, mtu, ..Link::new(id, name.clone(), kind) });
+            let link = Link::new(id, name.clone(), kind);
+            links.push(Link { is_of_vnet: true, mtu, link_local, ..link });
         }
         name
-    }
-
-    /// Returns whether a vnet's tunnel runs over IPv6, and its other endpoints. A tunnel has one address
-    /// family, so all nodes choose by the same rule: IPv4, unless IPv6 reaches more endpoints.
-    fn tunnel_peers(
-        &mut self,
-        zone: &str,
-        listed: Option<&[String]>,
-        vnet: &Document,
-    ) -> (bool, Vec<IpAddr>) {
-        let by_name = |name: &String| match self.hosts.iter().find(|host| host.name == *name) {
-            Some(host) => host.clone(),
-            None => Host { name: name.clone(), addresses: name.parse().into_iter().collect() },
-        };
-        let endpoints: Vec<Host> = match listed {
-            Some(listed) => listed.iter().map(by_name).collect(),
-            None => self
-                .hosts
-                .iter()
-                .filter(|it| applies_to(vnet, &it.name, self.all))
-                .cloned()
-                .collect(),
-        };
-        let address = |host: &Host, is_ipv6| {
-            host.addresses.iter().copied().find(|it| it.is_ipv6() == is_ipv6)
-        };
-        let count = |is_ipv6| endpoints.iter().filter_map(|host| address(host, is_ipv6)).count();
-        let is_ipv6 = count(true) > count(false);
-        let (mut peers, me) = (BTreeSet::new(), self.me);
-        for host in endpoints.iter().filter(|host| host.name != me) {
-            match address(host, is_ipv6) {
-                Some(address) => drop(peers.insert(address)),
-                None => {
-                    let (name, family) = (&host.name, if is_ipv6 { "IPv6" } else { "IPv4" });
-                    let remedy =
-                        "give a member one with `peerage links set`, or list addresses in `peers`";
-                    self.report(
-                        zone,
-                        &format!("the peer {name} has no {family} address: {remedy}"),
-                    );
-                }
-            }
-        }
-        (is_ipv6, peers.into_iter().collect())
-    }
-
-    fn add_subnet(&mut self, id: &str, document: &Document) {
-        let Kind::Subnet(subnet) = &document.kind else { return };
-        let Some(zone) = document.parent(self.all).and_then(|it| it.parent(self.all)) else {
-            return;
-        };
-        let has_one_node = document.nodes.as_ref().is_some_and(|nodes| nodes.len() == 1);
-        let (has_gateway, serves_dhcp) = match zone.kind {
-            Kind::Simple { dhcp } => (true, dhcp),
-            Kind::Vxlan { .. } => (true, has_one_node),
-            // On a physical network the gateway is a router, unless one node is named for that job.
-            _ => (has_one_node, has_one_node),
-        };
-        let wants_dhcp =
-            !subnet.dhcp_range.is_empty() && !matches!(zone.kind, Kind::Simple { dhcp: false });
-        let gateway = subnet.gateway.filter(|gateway| subnet.cidr.0.contains(gateway));
-        if (subnet.snat || wants_dhcp) && gateway.is_none() {
-            self.report(id, "snat and dhcp-range need a gateway in the subnet: set `gateway`");
-        } else if subnet.snat && !has_gateway || wants_dhcp && !serves_dhcp {
-            let problem =
-                "in this zone, one node must provide DHCP, or NAT for a VLAN: name it in `nodes`";
-            self.report(id, problem);
-        }
-        let mut links = self.result.plan.links.iter_mut();
-        let Some(bridge) = links.find(|link| link.is_of_vnet && link.name.as_str() == subnet.vnet)
-        else {
-            return self.report(id, "its vnet is not applied");
-        };
-        let gateway = gateway.and_then(|it| IpNet::new(it, subnet.cidr.prefix_len()).ok());
-        let Some(gateway) = gateway.filter(|_| has_gateway).map(Cidr) else { return };
-        if matches!(zone.kind, Kind::Vxlan { .. }) && !has_one_node {
-            (bridge.is_anycast, bridge.mac) = (true, Some(derived_mac(&subnet.vnet)));
-        }
-        bridge.addresses.push(gateway);
-        bridge.subnets.push(Subnet {
-            document: id.to_owned(),
-            gateway,
-            snat: subnet.snat,
-            dhcp_ranges: if serves_dhcp { subnet.dhcp_range.clone() } else { Vec::new() },
-            dns_server: subnet.dhcp_dns_server,
-        });
     }
 
     fn sort_by_dependency(&mut self) {
@@ -274,7 +232,7 @@ fn vlan_ranges(text: &str) -> Vec<(u16, u16)> {
 }
 
 /// Returns a locally administered unicast address.
-fn derived_mac(seed: &str) -> [u8; 6] {
+pub(super) fn derived_mac(seed: &str) -> [u8; 6] {
     let [a, b, c, d, e, ..] = hash(seed);
     [0x02, a, b, c, d, e]
 }

@@ -79,6 +79,13 @@ const ZONE: &[Rule] = &[Rule::new(
 
 const MTU: Kind = Kind::Whole(1280, 65_520);
 
+const LEGACY: Rule = Rule::new(
+    "legacy",
+    Kind::Switch,
+    "Keep the behaviour of version 0.2; on if unset and that version created it",
+    "保留 0.2 版的行為；未設定且由該版本建立時為開啟",
+);
+
 const SIMPLE: &[Rule] =
     &[Rule::new("dhcp", Kind::Switch, "Assign addresses by DHCP", "以 DHCP 分配位址")
         .with_default("false")];
@@ -106,6 +113,12 @@ const VXLAN: &[Rule] = &[
         "通道另一端；未設定時為所有節點",
     ),
     Rule::new("vxlan-port", PORT, "The UDP port", "UDP 連接埠").with_default("4789"),
+    Rule::new(
+        "family",
+        Kind::Choice(&["ipv4", "ipv6"]),
+        "The address family of the tunnels; chosen when a vnet is created if unset",
+        "通道的位址族；未設定時於建立虛擬網路時決定",
+    ),
 ];
 
 const EVPN: &[Rule] = &[
@@ -138,6 +151,7 @@ const VNET: &[Rule] = &[
     .with_default("false"),
     Rule::new("isolate-ports", Kind::Switch, "Guests cannot reach each other", "客體之間互相隔離")
         .with_default("false"),
+    LEGACY,
 ];
 
 const SUBNET: &[Rule] = &[
@@ -207,6 +221,7 @@ const BRIDGE: &[Rule] = &[
         "允許通過的 VLAN，例如 2-4094",
     )
     .with_default("2-4094"),
+    LEGACY,
 ];
 
 const BOND: &[Rule] = &[

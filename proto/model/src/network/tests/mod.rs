@@ -1,3 +1,6 @@
+mod gateways;
+mod tunnels;
+
 use serde_json::{Value, json};
 
 use super::*;
@@ -6,13 +9,73 @@ fn documents(all: Value) -> Documents {
     serde_json::from_value(all).unwrap()
 }
 
+fn host(name: &str, addresses: &str) -> Host {
+    let addresses = addresses.split(' ').map(|it| it.parse().unwrap()).collect();
+    Host { id: format!("id-{name}"), name: name.to_owned(), addresses, ..Host::default() }
+}
+
+fn cluster_of_a() -> Cluster {
+    let (me, others) =
+        (host("a", "10.0.0.1 fd00::1"), vec![host("b", "fd00::2 10.0.0.2"), host("c", "10.0.0.3")]);
+    Cluster {
+        own_addresses: me.addresses.iter().copied().collect(),
+        me,
+        others,
+        ..Cluster::default()
+    }
+}
+
 fn plan_of_a(all: Value) -> NodePlan {
-    let hosts = [("a", "10.0.0.1 fd00::1"), ("b", "fd00::2 10.0.0.2"), ("c", "10.0.0.3")];
-    let hosts = hosts.map(|(name, addresses)| Host {
-        name: name.to_owned(),
-        addresses: addresses.split(' ').map(|it| it.parse().unwrap()).collect(),
+    plan_for_host(&documents(all), &cluster_of_a())
+}
+
+/// Returns a vnet as this version creates it.
+fn new_vnet(zone: &str, tag: u32) -> Value {
+    let record = json!({"is_adopted": false, "underlay_mtu": 1500, "is_ipv6": false});
+    json!({"type": "vnet", "zone": zone, "tag": tag, "@record": record})
+}
+
+#[test]
+fn document_that_lost_its_parent_fails_and_one_with_a_disabled_parent_is_off() {
+    let mut all = json!({
+        "lan": {"type": "vnet", "zone": "z"},
+        "s": {"type": "subnet", "vnet": "lan", "cidr": "10.9.0.0/24"},
     });
-    plan_for_host(&documents(all), &hosts, "a")
+    let planned = plan_of_a(all.clone());
+    assert!(["lan", "s"].iter().all(|id| planned.problems[*id].contains("zone z does not exist")));
+    all["z"] = json!({"type": "bridge"});
+    assert!(plan_of_a(all.clone()).problems.contains_key("lan"));
+    all["z"] = json!({"type": "simple", "disable": true});
+    assert_eq!(plan_of_a(all), NodePlan::default());
+}
+
+#[test]
+fn plan_of_8b12463e_is_read_as_legacy() {
+    let saved = r#"{"links":[{"document":"lan","name":"pvx7","kind":{"vxlan":{"vni":7,"port":4789,
+        "is_ipv6":false,"peers":["10.0.0.2"]}},"is_of_vnet":true,"autostart":true,"mtu":null,"mac":null,
+        "ports":[],"addresses":[],"gateways":[],"subnets":[],"is_anycast":false,"isolates_ports":false}]}"#;
+    assert!(!serde_json::from_str::<Plan>(saved).unwrap().links[0].is_guest_only);
+}
+
+#[test]
+fn refusal_withholds_one_element_until_its_document_changes() {
+    let mut all = documents(json!({
+        "br0": {"type": "bridge", "bridge_ports": ["eth0", "eth1"], "nodes": ["a"], "cidr": "10.8.0.2/24", "gateway": "10.8.0.1"},
+    }));
+    let (plan, mut checkpoint) = (plan_for_host(&all, &cluster_of_a()).plan, Checkpoint::default());
+    let elements = Vec::from_iter(plan.elements());
+    for element in [&elements[0], &elements[2]] {
+        assert!(checkpoint.refuse(element.clone(), "no".to_owned(), &all));
+    }
+    checkpoint.release_edited(&all);
+    // The default route goes with its address.
+    assert_eq!(
+        Vec::from_iter(plan.without(&checkpoint.refused()).elements()),
+        [elements[1].clone()]
+    );
+    all.get_mut("br0").unwrap().insert("comment".to_owned(), "again".into());
+    checkpoint.release_edited(&all);
+    assert!(checkpoint.refused().is_empty());
 }
 
 #[test]
@@ -27,7 +90,7 @@ fn tunnel_peers_are_the_other_nodes_of_the_vnet() {
     assert_eq!(peers_with(json!({"type": "vxlan"})), (json!(["10.0.0.2", "10.0.0.3"]), 0));
     assert_eq!(peers_with(json!({"type": "vxlan", "nodes": ["a", "c"]})), (json!(["10.0.0.3"]), 0));
     let listed = json!({"type": "vxlan", "peers": ["b", "fd00::9", "c", "fd00::8"]});
-    assert_eq!(peers_with(listed), (json!(["fd00::2", "fd00::8", "fd00::9"]), 1));
+    assert_eq!(peers_with(listed), (json!(["fd00::2", "fd00::8", "fd00::9"]), 2));
 }
 
 #[test]

@@ -1,0 +1,212 @@
+//! Creates, changes and deletes devices.
+
+use peerage_model::network::{HOST_GROUP, Link, LinkKind, Plan, VLAN_TAG_BYTES, VNET_GROUP};
+
+use super::observe::{self, Device, Host};
+use super::pass::{NO_DOCUMENT, Pass};
+use super::{addresses, guest_ports, ports, sysctls, tunnels};
+use crate::program::run_with;
+
+/// Deletes peerage's devices that the plan lacks, or that cannot be changed to match it.
+pub(super) fn delete_stale(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), String> {
+    let planned = |device: &Device| plan.links.iter().find(|it| it.name.as_str() == device.ifname);
+    let is_stale = |it: &&Device| {
+        it.is_owned() && !planned(it).is_some_and(|link| can_keep(it, link, &pass.host))
+    };
+    let mut stale = Vec::from_iter(pass.host.devices.values().filter(is_stale).cloned());
+    stale.retain(|device| !pass.kept.contains(&device.ifname));
+    if stale.is_empty() {
+        return Ok(());
+    }
+    guest_ports::record(&stale, pass)?;
+    // Newest first, because deleting a device also deletes those that are built on it.
+    stale.sort_by_key(|device| u32::MAX - device.ifindex);
+    for device in &stale {
+        let document = planned(device).map_or(NO_DOCUMENT, |link| &link.document);
+        if pass.needs(document, &format!("ip link delete dev {}", device.ifname)) {
+            let deleted = run_with(&["ip", "link", "delete", "dev", &device.ifname], "", &[]);
+            if document != NO_DOCUMENT {
+                pass.report(document, deleted.map(drop));
+            }
+        }
+    }
+    pass.observe_again()
+}
+
+/// Returns whether a device can be changed to match `link`. A bridge is never recreated, because that
+/// would disconnect its guests.
+fn can_keep(device: &Device, link: &Link, host: &Host) -> bool {
+    match link.kind {
+        LinkKind::Bridge { .. } => device.kind() == "bridge",
+        _ => device.ifalias == alias(link, host),
+    }
+}
+
+/// Returns the alias that records with which parameters a device was set up.
+fn alias(link: &Link, host: &Host) -> String {
+    let parameters = match &link.kind {
+        LinkKind::Bridge { vlans } => format!("bridge vlans {vlans:?}"),
+        LinkKind::Bond { primary: Some(port), .. } => {
+            format!("{} primary {port}", type_arguments(link, host))
+        }
+        _ => type_arguments(link, host),
+    };
+    format!("peerage: {parameters:.200}")
+}
+
+fn type_arguments(link: &Link, host: &Host) -> String {
+    match &link.kind {
+        LinkKind::Bond { mode, hash_policy, .. } => {
+            format!("type bond mode {mode} miimon 100 xmit_hash_policy {hash_policy}")
+        }
+        LinkKind::Vlan { parent, id, protocol, .. } => {
+            format!("link {parent} type vlan protocol {protocol} id {id}")
+        }
+        LinkKind::Vxlan { vni, port, is_ipv6, .. } => {
+            let local = match tunnels::local_address(link, host) {
+                Some(address) => format!(" local {address}"),
+                None => if *is_ipv6 { " local ::" } else { "" }.to_owned(),
+            };
+            format!("type vxlan id {vni} dstport {port}{local}")
+        }
+        LinkKind::Macvlan { parent } => format!("link {parent} type macvlan mode private"),
+        _ => "type bridge".to_owned(),
+    }
+}
+
+/// Creates or changes a device, with its ports and addresses.
+pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> {
+    let Link { name, document, .. } = link;
+    match pass.host.get(name) {
+        Ok(device) if device.is_owned() => {}
+        Ok(_) => {
+            return Err(format!(
+                "this node has a device {name} that peerage did not create: choose another name, \
+                 or remove it from the host's network configuration"
+            ));
+        }
+        Err(_) => create(link, pass)?,
+    }
+    let Some(device) = pass.host.owned(name).cloned() else { return Ok(()) };
+    if let LinkKind::Vlan { parent, id, .. } = &link.kind {
+        // A bridge that filters VLANs passes only its own ones to the devices on top of it.
+        if pass.host.get(parent)?.filters_vlans() {
+            ports::add_vlans(document, parent, &[((*id).into(), (*id).into())], "self", pass)?;
+        }
+        if link.autostart && !pass.host.get(parent)?.is_up() {
+            pass.set(document, parent, "up")?;
+        }
+    }
+    if let Some(mac) = link.mac_text().filter(|mac| *mac != device.address) {
+        pass.set(document, name, &format!("address {mac}"))?;
+        pass.unannounced.insert(name.clone());
+    }
+    let alias = alias(link, &pass.host);
+    let is_new = device.ifalias != alias;
+    if let LinkKind::Bridge { vlans } = &link.kind
+        && vlans.is_some() != device.filters_vlans()
+    {
+        let arguments = format!("type bridge vlan_filtering {}", u8::from(vlans.is_some()));
+        pass.set(document, name, &arguments)?;
+    }
+    // A bridge without its uplink still connects the local guests, so carry on after a failure.
+    let mut outcome = Ok(());
+    for port in &link.ports {
+        outcome = outcome.and(ports::enslave(port, link, is_new, pass));
+    }
+    outcome = outcome.and(set_mtu(link, is_new, pass));
+    sysctls::reconcile(link, pass);
+    if is_new && pass.needs(document, &format!("ip link set dev {name} alias")) {
+        run_with(&["ip", "link", "set", "dev", name.as_str(), "alias", &alias], "", &[])?;
+    }
+    if link.autostart && !device.is_up() {
+        pass.set(document, name, "up")
+            .map_err(|why| tunnels::explain_conflict(link, &pass.host, why))?;
+    }
+    match &link.kind {
+        LinkKind::Vxlan { peers, .. } => tunnels::reconcile_peers(link, peers, pass)?,
+        LinkKind::Macvlan { .. } => keep_gateway_local(link, pass)?,
+        _ => {}
+    }
+    addresses::add_missing(link, pass);
+    ports::check_carrier(link, pass);
+    outcome
+}
+
+fn create(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> {
+    let Link { name, document, .. } = link;
+    match &link.kind {
+        LinkKind::Vlan { parent, .. } if !pass.would_create(parent) => {
+            pass.host.get(parent)?;
+        }
+        LinkKind::Macvlan { parent } if !pass.would_create(parent) => {
+            pass.host.owned(parent).ok_or("its vnet is not applied")?;
+        }
+        _ => {}
+    }
+    let group = if link.is_of_vnet { VNET_GROUP } else { HOST_GROUP };
+    // udev replaces a random MAC address, but not one that was given.
+    let mac = link.mac_text().map(|mac| format!("address {mac} ")).unwrap_or_default();
+    let arguments = type_arguments(link, &pass.host);
+    pass.created.insert(name.clone());
+    pass.change(document, &format!("ip link add name {name} group {group} {mac}{arguments}"))
+        .map_err(|why| {
+            tunnels::explain_conflict(
+                link,
+                &pass.host,
+                format!("cannot create {name} ({arguments}): {why}"),
+            )
+        })?;
+    pass.refresh(name)
+}
+
+fn set_mtu(link: &Link, is_new: bool, pass: &mut Pass<'_>) -> Result<(), String> {
+    let Link { name, document, .. } = link;
+    let Some(mtu) = link.mtu.or_else(|| derived_mtu(link, &pass.host)) else { return Ok(()) };
+    if let LinkKind::Vlan { parent, .. } = &link.kind
+        && let available = pass.host.get(parent)?.mtu
+        && available < mtu
+    {
+        return Err(format!(
+            "it needs an MTU of {mtu}, but {parent} has {available}: raise that, or set a lower `mtu`"
+        ));
+    }
+    pass.refresh(name)?;
+    // A bridge follows its smallest port, such as a guest's, until its MTU is changed explicitly.
+    let is_unpinned = link.is_guest_only
+        && link.mtu.is_some()
+        && (is_new || !pass.state.guest_only.contains(name));
+    let is_right = pass.host.get(name)?.mtu == mtu;
+    if is_right && is_unpinned && matches!(link.kind, LinkKind::Bridge { .. }) {
+        pass.set(document, name, &format!("mtu {}", mtu + 1))?;
+    } else if is_right {
+        return Ok(());
+    }
+    pass.set(document, name, &format!("mtu {mtu}"))?;
+    pass.refresh(name)
+}
+
+/// Returns the MTU that the devices below allow.
+fn derived_mtu(link: &Link, host: &Host) -> Option<u32> {
+    match &link.kind {
+        LinkKind::Vxlan { .. } => tunnels::derived_mtu(link, host),
+        LinkKind::Vlan { parent, is_nested, .. } => {
+            Some(host.get(parent).ok()?.mtu.saturating_sub(u32::from(*is_nested) * VLAN_TAG_BYTES))
+        }
+        LinkKind::Bridge { .. } => {
+            link.ports.iter().filter_map(|it| Some(host.get(it).ok()?.mtu)).min()
+        }
+        _ => None,
+    }
+}
+
+/// Tells the bridge that an anycast gateway is here. It would otherwise flood the guests' frames for
+/// it to all nodes.
+fn keep_gateway_local(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> {
+    let (bridge, mac) = (link.guest_bridge(), link.mac_text().unwrap_or_default());
+    match observe::fdb(bridge)?.iter().any(|it| it.mac == mac && it.master.is_some()) {
+        true => Ok(()),
+        false => pass
+            .change(&link.document, &format!("bridge fdb replace {mac} dev {bridge} self local")),
+    }
+}

@@ -1,0 +1,100 @@
+//! Turns on the forwarding that gateways need, without making the host a router for its own networks.
+//!
+//! Linux forwards a packet if forwarding is on for the interface on which it arrives. So it is turned
+//! on for each interface, behind a rule that drops what would pass between two of the host's own.
+//! `ip_forward` stays off: Docker sets its `DROP` policy only if it finds that off, and whoever turns
+//! it on wants a router, so peerage then removes its rule.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use peerage_model::network::{Link, Plan, guard_table};
+
+use super::firewall::load_table;
+use super::observe::{self, Device};
+use super::pass::{NO_DOCUMENT, Pass};
+
+const IPV4_FORWARDING: &str = "ipv4/ip_forward";
+const IPV6_FORWARDING: &str = "ipv6/conf/all/forwarding";
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+fn is_on(key: &str) -> bool {
+    observe::sysctl(key).is_some_and(|value| value != "0")
+}
+
+fn key_of(interface: &str) -> String {
+    format!("ipv4/conf/{interface}/forwarding")
+}
+
+pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) {
+    let mut documents = Vec::new();
+    for (link, subnet) in
+        plan.links.iter().flat_map(|link| link.subnets.iter().map(move |it| (link, it)))
+    {
+        let id = subnet.document.as_str();
+        let outcome = match subnet.gateway.address().is_ipv6() {
+            // Turning it on would make the host ignore router advertisements, and lose its own route.
+            true if subnet.snat && !is_on(IPV6_FORWARDING) => {
+                Err("IPv6 forwarding is off on this \
+                host: set net.ipv6.conf.all.forwarding=1, and accept_ra=2 on its uplink"
+                    .to_owned())
+            }
+            true => Ok(()),
+            false if link.is_guest_only => {
+                documents.push(id);
+                pass.set_sysctl(id, &key_of(link.name.as_str()), "1")
+            }
+            false => pass.set_sysctl(id, IPV4_FORWARDING, "1"),
+        };
+        pass.report(id, outcome);
+    }
+    let outcome = reconcile_interfaces(plan, &documents, pass);
+    documents.iter().for_each(|id| pass.report(id, outcome.clone()));
+}
+
+/// Turns forwarding on for the host's own interfaces if the subnets `documents` need it, or else off.
+fn reconcile_interfaces(
+    plan: &Plan,
+    documents: &[&str],
+    pass: &mut Pass<'_>,
+) -> Result<(), String> {
+    let boot_id = fs::read_to_string(BOOT_ID).unwrap_or_default();
+    let is_same_boot = pass.state.boot_id == boot_id;
+    let is_router = is_on(IPV4_FORWARDING);
+    let known = pass.state.forwarding.clone();
+    // At boot, an uplink is known before it has an address.
+    let is_routed = |device: &&Device| {
+        let has_route = pass
+            .host
+            .routes
+            .iter()
+            .any(|it| it.dev == device.ifname && it.network.address().is_ipv4());
+        let is_for_guests = |link: &Link| link.is_guest_only && link.name.as_str() == device.ifname;
+        (has_route || known.contains(&device.ifname))
+            && !device.is_of_vnet()
+            && !device.has_flag("LOOPBACK")
+            && !plan.links.iter().any(is_for_guests)
+    };
+    let routed = Vec::from_iter(pass.host.devices.values().filter(is_routed));
+    let is_ours = |name: &String| !is_on(&key_of(name)) || is_same_boot && known.contains(name);
+    let ours =
+        Vec::from_iter(routed.iter().copied().filter(|it| !is_router && is_ours(&it.ifname)));
+    let names = BTreeSet::from_iter(ours.iter().map(|device| device.ifname.clone()));
+    let indexes = |devices: &[&Device]| Vec::from_iter(devices.iter().map(|device| device.ifindex));
+    let bridges = Vec::from_iter(ours.iter().copied().filter(|device| device.kind() == "bridge"));
+    let guard = guard_table(documents, &indexes(&ours), &indexes(&bridges), &indexes(&routed));
+    let Some(document) = documents.first() else {
+        for name in names.intersection(&known) {
+            pass.set_sysctl(NO_DOCUMENT, &key_of(name), "0")?;
+        }
+        pass.state.forwarding.clear();
+        let _ = load_table(&guard, pass);
+        return Ok(());
+    };
+    if load_table(&guard, pass).is_err() {
+        return Ok(());
+    }
+    (pass.state.forwarding, pass.state.boot_id) = (names.clone(), boot_id);
+    pass.save_state()?;
+    names.iter().try_for_each(|name| pass.set_sysctl(document, &key_of(name), "1"))
+}

@@ -1,0 +1,120 @@
+//! Adds and releases the ports of bridges and bonds.
+
+use peerage_model::network::{Link, LinkKind, LinkName, Plan};
+
+use super::observe;
+use super::pass::{Mode, NO_DOCUMENT, Pass};
+
+/// Releases the ports that peerage added and that are no longer wanted. Guests' ports stay.
+pub(super) fn release_stale(plan: &Plan, pass: &mut Pass<'_>) {
+    for entry @ (master, port) in &pass.state.ports.clone() {
+        let link = plan.links.iter().find(|link| link.name == *master);
+        if link.is_some_and(|link| link.ports.contains(port)) || pass.kept.contains(master.as_str())
+        {
+            continue;
+        }
+        let is_attached = pass.host.owned(master).is_some()
+            && pass.host.get(port).is_ok_and(|it| it.master.as_deref() == Some(master.as_str()));
+        let document = link.map_or(NO_DOCUMENT, |link| &link.document);
+        if !is_attached || pass.set(document, port, "nomaster").is_ok() {
+            pass.state.ports.remove(entry);
+            if pass.state.were_up.remove(port) && pass.mode == Mode::Change {
+                let _ = pass.set(document, port, "up");
+            }
+            if let Some(device) = pass.host.devices.get_mut(port.as_str()).filter(|_| is_attached) {
+                device.master = None;
+            }
+        }
+    }
+}
+
+pub(super) fn enslave(
+    port: &LinkName,
+    master: &Link,
+    has_new_vlans: bool,
+    pass: &mut Pass<'_>,
+) -> Result<(), String> {
+    if pass.would_create(port) {
+        return Ok(());
+    }
+    let (device, Link { name, document, .. }) = (pass.host.get(port)?.clone(), master);
+    if master.is_of_vnet && !device.is_owned() {
+        return Err(format!(
+            "this node has a device {port} that peerage did not create: remove it"
+        ));
+    }
+    let is_bond = matches!(master.kind, LinkKind::Bond { .. });
+    let is_attached = match &device.master {
+        Some(other) if other != name.as_str() => {
+            return Err(format!("{port} is a port of {other}: release it there first"));
+        }
+        Some(_) if has_new_vlans && !is_bond => {
+            // This clears the port's VLANs.
+            pass.set(document, port, "nomaster")?;
+            false
+        }
+        attached => attached.is_some(),
+    };
+    pass.state.ports.insert((name.clone(), port.clone()));
+    if let Some(mtu) = master.mtu.filter(|mtu| !device.is_owned() && !is_bond && *mtu > device.mtu)
+    {
+        pass.set(document, port, &format!("mtu {mtu}"))?;
+    }
+    if !is_attached {
+        pass.state.were_up.extend((is_bond && device.is_up()).then(|| port.clone()));
+        pass.save_state()?;
+        // Going down also ends what a device of peerage has learned from router advertisements.
+        if is_bond
+            || device.is_owned()
+                && !master.is_of_vnet
+                && device.cidrs().any(|it| it.address().is_ipv6())
+        {
+            pass.set(document, port, "down")?;
+        }
+        pass.set(document, port, &format!("master {name}"))?;
+        if matches!(&master.kind, LinkKind::Bond { primary: Some(primary), .. } if primary == port)
+        {
+            pass.set(document, name, &format!("type bond primary {port}"))?;
+        }
+        pass.refresh(port)?;
+    }
+    if let LinkKind::Bridge { vlans: Some(vlans) } = &master.kind
+        && (is_attached || pass.mode == Mode::Change)
+    {
+        let tagged = vlans.iter().map(|(first, last)| (u64::from(*first).max(2), u64::from(*last)));
+        add_vlans(document, port, &Vec::from_iter(tagged), "", pass)?;
+    }
+    // A tunnel is brought up with its own device, which explains a failure.
+    match master.autostart && !master.is_of_vnet && !pass.host.get(port)?.is_up() {
+        true => pass.set(document, port, "up"),
+        false => Ok(()),
+    }
+}
+
+/// Adds the ranges of VLANs that a bridge or a port does not carry in full.
+pub(super) fn add_vlans(
+    document: &str,
+    name: &LinkName,
+    ranges: &[(u64, u64)],
+    flags: &str,
+    pass: &mut Pass<'_>,
+) -> Result<(), String> {
+    let present = observe::vlans(name)?;
+    let is_present = |vlan| present.iter().any(|(first, last)| (*first..=*last).contains(&vlan));
+    for (first, last) in ranges.iter().filter(|(first, last)| !(*first..=*last).all(is_present)) {
+        let range = if first == last { first.to_string() } else { format!("{first}-{last}") };
+        pass.change(document, &format!("bridge vlan add dev {name} vid {range} {flags}"))?;
+    }
+    Ok(())
+}
+
+/// Reports a device none of whose cables has a link.
+pub(super) fn check_carrier(link: &Link, pass: &mut Pass<'_>) {
+    let is_cabled = !link.is_of_vnet || matches!(link.kind, LinkKind::Vlan { .. });
+    let lower = Vec::from_iter(link.lower_devices().filter(|_| is_cabled && link.autostart));
+    let is_dead = |name: &&LinkName| pass.host.get(name).is_ok_and(|it| it.has_flag("NO-CARRIER"));
+    if let Some(name) = lower.first().filter(|_| lower.iter().all(is_dead)) {
+        let why = format!("{name} has no carrier: check its cable and the switch");
+        pass.report.no_carrier.insert(link.document.clone(), why);
+    }
+}

@@ -1,0 +1,74 @@
+//! The helper's files: the plan for the next boot, and what it has changed on devices and in tables
+//! that carry no mark of peerage.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use peerage_base::atomic_file::Replacement;
+use peerage_model::network::{Cidr, LinkName, Plan, nft_tables};
+use serde::{Deserialize, Serialize};
+
+const PLAN_FILE: &str = "plan.json";
+const STATE_FILE: &str = "state.json";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct State {
+    /// The ports that peerage added, each after its bridge or bond. All others are the guests'.
+    pub(super) ports: BTreeSet<(LinkName, LinkName)>,
+    /// The ports that were up before they joined a bond, which leaves them down.
+    pub(super) were_up: BTreeSet<LinkName>,
+    /// The addresses that peerage added, each after its device. All others are the administrator's.
+    pub(super) addresses: BTreeSet<(LinkName, Cidr)>,
+    /// The bridges whose kernel parameters keep the host out of the guests' network.
+    pub(super) guest_only: BTreeSet<LinkName>,
+    /// For each rule set, a digest of what was loaded and how the kernel then listed it.
+    pub(super) rules: BTreeMap<String, String>,
+    /// The host's interfaces on which peerage turned IPv4 forwarding on, and the boot in which it did.
+    pub(super) forwarding: BTreeSet<String>,
+    pub(super) boot_id: String,
+}
+
+impl State {
+    pub(super) fn load(state_dir: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(state_dir.join(STATE_FILE)).ok()?).ok()
+    }
+
+    /// Returns the state of a host on which 8b12463e applied this plan.
+    pub(super) fn of_released_plan(plan: &Plan) -> Self {
+        let links = plan.links.iter();
+        let ports =
+            links.flat_map(|it| it.ports.iter().map(|port| (it.name.clone(), port.clone())));
+        let tables = nft_tables(plan).into_iter().filter(|table| !table.documents.is_empty());
+        let rules = tables.map(|table| (table.name.to_owned(), String::new())).collect();
+        let addresses = plan
+            .links
+            .iter()
+            .flat_map(|link| link.addresses.iter().map(|it| (link.name.clone(), *it)));
+        Self { ports: ports.collect(), addresses: addresses.collect(), rules, ..Self::default() }
+    }
+
+    pub(super) fn save(&self, state_dir: &Path) -> Result<(), String> {
+        write_json(&state_dir.join(STATE_FILE), self)
+    }
+}
+
+/// Returns the plan that was confirmed last.
+pub(super) fn saved_plan(state_dir: &Path) -> Plan {
+    let text = fs::read(state_dir.join(PLAN_FILE)).unwrap_or_default();
+    serde_json::from_slice(&text).unwrap_or_default()
+}
+
+pub(super) fn save_plan(plan: &Plan, state_dir: &Path) -> Result<(), String> {
+    let file = state_dir.join(PLAN_FILE);
+    match plan.links.is_empty() {
+        true => fs::remove_file(&file).map_err(|error| format!("{}: {error}", file.display())),
+        false => write_json(&file, plan),
+    }
+}
+
+pub(super) fn write_json(file: &Path, value: &impl Serialize) -> Result<(), String> {
+    let written = Replacement::new(file).write(&serde_json::to_vec(value).unwrap_or_default());
+    written.map_err(|error| format!("{}: {error}", file.display()))
+}

@@ -1,0 +1,91 @@
+//! The source address and the forwarding entries of VXLAN devices.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use peerage_base::route::route_to;
+use peerage_model::network::{ETHERNET_MTU, Link, LinkKind, vxlan_overhead};
+
+use super::observe::{self, Host};
+use super::pass::Pass;
+use crate::program::run_with;
+
+/// The forwarding entry for broadcasts and unknown destinations.
+const FLOOD_MAC: &str = "00:00:00:00:00:00";
+
+/// Returns the peers that are not this host.
+fn remote(peers: &[IpAddr], host: &Host) -> BTreeSet<IpAddr> {
+    let own = host.devices.values().flat_map(|it| it.configured_addresses()).map(|(ip, _)| ip);
+    &BTreeSet::from_iter(peers.iter().copied()) - &own.collect()
+}
+
+/// Returns the address to send from. A device has only one, so it is `None` while the routes choose
+/// addresses that the peers expect, which may differ from peer to peer.
+pub(super) fn local_address(link: &Link, host: &Host) -> Option<IpAddr> {
+    let LinkKind::Vxlan { peers, sources, .. } = &link.kind else { return None };
+    let sources =
+        Vec::from_iter(sources.iter().filter_map(|it| Some((*it, host.holder_of(*it)?.ifindex))));
+    let (first, _) = sources.first()?;
+    let routed = BTreeSet::from_iter(peers.iter().filter_map(|peer| Some(route_to(*peer)?.source)));
+    let is_expected = |address: &IpAddr| sources.iter().any(|(source, _)| source == address);
+    let on_same_device = routed.iter().filter(|it| !is_expected(it)).find_map(|address| {
+        let device = host.holder_of(*address)?.ifindex;
+        sources.iter().find(|(_, index)| *index == device).map(|(source, _)| *source)
+    });
+    on_same_device.or((!routed.is_empty() && !routed.iter().any(is_expected)).then_some(*first))
+}
+
+/// Returns the MTU of a legacy tunnel: what the routes to its peers allow.
+pub(super) fn derived_mtu(link: &Link, host: &Host) -> Option<u32> {
+    let LinkKind::Vxlan { peers, is_ipv6, .. } = &link.kind else { return None };
+    let peers = remote(peers, host);
+    let narrowest = peers.iter().filter_map(|peer| Some(route_to(*peer)?.mtu)).min();
+    // While the uplink is down there are no routes, which says nothing about their MTU.
+    let is_unknown = narrowest.is_none()
+        && !peers.is_empty()
+        && host.owned(&link.name).is_some_and(|it| it.is_up());
+    (!is_unknown)
+        .then(|| narrowest.unwrap_or(ETHERNET_MTU).saturating_sub(vxlan_overhead(*is_ipv6)))
+}
+
+pub(super) fn reconcile_peers(
+    link: &Link,
+    peers: &[IpAddr],
+    pass: &mut Pass<'_>,
+) -> Result<(), String> {
+    let (name, peers) = (&link.name, remote(peers, &pass.host));
+    let entries =
+        Vec::from_iter(observe::fdb(name)?.into_iter().filter_map(|it| Some((it.mac, it.dst?))));
+    let flooded = entries.iter().filter(|(mac, _)| mac == FLOOD_MAC).map(|(_, dst)| *dst);
+    let flooded = BTreeSet::from_iter(flooded);
+    if flooded == peers || !pass.needs(&link.document, &format!("bridge fdb append dev {name}")) {
+        return Ok(());
+    }
+    // This includes learned entries, which would keep pointing to a former address.
+    let stale = entries.iter().filter(|(_, dst)| !peers.contains(dst));
+    let mut commands = String::from_iter(
+        stale.map(|(mac, dst)| format!("fdb delete {mac} dev {name} dst {dst}\n")),
+    );
+    let missing = peers.difference(&flooded);
+    commands.extend(missing.map(|it| format!("fdb append {FLOOD_MAC} dev {name} dst {it}\n")));
+    // A learned entry may have aged out meanwhile. The next comparison shows a real failure.
+    let _ = run_with(&["bridge", "-force", "-batch", "-"], &commands, &[]);
+    Ok(())
+}
+
+/// Replaces the kernel's error with the cause, if another program has the tunnel's port or tag.
+pub(super) fn explain_conflict(link: &Link, host: &Host, why: String) -> String {
+    let LinkKind::Vxlan { vni, port, .. } = &link.kind else { return why };
+    let mut others =
+        host.foreign().filter(|it| it.kind() == "vxlan" && it.parameter("port") == *port);
+    if let Some(other) = others.find(|device| device.parameter("id") == *vni) {
+        let other = &other.ifname;
+        format!("this host's {other} already uses the VXLAN tag {vni}: choose another `tag`")
+    } else if why.contains("Address already in use") {
+        format!(
+            "another program on this host uses UDP port {port}: set another `vxlan-port` in the zone"
+        )
+    } else {
+        why
+    }
+}

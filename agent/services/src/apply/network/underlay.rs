@@ -1,0 +1,69 @@
+//! What this node knows about the network between the members.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use nix::ifaddrs::getifaddrs;
+use peerage_base::route::route_to;
+use peerage_cluster::roster::Member;
+use peerage_host::links::list_devices;
+use peerage_model::network::{Checkpoint, Cluster, Host, LinkName, Underlay};
+use peerage_node::membership::Membership;
+
+/// The routes and devices of this host, and the paths of its mesh.
+pub struct HostUnderlay(pub Arc<Membership>);
+
+impl Underlay for HostUnderlay {
+    fn hosts(&self) -> Vec<Host> {
+        hosts(&self.0)
+    }
+
+    fn route_mtu(&self, address: IpAddr) -> Option<u32> {
+        Some(route_to(address)?.mtu)
+    }
+
+    fn device_mtu(&self, name: &LinkName) -> Option<u32> {
+        Some(list_devices().ok()?.into_iter().find(|it| it.name == name.as_str())?.mtu)
+    }
+}
+
+fn hosts(membership: &Membership) -> Vec<Host> {
+    let reachable = membership.members.reachable_members();
+    let host = |member: &Member| {
+        let peer = membership.mesh.peer(member.id).filter(|peer| !peer.doubted);
+        Host {
+            mesh_path: peer.and_then(|peer| peer.path.address()).map(|it| it.ip().to_canonical()),
+            is_offline: member.id != membership.me && !reachable.contains(&member.id),
+            ..Host::from_member(member)
+        }
+    };
+    membership.roster().current().map(host).collect()
+}
+
+/// Returns this node without its addresses.
+pub(super) fn own_host(membership: &Membership) -> Host {
+    let name = membership.roster().name_of(&membership.me);
+    Host { id: membership.me.to_string(), name, ..Host::default() }
+}
+
+pub(super) fn observe_cluster(membership: &Membership, checkpoint: &Checkpoint) -> Cluster {
+    let me = own_host(membership);
+    let (own, others): (Vec<_>, _) = hosts(membership).into_iter().partition(|it| it.id == me.id);
+    Cluster {
+        me: own.into_iter().next().unwrap_or(me),
+        others,
+        own_addresses: own_addresses(),
+        mac_seed: checkpoint.mac_seed.clone(),
+        endpoints: checkpoint.endpoints.clone(),
+    }
+}
+
+fn own_addresses() -> BTreeSet<IpAddr> {
+    let addresses = getifaddrs().into_iter().flatten().filter_map(|interface| interface.address);
+    let ip = |address: nix::sys::socket::SockaddrStorage| {
+        let ipv4 = address.as_sockaddr_in().map(|it| IpAddr::from(it.ip()));
+        ipv4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+    };
+    addresses.filter_map(ip).collect()
+}

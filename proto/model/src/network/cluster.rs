@@ -1,0 +1,72 @@
+//! What the planner knows about the members.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use peerage_cluster::roster::Member;
+use sha2::{Digest, Sha256};
+
+/// A member of the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Host {
+    /// Its node ID.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// The names under which a zone's `peers` has listed it. They outlast a rename.
+    pub listed_as: Vec<String>,
+    /// Its addresses, best first.
+    pub addresses: Vec<IpAddr>,
+    /// The address at which the mesh reaches it directly, if it is a peer.
+    pub mesh_path: Option<IpAddr>,
+    /// Whether it is known to be offline.
+    pub is_offline: bool,
+}
+
+impl Host {
+    /// Describes a member, without what the mesh knows about it.
+    pub fn from_member(member: &Member) -> Self {
+        let addresses = member.all_addresses();
+        Self {
+            id: member.id.to_string(),
+            name: member.name.clone(),
+            addresses: addresses.iter().filter_map(|it| Some(it.ip()?.ip())).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether `nodes` has its ID or name. `None` means all nodes.
+    pub fn is_among(&self, nodes: Option<&[impl AsRef<str>]>) -> bool {
+        let is_own = |node: &str| node == self.id || node == self.name;
+        nodes.is_none_or(|nodes| nodes.iter().any(|node| is_own(node.as_ref())))
+    }
+
+    /// Returns the address for which its tunnels answer probes. It is in 169.254.64.0/18, which has
+    /// none of the well-known link-local services.
+    pub(super) fn link_local(&self) -> Ipv4Addr {
+        let [high, low, ..]: [u8; 32] = Sha256::digest(&self.id).into();
+        Ipv4Addr::new(169, 254, 64 + high % 64, low)
+    }
+}
+
+/// The members, as one node sees them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Cluster {
+    /// This node.
+    pub me: Host,
+    /// The other members.
+    pub others: Vec<Host>,
+    /// The addresses of this host's interfaces.
+    pub own_addresses: BTreeSet<IpAddr>,
+    /// The text from which the MAC addresses of this node's bridges are derived.
+    pub mac_seed: String,
+    /// The address that each tunnel uses for each peer, by vnet and node ID.
+    pub endpoints: BTreeMap<String, BTreeMap<String, IpAddr>>,
+}
+
+impl Cluster {
+    /// Returns all members.
+    pub fn hosts(&self) -> impl Iterator<Item = &Host> + Clone {
+        [&self.me].into_iter().chain(&self.others)
+    }
+}

@@ -1,0 +1,224 @@
+//! Plans the gateways of subnets, and the routing between them.
+//!
+//! A gateway on every node of a VXLAN vnet is an anycast gateway: a macvlan device with the same MAC
+//! and IP address everywhere. The bridge keeps a MAC address of its own and has the route, so replies
+//! to its neighbour discovery return from guests on any node. This is asymmetric integrated routing
+//! and bridging (RFC 9135): the sender's node routes, and the tunnel of the receiver's vnet delivers.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use super::documents::{self, Document, Kind, SECTION};
+use super::plan::{BlockedRoute, Cidr, IPV6_MTU_MIN, Link, LinkKind, LinkName, Route, Subnet};
+use super::planner::{Planner, derived_mac};
+
+/// A subnet whose gateway peerage provides on some node.
+struct Gateway<'d> {
+    id: &'d str,
+    subnet: &'d documents::Subnet,
+    address: Cidr,
+    is_vxlan: bool,
+    is_anycast: bool,
+    is_legacy: bool,
+    /// The nodes that have the gateway, and those that have its vnet. `None` means all.
+    nodes: Option<Vec<&'d String>>,
+    vnet_nodes: Option<Vec<&'d String>>,
+}
+
+impl Gateway<'_> {
+    /// Returns whether each node with this gateway can deliver to all guests of the other subnet.
+    fn reaches(&self, other: &Self) -> bool {
+        let has_vnet = match (&self.nodes, &other.vnet_nodes) {
+            (Some(nodes), Some(others)) => nodes.iter().all(|node| others.contains(node)),
+            (_, others) => others.is_none(),
+        };
+        other.is_vxlan && !other.is_legacy && has_vnet
+    }
+}
+
+impl<'p> Planner<'p> {
+    fn gateway(&self, id: &'p str, document: &'p Document) -> Option<Gateway<'p>> {
+        let Kind::Subnet(subnet) = &document.kind else { return None };
+        let vnet = document.parent(self.all)?;
+        let zone = &vnet.parent(self.all)?.kind;
+        let (is_vxlan, has_one_node) =
+            (matches!(zone, Kind::Vxlan { .. }), document.single_node().is_some());
+        // On a physical network the gateway is a router, unless one node is named for that job.
+        let is_provided = is_vxlan || has_one_node || matches!(zone, Kind::Simple { .. });
+        let address = subnet.gateway.filter(|it| is_provided && subnet.cidr.contains(*it))?;
+        let address = Cidr::new(address, subnet.cidr.prefix_len())?;
+        (vnet.is_legacy() || !is_reserved(address)).then(|| Gateway {
+            id,
+            subnet,
+            address,
+            is_vxlan,
+            is_anycast: is_vxlan && !has_one_node,
+            is_legacy: vnet.is_legacy(),
+            nodes: document.effective_nodes(self.all),
+            vnet_nodes: vnet.effective_nodes(self.all),
+        })
+    }
+
+    fn gateways(&self) -> Vec<Gateway<'p>> {
+        self.all.iter().filter_map(|(id, it)| self.gateway(id, it.as_ref().ok()?)).collect()
+    }
+
+    fn bridge(&mut self, vnet: &str) -> Option<&mut Link> {
+        self.result.plan.links.iter_mut().find(|link| link.is_of_vnet && link.name.as_str() == vnet)
+    }
+
+    pub(super) fn add_subnet(&mut self, id: &'p str, document: &'p Document) {
+        let Kind::Subnet(subnet) = &document.kind else { return };
+        let Some(vnet) = document.parent(self.all) else { return };
+        let (Kind::Vnet(fields), Some(zone)) = (&vnet.kind, vnet.parent(self.all)) else { return };
+        let serves_dhcp = match zone.kind {
+            Kind::Simple { dhcp } => dhcp,
+            _ => document.single_node().is_some(),
+        };
+        let gateway = self.gateway(id, document);
+        if let Some(problem) =
+            input_problem(subnet, &fields.zone, zone, gateway.is_some(), serves_dhcp)
+        {
+            self.report(id, &problem);
+        }
+        let Some(bridge) = self.bridge(&subnet.vnet) else {
+            return self.report(id, "its vnet is not applied");
+        };
+        let (mtu, name) = (bridge.mtu, bridge.name.clone());
+        if let Some(mtu) = mtu.filter(|mtu| subnet.cidr.address().is_ipv6() && *mtu < IPV6_MTU_MIN)
+        {
+            return self.report(id, &small_mtu_problem(mtu));
+        }
+        let Some(gateway) = gateway else { return };
+        let address = gateway.address;
+        let shared_mac = Some(derived_mac(&subnet.vnet));
+        let device = match (gateway.is_anycast, gateway.is_legacy) {
+            (true, false) => {
+                self.add_route(&gateway, Some(address.address()));
+                let own = LinkName::try_from(format!("pgw{}", fields.tag.unwrap_or_default()));
+                let own = own.expect("it has at most 11 characters");
+                if self.bridge(own.as_str()).is_none() {
+                    let link = Link::new(
+                        name.as_str(),
+                        own.clone(),
+                        LinkKind::Macvlan { parent: name.clone() },
+                    );
+                    self.result.plan.links.push(Link {
+                        is_of_vnet: true,
+                        is_guest_only: true,
+                        mtu,
+                        ..link
+                    });
+                }
+                own
+            }
+            (true, true) if self.has_single_node_gateway(&subnet.vnet) => {
+                // Its shared MAC address hides the other gateway from the guests on the other nodes.
+                let problem = format!(
+                    "a legacy vnet cannot have both a gateway on one node and one on every node: \
+                     name the same node in `nodes`, or set legacy=false in {SECTION}{name}"
+                );
+                self.report(id, &problem);
+                name
+            }
+            _ => name,
+        };
+        let Some(link) = self.bridge(device.as_str()) else { return };
+        if gateway.is_anycast {
+            (link.is_anycast, link.mac) = (true, shared_mac);
+        }
+        link.addresses.push(address);
+        link.subnets.push(Subnet {
+            document: id.to_owned(),
+            gateway: address,
+            snat: subnet.snat,
+            dhcp_ranges: if serves_dhcp { subnet.dhcp_range.clone() } else { Vec::new() },
+            dns_server: subnet.dhcp_dns_server,
+        });
+    }
+
+    fn has_single_node_gateway(&self, vnet: &str) -> bool {
+        self.gateways().iter().any(|it| it.subnet.vnet == vnet && !it.is_anycast)
+    }
+
+    fn add_route(&mut self, to: &Gateway<'_>, source: Option<IpAddr>) {
+        let (network, link_local) = (to.address.network(), self.cluster.me.link_local());
+        let Some(bridge) = self.bridge(&to.subnet.vnet) else { return };
+        let has_room = network.address().is_ipv4() || bridge.mtu >= Some(IPV6_MTU_MIN);
+        if has_room && !bridge.subnet_documents().any(|id| id == to.id) {
+            bridge.routes.push(Route { document: to.id.to_owned(), network, source });
+            bridge.link_local = Some(link_local);
+        }
+    }
+
+    /// Makes the routing between two subnets independent of where their guests run: it works from
+    /// every node, or from none.
+    pub(super) fn route_between_vnets(&mut self) {
+        let gateways = self.gateways();
+        for from in gateways.iter().filter(|it| !it.is_legacy) {
+            let has_gateway = |link: &&Link| link.subnets.iter().any(|it| it.document == from.id);
+            let Some(input) = self.result.plan.links.iter().find(has_gateway) else { continue };
+            let input = input.name.clone();
+            let is_of_family = |it: &&Gateway<'_>| {
+                it.address.address().is_ipv6() == from.address.address().is_ipv6()
+            };
+            for to in gateways.iter().filter(is_of_family).filter(|to| to.id != from.id) {
+                if from.reaches(to) && to.reaches(from) {
+                    self.add_route(to, None);
+                } else if (from.is_anycast || to.is_anycast) && from.subnet.vnet != to.subnet.vnet {
+                    let output = self.bridge(&to.subnet.vnet).map(|bridge| bridge.name.clone());
+                    self.result.plan.blocked_routes.extend(output.map(|output| BlockedRoute {
+                        document: from.id.to_owned(),
+                        input: input.clone(),
+                        output,
+                        destination: to.address.network(),
+                    }));
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether an address is the network's or the broadcast address of an IPv4 subnet.
+fn is_reserved(address: Cidr) -> bool {
+    let Cidr(IpNet::V4(net)) = address else { return false };
+    net.prefix_len() < 31 && [net.network(), net.broadcast()].contains(&net.addr())
+}
+
+/// Says why an IPv6 subnet cannot be on a vnet with this MTU.
+pub fn small_mtu_problem(mtu: u32) -> String {
+    format!(
+        "its vnet has an MTU of {mtu}, and IPv6 needs at least 1280: raise the MTU of the network \
+         between the nodes, and set `mtu` in the zone"
+    )
+}
+
+/// Says which of a subnet's fields cannot work.
+fn input_problem(
+    subnet: &documents::Subnet,
+    zone_id: &str,
+    zone: &Document,
+    has_gateway: bool,
+    serves_dhcp: bool,
+) -> Option<String> {
+    let wants_dhcp = !subnet.dhcp_range.is_empty();
+    let gateway = subnet.gateway.filter(|gateway| subnet.cidr.contains(*gateway));
+    let gateway = gateway.and_then(|it| Cidr::new(it, subnet.cidr.prefix_len()));
+    Some(match gateway.map(|it| (it.address(), is_reserved(it))) {
+        Some((address, true)) => format!(
+            "the gateway {address} is the subnet's network or broadcast address: choose another"
+        ),
+        _ if wants_dhcp && matches!(zone.kind, Kind::Simple { dhcp: false }) => {
+            format!("nothing serves its dhcp-range: set dhcp=true in {SECTION}{zone_id}")
+        }
+        None if subnet.snat || wants_dhcp => {
+            "snat and dhcp-range need a gateway in the subnet: set `gateway`".to_owned()
+        }
+        _ if subnet.snat && !has_gateway || wants_dhcp && !serves_dhcp => {
+            "in this zone, one node must provide DHCP, or NAT for a VLAN: name it in `nodes`"
+                .to_owned()
+        }
+        _ => return None,
+    })
+}

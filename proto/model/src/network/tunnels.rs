@@ -1,0 +1,212 @@
+//! Chooses the address family and the endpoints of a VXLAN tunnel.
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+
+use super::cluster::{Cluster, Host};
+use super::documents::{Document, Kind, Parsed, SECTION};
+use super::plan::LinkName;
+
+const OMITTED: &str = "this node is not in the zone's `peers`, so the others do not reach its guests: add it there, or leave it out of `nodes`";
+
+/// The tunnel of one vnet on this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Tunnel {
+    pub(super) vnet: String,
+    pub(super) zone: String,
+    pub(super) device: LinkName,
+    pub(super) port: u16,
+    pub(super) is_ipv6: bool,
+    pub(super) peers: Vec<TunnelPeer>,
+}
+
+/// The other end of a tunnel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct TunnelPeer {
+    /// The node ID, or the address of an endpoint that is no member.
+    pub(super) id: String,
+    pub(super) name: String,
+    /// The address that the tunnel uses.
+    pub(super) address: IpAddr,
+    /// All addresses that it may use, most promising first.
+    pub(super) candidates: Vec<IpAddr>,
+    /// The candidate at which the mesh reaches the peer.
+    pub(super) mesh_path: Option<IpAddr>,
+    /// The addresses for which the peer answers a probe. Older versions and other Linux hosts answer
+    /// only for an IPv4 address of their own.
+    pub(super) probe_targets: Vec<Ipv4Addr>,
+    /// Whether a working peer may be unable to answer.
+    pub(super) may_be_silent: bool,
+    pub(super) is_offline: bool,
+}
+
+pub(super) struct TunnelEnds {
+    pub(super) is_ipv6: bool,
+    pub(super) peers: Vec<TunnelPeer>,
+    pub(super) sources: Vec<IpAddr>,
+    pub(super) problems: Vec<String>,
+}
+
+/// Returns the ends of a vnet's tunnel, this node included. An entry of `peers` that is an address
+/// has only that address, and one that names nothing has none.
+pub(super) fn named_hosts<'h>(
+    vnet: &Document,
+    zone: &Document,
+    all: &Parsed<'_>,
+    hosts: impl Iterator<Item = &'h Host> + Clone,
+) -> Vec<Cow<'h, Host>> {
+    let Kind::Vxlan { peers: Some(listed), .. } = &zone.kind else {
+        let nodes = vnet.effective_nodes(all);
+        return hosts.filter(|host| host.is_among(nodes.as_deref())).map(Cow::Borrowed).collect();
+    };
+    let resolve = |text: &String| {
+        if let Some(host) =
+            hosts.clone().find(|host| host.name == *text || host.listed_as.contains(text))
+        {
+            return Cow::Borrowed(host);
+        }
+        let address = text.parse::<IpAddr>().ok();
+        let member = hosts.clone().find(|it| address.is_some_and(|ip| it.addresses.contains(&ip)));
+        let host = member.cloned().unwrap_or(Host { name: text.clone(), ..Host::default() });
+        Cow::Owned(Host { addresses: Vec::from_iter(address), mesh_path: None, ..host })
+    };
+    listed.iter().map(resolve).collect()
+}
+
+/// Returns whether the zone's own fields ask for IPv6, if they decide the family.
+pub(super) fn configured_family(zone: &Document) -> Option<bool> {
+    let Kind::Vxlan { peers, family, .. } = &zone.kind else { return None };
+    let listed = peers.iter().flatten().filter_map(|text| text.parse::<IpAddr>().ok());
+    let (ipv6, ipv4): (Vec<_>, Vec<_>) = listed.partition(IpAddr::is_ipv6);
+    let of_listed = (ipv6.len() + ipv4.len() > 0).then_some(ipv6.len() > ipv4.len());
+    family.as_ref().map(|family| family == "ipv6").or(of_listed)
+}
+
+/// Returns whether IPv6 reaches more ends than IPv4.
+pub(super) fn prefers_ipv6(ends: &[Cow<'_, Host>]) -> bool {
+    let count = |is_ipv6| {
+        ends.iter().filter(|it| it.addresses.iter().any(|ip| ip.is_ipv6() == is_ipv6)).count()
+    };
+    count(true) > count(false)
+}
+
+pub(super) fn tunnel_ends(
+    id: &str,
+    vnet: &Document,
+    zone: &Document,
+    all: &Parsed<'_>,
+    cluster: &Cluster,
+) -> TunnelEnds {
+    let (ends, is_legacy) = (named_hosts(vnet, zone, all, cluster.hosts()), vnet.is_legacy());
+    let has_family = matches!(zone.kind, Kind::Vxlan { family: Some(_), .. });
+    let fixed = configured_family(zone).or(vnet.record.map(|record| record.is_ipv6));
+    let is_ipv6 = fixed.filter(|_| has_family || !is_legacy).unwrap_or_else(|| prefers_ipv6(&ends));
+    let is_usable = |address: &IpAddr| address.is_ipv6() == is_ipv6;
+    let is_own = |host: &Host| {
+        host.id == cluster.me.id
+            || host.id.is_empty()
+                && host.addresses.iter().any(|it| cluster.own_addresses.contains(it))
+    };
+    let (own, others): (Vec<_>, Vec<_>) = ends.iter().partition(|host| is_own(host));
+    // The members in the list would not send their broadcasts here.
+    let is_omitted = own.is_empty() && others.iter().any(|host| !host.id.is_empty());
+    let own = own.first().map_or(&cluster.me.addresses, |host| &host.addresses);
+    let sources = own.iter().copied().filter(is_usable).filter(|_| !is_legacy).collect();
+    let mut result = TunnelEnds { is_ipv6, peers: Vec::new(), sources, problems: Vec::new() };
+    result.problems.extend(is_omitted.then(|| OMITTED.to_owned()));
+    let (owners, chosen) = (count_owners(cluster), cluster.endpoints.get(id));
+    let proved = Vec::from_iter(cluster.others.iter().filter_map(|host| host.mesh_path));
+    for host in others {
+        let is_unique = |it: &IpAddr| {
+            !cluster.own_addresses.contains(it) && owners.get(it).is_none_or(|count| *count == 1)
+        };
+        let mut candidates = Vec::from_iter(host.addresses.iter().copied().filter(is_usable));
+        let mesh_path = host.mesh_path.filter(|it| is_usable(it) && !is_legacy);
+        let peer_id = if host.id.is_empty() { &host.name } else { &host.id };
+        let chosen = chosen.and_then(|it| it.get(peer_id));
+        if is_legacy {
+            candidates.truncate(1);
+        } else {
+            candidates.retain(is_unique);
+            // A member whose links are DNS names has no other address.
+            let last_known =
+                chosen.copied().filter(|it| is_usable(it) && host.addresses.is_empty());
+            candidates.extend(mesh_path.or(last_known).filter(|_| candidates.is_empty()));
+            // The mesh connects to only some members of a large cluster. The others are probably in
+            // the same networks.
+            let affinity = |it: &IpAddr| proved.iter().map(|to| common_bytes(*it, *to)).max();
+            candidates.sort_by_cached_key(|it| (Some(*it) != mesh_path, Reverse(affinity(it))));
+        }
+        let Some(address) =
+            chosen.filter(|it| candidates.contains(it)).or(candidates.first()).copied()
+        else {
+            result.problems.push(
+                unknown_name_problem(host)
+                    .unwrap_or_else(|| no_address_problem(host, is_ipv6, vnet)),
+            );
+            continue;
+        };
+        let ipv4 = [&address].into_iter().chain(&host.addresses).filter(|it| is_unique(it));
+        let ipv4 =
+            ipv4.copied().find_map(|it| if let IpAddr::V4(ip) = it { Some(ip) } else { None });
+        let link_local = (!host.id.is_empty()).then(|| host.link_local());
+        result.peers.push(TunnelPeer {
+            id: peer_id.clone(),
+            name: host.name.clone(),
+            address,
+            mesh_path: mesh_path.filter(|it| candidates.contains(it)),
+            candidates,
+            probe_targets: link_local.into_iter().chain(ipv4).collect(),
+            may_be_silent: is_legacy && (link_local.is_none() || is_ipv6 && ipv4.is_none()),
+            is_offline: host.is_offline,
+        });
+    }
+    result
+}
+
+/// Counts the members that have each address. Virtual machines often share that of a NAT uplink.
+fn count_owners(cluster: &Cluster) -> BTreeMap<IpAddr, usize> {
+    let mut owners = BTreeMap::new();
+    // An offline member's address may have gone to its successor.
+    for host in cluster.hosts().filter(|host| !host.is_offline) {
+        let mut addresses = host.addresses.clone();
+        addresses.sort();
+        addresses.dedup();
+        addresses.into_iter().for_each(|address| *owners.entry(address).or_default() += 1);
+    }
+    owners
+}
+
+fn common_bytes(one: IpAddr, other: IpAddr) -> u32 {
+    match (one, other) {
+        (IpAddr::V4(one), IpAddr::V4(other)) => {
+            (one.to_bits() ^ other.to_bits()).leading_zeros() / 8
+        }
+        (IpAddr::V6(one), IpAddr::V6(other)) => {
+            (one.to_bits() ^ other.to_bits()).leading_zeros() / 8
+        }
+        _ => 0,
+    }
+}
+
+fn no_address_problem(host: &Host, is_ipv6: bool, vnet: &Document) -> String {
+    let (name, family) = (&host.name, if is_ipv6 { "IPv6" } else { "IPv4" });
+    let zone = vnet.parent_id().unwrap_or_default();
+    format!(
+        "the peer {name} has no {family} address of its own: give it one, leave it out of \
+         `nodes`, or set `family` in {SECTION}{zone}"
+    )
+}
+
+/// Describes an entry of `peers` that is neither an address nor a member.
+pub(super) fn unknown_name_problem(host: &Host) -> Option<String> {
+    let name = &host.name;
+    (host.id.is_empty() && host.addresses.is_empty()).then(|| {
+        format!(
+            "{name} in `peers` is not a member, and DNS names are not resolved: use an IP address \
+             or a member's name"
+        )
+    })
+}
