@@ -116,7 +116,8 @@ fn render_consumer_status(view: &View, effect: &NodeApplyStatus, usage: &Use) ->
     let labels = &view.messages().settings;
     html! {
         p {
-            @if usage.why.is_none() && usage.stamp == effect.stamp { span.s.pass { (render_destination(view, usage)) } }
+            @if usage.by == Use::WARNING { span.s.wrap.warn { span { (view.render_message(&usage.at)) } } }
+            @else if usage.why.is_none() && usage.stamp == effect.stamp { span.s.pass { (render_destination(view, usage)) } }
             @else {
                 span.s.wrap.warn { span { (render_destination(view, usage)) " " (labels.not_as_set) } }
                 @if let Some(why) = &usage.why { span.sub2 { (view.render_phrase(why)) } }

@@ -186,12 +186,27 @@ async fn await_warnings(
                 false => format!("{path} is not in effect on {nodes}: {reason}"),
             }
         }));
+        warnings.extend(warnings_of(path, &statuses));
         if !is_pending || Instant::now() + POLL_INTERVAL >= deadline {
             break;
         }
         sleep(POLL_INTERVAL).await;
     }
     Some(warnings)
+}
+
+/// Returns the nodes' warnings about a document that does take effect, each once.
+pub(super) fn warnings_of(path: &str, statuses: &[NodeApplyStatus]) -> Vec<String> {
+    let mut nodes_by_warning = BTreeMap::<&str, Vec<&str>>::new();
+    for status in statuses {
+        for usage in status.uses.iter().filter(|usage| usage.by == Use::WARNING) {
+            nodes_by_warning.entry(&usage.at).or_default().push(&status.name);
+        }
+    }
+    let describe = |(text, nodes): (_, Vec<_>)| {
+        to_single_line(&format!("{path} on {}: {text}", nodes.join(", ")))
+    };
+    nodes_by_warning.into_iter().map(describe).collect()
 }
 
 /// Why a document is not in effect on a node.

@@ -2,7 +2,7 @@
 //! `settings test`, which sends a test message to a notification or metrics target.
 
 use clap::Args;
-use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget};
+use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget, Use};
 use peerage_api::settings::GetDocument;
 
 use super::super::table::Table;
@@ -37,6 +37,7 @@ pub(super) async fn print_apply_status(
         unused => format!("; on {unused} of them nothing uses it"),
     };
     console.print_info(format_args!("applied on {good} of {} nodes{files}", statuses.len()));
+    effect::warnings_of(&request.path, &statuses).iter().for_each(|warning| console.warn(warning));
     if let Ok(document) =
         client.call(&GetDocument { path: request.path, ..GetDocument::default() }).await
     {
@@ -77,7 +78,7 @@ fn apply_status_table(statuses: &[NodeApplyStatus]) -> Table {
             let why = if effect.answered { UNKNOWN } else { "it does not answer" };
             table.add_row([effect.name.as_str(), set, UNKNOWN, UNKNOWN, UNKNOWN, why]);
         }
-        for one in &effect.uses {
+        for one in effect.uses.iter().filter(|usage| usage.by != Use::WARNING) {
             let has = one.stamp.as_deref().unwrap_or("nothing");
             table.add_row([
                 effect.name.as_str(),

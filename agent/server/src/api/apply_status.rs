@@ -12,7 +12,7 @@ use peerage_model::settings::{Section, TYPE};
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::redaction::HIDDEN;
 use super::settings::no_document_error;
-use super::validation::stored_problems;
+use super::validation::{dangling_references, stored_problems};
 use super::{Agent, ApiResult, List, Serve, VisibilityFilter};
 
 /// The `by` of the use which says that a document has no effect.
@@ -122,7 +122,13 @@ impl Agent {
         let (at, roster) = (path.clone(), require_membership(&self.node)?.roster());
         let look = move |replica: &Replica| {
             let document = replica.document(&at);
-            let problems = document.map(|document| stored_problems(&at, document, &roster));
+            let problems = document.map(|document| {
+                [
+                    dangling_references(replica, &at, document),
+                    stored_problems(&at, document, &roster),
+                ]
+                .concat()
+            });
             let stamp = document.and_then(Document::stamp);
             let exists = document.is_some_and(Document::exists);
             let is_stored_only = document.is_some_and(|document| is_stored_only(&at, document));

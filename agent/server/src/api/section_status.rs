@@ -10,7 +10,8 @@ use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Path, Replica};
 use peerage_model::access::Caller;
-use peerage_model::settings::{Section, effective_fields};
+use peerage_model::network;
+use peerage_model::settings::{Section, TYPE, effective_fields};
 use serde_json::Value;
 
 use super::apply_status::{STORED_ONLY, redact_hidden_documents};
@@ -38,13 +39,21 @@ impl Serve<ListSectionStatus> for Agent {
             let documents = replica.documents(section.name).filter(|(path, _)| {
                 Section::of(path.as_str()).is_some() && visibility.can_read(path.as_str())
             });
-            Vec::from_iter(documents.map(|(path, it)| {
+            let mut documents = Vec::from_iter(documents.map(|(path, it)| {
                 (
                     path.clone(),
                     it.stamp().map(|it| it.to_string()),
                     effective_fields(path, it, &members),
                 )
-            }))
+            }));
+            if section.name == "network" {
+                let all = network::read_documents(replica, &members);
+                let nodes = network::nodes_by_document(&all);
+                documents
+                    .iter_mut()
+                    .for_each(|(path, _, fields)| inherit_scope(path, fields, &nodes, section));
+            }
+            documents
         };
         let documents = membership.replica.read(read).await.map_err(write_error_to_api)?;
         let is_forwarded = matches!(caller, Caller::Forwarded(_));
@@ -122,6 +131,21 @@ impl Agent {
     }
 }
 
+/// Applies the `nodes` and `disable` of a network document's vnet and zone to its own fields.
+fn inherit_scope(
+    path: &Path,
+    fields: &mut Fields,
+    nodes: &BTreeMap<&str, Option<Vec<String>>>,
+    section: &Section,
+) {
+    let type_name = fields.get(TYPE).and_then(Value::as_str);
+    match section.id_in(path.as_str()).and_then(|id| nodes.get(id)) {
+        Some(nodes) => fields.extend(nodes.clone().map(|it| ("nodes".to_owned(), it.into()))),
+        None if type_name.is_none_or(|name| section.is_type_stored_only(name)) => {}
+        None => drop(fields.insert("disable".to_owned(), true.into())),
+    }
+}
+
 /// Returns the nodes that a document names, before any has reported. `asked` maps names to IDs.
 fn unreported_nodes(fields: &Fields, asked: &BTreeMap<&str, String>) -> Vec<DocumentOnNode> {
     let (state, reason) = match fields.get("disable").is_some_and(|it| it == true) {
@@ -148,9 +172,10 @@ fn summarize(uses: Vec<Use>) -> (DocumentState, Option<String>) {
         return (DocumentState::StoredOnly, None);
     }
     let is_pending = uses.iter().any(Use::is_pending);
+    let warning = uses.iter().find(|usage| usage.by == Use::WARNING).map(|usage| usage.at.clone());
     match uses.into_iter().filter(|usage| !usage.is_pending()).find_map(|usage| usage.why) {
         Some(why) => (DocumentState::Failed, Some(why)),
         None if is_pending => (DocumentState::Pending, None),
-        None => (DocumentState::Active, None),
+        None => (DocumentState::Active, warning),
     }
 }

@@ -187,6 +187,16 @@ impl Agent {
                         (&document.path, status.reason.as_deref().unwrap_or_default());
                     findings.push(Finding::failed("settings", format!("{path} is not in effect: {reason}"), format!("remove that cause, or correct the setting: `peerage settings edit {path}`")));
                 }
+                let active = document.nodes.iter().filter(|it| it.state == DocumentState::Active);
+                findings.extend(active.filter_map(|status| status.reason.as_ref()).map(
+                    |warning| {
+                        Finding::warning(
+                            "settings",
+                            format!("{}: {warning}", document.path),
+                            "see `peerage guide network`",
+                        )
+                    },
+                ));
             }
         }
         findings
