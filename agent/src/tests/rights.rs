@@ -71,6 +71,8 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "test/{*path}", "settings.modify", "/settings/x"),
     ("GET", "section-status/{*section}", "settings.audit", "any"),
     ("GET", "storage", "settings.audit", "any"),
+    ("GET", "interfaces/{node}", "node.audit", "/nodes/x"),
+    ("GET", "attached-guests/{*path}", "settings.audit", "/settings/x"),
     ("GET", "tasks", "events.audit", "any"),
     ("GET", "tasks/{id}", "events.audit", "any"),
     ("GET", "guests/{node}/{engine}/{key}/log", "guest.logs", "/nodes/x/guests/x"),

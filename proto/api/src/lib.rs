@@ -34,6 +34,7 @@ pub mod invites;
 pub mod links;
 pub mod logs;
 pub mod members;
+pub mod network;
 pub mod node;
 pub mod openapi;
 mod operation;

@@ -75,6 +75,8 @@ macro_rules! operations {
             $crate::apply_status::TestTarget,
             $crate::section_status::ListSectionStatus,
             $crate::storage::ListStorage,
+            $crate::network::ListInterfaces,
+            $crate::network::ListAttachedGuests,
             $crate::resources::ListUsage,
             $crate::resources::GetClusterHistory,
             $crate::resources::GetHost,

@@ -29,6 +29,7 @@ mod links;
 mod logs;
 mod members;
 mod monitoring;
+mod network;
 mod network_records;
 mod network_validation;
 mod node_lookup;

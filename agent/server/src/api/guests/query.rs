@@ -176,7 +176,11 @@ impl Agent {
         })
     }
 
-    async fn visible_guests(&self, caller: &Caller, target: &Target) -> Vec<Guest> {
+    pub(in crate::api) async fn visible_guests(
+        &self,
+        caller: &Caller,
+        target: &Target,
+    ) -> Vec<Guest> {
         self.fetch_guest_tree(caller, target)
             .await
             .into_iter()

@@ -1,0 +1,141 @@
+//! Handlers that list a host's interfaces, and the guests that are attached to a network.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_api::network::{
+    AttachedGuests, Interface, LinkState, ListAttachedGuests, ListInterfaces,
+};
+use peerage_api::target::Target as Selector;
+use peerage_api::text::url_encoded;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_crdt::{Path, Replica};
+use peerage_host::links::{Device, learned_macs, list_devices};
+use peerage_model::access::{Area, Caller, Resource, Verb};
+use peerage_model::network::{Host, SECTION, guest_bridges, read_documents};
+use tokio::task::spawn_blocking;
+
+use super::failure::{bad_name_error, require_membership, write_error_to_api};
+use super::rights::authorize;
+use super::{Agent, ApiResult, List, Serve, Target};
+
+impl Serve<ListInterfaces> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListInterfaces) -> ApiResult<Vec<Interface>> {
+        if let Target::There(node) = self.resolve_target(&request.node)? {
+            let path = format!("interfaces/{}", node.id);
+            return self.get_from_member(caller, node, &path).await;
+        }
+        let (devices, planned) = (read_devices().await?, self.programs.network_devices());
+        let by_index = BTreeMap::from_iter(devices.iter().map(|device| (device.index, device)));
+        let master_of = |device: &Device| by_index.get(&device.master?).copied();
+        let (guests, own): (Vec<_>, Vec<_>) = devices.iter().partition(|device| {
+            master_of(device).is_some_and(|master| device.is_guest_port_of(master))
+                && !planned.contains(&device.name)
+        });
+        let describe = |device: &Device| Interface {
+            name: device.name.clone(),
+            kind: device.kind.clone(),
+            state: match (device.is_up, device.has_carrier) {
+                (true, true) => LinkState::Up,
+                (true, false) => LinkState::NoCarrier,
+                (false, _) => LinkState::Down,
+            },
+            mtu: device.mtu,
+            mac: device.mac.clone(),
+            addresses: device.addresses.clone(),
+            master: master_of(device).map(|master| master.name.clone()),
+            guest_ports: guests.iter().filter(|it| it.master == Some(device.index)).count() as u32,
+            managed: device.is_managed(),
+        };
+        Ok(own.into_iter().filter(|device| !device.is_loopback).map(describe).collect())
+    }
+}
+
+impl Serve<ListAttachedGuests> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: ListAttachedGuests,
+    ) -> ApiResult<List<AttachedGuests>> {
+        let path = Path::setting(&request.path).map_err(|error| bad_name_error(&error))?;
+        let membership = require_membership(&self.node)?;
+        let id = path.as_str().strip_prefix(SECTION).unwrap_or_default().to_owned();
+        let roster = membership.roster();
+        let read = move |replica: &Replica| guest_bridges(&read_documents(replica, &roster), &id);
+        let bridges = membership.replica.read(read).await.map_err(write_error_to_api)?;
+        let (roster, is_forwarded) = (membership.roster(), matches!(caller, Caller::Forwarded(_)));
+        let has_bridge =
+            |host: &Host| bridges.values().any(|nodes| host.is_among(nodes.as_deref()));
+        let named = roster.current().filter(|it| it.id != membership.me && !is_forwarded);
+        let named = named.map(Host::from_member).filter(has_bridge);
+        let named = BTreeMap::from_iter(named.map(|host| (host.id, host.name)));
+        let mut all = vec![self.own_attached_guests(caller, bridges.into_keys().collect()).await?];
+        if !named.is_empty() {
+            let api_path = format!("attached-guests/{}", url_encoded(path.as_str(), true));
+            let reports =
+                self.list_from_members(caller, &api_path, |it| named.contains_key(&it.id));
+            let mut reports: BTreeMap<String, AttachedGuests> = reports.await.into_iter().collect();
+            // A node is believed only about itself.
+            all.extend(named.into_iter().map(|(id, node)| match reports.remove(&id) {
+                Some(report) => AttachedGuests { node, ..report },
+                None => AttachedGuests { node, ports: None, guests: Vec::new() },
+            }));
+        }
+        all.retain(|report| is_forwarded || report.ports != Some(0));
+        all.sort_by(|one, other| one.node.cmp(&other.node));
+        Ok(List::from_vec(all))
+    }
+}
+
+impl Agent {
+    async fn own_attached_guests(
+        &self,
+        caller: &Caller,
+        bridges: BTreeSet<String>,
+    ) -> ApiResult<AttachedGuests> {
+        let (devices, planned) = (read_devices().await?, self.programs.network_devices());
+        let bridges = devices.iter().filter(|it| it.is_managed() && bridges.contains(&it.name));
+        let bridges = BTreeSet::from_iter(bridges.map(|bridge| Some(bridge.index)));
+        let is_guest = |it: &&Device| {
+            bridges.contains(&it.master) && !it.is_managed() && !planned.contains(&it.name)
+        };
+        let ports = Vec::from_iter(devices.iter().filter(is_guest));
+        let mut report = AttachedGuests {
+            node: self.node.name(),
+            ports: Some(ports.len() as u32),
+            guests: Vec::new(),
+        };
+        if ports.is_empty() {
+            return Ok(report);
+        }
+        let learned =
+            spawn_blocking(learned_macs).await.ok().and_then(Result::ok).unwrap_or_default();
+        let (own_id, inventory) = (self.id(), self.guests.inventory());
+        let mut visible = self.visible_guests(caller, &Selector::default()).await;
+        visible.retain(|guest| guest.node_id == own_id);
+        let right = Verb::audit(Area::Node).on(Resource::Node(&own_id));
+        let sees_ports = authorize(&self.sign_in.rights().policy(), caller, right).is_ok();
+        let names = ports.iter().filter_map(|port| {
+            // libvirt gives a tap device the guest's MAC address with another first byte.
+            let is_its = |mac: &String| {
+                learned.contains(&(port.index, mac.clone()))
+                    || port.mac.as_ref().is_some_and(|own| own.get(2..) == mac.get(2..))
+            };
+            // A port's name can contain that of a guest which the caller may not see.
+            match inventory.guests.iter().any(|guest| guest.macs.iter().any(is_its)) {
+                true => {
+                    visible.iter().find(|it| it.macs.iter().any(is_its)).map(|it| it.name.clone())
+                }
+                false => sees_ports.then(|| port.name.clone()),
+            }
+        });
+        report.guests = BTreeSet::from_iter(names).into_iter().collect();
+        Ok(report)
+    }
+}
+
+async fn read_devices() -> ApiResult<Vec<Device>> {
+    let listed = spawn_blocking(list_devices).await.unwrap_or_else(|error| Err(error.into()));
+    listed.map_err(|error| {
+        ApiError::new(ErrorCode::Failed, format!("the host's interfaces cannot be listed: {error}"))
+    })
+}
