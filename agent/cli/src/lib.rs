@@ -30,6 +30,7 @@ mod help;
 mod helper;
 mod import;
 mod inspect;
+mod interfaces;
 mod inventory;
 mod invite;
 mod join;

@@ -21,6 +21,9 @@ pub struct LinksArgs {
     command: Option<LinksCommand>,
     /// Show only the links of this member: its name, id or id prefix
     node: Option<String>,
+    /// Show the host's network interfaces instead, and which of them peerage manages
+    #[arg(long)]
+    interfaces: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -49,6 +52,9 @@ pub(super) async fn run_links_command(
     console: &mut Console,
 ) -> CliResult {
     let waiting = "querying the agent";
+    if args.interfaces {
+        return super::interfaces::print_interfaces(args.node, client, console).await;
+    }
     let links = match (args.command, args.node) {
         (None, None) => console.with_progress(waiting, client.call(&GetLinks {})).await?,
         (None, Some(node)) => {

@@ -2,6 +2,7 @@
 
 mod approve;
 mod assignment;
+mod attached_guests;
 mod audit;
 mod compact;
 mod edit;

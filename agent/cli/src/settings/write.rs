@@ -14,8 +14,8 @@ use super::assignment::{
     Assignment, parse_literal, read_assignments, secret_fields, warn_of_secret_argument,
 };
 use super::{
-    CliError, CliResult, Client, Console, WaitArgs, audit, check_replication_reached, effect, lag,
-    rollback,
+    CliError, CliResult, Client, Console, WaitArgs, attached_guests, audit,
+    check_replication_reached, effect, lag, rollback,
 };
 use crate::local_time::TimeArg;
 
@@ -150,6 +150,9 @@ pub struct UnsetArgs {
     /// document is not removed
     #[arg(long, conflicts_with = "fields")]
     force: bool,
+    /// Do not ask before removing a network that guests are attached to
+    #[arg(long, short)]
+    yes: bool,
     /// Remove only if the document still has this ETag, as shown by `get --json`
     #[arg(long, value_name = "ETAG")]
     if_match: Option<String>,
@@ -162,9 +165,10 @@ pub(super) async fn unset_fields(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let UnsetArgs { path, fields, force, if_match, wait: WaitArgs { wait, timeout } } = args;
+    let UnsetArgs { path, fields, force, yes, if_match, wait: WaitArgs { wait, timeout } } = args;
     let timeout = Some(timeout);
     if fields.is_empty() {
+        attached_guests::confirm_removal(&path, yes, client, console).await?;
         let request = RemoveDocument { path, force, wait, timeout, if_match };
         return write_and_check_replication(&request, client, console).await;
     }
