@@ -18,6 +18,7 @@ mod input;
 mod joining;
 mod membership;
 mod navigation;
+mod networks;
 mod options;
 mod over_http;
 mod pages;

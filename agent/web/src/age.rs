@@ -26,6 +26,12 @@ impl View {
         Some(at.saturating_sub(Duration::from_millis(self.agent.now_ms())).as_secs())
     }
 
+    /// Returns the seconds since a time: 0 if it is in the future, `None` if it cannot be parsed.
+    pub(super) fn seconds_since(&self, rfc3339: &str) -> Option<u64> {
+        let at = humantime::parse_rfc3339(rfc3339).ok()?.duration_since(UNIX_EPOCH).ok()?;
+        Some(Duration::from_millis(self.agent.now_ms()).saturating_sub(at).as_secs())
+    }
+
     /// Renders an RFC 3339 time in UTC. The script converts it to the browser's time zone.
     pub(super) fn render_time(&self, rfc3339: &str) -> Markup {
         let utc = rfc3339.get(..19).unwrap_or(rfc3339).replace('T', " ");

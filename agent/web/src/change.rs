@@ -19,6 +19,7 @@ use serde::Deserialize;
 
 use super::form::{describe_value, field_label};
 use super::menu::Page;
+use super::network::render_attached_guests;
 use super::settings::{document_url, render_document_breadcrumbs};
 use super::view::View;
 
@@ -354,7 +355,7 @@ pub(super) async fn confirm_or_remove_document(view: View, Path(path): Path<Stri
                     p { (labels.remove_means) }
                     @match Page::listing(&path) {
                         Some(Page::Storage) => p { (labels.remove_storage_means) },
-                        Some(Page::Network) => p { (labels.remove_network_means) },
+                        Some(Page::Network) => { p { (labels.remove_network_means) } (render_attached_guests(&view, &path).await) },
                         _ => {}
                     }
                 }

@@ -42,6 +42,7 @@ mod markdown;
 mod membership;
 mod menu;
 mod message;
+mod network;
 mod node;
 mod nodes;
 mod operations;

@@ -173,7 +173,8 @@ impl FeedEvent {
             "{}: {fields} as before again: nobody confirmed the trial of {} on {node_name}",
             trial.path, trial.actor.who
         );
-        let data = json!({ "path": trial.path, "stamp": trial.stamp().to_string() });
+        let data =
+            json!({ "path": trial.path, "stamp": trial.stamp().to_string(), "reverted": true });
         Self { kind: "settings", node: Some(node_name), message, data }
     }
 

@@ -16,18 +16,23 @@ use maud::{Markup, html};
 use peerage_api::settings::{Document, ListDocuments};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::settings::Section;
-use peerage_server::api::Agent;
+use peerage_server::api::{Agent, FeedEvent};
 
 use self::add_menu::render_add_button;
 pub(super) use self::add_menu::{add_url, render_add_menu, render_type_links};
 use self::status::Statuses;
 use super::change::{fetch_document, render_trial_notice, render_write_confirmation};
 use super::menu::Page;
+use super::network::render_interfaces;
 use super::view::View;
 use crate::resources::render_storage_graphs;
 
 /// Maximum number of documents that are checked for an unconfirmed change.
 const TRIALS_CHECKED_MAX: usize = 500;
+
+/// Maximum number of reverts that a page announces, and for how many seconds it does.
+const REVERTS_MAX: usize = 5;
+const REVERT_SHOWN_SECONDS: u64 = 600;
 
 pub(super) fn routes() -> Router<Agent> {
     let pages = Page::in_menu().filter(|page| !page.sections().is_empty());
@@ -75,6 +80,7 @@ async fn show_page(view: View, page: Page) -> Response {
     let is_single = page.sections().len() == 1;
     let content = html! {
         div.stack {
+            (render_reverts(&view, page))
             (render_changes_in_progress(&view, loaded.iter().flat_map(|(documents, _)| documents).collect()).await)
             @for (section, (documents, statuses)) in sections.iter().zip(&loaded) {
                 section.panel id=(section.name) aria-label=(view.language.pick(section.label())) {
@@ -114,9 +120,35 @@ async fn show_node_network(view: View, Path(node): Path<String>) -> Response {
             div { h1 { (title) } ul.facts { li { ((view.messages().lists.applies_to)(&node.name)) } } }
             div.acts { (render_add_button(&view, section, &node.name)) }
         }
-        div.stack { section.panel aria-label=(title) { (table::render_documents(&view, section, &documents, &statuses)) } }
+        div.stack {
+            (render_interfaces(&view, &node.id).await)
+            section.panel aria-label=(title) {
+                header.ruled { h2 { (view.messages().lists.network_settings) } }
+                (table::render_documents(&view, section, &documents, &statuses))
+            }
+        }
     };
     view.page_with_sidebar(title, Page::Network.guide_topic(), Some(&node.id), &content)
+}
+
+/// Announces the trials of the page's documents that were recently reverted.
+fn render_reverts(view: &View, page: Page) -> Markup {
+    let is_revert = |event: &FeedEvent| {
+        event.data["reverted"] == true
+            && event.data["path"].as_str().and_then(Page::listing) == Some(page)
+    };
+    let caller = view.request_context.who.as_ref().ok();
+    let events = caller.and_then(|it| view.agent.latest_events(it, REVERTS_MAX, is_revert).ok());
+    html! {
+        @for event in events.unwrap_or_default() {
+            @if let Some(path) = event.data["path"].as_str() && view.seconds_since(&event.at).is_some_and(|age| age < REVERT_SHOWN_SECONDS) {
+                div.notice.warned role="status" data-key={ "revert-" (event.id) } {
+                    i.g.warn aria-hidden="true" {}
+                    p { ((view.messages().lists.was_reverted)(path)) " " (view.render_time(&event.at)) }
+                }
+            }
+        }
+    }
 }
 
 /// Renders the confirmation of the user's last write, and the changes that await confirmation.

@@ -138,6 +138,9 @@ pub(super) fn render_status(view: &View, path: &str, nodes: &[NodeStatus]) -> Ma
         }
         @if worst.state != DocumentState::Active {
             span.sub2 { ((labels.state_on)(word, &worst.node, count(worst.state) - 1)) }
+        } @else if let Some(warned) = nodes.iter().find(|status| status.reason.is_some()) {
+            @let more = nodes.iter().filter(|status| status.reason.is_some()).count() - 1;
+            span.sub2 { ((labels.state_on)(labels.warning, &warned.node, more)) }
         }
     }
 }
