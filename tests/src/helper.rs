@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::sync::Arc;
 
 use serde_json::Value;
 
 use crate::agent::kill_on_parent_exit;
+use crate::binary::peerage_binary;
 use crate::netlab::Namespace;
 use crate::wait::{SOON, until};
 use crate::{Agent, command};
@@ -16,6 +17,7 @@ use crate::{Agent, command};
 /// A `peerage helper` process for one agent. It dies with the test that started it.
 #[derive(Debug)]
 pub struct HelperProcess {
+    binary: PathBuf,
     socket: PathBuf,
     config: PathBuf,
     host: Option<HelperHost>,
@@ -42,9 +44,20 @@ impl HelperProcess {
 
     /// Starts a privileged helper like [`HelperProcess::start_for_agent`], inside `host` if one is given.
     pub fn start_on_host(host: Option<HelperHost>, agent: &Agent, allowlist: &str) -> Self {
+        Self::start_binary(peerage_binary(), host, agent, allowlist)
+    }
+
+    /// Starts another version's helper like [`HelperProcess::start_on_host`].
+    pub fn start_binary(
+        binary: &Path,
+        host: Option<HelperHost>,
+        agent: &Agent,
+        allowlist: &str,
+    ) -> Self {
         let (socket, file) =
             (agent.temp_file_path("helper.sock"), agent.temp_file_path("helper.toml"));
-        let mut helper = Self { socket, config: file, host, child: None };
+        let mut helper =
+            Self { binary: binary.to_owned(), socket, config: file, host, child: None };
         helper.set_allowlist(allowlist);
         helper.start();
         helper
@@ -69,7 +82,7 @@ impl HelperProcess {
         // Remove any old socket file, because readiness is detected by waiting for the socket to
         // exist.
         let _ = fs::remove_file(&self.socket);
-        let mut helper = command::peerage_command();
+        let mut helper = command::command_for_binary(&self.binary);
         helper.arg("helper").arg("--config").arg(&self.config).arg("--listen").arg(&self.socket);
         let log =
             fs::File::options().create(true).append(true).open(self.config.with_extension("log"));

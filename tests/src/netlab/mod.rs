@@ -168,6 +168,8 @@ impl Lab {
             let done = namespace.run_ip(&layout::disable_gso_commands(network));
             done.expect("a card sends packet by packet");
         }
+        // With `br_netfilter`, the bridge would fragment packets like a router.
+        let _ = self.switch.run_shell("echo 0 | tee /proc/sys/net/bridge/bridge-nf-call-ip*tables");
         let port = layout::bridge_port_name(network, host);
         let done = self.switch.run_ip(&format!("link set {port} mtu {bytes}\n"));
         done.expect("a port takes an MTU");

@@ -119,14 +119,19 @@ impl Namespace {
         self.run_tool("sh", &["-c", line], "")
     }
 
-    /// Creates a namespace whose `eth0` is connected to a bridge of this one, by the port `guest`.
+    /// Creates a namespace whose `eth0` is connected to a bridge of this one, by a port `guestN`.
+    /// It has the bridge's MTU.
     ///
     /// # Errors
     /// As [`Namespace::run_ip`].
     pub fn attach_guest(self: &Arc<Self>, bridge: &str) -> Result<Arc<Self>, LabError> {
         let guest = Self::new()?;
-        let peer = format!("peer name eth0 netns {}", guest.path());
-        self.run_ip(&format!("link add name guest master {bridge} up type veth {peer}"))?;
+        let listed = self.run_tool("ip", &["link", "show", "dev", bridge], "")?;
+        let mtu = listed.split(' ').skip_while(|word| *word != "mtu").nth(1).unwrap_or("1500");
+        let peer = format!("peer name eth0 mtu {mtu} netns {}", guest.path());
+        self.run_ip(&format!(
+            "link add name guest%d mtu {mtu} master {bridge} up type veth {peer}"
+        ))?;
         guest.run_ip("link set lo up\nlink set eth0 up").map(|()| guest)
     }
 
