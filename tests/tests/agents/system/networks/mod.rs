@@ -1,0 +1,10 @@
+//! The `network/` settings on hosts in namespaces. A guest is a namespace that is attached to a bridge.
+
+mod connectivity;
+mod gateways;
+mod guests;
+mod random;
+mod repairs;
+mod site;
+mod tunnels;
+mod upgrade;
