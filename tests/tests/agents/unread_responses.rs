@@ -20,15 +20,16 @@ fn streamed_response_is_a_snapshot() {
     }
     let stream = User::ROOT.request_without_reading(&agent, "settings?prefix=logs/", 1).remove(0);
     eventually("it is answered", SOON, || if has_unread_data(&stream) { Ok(()) } else { Err(()) });
-    for n in 0..DOCUMENTS {
-        agent.set_fields(&format!("logs/{n:02}"), written(n, "b"));
-    }
+    // One small write, because the agent closes a connection that stays unread for long. The last
+    // document has not been sent yet.
+    let last = format!("logs/{:02}", DOCUMENTS - 1);
+    agent.set_fields(&last, json!({"text": "b"}));
     let answer = Connection::from_stream(stream).unwrap().read_response().unwrap();
     let expected: Vec<Value> = (0..DOCUMENTS)
         .map(|n| json!({"path": format!("logs/{n:02}"), "fields": written(n, "a")}))
         .collect();
     assert!(answer.body == json!(expected), "{:.300}", answer.body.to_string());
-    assert_eq!(agent.document_fields("logs/00")["text"], written(0, "b")["text"]);
+    assert_eq!(agent.document_fields(&last)["text"], "b");
 }
 
 #[cfg(feature = "system")]
