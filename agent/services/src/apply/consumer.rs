@@ -43,7 +43,7 @@ enum ConsumerKind {
     Template(Template),
     Section(HostConfigKind),
     Storage(StorageConsumer),
-    Network(NetworkConsumer),
+    Network(Box<NetworkConsumer>),
     /// Unmounts storages that were removed.
     Sweep,
     /// Sends this node's metrics to a server.
@@ -63,7 +63,7 @@ impl ConsumerKind {
         } else if path.begins_with(STORAGES) {
             Ok(Self::Storage(StorageConsumer::new(fields)))
         } else if path.as_str() == NETWORK {
-            Ok(Self::Network(NetworkConsumer::default()))
+            Ok(Self::Network(Box::default()))
         } else if path.begins_with(metrics::SECTION) {
             Ok(Self::Metrics(deserialize_document(path.as_str(), fields.clone())?))
         } else if path.begins_with(HOOKS) {
