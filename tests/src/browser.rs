@@ -161,6 +161,8 @@ impl Browser {
             arguments.push("--no-sandbox".to_owned());
         }
         let capabilities = json!({
+            // In milliseconds. On a busy host, axe-core needs more than the default of 30 s.
+            "timeouts": {"script": 300_000},
             "acceptInsecureCerts": home.is_none(),
             "goog:loggingPrefs": {"browser": "ALL"},
             "goog:chromeOptions": {"args": arguments},
