@@ -14,9 +14,12 @@ use super::site::{Site, wait_for_ping};
 
 const HOSTS: usize = 3;
 
+/// The number of steps after which the faults of the MTU are removed.
+const STEPS_PER_RECOVERY: usize = 5;
+
 #[test]
 fn hosts_stay_reachable_and_active_means_that_packets_arrive() {
-    run(std::env::var("PEERAGE_NETWORK_SEED").map_or(1, |seed| seed.parse().unwrap()), 14);
+    run(std::env::var("PEERAGE_NETWORK_SEED").map_or(1, |seed| seed.parse().unwrap()), 15);
 }
 
 mod long {
@@ -30,7 +33,7 @@ mod long {
 fn run(seed: u64, steps: usize) {
     let Some(mut site) = Site::ipv4(HOSTS, HOSTS - 1) else { return };
     println!("PEERAGE_NETWORK_SEED={seed}");
-    let (mut rng, mut checked) = (StdRng::seed_from_u64(seed), 0);
+    let mut rng = StdRng::seed_from_u64(seed);
     site.add_overlay();
     let join_at = rng.random_range(0..steps / 2);
     for step in 0..steps {
@@ -39,12 +42,15 @@ fn run(seed: u64, steps: usize) {
         }
         take_step(&mut site, &mut rng);
         assert_connected(&site);
-        checked += usize::from(check_guests(&site));
+        check_guests(&site);
+        // Otherwise the vnet could stay failed, which proves nothing.
+        if step % STEPS_PER_RECOVERY == STEPS_PER_RECOVERY - 1 {
+            site.lab.set_path_mtu(1, 0, 1500);
+            site.set("overlay", json!({"mtu": 1450}));
+            site.wait_until_active("lan");
+            until("the vnet recovers", LATER, || check_guests(&site), |is_active| *is_active);
+        }
     }
-    site.lab.set_path_mtu(1, 0, 1500);
-    site.set("overlay", json!({"mtu": 1450, "disable": false}));
-    site.wait_until_active("lan");
-    assert!(check_guests(&site) && checked > 0, "the vnet was active after {checked} steps");
 }
 
 fn take_step(site: &mut Site, rng: &mut StdRng) {
