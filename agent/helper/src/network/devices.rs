@@ -200,7 +200,7 @@ fn derived_mtu(link: &Link, host: &Host) -> Option<u32> {
     }
 }
 
-/// Tells the bridge that an anycast gateway is here. It would otherwise flood the guests' frames for
+/// Adds a local forwarding entry for an anycast gateway. Its bridge would flood the guests' frames for
 /// it to all nodes.
 fn keep_gateway_local(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> {
     let (bridge, mac) = (link.guest_bridge(), link.mac_text().unwrap_or_default());

@@ -58,7 +58,7 @@ impl Checkpoint {
         }
     }
 
-    /// Remembers which members `peers` names, and tells the hosts their names there.
+    /// Remembers which members `peers` names, and sets the hosts' `listed_as`.
     pub fn track_peer_names(&mut self, documents: &Documents, cluster: &mut Cluster) {
         let listed =
             documents.values().filter_map(|fields| fields.get("peers")?.as_array()).flatten();
