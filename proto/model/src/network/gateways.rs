@@ -145,8 +145,8 @@ impl<'p> Planner<'p> {
     fn add_route(&mut self, to: &Gateway<'_>, source: Option<IpAddr>) {
         let (network, link_local) = (to.address.network(), self.cluster.me.link_local());
         let Some(bridge) = self.bridge(&to.subnet.vnet) else { return };
-        let has_room = network.address().is_ipv4() || bridge.mtu >= Some(IPV6_MTU_MIN);
-        if has_room && !bridge.subnet_documents().any(|id| id == to.id) {
+        let fits_mtu = network.address().is_ipv4() || bridge.mtu >= Some(IPV6_MTU_MIN);
+        if fits_mtu && !bridge.subnet_documents().any(|id| id == to.id) {
             bridge.routes.push(Route { document: to.id.to_owned(), network, source });
             bridge.link_local = Some(link_local);
         }

@@ -1,4 +1,4 @@
-//! What users are told about a host's interfaces, and about the guests on a network.
+//! The lists of a host's interfaces and of the guests on a network.
 
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
