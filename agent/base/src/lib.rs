@@ -1,8 +1,10 @@
 //! Utilities for the agent's other crates: a caching DNS resolver, an HTTP client connection,
-//! passphrase encryption, log throttling, atomic file replacement, a process runner and route lookups.
+//! passphrase encryption, log throttling, atomic file replacement, a process runner, route lookups
+//! and a bulkhead for calls that can hang.
 
 pub mod age;
 pub mod atomic_file;
+pub mod blocking;
 mod compat;
 pub mod http;
 pub mod log_throttle;

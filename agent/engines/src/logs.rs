@@ -7,18 +7,21 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use peerage_base::blocking::run_isolated;
 use peerage_base::process::{Output, RunError, Runner};
 use peerage_model::guests::{Engine, Health};
 use peerage_model::logs::{GuestLogQuery, LogPage, LogQuery};
 use rustix::fs::{Mode, OFlags};
 use tokio::process::Command;
-use tokio::task::spawn_blocking;
 
 use super::driver::{EngineError, parse_time_ms};
 use super::{EngineSite, docker, incus};
 
 /// How much of the end of a file is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// A log file can be on a share that hangs.
+const FILE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How much of journalctl's output is read.
 const JOURNAL_BYTES_MAX: u64 = 16 << 20;
@@ -66,7 +69,8 @@ pub async fn read_guest_log(
             return Err(EngineError::failed(format!("the guests of {engine} have no log here")));
         }
     };
-    spawn_blocking(read).await.map_err(EngineError::failed)?
+    let key = format!("logs of {}", site.source);
+    run_isolated(&key, FILE_TIMEOUT, read).await.map_err(EngineError::failed)?
 }
 
 /// Reads the journal of systemd units.

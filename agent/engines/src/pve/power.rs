@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use peerage_base::blocking::run_isolated;
 use peerage_model::guests::{Action, Kind, PVE_CONTAINER_PAUSE_REFUSAL, PowerOrder, PowerOutcome};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -14,12 +15,16 @@ use crate::driver::EngineError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// `/etc/pve` is a FUSE file system, which hangs with its daemon.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
 pub(crate) async fn apply_power_action(
     site: &EngineSite,
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {
     let pve = Pve::new(site);
-    let own = spawn_blocking(move || pve.local_guests()).await.map_err(EngineError::failed)??;
+    let own = run_isolated("/etc/pve", READ_TIMEOUT, move || pve.local_guests());
+    let own = own.await.map_err(EngineError::failed)??;
     let entry = own
         .get(&order.id)
         .ok_or_else(|| EngineError::failed(format!("this host has no guest {}", order.id)))?;

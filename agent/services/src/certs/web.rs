@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_base::blocking::run_isolated;
 use peerage_host::clock::{Clock, rfc3339};
 use peerage_store::{Store, StoreError, Write};
 use peerage_types::codec;
@@ -202,7 +203,10 @@ impl WebCertificate {
         let inputs = match &self.0.source {
             Source::Own(names) => names(),
             Source::Files { certificate, key } => {
-                vec![file_version(certificate)?, file_version(key)?]
+                access_files(certificate, key, |certificate, key| {
+                    Ok(vec![file_version(certificate)?, file_version(key)?])
+                })
+                .await?
             }
         };
         // Keep the certificate as long as it covers all current names. Removing an address, which
@@ -222,7 +226,7 @@ impl WebCertificate {
         }
         let (inputs, chain, key) = match &self.0.source {
             Source::Files { certificate, key: of_key } => {
-                let (chain, key) = read_pem_files(certificate, of_key)?;
+                let (chain, key) = access_files(certificate, of_key, read_pem_files).await?;
                 (inputs, chain, key)
             }
             Source::Own(_) => {
@@ -323,6 +327,19 @@ fn calendar_date(ms: u64) -> (i32, u8, u8) {
     let part = |from: usize, to: usize| text.get(from..to).and_then(|part| part.parse().ok());
     let part = |from, to| part(from, to).unwrap_or(1_u16);
     (part(0, 4).into(), part(5, 7) as u8, part(8, 10) as u8)
+}
+
+/// Calls `access` with the configured files, which can be on a share that hangs.
+async fn access_files<T: Send + 'static>(
+    certificate: &Path,
+    key: &Path,
+    access: fn(&Path, &Path) -> Result<T, CertificateError>,
+) -> Result<T, CertificateError> {
+    const TIMEOUT: Duration = Duration::from_secs(3);
+    let paths = (certificate.to_owned(), key.to_owned());
+    run_isolated(&certificate.to_string_lossy(), TIMEOUT, move || access(&paths.0, &paths.1))
+        .await
+        .map_err(|error| file_error(certificate, &io::Error::other(error)))?
 }
 
 /// Returns a string that changes whenever the file's content does.
