@@ -4,19 +4,16 @@ use std::fs;
 use std::path::Path;
 use std::thread;
 
-use peerage_model::resources::FileSystem;
 use peerage_model::resources::disks::{Disk, DiskReport, parse_zpool_list};
-use peerage_model::resources::procfs::{Mount, local_mounts};
 use tokio::process::Command;
 
 use super::exec::PATH;
+pub use super::file_systems::file_system_usage;
+use super::file_systems::measure_hidden;
 use super::program::{capture, is_installed, require_installed, run};
 
 /// How many disks are checked at the same time.
 const CONCURRENT_CHECKS: usize = 16;
-
-/// The directories that the agent's sandbox hides (`ProtectHome`).
-const HIDDEN_DIRECTORIES: [&str; 2] = ["/home", "/root"];
 
 /// Returns the kernel's names of the disks that have a device, such as `sda`, sorted.
 pub fn physical_disks() -> Vec<String> {
@@ -33,23 +30,6 @@ pub fn physical_disks() -> Vec<String> {
     let mut names = Vec::from_iter(names.filter(|name| !is_ignored(name)));
     names.sort_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
     names
-}
-
-/// Returns the usage of a local file system, or `None` if it cannot be read or has no size.
-pub fn file_system_usage(mount: Mount) -> Option<FileSystem> {
-    let it = rustix::fs::statvfs(&mount.path)
-        .ok()
-        .filter(|it| it.f_blocks > 0 && Path::new(&mount.path).is_dir())?;
-    let bytes = |blocks: u64| blocks.saturating_mul(it.f_frsize);
-    Some(FileSystem {
-        mount: mount.path,
-        used: bytes(it.f_blocks.saturating_sub(it.f_bfree)),
-        total: bytes(it.f_blocks),
-        available: bytes(it.f_bavail),
-        type_name: mount.type_name,
-        device: mount.device,
-        inodes: (it.f_files > 0).then(|| (it.f_files.saturating_sub(it.f_ffree), it.f_files)),
-    })
 }
 
 /// Checks all disks and imported pools. It only reads.
@@ -83,11 +63,9 @@ pub(super) fn check() -> DiskReport {
             pool.usage = sizes.map(|(used, available)| (used, used + available));
         }
     }
-    let mounts =
-        local_mounts(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default()).into_iter();
-    let hidden = mounts
-        .filter(|mount| HIDDEN_DIRECTORIES.iter().any(|it| Path::new(&mount.path).starts_with(it)));
-    report.hidden_file_systems = hidden.filter_map(file_system_usage).collect();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    report.hidden_file_systems =
+        runtime.map(|it| it.block_on(measure_hidden())).unwrap_or_default();
     report
 }
 

@@ -21,6 +21,7 @@ mod deploy;
 pub mod disks;
 mod dns;
 mod exec;
+pub mod file_systems;
 mod guests;
 mod host_config;
 mod install;

@@ -4,6 +4,7 @@ mod alerts;
 mod cluster;
 mod codec;
 mod disks;
+mod file_systems;
 mod gossip;
 mod history_file;
 mod recorder;
@@ -30,6 +31,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
+use self::file_systems::FileSystems;
 use crate::apply::Programs;
 use crate::guests::Guests;
 
@@ -224,9 +226,9 @@ impl Resources {
     }
 
     async fn measure(&self, earlier: Option<Arc<Measurement>>) -> Option<Arc<Measurement>> {
-        let (time_s, disks) = (self.now_s(), self.state().disks.clone());
+        let (time_s, found) = (self.now_s(), FileSystems::measure(&self.disks()).await);
         let measurement = Arc::new(
-            spawn_blocking(move || Measurement::take(time_s, earlier.as_deref(), &disks))
+            spawn_blocking(move || Measurement::take(time_s, earlier.as_deref(), found))
                 .await
                 .ok()?,
         );

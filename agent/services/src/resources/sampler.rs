@@ -1,17 +1,15 @@
-//! Measures this host. Everything here blocks.
+//! Measures this host. Everything here blocks, but reads only `/proc`, `/sys` and `/etc`.
 
 use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
 use peerage_api::resources::System;
-use peerage_helper::disks::{file_system_usage, physical_disks};
-use peerage_model::resources::disks::DiskReport;
-use peerage_model::resources::procfs::{ProcFiles, Reading, dataset_mounts, local_mounts};
+use peerage_helper::disks::physical_disks;
+use peerage_model::resources::procfs::{ProcFiles, Reading};
 use peerage_model::resources::{Figures, FileSystem};
 
-/// Maximum number of datasets that are measured in one ZFS pool.
-const DATASETS_MAX: usize = 500;
+use super::file_systems::FileSystems;
 
 /// The state of the host at one time.
 #[derive(Debug)]
@@ -22,12 +20,16 @@ pub struct Measurement {
     pub figures: Figures,
     /// The local file systems, sorted by mount point.
     pub file_systems: Vec<FileSystem>,
+    /// The mount points of those that are read-only.
+    pub(super) read_only: Vec<String>,
+    /// The mount points of the file systems that could not be measured.
+    pub(super) unresponsive: Vec<String>,
     pub(super) at: Instant,
     reading: Reading,
 }
 
 impl Measurement {
-    pub(super) fn take(time_s: u64, earlier: Option<&Self>, disks: &DiskReport) -> Self {
+    pub(super) fn take(time_s: u64, earlier: Option<&Self>, found: FileSystems) -> Self {
         let files = ProcFiles {
             stat: read("/proc/stat"),
             loadavg: read("/proc/loadavg"),
@@ -43,7 +45,9 @@ impl Measurement {
         let mut measurement = Self {
             time_s,
             figures: Figures::default(),
-            file_systems: file_systems(disks),
+            file_systems: found.measured,
+            read_only: found.read_only,
+            unresponsive: found.unresponsive,
             at,
             reading,
         };
@@ -69,43 +73,6 @@ fn physical_interfaces(net_dev: &str) -> Vec<String> {
     others
         .retain(|name| (name.starts_with("eth") || name.starts_with("en")) && !name.contains('.'));
     if physical.is_empty() { others } else { physical }
-}
-
-fn file_systems(disks: &DiskReport) -> Vec<FileSystem> {
-    let mountinfo = read("/proc/self/mountinfo");
-    let mut all =
-        Vec::from_iter(local_mounts(&mountinfo).into_iter().filter_map(file_system_usage));
-    let pool_of = |it: &FileSystem| {
-        it.device.split('/').next().filter(|_| it.type_name == "zfs").map(str::to_owned)
-    };
-    let is_same = |a: &FileSystem, b: &FileSystem| {
-        (a.device == b.device && a.total == b.total)
-            || pool_of(a).is_some_and(|pool| pool_of(b) == Some(pool))
-    };
-    let hidden =
-        disks.hidden_file_systems.iter().filter(|hidden| !all.iter().any(|it| is_same(it, hidden)));
-    all.extend(Vec::from_iter(hidden.cloned()));
-    // A dataset reports only its own contents as used. The helper knows the size of the whole pool.
-    // Without it, the mounted datasets are added up, which misses volumes and snapshots.
-    for it in &mut all {
-        let Some(name) = pool_of(it) else { continue };
-        let datasets = dataset_mounts(&mountinfo, &name)
-            .into_iter()
-            .take(DATASETS_MAX)
-            .filter_map(file_system_usage);
-        let (used, available) =
-            datasets.fold((0, it.available), |sum, it| (sum.0 + it.used, sum.1.max(it.available)));
-        let size = disks
-            .pools
-            .iter()
-            .find(|pool| pool.name == name)
-            .and_then(|pool| pool.usage)
-            .map_or(0, |usage| usage.1);
-        let total = size.max(used.max(it.used) + available);
-        (it.used, it.total, it.available, it.inodes) = (total - available, total, available, None);
-    }
-    all.sort_by(|a, b| a.mount.cmp(&b.mount));
-    all
 }
 
 /// Reads the operating system, the kernel and the processor.

@@ -97,7 +97,7 @@ impl Observation<'_> {
             }
         };
         let ratio = |used: u64, total: u64| (total > 0).then(|| used as f64 / total as f64);
-        for it @ FileSystem { mount, .. } in self.file_systems.iter().filter(|it| !it.is_image()) {
+        for it @ FileSystem { mount, .. } in self.file_systems.iter() {
             check("disk", mount, Some(it.share()), disk, &|limit| {
                 format!("the file system {mount} is over {limit}% full")
             });

@@ -159,7 +159,8 @@ pub struct FileSystem {
 }
 
 impl FileSystem {
-    /// Returns whether it is the read-only root of an image-based system, which is always full.
+    /// Returns whether it is an overlay without free space, as the root of an image-based system is.
+    /// A full writable overlay looks the same, so the agent decides by the mount table instead.
     pub fn is_image(&self) -> bool {
         self.type_name == "overlay" && self.available == 0
     }

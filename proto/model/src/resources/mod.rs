@@ -5,6 +5,7 @@ pub mod disks;
 mod figures;
 pub mod gossip;
 pub mod history;
+pub mod mounts;
 pub mod procfs;
 mod record;
 

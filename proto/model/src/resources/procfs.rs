@@ -9,26 +9,6 @@ use super::figures::{Figure, Figures};
 /// The unit of `/proc/diskstats`, whatever the sector size of the disk.
 const SECTOR_BYTES: u64 = 512;
 
-/// File systems that are on local devices. Others are left out, because `statvfs` on a dead network
-/// mount blocks.
-const LOCAL_TYPES: [&str; 15] = [
-    "bcachefs", "btrfs", "exfat", "ext2", "ext3", "ext4", "f2fs", "jfs", "ntfs3", "overlay",
-    "reiserfs", "tmpfs", "ubifs", "vfat", "xfs",
-];
-
-/// Directories whose mounts belong to the kernel or to containers.
-const IGNORED_DIRECTORIES: [&str; 9] = [
-    "/dev/",
-    "/proc/",
-    "/run/",
-    "/snap/",
-    "/sys/",
-    "/var/lib/containers/storage/",
-    "/var/lib/docker/containers/",
-    "/var/lib/kubelet/pods/",
-    "/var/lib/incus/shmounts/",
-];
-
 /// The contents of the files. One that cannot be read is empty.
 #[derive(Debug, Default)]
 pub struct ProcFiles {
@@ -175,71 +155,6 @@ fn numbers_after(text: &str, key: &str) -> Option<Vec<u64>> {
     text.lines().find_map(|line| line.strip_prefix(key)).map(numbers)
 }
 
-/// A mounted local file system.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mount {
-    /// Where it is mounted.
-    pub path: String,
-    /// Its type.
-    pub type_name: String,
-    /// Its device, or its ZFS dataset.
-    pub device: String,
-}
-
-/// Returns the local file systems in `/proc/self/mountinfo`, each once, sorted by path. The datasets
-/// of a ZFS pool share their free space, so a pool counts as one.
-pub fn local_mounts(mountinfo: &str) -> Vec<Mount> {
-    let mut visible = BTreeMap::new();
-    for (head, tail) in mountinfo.lines().filter_map(|line| line.split_once(" - ")) {
-        let (head, tail) = (Vec::from_iter(head.split(' ')), Vec::from_iter(tail.split(' ')));
-        // A later mount on the same path hides the earlier one.
-        if let ([_, _, number, root, path, ..], [type_name, device, ..]) = (&head[..], &tail[..]) {
-            visible.insert(unescape(path), (*number, *root, *type_name, unescape(device)));
-        }
-    }
-    let mut candidates =
-        Vec::from_iter(visible.iter().filter(|(path, (_, root, type_name, _))| {
-            let is_ignored =
-                IGNORED_DIRECTORIES.iter().any(|it| format!("{path}/").starts_with(it))
-                    && !path.starts_with("/run/media/");
-            // The sandbox of the agent hides directories with parts of a tmpfs.
-            let is_cover =
-                *type_name == "tmpfs" && *root != "/" && !root.contains("systemd-private");
-            let is_local = LOCAL_TYPES.contains(type_name) || *type_name == "zfs";
-            is_local && !is_ignored && !is_cover && (*type_name != "overlay" || *path == "/")
-        }));
-    // Of the paths of one file system, the shortest that shows all of it is its name.
-    candidates.sort_by_key(|(path, (_, root, ..))| (*path != "/", *root != "/", path.len()));
-    let mut by_device = BTreeMap::new();
-    for (path, (number, _, type_name, device)) in candidates {
-        let key =
-            if *type_name == "zfs" { device.split('/').next().unwrap_or_default() } else { number };
-        by_device.entry(key).or_insert_with(|| Mount {
-            path: path.clone(),
-            type_name: (*type_name).to_owned(),
-            device: device.clone(),
-        });
-    }
-    let mut mounts = Vec::from_iter(by_device.into_values());
-    mounts.sort_by(|a, b| a.path.cmp(&b.path));
-    mounts
-}
-
-/// Returns one mount of each dataset of a ZFS pool.
-pub fn dataset_mounts(mountinfo: &str, pool: &str) -> Vec<Mount> {
-    let mount = |line: &str| {
-        let (head, tail) = line.split_once(" - zfs ")?;
-        let (path, device) = (unescape(head.split(' ').nth(4)?), unescape(tail.split(' ').next()?));
-        let is_wanted = device.split('/').next() == Some(pool) && !device.contains('@');
-        is_wanted.then(|| (device.clone(), Mount { path, type_name: "zfs".to_owned(), device }))
-    };
-    BTreeMap::from_iter(mountinfo.lines().filter_map(mount)).into_values().collect()
-}
-
-fn unescape(text: &str) -> String {
-    text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -297,44 +212,5 @@ mod tests {
         assert_eq!((figures[Figure::Cpu], figures[Figure::NetIn]), (None, Some(0.0)));
         let empty = Reading::parse(&ProcFiles::default(), &[], &[]);
         assert_eq!(empty.since(&empty, Duration::from_secs(1)), Figures::default());
-    }
-
-    #[test]
-    fn each_local_file_system_is_listed_once() {
-        let mountinfo = "\
-            1 0 8:1 / / ro shared:1 - ext4 /dev/sda1 rw\n\
-            2 1 8:1 /var/lib/peerage /var/lib/peerage rw - ext4 /dev/sda1 rw\n\
-            3 1 8:2 /sub /b rw - xfs /dev/sda2 rw\n\
-            4 1 8:2 / /srv/my\\040data rw - xfs /dev/sda2 rw\n\
-            5 1 0:40 / /mnt/nas rw - nfs4 nas:/vm rw\n\
-            6 1 0:41 / /tank rw - zfs tank rw\n\
-            7 6 0:42 / /tank/vm rw - zfs tank/vm rw\n\
-            8 1 0:20 / /run rw - tmpfs tmpfs rw\n\
-            9 1 0:20 /systemd/inaccessible/dir /home ro - tmpfs tmpfs rw\n\
-            10 1 8:3 / /covered rw - ext4 /dev/sda3 rw\n\
-            11 10 0:43 / /covered rw - cifs //nas/x rw\n\
-            12 1 0:44 / /var/lib/docker/overlay2/x/merged rw - overlay overlay rw\n";
-        assert_eq!(
-            Vec::from_iter(local_mounts(mountinfo).into_iter().map(|it| it.path)),
-            ["/", "/srv/my data", "/tank"]
-        );
-    }
-
-    #[test]
-    fn datasets_of_a_pool_are_listed_once_without_snapshots() {
-        let mounts = [
-            ("/tank", "tank"),
-            ("/a", "tank/a"),
-            ("/bind", "tank/a"),
-            ("/s", "tank/a@1"),
-            ("/x", "tank2"),
-        ];
-        let mountinfo = mounts
-            .map(|(path, dataset)| format!("1 1 0:1 / {path} rw - zfs {dataset} rw\n"))
-            .concat();
-        assert_eq!(
-            Vec::from_iter(dataset_mounts(&mountinfo, "tank").into_iter().map(|it| it.device)),
-            ["tank", "tank/a"]
-        );
     }
 }

@@ -121,7 +121,7 @@ impl Agent {
                 false => format!("the file system {mount} is {:.0}% full", share * 100.0),
             };
             let level = if share >= FULL_SHARES[1] { Level::Failed } else { Level::Warning };
-            findings.extend((share >= FULL_SHARES[0] && !it.is_image()).then(|| Finding {
+            findings.extend((share >= FULL_SHARES[0]).then(|| Finding {
                 level,
                 ..Finding::warning("disk-space", message, "delete files, or enlarge it")
             }));
