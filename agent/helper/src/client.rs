@@ -111,7 +111,7 @@ impl HelperClient {
             HostRequest::CheckNetwork
             | HostRequest::ApplyNetwork(_)
             | HostRequest::ReconcileNetwork(_) => "network",
-            HostRequest::CheckDisks => "disks",
+            HostRequest::CheckDisks | HostRequest::CheckDisksWithCounters => "disks",
             HostRequest::ReadGuestLog { .. } => "logs",
             HostRequest::CheckUpdates { .. }
             | HostRequest::StartJob { .. }

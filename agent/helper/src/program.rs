@@ -66,10 +66,29 @@ pub(super) fn run_with(
 ) -> Result<String, String> {
     let [program, args @ ..] = argv else { return Err("no program is named".to_owned()) };
     require_installed(program)?;
+    let mut command = clean_command(program);
+    command.args(args).envs(variables.iter().copied());
+    into_stdout(program, capture(command, input))
+}
+
+/// Runs a program with a timeout of its own. Returns its standard output.
+pub(super) async fn run_within(argv: &[&str], timeout: Duration) -> Result<String, String> {
+    let [program, args @ ..] = argv else { return Err("no program is named".to_owned()) };
+    require_installed(program)?;
+    let mut command = clean_command(program);
+    command.args(args);
+    into_stdout(program, Runner::new(command, timeout).capture(OUTPUT_BYTES_MAX).await)
+}
+
+/// Returns a command that inherits no environment, and prints in English.
+pub(super) fn clean_command(program: &str) -> Command {
     let mut command = Command::new(program);
-    command.args(args).env_clear().envs([("PATH", PATH), ("LC_ALL", "C")]);
-    command.envs(variables.iter().copied()).current_dir("/");
-    let output = capture(command, input).map_err(|error| match error {
+    command.env_clear().envs([("PATH", PATH), ("LC_ALL", "C")]).current_dir("/");
+    command
+}
+
+fn into_stdout(program: &str, output: Result<Output, RunError>) -> Result<String, String> {
+    let output = output.map_err(|error| match error {
         RunError::Spawn(error) => format!("{program} cannot be run: {error}"),
         error => format!("{program}: {error}"),
     })?;

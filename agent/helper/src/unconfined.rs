@@ -90,7 +90,7 @@ impl HostTask {
             Self::Volume { volume, is_active } => {
                 volume::activate(&volume, is_active).map(HostResponse::Active)
             }
-            Self::CheckDisks => Ok(HostResponse::Disks(disks::check())),
+            Self::CheckDisks => disks::check().map(HostResponse::DiskCheck),
             Self::DefinePool { id, pool } => {
                 libvirt_pool::define(&id, &pool).map(|()| HostResponse::Allowed)
             }
@@ -125,6 +125,8 @@ fn subprocess_command() -> io::Result<Command> {
     let mut command = Command::new("systemd-run");
     command.args(["--pipe", "--wait", "--collect", "--quiet", "--description=peerage host task"]);
     command.arg(format!("--property=RuntimeMaxSec={}", TASK_TIMEOUT.as_secs()));
+    // A process in uninterruptible sleep ignores signals, and must not delay the response.
+    command.arg("--property=TimeoutStopSec=2");
     // The network is checked every few seconds, and systemd would log each start and end.
     command.arg("--property=LogLevelMax=notice");
     command.arg(installed_binary()?);

@@ -92,9 +92,16 @@ impl HelperServer {
                 let stored = timeout(BACKUP_TIMEOUT, backups::store(upload, layout, stream)).await;
                 stored.map_err(|_| "the storage does not answer")?.map(HostResponse::Stored)
             }
-            HostRequest::CheckDisks if allowlist.disks.is_some() => {
+            HostRequest::CheckDisks | HostRequest::CheckDisksWithCounters
+                if allowlist.disks.is_some() =>
+            {
                 let _lock = self.lock_resource("disks".to_owned()).await;
-                HostTask::CheckDisks.run().await
+                match HostTask::CheckDisks.run().await? {
+                    HostResponse::DiskCheck(check) if request == HostRequest::CheckDisks => {
+                        Ok(HostResponse::Disks(check.report))
+                    }
+                    response => Ok(response),
+                }
             }
             HostRequest::ApplyNetwork(plan) if allowlist.network.is_some() => {
                 let _lock = self.lock_resource("network".to_owned()).await;

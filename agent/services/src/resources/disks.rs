@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use peerage_helper::HelperClient;
 use peerage_helper::disks::physical_disks;
 use peerage_model::helper::{HostRequest, HostResponse};
-use peerage_model::resources::disks::{Disk, DiskReport, Health, Pool, parse_mdstat};
+use peerage_model::resources::disks::{Disk, DiskReport, Health, Pool};
+use peerage_model::resources::mdstat::parse_mdstat;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -77,7 +78,11 @@ fn is_container() -> bool {
 }
 
 fn read_arrays() -> Vec<Pool> {
-    if is_container() { Vec::new() } else { parse_mdstat(&read("/proc/mdstat")) }
+    if is_container() {
+        Vec::new()
+    } else {
+        parse_mdstat(&read("/proc/mdstat")).into_iter().map(|it| it.0).collect()
+    }
 }
 
 /// Lists what the kernel shows to every user. It does not touch the disks.

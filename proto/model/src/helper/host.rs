@@ -9,7 +9,7 @@ use super::storage::Storage;
 use super::volume::{Usage, Volume};
 use crate::logs::{GuestLogQuery, LogPage, LogQuery};
 use crate::network::{NetworkReport, NetworkRequest, Plan};
-use crate::resources::disks::DiskReport;
+use crate::resources::disks::{DiskCheck, DiskReport};
 use crate::updates::{JobStatus, UpdateReport};
 
 /// A request to the helper. It shares the socket with [`Request`](super::Request), and is answered
@@ -22,6 +22,9 @@ pub enum HostRequest {
     CheckNetwork,
     /// Reports the health of the host's disks and ZFS pools.
     CheckDisks,
+    /// Like [`CheckDisks`](Self::CheckDisks), with their counters.
+    #[doc(hidden)]
+    CheckDisksWithCounters,
     /// Lists which capabilities the allowlist enables.
     ListCapabilities,
     /// Reports pending package updates, and the commands that a rollout may run.
@@ -105,6 +108,9 @@ pub enum HostResponse {
     NotAllowed,
     /// The disks and pools.
     Disks(DiskReport),
+    /// The disks and pools, with their counters.
+    #[doc(hidden)]
+    DiskCheck(DiskCheck),
     /// Whether each capability is enabled, by its name.
     Capabilities(BTreeMap<String, bool>),
     /// The host's packages.

@@ -5,9 +5,12 @@ pub mod disks;
 mod figures;
 pub mod gossip;
 pub mod history;
+pub mod mdstat;
 pub mod mounts;
 pub mod procfs;
 mod record;
+pub mod smart;
+pub mod zfs;
 
 pub use figures::{Figure, Figures, FileSystem, StorageUsage};
 pub use record::{RECORD_BYTES_MAX, Record, SharedUsage, SignedRecord, node_prefix};
