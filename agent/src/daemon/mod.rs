@@ -24,7 +24,7 @@ use peerage_node::tasks::Retention;
 use peerage_proto::address::Address;
 use peerage_proto::notice::{NoticeKind, NoticeText};
 use peerage_proto::roster::{NodeName, is_same_name};
-use peerage_services::resources::HISTORY_FILE;
+use peerage_services::resources::{ALERTS_FILE, HISTORY_FILE};
 use peerage_services::rollout::Rollouts;
 use peerage_services::scheduled_backups;
 use peerage_services::task_copies::TaskCopies;
@@ -223,6 +223,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     let resources = agent.resources().clone();
     let rollouts = Rollouts::spawn(node.clone(), guests.clone());
     tokio::spawn(scheduled_backups::run(node.clone(), programs.clone(), helper.clone()));
+    resources.load_alerts(config.data_dir.join(ALERTS_FILE)).await;
     resources.start(helper, history, gossip).await;
     programs.start(&node, agent.sign_in().rights(), monitoring::meter(agent.clone()), dispatches);
     let pages =

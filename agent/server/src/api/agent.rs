@@ -58,6 +58,8 @@ pub struct AgentServices {
     pub(super) fan_out_permits: Arc<Semaphore>,
     /// Limits concurrent queries for live usage.
     pub(super) live_permits: Arc<Semaphore>,
+    /// Held during a disk check that a request has started.
+    pub(super) disk_check_permit: Arc<Semaphore>,
     /// Limits concurrent backups.
     pub(super) backup_permits: Arc<Semaphore>,
     /// The options for the web UI, as they were last read.
@@ -106,6 +108,7 @@ impl Agent {
             task_copies: None,
             diagnosis_permits: Arc::new(Semaphore::new(FAN_OUTS_MAX)),
             live_permits: Arc::new(Semaphore::new(FAN_OUTS_MAX)),
+            disk_check_permit: Arc::new(Semaphore::new(1)),
             backup_permits,
             ui_options: Arc::default(),
         }))

@@ -83,11 +83,16 @@ impl Serve<GetHost> for Agent {
             ApiError::new(ErrorCode::NotFound, format!("{} is no longer a member", request.node))
         })?;
         if member.is_self {
-            if request.check_disks {
+            // The permit keeps requests from piling up behind a check that hangs.
+            let permit = self.disk_check_permit.clone().try_acquire_owned().ok();
+            if let Some(permit) = permit.filter(|_| request.check_disks) {
                 let resources = self.resources.clone();
                 let _ = timeout(
                     DISK_CHECK_WAIT,
-                    tokio::spawn(async move { resources.check_disks(DISK_CHECK_AGE_MAX).await }),
+                    tokio::spawn(async move {
+                        resources.check_disks(DISK_CHECK_AGE_MAX).await;
+                        drop(permit);
+                    }),
                 )
                 .await;
             }

@@ -119,6 +119,15 @@ impl Consumers {
         self.lock_running().get(path).map(|running| running.consumer.clone())
     }
 
+    /// Returns the consumers of storages, or `None` until the settings have been read.
+    pub(super) fn storages(&self) -> Option<Vec<(Path, Arc<Consumer>)>> {
+        let running = self.lock_running();
+        let storages = running.iter().filter(|(path, _)| path.begins_with(STORAGES));
+        // The built-in consumers always exist then.
+        (!running.is_empty())
+            .then(|| storages.map(|(path, it)| (path.clone(), it.consumer.clone())).collect())
+    }
+
     /// Returns the usage of the storages that are active and report a size.
     pub(super) fn storage_usage(&self) -> Vec<StorageUsage> {
         let usage = |(path, running): (&Path, &RunningConsumer)| {

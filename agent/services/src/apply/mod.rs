@@ -272,6 +272,12 @@ impl Programs {
         }
     }
 
+    /// Returns the IDs of the storages that apply to this node, once the settings have been read.
+    pub(crate) fn storage_ids(&self) -> Option<BTreeSet<String>> {
+        let storages = self.consumers.storages()?.into_iter();
+        Some(storages.map(|(path, _)| storage::storage_id(&path)).collect())
+    }
+
     /// Returns the usage of the storages that are active on this node.
     pub(crate) fn storage_usage(&self) -> Vec<StorageUsage> {
         self.consumers.storage_usage()

@@ -198,6 +198,6 @@ pub(super) fn unmount_task_path() -> Path {
     SWEEP.parse().expect("a word is a path")
 }
 
-fn storage_id(path: &Path) -> String {
+pub(super) fn storage_id(path: &Path) -> String {
     path.as_str().strip_prefix(STORAGES).unwrap_or_default().to_owned()
 }

@@ -15,13 +15,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+pub use alerts::ALERTS_FILE;
 pub use gossip::{Gossip, SendMessage};
 pub use history_file::HISTORY_FILE;
 use peerage_api::resources::{System, UsageHistory};
 use peerage_helper::HelperClient;
 use peerage_mesh::Message;
 use peerage_model::guests::GuestKey;
-use peerage_model::resources::disks::DiskReport;
 use peerage_model::resources::history::{History, Range, Series};
 use peerage_model::resources::{Figure, Record, StorageUsage};
 use peerage_node::node::Node;
@@ -31,6 +31,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
+use self::alerts::AlertStore;
+use self::disks::DiskState;
 use self::file_systems::FileSystems;
 use crate::apply::Programs;
 use crate::guests::Guests;
@@ -100,6 +102,7 @@ struct Shared {
     sampled: watch::Sender<Option<Arc<Measurement>>>,
     /// When the helper last checked the disks. It is locked during a check.
     disks_checked: tokio::sync::Mutex<Option<Instant>>,
+    alerts: tokio::sync::Mutex<AlertStore>,
     state: Mutex<State>,
 }
 
@@ -108,7 +111,7 @@ struct State {
     /// The last measurement, periodic or live.
     latest: Option<Arc<Measurement>>,
     history: History,
-    disks: Arc<DiskReport>,
+    disks: DiskState,
     members: BTreeMap<NodeId, Gossiped>,
 }
 
@@ -122,7 +125,7 @@ struct Gossiped {
 impl Resources {
     /// Creates the service. Until it is started, it only measures on request.
     pub fn new(node: Arc<Node>, programs: Programs, guests: Guests) -> Self {
-        let (helper, file, sampled, disks_checked, state) = Default::default();
+        let (helper, file, sampled, disks_checked, alerts, state) = Default::default();
         Self(Arc::new(Shared {
             node,
             programs,
@@ -131,6 +134,7 @@ impl Resources {
             file,
             sampled,
             disks_checked,
+            alerts,
             state,
         }))
     }
@@ -143,6 +147,8 @@ impl Resources {
         messages: mpsc::Receiver<Message>,
     ) {
         let _ = self.0.helper.set(helper);
+        // Without this, a saved alert would take its array for gone.
+        self.check_arrays().await;
         if let Some(path) = file {
             let file = path.clone();
             match spawn_blocking(move || history_file::load(&file))

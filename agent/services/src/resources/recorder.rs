@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use peerage_model::resources::Figures;
-use peerage_model::resources::alerts::Alerts;
+use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::{Measurement, Resources, Subject, history_file};
@@ -14,6 +14,9 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
 const FIRST_SAMPLE_DELAY: Duration = Duration::from_secs(1);
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1800);
+
+/// The interval after a check that has failed.
+const DISK_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The first disk check waits this long, to keep it out of the boot.
 const FIRST_DISK_CHECK_DELAY: Duration = Duration::from_secs(60);
@@ -39,26 +42,35 @@ impl Resources {
                 self.save().await;
             }
         };
+        let pool_changed = Notify::new();
         let checking_disks = async {
-            sleep(FIRST_DISK_CHECK_DELAY).await;
+            let mut delay = FIRST_DISK_CHECK_DELAY;
             loop {
-                self.check_disks(FIRST_DISK_CHECK_DELAY).await;
-                sleep(DISK_CHECK_INTERVAL).await;
+                let has_changed = timeout(delay, pool_changed.notified()).await.is_ok();
+                self.check_disks(if has_changed { Duration::ZERO } else { FIRST_DISK_CHECK_DELAY })
+                    .await;
+                delay = if self.needs_early_disk_check() {
+                    DISK_RETRY_INTERVAL
+                } else {
+                    DISK_CHECK_INTERVAL
+                };
             }
         };
-        tokio::join!(self.sample_periodically(), saving, checking_disks);
+        tokio::join!(self.sample_periodically(&pool_changed), saving, checking_disks);
     }
 
-    async fn sample_periodically(&self) {
-        let (mut earlier, mut alerts) = (self.measure(None).await, Alerts::default());
+    async fn sample_periodically(&self, pool_changed: &Notify) {
+        let mut earlier = self.measure(None).await;
         sleep(FIRST_SAMPLE_DELAY).await;
         loop {
             earlier = self.measure(earlier).await;
+            if self.check_arrays().await {
+                pool_changed.notify_one();
+            }
             if let Some(measurement) = &earlier {
                 self.add_to_history(measurement);
-                self.check_arrays();
                 self.0.sampled.send_replace(earlier.clone());
-                self.update_alerts(&mut alerts, measurement).await;
+                self.update_alerts(measurement).await;
             }
             sleep(SAMPLE_INTERVAL).await;
         }

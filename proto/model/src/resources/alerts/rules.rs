@@ -1,0 +1,288 @@
+//! The rule for each condition that raises an alert.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::{AlertKind, AlertLevel, Problem};
+use crate::resources::disks::{Counters, Health};
+use crate::resources::figures::{Figure, Figures, FileSystem, StorageUsage};
+
+/// From this percentage, a file system or storage is full and not only nearly so.
+const FULL_PERCENT: f64 = 98.0;
+
+/// How long a file system may be read-only or unresponsive. Some are remounted for an upgrade.
+const FILE_SYSTEM_GRACE: Duration = Duration::from_secs(60);
+
+/// The name of the alert about the disk check itself.
+const DISK_CHECK: &str = "disks";
+
+/// The default limit for disk space and inodes, in percent. Memory and CPU have none.
+const DISK_PERCENT: f64 = 90.0;
+
+/// By default, an alert ends this many percentage points below its limit.
+const HYSTERESIS_PERCENT: f64 = 5.0;
+
+/// By default, a limit must be exceeded for this many seconds.
+const DURATION_S: u64 = 300;
+
+/// When an alert begins and ends.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Threshold {
+    above: f64,
+    clear: f64,
+    duration: Duration,
+}
+
+impl Threshold {
+    fn parse(field: Option<&Value>, default: Option<f64>) -> Option<Self> {
+        let field = field.unwrap_or(&Value::Null);
+        let above = field["above"].as_f64().or(default).filter(|_| field["disable"] != true)?;
+        let clear = field["clear"]
+            .as_f64()
+            .unwrap_or(above - HYSTERESIS_PERCENT)
+            .clamp(1.0, above.max(1.0));
+        Some(Self {
+            above,
+            clear,
+            duration: Duration::from_secs(field["duration"].as_u64().unwrap_or(DURATION_S)),
+        })
+    }
+}
+
+/// What alerts are evaluated on.
+#[derive(Debug, Clone, Copy)]
+pub struct Observation<'o> {
+    /// The fields of the `options` setting.
+    pub options: &'o BTreeMap<String, Value>,
+    /// The node's figures.
+    pub figures: &'o Figures,
+    /// Its file systems.
+    pub file_systems: &'o [FileSystem],
+    /// The mount points of those that are read-only.
+    pub read_only: &'o [String],
+    /// The mount points of the file systems that could not be measured.
+    pub unresponsive: &'o [String],
+    /// The storages whose usage is known.
+    pub storages: &'o [StorageUsage],
+    /// The IDs of the shared storages that another node reports.
+    pub reported_elsewhere: &'o BTreeSet<String>,
+    /// The IDs of all storages that apply to this node, once the settings have been read.
+    pub configured_storages: Option<&'o BTreeSet<String>>,
+    /// Its disks, arrays and pools.
+    pub devices: &'o [Device],
+    /// How the last disk check went.
+    pub disk_check: &'o CheckOutcome,
+}
+
+/// A disk, an array or a pool.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Device {
+    /// Which of the three it is.
+    pub kind: AlertKind,
+    /// What identifies it across reboots, which can change the name of a disk.
+    pub identity: String,
+    /// Its device or pool name.
+    pub name: String,
+    /// Its health. It is unknown if it did not answer.
+    pub health: Health,
+    /// What is wrong with it.
+    pub problems: Vec<String>,
+    /// The figures that grow as it gets worse.
+    pub counters: Counters,
+    /// Whether it was left asleep.
+    pub is_asleep: bool,
+    /// Whether it is normal for it to disappear, as for a USB or iSCSI disk.
+    pub is_removable: bool,
+}
+
+/// How the last check of disks and pools went.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum CheckOutcome {
+    /// None has finished yet.
+    #[default]
+    Pending,
+    /// Root does not allow it.
+    NotAllowed,
+    /// The helper did not say whether it is allowed, for this reason.
+    NoHelper(String),
+    /// It failed, in whole or in part, for this reason.
+    Failed(String),
+    /// It succeeded.
+    Complete,
+}
+
+/// What an observation shows of one subject.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Well,
+    /// It is well, and must stay observable: see [`Verdict::Lost`].
+    WellAndExpected,
+    /// It is below its limit, but not far enough to end an alert.
+    Recovering,
+    Bad(Problem),
+    /// It is in a state that is a problem only if it used to be well.
+    Lost(Problem),
+}
+
+pub(super) struct Check {
+    pub(super) kind: AlertKind,
+    pub(super) identity: String,
+    pub(super) name: String,
+    pub(super) verdict: Verdict,
+    /// How long a problem must last before it is announced.
+    pub(super) delay: Duration,
+}
+
+impl Check {
+    fn new(kind: AlertKind, name: &str, verdict: Verdict) -> Self {
+        let (identity, name) = (name.to_owned(), name.to_owned());
+        Self { kind, identity, name, verdict, delay: Duration::ZERO }
+    }
+}
+
+fn warning(message: String) -> Problem {
+    Problem { level: AlertLevel::Warning, message, counters: Counters::new() }
+}
+
+impl Observation<'_> {
+    pub(super) fn checks(&self) -> Vec<Check> {
+        let mut checks = self.usage_checks();
+        checks.extend(self.file_system_checks());
+        checks.extend(self.devices.iter().filter_map(|device| self.device_check(device)));
+        let failed = |why| warning(format!("the disk check has failed: {why}"));
+        let verdict = match self.disk_check {
+            CheckOutcome::Pending | CheckOutcome::NotAllowed => None,
+            CheckOutcome::NoHelper(why) => Some(Verdict::Lost(failed(why))),
+            CheckOutcome::Failed(why) => Some(Verdict::Bad(failed(why))),
+            CheckOutcome::Complete => Some(Verdict::WellAndExpected),
+        };
+        checks.extend(verdict.map(|verdict| Check::new(AlertKind::Check, DISK_CHECK, verdict)));
+        checks
+    }
+
+    /// Returns whether someone has turned this alert off, or has removed its storage.
+    pub(super) fn is_off(&self, kind: AlertKind, name: &str) -> bool {
+        let ignored = self.options.get("alert-ignore").and_then(Value::as_array);
+        let is_health_off = self.options.get("alert-disk-health") == Some(&Value::Bool(false));
+        ignored.is_some_and(|all| all.iter().any(|it| it == name))
+            || match kind {
+                AlertKind::Array => is_health_off,
+                AlertKind::Disk | AlertKind::Pool | AlertKind::Check => {
+                    is_health_off || *self.disk_check == CheckOutcome::NotAllowed
+                }
+                AlertKind::Storage
+                    if self.configured_storages.is_some_and(|it| !it.contains(name)) =>
+                {
+                    true
+                }
+                _ => self.threshold(kind).is_none(),
+            }
+    }
+
+    /// Returns the problem of an expected subject that the observation does not have, if that is one.
+    pub(super) fn absence(&self, kind: AlertKind, name: &str) -> Option<Problem> {
+        let is_listed_in_full = match kind {
+            AlertKind::Array => true,
+            AlertKind::Disk | AlertKind::Pool => *self.disk_check == CheckOutcome::Complete,
+            _ => false,
+        };
+        is_listed_in_full.then(|| warning(format!("{name} has disappeared")))
+    }
+
+    fn threshold(&self, kind: AlertKind) -> Option<Threshold> {
+        let (field, default) = match kind {
+            AlertKind::Inodes => ("alert-inodes", Some(DISK_PERCENT)),
+            AlertKind::Memory => ("alert-memory", None),
+            AlertKind::Cpu => ("alert-cpu", None),
+            _ => ("alert-disk", Some(DISK_PERCENT)),
+        };
+        Threshold::parse(self.options.get(field), default)
+    }
+
+    fn usage_checks(&self) -> Vec<Check> {
+        let ratio = |used: u64, total: u64| (total > 0).then(|| used as f64 / total as f64);
+        let memory = self.figures[Figure::MemoryUsed].zip(self.figures[Figure::MemoryTotal]);
+        let mut shares = vec![
+            (AlertKind::Memory, "memory", memory.map(|(used, total)| used / total.max(1.0))),
+            (AlertKind::Cpu, "cpu", self.figures[Figure::Cpu]),
+        ];
+        for it in self.file_systems {
+            shares.push((AlertKind::Space, &it.mount, Some(it.share())));
+            let inodes = it.inodes.and_then(|(used, total)| ratio(used, total));
+            shares.push((AlertKind::Inodes, &it.mount, inodes));
+        }
+        let storages = self.storages.iter();
+        shares.extend(storages.map(|it| (AlertKind::Storage, &*it.id, ratio(it.used, it.total))));
+        let check = |(kind, name, share): (AlertKind, &str, Option<f64>)| {
+            let (percent, threshold) = (share? * 100.0, self.threshold(kind)?);
+            let verdict = match percent {
+                _ if percent > threshold.above => {
+                    Verdict::Bad(usage_problem(kind, name, percent, threshold.above))
+                }
+                _ if percent >= threshold.clear => Verdict::Recovering,
+                _ => Verdict::Well,
+            };
+            let is_delegated = kind == AlertKind::Storage && self.reported_elsewhere.contains(name);
+            let delay = if is_delegated { Duration::MAX } else { threshold.duration };
+            Some(Check { delay, ..Check::new(kind, name, verdict) })
+        };
+        shares.into_iter().filter_map(check).collect()
+    }
+
+    fn file_system_checks(&self) -> Vec<Check> {
+        let check = |kind, mount: &str, verdict| Check {
+            delay: FILE_SYSTEM_GRACE,
+            ..Check::new(kind, mount, verdict)
+        };
+        let mut checks = Vec::new();
+        for FileSystem { mount, .. } in self.file_systems {
+            checks.push(check(AlertKind::Unresponsive, mount, Verdict::Well));
+            let verdict = match self.read_only.contains(mount) {
+                true => {
+                    Verdict::Lost(warning(format!("the file system {mount} has become read-only")))
+                }
+                false => Verdict::WellAndExpected,
+            };
+            checks.push(check(AlertKind::ReadOnly, mount, verdict));
+        }
+        for mount in self.unresponsive {
+            let problem =
+                warning(format!("the file system {mount} does not respond, or has failed"));
+            checks.push(check(AlertKind::Unresponsive, mount, Verdict::Bad(problem)));
+        }
+        checks
+    }
+
+    fn device_check(&self, device: &Device) -> Option<Check> {
+        let Device { kind, name, .. } = device;
+        let problem = |level| Problem {
+            level,
+            message: format!("{name} needs attention: {}", device.problems.join(", ")),
+            counters: device.counters.clone(),
+        };
+        let verdict = match device.health {
+            Health::Ok => Verdict::WellAndExpected,
+            Health::Warning => Verdict::Bad(problem(AlertLevel::Warning)),
+            Health::Failed => Verdict::Bad(problem(AlertLevel::Failure)),
+            _ if device.is_asleep || *self.disk_check != CheckOutcome::Complete => return None,
+            _ => Verdict::Lost(warning(format!("{name} no longer answers its health check"))),
+        };
+        Some(Check { identity: device.identity.clone(), ..Check::new(*kind, name, verdict) })
+    }
+}
+
+fn usage_problem(kind: AlertKind, name: &str, percent: f64, limit: f64) -> Problem {
+    let is_full = percent >= FULL_PERCENT && !matches!(kind, AlertKind::Memory | AlertKind::Cpu);
+    let limit = if is_full { limit.max(FULL_PERCENT) } else { limit };
+    let message = match kind {
+        AlertKind::Space => format!("the file system {name} is over {limit}% full"),
+        AlertKind::Inodes => format!("the file system {name} uses over {limit}% of its inodes"),
+        AlertKind::Storage => format!("the storage {name} is over {limit}% full"),
+        AlertKind::Memory => format!("memory use is over {limit}%"),
+        _ => format!("CPU use is over {limit}%"),
+    };
+    let level = if is_full { AlertLevel::Failure } else { AlertLevel::Warning };
+    Problem { level, ..warning(message) }
+}
