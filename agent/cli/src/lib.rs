@@ -5,6 +5,7 @@
 //! JSON object on stderr. [`Exit`] lists the exit codes.
 
 mod agent;
+mod alerts;
 mod allowlist;
 mod allowlist_file;
 mod api_token;
@@ -153,7 +154,7 @@ pub enum Command {
     Guest(guests::guest::GuestCommand),
     /// Find the node or the guest that has an address or a name
     WhoHas(guests::list::WhoHasArgs),
-    /// Put a node into maintenance or take it out again, and edit node tags
+    /// Drain, resume, reboot, shut down and tag nodes, and acknowledge their alerts
     #[command(subcommand)]
     Node(guests::node::NodeCommand),
     /// Print the hosts with their addresses, for other tools such as Ansible

@@ -18,7 +18,8 @@ use crate::cli::Client;
 
 /// The operations that cannot succeed without an ACME CA or the privileged helper. This test only
 /// checks that they return an error. The system tests cover their success.
-const NEED_CA_OR_HELPER: [&str; 11] = [
+const NEED_CA_OR_HELPER: [&str; 12] = [
+    "POST hosts/{node}/alerts",
     "POST rollout",
     "POST rollout/pause",
     "POST rollout/continue",
@@ -92,7 +93,8 @@ where
         Err(error) if NEED_CA_OR_HELPER.contains(&route.as_str()) => {
             assert!(
                 [ErrorCode::Refused, ErrorCode::Failed].contains(&error.code)
-                    || route.starts_with("POST rollout/") && error.code == ErrorCode::NotFound,
+                    || (route.starts_with("POST rollout/") || route.ends_with("/alerts"))
+                        && error.code == ErrorCode::NotFound,
                 "{route}: {error:?}"
             );
         }

@@ -115,6 +115,7 @@ impl Examples {
             "name" if operation.ends_with("/import") => json!("shop"),
             "chain" => json!(self.cert_and_key.0),
             "key" if operation.ends_with("/import") => json!(self.cert_and_key.1),
+            "alert" => json!("/dev/sda"),
             "command" => json!("upgrade"),
             "storage" if operation == "backup-schedule" => json!("vault"),
             "passphrase" if operation == "backup-schedule" => json!("violet tram under cheese"),

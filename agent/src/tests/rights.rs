@@ -91,6 +91,8 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("GET", "usage", "member.audit", "any"),
     ("GET", "usage/history", "member.audit", "/"),
     ("GET", "hosts/{node}", "node.audit", "/nodes/x"),
+    ("GET", "hosts/{node}/alerts", "node.audit", "/nodes/x"),
+    ("POST", "hosts/{node}/alerts", "node.modify", "/nodes/x"),
     ("GET", "hosts/{node}/history", "node.audit", "/nodes/x"),
     ("GET", "hosts/{node}/history/{*path}", "settings.audit", "/settings/x"),
     ("GET", "guests/{node}/{engine}/{key}/history", "guest.audit", "/nodes/x/guests/x"),

@@ -157,6 +157,7 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         .merge(logs::routes())
         .merge(updates::routes())
         .merge(backup_schedule::routes())
+        .route("/nodes/{node}/alerts", post(resources::acknowledge_alert))
         .route("/nodes/{node}/disks", get(resources::show_disks))
         .route("/nodes/{node}/accept", post(membership::accept_member).get(redirect_home))
         .route("/nodes/{node}/audit", get(audit::show_audit_log).post(audit::revert_node_changes))

@@ -13,6 +13,7 @@
 //! request fields, so that typos are noticed.
 
 pub mod access;
+pub mod alerts;
 pub mod apply;
 pub mod apply_parts;
 pub mod apply_status;

@@ -83,6 +83,8 @@ macro_rules! operations {
             $crate::resources::GetNodeHistory,
             $crate::resources::GetStorageHistory,
             $crate::resources::GetGuestHistory,
+            $crate::alerts::ListAlerts,
+            $crate::alerts::AcknowledgeAlert,
             $crate::tasks::ListTasks,
             $crate::tasks::GetTask,
             $crate::logs::GetGuestLog,

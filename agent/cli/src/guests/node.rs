@@ -1,4 +1,4 @@
-//! `peerage node`: maintenance and node tags.
+//! `peerage node`: maintenance and node tags, and the dispatch of its other subcommands.
 
 use clap::{Args, Subcommand};
 use peerage_api::guests::{DrainNode, DrainReport, ResumeNode, StepOutcome, TagNode};
@@ -8,6 +8,7 @@ use peerage_api::{ApiError, ErrorCode, Span};
 
 use super::guest::TagArgs;
 use super::selector::usage_error;
+use crate::alerts::{AckArgs, AlertsArgs, acknowledge_alert, list_alerts};
 use crate::completion::node_completer;
 use crate::table::Table;
 use crate::text::{format_count, or_unknown};
@@ -35,6 +36,11 @@ pub enum NodeCommand {
     },
     /// End the maintenance of a node, and start the guests that `peerage node drain` stopped
     Resume(MaintenanceArgs),
+    /// List a node's alerts about its disks, file systems, storages, memory and CPU
+    Alerts(AlertsArgs),
+    /// Acknowledge an alert until it gets worse, or dismiss one whose subject is gone
+    #[command(alias = "acknowledge")]
+    Ack(AckArgs),
     /// Add or remove tags of nodes
     Tag {
         /// Node names, or a filter that selects nodes, such as name:pve-* state:alive
@@ -101,6 +107,8 @@ pub(crate) async fn run_node_command(
                 .await?;
             print_drain_report(&report, dry_run || detach, console)
         }
+        NodeCommand::Alerts(args) => list_alerts(args, client, console).await,
+        NodeCommand::Ack(args) => acknowledge_alert(args, client, console).await,
         NodeCommand::Tag { nodes, tags } => tag_nodes(nodes, tags, client, console).await,
     }
 }

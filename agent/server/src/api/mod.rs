@@ -9,6 +9,7 @@
 
 mod access;
 mod agent;
+mod alerts;
 mod apply;
 mod apply_status;
 mod approvals;

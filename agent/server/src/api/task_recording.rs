@@ -32,6 +32,7 @@ const ACTIONS: &[(Method, &str, &str)] = &[
     (Method::Post, "members/{node}/drain", "node.maintenance"),
     (Method::Post, "members/{node}/resume", "node.resume"),
     (Method::Patch, "guests/{node}/{engine}/{key}/tags", "guest.tag"),
+    (Method::Post, "hosts/{node}/alerts", "node.acknowledge"),
     (Method::Post, "rollout", "rollout.start"),
     (Method::Post, "rollout/pause", "rollout.pause"),
     (Method::Post, "rollout/continue", "rollout.continue"),

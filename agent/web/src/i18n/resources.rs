@@ -34,6 +34,12 @@ texts! {
         processor: "Processor", "處理器";
         measured: "Measured", "量測時間";
         disks: "Disks", "磁碟";
+        alerts: "Alerts", "警示";
+        acknowledge: "Acknowledge", "確認";
+        acknowledged: "Acknowledged. It returns if it gets worse.", "已確認。情況惡化時會再次發出。";
+        unacknowledge: "Undo", "取消確認";
+        dismiss: "Dismiss", "解除";
+        not_observed: "It stays until it is seen to be well, or you dismiss it.", "在觀察到恢復正常或您解除之前，此警示會一直保留。";
         file_systems: "File systems", "檔案系統";
         pools: "RAID arrays and ZFS pools", "RAID 陣列與 ZFS 集區";
         no_disks: "This host shows no physical disks.", "此主機沒有實體磁碟。";

@@ -1,4 +1,4 @@
-//! A node's Disks page: disks, arrays and pools, file systems, and the graphs of its storages.
+//! A node's Disks page: alerts, disks, arrays and pools, file systems, and the graphs of its storages.
 
 use axum::extract::Path;
 use axum::response::Response;
@@ -7,6 +7,7 @@ use peerage_api::ByteSize;
 use peerage_api::resources::{DiskReport, FileSystem, GetHost, Health, Pool};
 use peerage_api::storage::{ListStorage, StorageStatus};
 
+use super::alerts::render_alerts;
 use super::render_storage_graphs;
 use crate::gauge::{render_bar, share};
 use crate::view::View;
@@ -24,9 +25,14 @@ pub(crate) async fn show_disks(view: View, Path(node): Path<String>) -> Response
         storages.into_iter().map(|it| (it.path, usage.node.clone())).collect(),
     )
     .await;
+    let alerts = match host.disks {
+        Some(_) => render_alerts(&view, &usage.id).await,
+        None => Markup::default(),
+    };
     let content = html! {
         header.head { div { h1 { (labels.disks) } ul.facts { li { (usage.node) } } } }
         div.stack {
+            (alerts)
             @match &host.disks {
                 Some(report) => { (render_disks(&view, report)) (render_pools(&view, &report.pools)) }
                 None => div.notice.warned { i.g.warn aria-hidden="true" {} p { (labels.unavailable) } },

@@ -1,10 +1,12 @@
 //! Resource usage in the web UI: current values, graphs, and the Disks page.
 
+mod alerts;
 mod chart;
 mod disks;
 mod graphs;
 mod usage;
 
+pub(super) use alerts::acknowledge_alert;
 pub(super) use disks::show_disks;
 pub(super) use graphs::{
     render_cluster_graphs, render_guest_graphs, render_node_graphs, render_storage_graphs,

@@ -34,6 +34,7 @@ pub(super) const OBJECTS: &[Label] = &[
 
 const VERBS: &[Label] = &[
     ("accept", "accept", "接受"),
+    ("acknowledge", "acknowledge alert", "確認警示"),
     ("add", "add", "新增"),
     ("apply", "apply", "套用"),
     ("approve", "approve", "核准"),
@@ -74,6 +75,7 @@ const VERBS: &[Label] = &[
     ("rotate", "rotate", "輪替"),
     ("run", "run", "執行"),
     ("set", "edit", "編輯"),
+    ("shutdown", "shutdown", "關機"),
     ("sign-out", "sign out", "登出"),
     ("start", "start", "啟動"),
     ("stop", "shutdown", "關機"),

@@ -1,0 +1,67 @@
+//! Handlers that list and acknowledge the alerts of a node.
+
+use peerage_api::alerts::{AcknowledgeAlert, Alert, AlertKind, ListAlerts};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::access::Caller;
+use serde_json::json;
+
+use super::{Agent, ApiResult, Serve, Target};
+
+impl Serve<ListAlerts> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListAlerts) -> ApiResult<Vec<Alert>> {
+        match self.resolve_target(&request.node)? {
+            Target::Here => Ok(self.visible_alerts(caller).await),
+            Target::There(other) => {
+                let path = format!("hosts/{}/alerts", other.id);
+                self.get_from_member(caller, other, &path).await
+            }
+        }
+    }
+}
+
+impl Serve<AcknowledgeAlert> for Agent {
+    async fn serve(&self, caller: &Caller, request: AcknowledgeAlert) -> ApiResult<Vec<Alert>> {
+        let AcknowledgeAlert { node, alert, undo } = request;
+        if let Target::There(other) = self.resolve_target(&node)? {
+            let (path, body) =
+                (format!("hosts/{}/alerts", other.id), json!({"alert": alert, "undo": undo}));
+            return self.call(caller, other).await?.post(&path, &body).await;
+        }
+        let (mut alerts, node) = (self.visible_alerts(caller).await, self.node.name());
+        alerts.retain(|it| it.id == alert || it.name == alert);
+        let id = match &alerts[..] {
+            [only] => &only.id,
+            [] => {
+                return Err(ApiError::new(
+                    ErrorCode::NotFound,
+                    format!("{node} has no alert {alert:.80}"),
+                )
+                .hint(format!("`peerage node alerts {node}` lists its alerts")));
+            }
+            several => {
+                let ids = Vec::from_iter(several.iter().map(|it| it.id.as_str())).join(", ");
+                return Err(ApiError::new(
+                    ErrorCode::BadRequest,
+                    format!("{node} has several alerts about {alert}"),
+                )
+                .hint(format!("give one of these IDs: {ids}")));
+            }
+        };
+        self.resources.acknowledge(id, undo).await.map_err(|error| {
+            ApiError::new(ErrorCode::Failed, format!("the change lasts only until the agent restarts, because it cannot be saved: {error}"))
+        })?;
+        Ok(self.visible_alerts(caller).await)
+    }
+}
+
+impl Agent {
+    /// Returns this node's alerts, without those about storages that the caller may not read.
+    pub(super) async fn visible_alerts(&self, caller: &Caller) -> Vec<Alert> {
+        let (mut alerts, visibility) =
+            (self.resources.current_alerts().await, self.visibility_filter(caller));
+        alerts.retain(|it| {
+            it.kind != AlertKind::Storage || visibility.can_read(&format!("storage/{}", it.name))
+        });
+        alerts
+    }
+}

@@ -1,0 +1,59 @@
+//! The alerts of a node.
+
+use std::time::Duration;
+
+use peerage_model::access::{Area, Resource, Verb};
+pub use peerage_model::resources::alerts::{Alert, AlertKind, AlertLevel, AlertState};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{JsonResponse, Method, Operation, WRITE_TIMEOUT};
+
+/// Lists a node's alerts about its disks, file systems, storages, memory and CPU.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListAlerts {
+    /// The name or ID of the node.
+    pub node: String,
+}
+
+impl Operation for ListAlerts {
+    type Answer = JsonResponse<Vec<Alert>>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "hosts/{node}/alerts";
+    const VERB: Verb = Verb::audit(Area::Node);
+    const ASKS_OTHERS: bool = true;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Node(&self.node)
+    }
+
+    fn patience(&self) -> Duration {
+        WRITE_TIMEOUT
+    }
+}
+
+/// Acknowledges an alert until it gets worse, and returns the node's alerts. One whose subject can no
+/// longer be observed is dismissed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AcknowledgeAlert {
+    /// The name or ID of the node.
+    pub node: String,
+    /// The alert's ID, or its name if only one alert has that.
+    pub alert: String,
+    /// Whether to withdraw the acknowledgement instead.
+    #[serde(default)]
+    pub undo: bool,
+}
+
+impl Operation for AcknowledgeAlert {
+    type Answer = JsonResponse<Vec<Alert>>;
+    const METHOD: Method = Method::Post;
+    const PATH: &'static str = "hosts/{node}/alerts";
+    const VERB: Verb = Verb::modify(Area::Node);
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Node(&self.node)
+    }
+}
