@@ -112,8 +112,7 @@ pub(super) async fn unit_runs_container(
     container: [&str; 2],
     pid: Option<u32>,
 ) -> Result<bool, EngineError> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "@:._-\\".contains(c);
-    if !unit.ends_with(".service") || !unit.chars().all(is_plain) {
+    if !is_service_name(unit) {
         return Ok(false);
     }
     let start = unit_property(source.user, unit, "ExecStart").await?;
@@ -122,17 +121,52 @@ pub(super) async fn unit_runs_container(
     // set it.
     let group = pid.and_then(processes::parent_pid).and_then(processes::cgroup_path);
     let holds_it = group.is_some_and(|group| group.split('/').any(|part| part == unit))
-        && unit_property(source.user, unit, "Environment").await?.contains("PODMAN_SYSTEMD_UNIT=");
+        && is_podman_unit(source, unit).await?;
     Ok(holds_it
         || container_in_exec_start(&start, source.engine)
             .is_some_and(|name| container.contains(&name)))
 }
 
+/// Returns whether `unit` is one that Podman has generated for a pod. Its command names no container,
+/// so a stopped container can be tied to it only by its label.
+pub(super) async fn unit_starts_pod(source: Source, unit: &str) -> Result<bool, EngineError> {
+    Ok(is_service_name(unit)
+        && starts_pod(&unit_property(source.user, unit, "ExecStart").await?)
+        && is_podman_unit(source, unit).await?)
+}
+
+/// Returns whether systemd knows the unit.
+pub(super) async fn is_unit_loaded(source: Source, unit: &str) -> Result<bool, EngineError> {
+    Ok(is_service_name(unit)
+        && unit_property(source.user, unit, "LoadState").await?.trim() != "not-found")
+}
+
+async fn is_podman_unit(source: Source, unit: &str) -> Result<bool, EngineError> {
+    Ok(unit_property(source.user, unit, "Environment").await?.contains("PODMAN_SYSTEMD_UNIT="))
+}
+
+fn is_service_name(unit: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "@:._-\\".contains(c);
+    unit.ends_with(".service") && unit.chars().all(is_plain)
+}
+
+/// Returns the words of the command in an `ExecStart` value from `systemctl show`.
+fn exec_start_words(start: &str) -> Option<Vec<&str>> {
+    Some(start.split_once("argv[]=")?.1.split(" ; ").next()?.split([' ', '=']).collect())
+}
+
+fn starts_pod(start: &str) -> bool {
+    let is_verb =
+        |pair: &[&str]| matches!(pair, ["kube", "play"] | ["play", "kube"] | ["pod", "start"]);
+    exec_start_words(start).is_some_and(|args| {
+        args[0].rsplit('/').next() == Some("podman") && args.windows(2).any(is_verb)
+    })
+}
+
 /// Returns the container that an `ExecStart` value from `systemctl show` runs or starts with this
 /// engine.
 fn container_in_exec_start(start: &str, engine: Engine) -> Option<&str> {
-    let args: Vec<&str> =
-        start.split_once("argv[]=")?.1.split(" ; ").next()?.split([' ', '=']).collect();
+    let args = exec_start_words(start)?;
     match args.iter().find(|word| ["run", "start"].contains(word))? {
         _ if args[0].rsplit('/').next() != Some(engine.as_str()) => None,
         &"run" => args.windows(2).find(|pair| pair[0] == "--name").map(|pair| pair[1]),
@@ -188,6 +222,19 @@ mod tests {
         ] {
             let shown = format!("{{ path=x ; argv[]={command} ; ignore_errors=no }}");
             assert_eq!(container_in_exec_start(&shown, Engine::Podman), named, "{command}");
+        }
+    }
+
+    #[test]
+    fn units_of_kube_and_pod_quadlets_start_a_pod() {
+        for (command, is_pod) in [
+            ("/usr/bin/podman kube play --replace --service-container=true /etc/shop.yaml", true),
+            ("/usr/bin/podman pod start --pod-id-file=/run/shop.pod-id", true),
+            ("/usr/bin/podman run --name db x", false),
+            ("/usr/sbin/sshd kube play", false),
+        ] {
+            let shown = format!("{{ path=x ; argv[]={command} ; ignore_errors=no }}");
+            assert_eq!(starts_pod(&shown), is_pod, "{command}");
         }
     }
 }

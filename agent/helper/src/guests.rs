@@ -143,7 +143,7 @@ pub(super) async fn apply_power_action(
     order: &PowerOrder,
 ) -> Result<PowerOutcome, String> {
     info!("asks {} to {} {:?}", site.source, order.action, order.name);
-    let allowed = order.deadline() + order.grace_period() + DEADLINE_GRACE;
+    let allowed = order.response_timeout() + DEADLINE_GRACE;
     let outcome = timeout(allowed, engines::power(site, order)).await;
     outcome.map_err(|_| "it does not answer".to_owned())?.map_err(|error| error.why)
 }

@@ -274,8 +274,7 @@ impl Power {
             PowerRequirement::Engine => {}
         }
         let order = PowerOrder::new(before, action, request.timeout);
-        let (allowed, given) =
-            (order.deadline() + order.grace_period(), HumanDuration(order.deadline()));
+        let (allowed, given) = (order.response_timeout(), HumanDuration(order.deadline()));
         // Proxmox VE carries these out in the background, and the timeout covers only the shutdown.
         let is_deferred =
             before.is_ha_managed() || (engine == Engine::Pve && action == Action::Restart);

@@ -47,7 +47,9 @@ impl Operation for PowerGuest {
     fn patience(&self) -> Duration {
         match self.engine {
             // The guest may have a timeout of its own, and HA acts with a delay.
-            Engine::Pve => self.timeout.map_or(DEADLINE_MAX, Span::duration) + 2 * WRITE_TIMEOUT,
+            Engine::Pve | Engine::Docker | Engine::Podman => {
+                self.timeout.map_or(DEADLINE_MAX, Span::duration) + 2 * WRITE_TIMEOUT
+            }
             _ => self.timeout.map_or(DEADLINE, Span::duration) + WRITE_TIMEOUT,
         }
     }

@@ -268,6 +268,23 @@ impl PowerOrder {
         self.timeout_s.map_or(DEADLINE, Duration::from_secs).min(DEADLINE_MAX)
     }
 
+    /// Returns whether a container's own stop timeout applies, which only its engine or unit knows.
+    #[doc(hidden)]
+    pub fn uses_timeout_of_guest(&self) -> bool {
+        self.timeout_s.is_none()
+            && matches!(self.action, Action::Stop | Action::Restart)
+            && matches!(self.source.engine, Engine::Docker | Engine::Podman)
+    }
+
+    /// Returns how long to wait for the engine's response.
+    #[doc(hidden)]
+    pub fn response_timeout(&self) -> Duration {
+        match self.uses_timeout_of_guest() {
+            true => DEADLINE_MAX + 2 * self.grace_period(),
+            false => self.deadline() + self.grace_period(),
+        }
+    }
+
     /// Returns how much longer than the [`deadline`](Self::deadline) the engine may take. It can
     /// kill the guest at the deadline, and needs time to report that. Proxmox VE also has to start
     /// the guest after a shutdown, and its two HA daemons each poll every 10 s.

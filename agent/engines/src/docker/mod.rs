@@ -1,5 +1,8 @@
 //! Driver for Docker and Podman, which implement the same API (Docker Engine API 1.24 and later).
 
+mod logs;
+mod power;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::time::Duration;
@@ -9,21 +12,19 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use peerage_api::text::url_encoded;
-use peerage_model::guests::{
-    Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, PowerOrder,
-    PowerOutcome, State,
-};
-use peerage_model::logs::{LogPage, LogQuery};
+use peerage_model::guests::{Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, State};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+pub(super) use self::logs::read_log;
+pub(super) use self::power::apply_power_action;
 use super::discovery::EngineSite;
 use super::driver::{Driver, EngineError, parse_time_ms};
 use super::http::{EngineHttpClient, parse_json};
-use super::{processes, systemd};
+use super::processes;
 
 /// Newest API version that this code supports. The lower of this and the engine's version is used.
 const VERSION: (u32, u32) = (1, 52);
@@ -35,8 +36,9 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before a failed inspection is retried.
 const INSPECT_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Default stop timeout of a container, in seconds.
-const STOP_SECONDS: u64 = 10;
+/// How long a subscription waits for the headers of the event stream. Podman 5.1 and 5.2 send them
+/// only with the first event.
+const EVENT_HEADERS_WAIT: Duration = Duration::from_secs(1);
 
 /// Maximum size of one message in the engine's event stream, in bytes.
 const EVENT_BYTES_MAX: usize = 256 * 1024;
@@ -60,6 +62,8 @@ pub(super) struct Docker {
     client: EngineHttpClient,
     /// The API version prefix of request paths, such as `/v1.41`.
     prefix: String,
+    /// Whether the engine is Podman, which can also be behind Docker's socket.
+    is_podman: bool,
     /// Cached results of `inspect` by container id, each with the container's state when it was
     /// inspected.
     inspections: BTreeMap<String, (String, ContainerDetails)>,
@@ -144,6 +148,7 @@ impl Docker {
             site: site.clone(),
             client,
             prefix: String::new(),
+            is_podman: false,
             inspections: inspected,
             needs_relist: false,
             events: None,
@@ -253,6 +258,8 @@ impl Driver for Docker {
                     _ => error,
                 }
             })?;
+        self.is_podman = self.site.source.engine == Engine::Podman
+            || response.headers().contains_key("libpod-api-version");
         let version =
             response.headers().get("api-version").and_then(|it| it.to_str().ok()?.split_once('.'));
         let version =
@@ -267,22 +274,28 @@ impl Driver for Docker {
     }
 
     async fn subscribe(&mut self) -> Result<(), EngineError> {
-        let (mut response, mut connection) =
-            self.client.open_stream(Request::get(format!("{}/events", self.prefix))).await?;
-        if response.status() == StatusCode::BAD_REQUEST {
-            (response, connection) = self.client.open_stream(Request::get("/events")).await?;
-        }
-        let (sender, ids) = mpsc::channel(EVENTS_MAX);
+        let (client, path) = (EngineHttpClient::new(&self.site), format!("{}/events", self.prefix));
+        let ((sender, ids), (on_opened, opened)) = (mpsc::channel(EVENTS_MAX), oneshot::channel());
         let reading = tokio::spawn(async move {
+            let opening = async {
+                let stream = client.open_stream(Request::get(path)).await?;
+                match stream.0.status() {
+                    StatusCode::BAD_REQUEST => client.open_stream(Request::get("/events")).await,
+                    _ => Ok(stream),
+                }
+            };
+            let stream = opening.await;
+            let _ = on_opened.send(stream.as_ref().map(drop).map_err(Clone::clone));
             // If the engine has no event stream, this task ends at once. The watcher then polls,
             // listing the guests after each reconnect.
-            if response.status().is_success() {
+            if let Ok((response, _connection)) = stream
+                && response.status().is_success()
+            {
                 read_events(response.into_body(), sender).await;
             }
-            drop(connection);
         });
         self.events = Some((ids, AbortOnDropHandle::new(reading)));
-        Ok(())
+        timeout(EVENT_HEADERS_WAIT, opened).await.ok().and_then(Result::ok).unwrap_or(Ok(()))
     }
 
     async fn list_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
@@ -336,88 +349,6 @@ impl Driver for Docker {
         self.events = None;
         self.client.close();
     }
-}
-
-/// Reads a container's output.
-pub(super) async fn read_log(
-    site: &EngineSite,
-    id: &str,
-    query: &LogQuery,
-) -> Result<LogPage, EngineError> {
-    let mut docker = Docker::new(site);
-    docker.connect().await?;
-    let after_s = query
-        .after
-        .as_ref()
-        .and_then(|nanos| nanos.parse::<u64>().ok())
-        .map(|nanos| nanos / 1_000_000_000);
-    let since = after_s
-        .or(Some(query.since_ms / 1000))
-        .filter(|it| *it > 0)
-        .map(|it| format!("&since={it}"))
-        .unwrap_or_default();
-    // The last line is always read, since it gives the cursor.
-    let (id, tail) = (url_encoded(id, false), query.tail.max(1));
-    let path = format!(
-        "{}/containers/{id}/logs?stdout=1&stderr=1&timestamps=1&tail={tail}{since}",
-        docker.prefix
-    );
-    let response = docker.client.request(Method::GET, &path, "").await?;
-    Ok(LogPage::from_docker(&success_body(response)?, query, parse_time_ms))
-}
-
-/// Starts or stops a container. Uses its systemd unit if it has one, because systemd would
-/// otherwise undo the action.
-pub(super) async fn apply_power_action(
-    site: &EngineSite,
-    order: &PowerOrder,
-) -> Result<PowerOutcome, EngineError> {
-    let mut docker = Docker::new(site);
-    docker.connect().await?;
-    if let (Some(unit), Action::Start | Action::Stop | Action::Restart) =
-        (&order.unit, order.action)
-    {
-        let name = order.name.split('@').next().unwrap_or_default();
-        let pid = docker.pid_of(name).await?;
-        if systemd::unit_runs_container(
-            site.source,
-            unit,
-            [name, &order.id],
-            pid.filter(|pid| *pid != 0),
-        )
-        .await?
-        {
-            let outcome = systemd::control_unit(site.source.user, unit, order.action).await?;
-            // Check that stopping the unit stopped the container, since one that was started
-            // manually survives that. An error counts as stopped: Podman returns one while it
-            // removes a container.
-            let runs = |pid: Result<Option<_>, EngineError>| matches!(pid, Ok(Some(1..)));
-            if order.action != Action::Stop || !runs(docker.pid_of(name).await) {
-                return Ok(outcome);
-            }
-        } else if pid.is_none() && order.id == order.name {
-            return Ok(PowerOutcome::NoUnit);
-        }
-    }
-    // Without an explicit timeout, Podman kills a container immediately on restart.
-    let ends = matches!(order.action, Action::Stop | Action::Restart);
-    let ContainerDetails { config, host_config, .. } =
-        if ends { docker.inspect_container(&order.id).await? } else { ContainerDetails::default() };
-    let own = config.stop_timeout.map_or(Some(STOP_SECONDS), |seconds| u64::try_from(seconds).ok());
-    let seconds = order.timeout_s.or(own).filter(|_| ends);
-    let verb = if order.action == Action::Resume { "unpause" } else { order.action.as_str() };
-    let query = seconds.map(|seconds| format!("?t={seconds}")).unwrap_or_default();
-    let path =
-        format!("{}/containers/{}/{verb}{query}", docker.prefix, url_encoded(&order.id, false));
-    let (begun, response) = (Instant::now(), docker.client.request(Method::POST, &path, "").await?);
-    if response.status() != StatusCode::NOT_MODIFIED {
-        success_body(response)?;
-    }
-    // Infer a kill from the elapsed time if there is no exit code to show it, as after a restart or
-    // for an auto-removed container.
-    let has_code = order.action == Action::Stop && !host_config.auto_remove;
-    let is_late = seconds.is_some_and(|seconds| begun.elapsed().as_secs() >= seconds);
-    Ok(if is_late && !has_code { PowerOutcome::Killed } else { PowerOutcome::Done })
 }
 
 /// Sends the container id of each relevant event. An event may span several frames.

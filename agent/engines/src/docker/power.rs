@@ -1,0 +1,119 @@
+//! Starts and stops containers, through their systemd unit if they have one.
+
+use std::time::Duration;
+
+use hyper::{Method, StatusCode};
+use peerage_api::text::url_encoded;
+use peerage_model::guests::{Action, DEADLINE_MAX, Health, PowerOrder, PowerOutcome};
+use tokio::time::{Instant, timeout};
+
+use super::{ContainerDetails, Docker, success_body};
+use crate::discovery::EngineSite;
+use crate::driver::{Driver as _, EngineError};
+use crate::systemd;
+
+/// Default stop timeout of a Podman container, in seconds.
+const STOP_SECONDS: u64 = 10;
+
+/// How long to wait for a container that has Docker's `default-stop-timeout`, which the API does not
+/// show.
+const DEFAULT_STOP_WAIT: Duration = Duration::from_secs(300);
+
+/// Starts or stops a container. Unless the order has a timeout, it waits as long as the container's own.
+pub(crate) async fn apply_power_action(
+    site: &EngineSite,
+    order: &PowerOrder,
+) -> Result<PowerOutcome, EngineError> {
+    let mut docker = Docker::new(site);
+    within(order, order.deadline(), docker.connect()).await?;
+    match act_through_unit(&mut docker, order).await? {
+        Some(outcome) => Ok(outcome),
+        None => act_through_api(&mut docker, order).await,
+    }
+}
+
+/// Uses the container's unit, because systemd would otherwise undo the action. Returns `None` if the
+/// engine has to act.
+async fn act_through_unit(
+    docker: &mut Docker,
+    order: &PowerOrder,
+) -> Result<Option<PowerOutcome>, EngineError> {
+    let (Some(unit), Action::Start | Action::Stop | Action::Restart) = (&order.unit, order.action)
+    else {
+        return Ok(None);
+    };
+    let (source, name) = (docker.site.source, order.name.split('@').next().unwrap_or_default());
+    let pid = within(order, order.deadline(), docker.pid_of(name)).await?;
+    let running = pid.filter(|pid| *pid != 0);
+    let starts = order.action == Action::Start && running.is_none();
+    if systemd::unit_runs_container(source, unit, [name, &order.id], running).await?
+        || starts && systemd::unit_starts_pod(source, unit).await?
+    {
+        let outcome = systemd::control_unit(source.user, unit, order.action).await?;
+        // A container that was started manually survives its unit. An error counts as stopped:
+        // Podman returns one while it removes a container.
+        let survives =
+            order.action == Action::Stop && matches!(docker.pid_of(name).await, Ok(Some(1..)));
+        return Ok((!survives).then_some(outcome));
+    }
+    if pid.is_some() || order.id != order.name {
+        return Ok(None);
+    }
+    match systemd::is_unit_loaded(source, unit).await? {
+        true => Err(EngineError::failed(format!(
+            "the container is gone, and the command of {unit} does not name it: if that unit creates it, run `systemctl start {unit}`"
+        ))),
+        false => Ok(Some(PowerOutcome::NoUnit)),
+    }
+}
+
+async fn act_through_api(
+    docker: &mut Docker,
+    order: &PowerOrder,
+) -> Result<PowerOutcome, EngineError> {
+    let ends = matches!(order.action, Action::Stop | Action::Restart);
+    let ContainerDetails { config, host_config, .. } = match ends {
+        true => within(order, order.deadline(), docker.inspect_container(&order.id)).await?,
+        false => ContainerDetails::default(),
+    };
+    let (seconds, wait) = match (order.timeout_s, config.stop_timeout.map(u64::try_from)) {
+        _ if !ends => (None, order.deadline()),
+        (Some(seconds), _) => (Some(seconds), order.deadline()),
+        (_, Some(Ok(own))) => {
+            (Some(own), Duration::from_secs(own).clamp(order.deadline(), DEADLINE_MAX))
+        }
+        (_, Some(Err(_))) => (None, DEADLINE_MAX),
+        // Without an explicit timeout, Podman kills a container immediately on restart.
+        (_, None) if docker.is_podman => (Some(STOP_SECONDS), order.deadline()),
+        (_, None) => (None, DEFAULT_STOP_WAIT),
+    };
+    let verb = if order.action == Action::Resume { "unpause" } else { order.action.as_str() };
+    let query = seconds.map(|seconds| format!("?t={seconds}")).unwrap_or_default();
+    let path =
+        format!("{}/containers/{}/{verb}{query}", docker.prefix, url_encoded(&order.id, false));
+    let begun = Instant::now();
+    let response = within(order, wait, docker.client.request(Method::POST, &path, "")).await?;
+    if response.status() != StatusCode::NOT_MODIFIED {
+        success_body(response)?;
+    }
+    // Infer a kill from the elapsed time if there is no exit code to show it, as after a restart or
+    // for an auto-removed container.
+    let has_code = order.action == Action::Stop && !host_config.auto_remove;
+    let is_late = seconds.is_some_and(|seconds| begun.elapsed().as_secs() >= seconds);
+    Ok(if is_late && !has_code { PowerOutcome::Killed } else { PowerOutcome::Done })
+}
+
+/// Limits a call of an order that has no timeout. The caller enforces that of any other.
+async fn within<T>(
+    order: &PowerOrder,
+    limit: Duration,
+    call: impl Future<Output = Result<T, EngineError>>,
+) -> Result<T, EngineError> {
+    if !order.uses_timeout_of_guest() {
+        return call.await;
+    }
+    let late = |_| {
+        EngineError::new(Health::Hung, format!("it does not answer within {} s", limit.as_secs()))
+    };
+    timeout(limit + order.grace_period(), call).await.map_err(late)?
+}
