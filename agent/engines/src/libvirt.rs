@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 use peerage_model::guests::{
-    Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, PowerOrder,
+    ASLEEP, Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, PowerOrder,
     PowerOutcome, State, machine_id_hash,
 };
 
@@ -30,6 +30,7 @@ const CREATE: u32 = 196;
 const GET_STATE: u32 = 212;
 const DESTROY: u32 = 234;
 const SHUTDOWN: u32 = 258;
+const PM_WAKEUP: u32 = 267;
 const LIST: u32 = 273;
 const REGISTER: u32 = 316;
 
@@ -39,8 +40,14 @@ const TRANSIENT: u32 = 1 << 3;
 const AUTOSTART: u32 = 1 << 10;
 const INACTIVE: u32 = 2;
 
+/// The `virDomainState` of a domain that has put itself to sleep.
+const PM_SUSPENDED: u32 = 7;
+
 /// The polkit authentication type.
 const POLKIT: u32 = 2;
+
+/// Part of the message of `VIR_ERR_NO_CONNECT`.
+const NO_DRIVER: &str = "no connection driver available";
 
 /// Directory in which the QEMU driver keeps each domain's pid file.
 const PID_DIR: &str = "/run/libvirt/qemu";
@@ -176,15 +183,19 @@ pub(super) async fn apply_power_action(
         .await?
         .into_iter()
         .find(|domain| domain.uuid_string() == order.id);
-    let domain = domain
-        .ok_or_else(|| EngineError::failed(format!("there is no domain {}", order.id)))?
-        .encode();
+    let domain =
+        domain.ok_or_else(|| EngineError::failed(format!("there is no domain {}", order.id)))?;
+    let is_asleep = order.action == Action::Resume
+        && rpc.call_procedure(GET_STATE, domain.encode().put_u32(0)).await??.read_u32()?
+            == PM_SUSPENDED;
+    let domain = domain.encode();
     let (procedure, arguments, outcome) = match order.action {
         Action::Start => (CREATE, domain.put_u32(0), PowerOutcome::Done),
         Action::Stop => (SHUTDOWN, domain.put_u32(0), PowerOutcome::Begun),
         Action::Restart => (REBOOT, domain.put_u32(0), PowerOutcome::Untold),
         Action::Kill => (DESTROY, domain.put_u32(0), PowerOutcome::Done),
         Action::Pause => (SUSPEND, domain, PowerOutcome::Done),
+        Action::Resume if is_asleep => (PM_WAKEUP, domain.put_u32(0), PowerOutcome::Done),
         Action::Resume => (RESUME, domain, PowerOutcome::Done),
     };
     let done = rpc.call_procedure(procedure, arguments).await?;
@@ -192,18 +203,19 @@ pub(super) async fn apply_power_action(
     done.map(|_| outcome)
 }
 
-/// Connects to libvirt's default hypervisor.
+/// Connects to libvirt's QEMU driver, whatever `uri_default` names. On a host without it, connects to
+/// the default hypervisor.
 async fn open_connection(socket: &Path, only_reads: bool) -> Result<LibvirtRpc, EngineError> {
     let mut rpc = LibvirtRpc::connect(socket).await?;
     let mut auth_types = rpc.call_procedure(AUTH_LIST, XdrWriter::default()).await??;
     if auth_types.read_u32()? > 0 && auth_types.read_u32()? == POLKIT {
         rpc.call_procedure(AUTH_POLKIT, XdrWriter::default()).await??;
     }
-    rpc.call_procedure(
-        OPEN,
-        XdrWriter::default().put_u32(1).put_string("").put_u32(only_reads.into()),
-    )
-    .await??;
+    let open = |uri| XdrWriter::default().put_u32(1).put_string(uri).put_u32(only_reads.into());
+    match rpc.call_procedure(OPEN, open("qemu:///system")).await? {
+        Err(error) if error.why.contains(NO_DRIVER) => rpc.call_procedure(OPEN, open("")).await??,
+        opened => opened?,
+    };
     Ok(rpc)
 }
 
@@ -230,9 +242,24 @@ fn parse_devices(xml: &str) -> (Vec<String>, Option<String>) {
     let value = |line: &str, start: &str| {
         Some(line.trim().strip_prefix(start)?.split('\'').next()?.to_owned())
     };
-    let mut disks = xml.lines().skip_while(|line| !line.contains("<disk "));
-    let disk = disks
-        .find_map(|line| value(line, "<source file='").or_else(|| value(line, "<source dev='")));
+    let attribute = |line: &str, name: &str| {
+        Some(line.split_once(&format!(" {name}='"))?.1.split('\'').next()?.to_owned())
+    };
+    let disks =
+        Vec::from_iter(xml.split("<disk ").skip(1).filter_map(|it| it.split("</disk>").next()));
+    let is_medium =
+        |disk: &&&str| ["device='cdrom'", "device='floppy'"].iter().any(|it| disk.contains(it));
+    let source = disks.iter().find(|disk| !is_medium(disk)).or(disks.first());
+    let source =
+        source.and_then(|disk| disk.lines().find(|line| line.trim().starts_with("<source ")));
+    let disk = source.and_then(|line| {
+        let pair = |first, separator, second| {
+            Some(format!("{}{separator}{}", attribute(line, first)?, attribute(line, second)?))
+        };
+        (["file", "dev", "dir"].iter().find_map(|name| attribute(line, name)))
+            .or_else(|| pair("pool", '/', "volume"))
+            .or_else(|| pair("protocol", ':', "name"))
+    });
     (xml.lines().filter_map(|line| value(line, "<mac address='")).collect(), disk)
 }
 
@@ -250,7 +277,29 @@ fn map_domain_state(state: u32, reason: u32) -> (State, &'static str) {
         (5, _) => (State::Stopped, "shut off"),
         // With `<on_crash>preserve</on_crash>`, QEMU lives on and keeps the guest's memory.
         (6, _) => (State::Paused, "crashed (preserved)"),
-        (7, _) => (State::Paused, "pmsuspended"),
+        (PM_SUSPENDED, _) => (State::Paused, ASLEEP),
         _ => (State::Unknown, "no state"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn image_is_the_source_of_the_first_disk_and_never_its_installer() {
+        let disk = |device, source| {
+            format!("<disk type='x' device='{device}'>\n  <source {source}/>\n</disk>\n")
+        };
+        let installer = disk("cdrom", "file='/iso/debian.iso'");
+        for (source, image) in [
+            ("pool='vms' volume='web.qcow2'", Some("vms/web.qcow2")),
+            ("protocol='rbd' name='vms/web'", Some("rbd:vms/web")),
+            ("dev='/dev/vg/web'", Some("/dev/vg/web")),
+            ("type='pci'", None),
+        ] {
+            let xml = format!("{installer}{}{installer}", disk("disk", source));
+            assert_eq!(parse_devices(&xml).1.as_deref(), image);
+        }
     }
 }

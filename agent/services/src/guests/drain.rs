@@ -12,7 +12,7 @@ use peerage_api::guests::{DrainReport, DrainStep, Powered, StepOutcome};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Actor, Edit, Path};
 use peerage_model::guests::{
-    Action, DrainedGuest, Guest, GuestKey, Health, Maintenance, Phase, Source, plan,
+    ASLEEP, Action, DrainedGuest, Guest, GuestKey, Health, Maintenance, Phase, Source, plan,
 };
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::feed::FeedEvent;
@@ -178,9 +178,13 @@ impl Drains {
                     turn,
                     guest: guest.clone(),
                     name: step.name.clone(),
-                    user: now.and_then(|now| now.user),
+                    user: now.as_ref().and_then(|now| now.user),
                 };
                 write_maintenance_edit(drain, stopped.edit(&membership.me)).await?;
+                if now.is_some_and(|now| now.word == ASLEEP) {
+                    // If it does not wake, the stop fails and says so.
+                    let _ = self.perform_power_action(drain, guest.clone(), Action::Resume).await;
+                }
                 step_outcome(self.perform_power_action(drain, guest, Action::Stop).await)
             };
         }

@@ -6,6 +6,9 @@ use super::engine::{Engine, Health, SourceStatus};
 use super::guest::{Guest, Kind, ManagerKind, State};
 use super::inventory::Inventory;
 
+/// The status word of a libvirt VM that has put itself to sleep. A drain wakes it to shut it down.
+pub const ASLEEP: &str = "pmsuspended";
+
 /// What a drain does with a node's running guests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan<'i> {
@@ -68,7 +71,9 @@ fn reason_to_leave_running(guest: &Guest) -> Option<&'static str> {
         _ if guest.is_transient && guest.unit().is_none() => {
             "its engine would remove it, and it could not be started again"
         }
-        _ if guest.state == State::Paused => "it is paused, and so cannot shut down",
+        _ if guest.state == State::Paused && guest.word != ASLEEP => {
+            "it is paused, and so cannot shut down"
+        }
         _ => return None,
     })
 }

@@ -23,7 +23,7 @@ mod pve_details;
 mod tests;
 
 pub use collector::{GuestCollector, Network, Report};
-pub use drain::{Plan, plan};
+pub use drain::{ASLEEP, Plan, plan};
 pub use engine::{Engine, Health, Source, SourceStatus};
 pub use exchange::{
     Detail, GuestRpcRequest, GuestRpcResponse, HISTORY_MAX, Load, Moment, SAMPLES_MAX, Update,
