@@ -148,7 +148,10 @@ fn print_drain_report(report: &DrainReport, is_plan: bool, console: &mut Console
     let hint = format!(
         "fix the cause and try again; `peerage node resume {node}` starts what was stopped"
     );
-    Err(ApiError::new(ErrorCode::Failed, format!("not all guests of {node} changed state"))
+    let failed = report.steps.iter().filter(|step| step.outcome == StepOutcome::Failed);
+    let names = Vec::from_iter(failed.map(|step| step.name.as_str())).join(", ");
+    let names = if names.is_empty() { names } else { format!(": {names}") };
+    Err(ApiError::new(ErrorCode::Failed, format!("not all guests of {node} changed state{names}"))
         .hint(hint)
         .into())
 }

@@ -25,6 +25,8 @@ use tokio::time::sleep;
 use super::local::{InventoryStage, LocalGuests};
 use super::power::{Power, PowerRequest};
 
+const GONE: &str = "it no longer exists, so it was not started; resume the node again to end the maintenance without it";
+
 /// A request to drain or resume.
 #[derive(Clone)]
 pub struct Drain {
@@ -94,6 +96,14 @@ impl Drains {
             drain_step(&it.guest, &it.name, StepOutcome::Planned, "it is started".to_owned())
         });
         self.build_report(membership, steps.collect(), Vec::new())
+    }
+
+    /// Returns an engine that has stopped guests and does not answer, as it may not after a boot.
+    pub(crate) fn awaited_engine(&self, membership: &Membership) -> Option<Source> {
+        let (marks, inventory) = (membership.marks(), self.local_guests.borrow().inventory.clone());
+        let stopped = marks.stopped(&membership.me).iter();
+        let mut sources = stopped.map(|it| Source { engine: it.guest.engine, user: it.user });
+        sources.find(|it| inventory.status(*it).is_none_or(|it| it.health != Health::Ok))
     }
 
     /// Puts the node into maintenance, and returns the lock guard for [`drain`](Self::drain).
@@ -238,13 +248,16 @@ impl Drains {
             let is_listed = inventory
                 .status(Source { engine: stopped.guest.engine, user: stopped.user })
                 .is_some_and(|it| it.health == Health::Ok);
+            let is_gone =
+                is_listed && started.as_ref().is_err_and(|it| it.code == ErrorCode::NotFound);
             let (outcome, message) = match started {
-                Err(error) if error.code == ErrorCode::NotFound && is_listed => {
-                    (StepOutcome::Left, "it does not exist any more".to_owned())
+                _ if is_gone => (StepOutcome::Failed, GONE.to_owned()),
+                Ok(powered) if powered.state.is_off() => {
+                    (StepOutcome::Failed, format!("it was started, but {}", powered.message))
                 }
                 started => step_outcome(started),
             };
-            if outcome != StepOutcome::Failed {
+            if outcome != StepOutcome::Failed || is_gone {
                 write_maintenance_edit(drain, stopped.end(&membership.me)).await?;
             }
             steps.push(drain_step(&stopped.guest, &stopped.name, outcome, message));
