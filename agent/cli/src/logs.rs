@@ -14,6 +14,9 @@ use super::{CliResult, Client, Console};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// After a page with this many lines, more may be waiting.
+const BURST_LINES: usize = 20;
+
 #[derive(Debug, Args)]
 pub struct AgentLogArgs {
     /// The node [default: this one]
@@ -81,6 +84,7 @@ async fn print_log<O: Operation<Answer = JsonResponse<LogPage>>>(
     let (mut page, mut is_waiting) = (client.call(&request(args.tail, since, None)).await?, false);
     loop {
         page.note.take().into_iter().for_each(|note| console.print_info(note));
+        let is_burst = page.lines.len() >= BURST_LINES;
         for line in page.lines.drain(..) {
             let time = line.time_ms.map(|ms| {
                 humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
@@ -95,7 +99,9 @@ async fn print_log<O: Operation<Answer = JsonResponse<LogPage>>>(
         if !args.follow {
             return Ok(());
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        if !is_burst {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         let since = since.filter(|_| page.cursor.is_none());
         match client.call(&request(Some(LINES_MAX as u32), since, page.cursor.clone())).await {
             Ok(next) => (page, is_waiting) = (next, false),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes, BytesMut};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST};
@@ -33,6 +33,13 @@ const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct EngineHttpClient {
     site: EngineSite,
     idle_connection: Option<Connection>,
+}
+
+/// The part of a large body that is kept.
+#[derive(Clone, Copy)]
+pub(super) enum BodyPart {
+    Start,
+    End,
 }
 
 /// An HTTP connection, closed on drop.
@@ -73,6 +80,34 @@ impl EngineHttpClient {
         })?;
         self.idle_connection = Some(connection);
         Ok(Response::from_parts(head, body.to_bytes()))
+    }
+
+    /// Sends a GET request, and keeps at most `bytes_max` of its body. Returns the response, and how
+    /// many bytes were read beyond that.
+    pub(super) async fn get_part(
+        &self,
+        path: &str,
+        part: BodyPart,
+        bytes_max: usize,
+    ) -> Result<(Response<Bytes>, u64), EngineError> {
+        let (response, _connection) = self.open_stream(Request::get(path)).await?;
+        let ((head, mut body), mut kept, mut dropped) = (response.into_parts(), BytesMut::new(), 0);
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|error| {
+                EngineError::failed(format!("its response is truncated: {error}"))
+            })?;
+            kept.extend_from_slice(&frame.into_data().unwrap_or_default());
+            let excess = kept.len().saturating_sub(bytes_max);
+            dropped += excess as u64;
+            match part {
+                BodyPart::Start if excess > 0 => {
+                    kept.truncate(bytes_max);
+                    break;
+                }
+                _ => kept.advance(excess),
+            }
+        }
+        Ok((Response::from_parts(head, kept.freeze()), dropped))
     }
 
     /// Sends a request with a streaming response, on a separate connection.

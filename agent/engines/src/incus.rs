@@ -24,7 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::discovery::EngineSite;
 use super::driver::{Driver, EngineError, parse_time_ms};
-use super::http::{self, EngineHttpClient};
+use super::http::{self, BodyPart, EngineHttpClient};
 use super::processes;
 
 /// Timeout for one instance's state request, and the time budget for all such requests of one
@@ -269,15 +269,16 @@ pub(super) async fn apply_power_action(
     if err.is_empty() { Ok(PowerOutcome::Done) } else { Err(EngineError::failed(err)) }
 }
 
-/// Reads the ring buffer of an instance's console.
+/// Reads the end of an instance's console. For a VM, Incus sends all that it has ever written.
 pub(super) async fn read_console_log(
     site: &EngineSite,
     id: &str,
     query: &LogQuery,
 ) -> Result<LogPage, EngineError> {
-    let response = EngineHttpClient::new(site)
-        .request(Method::GET, &state_path(id).replacen("/state?", "/console?", 1), "")
-        .await?;
+    const BYTES_MAX: usize = 1 << 20;
+    let path = state_path(id).replacen("/state?", "/console?", 1);
+    let (response, offset) =
+        EngineHttpClient::new(site).get_part(&path, BodyPart::End, BYTES_MAX).await?;
     if !response.status().is_success() {
         let error =
             serde_json::from_slice::<serde_json::Value>(response.body()).unwrap_or_default();
@@ -287,7 +288,7 @@ pub(super) async fn read_console_log(
             response.status()
         )));
     }
-    Ok(LogPage::from_buffer(response.body(), 0, query, |_| None))
+    Ok(LogPage::from_buffer(response.body(), offset, query, |_| None))
 }
 
 fn state_path(id: &str) -> String {

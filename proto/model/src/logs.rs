@@ -3,6 +3,8 @@
 //! A log is followed by asking again with the cursor of the last page, so no connection to an
 //! engine, the helper or another node stays open.
 
+use std::fmt;
+
 use data_encoding::HEXLOWER;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,7 +15,7 @@ use crate::guests::Source;
 /// Maximum number of lines in a page.
 pub const LINES_MAX: usize = 5_000;
 
-/// Maximum size of a page, and of one line. Older lines and the rest of a line are dropped.
+/// Maximum size of a page, and of one line. The rest of a line is dropped.
 const PAGE_BYTES_MAX: usize = 400 * 1024;
 const LINE_CHARS_MAX: usize = 4_000;
 
@@ -32,6 +34,33 @@ pub struct LogQuery {
     pub since_ms: u64,
     /// The cursor of the previous page.
     pub after: Option<String>,
+}
+
+impl LogQuery {
+    /// Returns whether it wants every line after its cursor. A page then has the first lines that fit
+    /// instead of the last, and its cursor leads to the others.
+    pub fn follows(&self) -> bool {
+        self.after.is_some() && self.tail == LINES_MAX
+    }
+}
+
+/// Counts the lines of a page that follows a cursor.
+struct PageBudget {
+    is_limited: bool,
+    lines: usize,
+    bytes: usize,
+}
+
+impl PageBudget {
+    fn of(query: &LogQuery) -> Self {
+        Self { is_limited: query.follows(), lines: 0, bytes: 0 }
+    }
+
+    /// Returns whether the page has room for another line.
+    fn admits(&mut self, line: &LogLine) -> bool {
+        (self.lines, self.bytes) = (self.lines + 1, self.bytes + line.text.len() + LINE_OVERHEAD);
+        !self.is_limited || self.lines < LINES_MAX && self.bytes <= PAGE_BYTES_MAX
+    }
 }
 
 /// Asks for the log of a guest.
@@ -140,7 +169,12 @@ impl LogPage {
             bytes.iter().position(|it| *it == b'\n').map_or(0, |at| at + 1)
         };
         let start = query.after.as_ref().and_then(resume).unwrap_or(first_whole);
-        let mut time_ms = None;
+        let (mut time_ms, mut budget, mut bytes) = (None, PageBudget::of(query), bytes);
+        if query.follows() {
+            let lines = bytes[start..].split_inclusive(|it| *it == b'\n');
+            let admitted = lines.take_while(|line| budget.admits(&LogLine::new(None, line)));
+            bytes = &bytes[..start + admitted.map(<[u8]>::len).sum::<usize>()];
+        }
         let last =
             Vec::from_iter(bytes[start..].split_inclusive(|it| *it == b'\n').rev().take(LINES_MAX));
         let lines = last.into_iter().rev().map(|line| {
@@ -158,7 +192,7 @@ impl LogPage {
 
     /// Parses the output of `journalctl --output=json`.
     pub fn from_journal(output: &[u8], query: &LogQuery) -> Self {
-        let (mut lines, mut cursor) = (Vec::new(), None);
+        let (mut lines, mut cursor, mut budget) = (Vec::new(), None, PageBudget::of(query));
         for entry in output
             .split(|it| *it == b'\n')
             .filter_map(|line| serde_json::from_slice::<Value>(line).ok())
@@ -174,14 +208,19 @@ impl LogPage {
                 .as_str()
                 .and_then(|micros| micros.parse::<u64>().ok())
                 .map(|micros| micros / 1000);
-            lines.push(LogLine::new(time_ms, &message));
+            let line = LogLine::new(time_ms, &message);
+            if !budget.admits(&line) {
+                break;
+            }
+            lines.push(line);
             cursor = entry["__CURSOR"].as_str().map(str::to_owned);
         }
         Self::new(lines, cursor, query)
     }
 
     /// Parses the response to Docker's `GET /containers/ID/logs?timestamps=1`. The cursor is the last
-    /// time in nanoseconds.
+    /// time in nanoseconds and the number of lines with that time, because Podman before 5.8 gives
+    /// whole seconds.
     pub fn from_docker(
         mut body: &[u8],
         query: &LogQuery,
@@ -196,8 +235,9 @@ impl LogPage {
             body = rest;
         }
         messages.extend(body.split_inclusive(|it| *it == b'\n'));
-        let after = query.after.as_ref().and_then(|cursor| cursor.parse::<u128>().ok());
-        let (mut lines, mut last) = (Vec::new(), after);
+        let after = query.after.as_deref().and_then(DockerCursor::parse);
+        let (mut lines, mut last, mut budget) = (Vec::new(), after, PageBudget::of(query));
+        let mut repeated = 0;
         for message in messages {
             let stamp = message
                 .iter()
@@ -212,12 +252,70 @@ impl LogPage {
             );
             let nanos = u128::from(time_ms / 1000) * 1_000_000_000
                 + format!("{fraction:0<9.9}").parse::<u128>().unwrap_or_default();
-            if Some(nanos) > after {
-                last = last.max(Some(nanos));
-                lines.push(LogLine::new(Some(time_ms), &message[stamp.len() + 1..]));
+            if let Some(after) = after.filter(|after| nanos <= after.nanos) {
+                repeated += usize::from(nanos == after.nanos);
+                if nanos < after.nanos || repeated <= after.lines {
+                    continue;
+                }
             }
+            let line = LogLine::new(Some(time_ms), &message[stamp.len() + 1..]);
+            if !budget.admits(&line) {
+                break;
+            }
+            lines.push(line);
+            last = match last {
+                Some(last) if last.nanos > nanos => Some(last),
+                Some(last) if last.nanos == nanos => {
+                    Some(DockerCursor { lines: last.lines + 1, ..last })
+                }
+                _ => Some(DockerCursor { nanos, lines: 1 }),
+            };
         }
-        Self::new(lines, last.map(|nanos| nanos.to_string()), query)
+        Self::new(lines, last.map(|it| it.to_string()), query)
+    }
+}
+
+/// A position in the log of a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DockerCursor {
+    /// The time of the last line, in nanoseconds since 1970.
+    pub nanos: u128,
+    /// How many lines with that time have been read.
+    pub lines: usize,
+}
+
+impl DockerCursor {
+    /// Parses a cursor. One without a count is after all lines with its time.
+    pub fn parse(text: &str) -> Option<Self> {
+        Some(match text.split_once('-') {
+            Some((nanos, lines)) => Self { nanos: nanos.parse().ok()?, lines: lines.parse().ok()? },
+            None => Self { nanos: text.parse().ok()?, lines: usize::MAX },
+        })
+    }
+
+    /// Returns its time in whole seconds.
+    pub fn seconds(self) -> u128 {
+        self.nanos / 1_000_000_000
+    }
+
+    /// Returns whether its time has no fraction, as with an engine that gives whole seconds.
+    pub fn is_whole_second(self) -> bool {
+        self.nanos.is_multiple_of(1_000_000_000)
+    }
+
+    /// Returns the position before the first line of the next second.
+    #[must_use]
+    pub fn next_second(self) -> Self {
+        Self { nanos: (self.seconds() + 1).saturating_mul(1_000_000_000), lines: 0 }
+    }
+}
+
+impl fmt::Display for DockerCursor {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.lines {
+            usize::MAX => write!(formatter, "{}", self.nanos),
+            lines => write!(formatter, "{}-{lines}", self.nanos),
+        }
     }
 }
 
@@ -258,7 +356,7 @@ mod tests {
         let query = LogQuery { tail: 9, since_ms: 0, after: Some("1500000000".to_owned()) };
         for body in [framed, lines.concat().into_bytes()] {
             let page = LogPage::from_docker(&body, &query, |_| Some(1500));
-            assert_eq!((texts(&page), page.cursor.as_deref()), (vec!["two"], Some("1500000001")));
+            assert_eq!((texts(&page), page.cursor.as_deref()), (vec!["two"], Some("1500000001-1")));
         }
     }
 
@@ -267,5 +365,45 @@ mod tests {
         let lines = vec![LogLine::new(None, &[b'x'; 9_000]); 500];
         let page = LogPage::new(lines, None, &LogQuery { tail: 500, ..LogQuery::default() });
         assert!(page.lines.len() < 110 && page.note.is_some() && page.lines[0].text.ends_with('…'));
+    }
+
+    #[test]
+    fn lines_of_the_same_second_are_each_followed_once() {
+        let read = |count: usize, query: &LogQuery| {
+            let body = String::from_iter((0..count).map(|number| format!("1Z {number}\n")));
+            LogPage::from_docker(body.as_bytes(), query, |_| Some(1000))
+        };
+        let first = read(2, &LogQuery { tail: 1, ..LogQuery::default() });
+        let second = read(4, &after(&first));
+        assert_eq!((texts(&first), texts(&second)), (vec!["1"], vec!["2", "3"]));
+        assert!(read(4, &after(&second)).lines.is_empty());
+    }
+
+    #[test]
+    fn burst_that_exceeds_a_page_is_followed_without_loss() {
+        let body = String::from_iter((0..300).map(|number| format!("1Z {number:4000}\n")));
+        let readers: [&dyn Fn(&LogQuery) -> LogPage; 2] =
+            [&|query| LogPage::from_docker(body.as_bytes(), query, |_| Some(1000)), &|query| {
+                LogPage::from_buffer(body.as_bytes(), 0, query, |_| None)
+            }];
+        for (read, start) in readers.into_iter().zip(["0", "0-"]) {
+            let (mut page, mut count) =
+                (LogPage { cursor: Some(start.into()), ..LogPage::default() }, 0);
+            for _ in 0..5 {
+                page = read(&after(&page));
+                count += page.lines.len();
+                assert_eq!(page.note, None);
+            }
+            assert_eq!(count, 300);
+        }
+    }
+
+    /// <https://github.com/docker/for-linux/issues/140>
+    #[test]
+    fn error_in_the_middle_of_a_log_is_shown_after_its_lines() {
+        let body = b"\x01\0\0\0\0\0\0\x051Z a\n\x03\0\0\0\0\0\0\x14Error grabbing logs\n";
+        let query = LogQuery { tail: 9, ..LogQuery::default() };
+        let page = LogPage::from_docker(body, &query, |it| (it == "1Z").then_some(1000));
+        assert_eq!(texts(&page), ["a", "Error grabbing logs"]);
     }
 }
