@@ -273,6 +273,19 @@ const ROUTE53: Entry = Entry {
 };
 
 impl DnsProvider {
+    /// Returns how long a record can take to reach all of the provider's name servers, in seconds, if
+    /// that is more than a minute. The figures are the propagation timeouts that lego uses.
+    pub(crate) fn propagation_s(self) -> Option<u64> {
+        match self {
+            Self::Gandi => Some(1200),
+            Self::Porkbun => Some(600),
+            // lego first waits as long again for the change to be `INSYNC`.
+            Self::Route53 => Some(240),
+            Self::Cloudflare | Self::Desec | Self::PowerDns => Some(120),
+            _ => None,
+        }
+    }
+
     /// All providers, sorted by title.
     pub const ALL: [Self; 11] = [
         Self::AcmeDns,

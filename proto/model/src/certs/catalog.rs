@@ -201,12 +201,13 @@ fn update_entry<T: DeserializeOwned>(
 fn parse_setting<T: DeserializeOwned>(path: &Path, document: &Document) -> Option<Arc<Setting<T>>> {
     let stored = || document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
     let fields = last_valid_state(path, document).unwrap_or_else(|| stored().collect());
+    let mut fields = BTreeMap::from_iter(fields.into_iter().map(|(f, v)| (f.to_string(), v)));
+    if path.begins_with(PLUGINS) {
+        Plugin::add_defaults_of_provider(&mut fields);
+    }
     let value = match fields.is_empty() {
         true => Err(format!("it does not fit its section: see `peerage settings get {path}`")),
-        false => deserialize_document(
-            path.as_str(),
-            fields.into_iter().map(|(f, v)| (f.to_string(), v)).collect(),
-        ),
+        false => deserialize_document(path.as_str(), fields),
     };
     let stamp = document.stamp()?;
     Some(Arc::new(Setting { value, changed_ms: stamp.at.wall_ms(), writer: stamp.dot.writer.node }))

@@ -1,7 +1,7 @@
 //! ACME challenge plugins: how the cluster proves to a CA that it controls a name (RFC 8555,
 //! section 8).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -113,6 +113,16 @@ pub enum SelfCheck {
 }
 
 impl Plugin {
+    /// Adds the defaults that depend on the DNS provider to the fields of a plugin's document.
+    pub(super) fn add_defaults_of_provider(fields: &mut BTreeMap<String, Value>) {
+        let name = ["run", "api"].iter().find_map(|field| fields.get(*field)?.as_str());
+        if let Some(seconds) =
+            name.and_then(DnsProvider::from_name).and_then(DnsProvider::propagation_s)
+        {
+            fields.entry("self-check-timeout".to_owned()).or_insert(seconds.into());
+        }
+    }
+
     /// Whether the plugin uses dns-01 instead of http-01.
     pub fn is_dns(&self) -> bool {
         matches!(self.method, Method::Rfc2136 { .. } | Method::Exec { .. })
@@ -183,4 +193,24 @@ pub struct Finding {
     pub target: String,
     /// The failure. Absent if the check passed.
     pub fault: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_provider_gets_a_longer_self_check_unless_one_is_set() {
+        let timeout = |fields: Value| {
+            let mut fields = serde_json::from_value(fields).unwrap();
+            Plugin::add_defaults_of_provider(&mut fields);
+            fields.remove("self-check-timeout")
+        };
+        assert_eq!(timeout(serde_json::json!({"api": "porkbun"})), Some(600.into()));
+        assert_eq!(
+            timeout(serde_json::json!({"api": "porkbun", "self-check-timeout": 5})),
+            Some(5.into())
+        );
+        assert_eq!(timeout(serde_json::json!({"run": "own-hook"})), None);
+    }
 }

@@ -101,8 +101,8 @@ pub(super) const PLUGINS: Section = Section {
         Rule::new(
             "self-check-timeout",
             Kind::Whole(0, 3600),
-            "How long the self-check is retried, in seconds",
-            "預檢重試的秒數",
+            "How long the self-check is retried, in seconds; if unset, longer for slow DNS providers",
+            "預檢重試的秒數；未設定時，較慢的 DNS 服務商會等待更久",
         )
         .with_default("60"),
         Rule::new(
