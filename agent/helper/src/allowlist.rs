@@ -204,6 +204,11 @@ impl Allowlist {
         self.updates.keys().chain(others).cloned().collect()
     }
 
+    /// Returns the names and command lines of `[updates]`.
+    pub(super) fn update_commands(&self) -> &BTreeMap<String, Vec<String>> {
+        &self.updates
+    }
+
     /// Looks up a command for a rollout, and returns whether it runs outside the sandbox.
     pub(super) fn find_rollout_command(&self, name: &str) -> Result<(Command, bool), String> {
         match self.updates.get(name) {

@@ -5,10 +5,10 @@ use std::path::Path;
 
 use peerage_model::guests::Engine;
 use peerage_model::settings::Section;
-use peerage_model::updates::REBOOT;
+use peerage_model::updates::{REBOOT, SHUTDOWN};
 use toml::{Table, Value};
 
-use super::updates::PackageManager;
+use super::updates::{DefaultCommand, PackageManager};
 
 /// The storage types that a `[storage]` table without `types` allows.
 const LEGACY_STORAGE_TYPES: [&str; 3] = ["nfs", "cifs", "dir"];
@@ -116,10 +116,13 @@ impl Capability {
             Self::Guests => vec![("list", list(&engines())), ("power", list(&engines()))],
             Self::Logs => vec![("engines", list(&engines()))],
             Self::Updates => {
-                let scripts =
-                    PackageManager::detect(root).into_iter().flat_map(PackageManager::scripts);
-                let commands = scripts.map(|(name, script)| (name, list(&["sh", "-c", &script])));
-                commands.chain([(REBOOT, list(&["systemctl", "reboot"]))]).collect()
+                let script = |manager: PackageManager| {
+                    DefaultCommand::ALL
+                        .map(|it| (it.name(), list(&["sh", "-c", &manager.script(it)])))
+                };
+                let power = [(REBOOT, "reboot"), (SHUTDOWN, "poweroff")];
+                let power = power.map(|(name, action)| (name, list(&["systemctl", action])));
+                PackageManager::detect(root).into_iter().flat_map(script).chain(power).collect()
             }
             Self::Hosts => vec![("block", "/etc/hosts".into())],
             // A removed package leaves its files in /etc, so look for the program.

@@ -17,11 +17,12 @@ use peerage_base::process::RunError;
 use peerage_model::updates::JobStatus;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::allowlist::FILE;
 use super::exec::{Command, LINE_MAX, command_runner};
 use super::unconfined::{installed_binary, is_confined};
+use super::updates::{DefaultCommand, PackageJob, RunFailure};
 
 /// The first argument that selects the job's process. The second is the state directory.
 pub const JOB: &str = "@job";
@@ -43,6 +44,8 @@ struct JobSpec {
     id: String,
     run: Vec<String>,
     timeout_s: u64,
+    #[serde(default)]
+    packages: Option<PackageJob>,
 }
 
 /// Returns the state directory of the helper with this allowlist, and creates it.
@@ -78,6 +81,7 @@ pub(super) async fn start(
     id: &str,
     command: Command,
     is_unconfined: bool,
+    packages: Option<PackageJob>,
 ) -> io::Result<()> {
     match last_job(state_dir) {
         Some(last) if last.id == id => return Ok(()),
@@ -86,8 +90,12 @@ pub(super) async fn start(
         }
         _ => {}
     }
-    let spec =
-        JobSpec { id: id.to_owned(), timeout_s: command.timeout().as_secs(), run: command.run };
+    let spec = JobSpec {
+        id: id.to_owned(),
+        timeout_s: command.timeout().as_secs(),
+        run: command.run,
+        packages,
+    };
     fs::write(state_dir.join(SPEC), serde_json::to_vec(&spec)?)?;
     let mut process = tokio::process::Command::new("/proc/self/exe");
     if is_unconfined && is_confined()? {
@@ -139,7 +147,7 @@ pub fn job_main(state_dir: &Path) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         tokio::select! {
-            result = run(&spec, status.clone()) => result,
+            result = run(&spec, state_dir, &status) => result,
             () = saving => unreachable!("the sender outlives the command"),
         }
     });
@@ -147,18 +155,53 @@ pub fn job_main(state_dir: &Path) -> io::Result<()> {
     save()
 }
 
-async fn run(spec: &JobSpec, status: watch::Sender<JobStatus>) -> Result<(), String> {
-    let environment = [("DEBIAN_FRONTEND", "noninteractive")];
-    let runner = command_runner(&spec.run, &environment, Duration::from_secs(spec.timeout_s));
-    match runner.input(b"").stream_lines(LINE_MAX, move |line| record_line(line, &status)).await {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("the command failed ({status})")),
-        Err(RunError::Spawn(error)) => Err(format!("{} cannot be run: {error}", spec.run[0])),
-        Err(RunError::TimedOut(_)) => {
-            Err(format!("the command took longer than {} s, and was ended", spec.timeout_s))
+async fn run(
+    spec: &JobSpec,
+    state_dir: &Path,
+    status: &watch::Sender<JobStatus>,
+) -> Result<(), String> {
+    let started = Instant::now();
+    let (Some(packages), Some(command)) = (&spec.packages, DefaultCommand::of(&spec.run)) else {
+        let config =
+            spec.packages.as_ref().map(|it| it.apt_config(state_dir)).transpose()?.flatten();
+        let result = run_program(&spec.run, config.as_deref(), spec, started, status).await;
+        return result.map_err(|failure| failure.why);
+    };
+    let run = async |argv: Vec<String>| run_program(&argv, None, spec, started, status).await;
+    let result = match packages.prepare(command, &run).await {
+        Ok(Some(install)) => PackageJob::run_when_unlocked(&install, &run).await,
+        prepared => {
+            status.send_modify(|status| status.is_host_unchanged = prepared.is_err());
+            prepared.map(drop)
         }
-        Err(error) => Err(error.to_string()),
-    }
+    };
+    result.inspect_err(|why| record_line(why.as_bytes(), status))
+}
+
+/// Runs a program of a job that began at `started`.
+async fn run_program(
+    argv: &[String],
+    apt_config: Option<&str>,
+    spec: &JobSpec,
+    started: Instant,
+    status: &watch::Sender<JobStatus>,
+) -> Result<(), RunFailure> {
+    let mut environment = vec![("DEBIAN_FRONTEND", "noninteractive")];
+    environment.extend(apt_config.map(|file| ("APT_CONFIG", file)));
+    let (lines, mut seen) = (status.clone(), 0);
+    status.borrow().output_after(&mut seen);
+    let limit = Duration::from_secs(spec.timeout_s).saturating_sub(started.elapsed());
+    let runner = command_runner(argv, &environment, limit).input(b"");
+    let why = match runner.stream_lines(LINE_MAX, move |line| record_line(line, &lines)).await {
+        Ok(status) if status.success() => return Ok(()),
+        Ok(status) => format!("the command failed ({status})"),
+        Err(RunError::Spawn(error)) => format!("{} cannot be run: {error}", argv[0]),
+        Err(RunError::TimedOut(_)) => {
+            format!("the command took longer than {} s, and was ended", spec.timeout_s)
+        }
+        Err(error) => error.to_string(),
+    };
+    Err(RunFailure { why, output: status.borrow().output_after(&mut seen) })
 }
 
 /// Adds a line of output to the status, and prints it for the journal.

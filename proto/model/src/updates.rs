@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use peerage_types::text::list_names;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,12 @@ const OUTPUT_BYTES_MAX: usize = crate::tasks::OUTPUT_BYTES_MAX;
 /// The command that reboots a host.
 pub const REBOOT: &str = "reboot";
 
+/// The command that powers a host off.
+pub const SHUTDOWN: &str = "shutdown";
+
+/// The command that installs all updates.
+pub const UPGRADE: &str = "upgrade";
+
 /// What the helper reports about a host's packages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -22,6 +29,8 @@ pub struct UpdateReport {
     pub manager: Option<String>,
     /// The pending updates.
     pub packages: Vec<PackageUpdate>,
+    /// The packages that an upgrade would remove.
+    pub removals: Vec<PackageRemoval>,
     /// Why the pending updates are unknown.
     pub error: Option<String>,
     /// When the package lists were refreshed, in milliseconds since 1970.
@@ -30,6 +39,10 @@ pub struct UpdateReport {
     pub reboot_required: bool,
     /// The commands that a rollout may run.
     pub commands: Vec<String>,
+    /// Whether [`UPGRADE`] is the default command, and so does what `packages` and `removals` say.
+    pub has_default_upgrade: bool,
+    /// Whether systemd is still starting the host's services.
+    pub is_booting: bool,
 }
 
 /// A package that an upgrade would install.
@@ -45,8 +58,42 @@ pub struct PackageUpdate {
     pub origin: String,
 }
 
-/// Parses the output of `apt-get --simulate dist-upgrade`.
-pub fn parse_apt_simulation(output: &str) -> Vec<PackageUpdate> {
+/// A package that an upgrade would remove.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct PackageRemoval {
+    /// Its name.
+    pub name: String,
+    /// The installed version.
+    pub installed: Option<String>,
+    /// The package that replaces it. Only dnf reports this.
+    pub replaced_by: Option<String>,
+}
+
+/// What an upgrade would do.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transaction {
+    /// The packages that it installs or upgrades.
+    pub packages: Vec<PackageUpdate>,
+    /// Those that it removes.
+    pub removals: Vec<PackageRemoval>,
+}
+
+/// Returns the names of the packages, as a short list.
+pub fn list_removals(removals: &[PackageRemoval]) -> String {
+    list_names(removals.iter().map(|it| it.name.clone()))
+}
+
+/// Returns why an upgrade that would remove these packages was not run.
+pub fn removals_error(removals: &[PackageRemoval]) -> String {
+    format!(
+        "nothing was installed, because the upgrade would remove {}; to allow that, start a new rollout with --allow-removals",
+        list_removals(removals)
+    )
+}
+
+/// Parses the output of `apt-get --simulate`.
+pub fn parse_apt_simulation(output: &str) -> Transaction {
     let parse = |line: &str| {
         let (package, candidate) = line.strip_prefix("Inst ")?.split_once(" (")?;
         let (name, installed) = package.split_once(' ').unzip();
@@ -58,26 +105,51 @@ pub fn parse_apt_simulation(output: &str) -> Vec<PackageUpdate> {
             origin: origin.rsplit_once('[').map_or(origin, |it| it.0).trim().to_owned(),
         })
     };
-    output.lines().filter_map(parse).take(PACKAGES_MAX).collect()
+    let parse_removal = |line: &str| {
+        let mut words = line.strip_prefix("Remv ").or(line.strip_prefix("Purg "))?.split(' ');
+        let name = words.next()?.to_owned();
+        let version = words.next().and_then(|it| it.strip_prefix('[')?.strip_suffix(']'));
+        let installed = version.filter(|it| !it.is_empty()).map(str::to_owned);
+        Some(PackageRemoval { name, installed, replaced_by: None })
+    };
+    Transaction {
+        packages: output.lines().filter_map(parse).take(PACKAGES_MAX).collect(),
+        removals: output.lines().filter_map(parse_removal).take(PACKAGES_MAX).collect(),
+    }
 }
 
 /// Parses the output of `dnf --quiet check-update`. Older versions wrap a row after a long name.
-pub fn parse_dnf_check_update(output: &str) -> Vec<PackageUpdate> {
-    let (mut packages, mut row) = (Vec::new(), Vec::new());
-    for line in output.lines().take_while(|line| !line.starts_with("Obsoleting")) {
-        if !line.starts_with(' ') {
+/// Under "Obsoleting Packages", each new package is followed by those that it replaces, indented.
+pub fn parse_dnf_check_update(output: &str) -> Transaction {
+    let (mut found, mut row) = (Transaction::default(), Vec::new());
+    let (mut is_obsoleting, mut is_indented, mut last_new) = (false, false, None);
+    for line in output.lines() {
+        is_obsoleting |= line.starts_with("Obsoleting ");
+        if !line.starts_with(' ') || row.len() >= 3 {
             row.clear();
+            is_indented = line.starts_with(' ');
         }
         row.extend(line.split_whitespace());
-        if let [package, available, origin] = row[..]
-            && let Some((name, _architecture)) = package.rsplit_once('.')
-            && packages.len() < PACKAGES_MAX
+        let [package, version, origin] = row[..] else { continue };
+        let Some((name, _architecture)) = package.rsplit_once('.') else { continue };
+        let [name, available, origin] = [name, version, origin].map(str::to_owned);
+        if !is_indented {
+            last_new = Some(name.clone());
+            if !is_obsoleting || found.packages.iter().all(|it| it.name != name) {
+                found.packages.push(PackageUpdate { name, installed: None, available, origin });
+            }
+        // A package may obsolete its own older versions.
+        } else if is_obsoleting
+            && last_new.as_ref() != Some(&name)
+            && found.removals.iter().all(|it| it.name != name)
         {
-            let [name, available, origin] = [name, available, origin].map(str::to_owned);
-            packages.push(PackageUpdate { name, installed: None, available, origin });
+            let replaced_by = last_new.clone();
+            found.removals.push(PackageRemoval { name, installed: Some(available), replaced_by });
         }
     }
-    packages
+    found.packages.truncate(PACKAGES_MAX);
+    found.removals.truncate(PACKAGES_MAX);
+    found
 }
 
 /// The state of a job: a command that runs independently of the helper and the agent.
@@ -90,6 +162,8 @@ pub struct JobStatus {
     pub id: String,
     /// How it ended, or `None` while it runs.
     pub result: Option<Result<(), String>>,
+    /// Whether it has failed before it changed any package.
+    pub is_host_unchanged: bool,
     lines: VecDeque<String>,
     line_count: usize,
 }
@@ -127,23 +201,26 @@ impl JobStatus {
 mod tests {
     use super::*;
 
-    fn rows(packages: &[PackageUpdate]) -> Vec<String> {
+    fn rows(found: &Transaction) -> Vec<String> {
+        let text = |it: &Option<String>| it.clone().unwrap_or("-".to_owned());
         let row = |it: &PackageUpdate| {
-            let installed = it.installed.as_deref().unwrap_or("-");
-            format!("{}|{installed}|{}|{}", it.name, it.available, it.origin)
+            format!("{}|{}|{}|{}", it.name, text(&it.installed), it.available, it.origin)
         };
-        packages.iter().map(row).collect()
+        let removal = |it: &PackageRemoval| {
+            format!("remove {}|{}|{}", it.name, text(&it.installed), text(&it.replaced_by))
+        };
+        found.packages.iter().map(row).chain(found.removals.iter().map(removal)).collect()
     }
 
     #[test]
-    fn apt_simulation_lists_upgraded_and_new_packages() {
+    fn apt_simulation_lists_upgraded_new_and_removed_packages() {
         let output = "The following packages will be upgraded:\n  bash\n\
             Inst bash [5.2.15-2+b8] (5.2.15-2+b13 Debian:12.15/oldstable [amd64])\n\
             Conf bash (5.2.15-2+b13 Debian:12.15/oldstable [amd64])\n\
             Inst libc6:i386 [2.36-9] (2.36-10 A:12/stable, B:12/security [i386]) [libc6:amd64 ]\n\
             Inst linux-image-6.1.0-40-amd64 (6.1.153-1 Local (test):1 [amd64])\n\
             Inst tool [1] (2  [all])\n\
-            Remv old [1.0]\n";
+            Remv old [1.0] [app:amd64 ]\nPurg leftover []\n";
         assert_eq!(
             rows(&parse_apt_simulation(output)),
             [
@@ -151,19 +228,30 @@ mod tests {
                 "libc6:i386|2.36-9|2.36-10|A:12/stable, B:12/security",
                 "linux-image-6.1.0-40-amd64|-|6.1.153-1|Local (test):1",
                 "tool|1|2|",
+                "remove old|1.0|-",
+                "remove leftover|-|-",
             ]
         );
     }
 
+    /// The notice is from <https://github.com/voxpupuli/puppet-os_patching/issues/89>.
     #[test]
-    fn dnf_rows_are_joined_and_obsoletes_are_left_out() {
+    fn dnf_rows_are_joined_and_replacements_are_listed() {
         let output = "\npython3.11-with-a-long-name.noarch\n      1.1-1   local  \n\
             tool.noarch     1:2.0-1 local  \n\
             Security: kernel-core-5.14.x86_64 is an installed security update\n\
-            Obsoleting Packages\nnew.noarch  1.0-1   local  \n    old.noarch  1.0-1   @System\n";
+            Obsoleting Packages\nnew.noarch  1.0-1   local  \n    old.noarch  1.0-1   @System\n    \
+            older-with-a-long-name.noarch\n       0.9-1  @System\n\
+            tool.noarch  1:2.0-1  local\n    tool.noarch  1.0-1  @System\n";
         assert_eq!(
             rows(&parse_dnf_check_update(output)),
-            ["python3.11-with-a-long-name|-|1.1-1|local", "tool|-|1:2.0-1|local"]
+            [
+                "python3.11-with-a-long-name|-|1.1-1|local",
+                "tool|-|1:2.0-1|local",
+                "new|-|1.0-1|local",
+                "remove old|1.0-1|new",
+                "remove older-with-a-long-name|0.9-1|new"
+            ]
         );
     }
 

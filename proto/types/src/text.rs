@@ -93,6 +93,17 @@ pub fn url_decoded(text: &str) -> Option<String> {
     Some(percent_decode_str(&text.replace('+', " ")).decode_utf8().ok()?.into_owned())
 }
 
+/// Sorts names and joins the first five, followed by the number of the others.
+pub fn list_names(names: impl IntoIterator<Item = String>) -> String {
+    const NAMED_MAX: usize = 5;
+    let mut names = Vec::from_iter(names);
+    names.sort();
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => names.join(", "),
+        more => format!("{} (+{more})", names[..NAMED_MAX].join(", ")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

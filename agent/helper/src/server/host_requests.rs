@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use peerage_engines::{EngineError, read_guest_log, read_journal};
 use peerage_model::helper::{HostRequest, HostResponse, Volume};
 use peerage_model::logs::LogPage;
-use peerage_model::updates::UpdateReport;
+use peerage_model::updates::{UPGRADE, UpdateReport};
 use tokio::net::UnixStream;
 
 use super::{HelperServer, has_hung_up, respond};
@@ -17,6 +17,7 @@ use crate::libvirt_pool::Pool;
 use crate::mount::set_up_storage;
 use crate::pool_records::reconcile_pool;
 use crate::unconfined::HostTask;
+use crate::updates::{DefaultCommand, PackageJob, refresh_record_path};
 use crate::{AllowlistEditor, Capability};
 use crate::{backups, job, network, updates};
 
@@ -55,28 +56,15 @@ impl HelperServer {
                 log_response(read_guest_log(&site, &query)).await
             }
             // These only read, so they need no entry in the allowlist.
-            HostRequest::CheckUpdates { skip_packages: true } => {
-                let commands = allowlist.rollout_commands();
-                Ok(HostResponse::Updates(UpdateReport { commands, ..updates::check_reboot() }))
+            HostRequest::CheckUpdates { skip_packages } => self
+                .check_updates(&allowlist, skip_packages, stream)
+                .await
+                .map(HostResponse::Updates),
+            HostRequest::StartJob { id, command } => {
+                self.start_job(&allowlist, &id, &command, false).await
             }
-            HostRequest::CheckUpdates { skip_packages: false } => {
-                let _lock = self.lock_resource("packages".to_owned()).await;
-                if has_hung_up(stream) {
-                    return Err("the agent that asked is gone".to_owned());
-                }
-                let report = updates::check(&self.job_dir()?).await;
-                Ok(HostResponse::Updates(UpdateReport {
-                    commands: allowlist.rollout_commands(),
-                    ..report
-                }))
-            }
-            HostRequest::StartJob { id, command: name } => {
-                let (command, is_unconfined) = allowlist.find_rollout_command(&name)?;
-                let _lock = self.lock_resource("job".to_owned()).await;
-                let started = job::start(&self.job_dir()?, &id, command, is_unconfined).await;
-                started
-                    .map_err(|error| format!("the command {name} cannot be started: {error}"))?;
-                Ok(HostResponse::Allowed)
+            HostRequest::StartJobWithRemovals { id, command } => {
+                self.start_job(&allowlist, &id, &command, true).await
             }
             HostRequest::CheckJob(id) => {
                 let _lock = self.lock_resource("job".to_owned()).await;
@@ -149,6 +137,53 @@ impl HelperServer {
             }
             _ => Ok(HostResponse::NotAllowed),
         }
+    }
+
+    async fn check_updates(
+        &self,
+        allowlist: &Allowlist,
+        skip_packages: bool,
+        stream: &mut UnixStream,
+    ) -> Result<UpdateReport, String> {
+        let commands = allowlist.update_commands();
+        let upgrade = commands.get(UPGRADE).and_then(|run| DefaultCommand::of(run));
+        let mut report = UpdateReport {
+            commands: allowlist.rollout_commands(),
+            has_default_upgrade: upgrade.is_some_and(|it| it.1 == DefaultCommand::Upgrade),
+            ..updates::check_host().await?
+        };
+        if !skip_packages {
+            let _lock = self.lock_resource("packages".to_owned()).await;
+            if has_hung_up(stream) {
+                return Err("the agent that asked is gone".to_owned());
+            }
+            let state_dir = self.job_dir()?;
+            let refreshes = commands.values().any(|run| DefaultCommand::of(run).is_some());
+            let record = refreshes.then(|| refresh_record_path(&self.allowlist_path, &state_dir));
+            updates::add_packages(&mut report, &state_dir, record.as_deref()).await;
+        }
+        Ok(report)
+    }
+
+    async fn start_job(
+        &self,
+        allowlist: &Allowlist,
+        id: &str,
+        name: &str,
+        allows_removals: bool,
+    ) -> Result<HostResponse, String> {
+        let ((command, is_unconfined), state_dir) =
+            (allowlist.find_rollout_command(name)?, self.job_dir()?);
+        let is_about_packages = DefaultCommand::of(&command.run).is_some()
+            || DefaultCommand::ALL.iter().any(|it| it.name() == name);
+        let packages = (is_unconfined && is_about_packages).then(|| PackageJob {
+            allows_removals,
+            refresh_record: refresh_record_path(&self.allowlist_path, &state_dir),
+        });
+        let _lock = self.lock_resource("job".to_owned()).await;
+        let started = job::start(&state_dir, id, command, is_unconfined, packages).await;
+        started.map_err(|error| format!("the command {name} cannot be started: {error}"))?;
+        Ok(HostResponse::Allowed)
     }
 
     fn job_dir(&self) -> Result<PathBuf, String> {

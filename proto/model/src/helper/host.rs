@@ -39,6 +39,14 @@ pub enum HostRequest {
         /// The name of the command.
         command: String,
     },
+    /// Like [`StartJob`](Self::StartJob), but an upgrade may remove packages.
+    #[doc(hidden)]
+    StartJobWithRemovals {
+        /// The ID under which the job is asked for.
+        id: String,
+        /// The name of the command.
+        command: String,
+    },
     /// Reports on the job with this ID.
     CheckJob(String),
     /// Writes a backup to a storage, and deletes the oldest ones. The helper first answers

@@ -1,0 +1,154 @@
+//! Finds the host's pending package updates, and whether it needs a reboot. Nothing is downloaded
+//! or installed.
+
+mod manager;
+mod refresh_record;
+mod upgrade;
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use peerage_base::blocking::run_isolated;
+use peerage_base::process::Runner;
+use peerage_model::updates::{Transaction, UpdateReport};
+use serde::{Deserialize, Serialize};
+
+pub(super) use self::manager::{DefaultCommand, PackageManager};
+use self::manager::{entries, to_ms};
+use self::refresh_record::RefreshRecord;
+pub(super) use self::refresh_record::refresh_record_path;
+pub(super) use self::upgrade::{PackageJob, RunFailure};
+use super::program::clean_command;
+
+const HOST_STATE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a list is reused while the package database and the package lists are unchanged.
+const CACHE_MS: u64 = 600_000;
+
+/// The last list, which outlives the helper's process.
+#[derive(Serialize, Deserialize)]
+struct Cache {
+    /// When the package lists and the package database had last changed.
+    changed_ms: [Option<u64>; 2],
+    listed_ms: u64,
+    transaction: Transaction,
+}
+
+/// Returns a report that only says whether the host needs a reboot, or is still booting.
+pub(super) async fn check_host() -> Result<UpdateReport, String> {
+    let required = run_isolated("/boot", HOST_STATE_TIMEOUT, || is_reboot_required(Path::new("/")));
+    let reboot_required =
+        required.await.map_err(|error| format!("/boot cannot be read: {error}"))?;
+    Ok(UpdateReport { reboot_required, is_booting: is_booting().await, ..UpdateReport::default() })
+}
+
+async fn is_booting() -> bool {
+    if !Path::new("/run/systemd/system").exists() {
+        return false;
+    }
+    let mut command = clean_command("systemctl");
+    command.arg("is-system-running");
+    let output = Runner::new(command, HOST_STATE_TIMEOUT).capture(1024).await;
+    output.is_ok_and(|it| matches!(it.stdout.trim_ascii(), b"initializing" | b"starting"))
+}
+
+/// Adds the packages to a report. `record` is the file with the outcome of the last refresh, if the
+/// allowlist has a command that updates it.
+pub(super) async fn add_packages(
+    report: &mut UpdateReport,
+    state_dir: &Path,
+    record: Option<&Path>,
+) {
+    let Some(manager) = PackageManager::detect(Path::new("/")) else {
+        report.error = Some("this host has neither apt nor dnf".to_owned());
+        return;
+    };
+    report.manager = Some(if manager == PackageManager::Apt { "apt" } else { "dnf" }.to_owned());
+    let (record, lists_ms) =
+        (record.map(RefreshRecord::load).unwrap_or_default(), manager.lists_ms());
+    report.refreshed_ms = record.refreshed_ms(lists_ms);
+    let listed =
+        match lists_ms {
+            Some(_) => {
+                let changed_ms = [lists_ms.max(report.refreshed_ms), manager.installed_ms()];
+                list_with_cache(manager, changed_ms, state_dir).await
+            }
+            None => Err("this host has no package lists: `peerage rollout refresh` downloads them"
+                .to_owned()),
+        };
+    match listed {
+        Ok(found) => (report.packages, report.removals) = (found.packages, found.removals),
+        Err(why) => report.error = Some(why),
+    }
+    if let Some(why) = record.error {
+        report.error = Some(format!(
+            "the last refresh failed, so updates may be missing: {why}; fix that, then run `peerage rollout refresh`"
+        ));
+    }
+}
+
+async fn list_with_cache(
+    manager: PackageManager,
+    changed_ms: [Option<u64>; 2],
+    state_dir: &Path,
+) -> Result<Transaction, String> {
+    let (file, now_ms) = (state_dir.join("packages.json"), to_ms(SystemTime::now()));
+    let cache = fs::read(&file).ok().and_then(|it| serde_json::from_slice::<Cache>(&it).ok());
+    let is_fresh =
+        |it: &Cache| it.changed_ms == changed_ms && it.listed_ms.abs_diff(now_ms) < CACHE_MS;
+    if let Some(cache) = cache.filter(is_fresh) {
+        return Ok(cache.transaction);
+    }
+    let cache = Cache {
+        changed_ms,
+        listed_ms: now_ms,
+        transaction: manager.simulate(DefaultCommand::Upgrade).await?,
+    };
+    // Without the cache, the next request only takes longer.
+    let _ = fs::write(file, serde_json::to_vec(&cache).unwrap_or_default());
+    Ok(cache.transaction)
+}
+
+/// Returns whether a package has asked for a reboot, or a kernel was installed since the boot.
+///
+/// Debian does not always create the flag. Comparing kernel versions instead would give false
+/// alarms with pinned kernels and with several flavours.
+fn is_reboot_required(root: &Path) -> bool {
+    let stat = fs::read_to_string(root.join("proc/stat")).unwrap_or_default();
+    let booted_s = stat.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<i64>().ok());
+    let is_new_kernel = |path: PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with("vmlinuz-")
+            && path
+                .metadata()
+                .ok()
+                .zip(booted_s)
+                .is_some_and(|(it, booted_s)| it.ctime() > booted_s)
+    };
+    let is_container = root.join("run/systemd/container").exists();
+    root.join("run/reboot-required").exists()
+        || !is_container && entries(root.join("boot")).any(is_new_kernel)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reboot_is_required_by_the_flag_or_by_a_kernel_installed_since_boot() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+            is_reboot_required(root.path())
+        };
+        assert!(!write("proc/stat", "cpu 1\nbtime 99999999999\n"));
+        assert!(!write("boot/vmlinuz-6.1.0", ""), "it was there at the boot");
+        assert!(write("proc/stat", "cpu 1\nbtime 1000\n"));
+        assert!(!write("run/systemd/container", "lxc"), "a container does not run its kernel");
+        assert!(write("run/reboot-required", ""));
+    }
+}
