@@ -1,8 +1,8 @@
 //! The `peerage updates` command.
 
 use clap::Args;
-use peerage_api::HumanDuration;
-use peerage_api::updates::{GetUpdates, ListUpdates, NodeUpdates};
+use peerage_api::updates::{GetUpdates, ListUpdates, UpdateDetails, list_removals};
+use peerage_api::{Detailed, HumanDuration};
 
 use super::completion::node_completer;
 use super::table::Table;
@@ -23,20 +23,22 @@ pub(super) async fn print_updates(
 ) -> CliResult {
     let Some(node) = args.node else {
         let nodes = console
-            .with_progress("querying the nodes", client.call(&ListUpdates::default()))
+            .with_progress("querying the nodes", client.call(&Detailed(ListUpdates::default())))
             .await?;
         return match console.wants_json() {
             true => console.print_json(&nodes),
             false => console.print_table(&summary_table(&nodes)),
         };
     };
-    let request = GetUpdates { node, ..GetUpdates::default() };
+    let request = Detailed(GetUpdates { node, ..GetUpdates::default() });
     let updates = console.with_progress("querying the node", client.call(&request)).await?;
     if console.wants_json() {
         return console.print_json(&updates);
     }
     console.print_table(&summary_table(std::slice::from_ref(&updates)))?;
-    if updates.packages.is_empty() {
+    let UpdateDetails { updates, removals, .. } = updates;
+    let removals = removals.unwrap_or_default();
+    if updates.packages.is_empty() && removals.is_empty() {
         return Ok(());
     }
     let mut table = Table::new(&["PACKAGE", "INSTALLED", "AVAILABLE", "ORIGIN"]);
@@ -48,14 +50,24 @@ pub(super) async fn print_updates(
             &package.origin,
         ]);
     }
+    for package in &removals {
+        let fate = package
+            .replaced_by
+            .as_ref()
+            .map_or("removed".to_owned(), |new| format!("replaced by {new}"));
+        table.add_row([&package.name, or_unknown(package.installed.as_deref()), &fate, ""]);
+    }
     console.print_line("")?;
     console.print_table(&table)
 }
 
-fn summary_table(nodes: &[NodeUpdates]) -> Table {
+fn summary_table(nodes: &[UpdateDetails]) -> Table {
     let mut table =
         Table::new(&["NODE", "PEERAGE", "UPDATES", "LISTS AGE", "REBOOT", "COMMANDS", "MESSAGE"]);
-    for node in nodes {
+    for UpdateDetails { updates: node, removals, .. } in nodes {
+        let removals = removals.as_deref().filter(|it| !it.is_empty());
+        let removals = removals.map(|it| format!("an upgrade would remove {}", list_removals(it)));
+        let message = Vec::from_iter(node.message.clone().into_iter().chain(removals)).join("; ");
         let cells = [
             Some(node.node.clone()),
             node.version.clone(),
@@ -68,7 +80,7 @@ fn summary_table(nodes: &[NodeUpdates]) -> Table {
                 .map(|names| if names.is_empty() { "none".to_owned() } else { names.join(",") }),
         ];
         let cells = cells.iter().map(|cell| or_unknown(cell.as_deref()));
-        table.add_row(cells.chain([node.message.as_deref().unwrap_or_default()]));
+        table.add_row(cells.chain([message.as_str()]));
     }
     table
 }

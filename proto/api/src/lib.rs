@@ -25,6 +25,7 @@ pub mod certs;
 pub mod commit_confirm;
 mod compat;
 pub mod description;
+mod detailed;
 pub mod doctor;
 pub mod error;
 pub mod events;
@@ -63,6 +64,7 @@ use schemars::JsonSchema;
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize};
 
+pub use detailed::{Detailed, HasDetails};
 pub use error::{ApiError, ErrorCode, Exit};
 pub use operation::{
     FiniteResponse, Item, JsonResponse, Kind, Large, Listed, Method, Operation, Output, Part, Raw,

@@ -90,8 +90,8 @@ macro_rules! operations {
             $crate::logs::GetGuestLog,
             $crate::logs::GetAgentLog,
             $crate::doctor::CheckNode,
-            $crate::updates::ListUpdates,
-            $crate::updates::GetUpdates,
+            $crate::Detailed<$crate::updates::ListUpdates>,
+            $crate::Detailed<$crate::updates::GetUpdates>,
             $crate::rollout::GetRollout,
             $crate::rollout::StartRollout,
             $crate::rollout::PauseRollout,
@@ -172,4 +172,9 @@ crate::operations!(are_in_table);
 
 // These request types remain for compatibility. They are not in the table, because their routes are
 // now served by types with more fields.
-are_in_table!(crate::node::Create, crate::access::SetPassword);
+are_in_table!(
+    crate::node::Create,
+    crate::access::SetPassword,
+    crate::updates::ListUpdates,
+    crate::updates::GetUpdates
+);

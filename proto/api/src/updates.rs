@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use peerage_model::access::{Area, Resource, Right, Verb};
-pub use peerage_model::updates::PackageUpdate;
+pub use peerage_model::updates::{PackageRemoval, PackageUpdate, REBOOT, SHUTDOWN, list_removals};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Item, JsonResponse, Listed, Method, Operation, deserialize_flag};
+use super::{HasDetails, Item, JsonResponse, Listed, Method, Operation, deserialize_flag};
 
 /// How long a node waits for the package lists of all others.
 pub const NODES_TIMEOUT: Duration = Duration::from_secs(30);
@@ -97,4 +97,36 @@ impl Item for NodeUpdates {
     fn right(&self) -> Option<Right<'_>> {
         Some(ListUpdates::VERB.on(Resource::Node(&self.id)))
     }
+}
+
+/// The updates of a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "NodeUpdates")]
+pub struct UpdateDetails {
+    /// The released fields.
+    #[serde(flatten)]
+    pub updates: NodeUpdates,
+    /// The packages that an upgrade would remove or replace. Null if that is unknown.
+    #[serde(default)]
+    pub removals: Option<Vec<PackageRemoval>>,
+}
+
+impl From<NodeUpdates> for UpdateDetails {
+    fn from(updates: NodeUpdates) -> Self {
+        Self { updates, removals: None }
+    }
+}
+
+impl Item for UpdateDetails {
+    fn right(&self) -> Option<Right<'_>> {
+        self.updates.right()
+    }
+}
+
+impl HasDetails for ListUpdates {
+    type Details = Listed<UpdateDetails>;
+}
+
+impl HasDetails for GetUpdates {
+    type Details = JsonResponse<UpdateDetails>;
 }

@@ -18,6 +18,7 @@ texts! {
         installed: "Installed", "已安裝";
         available: "Available", "可用版本";
         origin: "Repository", "套件庫";
+        removed: "Will be removed", "將被移除";
         new_rollout: "New rollout", "新增滾動作業";
         allow_first: "No node allows rollouts yet. As root on each host, run `peerage helper allow updates`.", "尚無節點允許滾動作業。請在每台主機上以 root 執行 `peerage helper allow updates`。";
         command: "Command", "指令";
@@ -52,6 +53,8 @@ texts! {
         checking: "Health check", "健康檢查";
         resuming: "Starting guests", "啟動客體中";
         skipped: "Skipped", "已略過";
+        replaced_by(&str): |name| format!("Will be replaced by {name}"), |name| format!("將由 {name} 取代");
+        would_remove(&str): |names| format!("An upgrade would remove {names}."), |names| format!("升級會移除 {names}。");
         title(&str): |command| format!("Rollout: {command}"), |command| format!("滾動作業：{command}");
         progress(usize, usize): |done, all| format!("{done} of {all} done"), |done, all| format!("已完成 {done} / {all}");
         started_by(&str): |user| format!("started by {user}"), |user| format!("由 {user} 啟動");

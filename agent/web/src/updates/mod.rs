@@ -8,10 +8,11 @@ use axum::extract::Path;
 use axum::response::Response;
 use axum::routing::get;
 use maud::{Markup, html};
-use peerage_api::Operation as _;
 use peerage_api::rollout::{GetRollout, StartRollout};
 use peerage_api::text::url_encoded;
-use peerage_api::updates::{GetUpdates, ListUpdates, NodeUpdates};
+use peerage_api::updates::{GetUpdates, ListUpdates, UpdateDetails};
+use peerage_api::{Detailed, Operation as _};
+use peerage_model::updates::list_removals;
 use peerage_server::api::Agent;
 
 pub(super) use self::rollout::render_unfinished_rollout;
@@ -27,8 +28,10 @@ pub(super) fn routes() -> Router<Agent> {
 }
 
 async fn show_cluster_updates(view: View) -> Response {
-    let (nodes, latest) =
-        tokio::join!(view.visible_items(ListUpdates::default()), view.call(GetRollout {}));
+    let (nodes, latest) = tokio::join!(
+        view.visible_items(Detailed(ListUpdates::default())),
+        view.call(GetRollout {})
+    );
     let content = html! {
         div.stack {
             @if let Ok(Some(latest)) = &latest { (rollout::render_panel(&view, latest, false)) }
@@ -44,23 +47,33 @@ async fn show_cluster_updates(view: View) -> Response {
 }
 
 async fn show_node_updates(view: View, Path(node): Path<String>) -> Response {
-    let updates = match view.call(GetUpdates { node, ..GetUpdates::default() }).await {
-        Ok(updates) => updates,
+    let details = match view.call(Detailed(GetUpdates { node, ..GetUpdates::default() })).await {
+        Ok(details) => details,
         Err(error) => return view.render_error_page(&error),
     };
-    let labels = &view.messages().updates;
+    let (labels, updates) = (&view.messages().updates, &details.updates);
+    let removals = details.removals.as_deref().unwrap_or_default();
     let content = html! {
         header.head {
             div { h1 { (labels.updates) } ul.facts { li { (updates.node) } } }
             div.acts { (render_new_button(&view, &format!("?on={}", url_encoded(&updates.node, false)))) }
         }
         div.stack {
-            (render_nodes(&view, std::slice::from_ref(&updates)))
-            @if !updates.packages.is_empty() {
+            (render_nodes(&view, std::slice::from_ref(&details)))
+            @if !updates.packages.is_empty() || !removals.is_empty() {
                 section.panel #packages aria-label=(labels.pending) {
                     table.list.cards {
                         thead { tr { @for heading in [labels.package, labels.installed, labels.available, labels.origin] { th { (heading) } } } }
                         tbody {
+                            @for package in removals {
+                                tr {
+                                    td.lead-c.break { b { (package.name) } }
+                                    td.break data-th=(labels.installed) { (package.installed.as_deref().unwrap_or_default()) }
+                                    td.break colspan="2" {
+                                        span.s.warn { @match &package.replaced_by { Some(new) => ((labels.replaced_by)(new)), None => (labels.removed) } }
+                                    }
+                                }
+                            }
                             @for package in &updates.packages {
                                 tr {
                                     td.lead-c.break { b { (package.name) } }
@@ -83,7 +96,7 @@ fn render_new_button(view: &View, query: &str) -> Markup {
     html! { @if is_allowed { a.btn.primary href={ (new_rollout::PATH) (query) } { (view.messages().updates.new_rollout) } } }
 }
 
-fn render_nodes(view: &View, nodes: &[NodeUpdates]) -> Markup {
+fn render_nodes(view: &View, nodes: &[UpdateDetails]) -> Markup {
     let labels = &view.messages().updates;
     let headings = [
         view.messages().nodes.node,
@@ -98,7 +111,7 @@ fn render_nodes(view: &View, nodes: &[NodeUpdates]) -> Markup {
             table.list.cards {
                 thead { tr { @for heading in headings { th { (heading) } } } }
                 tbody {
-                    @for node in nodes {
+                    @for UpdateDetails { updates: node, removals } in nodes {
                         tr data-key=(node.id) {
                             td.lead-c { a href={ "/nodes/" (node.id) "/updates" } { (node.node) } }
                             td data-th="peerage" { (node.version.as_deref().unwrap_or_default()) }
@@ -108,6 +121,7 @@ fn render_nodes(view: &View, nodes: &[NodeUpdates]) -> Markup {
                                     Some(count) => b { (count) },
                                     None => span.s.stale { (view.messages().tasks.unknown) },
                                 }
+                                @if let Some(removals) = removals.as_ref().filter(|it| !it.is_empty()) { span.sub2 { ((labels.would_remove)(&list_removals(removals))) } }
                                 @if let Some(message) = &node.message { span.sub2 { (view.render_message(message)) } }
                             }
                             td data-th=(labels.lists) { @if let Some(age) = node.lists_age_s { (view.render_age(age as f64)) } }

@@ -57,7 +57,7 @@ impl Serve<StartRollout> for Agent {
         let reachable =
             members.into_iter().filter(|it| it.id.parse().is_ok_and(|id| !skipped.contains(&id)));
         let updates = self.updates_of_members(caller, &Vec::from_iter(reachable), true).await;
-        check_commands(&updates, &request)?;
+        check_commands(&Vec::from_iter(updates.into_iter().map(|it| it.updates)), &request)?;
 
         let StartRollout { command, drain, reboot, force, dry_run, .. } = request;
         let (by, started_ms) = (self.caller_label(caller), self.now_ms());
