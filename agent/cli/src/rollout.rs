@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use peerage_api::rollout::{
-    CancelRollout, ContinueRollout, GetRollout, PauseRollout, RolloutState, RolloutStatus,
-    StartRollout, StepPhase,
+    CancelRollout, ContinueRollout, CreateRollout, GetRollout, PauseRollout, RolloutState,
+    RolloutStatus, StepPhase, StoppedRollout,
 };
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::text::list_names;
+use peerage_api::{ApiError, Detailed, ErrorCode};
 
+use super::completion::node_completer;
 use super::follow::{is_transient, retry_while_unavailable};
 use super::table::Table;
 use super::text::{format_count, to_single_line};
@@ -25,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Args)]
 pub struct RolloutArgs {
     /// The name of a command in each node's helper.toml. `peerage helper allow updates` adds
-    /// refresh, upgrade, upgrade-peerage and reboot
+    /// refresh, upgrade, upgrade-peerage, reboot and shutdown
     #[arg(value_name = "COMMAND", required = true)]
     name: Option<String>,
     /// The nodes: their names separated by commas, or a target such as tag:web [default: all]
@@ -37,6 +39,9 @@ pub struct RolloutArgs {
     /// Reboot a node after the command if it needs it
     #[arg(long)]
     reboot: bool,
+    /// Let an upgrade remove or replace packages, instead of failing
+    #[arg(long)]
+    allow_removals: bool,
     /// Only check the nodes and show the plan
     #[arg(long)]
     dry_run: bool,
@@ -69,7 +74,7 @@ enum RolloutAction {
         /// Leave out the node that has failed
         #[arg(long)]
         skip: bool,
-        /// Continue although members are unreachable, and skip them
+        /// Continue although members are unreachable, and skip them; also while a node waits for them
         #[arg(long)]
         force: bool,
         /// Return without waiting for the end
@@ -80,14 +85,82 @@ enum RolloutAction {
     Cancel,
 }
 
+/// The arguments of `peerage node reboot` and `peerage node shutdown`.
+#[derive(Debug, Args)]
+pub struct NodePowerArgs {
+    /// The node's name or ID
+    #[arg(add = node_completer(), value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    node: String,
+    /// Stop its guests first, and start them when the host is back
+    #[arg(long)]
+    drain: bool,
+    /// Only check the node and show the plan
+    #[arg(long)]
+    dry_run: bool,
+    /// Go ahead although other members are unreachable
+    #[arg(long)]
+    force: bool,
+    /// Return without waiting for the end
+    #[arg(long)]
+    detach: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+/// Runs a rollout of `command` on one node.
+pub(super) async fn power_node(
+    command: &str,
+    NodePowerArgs { node, drain, dry_run, force, detach, yes }: NodePowerArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    if node.contains([':', ',', ' ']) {
+        let error = ApiError::new(
+            ErrorCode::BadRequest,
+            format!("{node:.80?} is not the name of one node"),
+        );
+        return Err(error
+            .hint("`peerage rollout reboot --on TARGET` reboots several, one at a time")
+            .into());
+    }
+    let request = CreateRollout {
+        command: command.to_owned(),
+        on: node,
+        drain,
+        force,
+        dry_run,
+        ..CreateRollout::default()
+    };
+    start(request, yes, detach, client, console).await
+}
+
 pub(super) async fn run_rollout_command(
     args: RolloutArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let RolloutArgs { name, on, drain, reboot, dry_run, force, detach, yes, action } = args;
+    let RolloutArgs {
+        name,
+        on,
+        drain,
+        reboot,
+        allow_removals,
+        dry_run,
+        force,
+        detach,
+        yes,
+        action,
+    } = args;
     if action.is_some()
-        && (name.is_some() || on.is_some() || drain || reboot || dry_run || force || detach)
+        && (name.is_some()
+            || on.is_some()
+            || drain
+            || reboot
+            || allow_removals
+            || dry_run
+            || force
+            || detach)
     {
         let error = ApiError::new(
             ErrorCode::BadRequest,
@@ -97,32 +170,10 @@ pub(super) async fn run_rollout_command(
     }
     let (status, follows) = match action {
         None => {
-            let request = StartRollout {
-                command: name.unwrap_or_default(),
-                on: on.unwrap_or_default(),
-                drain,
-                reboot,
-                force,
-                dry_run,
-            };
-            let before = client.call(&GetRollout {}).await.ok().flatten();
-            if let Some(failed) = before.filter(|it| it.state == RolloutState::Failed) {
-                console.warn(to_single_line(&format!(
-                    "the rollout of {} has failed, and cannot be continued once another starts",
-                    failed.command
-                )));
-            }
-            if !dry_run && !yes && console.can_prompt() {
-                let check = StartRollout { dry_run: true, ..request.clone() };
-                let plan = console.with_progress("checking the nodes", client.call(&check)).await?;
-                if !console.confirm(&steps_table(&plan), &format!("run {}?", describe(&plan)))? {
-                    return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
-                }
-            }
-            (
-                console.with_progress("checking the nodes", client.call(&request)).await?,
-                !dry_run && !detach,
-            )
+            let (command, on) = (name.unwrap_or_default(), on.unwrap_or_default());
+            let request =
+                CreateRollout { command, on, drain, reboot, allow_removals, force, dry_run };
+            return start(request, yes, detach, client, console).await;
         }
         Some(RolloutAction::Status { follow }) => match client.call(&GetRollout {}).await? {
             Some(status) => (status, follow),
@@ -134,13 +185,64 @@ pub(super) async fn run_rollout_command(
                 return Ok(());
             }
         },
-        Some(RolloutAction::Pause) => (client.call(&PauseRollout {}).await?, false),
+        Some(RolloutAction::Pause) => {
+            return print_stopped(&client.call(&Detailed(PauseRollout {})).await?, console);
+        }
         Some(RolloutAction::Continue { skip, force, detach }) => {
             (client.call(&ContinueRollout { skip, force }).await?, !detach)
         }
-        Some(RolloutAction::Cancel) => (client.call(&CancelRollout {}).await?, false),
+        Some(RolloutAction::Cancel) => {
+            return print_stopped(&client.call(&Detailed(CancelRollout {})).await?, console);
+        }
     };
     if follows { follow(status, client, console).await } else { print_status(&status, console) }
+}
+
+async fn start(
+    request: CreateRollout,
+    yes: bool,
+    detach: bool,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let before = client.call(&GetRollout {}).await.ok().flatten();
+    if let Some(failed) = before.filter(|it| it.state == RolloutState::Failed) {
+        console.warn(to_single_line(&format!(
+            "the rollout of {} has failed, and cannot be continued once another starts",
+            failed.command
+        )));
+    }
+    let asks = !request.dry_run && !yes && console.can_prompt();
+    if asks {
+        let check = CreateRollout { dry_run: true, ..request.clone() };
+        let plan = console.with_progress("checking the nodes", client.call(&check)).await?;
+        if !console.confirm(&steps_table(&plan), &format!("run {}?", describe(&plan)))? {
+            return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
+        }
+    }
+    let status = console.with_progress("checking the nodes", client.call(&request)).await?;
+    if request.dry_run || detach {
+        return print_status(&status, console);
+    }
+    for step in status.steps.iter().filter(|step| !asks && !step.message.is_empty()) {
+        console.warn(to_single_line(&format!("{}: {}", step.node, step.message)));
+    }
+    follow(status, client, console).await
+}
+
+fn print_stopped(stopped: &StoppedRollout, console: &mut Console) -> CliResult {
+    if console.wants_json() {
+        console.print_json(stopped)?
+    } else {
+        print_status(&stopped.status, console)?
+    }
+    if !stopped.unconfirmed.is_empty() {
+        console.warn(to_single_line(&format!(
+            "these nodes have not heard of this yet, and the rollout may go on there: {}; repeat the command on one of them",
+            list_names(stopped.unconfirmed.iter().cloned())
+        )));
+    }
+    Ok(())
 }
 
 /// Prints each change of a node's phase until the rollout stops.
@@ -164,10 +266,18 @@ async fn follow(mut status: RolloutStatus, client: &Client, console: &mut Consol
         let latest = latest.ok_or_else(|| {
             ApiError::new(ErrorCode::Failed, "another rollout has replaced this one")
         })?;
-        for (step, _) in
-            latest.steps.iter().zip(&status.steps).filter(|(new, old)| new.phase != old.phase)
-        {
-            console.print_info(to_single_line(&format!("{}: {}", step.node, step.phase.as_str())));
+        for (step, old) in latest.steps.iter().zip(&status.steps) {
+            let is_at_work =
+                !matches!(step.phase, StepPhase::Waiting | StepPhase::Done | StepPhase::Failed);
+            let is_news = is_at_work && step.message != old.message && !step.message.is_empty();
+            if step.phase != old.phase || is_news {
+                let message = if is_news { format!(" ({})", step.message) } else { String::new() };
+                console.print_info(to_single_line(&format!(
+                    "{}: {}{message}",
+                    step.node,
+                    step.phase.as_str()
+                )));
+            }
         }
         status = latest;
     }

@@ -25,7 +25,7 @@ use peerage_proto::address::Address;
 use peerage_proto::notice::{NoticeKind, NoticeText};
 use peerage_proto::roster::{NodeName, is_same_name};
 use peerage_services::resources::{ALERTS_FILE, HISTORY_FILE};
-use peerage_services::rollout::Rollouts;
+use peerage_services::rollout::{LocalHost, Rollouts};
 use peerage_services::scheduled_backups;
 use peerage_services::task_copies::TaskCopies;
 use tokio::sync::{mpsc, watch};
@@ -221,7 +221,12 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     );
     let agent = agent.with_task_copies(task_copies.clone());
     let resources = agent.resources().clone();
-    let rollouts = Rollouts::spawn(node.clone(), guests.clone());
+    let host = LocalHost {
+        helper: helper.clone(),
+        programs: programs.clone(),
+        resources: resources.clone(),
+    };
+    let rollouts = Rollouts::spawn(node.clone(), guests.clone(), host);
     tokio::spawn(scheduled_backups::run(node.clone(), programs.clone(), helper.clone()));
     resources.load_alerts(config.data_dir.join(ALERTS_FILE)).await;
     resources.start(helper, history, gossip).await;

@@ -113,6 +113,7 @@ fn render_action_buttons(view: &View, member: &Member) -> Markup {
             a.btn href=(web) { (Icon::OUT) ((labels.open_on)(&member.name)) }
         }
         (guests::render_maintenance_buttons(view, member))
+        (crate::updates::render_power_buttons(view, member))
         @if may_modify && !member.accepted {
             form method="post" action=(to("accept")) { button.btn { ((labels.accept)(&member.name)) } }
         }

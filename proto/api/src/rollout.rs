@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::updates::NODES_TIMEOUT;
-use super::{JsonResponse, Method, Operation};
+use super::{HasDetails, JsonResponse, Method, Operation};
 
 /// Shows the latest rollout, or null if there has been none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -70,6 +70,60 @@ impl Operation for StartRollout {
     }
 }
 
+/// Starts a rollout, and returns at once. It also needs `node.audit` on the nodes, and
+/// `guest.power` on `/` to drain them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "StartRollout")]
+pub struct CreateRollout {
+    /// The name of a command in the allowlist of each node, such as `upgrade`.
+    pub command: String,
+    /// A target that selects the nodes, such as `tag:web`, or their names. All nodes if empty.
+    #[serde(default)]
+    pub on: String,
+    /// Whether each node stops its guests first, and starts them afterwards.
+    #[serde(default)]
+    pub drain: bool,
+    /// Whether a node reboots after the command if it needs to.
+    #[serde(default)]
+    pub reboot: bool,
+    /// Whether an upgrade may remove or replace packages. Otherwise it fails instead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_removals: bool,
+    /// Whether to start although members are unreachable. They are skipped.
+    #[serde(default)]
+    pub force: bool,
+    /// Whether to only check and report the plan.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+impl Operation for CreateRollout {
+    type Answer = JsonResponse<RolloutStatus>;
+    const METHOD: Method = Method::Post;
+    const PATH: &'static str = "rollout";
+    const VERB: Verb = Verb::ROLLOUT;
+    const ASKS_OTHERS: bool = true;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Root
+    }
+
+    fn patience(&self) -> Duration {
+        2 * NODES_TIMEOUT
+    }
+
+    fn is_dry_run(&self) -> bool {
+        self.dry_run
+    }
+}
+
+impl From<StartRollout> for CreateRollout {
+    fn from(StartRollout { command, on, drain, reboot, force, dry_run }: StartRollout) -> Self {
+        Self { command, on, drain, reboot, allow_removals: false, force, dry_run }
+    }
+}
+
 /// Pauses the rollout after the node that is at work.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -93,7 +147,8 @@ pub struct ContinueRollout {
     /// Whether to leave out the node that has failed.
     #[serde(default)]
     pub skip: bool,
-    /// Whether to continue although members are unreachable. They are skipped.
+    /// Whether to continue although members are unreachable, also the one that has failed. They are
+    /// skipped.
     #[serde(default)]
     pub force: bool,
 }
@@ -148,6 +203,25 @@ pub struct RolloutStatus {
     pub steps: Vec<RolloutStep>,
 }
 
+/// A rollout that was just paused or cancelled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StoppedRollout {
+    /// The released fields.
+    #[serde(flatten)]
+    pub status: RolloutStatus,
+    /// The members that have not confirmed the change. They may go on until it reaches them.
+    #[serde(default)]
+    pub unconfirmed: Vec<String>,
+}
+
+impl HasDetails for PauseRollout {
+    type Details = JsonResponse<StoppedRollout>;
+}
+
+impl HasDetails for CancelRollout {
+    type Details = JsonResponse<StoppedRollout>;
+}
+
 /// A node in a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutStep {
@@ -157,6 +231,6 @@ pub struct RolloutStep {
     pub id: String,
     /// Where it is.
     pub phase: StepPhase,
-    /// The outcome, or why it failed.
+    /// The outcome, what it waits for, or why it failed. In a plan, what to know beforehand.
     pub message: String,
 }

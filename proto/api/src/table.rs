@@ -93,10 +93,10 @@ macro_rules! operations {
             $crate::Detailed<$crate::updates::ListUpdates>,
             $crate::Detailed<$crate::updates::GetUpdates>,
             $crate::rollout::GetRollout,
-            $crate::rollout::StartRollout,
-            $crate::rollout::PauseRollout,
+            $crate::rollout::CreateRollout,
+            $crate::Detailed<$crate::rollout::PauseRollout>,
             $crate::rollout::ContinueRollout,
-            $crate::rollout::CancelRollout,
+            $crate::Detailed<$crate::rollout::CancelRollout>,
             $crate::backup_schedule::GetBackupSchedule,
             $crate::backup_schedule::SetBackupSchedule,
             $crate::backup_schedule::RemoveBackupSchedule,
@@ -176,5 +176,8 @@ are_in_table!(
     crate::node::Create,
     crate::access::SetPassword,
     crate::updates::ListUpdates,
-    crate::updates::GetUpdates
+    crate::updates::GetUpdates,
+    crate::rollout::StartRollout,
+    crate::rollout::PauseRollout,
+    crate::rollout::CancelRollout
 );

@@ -4,12 +4,14 @@ use clap::{Args, Subcommand};
 use peerage_api::guests::{DrainNode, DrainReport, ResumeNode, StepOutcome, TagNode};
 use peerage_api::members::ListMembers;
 use peerage_api::target::Target;
+use peerage_api::updates::{REBOOT, SHUTDOWN};
 use peerage_api::{ApiError, ErrorCode, Span};
 
 use super::guest::TagArgs;
 use super::selector::usage_error;
 use crate::alerts::{AckArgs, AlertsArgs, acknowledge_alert, list_alerts};
 use crate::completion::node_completer;
+use crate::rollout::{NodePowerArgs, power_node};
 use crate::table::Table;
 use crate::text::{format_count, or_unknown};
 use crate::{CliResult, Client, Console};
@@ -36,6 +38,15 @@ pub enum NodeCommand {
     },
     /// End the maintenance of a node, and start the guests that `peerage node drain` stopped
     Resume(MaintenanceArgs),
+    /// Reboot a node, unless another member is down
+    ///
+    /// This is a rollout of the command `reboot` on one node: see `peerage guide updates`.
+    Reboot(NodePowerArgs),
+    /// Power a node off, unless another member is down
+    ///
+    /// This is a rollout of the command `shutdown` on one node: see `peerage guide updates`. The node
+    /// is in maintenance until someone powers it on.
+    Shutdown(NodePowerArgs),
     /// List a node's alerts about its disks, file systems, storages, memory and CPU
     Alerts(AlertsArgs),
     /// Acknowledge an alert until it gets worse, or dismiss one whose subject is gone
@@ -107,6 +118,8 @@ pub(crate) async fn run_node_command(
                 .await?;
             print_drain_report(&report, dry_run || detach, console)
         }
+        NodeCommand::Reboot(args) => power_node(REBOOT, args, client, console).await,
+        NodeCommand::Shutdown(args) => power_node(SHUTDOWN, args, client, console).await,
         NodeCommand::Alerts(args) => list_alerts(args, client, console).await,
         NodeCommand::Ack(args) => acknowledge_alert(args, client, console).await,
         NodeCommand::Tag { nodes, tags } => tag_nodes(nodes, tags, client, console).await,

@@ -213,6 +213,31 @@ impl Consumer {
         self.wakeup.notify_one();
     }
 
+    /// Makes a storage or the network observe the host again. It is pending until it has.
+    pub(super) fn observe_again(&self) {
+        if !matches!(self.kind, Ok(ConsumerKind::Storage(_) | ConsumerKind::Network(_))) {
+            return;
+        }
+        self.due.store(true, Relaxed);
+        let mut status = self.lock_status();
+        if matches!(&*status, ConsumerStatus::Done(_)) {
+            *status = ConsumerStatus::Pending;
+        }
+        self.wakeup.notify_one();
+    }
+
+    /// Returns the paths of its storage or networks that have not been seen to work or to fail yet.
+    pub(super) fn pending_paths(&self) -> Vec<String> {
+        match (&self.kind, self.status()) {
+            (
+                Ok(ConsumerKind::Storage(_) | ConsumerKind::Network(_)),
+                ConsumerStatus::Pending | ConsumerStatus::Running,
+            ) => vec![self.path.to_string()],
+            (Ok(ConsumerKind::Network(network)), _) => network.pending_paths(),
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns whether the consumer watches the document at `path`.
     pub(super) fn watches(&self, path: &Path) -> bool {
         match &self.kind {

@@ -128,6 +128,11 @@ impl Consumers {
             .then(|| storages.map(|(path, it)| (path.clone(), it.consumer.clone())).collect())
     }
 
+    /// Returns all consumers. There are none until the settings have been read.
+    pub(super) fn all(&self) -> Vec<Arc<Consumer>> {
+        self.lock_running().values().map(|running| running.consumer.clone()).collect()
+    }
+
     /// Returns the usage of the storages that are active and report a size.
     pub(super) fn storage_usage(&self) -> Vec<StorageUsage> {
         let usage = |(path, running): (&Path, &RunningConsumer)| {

@@ -278,6 +278,26 @@ impl Programs {
         Some(storages.map(|(path, _)| storage::storage_id(&path)).collect())
     }
 
+    /// Probes the storages and networks again.
+    pub(crate) fn observe_again(&self) {
+        self.consumers.all().iter().for_each(|consumer| consumer.observe_again());
+    }
+
+    /// Returns the paths of the storages and networks whose state is not known yet.
+    pub(crate) fn pending_paths(&self) -> Vec<String> {
+        match &self.consumers.all()[..] {
+            [] => vec![storage::SWEEP.to_owned()],
+            all => all.iter().flat_map(|consumer| consumer.pending_paths()).collect(),
+        }
+    }
+
+    /// Returns the paths of the storages and networks that have failed.
+    pub(crate) fn failed_host_paths(&self) -> Vec<String> {
+        let sections = [storage::STORAGES, peerage_model::network::SECTION];
+        let failed = self.consumers.all().into_iter().flat_map(|consumer| consumer.failed_paths());
+        failed.filter(|path| sections.iter().any(|section| path.starts_with(section))).collect()
+    }
+
     /// Returns the usage of the storages that are active on this node.
     pub(crate) fn storage_usage(&self) -> Vec<StorageUsage> {
         self.consumers.storage_usage()

@@ -1,8 +1,28 @@
 //! Decides whether a node is as healthy as it was before its step.
 
+use std::time::Duration;
+
 use peerage_model::rollout::Step;
 use peerage_node::membership::Membership;
 use peerage_types::notice::NoticeKind;
+use tokio::time::{Instant, sleep};
+
+use super::host::{HostCondition, RolloutHost};
+use super::jobs::Jobs;
+use super::recorder::StepRecorder;
+use crate::guests::Guests;
+
+/// How long a node must be healthy.
+const HEALTHY_FOR: Duration = Duration::from_secs(2);
+
+/// How long a host may take to settle, or to become healthy.
+const TIMEOUT: Duration = Duration::from_secs(5 * 60);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// An older check of the disks is repeated before the step.
+const DISK_CHECK_AGE_MAX: Duration = Duration::from_secs(60);
+
+const BOOTING: &str = "the host is still booting";
 
 /// The notices that an upgrade or a reboot can cause on the node itself.
 const HEALTH_NOTICES: [NoticeKind; 8] = [
@@ -16,18 +36,100 @@ const HEALTH_NOTICES: [NoticeKind; 8] = [
     NoticeKind::Consumers,
 ];
 
+pub(super) struct HealthCheck<'a, H> {
+    pub(super) membership: &'a Membership,
+    pub(super) guests: &'a Guests,
+    pub(super) host: &'a H,
+    pub(super) jobs: &'a Jobs<'a, H>,
+    pub(super) recorder: &'a StepRecorder<'a>,
+}
+
+impl<H: RolloutHost> HealthCheck<'_, H> {
+    /// Waits until the host has settled, and records the problems that it has before the step.
+    pub(super) async fn record_baseline(&self) -> Result<(), String> {
+        let started = Instant::now();
+        self.host.probe(DISK_CHECK_AGE_MAX).await;
+        let HostCondition { problems, pending } = loop {
+            let condition = self.host.condition().await;
+            let is_booting = self.jobs.host_report().await?.is_booting;
+            if condition.pending.is_empty() && !is_booting || started.elapsed() > TIMEOUT {
+                break condition;
+            }
+            if started.elapsed() > HEALTHY_FOR {
+                let why = describe_pending(&condition).unwrap_or_else(|| BOOTING.to_owned());
+                self.recorder.report_wait(&why).await?;
+            }
+            sleep(POLL_INTERVAL).await;
+        };
+        let problems = problems.into_keys().chain(pending).collect();
+        self.recorder.set_baseline(health_notices(self.membership), problems).await;
+        Ok(())
+    }
+
+    /// Waits until the node has no problem that it did not have before `step`.
+    pub(super) async fn wait_until_healthy(&self, step: &Step) -> Result<String, String> {
+        // This returns once the engines have answered, or have had the time to.
+        tokio::join!(
+            self.guests.drains.plan_drain(self.membership),
+            self.host.probe(Duration::ZERO)
+        );
+        let (started, mut healthy_since) = (Instant::now(), Instant::now());
+        loop {
+            let is_late = started.elapsed() > TIMEOUT;
+            let obstacle = match self.new_problem(step).await {
+                Some(problem) if is_late => return Err(problem),
+                // One unit that never starts keeps systemd in this state for good.
+                None if !is_late && self.jobs.host_report().await?.is_booting => {
+                    Some(BOOTING.to_owned())
+                }
+                problem => problem,
+            };
+            match obstacle {
+                Some(why) if started.elapsed() > HEALTHY_FOR => {
+                    self.recorder.report_wait(&why).await?;
+                    healthy_since = Instant::now();
+                }
+                Some(_) => healthy_since = Instant::now(),
+                None if healthy_since.elapsed() >= HEALTHY_FOR => {
+                    return Ok("the node is healthy".to_owned());
+                }
+                None => {}
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn new_problem(&self, step: &Step) -> Option<String> {
+        let membership = self.membership;
+        if step.had_peers && membership.members.alive().is_empty() {
+            return Some("the node reaches no other member".to_owned());
+        }
+        let mut condition = self.host.condition().await;
+        // An older agent recorded only the notices, before this step upgraded it.
+        let is_new = |id: &String| step.problems.as_ref().is_some_and(|known| !known.contains(id));
+        condition.problems.retain(|id, _| is_new(id));
+        let engine = self.guests.drains.awaited_engine(membership);
+        let notice = health_notices(membership).into_iter().find(|it| !step.notices.contains(it));
+        (describe_pending(&condition).or_else(|| condition.problems.into_values().next()))
+            .or_else(|| {
+                Some(format!("{} does not answer, so its guests cannot be started", engine?))
+            })
+            .or_else(|| {
+                Some(format!(
+                    "the node has a new notice of the kind {}, which `peerage members` shows",
+                    notice?
+                ))
+            })
+    }
+}
+
+fn describe_pending(condition: &HostCondition) -> Option<String> {
+    condition.pending.first().map(|path| format!("{path} is not active yet"))
+}
+
 /// Returns the kinds of the active notices that count against the node's health.
-pub(super) fn health_notices(membership: &Membership) -> Vec<String> {
+fn health_notices(membership: &Membership) -> Vec<String> {
     let notices = membership.notices.subscribe().borrow().clone();
     let kinds = notices.active().map(|(kind, _)| kind).filter(|kind| HEALTH_NOTICES.contains(kind));
     kinds.map(|kind| kind.as_str().to_owned()).collect()
-}
-
-/// Returns what is wrong with the node now and was not when `step` began.
-pub(super) fn new_problem(membership: &Membership, step: &Step) -> Option<String> {
-    if step.had_peers && membership.members.alive().is_empty() {
-        return Some("the node reaches no other member".to_owned());
-    }
-    let kind = health_notices(membership).into_iter().find(|kind| !step.notices.contains(kind))?;
-    Some(format!("the node has a new notice of the kind {kind}, which `peerage members` shows"))
 }

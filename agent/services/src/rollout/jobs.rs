@@ -2,33 +2,35 @@
 
 use std::time::Duration;
 
-use peerage_helper::HelperClient;
 use peerage_model::helper::{HostRequest, HostResponse};
 use peerage_model::rollout::Step;
 use peerage_model::updates::{JobStatus, UpdateReport};
 use tokio::time::{Instant, sleep};
+
+use super::host::RolloutHost;
 
 /// How long the helper may be unavailable, as it is while peerage is upgraded.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The jobs of one attempt at a step. The helper starts a job with the same ID only once.
-pub(super) struct Jobs<'a> {
-    helper: &'a HelperClient,
+pub(super) struct Jobs<'a, H> {
+    host: &'a H,
     id_prefix: String,
 }
 
-impl<'a> Jobs<'a> {
-    pub(super) fn of(step: &Step, helper: &'a HelperClient) -> Self {
-        Self { helper, id_prefix: format!("{}-{}-", step.rollout, step.attempt) }
+impl<'a, H: RolloutHost> Jobs<'a, H> {
+    pub(super) fn of(step: &Step, host: &'a H) -> Self {
+        Self { host, id_prefix: format!("{}-{}-", step.rollout, step.attempt) }
     }
 
-    pub(super) async fn start(&self, command: &str) -> Result<(), String> {
-        let request = HostRequest::StartJob {
-            id: self.id_prefix.clone() + command,
-            command: command.to_owned(),
+    pub(super) async fn start(&self, command: &str, allow_removals: bool) -> Result<(), String> {
+        let (id, command) = (self.id_prefix.clone() + command, command.to_owned());
+        let request = match allow_removals {
+            true => HostRequest::StartJobWithRemovals { id, command },
+            false => HostRequest::StartJob { id, command },
         };
-        self.helper.request_host(&request).await.map(drop)
+        self.host.request(&request).await.map(drop)
     }
 
     pub(super) async fn status(&self, command: &str) -> Result<Option<JobStatus>, String> {
@@ -38,8 +40,18 @@ impl<'a> Jobs<'a> {
         }
     }
 
-    pub(super) async fn updates(&self) -> Result<UpdateReport, String> {
-        match self.ask(HostRequest::CheckUpdates { skip_packages: true }).await? {
+    /// Returns the allowed commands, and whether the host needs a reboot or is still booting.
+    pub(super) async fn host_report(&self) -> Result<UpdateReport, String> {
+        self.check_updates(true).await
+    }
+
+    /// Like [`Self::host_report`], with the packages.
+    pub(super) async fn package_report(&self) -> Result<UpdateReport, String> {
+        self.check_updates(false).await
+    }
+
+    async fn check_updates(&self, skip_packages: bool) -> Result<UpdateReport, String> {
+        match self.ask(HostRequest::CheckUpdates { skip_packages }).await? {
             HostResponse::Updates(report) => Ok(report),
             _ => Ok(UpdateReport::default()),
         }
@@ -49,7 +61,7 @@ impl<'a> Jobs<'a> {
     async fn ask(&self, request: HostRequest) -> Result<HostResponse, String> {
         let started = Instant::now();
         loop {
-            match self.helper.request_host(&request).await {
+            match self.host.request(&request).await {
                 Err(_) if started.elapsed() < HELPER_TIMEOUT => sleep(RETRY_DELAY).await,
                 response => return response,
             }

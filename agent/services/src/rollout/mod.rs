@@ -1,7 +1,9 @@
 //! Takes this node's turns in rollouts. [`peerage_model::rollout`] describes the protocol.
 
 mod health;
+mod host;
 mod jobs;
+mod maintenance;
 mod recorder;
 mod step;
 
@@ -11,7 +13,8 @@ use std::time::Duration;
 
 use peerage_crdt::Replica;
 use peerage_model::node_meta::is_version_0_1;
-use peerage_model::rollout::{Progress, ROOT, RolloutRecords, RolloutState};
+use peerage_model::rollout::{Plan, Progress, ROOT, Rollout, RolloutRecords, RolloutState};
+use peerage_model::updates::SHUTDOWN;
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
 use peerage_types::notice::{NoticeKind, NoticeText};
@@ -19,6 +22,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+pub use self::host::{HostCondition, LocalHost, RolloutHost};
 use self::jobs::Jobs;
 use self::recorder::StepRecorder;
 use self::step::StepRunner;
@@ -41,7 +45,7 @@ pub struct Rollouts(JoinHandle<()>);
 
 impl Rollouts {
     /// Starts the task. It goes on with a step that a restart or a reboot has interrupted.
-    pub fn spawn(node: Arc<Node>, guests: Guests) -> Self {
+    pub fn spawn(node: Arc<Node>, guests: Guests, host: impl RolloutHost) -> Self {
         Self(tokio::spawn(async move {
             let mut memberships = node.watch_membership();
             loop {
@@ -51,7 +55,7 @@ impl Rollouts {
                         let (sender, records) = watch::channel(Arc::default());
                         tokio::join!(
                             publish_records(&membership, sender),
-                            take_turns(&node, &membership, &guests, records.clone()),
+                            take_turns(&node, &membership, &guests, &host, records.clone()),
                             report_failure(&node, &membership, records),
                         );
                     }
@@ -108,6 +112,7 @@ async fn take_turns(
     node: &Node,
     membership: &Arc<Membership>,
     guests: &Guests,
+    host: &impl RolloutHost,
     mut records: Records,
 ) {
     let me = membership.me;
@@ -116,15 +121,14 @@ async fn take_turns(
     loop {
         let (current, roster) = (records.borrow_and_update().clone(), membership.roster());
         let (is_member, now_ms) = (|node: &_| roster.is_current(node), node.now().wall_ms);
-        let is_alive = |node| !is_member(&node) || membership.members.alive().contains(&node);
         let mut taken = None;
-        if current.last_step(&me).is_some_and(|step| step.is_active(now_ms)) {
+        if current.last_step(&me).is_some_and(|step| step.is_shut_down) {
+            end_shutdown(node, membership, guests, host).await;
+        } else if current.last_step(&me).is_some_and(|step| step.is_active(now_ms)) {
             taken = StepRecorder::recover(node, membership)
                 .await
                 .map(|(recorder, rollout)| (recorder, rollout, false));
-        } else if current.is_turn_of(&me, is_member, now_ms)
-            && current.last_done().is_none_or(is_alive)
-        {
+        } else if current.is_turn_of(&me, is_member, now_ms) {
             taken = StepRecorder::claim(node, membership)
                 .await
                 .map(|(recorder, rollout)| (recorder, Some(rollout), true));
@@ -132,8 +136,8 @@ async fn take_turns(
         if let Some((recorder, rollout, is_new)) = &taken {
             let work = async {
                 let rollout = rollout.as_ref().ok_or("another rollout has replaced this one")?;
-                let jobs = Jobs::of(&recorder.step().await, guests.helper());
-                StepRunner { node, membership, guests, rollout, recorder, jobs }
+                let jobs = Jobs::of(&recorder.step().await, host);
+                StepRunner { node, membership, guests, host, rollout, recorder, jobs }
                     .perform(*is_new)
                     .await
             };
@@ -143,6 +147,27 @@ async fn take_turns(
         wait_for_change(&mut records, is_unfinished(current.progress(is_member, now_ms).as_ref()))
             .await;
     }
+}
+
+/// Ends this node's shutdown, whose rollout may have been replaced while the host was off.
+async fn end_shutdown(
+    node: &Node,
+    membership: &Arc<Membership>,
+    guests: &Guests,
+    host: &impl RolloutHost,
+) {
+    let records = membership.replica.read(RolloutRecords::of).await.unwrap_or_default();
+    let Some(step) = records.last_step(&membership.me).filter(|it| it.is_shut_down) else { return };
+    let by = membership.marks().maintenance(&membership.me).map(|it| it.by.clone());
+    let plan = Plan {
+        command: SHUTDOWN.to_owned(),
+        drain: step.drains,
+        by: by.unwrap_or_default(),
+        ..Plan::default()
+    };
+    let (rollout, jobs) = (&Rollout { plan, ..Rollout::default() }, Jobs::of(step, host));
+    let recorder = &StepRecorder::of(node, membership, step.clone());
+    StepRunner { node, membership, guests, host, rollout, recorder, jobs }.end_shutdown().await;
 }
 
 fn is_unfinished(progress: Option<&Progress>) -> bool {

@@ -1,11 +1,12 @@
 //! Records this node's step in the replica, and keeps its lease.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Actor, Edit, Path, Replica};
-use peerage_model::rollout::{Rollout, RolloutRecords, Step, StepPhase};
+use peerage_model::rollout::{REBOOT_MS, Rollout, RolloutRecords, Step, StepPhase};
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
 use peerage_node::replica::{AcknowledgedWrite, TransactionError, Views};
@@ -14,27 +15,35 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use super::health::health_notices;
-
 /// The lease of a step, and how often it is renewed. It must outlast a restart of the agent.
 const LEASE_MS: u64 = 5 * 60_000;
 const RENEW_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The lease during a reboot, when nothing can renew it.
-const REBOOT_LEASE_MS: u64 = 30 * 60_000;
-
 /// How long a write waits for the other members.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The same before a reboot. It outlasts the failure detection, so that a member that has just
+/// crashed is known to be down by then.
+const REBOOT_REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a refused write is repeated. After a reboot, writes are refused until the clock is set.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(180);
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How a step has ended, if it has not failed.
+pub(super) enum StepOutcome {
+    Done,
+    /// The rollout was paused or called off before anything was done, so the claim is withdrawn.
+    Withdrawn,
+}
 
 pub(super) struct StepRecorder<'a> {
     node: &'a Node,
     membership: &'a Membership,
     /// The lock is held during a write, which keeps the writes in order.
     step: Mutex<Step>,
+    /// The record that the claim has replaced.
+    earlier: Option<Step>,
 }
 
 impl<'a> StepRecorder<'a> {
@@ -44,8 +53,7 @@ impl<'a> StepRecorder<'a> {
         membership: &'a Membership,
     ) -> Option<(Self, Rollout)> {
         let (me, now_ms) = (membership.me, node.now().wall_ms);
-        let (notices, had_peers) =
-            (health_notices(membership), !membership.members.alive().is_empty());
+        let had_peers = !membership.members.alive().is_empty();
         let claim = move |replica: &Replica, views: &Views| {
             let records = RolloutRecords::of(replica);
             let is_turn = records.is_turn_of(&me, |node| views.roster.is_current(node), now_ms);
@@ -53,15 +61,18 @@ impl<'a> StepRecorder<'a> {
             if !had_peers && needs_witness(&rollout, &views.roster, me) {
                 return Err(());
             }
+            // What an earlier attempt has broken must not count as normal.
+            let Step { notices, problems, .. } = records.step(&me).cloned().unwrap_or_default();
             let step = Step {
                 rollout: rollout.id.clone(),
                 attempt: rollout.control.attempt,
                 phase: StepPhase::Starting,
                 since_ms: now_ms,
                 lease_until_ms: now_ms + LEASE_MS,
-                // What an earlier attempt has broken must not count as normal.
-                notices: records.step(&me).map_or(notices, |earlier| earlier.notices.clone()),
+                notices,
+                problems,
                 had_peers,
+                drains: rollout.plan.drain,
                 ..Step::default()
             };
             let edit = Step::edit(Some(&step), &me);
@@ -69,15 +80,16 @@ impl<'a> StepRecorder<'a> {
         };
         let ((rollout, step, earlier), write) =
             membership.replica.transact(Actor::agent(), true, claim).await.ok()?;
-        let recorder = Self { node, membership, step: Mutex::new(step) };
-        let (is_witnessed, roster) = (recorder.wait_for_members(write).await, membership.roster());
+        let recorder = Self { node, membership, step: Mutex::new(step), earlier };
+        let (is_witnessed, roster) =
+            (recorder.wait_for_members(write, REPLICATION_TIMEOUT).await, membership.roster());
         let records = membership.replica.read(RolloutRecords::of).await.unwrap_or_default();
         if (is_witnessed || !needs_witness(&rollout, &roster, me))
             && records.upholds_claim(&rollout, &me, |node| roster.is_current(node), now_ms)
         {
             return Some((recorder, rollout));
         }
-        recorder.write_or_warn(Step::edit(earlier.as_ref(), &me)).await;
+        recorder.write_or_warn(Step::edit(recorder.earlier.as_ref(), &me)).await;
         None
     }
 
@@ -93,7 +105,11 @@ impl<'a> StepRecorder<'a> {
             .filter(|it| it.is_active(node.now().wall_ms))?
             .clone();
         let rollout = records.latest.filter(|rollout| rollout.id == step.rollout);
-        Some((Self { node, membership, step: Mutex::new(step) }, rollout))
+        Some((Self::of(node, membership, step), rollout))
+    }
+
+    pub(super) fn of(node: &'a Node, membership: &'a Membership, step: Step) -> Self {
+        Self { node, membership, step: Mutex::new(step), earlier: None }
     }
 
     pub(super) async fn step(&self) -> Step {
@@ -101,30 +117,73 @@ impl<'a> StepRecorder<'a> {
     }
 
     /// Renews the lease during `work`, and records its result.
-    pub(super) async fn hold_lease_during(&self, work: impl Future<Output = Result<(), String>>) {
+    pub(super) async fn hold_lease_during(
+        &self,
+        work: impl Future<Output = Result<StepOutcome, String>>,
+    ) {
         let renewing = async {
             loop {
                 sleep(RENEW_INTERVAL).await;
-                self.update(|_| {}).await?;
+                // A shutdown is recorded as done before its command starts.
+                if self.step().await.phase != StepPhase::Done {
+                    self.update(|_| {}).await?;
+                }
             }
         };
-        let result = tokio::select! { result = work => result, result = renewing => result };
-        let mut step = self.step().await;
+        match tokio::select! { result = work => result, result = renewing => result } {
+            Ok(StepOutcome::Withdrawn) => {
+                self.write_or_warn(Step::edit(self.earlier.as_ref(), &self.membership.me)).await
+            }
+            result => self.finish(result.map(drop)).await,
+        }
+    }
+
+    /// Records the result of the step.
+    pub(super) async fn finish(&self, result: Result<(), String>) {
+        let mut step = self.step.lock().await;
         (step.phase, step.since_ms) = (StepPhase::Done, self.node.now().wall_ms);
         if let Err(why) = result {
             warn!("the rollout failed on this node: {why}");
-            (step.phase, step.message) = (StepPhase::Failed, why);
+            (step.phase, step.message, step.is_shut_down) = (StepPhase::Failed, why, false);
         }
         self.write_or_warn(Step::edit(Some(&step), &self.membership.me)).await;
     }
 
+    /// Sets the outcome so far. The next write records it.
     pub(super) async fn set_message(&self, message: &str) {
         message.clone_into(&mut self.step.lock().await.message);
     }
 
+    pub(super) async fn set_shut_down(&self, is_shut_down: bool) {
+        self.step.lock().await.is_shut_down = is_shut_down;
+    }
+
+    /// Sets the problems that the host has before the step, unless an earlier attempt has.
+    pub(super) async fn set_baseline(&self, notices: Vec<String>, problems: BTreeSet<String>) {
+        let mut step = self.step.lock().await;
+        if step.problems.is_none() {
+            (step.notices, step.problems) = (notices, Some(problems));
+        }
+    }
+
+    /// Records what the step is waiting for, until its next phase.
+    pub(super) async fn report_wait(&self, why: &str) -> Result<(), String> {
+        let step = self.step().await;
+        // A message can contain a figure that keeps changing, and each write goes to every node.
+        let words = |text: &str| text.replace(|it: char| it.is_ascii_digit(), "");
+        if step.phase == StepPhase::Done
+            || step.waiting_for.is_some_and(|it| words(&it) == words(why))
+        {
+            return Ok(());
+        }
+        self.update(|step| step.waiting_for = Some(why.to_owned())).await.map(drop)
+    }
+
     pub(super) async fn enter(&self, phase: StepPhase) -> Result<(), String> {
         let now_ms = self.node.now().wall_ms;
-        self.update(|step| (step.phase, step.since_ms) = (phase, now_ms)).await.map(drop)
+        let enter =
+            |step: &mut Step| (step.phase, step.since_ms, step.waiting_for) = (phase, now_ms, None);
+        self.update(enter).await.map(drop)
     }
 
     /// Records that the host is about to reboot. Fails if no other member learns of it: they may
@@ -137,13 +196,13 @@ impl<'a> StepRecorder<'a> {
         let now_ms = self.node.now().wall_ms;
         let is_witnessed = self.update(|step| {
             (step.phase, step.since_ms, step.boot_id) = (StepPhase::Rebooting, now_ms, boot_id);
-            step.lease_until_ms = now_ms + REBOOT_LEASE_MS;
+            (step.lease_until_ms, step.waiting_for) = (now_ms + REBOOT_MS, None);
         });
         match is_witnessed.await?
             || !needs_witness(rollout, &self.membership.roster(), self.membership.me)
         {
             true => Ok(()),
-            false => Err("not rebooted, because the node reaches no other member".to_owned()),
+            false => Err("the node reaches no other member".to_owned()),
         }
     }
 
@@ -154,14 +213,19 @@ impl<'a> StepRecorder<'a> {
             return Err(step.failure());
         }
         change(&mut step);
+        let mut timeout = REBOOT_REPLICATION_TIMEOUT;
         if step.phase != StepPhase::Rebooting {
-            step.lease_until_ms = now_ms + LEASE_MS;
+            (step.lease_until_ms, timeout) = (now_ms + LEASE_MS, REPLICATION_TIMEOUT);
         }
-        self.write(Step::edit(Some(&step), &self.membership.me)).await
+        self.write_within(Step::edit(Some(&step), &self.membership.me), timeout).await
     }
 
     /// Writes a record, and returns whether another member has stored it.
     pub(super) async fn write(&self, edit: (Path, Edit)) -> Result<bool, String> {
+        self.write_within(edit, REPLICATION_TIMEOUT).await
+    }
+
+    async fn write_within(&self, edit: (Path, Edit), timeout: Duration) -> Result<bool, String> {
         let started = Instant::now();
         loop {
             let edits = vec![edit.clone()];
@@ -170,7 +234,7 @@ impl<'a> StepRecorder<'a> {
                 .replica
                 .transact(Actor::agent(), true, |_, _| Ok::<_, Infallible>(((), edits)));
             match write.await {
-                Ok(((), write)) => return Ok(self.wait_for_members(write).await),
+                Ok(((), write)) => return Ok(self.wait_for_members(write, timeout).await),
                 Err(_) if started.elapsed() < WRITE_TIMEOUT => sleep(WRITE_RETRY_DELAY).await,
                 Err(TransactionError::Failed(why)) => return Err(why.to_string()),
             }
@@ -184,10 +248,9 @@ impl<'a> StepRecorder<'a> {
     }
 
     /// Gives the members that are alive some time to store a write. Returns whether any has.
-    async fn wait_for_members(&self, write: AcknowledgedWrite) -> bool {
+    async fn wait_for_members(&self, write: AcknowledgedWrite, timeout: Duration) -> bool {
         let Some(receipts) = write.receipts.filter(|it| !it.is_empty()) else { return false };
-        let (alive, deadline) =
-            (self.membership.members.alive(), Instant::now() + REPLICATION_TIMEOUT);
+        let (alive, deadline) = (self.membership.members.alive(), Instant::now() + timeout);
         let stored =
             receipts.wait_for_confirmations(deadline, |nodes| alive.is_subset(nodes)).await;
         stored.iter().any(|node| *node != self.membership.me)
@@ -196,5 +259,5 @@ impl<'a> StepRecorder<'a> {
 
 /// Returns whether there is another member that the rollout has not given up.
 fn needs_witness(rollout: &Rollout, roster: &Roster, me: NodeId) -> bool {
-    roster.others(me).any(|node| !rollout.control.skipped.contains(&node))
+    roster.others(me).any(|node| rollout.control.needs(&node))
 }

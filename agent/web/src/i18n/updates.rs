@@ -32,6 +32,12 @@ texts! {
         drain_help: "Shuts its guests down first, and starts them afterwards.", "先將客體關機，完成後再啟動。";
         reboot_if_needed: "Reboot if needed", "必要時重新開機";
         reboot_help: "A node reboots if its updates require it.", "更新需要時，節點會重新開機。";
+        allow_removals: "Allow removals", "允許移除套件";
+        allow_removals_help: "Otherwise an upgrade that would remove or replace a package fails.", "否則，會移除或取代套件的升級將會失敗。";
+        shutdown: "Shutdown", "關機";
+        drain_first: "Drain the node first", "先清空節點";
+        reboot_means: "The node is in maintenance until it is back and healthy.", "節點會處於維護狀態，直到恢復連線且狀態正常為止。";
+        shutdown_means: "peerage cannot power the host on again. The node is in maintenance until it is back.", "peerage 無法再將此主機開機。節點會處於維護狀態，直到恢復連線為止。";
         force: "Skip unreachable members", "略過無法連線的成員";
         force_help: "Otherwise a rollout needs every member online.", "否則所有成員都必須在線上。";
         review: "Review", "檢閱";
@@ -55,6 +61,9 @@ texts! {
         skipped: "Skipped", "已略過";
         replaced_by(&str): |name| format!("Will be replaced by {name}"), |name| format!("將由 {name} 取代");
         would_remove(&str): |names| format!("An upgrade would remove {names}."), |names| format!("升級會移除 {names}。");
+        reboot_named(&str): |node| format!("Reboot {node}"), |node| format!("重新開機 {node}");
+        shut_down_named(&str): |node| format!("Shut down {node}"), |node| format!("將 {node} 關機");
+        unconfirmed(&str): |nodes| format!("These nodes have not heard of this yet, and the rollout may go on there: {nodes}. Repeat it on one of them."), |nodes| format!("下列節點尚未收到此變更，滾動作業可能仍在其上繼續：{nodes}。請在其中一個節點上再操作一次。");
         title(&str): |command| format!("Rollout: {command}"), |command| format!("滾動作業：{command}");
         progress(usize, usize): |done, all| format!("{done} of {all} done"), |done, all| format!("已完成 {done} / {all}");
         started_by(&str): |user| format!("started by {user}"), |user| format!("由 {user} 啟動");

@@ -1,6 +1,7 @@
 //! The Updates pages of the Data Center and of a node.
 
 mod new_rollout;
+mod node_power;
 mod rollout;
 
 use axum::Router;
@@ -8,13 +9,14 @@ use axum::extract::Path;
 use axum::response::Response;
 use axum::routing::get;
 use maud::{Markup, html};
-use peerage_api::rollout::{GetRollout, StartRollout};
+use peerage_api::rollout::{CreateRollout, GetRollout};
 use peerage_api::text::url_encoded;
 use peerage_api::updates::{GetUpdates, ListUpdates, UpdateDetails};
 use peerage_api::{Detailed, Operation as _};
 use peerage_model::updates::list_removals;
 use peerage_server::api::Agent;
 
+pub(super) use self::node_power::render_power_buttons;
 pub(super) use self::rollout::render_unfinished_rollout;
 use super::menu::Page;
 use super::view::View;
@@ -24,6 +26,7 @@ pub(super) fn routes() -> Router<Agent> {
         .route(Page::Updates.path(), get(show_cluster_updates))
         .route(new_rollout::PATH, get(new_rollout::show_form).post(new_rollout::review_or_start))
         .route(rollout::PATH, get(rollout::show_rollout).post(rollout::control_rollout))
+        .route(node_power::PATH, get(node_power::show_plan).post(node_power::start))
         .route("/nodes/{node}/updates", get(show_node_updates))
 }
 
@@ -92,7 +95,7 @@ async fn show_node_updates(view: View, Path(node): Path<String>) -> Response {
 }
 
 fn render_new_button(view: &View, query: &str) -> Markup {
-    let is_allowed = view.denial_reason(StartRollout::default().right()).is_none();
+    let is_allowed = view.denial_reason(CreateRollout::default().right()).is_none();
     html! { @if is_allowed { a.btn.primary href={ (new_rollout::PATH) (query) } { (view.messages().updates.new_rollout) } } }
 }
 
@@ -111,7 +114,7 @@ fn render_nodes(view: &View, nodes: &[UpdateDetails]) -> Markup {
             table.list.cards {
                 thead { tr { @for heading in headings { th { (heading) } } } }
                 tbody {
-                    @for UpdateDetails { updates: node, removals } in nodes {
+                    @for UpdateDetails { updates: node, removals, .. } in nodes {
                         tr data-key=(node.id) {
                             td.lead-c { a href={ "/nodes/" (node.id) "/updates" } { (node.node) } }
                             td data-th="peerage" { (node.version.as_deref().unwrap_or_default()) }

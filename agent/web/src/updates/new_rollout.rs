@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use peerage_api::rollout::{RolloutStatus, StartRollout};
+use peerage_api::rollout::{CreateRollout, RolloutStatus};
 use peerage_api::updates::ListUpdates;
 use peerage_api::{ApiError, Operation as _};
 use serde::Deserialize;
@@ -24,6 +24,7 @@ pub(super) struct RolloutForm {
     on: String,
     drain: bool,
     reboot: bool,
+    allow_removals: bool,
     force: bool,
     /// Whether the user has reviewed the plan.
     start: bool,
@@ -36,9 +37,12 @@ pub(super) async fn show_form(view: View) -> Response {
 }
 
 pub(super) async fn review_or_start(view: View, Form(form): Form<RolloutForm>) -> Response {
-    let RolloutForm { drain, reboot, force, start, .. } = form;
+    let RolloutForm { drain, reboot, allow_removals, force, start, .. } = form;
     let (command, on) = (form.command.clone(), form.on.trim().to_owned());
-    match view.call(StartRollout { command, on, drain, reboot, force, dry_run: !start }).await {
+    match view
+        .call(CreateRollout { command, on, drain, reboot, allow_removals, force, dry_run: !start })
+        .await
+    {
         Ok(_) if start => Redirect::to(rollout::PATH).into_response(),
         Ok(plan) => render_review(&view, &form, &plan),
         Err(error) => render_form(&view, &form, Some(&error)).await,
@@ -46,7 +50,7 @@ pub(super) async fn review_or_start(view: View, Form(form): Form<RolloutForm>) -
 }
 
 async fn render_form(view: &View, form: &RolloutForm, error: Option<&ApiError>) -> Response {
-    if let Some(denied) = view.render_denied_notice(StartRollout::default().right()) {
+    if let Some(denied) = view.render_denied_notice(CreateRollout::default().right()) {
         return with_error_status(error, render_page(view, &denied));
     }
     let (labels, nodes) =
@@ -66,6 +70,7 @@ async fn render_form(view: &View, form: &RolloutForm, error: Option<&ApiError>) 
                     (render_field("on", labels.nodes, labels.nodes_help, &html! { input #on name="on" value=(form.on) maxlength="1024" spellcheck="false"; }))
                     (render_checkbox("drain", labels.drain, labels.drain_help, form.drain))
                     (render_checkbox("reboot", labels.reboot_if_needed, labels.reboot_help, form.reboot))
+                    (render_checkbox("allow_removals", labels.allow_removals, labels.allow_removals_help, form.allow_removals))
                     (render_checkbox("force", labels.force, labels.force_help, form.force))
                 }
                 (render_buttons(view, labels.review))
@@ -80,6 +85,7 @@ fn render_review(view: &View, form: &RolloutForm, plan: &RolloutStatus) -> Respo
     let options = [
         ("drain", form.drain, labels.drain),
         ("reboot", form.reboot, labels.reboot_if_needed),
+        ("allow_removals", form.allow_removals, labels.allow_removals),
         ("force", form.force, labels.force),
     ];
     let content = html! {
@@ -106,6 +112,7 @@ fn command_label<'a>(view: &View, name: &'a str) -> &'a str {
         "upgrade-peerage" => labels.upgrade_peerage,
         "refresh" => labels.refresh,
         "reboot" => labels.reboot,
+        "shutdown" => labels.shutdown,
         other => other,
     }
 }

@@ -7,7 +7,8 @@ use peerage_api::rollout::{
     CancelRollout, ContinueRollout, GetRollout, PauseRollout, RolloutState, RolloutStatus,
     RolloutStep, StepPhase,
 };
-use peerage_api::{ApiError, ErrorCode, Operation as _};
+use peerage_api::text::list_names;
+use peerage_api::{ApiError, Detailed, ErrorCode, Operation as _};
 use serde::Deserialize;
 
 use crate::menu::Page;
@@ -34,7 +35,7 @@ enum ControlAction {
 }
 
 pub(super) async fn show_rollout(view: View) -> Response {
-    render_page(&view, None).await
+    render_page(&view, None, Vec::new()).await
 }
 
 pub(super) async fn control_rollout(
@@ -43,19 +44,27 @@ pub(super) async fn control_rollout(
 ) -> Response {
     let go_on = |skip| view.call(ContinueRollout { skip, force });
     let result = match action {
-        ControlAction::Pause => view.call(PauseRollout {}).await,
-        ControlAction::Continue => go_on(false).await,
-        ControlAction::Skip => go_on(true).await,
-        ControlAction::Cancel => view.call(CancelRollout {}).await,
+        ControlAction::Pause => view.call(Detailed(PauseRollout {})).await.map(|it| it.unconfirmed),
+        ControlAction::Continue => go_on(false).await.map(|_| Vec::new()),
+        ControlAction::Skip => go_on(true).await.map(|_| Vec::new()),
+        ControlAction::Cancel => {
+            view.call(Detailed(CancelRollout {})).await.map(|it| it.unconfirmed)
+        }
     };
     match result {
-        Ok(_) => Redirect::to(PATH).into_response(),
-        Err(error) => render_page(&view, Some((action, &error))).await,
+        Ok(unconfirmed) if unconfirmed.is_empty() => Redirect::to(PATH).into_response(),
+        Ok(unconfirmed) => render_page(&view, None, unconfirmed).await,
+        Err(error) => render_page(&view, Some((action, &error)), Vec::new()).await,
     }
 }
 
-async fn render_page(view: &View, refused: Option<(ControlAction, &ApiError)>) -> Response {
+async fn render_page(
+    view: &View,
+    refused: Option<(ControlAction, &ApiError)>,
+    unconfirmed: Vec<String>,
+) -> Response {
     let (action, error) = refused.unzip();
+    let is_live = error.is_none() && unconfirmed.is_empty();
     let status = match view.call(GetRollout {}).await {
         Ok(Some(status)) => status,
         Ok(None) => return Redirect::to(Page::Updates.path()).into_response(),
@@ -73,7 +82,10 @@ async fn render_page(view: &View, refused: Option<(ControlAction, &ApiError)>) -
                     }
                 }
             }
-            (render_panel(view, &status, error.is_none()))
+            @if !unconfirmed.is_empty() {
+                div.notice.warned #unconfirmed { i.g.warn aria-hidden="true" {} div { p { ((labels.unconfirmed)(&list_names(unconfirmed))) } } }
+            }
+            (render_panel(view, &status, is_live))
         }
     };
     let back = html! { a.btn href=(Page::Updates.path()) { (labels.pending) } };

@@ -24,6 +24,9 @@ const TAGS: &str = "@tags/";
 const MAINTENANCE: &str = "@maintenance/";
 const STATE: &str = "state";
 
+/// How long a node in maintenance may be offline before it is reported as down.
+const OFFLINE_MS_MAX: u64 = 30 * 60_000;
+
 /// Maximum length of a tag, in bytes.
 const TAG_BYTES_MAX: usize = 64;
 
@@ -224,6 +227,16 @@ impl Labels {
 }
 
 impl Maintenance {
+    /// The reason of a node that was shut down through peerage.
+    #[doc(hidden)]
+    pub const SHUT_DOWN: &str = "shut down through peerage";
+
+    /// Returns whether a node that has been offline for this long should have been back.
+    #[doc(hidden)]
+    pub fn is_overdue(&self, offline_ms: u64) -> bool {
+        offline_ms >= OFFLINE_MS_MAX && self.reason != Self::SHUT_DOWN
+    }
+
     /// Returns the maintenance state after a transition to `phase`. An ongoing maintenance keeps
     /// its start time and user, and also its reason if `reason` is empty.
     pub fn in_phase(

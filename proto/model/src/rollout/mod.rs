@@ -12,7 +12,7 @@ mod records;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_types::id::NodeId;
@@ -34,6 +34,9 @@ const MISSED_TURN_MS: u64 = 2 * TURN_MS;
 
 /// How long a plan that was never confirmed keeps others from starting.
 pub const PROPOSAL_MS: u64 = 60_000;
+
+/// How long a host may take to reboot or to power off.
+pub const REBOOT_MS: u64 = 30 * 60_000;
 
 /// The state of a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -183,13 +186,18 @@ impl RolloutRecords {
             && !self.has_rival_proposal(&rollout.id, now_ms)
     }
 
-    /// Returns the node that must be alive before the next one begins: the last that is done,
-    /// unless it has been given up since.
-    pub fn last_done(&self) -> Option<NodeId> {
-        let is_done =
-            |node: &&NodeId| self.step(node).is_some_and(|it| it.phase == StepPhase::Done);
-        let Rollout { plan, control, .. } = self.latest.as_ref()?;
-        plan.nodes.iter().rfind(is_done).filter(|node| !control.skipped.contains(node)).copied()
+    /// Returns those of `members` that are not `alive`, or are about to power off.
+    pub fn unavailable(
+        &self,
+        members: impl Iterator<Item = NodeId>,
+        alive: &BTreeSet<NodeId>,
+        now_ms: u64,
+    ) -> BTreeSet<NodeId> {
+        let is_leaving =
+            |step: &Step| step.is_shut_down && step.since_ms.abs_diff(now_ms) < REBOOT_MS;
+        members
+            .filter(|it| !alive.contains(it) || self.last_step(it).is_some_and(is_leaving))
+            .collect()
     }
 
     /// Returns whether another rollout keeps the one with this ID from starting.

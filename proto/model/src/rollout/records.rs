@@ -44,6 +44,9 @@ pub struct Plan {
     pub drain: bool,
     /// Whether a node reboots if it needs to.
     pub reboot: bool,
+    /// Whether an upgrade may remove packages.
+    #[serde(default)]
+    pub allow_removals: bool,
     /// Who started it.
     pub by: String,
     /// When, in milliseconds since 1970.
@@ -62,6 +65,23 @@ pub struct Control {
     pub since_ms: u64,
     /// The nodes that are left out.
     pub skipped: BTreeSet<NodeId>,
+    /// Those of them that must stay reachable all the same, since nobody has forced the rollout to go
+    /// on without them.
+    #[serde(default)]
+    pub watched: BTreeSet<NodeId>,
+}
+
+impl Control {
+    /// Returns whether the rollout stops while this member is unreachable.
+    pub fn needs(&self, node: &NodeId) -> bool {
+        !self.skipped.contains(node) || self.watched.contains(node)
+    }
+
+    /// Lets the rollout go on without these members.
+    pub fn give_up(&mut self, nodes: &BTreeSet<NodeId>) {
+        self.skipped.extend(nodes);
+        self.watched.retain(|node| !nodes.contains(node));
+    }
 }
 
 impl Rollout {
@@ -156,12 +176,20 @@ pub struct Step {
     pub lease_until_ms: u64,
     /// The outcome so far.
     pub message: String,
+    /// What keeps it from going on.
+    pub waiting_for: Option<String>,
     /// The kernel's boot ID before the reboot.
     pub boot_id: String,
     /// The kinds of the notices that the node had when the step began.
     pub notices: Vec<String>,
     /// Whether the node reached another member when the step began.
     pub had_peers: bool,
+    /// The IDs of the host's problems before the command. `None` if they were not recorded.
+    pub problems: Option<BTreeSet<String>>,
+    /// Whether the host was told to power off, and has not been back since.
+    pub is_shut_down: bool,
+    /// A copy of [`Plan::drain`], for a host that stays off until the plan has been replaced.
+    pub drains: bool,
 }
 
 impl Step {

@@ -122,12 +122,22 @@ fn only_a_recent_proposal_of_another_start_blocks() {
 }
 
 #[test]
-fn finished_node_that_was_given_up_is_not_waited_for() {
+fn only_a_member_that_was_given_up_is_not_needed() {
+    let mut control =
+        Control { skipped: [NODES[0]].into(), watched: [NODES[0]].into(), ..Control::default() };
+    assert!(NODES.iter().all(|node| control.needs(node)));
+    control.give_up(&[NODES[0], NODES[1]].into());
+    assert_eq!(NODES.map(|node| control.needs(&node)), [false, false, true]);
+}
+
+#[test]
+fn member_that_is_powering_off_is_unavailable_although_it_answers() {
     let mut records = started();
     set_step(&mut records, 0, StepPhase::Done, START);
-    assert_eq!(records.last_done(), Some(NODES[0]));
-    rollout(&mut records).control.skipped.insert(NODES[0]);
-    assert_eq!(records.last_done(), None);
+    records.steps.get_mut(&NODES[0]).unwrap().is_shut_down = true;
+    let at = |now_ms| records.unavailable(NODES.into_iter(), &[NODES[0], NODES[1]].into(), now_ms);
+    assert_eq!(at(START), [NODES[0], NODES[2]].into());
+    assert_eq!(at(START + REBOOT_MS), [NODES[2]].into());
 }
 
 #[test]

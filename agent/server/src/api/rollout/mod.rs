@@ -1,14 +1,14 @@
 //! Handlers that show and control rollouts. The nodes perform the steps by themselves.
 
+mod plan_notes;
 mod start;
 mod status;
 
-use std::collections::BTreeSet;
-
+use peerage_api::members::MemberState;
 use peerage_api::rollout::{
-    CancelRollout, ContinueRollout, GetRollout, PauseRollout, RolloutStatus,
+    CancelRollout, ContinueRollout, GetRollout, PauseRollout, RolloutStatus, StoppedRollout,
 };
-use peerage_api::{ApiError, ErrorCode, Wait};
+use peerage_api::{ApiError, Detailed, ErrorCode, Span, Wait};
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_model::access::{Caller, Verb, is_allowed_everywhere};
 use peerage_model::rollout::{Progress, Rollout, RolloutRecords, RolloutState};
@@ -17,7 +17,11 @@ use peerage_node::replica::Views;
 use self::start::check_reachable;
 use super::commit::commit_and_wait;
 use super::failure::{require_membership, write_error_to_api};
+use super::members::list_members;
 use super::{Agent, ApiResult, Serve};
+
+/// How long a pause or a cancellation waits for the members, in seconds.
+const CONFIRMATION_SECONDS: u64 = 5;
 
 impl Serve<GetRollout> for Agent {
     async fn serve(&self, _: &Caller, _: GetRollout) -> ApiResult<Option<RolloutStatus>> {
@@ -26,8 +30,14 @@ impl Serve<GetRollout> for Agent {
 }
 
 impl Serve<PauseRollout> for Agent {
-    async fn serve(&self, caller: &Caller, _: PauseRollout) -> ApiResult<RolloutStatus> {
-        self.control_rollout(caller, |mut rollout, progress| {
+    async fn serve(&self, caller: &Caller, request: PauseRollout) -> ApiResult<RolloutStatus> {
+        Ok(self.serve(caller, Detailed(request)).await?.status)
+    }
+}
+
+impl Serve<Detailed<PauseRollout>> for Agent {
+    async fn serve(&self, caller: &Caller, _: Detailed<PauseRollout>) -> ApiResult<StoppedRollout> {
+        self.control_rollout(caller, Wait::All, |mut rollout, progress| {
             if progress.state == RolloutState::Failed {
                 return Err(ApiError::new(
                     ErrorCode::Refused,
@@ -46,10 +56,11 @@ impl Serve<ContinueRollout> for Agent {
     async fn serve(&self, caller: &Caller, request: ContinueRollout) -> ApiResult<RolloutStatus> {
         let (membership, now_ms) = (require_membership(&self.node)?, self.now_ms());
         let (roster, alive) = (membership.roster(), membership.members.alive());
-        let unreachable =
-            BTreeSet::from_iter(roster.others(membership.me).filter(|it| !alive.contains(it)));
+        let records =
+            membership.replica.read(RolloutRecords::of).await.map_err(write_error_to_api)?;
+        let mut unreachable = records.unavailable(roster.others(membership.me), &alive, now_ms);
         let may_drain = self.authorize_drain(caller);
-        self.control_rollout(caller, move |mut rollout, progress| {
+        self.control_rollout(caller, Wait::Local, move |mut rollout, progress| {
             if rollout.plan.drain {
                 may_drain?;
             }
@@ -61,15 +72,21 @@ impl Serve<ContinueRollout> for Agent {
                     "no node has failed, so there is none to skip",
                 ));
             }
-            if !is_stopped && !control.paused {
+            // The node at work may be in its reboot.
+            unreachable
+                .retain(|it| control.needs(it) && (is_stopped || progress.current != Some(*it)));
+            let gives_up = request.force && !unreachable.is_empty();
+            if !is_stopped && !control.paused && !gives_up {
                 return Err(ApiError::new(ErrorCode::Refused, "the rollout is running")
                     .hint("`peerage rollout status` shows the node that is at work"));
             }
-            control.skipped.extend(progress.current.filter(|_| request.skip));
-            if is_stopped {
-                let unreachable = &unreachable - &control.skipped;
+            if let Some(failed) = progress.current.filter(|_| request.skip) {
+                control.skipped.insert(failed);
+                control.watched.insert(failed);
+            }
+            if is_stopped || gives_up {
                 check_reachable(&unreachable, &roster, request.force)?;
-                control.skipped.extend(unreachable);
+                control.give_up(&unreachable);
             }
             if progress.state == RolloutState::Failed {
                 control.attempt = control.attempt.saturating_add(1);
@@ -78,13 +95,25 @@ impl Serve<ContinueRollout> for Agent {
             Ok(rollout.control_edit())
         })
         .await
+        .map(|it| it.status)
     }
 }
 
 impl Serve<CancelRollout> for Agent {
-    async fn serve(&self, caller: &Caller, _: CancelRollout) -> ApiResult<RolloutStatus> {
+    async fn serve(&self, caller: &Caller, request: CancelRollout) -> ApiResult<RolloutStatus> {
+        Ok(self.serve(caller, Detailed(request)).await?.status)
+    }
+}
+
+impl Serve<Detailed<CancelRollout>> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        _: Detailed<CancelRollout>,
+    ) -> ApiResult<StoppedRollout> {
         let by = self.caller_label(caller);
-        self.control_rollout(caller, move |rollout, _| Ok(rollout.cancel_edit(&by))).await
+        self.control_rollout(caller, Wait::All, move |rollout, _| Ok(rollout.cancel_edit(&by)))
+            .await
     }
 }
 
@@ -110,8 +139,9 @@ impl Agent {
     async fn control_rollout(
         &self,
         caller: &Caller,
+        wait: Wait,
         edit: impl FnOnce(Rollout, Progress) -> ApiResult<(Path, Edit)> + Send + 'static,
-    ) -> ApiResult<RolloutStatus> {
+    ) -> ApiResult<StoppedRollout> {
         let now_ms = self.now_ms();
         let none = || {
             ApiError::new(ErrorCode::NotFound, "there is no unfinished rollout")
@@ -128,8 +158,17 @@ impl Agent {
             }
             Ok(vec![edit(rollout, progress)?])
         };
-        commit_and_wait(&self.node, &self.visibility_filter(caller), Wait::Local, None, decide)
-            .await?;
-        self.rollout_status().await?.ok_or_else(none)
+        let (visibility, timeout) =
+            (self.visibility_filter(caller), Span::seconds(CONFIRMATION_SECONDS));
+        let commit = commit_and_wait(&self.node, &visibility, wait, Some(timeout), decide).await?;
+        let mut unconfirmed = commit.wait.missing;
+        if !commit.has_changes {
+            // A repeated pause has nothing to confirm, but the first may still be on its way.
+            let members = list_members(&self.node).into_iter();
+            let offline =
+                members.filter(|it| !it.state.is_gone() && it.state != MemberState::Alive);
+            unconfirmed = offline.map(|it| it.name).collect();
+        }
+        Ok(StoppedRollout { status: self.rollout_status().await?.ok_or_else(none)?, unconfirmed })
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peerage_api::members::Member;
-use peerage_api::rollout::{RolloutStatus, StartRollout};
+use peerage_api::rollout::{CreateRollout, RolloutStatus, StartRollout};
 use peerage_api::target::Target;
 use peerage_api::updates::NodeUpdates;
 use peerage_api::{ApiError, ErrorCode};
@@ -12,10 +12,11 @@ use peerage_cluster::roster::Roster;
 use peerage_crdt::{Actor, Replica};
 use peerage_model::access::Caller;
 use peerage_model::rollout::{Control, Plan, Rollout, RolloutRecords, RolloutState};
-use peerage_model::updates::REBOOT;
+use peerage_model::updates::{REBOOT, SHUTDOWN, UPGRADE};
 use peerage_node::membership::Membership;
 use peerage_node::replica::{TransactionError, Views};
 use peerage_types::id::NodeId;
+use peerage_types::text::list_names;
 use tokio::time::Instant;
 
 use super::status;
@@ -27,11 +28,14 @@ use crate::api::{Agent, ApiResult, Serve};
 /// How long the members may take to store a proposal.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The number of nodes that an error names.
-const NAMED_MAX: usize = 5;
-
 impl Serve<StartRollout> for Agent {
     async fn serve(&self, caller: &Caller, request: StartRollout) -> ApiResult<RolloutStatus> {
+        self.serve(caller, CreateRollout::from(request)).await
+    }
+}
+
+impl Serve<CreateRollout> for Agent {
+    async fn serve(&self, caller: &Caller, request: CreateRollout) -> ApiResult<RolloutStatus> {
         let membership = require_membership(&self.node)?;
         if matches!(caller, Caller::Forwarded(_)) {
             return Err(ApiError::new(
@@ -45,21 +49,32 @@ impl Serve<StartRollout> for Agent {
         }
         let (roster, alive) = (membership.roster(), membership.members.alive());
         let members = select_members(list_members(&self.node), &request.on)?;
+        if request.command == SHUTDOWN && (members.len() > 1 || request.reboot) {
+            return Err(ApiError::new(
+                ErrorCode::BadRequest,
+                "a shutdown takes one node, and no reboot",
+            )
+            .hint("run `peerage node shutdown NODE` for each node"));
+        }
         let records =
             membership.replica.read(RolloutRecords::of).await.map_err(write_error_to_api)?;
         if records.blocks_start("", |node| roster.is_current(node), self.now_ms()) {
             return Err(another_rollout_error());
         }
-        let skipped =
-            BTreeSet::from_iter(roster.others(membership.me).filter(|it| !alive.contains(it)));
+        let skipped = records.unavailable(roster.others(membership.me), &alive, self.now_ms());
         check_reachable(&skipped, &roster, request.force)?;
         let nodes = Vec::from_iter(members.iter().filter_map(|it| it.id.parse().ok()));
         let reachable =
             members.into_iter().filter(|it| it.id.parse().is_ok_and(|id| !skipped.contains(&id)));
-        let updates = self.updates_of_members(caller, &Vec::from_iter(reachable), true).await;
-        check_commands(&Vec::from_iter(updates.into_iter().map(|it| it.updates)), &request)?;
+        let reachable = Vec::from_iter(reachable);
+        let hosts = self.updates_of_members(caller, &reachable, true).await;
+        check_commands(&Vec::from_iter(hosts.into_iter().map(|it| it.updates)), &request)?;
+        let mut notes = self.notes_on_guests(caller, &request).await;
+        if request.dry_run && request.command == UPGRADE {
+            notes.add_removals(self.updates_of_members(caller, &reachable, false).await, &request);
+        }
 
-        let StartRollout { command, drain, reboot, force, dry_run, .. } = request;
+        let CreateRollout { command, drain, reboot, allow_removals, force, dry_run, .. } = request;
         let (by, started_ms) = (self.caller_label(caller), self.now_ms());
         let rollout = Rollout {
             id: format!("{:016x}", rand::random::<u64>()),
@@ -69,13 +84,14 @@ impl Serve<StartRollout> for Agent {
                 nodes,
                 drain,
                 reboot,
+                allow_removals,
                 by,
                 started_ms,
             },
             control: Control { skipped, ..Control::default() },
             cancelled_by: None,
         };
-        let planned = status::of_plan(&rollout, &roster);
+        let planned = notes.apply_to(status::of_plan(&rollout, &roster));
         if dry_run {
             return Ok(planned);
         }
@@ -181,13 +197,13 @@ pub(super) fn check_reachable(
     if force || unreachable.is_empty() {
         return Ok(());
     }
-    let names = list_names(unreachable.iter().map(|node| roster.name_of(node)).collect());
+    let names = list_names(unreachable.iter().map(|node| roster.name_of(node)));
     Err(ApiError::new(ErrorCode::NeedsForce, format!("not all members are reachable: {names}"))
         .hint("bring them back or remove them; --force skips them, but they might run a rollout of their own"))
 }
 
 /// Fails unless each node allows the commands that the rollout needs.
-fn check_commands(nodes: &[NodeUpdates], request: &StartRollout) -> ApiResult<()> {
+fn check_commands(nodes: &[NodeUpdates], request: &CreateRollout) -> ApiResult<()> {
     let refused = |why: String| ApiError::new(ErrorCode::Refused, why);
     if nodes.is_empty() {
         return Err(refused("none of the selected nodes is reachable".to_owned()));
@@ -204,9 +220,10 @@ fn check_commands(nodes: &[NodeUpdates], request: &StartRollout) -> ApiResult<()
             nodes.iter().filter(|it| it.commands.iter().flatten().all(|name| name != command)),
         );
         let Some(first) = lacking.first() else { continue };
-        let names = list_names(lacking.iter().map(|it| it.node.clone()).collect());
+        let names = list_names(lacking.iter().map(|it| it.node.clone()));
         let hint = match first.commands.as_deref().unwrap_or_default() {
             [] => "as root on each of them, run `peerage helper allow updates`, or leave them out with --on".to_owned(),
+            _ if command == SHUTDOWN => r#"as root there, add `shutdown = ["systemctl", "poweroff"]` to [updates] in helper.toml"#.to_owned(),
             allowed => format!("{} allows {}; root there adds others with `peerage helper allow updates`, or in [updates] of helper.toml", first.node, allowed.join(", ")),
         };
         return Err(
@@ -214,14 +231,6 @@ fn check_commands(nodes: &[NodeUpdates], request: &StartRollout) -> ApiResult<()
         );
     }
     Ok(())
-}
-
-fn list_names(mut names: Vec<String>) -> String {
-    names.sort();
-    match names.len().saturating_sub(NAMED_MAX) {
-        0 => names.join(", "),
-        more => format!("{} (+{more})", names[..NAMED_MAX].join(", ")),
-    }
 }
 
 fn another_rollout_error() -> ApiError {

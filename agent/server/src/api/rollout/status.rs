@@ -48,6 +48,9 @@ pub(super) fn of_latest(
             }
             (Some(step), _) if step.phase == StepPhase::Done || step.is_active(now_ms) => {
                 (shown.phase, shown.message) = (step.phase, step.message.clone());
+                if let Some(why) = step.waiting_for.as_ref().filter(|_| step.is_active(now_ms)) {
+                    shown.message = format!("waiting, because {why}");
+                }
             }
             (Some(step), _) if shown.phase == StepPhase::Skipped => shown.message = step.failure(),
             _ => {}

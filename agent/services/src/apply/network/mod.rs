@@ -98,6 +98,11 @@ impl NetworkConsumer {
         self.lock().observation.problems.keys().map(|id| format!("{SECTION}{id}")).collect()
     }
 
+    /// Returns the paths of the documents that have not been seen to work or to fail yet.
+    pub(super) fn pending_paths(&self) -> Vec<String> {
+        self.lock().observation.pending.iter().map(|id| format!("{SECTION}{id}")).collect()
+    }
+
     /// Returns the paths of the removed bridges whose guests have no network.
     pub(super) fn paths_with_detached_guests(&self) -> Vec<String> {
         self.lock().observation.detached.keys().map(|id| format!("{SECTION}{id}")).collect()

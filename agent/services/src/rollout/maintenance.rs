@@ -1,0 +1,106 @@
+//! The maintenance that a step begins, and therefore ends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_api::guests::{DrainReport, StepOutcome};
+use peerage_crdt::{Actor, Edit, Path};
+use peerage_model::guests::{Maintenance, Phase};
+use peerage_model::rollout::Plan;
+use peerage_model::updates::SHUTDOWN;
+use peerage_node::membership::Membership;
+use peerage_types::text::list_names;
+use tokio::time::{Instant, sleep};
+
+use super::recorder::StepRecorder;
+use crate::guests::{Drain, Guests};
+
+const REASON: &str = "rollout in progress";
+
+/// How long the engines may take to list all guests, as they do after a boot.
+const ENGINES_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct RolloutMaintenance<'a> {
+    pub(super) membership: &'a Arc<Membership>,
+    pub(super) guests: &'a Guests,
+    pub(super) plan: &'a Plan,
+}
+
+impl RolloutMaintenance<'_> {
+    /// Waits until a drain can be complete, so that no guest is stopped in vain.
+    pub(super) async fn wait_until_drainable(
+        &self,
+        recorder: &StepRecorder<'_>,
+    ) -> Result<(), String> {
+        let started = Instant::now();
+        while let Some(why) = self.guests.drains.plan_drain(self.membership).await.unseen.pop() {
+            if started.elapsed() > ENGINES_TIMEOUT {
+                return Err(format!("nothing was done, because the node cannot be drained: {why}"));
+            }
+            recorder.report_wait(&why).await?;
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn drain(&self) -> Result<(), String> {
+        let (drains, drain) = (&self.guests.drains, self.request());
+        let guests = drains.plan_drain(self.membership).await;
+        let guard = drains.begin(&drain).await.map_err(|error| error.message)?;
+        let report = drains.drain(&drain, guests, guard).await.map_err(|error| error.message)?;
+        match report.is_complete() {
+            true => Ok(()),
+            false => Err(format!("not all guests could be stopped: {}", failures(report))),
+        }
+    }
+
+    /// Returns the edit that puts the node into maintenance, unless it is.
+    pub(super) fn mark_edit(&self, now_ms: u64) -> Option<(Path, Edit)> {
+        let me = &self.membership.me;
+        let mark =
+            Maintenance::in_phase(None, Phase::Marked, (&self.plan.by, self.reason()), now_ms);
+        self.membership.marks().maintenance(me).is_none().then(|| mark.edit(me))
+    }
+
+    /// Ends the maintenance if a rollout began it. Only a rollout that may stop guests starts them.
+    pub(super) async fn end(&self) -> Result<(), String> {
+        let (marks, me) = (self.membership.marks(), &self.membership.me);
+        if marks.maintenance(me).is_none_or(|it| !is_of_rollout(it))
+            || !self.plan.drain && !marks.stopped(me).is_empty()
+        {
+            return Ok(());
+        }
+        let report =
+            self.guests.drains.resume(&self.request()).await.map_err(|error| error.message)?;
+        match report.is_complete() {
+            true => Ok(()),
+            false => Err(format!("not all guests could be started: {}", failures(report))),
+        }
+    }
+
+    fn reason(&self) -> &'static str {
+        if self.plan.command == SHUTDOWN { Maintenance::SHUT_DOWN } else { REASON }
+    }
+
+    fn request(&self) -> Drain {
+        let marks = self.membership.marks();
+        let foreign = marks.maintenance(&self.membership.me).filter(|it| !is_of_rollout(it));
+        Drain {
+            membership: self.membership.clone(),
+            actor: Actor::agent(),
+            by: self.plan.by.clone(),
+            reason: foreign.map_or(self.reason(), |it| &it.reason).to_owned(),
+            timeout: None,
+        }
+    }
+}
+
+fn is_of_rollout(maintenance: &Maintenance) -> bool {
+    [REASON, Maintenance::SHUT_DOWN].contains(&maintenance.reason.as_str())
+}
+
+fn failures(report: DrainReport) -> String {
+    let failed = report.steps.into_iter().filter(|step| step.outcome == StepOutcome::Failed);
+    list_names(failed.map(|step| step.name).chain(report.unseen))
+}

@@ -1,0 +1,109 @@
+//! Reboots or powers off the host, once no other member is known to be down.
+
+use std::time::Duration;
+
+use peerage_model::rollout::{REBOOT_MS, Step};
+use peerage_model::updates::{JobStatus, REBOOT, SHUTDOWN};
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::{Clearance, POLL_INTERVAL, StepRunner};
+use crate::rollout::host::RolloutHost;
+
+/// A shutdown can kill the command before the agent, so its failure counts only after this.
+const REBOOT_GRACE: Duration = Duration::from_secs(30);
+
+/// How long a reboot waits for an unreachable member. It is short, since the guests may be stopped.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl<H: RolloutHost> StepRunner<'_, H> {
+    fn power_command(&self) -> &'static str {
+        if self.rollout.plan.command == SHUTDOWN { SHUTDOWN } else { REBOOT }
+    }
+
+    pub(super) async fn begin_power_cycle(&self) -> Result<(), String> {
+        let command = self.power_command();
+        let why = match self.announce_power_cycle().await {
+            Ok(Clearance::Clear) => {
+                // The command can end the helper before it answers, so only its job shows a failure.
+                if let Err(why) = self.jobs.start(command, false).await {
+                    warn!("{why}");
+                }
+                return Ok(());
+            }
+            Ok(Clearance::CalledOff) if command == REBOOT => {
+                return self.enter_check("not rebooted, because the step was called off").await;
+            }
+            Ok(Clearance::CalledOff) => "the step was called off".to_owned(),
+            Ok(Clearance::Blocked(why)) | Err(why) => why,
+        };
+        self.undo_drain(format!("the host was left running, because {why}")).await
+    }
+
+    /// Tells the members. Their confirmations take time, so the clearance is checked again after them.
+    async fn announce_power_cycle(&self) -> Result<Clearance, String> {
+        let clearance = self.wait_for_members(MEMBERS_TIMEOUT).await?;
+        let (Clearance::Clear, Some(rollout)) = (&clearance, self.latest().await) else {
+            return Ok(if matches!(clearance, Clearance::Clear) {
+                Clearance::CalledOff
+            } else {
+                clearance
+            });
+        };
+        // The mark keeps the other members from raising an alarm.
+        if let Some(mark) = self.maintenance().mark_edit(self.node.now().wall_ms) {
+            self.recorder.write(mark).await?;
+        }
+        self.recorder.enter_reboot(&rollout, self.host.boot_id()).await?;
+        if self.power_command() == SHUTDOWN && matches!(self.clearance().await, Clearance::Clear) {
+            // Nothing can record the end of the step afterwards.
+            self.recorder.set_shut_down(true).await;
+            self.recorder.set_message("the host was told to power off").await;
+            self.recorder.finish(Ok(())).await;
+        }
+        self.node.tasks().flush().await;
+        Ok(self.clearance().await)
+    }
+
+    /// Waits until the host has booted since `step` told it to reboot or to power off.
+    pub(super) async fn wait_for_boot(&self, step: &Step) -> Result<String, String> {
+        let elapsed =
+            || Duration::from_millis(self.node.now().wall_ms.saturating_sub(step.since_ms));
+        let command = self.power_command();
+        while self.host.boot_id() == step.boot_id {
+            match self.jobs.status(command).await? {
+                Some(JobStatus { result: Some(Err(why)), .. }) if elapsed() > REBOOT_GRACE => {
+                    return Err(format!("the host did not go down: {why}"));
+                }
+                None if elapsed() > REBOOT_GRACE => {
+                    return Err(format!("the command {command} could not be started"));
+                }
+                _ if elapsed() > Duration::from_millis(REBOOT_MS) => {
+                    return Err("the host did not go down".to_owned());
+                }
+                _ => sleep(POLL_INTERVAL).await,
+            }
+        }
+        Ok(format!("the host was back after {} s", elapsed().as_secs()))
+    }
+
+    /// Ends a shutdown when the host is back, or has not powered off.
+    pub(in crate::rollout) async fn end_shutdown(&self) {
+        let step = self.recorder.step().await;
+        let booted = self.record_task("rollout.shutdown", self.wait_for_boot(&step).await);
+        let resumed = async {
+            if booted.is_ok() {
+                let health = self.health_check().wait_until_healthy(&step).await;
+                self.record_task("rollout.check", health)?;
+            }
+            self.maintenance().end().await
+        };
+        let resumed = resumed.await;
+        if resumed.is_err() && !self.rollout.plan.drain {
+            let _ = self.maintenance().end().await;
+        }
+        self.recorder.set_shut_down(false).await;
+        self.recorder.set_message("the host is back").await;
+        self.recorder.finish(booted.and(resumed)).await;
+    }
+}

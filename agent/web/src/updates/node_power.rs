@@ -1,0 +1,117 @@
+//! Reboot and Shutdown on a node's page. Each is a rollout on that node.
+
+use axum::extract::{Form, Path};
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::members::{Member, MemberState};
+use peerage_api::rollout::CreateRollout;
+use peerage_api::updates::{REBOOT, SHUTDOWN};
+use peerage_api::{ApiError, ErrorCode, Operation as _};
+use serde::Deserialize;
+
+use super::rollout;
+use crate::menu::Page;
+use crate::page::{render_checkbox, with_error_status};
+use crate::view::View;
+
+pub(super) const PATH: &str = "/nodes/{node}/power/{action}";
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum PowerAction {
+    Reboot,
+    Shutdown,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct PowerForm {
+    drain: bool,
+    force: bool,
+}
+
+pub(crate) fn render_power_buttons(view: &View, member: &Member) -> Markup {
+    let labels = &view.messages().updates;
+    html! {
+        @if member.state == MemberState::Alive && view.denial_reason(CreateRollout::default().right()).is_none() {
+            a.btn #reboot href={ "/nodes/" (member.id) "/power/reboot" } { (labels.reboot) }
+            a.btn #shutdown href={ "/nodes/" (member.id) "/power/shutdown" } { (labels.shutdown) }
+        }
+    }
+}
+
+pub(super) async fn show_plan(
+    view: View,
+    Path((node, action)): Path<(String, PowerAction)>,
+) -> Response {
+    render_page(&view, &node, action, None).await
+}
+
+pub(super) async fn start(
+    view: View,
+    Path((node, action)): Path<(String, PowerAction)>,
+    Form(PowerForm { drain, force }): Form<PowerForm>,
+) -> Response {
+    let request = match view.find_member(&node) {
+        Ok(member) => CreateRollout { drain, force, ..request(&member.id, action) },
+        Err(error) => return view.render_error_page(&error),
+    };
+    match view.call(request).await {
+        Ok(_) => Redirect::to(rollout::PATH).into_response(),
+        Err(error) => render_page(&view, &node, action, Some((drain, &error))).await,
+    }
+}
+
+fn request(node: &str, action: PowerAction) -> CreateRollout {
+    let command = [REBOOT, SHUTDOWN][action as usize].to_owned();
+    CreateRollout { command, on: node.to_owned(), ..CreateRollout::default() }
+}
+
+/// `refused` is whether the refused request asked for a drain, and its error.
+async fn render_page(
+    view: &View,
+    node: &str,
+    action: PowerAction,
+    refused: Option<(bool, &ApiError)>,
+) -> Response {
+    let member = match view.find_member(node) {
+        Ok(member) => member,
+        Err(error) => return view.render_error_page(&error),
+    };
+    let check =
+        |force| view.call(CreateRollout { force, dry_run: true, ..request(&member.id, action) });
+    let (mut plan, mut obstacle) = (check(false).await, None);
+    if plan.as_ref().is_err_and(|error| error.code == ErrorCode::NeedsForce) {
+        obstacle = std::mem::replace(&mut plan, check(true).await).err();
+    }
+    let (labels, (drain, error)) = (&view.messages().updates, refused.unzip());
+    let (title, means) = match action {
+        PowerAction::Reboot => ((labels.reboot_named)(&member.name), labels.reboot_means),
+        PowerAction::Shutdown => ((labels.shut_down_named)(&member.name), labels.shutdown_means),
+    };
+    let content = html! {
+        header.head { h1 { (title) } }
+        div.stack {
+            @if let Some(error) = error.or(plan.as_ref().err()).or(obstacle.as_ref()) { (view.render_error(error)) }
+            @if let Ok(plan) = &plan {
+                @let notes = Vec::from_iter(plan.steps.iter().map(|step| &step.message).filter(|it| !it.is_empty()));
+                form.panel #plan method="post" action=(view.current_url) {
+                    div.body {
+                        p { (means) }
+                        @for note in &notes { p { b.say { (view.render_message(note)) } } }
+                        (render_checkbox("drain", labels.drain_first, labels.drain_help, drain.unwrap_or(!notes.is_empty())))
+                        @if obstacle.is_some() { (render_checkbox("force", labels.force, labels.force_help, false)) }
+                    }
+                    div.foot {
+                        button.btn.danger { (title) }
+                        a.btn href={ "/nodes/" (member.id) } { (view.messages().shell.cancel) }
+                    }
+                }
+            }
+        }
+    };
+    with_error_status(
+        error,
+        view.page_with_sidebar(&title, Page::Updates.guide_topic(), Some(&member.id), &content),
+    )
+}
