@@ -14,6 +14,7 @@ pub mod egress;
 #[cfg(test)]
 mod field_tests;
 pub mod guests;
+pub mod overdue_nodes;
 pub mod resources;
 pub mod rollout;
 pub mod scheduled_backups;

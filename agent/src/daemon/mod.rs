@@ -26,8 +26,8 @@ use peerage_proto::notice::{NoticeKind, NoticeText};
 use peerage_proto::roster::{NodeName, is_same_name};
 use peerage_services::resources::{ALERTS_FILE, HISTORY_FILE};
 use peerage_services::rollout::{LocalHost, Rollouts};
-use peerage_services::scheduled_backups;
 use peerage_services::task_copies::TaskCopies;
+use peerage_services::{overdue_nodes, scheduled_backups};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -227,6 +227,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         resources: resources.clone(),
     };
     let rollouts = Rollouts::spawn(node.clone(), guests.clone(), host);
+    tokio::spawn(overdue_nodes::run(node.clone()));
     tokio::spawn(scheduled_backups::run(node.clone(), programs.clone(), helper.clone()));
     resources.load_alerts(config.data_dir.join(ALERTS_FILE)).await;
     resources.start(helper, history, gossip).await;

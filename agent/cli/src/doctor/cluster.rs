@@ -70,7 +70,15 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
 fn check_members(members: &[Member]) -> Vec<Finding> {
     let (mut findings, mut versions) = (Vec::new(), BTreeMap::<&str, Vec<&str>>::new());
     for member @ Member { name, .. } in members.iter().filter(|it| !it.state.is_gone()) {
-        if member.maintenance.is_some() {
+        if member.is_overdue(now_ms()) {
+            findings.push(Finding::failed("members", format!("{name} is down, and has not come back from maintenance"), format!("look at the console of {name}; if it is gone for good, run `peerage remove {name}`")));
+        } else if member.maintenance.is_some() && member.state != MemberState::Alive {
+            findings.push(Finding::warning(
+                "members",
+                format!("{name} is offline, and in maintenance mode"),
+                "if it is not being rebooted or repaired, look at its console",
+            ));
+        } else if member.maintenance.is_some() {
             findings.push(Finding::warning(
                 "members",
                 format!("{name} is in maintenance mode"),

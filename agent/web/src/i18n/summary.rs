@@ -7,6 +7,7 @@ texts! {
             |count| if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") },
             |count| format!("{count} 個節點");
         notes: "Notes", "備註";
+        is_in_maintenance: "It is in maintenance.", "此節點正在維護中。";
         needs_you: "Health", "健康狀態";
         nothing: "OK", "正常";
         is_down(&str, &str):

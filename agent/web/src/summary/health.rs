@@ -23,8 +23,11 @@ pub(super) async fn render_health_panel(view: &View, guests: &ClusterGuests) -> 
     let certs = CertAlerts::collect_alerts(view, &view.visible_items(ListCerts {}).await).await;
     let (offline, unsure): (Vec<_>, Vec<_>) = view
         .current_members()
-        .filter(|member| member.state != MemberState::Alive && member.maintenance.is_none())
-        .partition(|member| member.state == MemberState::Down);
+        .filter(|member| member.state != MemberState::Alive)
+        .partition(|member| match member.maintenance {
+            Some(_) => member.is_overdue(view.agent.now_ms()),
+            None => member.state == MemberState::Down,
+        });
     let mut items = Vec::from_iter(
         offline
             .iter()
@@ -71,6 +74,7 @@ fn render_silent_node(view: &View, member: &Member, unknown_guests: usize) -> Ma
                     ((labels.is_down)(&member.name, &view.state_label(&member.state).to_lowercase()))
                     @if let Some(seen_s) = member.seen_s { (labels.last_heard) (view.render_age(seen_s)) (view.messages().shell.ago) }
                 }
+                @if member.maintenance.is_some() { p { (labels.is_in_maintenance) } }
                 @if unknown_guests > 0 { p { ((labels.guests_unknown)(unknown_guests)) } }
             }
             div.acts { a.btn.quiet.s-btn href={ "/nodes/" (member.id) } { ((labels.look_at)(&member.name)) } }

@@ -59,7 +59,8 @@ impl Deduplicator {
 /// Returns whether an event about a node in maintenance should be suppressed.
 ///
 /// The node coming back online is still reported, since it might have been reported down before the
-/// maintenance began. Threats to its data and user actions on it are reported too.
+/// maintenance began. Threats to its data, user actions on it and an overdue return are
+/// reported too.
 pub fn is_expected_in_maintenance(kind: &str, data: &Value) -> bool {
     // A resource alert begins only once, so it would never be sent.
     let is_harmless = || {
@@ -67,7 +68,7 @@ pub fn is_expected_in_maintenance(kind: &str, data: &Value) -> bool {
             .iter()
             .any(|one| one.as_str() == kind && !one.is_critical() && *one != NoticeKind::Resources)
     };
-    matches!(kind, "down" | "stopped" | "path" | "guest")
+    (matches!(kind, "down" | "stopped" | "path" | "guest") && data["overdue"] != true)
         || (data["notice"] == "begins" && is_harmless())
 }
 
