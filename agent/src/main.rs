@@ -40,6 +40,10 @@ fn main() -> ExitCode {
         let restored = helper::restore_network_main().inspect_err(|why| eprintln!("{why}"));
         return if restored.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
+    if std::env::args_os().nth(1).is_some_and(|word| word == peerage_helper::RESTORE_STORAGE) {
+        let restored = peerage_helper::restore_storage_main().inspect_err(|why| eprintln!("{why}"));
+        return if restored.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
     cli::handle_shell_completion(config::client_socket(None, &read_environment()));
     let exit = match CommandLine::read_with_version(std::env::args_os(), VERSION) {
         Ok(line) => run_command(line),

@@ -13,6 +13,7 @@ mod allowlist_edit;
 mod allowlist_file;
 mod attributes;
 mod backups;
+mod boot_volumes;
 mod bundle;
 mod capability;
 mod client;
@@ -48,6 +49,7 @@ mod write;
 
 pub use allowlist::FILE;
 pub use allowlist_edit::{AllowlistEditor, AllowlistError};
+pub use boot_volumes::{RESTORE_STORAGE, restore_storage_main};
 pub use capability::{Capability, CapabilityStatus};
 pub use client::{EngineReports, HelperClient};
 pub use job::{JOB, job_main};

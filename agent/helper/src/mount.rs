@@ -11,7 +11,8 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use peerage_model::helper::{Layout, MOUNT_SECONDS, MountUnit, NewFile, Storage, Usage};
+use peerage_base::blocking::run_isolated;
+use peerage_model::helper::{HostResponse, Layout, MOUNT_SECONDS, MountUnit, NewFile, Storage};
 use rustix::fs::{Dir, IFlags, Mode, fchmod, ioctl_getflags, ioctl_setflags};
 use serde::Deserialize;
 use tokio::sync::Mutex;
@@ -23,12 +24,15 @@ use super::exec::{Command, RunOptions, run_command};
 use super::host_config::{install_if_changed, remove_if_exists};
 use super::mount_errors::{with_remedy, without_systemctl_output};
 use super::nofollow;
-use super::probe::{StorageProbe, is_mounted, probe_storage, resolve_storage_dir};
+use super::probe::{
+    ProbeReport, StorageProbe, is_mounted, is_stale_handle, probe_storage, resolve_parent,
+    resolve_storage_dir,
+};
 use super::program::require_installed;
 use super::write::FileDraft;
 
 /// Directory of the mount units. systemd mounts them at boot, even without the agent.
-const UNIT_DIR: &str = "/etc/systemd/system";
+pub(super) const UNIT_DIR: &str = "/etc/systemd/system";
 
 /// Directory for credentials, and for the record of the options with which each storage was
 /// mounted.
@@ -40,6 +44,9 @@ const KEEP: &str = "keep";
 
 /// Time for which a reload of systemd waits for further storages.
 const RELOAD_DELAY: Duration = Duration::from_millis(300);
+
+/// How long the directories above a storage may take to answer.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The `[storage]` table of the allowlist.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -64,11 +71,20 @@ impl AllowedStorage {
     }
 
     /// Returns the layout of a storage, if its location is allowed.
-    pub(super) fn checked_layout(&self, id: &str, storage: &Storage) -> Result<Layout, String> {
+    pub(super) async fn checked_layout(
+        &self,
+        id: &str,
+        storage: &Storage,
+    ) -> Result<Layout, String> {
         let layout = storage.layout(id, &state_file_path(&storage.path, "credentials"))?;
         let above = Path::new(&layout.path).parent().unwrap_or(Path::new("/"));
         match self.folders.iter().any(|listed| listed == above) {
-            true => Ok(layout),
+            true => {
+                // systemd refuses a mount point with a symlink in its path.
+                let mut storage = storage.clone();
+                storage.path = real_path(&layout.path).await?;
+                storage.layout(id, &state_file_path(&storage.path, "credentials"))
+            }
             false => Err(format!(
                 "this node allows no storage in {}: choose another path, or root can list it in \
                  helper.toml, in `folders` of [storage]",
@@ -78,26 +94,78 @@ impl AllowedStorage {
     }
 }
 
-/// Mounts a storage if necessary, creates its directories, and returns its usage.
+/// Returns the path of a storage without root's symlinks in its allowed folder.
+async fn real_path(path: &str) -> Result<String, String> {
+    let (owned, parent) =
+        (PathBuf::from(path), path.trim_end_matches('/').rsplit_once('/').unwrap_or_default().0);
+    let resolved = run_isolated(parent, RESOLVE_TIMEOUT, move || resolve_parent(&owned)).await;
+    let resolved = resolved.map_err(|error| format!("{parent}: {error}"))?;
+    Ok(resolved.map_err(|error| error.to_string())?.to_string_lossy().into_owned())
+}
+
+/// Mounts a storage if necessary, creates its directories, and returns its state.
 pub(super) async fn set_up_storage(
     id: &str,
     layout: Layout,
     storage: &Storage,
-) -> Result<Usage, String> {
+) -> Result<HostResponse, String> {
     let Layout { path, unit, mount_point, folders } = layout;
     let (create_missing, type_name) = (storage.create_base_path, storage.type_name().to_owned());
-    let is_up_to_date = match &unit {
+    let mut is_up_to_date = match &unit {
         Some(unit) => install_and_start_mount_unit(id, &path, unit, create_missing).await?,
         None => true,
     };
     let probe = StorageProbe { path, creates: create_missing, mount_point, folders, type_name };
-    let usage = probe_storage(&probe).await?;
+    let report = match (probe_storage(&probe).await, &unit) {
+        (Err(why), Some(unit)) if is_stale_handle(&why) => {
+            unmount_stale_share(&probe.path, &unit.name).await?;
+            is_up_to_date =
+                install_and_start_mount_unit(id, &probe.path, unit, create_missing).await?;
+            probe_storage(&probe).await?
+        }
+        (Err(why), None) if is_stale_handle(&why) => {
+            return Err(format!(
+                "{why}; the server has replaced this export: unmount it, and mount it again"
+            ));
+        }
+        (report, _) => report?,
+    };
     match unit.filter(|_| !is_up_to_date) {
-        None => Ok(usage),
+        None => judge(report, &probe.path, storage),
         Some(MountUnit { name, .. }) => Err(format!(
             "it is still mounted with its earlier options: when nothing uses it, root runs `systemctl restart '{name}'`"
         )),
     }
+}
+
+fn judge(report: ProbeReport, path: &str, storage: &Storage) -> Result<HostResponse, String> {
+    let limited = |why: &str| Ok(HostResponse::Limited(report.usage, why.to_owned()));
+    match (report.is_read_only, storage.needs_writes()) {
+        (true, true) => Err(format!(
+            "{path} is read-only: look for disk errors with `dmesg`, repair the file system, and mount it again"
+        )),
+        (true, false) if !storage.is_read_only() => limited("it is read-only"),
+        (false, true) if report.is_write_denied => {
+            limited("its server does not let root write to it")
+        }
+        _ => Ok(HostResponse::Active(report.usage)),
+    }
+}
+
+/// Unmounts a share whose handle is stale, unless it is in use. Nothing is forced or stopped.
+async fn unmount_stale_share(path: &str, unit: &str) -> Result<(), String> {
+    let _ = run_systemctl(&["stop", "--job-mode=ignore-requirements", unit]).await;
+    match is_mounted(path).map_err(|error| error.to_string())? {
+        true => Err(format!(
+            "{path} has a stale file handle, because the server has replaced the export; it is mounted again once the programs that use it have stopped (`fuser -vm {path}` lists them)"
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Returns the `[Mount]` section of a unit, which is all that an active mount depends on.
+fn mount_section(text: &str) -> Option<&str> {
+    text.split("\n\n").find(|section| section.starts_with("[Mount]\n"))
 }
 
 /// Installs the unit and mounts the storage. Returns whether the active mount matches the unit. A
@@ -126,7 +194,7 @@ async fn install_and_start_mount_unit(
             (unit_property(name, "InvocationID").await? + "\n", state_file_path(path, "mounted"));
         let known = tokio::fs::read_to_string(&record).await.unwrap_or_default();
         let in_use = known.strip_prefix(&mounting).or(before.as_deref()).unwrap_or_default();
-        is_up_to_date = in_use == unit.text;
+        is_up_to_date = mount_section(in_use) == mount_section(&unit.text);
         write_or_remove(record, (!is_up_to_date).then(|| format!("{mounting}{in_use}")), 0o600)
             .await?;
     } else {
@@ -169,8 +237,15 @@ pub(super) struct ManagedMount {
 impl ManagedMount {
     /// Lists all managed mount units, except those of the storages in `retained`.
     pub(super) async fn list_except(
-        retained: BTreeMap<String, Option<String>>,
+        mut retained: BTreeMap<String, Option<String>>,
     ) -> Result<Vec<Self>, String> {
+        for at in retained.values_mut() {
+            // A storage whose path cannot be resolved stays wherever it is mounted.
+            *at = match at.as_deref() {
+                Some(path) => real_path(path).await.ok(),
+                None => None,
+            };
+        }
         let read = move |unit: String| {
             let text = fs::read_to_string(Path::new(UNIT_DIR).join(&unit)).ok()?;
             let (id, path) = MountUnit::storage_of(&text)?;
@@ -332,7 +407,7 @@ async fn unit_property(unit: &str, name: &str) -> Result<String, String> {
     run_systemctl(&["show", "--value", "--property", name, unit]).await
 }
 
-async fn run_systemctl(args: &[&str]) -> Result<String, String> {
+pub(super) async fn run_systemctl(args: &[&str]) -> Result<String, String> {
     system("systemctl", args).await
 }
 

@@ -3,14 +3,16 @@
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use peerage_model::helper::Usage;
-use rustix::fs::fstatfs;
+use peerage_model::resources::mounts::is_read_only_after_errors;
+use rustix::fs::{Access, AtFlags, accessat, fstatfs};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::exec::{Command, RunOptions, run_command};
-use super::nofollow::{open_descendant_dir, open_dir_path};
+use super::nofollow::{open_descendant_dir, open_dir_path, resolve_configured_path};
 
 /// The first argument that selects the probe subprocess.
 pub const PROBE: &str = "@probe";
@@ -39,8 +41,23 @@ pub(super) struct StorageProbe {
     pub(super) type_name: String,
 }
 
-/// Creates a storage's directories checks that it responds, and returns its usage.
-pub(super) async fn probe_storage(probe: &StorageProbe) -> Result<Usage, String> {
+/// The output of the probe subprocess.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ProbeReport {
+    pub(super) usage: Usage,
+    /// Whether its file system is read-only.
+    pub(super) is_read_only: bool,
+    /// Whether its server lets root write to none of its subdirectories.
+    pub(super) is_write_denied: bool,
+}
+
+/// Returns whether a probe has failed because the server no longer knows the mounted directory.
+pub(super) fn is_stale_handle(error: &str) -> bool {
+    error.contains(&io::Error::from(Errno::STALE).to_string())
+}
+
+/// Creates a storage's directories, and checks that it responds.
+pub(super) async fn probe_storage(probe: &StorageProbe) -> Result<ProbeReport, String> {
     let input = serde_json::to_string(probe).map_err(|error| error.to_string())?;
     let command = Command {
         run: vec!["/proc/self/exe".into(), PROBE.into()],
@@ -57,18 +74,21 @@ pub(super) async fn probe_storage(probe: &StorageProbe) -> Result<Usage, String>
     }
 }
 
-/// Runs the probe described on standard input. Prints the usage as JSON, or an error message.
+/// Runs the probe described on standard input. Prints its report as JSON, or an error message.
 pub fn probe_main() {
     let probe = serde_json::from_reader(io::stdin().lock()).map_err(io::Error::from);
     match probe.and_then(check_storage) {
-        Ok(usage) => println!("{}", serde_json::json!(usage)),
+        Ok(report) => println!("{}", serde_json::json!(report)),
         Err(error) => println!("{error}"),
     }
 }
 
 fn check_storage(
     StorageProbe { path, creates: create_missing, mount_point, folders, type_name }: StorageProbe,
-) -> io::Result<Usage> {
+) -> io::Result<ProbeReport> {
+    // The mount table has no symlinks. The last component is a storage's own, and is not followed.
+    let resolve = |at: String| Some(resolve_parent(Path::new(&at)).ok()?.to_str()?.to_owned());
+    let mount_point = mount_point.map(|at| resolve(at.clone()).unwrap_or(at));
     let must_be_mounted = || match &mount_point {
         Some(at) if !is_mounted(at)? => Err(io::Error::other(format!(
             "nothing is mounted at {at}, so nothing is written there"
@@ -86,9 +106,13 @@ fn check_storage(
     if type_name == "btrfs" && statistics.f_type as u32 != BTRFS_SUPER_MAGIC {
         return Err(io::Error::other("it is not on Btrfs: mount one there, or use the type dir"));
     }
+    let write_error = |dir: &OwnedFd| accessat(dir, ".", Access::WRITE_OK, AtFlags::empty()).err();
+    let is_read_only = write_error(&storage) == Some(Errno::ROFS)
+        || is_read_only_after_errors(&read_mount_table()?, &path);
+    let mut is_write_denied = !folders.is_empty();
     for folder in folders {
         let made = open_descendant_dir(storage.try_clone()?, Path::new(&folder), true);
-        made.map_err(|error| {
+        let made = made.map_err(|error| {
             let remedy = match (type_name.as_str(), error.kind()) {
                 ("nfs", io::ErrorKind::PermissionDenied) => ROOT_SQUASH_REMEDY,
                 (_, io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem) => {
@@ -98,19 +122,30 @@ fn check_storage(
             };
             io::Error::other(format!("its directory {folder} cannot be created: {error}{remedy}"))
         })?;
+        is_write_denied &= matches!(write_error(&made), Some(Errno::ACCESS | Errno::ROFS));
     }
     let bytes = |blocks: u64| blocks.saturating_mul(statistics.f_frsize as u64);
-    Ok(Usage::new(
-        bytes(statistics.f_blocks),
-        bytes(statistics.f_blocks.saturating_sub(statistics.f_bfree)),
-    ))
+    let used = bytes(statistics.f_blocks.saturating_sub(statistics.f_bfree));
+    // As in df(1), space that cannot be written does not count: reserved blocks, and on Btrfs what
+    // is allocated to metadata.
+    let usage = Usage::new(used.saturating_add(bytes(statistics.f_bavail)), used);
+    Ok(ProbeReport { usage, is_read_only, is_write_denied })
+}
+
+fn read_mount_table() -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned())
+}
+
+/// Resolves root's symlinks in the directories above `path`. May block.
+pub(super) fn resolve_parent(path: &Path) -> io::Result<PathBuf> {
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    Ok(resolve_configured_path(parent)?.join(name))
 }
 
 /// Returns whether `path` is a mount point. Reads only the mount table, so it cannot hang on a file
 /// system.
 pub(super) fn is_mounted(path: &str) -> io::Result<bool> {
-    let mounts = fs::read("/proc/self/mountinfo")?;
-    Ok(String::from_utf8_lossy(&mounts).lines().any(|line| line.split(' ').nth(4) == Some(path)))
+    Ok(read_mount_table()?.lines().any(|line| line.split(' ').nth(4) == Some(path)))
 }
 
 /// Returns an `O_PATH` descriptor for a storage's directory. The allowlisted parent must exist.

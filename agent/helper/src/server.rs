@@ -35,9 +35,9 @@ use super::allowlist::Allowlist;
 use super::exec::{RunOptions, run_command};
 use super::guests::{self, EngineAccess};
 use super::install::{self, check_path_characters, run_blocking_at};
-use super::job;
 use super::mount::{ManagedMount, reload_systemd};
 use super::pool_records::remove_pools_except;
+use super::{boot_volumes, job};
 use super::{deploy, listen, webroot};
 
 /// Idle time after which a socket-activated process exits. systemd starts it again for the next
@@ -300,6 +300,9 @@ impl HelperServer {
             }
             Request::Unmount { but } => {
                 let mut outcome = remove_pools_except(&but).await.map(|()| false);
+                if boot_volumes::is_supported(&self.allowlist_path) {
+                    outcome = boot_volumes::forget_except(&but).await.and(outcome);
+                }
                 let mut needs_reload = false;
                 for gone in ManagedMount::list_except(but).await? {
                     let taking = async {

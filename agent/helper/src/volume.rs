@@ -55,7 +55,8 @@ pub(super) fn activate(volume: &Volume, is_active: bool) -> Result<Usage, String
         Volume::Iscsi { portal, target } => Some(log_in(portal, target)?),
         Volume::Rbd { pool, monhost, username, keyring } => {
             let report = ceph_df(monhost, username, keyring.as_deref())?;
-            let missing = || format!("`ceph df` lists no pool {pool}: check `pool`");
+            let missing =
+                || format!("`ceph df` lists no pool {pool}: check `pool` and `data-pool`");
             Some(Usage::from_ceph_df(&report, pool).ok_or_else(missing)?)
         }
         Volume::Pbs { server, port, datastore, username, password, fingerprint } => {

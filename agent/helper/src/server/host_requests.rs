@@ -19,7 +19,7 @@ use crate::pool_records::reconcile_pool;
 use crate::unconfined::HostTask;
 use crate::updates::{DefaultCommand, PackageJob, refresh_record_path};
 use crate::{AllowlistEditor, Capability};
-use crate::{backups, job, network, updates};
+use crate::{backups, boot_volumes, job, network, updates};
 
 const LOG_TIMEOUT: Duration = Duration::from_secs(8);
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -74,7 +74,7 @@ impl HelperServer {
                 let Some(allowed) = storage_of(upload.storage.type_name()) else {
                     return Ok(HostResponse::NotAllowed);
                 };
-                let layout = allowed.checked_layout(&upload.id, &upload.storage)?;
+                let layout = allowed.checked_layout(&upload.id, &upload.storage).await?;
                 let _lock = self.lock_storage(&layout.path, stream).await?;
                 respond(stream, &HostResponse::Allowed).await;
                 let stored = timeout(BACKUP_TIMEOUT, backups::store(upload, layout, stream)).await;
@@ -112,11 +112,12 @@ impl HelperServer {
                 let Some(allowed) = storage_of(storage.type_name()) else {
                     return Ok(HostResponse::NotAllowed);
                 };
-                let layout = allowed.checked_layout(&id, &storage)?;
+                let layout = allowed.checked_layout(&id, &storage).await?;
                 let _lock = self.lock_storage(&layout.path, stream).await?;
                 let pool = libvirt.then(|| Pool::Directory(layout.path.clone()));
-                let usage = set_up_storage(&id, layout, &storage).await?;
-                offer_to_libvirt(&id, pool, &allowlist).await.map(|()| HostResponse::Active(usage))
+                let response = set_up_storage(&id, layout, &storage).await?;
+                self.record_for_boot(&id, None).await?;
+                offer_to_libvirt(&id, pool, &allowlist).await.map(|()| response)
             }
             HostRequest::ActivateVolume { id, volume, libvirt, is_active }
                 if storage_of(volume.type_name()).is_some() =>
@@ -132,7 +133,8 @@ impl HelperServer {
                     }
                     _ => None,
                 };
-                let response = HostTask::Volume { volume, is_active }.run().await?;
+                let response = HostTask::Volume { volume: volume.clone(), is_active }.run().await?;
+                self.record_for_boot(&id, Some(&volume)).await?;
                 offer_to_libvirt(&id, pool, &allowlist).await.map(|()| response)
             }
             _ => Ok(HostResponse::NotAllowed),
@@ -184,6 +186,15 @@ impl HelperServer {
         let started = job::start(&state_dir, id, command, is_unconfined, packages).await;
         started.map_err(|error| format!("the command {name} cannot be started: {error}"))?;
         Ok(HostResponse::Allowed)
+    }
+
+    async fn record_for_boot(&self, id: &str, volume: Option<&Volume>) -> Result<(), String> {
+        if !boot_volumes::is_supported(&self.allowlist_path) {
+            return Ok(());
+        }
+        boot_volumes::record(id, volume)
+            .await
+            .map_err(|why| format!("it cannot be set up for the next boot: {why}"))
     }
 
     fn job_dir(&self) -> Result<PathBuf, String> {

@@ -309,6 +309,15 @@ impl Consumer {
         if let Ok(ConsumerKind::Storage(storage)) = &self.kind { storage.usage() } else { None }
     }
 
+    /// Returns what an active storage cannot do.
+    pub(super) fn limitation(&self) -> Option<String> {
+        if let Ok(ConsumerKind::Storage(storage)) = &self.kind {
+            storage.limitation()
+        } else {
+            None
+        }
+    }
+
     /// Returns whether this is a storage that all nodes share.
     pub(super) fn is_shared_storage(&self) -> bool {
         matches!(&self.kind, Ok(ConsumerKind::Storage(storage)) if storage.is_shared)

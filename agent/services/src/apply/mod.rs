@@ -256,7 +256,7 @@ impl Programs {
         let consumer = self.consumers.get(path);
         let usage = consumer.as_ref().and_then(|it| it.usage()).unwrap_or_default();
         let pending = StorageOnNode::new(node, StorageState::Pending, None);
-        match consumer.map(|it| (it.status(), it.usage().is_some())) {
+        match consumer.as_ref().map(|it| (it.status(), it.usage().is_some())) {
             Some((ConsumerStatus::Failed(why), _)) => StorageOnNode {
                 state: StorageState::Failed,
                 reason: Some(why.to_string()),
@@ -266,6 +266,7 @@ impl Programs {
                 state: StorageState::Active,
                 total: usage.total,
                 used: usage.used,
+                reason: consumer.and_then(|it| it.limitation()),
                 ..pending
             },
             _ => pending,

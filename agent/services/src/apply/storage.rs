@@ -77,6 +77,10 @@ pub(super) struct StorageConsumer {
     auth_error: OnceLock<String>,
     /// The usage at the last successful probe.
     usage: Mutex<Option<Usage>>,
+    /// What the last successful probe has found to be limited.
+    limitation: Mutex<Option<String>>,
+    /// The pool in which an RBD storage keeps its data, if that is not `pool`.
+    data_pool: Option<String>,
     /// The NFS or SMB server, once it is mounted.
     server: OnceLock<(String, u16)>,
     /// Whether the server accepted the last connection.
@@ -93,6 +97,8 @@ impl StorageConsumer {
             libvirt: fields.get("libvirt").is_some_and(|it| it == true),
             auth_error: OnceLock::new(),
             usage: Mutex::default(),
+            limitation: Mutex::default(),
+            data_pool: fields.get("data-pool").and_then(Value::as_str).map(str::to_owned),
             server: OnceLock::new(),
             is_server_up: Mutex::default(),
         }
@@ -100,6 +106,10 @@ impl StorageConsumer {
 
     pub(super) fn usage(&self) -> Option<Usage> {
         *self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn limitation(&self) -> Option<String> {
+        self.limitation.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Sets up the storage, and checks that it responds.
@@ -129,7 +139,10 @@ impl StorageConsumer {
         }
         let (id, libvirt, mut server) = (storage_id(path), self.libvirt, None);
         let request = if Volume::TYPES.contains(&type_name.as_str()) {
-            let volume = read_decrypted(&context.membership, path).await?;
+            let mut volume: Box<Volume> = read_decrypted(&context.membership, path).await?;
+            if let (Volume::Rbd { pool, .. }, Some(data_pool)) = (&mut *volume, &self.data_pool) {
+                pool.clone_from(data_pool);
+            }
             HostRequest::ActivateVolume { id, volume, libvirt, is_active: self.usage().is_some() }
         } else {
             let storage: Box<Storage> = read_decrypted(&context.membership, path).await?;
@@ -137,12 +150,15 @@ impl StorageConsumer {
             HostRequest::ActivateDirectory { id, storage, libvirt }
         };
         let response = timeout(MOUNT_TIMEOUT, context.helper.request_host(&request)).await;
+        let activated = |usage, limitation| {
+            *self.usage.lock().unwrap_or_else(PoisonError::into_inner) = Some(usage);
+            *self.limitation.lock().unwrap_or_else(PoisonError::into_inner) = limitation;
+            server.into_iter().for_each(|server| drop(self.server.set(server)));
+            Ok(ConsumerStatus::Done(None))
+        };
         match response.map_err(|_| "the storage does not answer")? {
-            Ok(HostResponse::Active(usage)) => {
-                *self.usage.lock().unwrap_or_else(PoisonError::into_inner) = Some(usage);
-                server.into_iter().for_each(|server| drop(self.server.set(server)));
-                Ok(ConsumerStatus::Done(None))
-            }
+            Ok(HostResponse::Active(usage)) => activated(usage, None),
+            Ok(HostResponse::Limited(usage, why)) => activated(usage, Some(why)),
             Ok(_) => Err(not_allowed()),
             Err(why) if why.contains(ACCESS_DENIED_MESSAGE) => {
                 let why = format!("{why}; it is not tried again until its document changes");

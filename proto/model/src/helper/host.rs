@@ -136,6 +136,9 @@ pub enum HostResponse {
     NetworkReport(NetworkReport),
     /// The storage is active.
     Active(Usage),
+    /// The storage is active, with a limitation that the text describes.
+    #[doc(hidden)]
+    Limited(Usage, String),
     /// The request failed, for the given reason.
     Failed(String),
 }

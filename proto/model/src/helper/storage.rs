@@ -22,7 +22,18 @@ const OPTIONS: &str = "ac acdirmax acdirmin acl acregmax acregmin actimeo async 
     file_mode forcegid forceuid fsc gid hard intr iocharset local_lock lock lookupcache max_channels mfsymlinks \
     minorversion mountport mountproto multichannel nconnect nfsvers noac noacl noatime nobrl nocto nodev nodfs \
     nodiratime noexec nolock noperm nordirplus noresvport noserverino nosharecache nosuid nounix port proto rdma \
-    relatime retrans ro rsize rw seal sec serverino soft softerr softreval sync tcp timeo udp uid vers wsize xprtsec";
+    relatime retrans ro rsize rw seal sec serverino soft softerr softreval sync tcp timeo udp uid vers wsize xprtsec \
+    atime diratime exec nofsc nointr rdirplus resvport sharecache strictatime";
+
+/// Options from fstab that say what every unit does anyway. They are accepted, and left out.
+const IMPLIED_OPTIONS: [&str; 7] = ["_netdev", "auto", "bg", "defaults", "fg", "nofail", "nouser"];
+
+/// The content types that are of no use on a read-only storage.
+const WRITTEN_CONTENT: [&str; 3] = ["backup", "images", "rootdir"];
+
+/// The units that start guests at boot. Storages are ordered before them.
+pub const GUEST_UNITS: &str = "libvirtd.service virtqemud.service libvirt-guests.service docker.service \
+    podman-restart.service incus.service lxd.service lxc.service pve-guests.service";
 
 const BACKUP_DIR: &str = "dump";
 
@@ -152,6 +163,18 @@ impl Storage {
         Some((server, port.unwrap_or(usual_port)))
     }
 
+    /// Returns whether its options ask for a read-only mount.
+    #[doc(hidden)]
+    pub fn is_read_only(&self) -> bool {
+        self.options.split(',').any(|option| option.trim() == "ro")
+    }
+
+    /// Returns whether it holds content that must be written.
+    #[doc(hidden)]
+    pub fn needs_writes(&self) -> bool {
+        !self.is_read_only() && self.content.iter().any(|it| WRITTEN_CONTENT.contains(&it.as_str()))
+    }
+
     /// Returns the subdirectory for backups.
     ///
     /// # Errors
@@ -185,7 +208,7 @@ impl Storage {
         };
         let kinds =
             CONTENT_DIRS.iter().filter(|(kind, _)| self.content.iter().any(|one| one == kind));
-        let is_writable = self.options.split(',').all(|option| option.trim() != "ro");
+        let is_writable = !self.is_read_only();
         let folders = kinds.filter(|_| self.create_subdirs && is_writable).map(|(kind, usual)| {
             validate_path(
                 "content-dirs",
@@ -207,7 +230,11 @@ impl Storage {
         path: &str,
         file: &Path,
     ) -> Result<Option<MountUnit>, String> {
-        let given = self.options.split(',').map(str::trim).filter(|one| !one.is_empty());
+        let given = self
+            .options
+            .split(',')
+            .map(str::trim)
+            .filter(|one| !one.is_empty() && !IMPLIED_OPTIONS.contains(one));
         let mut options: Vec<_> = given.map(validate_option).collect::<Result<_, _>>()?;
         let mut credentials = None;
         let mut monitors = String::new();
@@ -259,7 +286,7 @@ impl Storage {
         // Escape `$` and `%`, because systemd expands variables and specifiers.
         let (what, options) = (what.replace('$', "$$").replace('%', "%%"), options.join(","));
         let text = format!(
-            "{UNIT_HEADER}{id}\n[Unit]\nDescription=peerage storage {id}\n\n\
+            "{UNIT_HEADER}{id}\n[Unit]\nDescription=peerage storage {id}\nBefore={GUEST_UNITS}\n\n\
              [Mount]\nWhat={monitors}{what}\nWhere={path}\nType={kind}\nOptions={options}\nTimeoutSec={MOUNT_SECONDS}\n\n\
              [Install]\nWantedBy=remote-fs.target\n"
         );
@@ -335,6 +362,13 @@ mod tests {
         assert_eq!(MountUnit::storage_of(&text), Some(("nas1", "/mnt/nas-1")));
         assert_eq!(credentials.unwrap(), "username=u\npassword=a,b\n");
         assert_eq!(folders, ["template/iso"]);
+    }
+
+    #[test]
+    fn harmless_options_from_fstab_change_nothing() {
+        let unit = |options| cifs_layout_with(json!({"options": options})).unwrap().unit.unwrap();
+        assert_eq!(unit("defaults,nofail,_netdev,soft,bg"), unit("soft"));
+        assert!(unit("").text.contains("\nBefore=libvirtd.service "));
     }
 
     #[test]

@@ -49,7 +49,9 @@ impl Usage {
     /// Parses `proxmox-backup-client status --output-format json`.
     pub fn from_pbs_status(output: &str) -> Option<Self> {
         let report: Value = serde_json::from_str(output).ok()?;
-        Some(Self::new(report["total"].as_u64()?, report["used"].as_u64()?))
+        let (total, used) = (report["total"].as_u64()?, report["used"].as_u64()?);
+        // A user whose rights cover only a namespace gets zeros.
+        Some(if total == 0 { Self::default() } else { Self::new(total, used) })
     }
 }
 
@@ -177,6 +179,7 @@ mod tests {
         assert_eq!(Usage::from_ceph_df(df, "vms"), usage(100, 10));
         assert_eq!(Usage::from_ceph_df(df, "rbd"), None);
         assert_eq!(Usage::from_pbs_status(r#"{"avail":5,"total":9,"used":3}"#), usage(9, 3));
+        assert_eq!(Usage::from_pbs_status(r#"{"total":0,"used":0}"#), Some(Usage::default()));
     }
 
     #[test]

@@ -15,7 +15,7 @@ const FIELDS: [(&str, &str, &str); 10] = [
     ("storage", "btrfs iscsi lvm lvmthin pbs rbd zfspool", "content"),
     ("storage", "cephfs", "fuse"),
     ("storage", "lvm", "base saferemove saferemove_throughput tagged_only"),
-    ("storage", "pbs rbd", "data-pool encryption-key krbd master-pubkey namespace"),
+    ("storage", "pbs rbd", "encryption-key krbd master-pubkey namespace"),
     ("storage", "zfspool", "blocksize mountpoint sparse"),
     ("time", "", "zone"),
 ];

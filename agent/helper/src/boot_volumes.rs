@@ -1,0 +1,109 @@
+//! Activates iSCSI, LVM and ZFS storages at boot, before guests start and without the agent.
+//!
+//! Shares have mount units for that. Each other storage gets a record, and one generated unit
+//! activates all records.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use peerage_model::helper::{GUEST_UNITS, Volume};
+use tokio::sync::Mutex;
+
+use super::allowlist::{Allowlist, FILE};
+use super::mount::{STATE_DIR, UNIT_DIR, run_systemctl, write_or_remove};
+use super::unconfined::installed_binary;
+use super::volume;
+
+/// The first argument with which the unit activates the storages.
+pub const RESTORE_STORAGE: &str = "@restore-storage";
+
+const UNIT: &str = "peerage-storage.service";
+const EXTENSION: &str = ".volume";
+
+/// Held while the records or the unit change.
+static LOCK: Mutex<()> = Mutex::const_new(());
+
+/// Returns whether the helper with this allowlist is the one of a host that boots with systemd.
+pub(super) fn is_supported(config: &Path) -> bool {
+    config == Path::new(FILE) && Path::new("/run/systemd/system").exists()
+}
+
+/// Records what the storage `id` needs at boot, which is nothing for `None` or a remote type.
+pub(super) async fn record(id: &str, volume: Option<&Volume>) -> Result<(), String> {
+    let local =
+        volume.filter(|it| matches!(it.type_name(), "iscsi" | "lvm" | "lvmthin" | "zfspool"));
+    let (text, _lock) = (local.and_then(|it| serde_json::to_string(it).ok()), LOCK.lock().await);
+    if write_or_remove(record_path(id), text, 0o600).await? || local.is_some() {
+        reconcile_unit().await?;
+    }
+    Ok(())
+}
+
+/// Removes the records of all storages except `retained`.
+pub(super) async fn forget_except<T>(retained: &BTreeMap<String, T>) -> Result<(), String> {
+    for id in recorded_ids().iter().filter(|id| !retained.contains_key(*id)) {
+        record(id, None).await?;
+    }
+    Ok(())
+}
+
+async fn reconcile_unit() -> Result<(), String> {
+    let file = Path::new(UNIT_DIR).join(UNIT);
+    let link = Path::new(UNIT_DIR).join("multi-user.target.wants").join(UNIT);
+    if recorded_ids().is_empty() {
+        if link.is_symlink() {
+            run_systemctl(&["disable", "--quiet", "--no-reload", UNIT]).await?;
+        }
+        return write_or_remove(file, None, 0o644).await.map(drop);
+    }
+    let binary = installed_binary().map_err(|error| error.to_string())?;
+    let binary = binary.display();
+    let text = format!(
+        "# peerage writes this unit while the host has iSCSI, LVM or ZFS storages.\n\
+         [Unit]\nDescription=peerage storages\nConditionFileIsExecutable={binary}\n\
+         Wants=network-online.target\n\
+         After=network-online.target iscsid.service open-iscsi.service zfs-import.target peerage-network.service\n\
+         Before=peerage.service {GUEST_UNITS}\n\n\
+         [Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart={binary} {RESTORE_STORAGE}\nTimeoutStartSec=120s\n\n\
+         [Install]\nWantedBy=multi-user.target\n"
+    );
+    write_or_remove(file, Some(text), 0o644).await?;
+    if !link.is_symlink() {
+        run_systemctl(&["enable", "--quiet", "--no-reload", UNIT]).await?;
+    }
+    Ok(())
+}
+
+/// Activates the recorded storages whose types the allowlist still permits. A failure is printed;
+/// the agent reports and retries it.
+///
+/// # Errors
+/// The allowlist cannot be read.
+pub fn restore_storage_main() -> Result<(), String> {
+    let Some(allowed) = Allowlist::read(Path::new(FILE))?.storage else { return Ok(()) };
+    let read = |id: String| {
+        Some((serde_json::from_slice::<Volume>(&fs::read(record_path(&id)).ok()?).ok()?, id))
+    };
+    let mut volumes = Vec::from_iter(recorded_ids().into_iter().filter_map(read));
+    volumes.retain(|(volume, _)| allowed.allows_type(volume.type_name()));
+    // A volume group or a pool can be on a LUN.
+    volumes.sort_by_key(|(volume, _)| volume.type_name() != "iscsi");
+    for (volume, id) in volumes {
+        if let Err(why) = volume::activate(&volume, false) {
+            eprintln!("storage/{id}: {why}");
+        }
+    }
+    Ok(())
+}
+
+fn recorded_ids() -> Vec<String> {
+    let entries = fs::read_dir(STATE_DIR).into_iter().flatten().flatten();
+    entries
+        .filter_map(|it| Some(it.file_name().to_str()?.strip_suffix(EXTENSION)?.to_owned()))
+        .collect()
+}
+
+fn record_path(id: &str) -> PathBuf {
+    Path::new(STATE_DIR).join(format!("{id}{EXTENSION}"))
+}
