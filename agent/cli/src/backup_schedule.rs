@@ -2,9 +2,9 @@
 
 use clap::Subcommand;
 use peerage_api::backup_schedule::{
-    GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule,
+    ConfigureBackups, GetBackupSchedule, RemoveBackupSchedule, ScheduleDetails, ScheduledBackups,
 };
-use peerage_api::{HumanDuration, Span};
+use peerage_api::{Detailed, HumanDuration, Span};
 
 use super::table::Table;
 use super::{CliResult, Client, Console, passphrase};
@@ -15,8 +15,9 @@ pub enum ScheduleCommand {
     Show,
     /// Schedule backups or change the schedule, and make a backup now
     ///
-    /// Options that are left out keep their values. Keep the passphrase outside the cluster: without
-    /// it, the files cannot be restored. Needs the role Administrator on /.
+    /// Options that are left out keep their values. Options that change nothing make no backup;
+    /// without any option, it makes one. Keep the passphrase outside the cluster: without it, the
+    /// files cannot be restored. Needs the role Administrator on /.
     Set {
         /// A storage whose content includes backup
         #[arg(long, value_name = "NAME")]
@@ -30,6 +31,10 @@ pub enum ScheduleCommand {
         /// The number of files to keep [default: 14]
         #[arg(long, value_name = "COUNT")]
         keep: Option<u32>,
+        /// Also keep every file that is younger than this; 0 restores the default [default: COUNT
+        /// intervals]
+        #[arg(long, value_name = "SPAN")]
+        keep_within: Option<Span>,
         /// Read the passphrase that encrypts the files from stdin
         #[arg(long)]
         passphrase_stdin: bool,
@@ -44,22 +49,24 @@ pub(super) async fn run_schedule_command(
     console: &mut Console,
 ) -> CliResult {
     let scheduled = match command {
-        ScheduleCommand::Show => client.call(&GetBackupSchedule {}).await?,
-        ScheduleCommand::Set { storage, every, at, keep, passphrase_stdin } => {
+        ScheduleCommand::Show => client.call(&Detailed(GetBackupSchedule {})).await?,
+        ScheduleCommand::Set { storage, every, at, keep, keep_within, passphrase_stdin } => {
             let passphrase = passphrase_stdin.then(|| passphrase::read_new(console)).transpose()?;
-            let scheduled =
-                client.call(&SetBackupSchedule { storage, every, at, keep, passphrase }).await?;
-            console.print_info(
-                "a backup is being made: `peerage backup-schedule show` shows the result",
-            );
+            let scheduled = client
+                .call(&ConfigureBackups { storage, every, at, keep, keep_within, passphrase })
+                .await?;
+            console.print_info(match scheduled.schedule.due {
+                true => "a backup is being made: `peerage backup-schedule show` shows the result",
+                false => "the schedule is unchanged",
+            });
             Some(scheduled)
         }
         ScheduleCommand::Remove => {
-            let removed = client.call(&RemoveBackupSchedule {}).await?;
+            let removed = client.call(&Detailed(RemoveBackupSchedule {})).await?;
             if let Some(removed) = removed.as_ref().filter(|_| !console.wants_json()) {
                 console.print_info(format_args!(
                     "backups are no longer scheduled; the files stay on {}",
-                    removed.storage
+                    removed.schedule.storage
                 ));
                 return Ok(());
             }
@@ -78,15 +85,22 @@ pub(super) async fn run_schedule_command(
     }
 }
 
-fn schedule_table(scheduled: &ScheduledBackups) -> Table {
-    let ScheduledBackups { storage, every_s, at, keep, next, due, last, problem } = scheduled;
+fn schedule_table(ScheduleDetails { schedule, keep_within_s, missing }: &ScheduleDetails) -> Table {
+    let ScheduledBackups { storage, every_s, at, keep, next, due, last, problem } = schedule;
     let mut table = Table::default();
     table.add_row(["storage", storage]);
     table.add_row([
         "every",
         &format!("{}, from {at} UTC", HumanDuration::ms(every_s.saturating_mul(1000))),
     ]);
-    table.add_row(["keep", &keep.to_string()]);
+    let keep = match keep_within_s {
+        0 => keep.to_string(),
+        seconds => format!(
+            "{keep}, and all of the last {}",
+            HumanDuration::ms(seconds.saturating_mul(1000))
+        ),
+    };
+    table.add_row(["keep", &keep]);
     table.add_row(["next", if *due { "due" } else { next }]);
     table.add_row([
         "last",
@@ -94,6 +108,9 @@ fn schedule_table(scheduled: &ScheduledBackups) -> Table {
             .as_ref()
             .map_or("none yet".to_owned(), |it| format!("{}, {} on {}", it.time, it.file, it.node)),
     ]);
+    for secret in missing {
+        table.add_row(["lacks", secret]);
+    }
     if let Some(problem) = problem {
         table.add_row(["problem", problem]);
     }

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 
 use peerage_base::atomic_file::{Durability, Replacement};
-use peerage_model::backup_schedule::cluster_of_file;
+use peerage_model::backup_schedule::{cluster_of_file, expired_files};
 use peerage_model::helper::{BackupUpload, Layout};
 use rustix::fs::Dir;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -21,6 +21,7 @@ const BYTES_MAX: u64 = 2 << 30;
 /// Writes the backup that `source` delivers, and returns its path.
 pub(super) async fn store(
     upload: BackupUpload,
+    age_min_s: u64,
     layout: Layout,
     source: impl AsyncRead + Unpin,
 ) -> Result<String, String> {
@@ -45,7 +46,8 @@ pub(super) async fn store(
         let storage = resolve_storage_dir(Path::new(&path), false)?;
         reopen_readable(open_descendant_dir(storage, Path::new(&below), false)?)
     };
-    let writing = async { write_and_prune(spawn_blocking(open).await??, upload, source).await };
+    let writing =
+        async { write_and_prune(spawn_blocking(open).await??, upload, age_min_s, source).await };
     match writing.await {
         Ok(()) => Ok(file),
         Err(error) => Err(format!("{file}: {error}")),
@@ -55,6 +57,7 @@ pub(super) async fn store(
 async fn write_and_prune(
     directory: OwnedFd,
     BackupUpload { name, bytes, keep, .. }: BackupUpload,
+    age_min_s: u64,
     source: impl AsyncRead + Unpin,
 ) -> io::Result<()> {
     // Two nodes can write the same backup at once.
@@ -73,7 +76,7 @@ async fn write_and_prune(
         let replacement = replacement(&directory, &name, &partial);
         written.inspect_err(|_| drop(replacement.discard()))?;
         replacement.commit()?;
-        prune(&directory, &name, keep)
+        prune(&directory, &name, keep, age_min_s)
     };
     spawn_blocking(finish).await?
 }
@@ -84,9 +87,9 @@ fn replacement<'a>(directory: &'a OwnedFd, name: &str, partial: &str) -> Replace
         .durability(Durability::BestEffort)
 }
 
-/// Deletes all but `keep` backups of the cluster that `new` belongs to, and what interrupted writes
+/// Deletes the expired backups of the cluster that `new` belongs to, and what interrupted writes
 /// left behind. `new` stays even if a wrong clock made it look old.
-fn prune(directory: &OwnedFd, new: &str, keep: u32) -> io::Result<()> {
+fn prune(directory: &OwnedFd, new: &str, keep: u32, age_min_s: u64) -> io::Result<()> {
     let is_ours = |name: &str| name != new && cluster_of_file(name) == cluster_of_file(new);
     let mut older = Vec::new();
     for entry in Dir::read_from(directory)? {
@@ -101,7 +104,7 @@ fn prune(directory: &OwnedFd, new: &str, keep: u32) -> io::Result<()> {
             older.push(name);
         }
     }
-    older.sort();
-    let mut surplus = older.iter().rev().skip(keep.saturating_sub(1) as usize);
-    surplus.try_for_each(|name| unlink_if_exists(directory, name).map(drop))
+    expired_files(&older, new, keep, age_min_s)
+        .into_iter()
+        .try_for_each(|name| unlink_if_exists(directory, name).map(drop))
 }

@@ -130,8 +130,23 @@ impl HelperClient {
     /// # Errors
     /// If the helper does not run, does not allow the storage, or cannot write the file.
     pub async fn store_backup(&self, upload: BackupUpload, file: File) -> Result<String, String> {
+        self.store_backup_keeping(upload, 0, file).await
+    }
+
+    /// Like [`Self::store_backup`], but keeps every backup younger than `age_min_s`.
+    ///
+    /// # Errors
+    /// The same.
+    #[doc(hidden)]
+    pub async fn store_backup_keeping(
+        &self,
+        upload: BackupUpload,
+        age_min_s: u64,
+        file: File,
+    ) -> Result<String, String> {
         let exchange = async {
-            let stream = self.connect_and_send(&HostRequest::StoreBackup(upload)).await?;
+            let stream =
+                self.connect_and_send(&HostRequest::StoreBackupKeeping(upload, age_min_s)).await?;
             let (mut stream, mut file) = (BufReader::new(stream), tokio::fs::File::from_std(file));
             loop {
                 let mut line = Vec::new();

@@ -31,6 +31,9 @@ const RANK_DELAY_MS: u64 = 20_000;
 /// Delay before a node that failed tries again.
 const RETRY_MS: u64 = 15 * 60_000;
 
+/// The number of missing secrets that the record of a backup names.
+const MISSING_LISTED_MAX: usize = 20;
+
 /// The schedule is read at most this often.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -153,11 +156,17 @@ impl Scheduler<'_> {
         };
         self.failed = result.is_err().then(|| (due_ms, self.node.now().wall_ms));
         match &result {
-            Ok(file) => task.end(TaskStatus::Ok, file),
+            Ok(LastBackup { file, missing, .. }) if missing.is_empty() => {
+                task.end(TaskStatus::Ok, file)
+            }
+            Ok(LastBackup { file, .. }) => {
+                let note = "it lacks secrets, which `peerage backup-schedule show` lists";
+                task.end(TaskStatus::Ok, &format!("{file}\n{note}"))
+            }
             Err(why) => task.end(TaskStatus::Failed, why),
         }
         let notice = result.err().map(|why| {
-            let hint = "fix the cause, then run `peerage backup-schedule set`, which accepts the storage as it is and tries again";
+            let hint = "fix the cause; the backup is retried every 15 minutes, and `peerage backup-schedule set` accepts the storage as it is and retries at once";
             NoticeText::new(format!("the scheduled backup failed: {why}"), hint)
         });
         self.node.notices().set(NoticeKind::Backups, notice);
@@ -188,13 +197,13 @@ impl Scheduler<'_> {
         ranked.iter().position(|node| **node == self.membership.me).map(|rank| rank as u64)
     }
 
-    /// Makes a backup, stores it and records it. Returns the path of the file.
+    /// Makes a backup, stores it and records it.
     async fn back_up(
         &self,
         schedule: BackupSchedule,
         storage: BackupStorage,
         due_ms: u64,
-    ) -> Result<String, String> {
+    ) -> Result<LastBackup, String> {
         let decrypt = move |replica: &Replica| {
             Some((BackupSchedule::passphrase(replica)?, storage.decrypt(replica)?))
         };
@@ -202,11 +211,16 @@ impl Scheduler<'_> {
         let (passphrase, storage) =
             decrypted.ok_or("this node cannot decrypt the passphrase or the storage's password")?;
         let made_ms = self.node.now().wall_ms;
-        let file = self
+        let (file, mut missing) = self
             .node
-            .back_up_encrypted(&Actor::agent(), &passphrase)
+            .back_up_encrypted_with_report(&Actor::agent(), &passphrase)
             .await
             .map_err(|error| error.to_string())?;
+        if let more @ 1.. = missing.len().saturating_sub(MISSING_LISTED_MAX) {
+            missing.truncate(MISSING_LISTED_MAX);
+            missing.push(format!("{more} more secrets"));
+        }
+        let age_min_s = schedule.age_min_s();
         let upload = BackupUpload {
             id: schedule.storage,
             storage: Box::new(storage),
@@ -215,14 +229,14 @@ impl Scheduler<'_> {
             bytes: file.metadata().map_err(|error| error.to_string())?.len(),
             keep: schedule.keep,
         };
-        let file = self.helper.store_backup(upload, file).await?;
-        let (path, edit) =
-            LastBackup { due_ms, made_ms, node: self.membership.me, file: file.clone() }.edit();
+        let file = self.helper.store_backup_keeping(upload, age_min_s, file).await?;
+        let last = LastBackup { due_ms, made_ms, node: self.membership.me, file, missing };
+        let (path, edit) = last.edit();
         self.membership
             .replica
             .write(path, edit, Actor::agent(), false)
             .await
             .map_err(|error| error.to_string())?;
-        Ok(file)
+        Ok(last)
     }
 }

@@ -6,10 +6,10 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use maud::{Markup, html};
 use peerage_api::backup_schedule::{
-    GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule,
+    ConfigureBackups, GetBackupSchedule, RemoveBackupSchedule, ScheduleDetails,
 };
 use peerage_api::settings::ListDocuments;
-use peerage_api::{ApiError, ErrorCode, Operation as _, Span};
+use peerage_api::{ApiError, Detailed, ErrorCode, Operation as _, Span};
 use peerage_server::api::{Agent, ApiResult};
 use serde::Deserialize;
 
@@ -25,6 +25,7 @@ struct ScheduleForm {
     every: String,
     at: String,
     keep: String,
+    keep_within: String,
     passphrase: String,
     repeated: String,
     remove: bool,
@@ -38,7 +39,7 @@ pub(super) fn routes() -> Router<Agent> {
 async fn save_or_remove(view: View, Form(form): Form<ScheduleForm>) -> Response {
     let result = match form.remove {
         true => view.call(RemoveBackupSchedule {}).await.map(drop),
-        false => async { view.call(form.to_request()?).await.map(drop) }.await,
+        false => save_and_back_up(&view, &form).await,
     };
     match result {
         Ok(()) => Redirect::to(PATH).into_response(),
@@ -46,9 +47,16 @@ async fn save_or_remove(view: View, Form(form): Form<ScheduleForm>) -> Response 
     }
 }
 
+async fn save_and_back_up(view: &View, form: &ScheduleForm) -> ApiResult<()> {
+    if !view.call(form.to_request()?).await?.schedule.due {
+        view.call(ConfigureBackups::default()).await?;
+    }
+    Ok(())
+}
+
 impl ScheduleForm {
-    fn of(scheduled: Option<&ScheduledBackups>) -> Self {
-        let Some(scheduled) = scheduled else {
+    fn of(scheduled: Option<&ScheduleDetails>) -> Self {
+        let Some(ScheduleDetails { schedule: scheduled, keep_within_s, .. }) = scheduled else {
             return Self {
                 every: "1d".into(),
                 at: "02:00".into(),
@@ -61,16 +69,22 @@ impl ScheduleForm {
             every: Span::seconds(scheduled.every_s).to_string(),
             at: scheduled.at.clone(),
             keep: scheduled.keep.to_string(),
+            keep_within: match *keep_within_s
+                == scheduled.every_s.saturating_mul(scheduled.keep.into())
+            {
+                true => String::new(),
+                false => Span::seconds(*keep_within_s).to_string(),
+            },
             ..Self::default()
         }
     }
 
-    fn to_request(&self) -> ApiResult<SetBackupSchedule> {
+    fn to_request(&self) -> ApiResult<ConfigureBackups> {
         let invalid = |why: String| ApiError::new(ErrorCode::BadRequest, why);
         if self.passphrase != self.repeated {
             return Err(invalid("the two passphrases differ".to_owned()));
         }
-        Ok(SetBackupSchedule {
+        Ok(ConfigureBackups {
             storage: Some(self.storage.clone()),
             every: Some(
                 self.every.trim().parse::<Span>().map_err(|error| invalid(error.to_string()))?,
@@ -78,6 +92,10 @@ impl ScheduleForm {
             at: Some(self.at.trim().to_owned()),
             // The agent explains the valid range.
             keep: Some(self.keep.trim().parse().unwrap_or(0)),
+            keep_within: Some(match self.keep_within.trim() {
+                "" => Span::seconds(0),
+                text => text.parse::<Span>().map_err(|error| invalid(error.to_string()))?,
+            }),
             passphrase: Some(self.passphrase.clone()).filter(|it| !it.is_empty()),
         })
     }
@@ -85,7 +103,7 @@ impl ScheduleForm {
 
 /// Renders the page, with the form as it was sent if that was rejected.
 async fn render_page(view: &View, rejected: Option<(ScheduleForm, ApiError)>) -> Response {
-    let scheduled = match view.call(GetBackupSchedule {}).await {
+    let scheduled = match view.call(Detailed(GetBackupSchedule {})).await {
         Ok(scheduled) => scheduled,
         Err(error) => return view.render_error_page(&error),
     };
@@ -96,7 +114,7 @@ async fn render_page(view: &View, rejected: Option<(ScheduleForm, ApiError)>) ->
         div.stack {
             @if let Some(error) = &error { (view.render_error(error)) }
             (render_status(view, scheduled.as_ref(), error.is_none()))
-            @match view.render_denied_notice(SetBackupSchedule::default().right()) {
+            @match view.render_denied_notice(ConfigureBackups::default().right()) {
                 Some(denied) => (denied),
                 None => (render_form(view, &form, scheduled.is_some()).await),
             }
@@ -108,14 +126,14 @@ async fn render_page(view: &View, rejected: Option<(ScheduleForm, ApiError)>) ->
     )
 }
 
-fn render_status(view: &View, scheduled: Option<&ScheduledBackups>, is_live: bool) -> Markup {
+fn render_status(view: &View, scheduled: Option<&ScheduleDetails>, is_live: bool) -> Markup {
     let labels = &view.messages().backup_schedule;
     html! {
-        section.panel #backup-status aria-label=(labels.last) data-live[is_live && scheduled.is_some_and(|it| it.due && it.problem.is_none())] {
+        section.panel #backup-status aria-label=(labels.last) data-live[is_live && scheduled.is_some_and(|it| it.schedule.due && it.schedule.problem.is_none())] {
             div.body {
                 @match scheduled {
                     None => p.soft { (labels.none) },
-                    Some(scheduled) => {
+                    Some(ScheduleDetails { schedule: scheduled, missing, .. }) => {
                         @if let Some(problem) = &scheduled.problem {
                             div.notice.warned { i.g.warn aria-hidden="true" {} p { (view.render_message(problem)) } }
                         }
@@ -124,6 +142,12 @@ fn render_status(view: &View, scheduled: Option<&ScheduledBackups>, is_live: boo
                             @match &scheduled.last {
                                 Some(last) => { (view.render_time(&last.time)) " · " (last.node) " · " code.break { (last.file) } },
                                 None => (labels.not_yet),
+                            }
+                        }
+                        @if !missing.is_empty() {
+                            div.notice.warned #missing {
+                                i.g.warn aria-hidden="true" {}
+                                div { p { (labels.lacks) } ul { @for secret in missing { li { (view.render_message(secret)) } } } }
                             }
                         }
                         p { b { (labels.next) } " " @if scheduled.due { (labels.now) } @else { (view.render_time(&scheduled.next)) } }
@@ -153,6 +177,7 @@ async fn render_form(view: &View, form: &ScheduleForm, exists: bool) -> Markup {
                 (render_field("every", labels.every, labels.every_help, &html! { input #every name="every" value=(form.every) required; }))
                 (render_field("at", labels.at, "", &html! { input #at name="at" value=(form.at) required; }))
                 (render_field("keep", labels.keep, "", &html! { input #keep name="keep" type="number" min="1" value=(form.keep) required; }))
+                (render_field("keep_within", labels.keep_within, labels.keep_within_help, &html! { input #keep_within name="keep_within" value=(form.keep_within); }))
                 (render_field("passphrase", labels.passphrase, labels.passphrase_help, &secret("passphrase")))
                 (render_field("repeated", labels.repeat, "", &secret("repeated")))
             }

@@ -97,9 +97,9 @@ macro_rules! operations {
             $crate::Detailed<$crate::rollout::PauseRollout>,
             $crate::rollout::ContinueRollout,
             $crate::Detailed<$crate::rollout::CancelRollout>,
-            $crate::backup_schedule::GetBackupSchedule,
-            $crate::backup_schedule::SetBackupSchedule,
-            $crate::backup_schedule::RemoveBackupSchedule,
+            $crate::Detailed<$crate::backup_schedule::GetBackupSchedule>,
+            $crate::backup_schedule::ConfigureBackups,
+            $crate::Detailed<$crate::backup_schedule::RemoveBackupSchedule>,
             $crate::apply::ApplyDocuments,
             $crate::settings::Revert,
             $crate::rollback::RevertSettings,
@@ -179,5 +179,8 @@ are_in_table!(
     crate::updates::GetUpdates,
     crate::rollout::StartRollout,
     crate::rollout::PauseRollout,
-    crate::rollout::CancelRollout
+    crate::rollout::CancelRollout,
+    crate::backup_schedule::GetBackupSchedule,
+    crate::backup_schedule::SetBackupSchedule,
+    crate::backup_schedule::RemoveBackupSchedule
 );

@@ -5,6 +5,7 @@
 //! storages cannot redirect the backups.
 
 use std::collections::BTreeMap;
+use std::time::SystemTime;
 
 use data_encoding::HEXLOWER;
 use peerage_cluster::roster::Roster;
@@ -56,6 +57,9 @@ pub struct BackupSchedule {
     pub at_s: u64,
     /// The number of files to keep.
     pub keep: u32,
+    /// How long every file is kept, in seconds. 0 stands for `keep` intervals.
+    #[serde(default)]
+    pub keep_within_s: u64,
     /// When the schedule was set, in milliseconds since 1970.
     pub set_ms: u64,
 }
@@ -71,6 +75,9 @@ pub struct LastBackup {
     pub node: NodeId,
     /// Its path on that node.
     pub file: String,
+    /// The secrets that a restore would not get from it.
+    #[serde(default)]
+    pub missing: Vec<String>,
 }
 
 /// A storage that can take backups.
@@ -128,6 +135,14 @@ impl BackupSchedule {
         let due_ms = self.due_ms(now_ms);
         // A record from far in the future is from a wrong clock, and must not hold backups up.
         last.is_none_or(|last| last.due_ms < due_ms || last.due_ms > self.next_ms(due_ms))
+    }
+
+    /// Returns the age below which no file is deleted, in seconds.
+    pub fn age_min_s(&self) -> u64 {
+        match self.keep_within_s {
+            0 => self.every_s.saturating_mul(self.keep.into()),
+            seconds => seconds,
+        }
     }
 
     /// Returns the first scheduled time after `now_ms`.
@@ -226,6 +241,29 @@ pub fn cluster_of_file(name: &str) -> Option<&str> {
     (is_time && cluster.bytes().all(|it| it.is_ascii_alphanumeric())).then_some(cluster)
 }
 
+/// Returns which of the files in a directory are to be deleted now that `new` is there: those of its
+/// cluster that are neither among the `keep` newest nor younger than `age_min_s`. A file that is dated
+/// after `new` shows a wrong clock. It stays, and does not count.
+pub fn expired_files<'n>(
+    names: &'n [String],
+    new: &str,
+    keep: u32,
+    age_min_s: u64,
+) -> Vec<&'n str> {
+    let is_older = |name: &&str| *name < new && cluster_of_file(name) == cluster_of_file(new);
+    let mut older = Vec::from_iter(names.iter().map(String::as_str).filter(is_older));
+    older.sort_unstable();
+    let age_s = |name| Some(time_of_file(new)?.duration_since(time_of_file(name)?).ok()?.as_secs());
+    let surplus = older.into_iter().rev().skip(keep.saturating_sub(1) as usize);
+    surplus.filter(|name| age_s(name).is_some_and(|age_s| age_s >= age_min_s)).collect()
+}
+
+fn time_of_file(name: &str) -> Option<SystemTime> {
+    let (date, time) = name.strip_suffix("Z.age")?.splitn(3, '-').nth(2)?.split_once('T')?;
+    let (hours, minutes, seconds) = (time.get(..2)?, time.get(2..4)?, time.get(4..)?);
+    humantime::parse_rfc3339(&format!("{date}T{hours}:{minutes}:{seconds}Z")).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -253,5 +291,19 @@ mod tests {
         {
             assert_eq!(cluster_of_file(other), None, "{other}");
         }
+    }
+
+    /// <https://github.com/restic/restic/issues/21956> and <https://github.com/k3s-io/k3s/pull/8191>.
+    #[test]
+    fn file_is_deleted_only_if_it_is_both_surplus_and_old() {
+        let name = |time: &str| file_name("1a2b", &format!("2026-{time}:00:00Z"));
+        let times =
+            ["03-01T02", "03-02T02", "03-03T02", "03-04T02", "03-04T09", "03-04T10", "12-31T23"];
+        let mut names = Vec::from(times.map(name));
+        names.extend([file_name("ffff", "2001-01-01T00:00:00Z"), "notes.txt".to_owned()]);
+        let expired = |keep, days: u64| expired_files(&names, &names[5], keep, days * 86_400);
+        assert_eq!(expired(2, 2), [&names[1], &names[0]]);
+        assert_eq!(expired(5, 2), [&names[0]]);
+        assert_eq!(expired(1, 4), [""; 0]);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use peerage_engines::{EngineError, read_guest_log, read_journal};
-use peerage_model::helper::{HostRequest, HostResponse, Volume};
+use peerage_model::helper::{BackupUpload, HostRequest, HostResponse, Volume};
 use peerage_model::logs::LogPage;
 use peerage_model::updates::{UPGRADE, UpdateReport};
 use tokio::net::UnixStream;
@@ -71,14 +71,10 @@ impl HelperServer {
                 Ok(HostResponse::Job(job::last_job(&self.job_dir()?).filter(|job| job.id == id)))
             }
             HostRequest::StoreBackup(upload) => {
-                let Some(allowed) = storage_of(upload.storage.type_name()) else {
-                    return Ok(HostResponse::NotAllowed);
-                };
-                let layout = allowed.checked_layout(&upload.id, &upload.storage).await?;
-                let _lock = self.lock_storage(&layout.path, stream).await?;
-                respond(stream, &HostResponse::Allowed).await;
-                let stored = timeout(BACKUP_TIMEOUT, backups::store(upload, layout, stream)).await;
-                stored.map_err(|_| "the storage does not answer")?.map(HostResponse::Stored)
+                self.store_backup(&allowlist, upload, 0, stream).await
+            }
+            HostRequest::StoreBackupKeeping(upload, age_min_s) => {
+                self.store_backup(&allowlist, upload, age_min_s, stream).await
             }
             HostRequest::CheckDisks | HostRequest::CheckDisksWithCounters
                 if allowlist.disks.is_some() =>
@@ -134,6 +130,10 @@ impl HelperServer {
                     _ => None,
                 };
                 let response = HostTask::Volume { volume: volume.clone(), is_active }.run().await?;
+                // The storage may have been removed meanwhile, and its record with it.
+                if has_hung_up(stream) {
+                    return Err(format!("storage/{id}: the agent that asked is gone"));
+                }
                 self.record_for_boot(&id, Some(&volume)).await?;
                 offer_to_libvirt(&id, pool, &allowlist).await.map(|()| response)
             }
@@ -186,6 +186,26 @@ impl HelperServer {
         let started = job::start(&state_dir, id, command, is_unconfined, packages).await;
         started.map_err(|error| format!("the command {name} cannot be started: {error}"))?;
         Ok(HostResponse::Allowed)
+    }
+
+    async fn store_backup(
+        &self,
+        allowlist: &Allowlist,
+        upload: BackupUpload,
+        age_min_s: u64,
+        stream: &mut UnixStream,
+    ) -> Result<HostResponse, String> {
+        let type_name = upload.storage.type_name();
+        let Some(allowed) = allowlist.storage.as_ref().filter(|it| it.allows_type(type_name))
+        else {
+            return Ok(HostResponse::NotAllowed);
+        };
+        let layout = allowed.checked_layout(&upload.id, &upload.storage).await?;
+        let _lock = self.lock_storage(&layout.path, stream).await?;
+        respond(stream, &HostResponse::Allowed).await;
+        let stored =
+            timeout(BACKUP_TIMEOUT, backups::store(upload, age_min_s, layout, stream)).await;
+        stored.map_err(|_| "the storage does not answer")?.map(HostResponse::Stored)
     }
 
     async fn record_for_boot(&self, id: &str, volume: Option<&Volume>) -> Result<(), String> {

@@ -5,12 +5,14 @@ use std::fs::File;
 use std::io::{self, BufWriter};
 
 use peerage_base::age;
+use peerage_model::access::Access;
 use peerage_store as store;
 use peerage_types::identity::Keypair;
 
 use super::{load_cluster, secrets};
 
-/// Encrypts `plain` into `to`. `key` decrypts its secrets, and is not written.
+/// Encrypts `plain` into `to`. `key` decrypts its secrets, and is not written. Returns the secrets
+/// that the backup lacks.
 ///
 /// The secrets come from `plain` itself rather than from the live replica, so that a concurrent
 /// write cannot make the two differ.
@@ -19,8 +21,14 @@ pub(crate) fn encrypt(
     key: &Keypair,
     passphrase: &str,
     to: &File,
-) -> io::Result<()> {
-    let secrets = load_cluster(&plain.image, key).map(|cluster| secrets::export(&cluster.replica));
-    let plain = plain.into_reader_with_meta(secrets.unwrap_or_default())?;
-    age::encrypt(passphrase, plain, BufWriter::new(to))
+) -> io::Result<Vec<String>> {
+    let (secrets, missing) = load_cluster(&plain.image, key)
+        .map(|store::RecoveredCluster { replica, roster }| {
+            let secrets = secrets::export(&replica);
+            let missing = secrets::missing(&replica, &roster, &Access::of(&replica), &secrets);
+            (secrets, missing)
+        })
+        .unwrap_or_default();
+    age::encrypt(passphrase, plain.into_reader_with_meta(secrets)?, BufWriter::new(to))?;
+    Ok(missing)
 }

@@ -9,7 +9,7 @@ use data_encoding::HEXLOWER;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::Sealer;
 use peerage_crdt::{Edit, Field, Path, Replica};
-use peerage_model::access::Subject;
+use peerage_model::access::{Access, Subject};
 use peerage_model::certs::{Source, StoredCertificate};
 use peerage_types::hash::sha256;
 use peerage_types::sealing::is_sealed;
@@ -67,25 +67,7 @@ impl Backup {
     /// Describes the secrets that a new cluster does not get from this backup, and that it cannot
     /// replace by itself.
     pub fn missing_secrets(&self) -> Vec<String> {
-        let fields = sealed_fields(&self.replica)
-            .filter(|(path, field, sealed)| self.secret(path, field, sealed).is_none())
-            .filter_map(|(path, field, _)| match Subject::at(path) {
-                Some(Subject::User(id)) => {
-                    let name = &self.access.account(&id)?.name.shown;
-                    Some(format!(
-                        "the TOTP key of {name}; `peerage user totp {name}` sets a new one"
-                    ))
-                }
-                _ => Some(format!("{path}: the secret {field}; set it again")),
-            });
-        let keys = StoredCertificate::all(&self.replica)
-            .filter(|it| it.issued.source == Source::Imported && self.certificate_key(it).is_none())
-            .map(|StoredCertificate { slot, .. }| {
-                let of = slot.node.map(|node| format!(" of {}", self.roster.name_of(&node)));
-                let (name, of) = (slot.name, of.unwrap_or_default());
-                format!("certs/{name}: the imported certificate{of}; import it again")
-            });
-        fields.chain(keys).collect()
+        missing(&self.replica, &self.roster, &self.access, &self.file.image.meta)
     }
 
     /// Encrypts the backup's secrets for the new cluster whose replica is `new`.
@@ -106,6 +88,32 @@ impl Backup {
         }
         resealed
     }
+}
+
+/// Describes the secrets of `replica` that are not in the metadata `meta`.
+pub(super) fn missing(
+    replica: &Replica,
+    roster: &Roster,
+    access: &Access,
+    meta: &BTreeMap<String, Vec<u8>>,
+) -> Vec<String> {
+    let fields = sealed_fields(replica)
+        .filter(|(path, field, sealed)| !meta.contains_key(&field_name(path, field, sealed)))
+        .filter_map(|(path, field, _)| match Subject::at(path) {
+            Some(Subject::User(id)) => {
+                let name = &access.account(&id)?.name.shown;
+                Some(format!("the TOTP key of {name}; `peerage user totp {name}` sets a new one"))
+            }
+            _ => Some(format!("{path}: the secret {field}; set it again")),
+        });
+    let keys = StoredCertificate::all(replica)
+        .filter(|it| it.issued.source == Source::Imported && !meta.contains_key(&key_name(it)))
+        .map(|StoredCertificate { slot, .. }| {
+            let of = slot.node.map(|node| format!(" of {}", roster.name_of(&node)));
+            let (name, of) = (slot.name, of.unwrap_or_default());
+            format!("certs/{name}: the imported certificate{of}; import it again")
+        });
+    fields.chain(keys).collect()
 }
 
 fn sealed_fields(replica: &Replica) -> impl Iterator<Item = (&Path, &Field, &Value)> {

@@ -16,6 +16,7 @@ use peerage_store::{
     strip_received,
 };
 use peerage_types::id::DataCenterId;
+use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
 use super::disk::META_RESTORED;
@@ -65,16 +66,32 @@ impl Node {
         actor: &Actor,
         passphrase: &str,
     ) -> Result<std::fs::File, NodeError> {
+        Ok(self.back_up_encrypted_with_report(actor, passphrase).await?.0)
+    }
+
+    /// Like [`Self::back_up_encrypted`], and also describes the secrets that the backup lacks.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    #[doc(hidden)]
+    pub async fn back_up_encrypted_with_report(
+        &self,
+        actor: &Actor,
+        passphrase: &str,
+    ) -> Result<(File, Vec<String>), NodeError> {
         age::check_passphrase(passphrase)?;
         let membership = self.membership().ok_or(NodeError::Standalone)?;
         let (key, passphrase) = (self.deps.key.clone(), passphrase.to_owned());
-        let encrypt = move |plain, to: &File| backup::encrypt(plain, &key, &passphrase, to);
+        let (report, missing) = oneshot::channel();
+        let encrypt = move |plain, to: &File| {
+            backup::encrypt(plain, &key, &passphrase, to).map(|missing| drop(report.send(missing)))
+        };
         let created_at = rfc3339(self.now().wall_ms);
         let file = self.deps.store.back_up_transformed(self.id(), created_at, encrypt).await?;
         let (who, datacenter) = (&actor.who, &membership.roster().datacenter_name);
         let message = format!("{who} made an encrypted backup of {datacenter}, with its secrets");
         self.publish_event("backup", message);
-        Ok(file)
+        Ok((file, missing.await.unwrap_or_default()))
     }
 
     /// Stores a chunk of the backup for [`restore`](Self::restore) at byte offset `at`. Returns the

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use peerage_api::backup_schedule::{
-    GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule, StoredBackup,
+    ConfigureBackups, GetBackupSchedule, RemoveBackupSchedule, ScheduleDetails, ScheduledBackups,
+    SetBackupSchedule, StoredBackup,
 };
-use peerage_api::{ApiError, ErrorCode, Wait};
+use peerage_api::{ApiError, Detailed, ErrorCode, Wait};
 use peerage_base::age;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::Sealer;
 use peerage_crdt::Replica;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Caller, Verb};
+use peerage_model::access::{Area, Caller, Verb};
 use peerage_model::backup_schedule::{BackupSchedule, BackupStorage, LastBackup};
 use peerage_node::replica::{Edits, Views};
 use peerage_types::notice::NoticeKind;
@@ -27,22 +28,22 @@ const DEFAULT_KEEP: u32 = 14;
 const EVERY_S: std::ops::RangeInclusive<u64> = 60..=366 * 86_400;
 const KEEP_MAX: u32 = 1000;
 
-impl Serve<GetBackupSchedule> for Agent {
+impl Serve<Detailed<GetBackupSchedule>> for Agent {
     async fn serve(
         &self,
         caller: &Caller,
-        _: GetBackupSchedule,
-    ) -> ApiResult<Option<ScheduledBackups>> {
+        _: Detailed<GetBackupSchedule>,
+    ) -> ApiResult<Option<ScheduleDetails>> {
         self.scheduled_backups(caller).await
     }
 }
 
-impl Serve<SetBackupSchedule> for Agent {
+impl Serve<ConfigureBackups> for Agent {
     async fn serve(
         &self,
         caller: &Caller,
-        request: SetBackupSchedule,
-    ) -> ApiResult<ScheduledBackups> {
+        request: ConfigureBackups,
+    ) -> ApiResult<ScheduleDetails> {
         self.require_everywhere(caller, &Verb::ALL)?;
         let now_ms = self.now_ms();
         let decide = move |replica: &Replica, views: &Views, _: &_| {
@@ -55,16 +56,19 @@ impl Serve<SetBackupSchedule> for Agent {
             ApiError::new(ErrorCode::Failed, "the schedule has just been removed")
         })?;
         // A notice is still about the schedule before.
-        Ok(ScheduledBackups { problem: None, ..scheduled })
+        Ok(ScheduleDetails {
+            schedule: ScheduledBackups { problem: None, ..scheduled.schedule },
+            ..scheduled
+        })
     }
 }
 
-impl Serve<RemoveBackupSchedule> for Agent {
+impl Serve<Detailed<RemoveBackupSchedule>> for Agent {
     async fn serve(
         &self,
         caller: &Caller,
-        _: RemoveBackupSchedule,
-    ) -> ApiResult<Option<ScheduledBackups>> {
+        _: Detailed<RemoveBackupSchedule>,
+    ) -> ApiResult<Option<ScheduleDetails>> {
         self.require_everywhere(caller, &Verb::ALL)?;
         let before = self.scheduled_backups(caller).await?;
         if before.is_some() {
@@ -76,15 +80,47 @@ impl Serve<RemoveBackupSchedule> for Agent {
     }
 }
 
+impl Serve<GetBackupSchedule> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: GetBackupSchedule,
+    ) -> ApiResult<Option<ScheduledBackups>> {
+        Ok(self.serve(caller, Detailed(request)).await?.map(|it| it.schedule))
+    }
+}
+
+impl Serve<SetBackupSchedule> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: SetBackupSchedule,
+    ) -> ApiResult<ScheduledBackups> {
+        Ok(self.serve(caller, ConfigureBackups::from(request)).await?.schedule)
+    }
+}
+
+impl Serve<RemoveBackupSchedule> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: RemoveBackupSchedule,
+    ) -> ApiResult<Option<ScheduledBackups>> {
+        Ok(self.serve(caller, Detailed(request)).await?.map(|it| it.schedule))
+    }
+}
+
 impl Agent {
-    async fn scheduled_backups(&self, caller: &Caller) -> ApiResult<Option<ScheduledBackups>> {
+    async fn scheduled_backups(&self, caller: &Caller) -> ApiResult<Option<ScheduleDetails>> {
         let (membership, now_ms) = (require_membership(&self.node)?, self.now_ms());
         let roster = membership.roster();
         let read = move |replica: &Replica| {
             let (schedule, last) = (BackupSchedule::of(replica)?, LastBackup::of(replica));
             // Other members write these times, and a year beyond 9999 cannot be formatted.
             let time = |ms: u64| rfc3339(ms.min(1 << 44));
-            Some(ScheduledBackups {
+            let (keep_within_s, missing) =
+                (schedule.age_min_s(), last.iter().flat_map(|it| it.missing.clone()).collect());
+            let schedule = ScheduledBackups {
                 every_s: schedule.every_s,
                 at: format!("{:02}:{:02}", schedule.at_s / 3600, schedule.at_s / 60 % 60),
                 keep: schedule.keep,
@@ -97,7 +133,8 @@ impl Agent {
                 }),
                 problem: schedule.pinned_storage(replica, &roster).err(),
                 storage: schedule.storage,
-            })
+            };
+            Some(ScheduleDetails { schedule, keep_within_s, missing })
         };
         let Some(mut scheduled) =
             membership.replica.read(read).await.map_err(write_error_to_api)?
@@ -110,19 +147,26 @@ impl Agent {
                 member.notices.iter().find(|it| it.kind == NoticeKind::Backups.as_str())?;
             Some(format!("{}: {}", member.name, notice.message))
         });
-        scheduled.problem = scheduled.problem.or(reported.filter(|_| scheduled.due));
+        let schedule = &mut scheduled.schedule;
+        schedule.problem = schedule.problem.take().or(reported.filter(|_| schedule.due));
+        // The list names documents, certificates and users.
+        let verbs = [Area::Settings, Area::Cert, Area::Access].map(Verb::audit);
+        if !scheduled.missing.is_empty() && self.require_everywhere(caller, &verbs).is_err() {
+            scheduled.missing = vec!["some secrets, which an administrator can list".to_owned()];
+        }
         Ok(Some(scheduled))
     }
 }
 
 fn schedule_edits(
-    request: SetBackupSchedule,
+    request: ConfigureBackups,
     replica: &Replica,
     roster: &Roster,
     now_ms: u64,
 ) -> ApiResult<Edits> {
     let invalid = |why: &str| ApiError::new(ErrorCode::BadRequest, why);
-    let mut schedule = BackupSchedule::of(replica).unwrap_or(BackupSchedule {
+    let (before, is_bare) = (BackupSchedule::of(replica), request == ConfigureBackups::default());
+    let mut schedule = before.clone().unwrap_or(BackupSchedule {
         every_s: DEFAULT_EVERY_S,
         at_s: DEFAULT_AT_S,
         keep: DEFAULT_KEEP,
@@ -151,11 +195,20 @@ fn schedule_edits(
             "the number of backups to keep must be from 1 to {KEEP_MAX}"
         )));
     }
-    let passphrase = request.passphrase.or_else(|| BackupSchedule::passphrase(replica));
+    schedule.keep_within_s =
+        request.keep_within.map_or(schedule.keep_within_s, |it| it.duration().as_secs());
+    let old_passphrase = BackupSchedule::passphrase(replica);
+    let passphrase = request.passphrase.or_else(|| old_passphrase.clone());
     let passphrase = passphrase.ok_or_else(|| {
         invalid("a new schedule needs a passphrase").hint("give one with --passphrase-stdin")
     })?;
     age::check_passphrase(&passphrase).map_err(|error| invalid(&error.to_string()))?;
+    // A backup that is due is retried at once, as the notice of its failure promises.
+    let is_unchanged =
+        before.as_ref() == Some(&schedule) && old_passphrase.as_ref() == Some(&passphrase);
+    if is_unchanged && !is_bare && !schedule.is_due(LastBackup::of(replica).as_ref(), now_ms) {
+        return Ok(Vec::new());
+    }
     schedule.set_ms = now_ms;
     Ok(schedule.edits(&passphrase, Sealer::new(replica, roster), &mut rand::rng()))
 }

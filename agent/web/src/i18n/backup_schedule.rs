@@ -17,6 +17,9 @@ texts! {
         every_help: "Such as 1d or 6h.", "例如 1d 或 6h。";
         at: "Time (UTC)", "時間（UTC）";
         keep: "Backups to keep", "保留份數";
+        keep_within: "Also keep all of the last", "另保留這段期間的所有備份";
+        keep_within_help: "Such as 30d. If empty, the interval times the number of backups.", "例如 30d。留空則為間隔乘以保留份數。";
+        lacks: "A restore from the last backup would leave out:", "從上次備份還原時會遺漏：";
         passphrase: "Passphrase", "密語";
         passphrase_help: "Keep it outside the cluster: a restore needs it. Leave it empty to keep the current one.", "請保存在叢集之外：還原時需要它。留空則沿用目前的密語。";
         repeat: "Repeat the passphrase", "再次輸入密語";

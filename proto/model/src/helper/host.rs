@@ -52,6 +52,9 @@ pub enum HostRequest {
     /// Writes a backup to a storage, and deletes the oldest ones. The helper first answers
     /// [`HostResponse::Allowed`], then reads the file from the connection.
     StoreBackup(BackupUpload),
+    /// Like [`StoreBackup`](Self::StoreBackup), but keeps every backup younger than this many seconds.
+    #[doc(hidden)]
+    StoreBackupKeeping(BackupUpload, u64),
     /// Reads the journal of the agent's own unit.
     ReadAgentLog(LogQuery),
     /// Reads the log of a guest.
