@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
-use rustix::fs::OFlags;
+use rustix::fs::{MemfdFlags, OFlags, memfd_create};
 
 use super::archive::{self, BACKUPS};
 use super::header::{FORMAT, HEADER_LEN, Header};
@@ -34,6 +34,9 @@ const FILTERED: &str = ".sifted";
 const TRANSFORMED: &str = ".transformed";
 const RECEIVED: &str = ".received";
 const RESTORING: &str = ".returning";
+
+/// What errors call an [`Upload`].
+const UPLOAD: &str = "the uploaded file";
 
 /// Maximum size of an uploaded backup, in bytes: several times the capacity of a cluster.
 const RECEIVED_BYTES_MAX: u64 = 1 << 30;
@@ -325,6 +328,76 @@ pub fn receive(folder: &Path, at: u64, part: &[u8]) -> Result<u64, StoreError> {
         Ok(at + part.len() as u64)
     };
     attempt().map_err(|e| StoreError::from_io("write", &journal_path, &e))
+}
+
+/// An upload that is kept in memory, because it can hold decrypted secrets and private keys.
+#[derive(Debug)]
+pub struct Upload(File);
+
+impl Upload {
+    /// Creates an empty upload.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn new() -> Result<Self, StoreError> {
+        let file = memfd_create("backup", MemfdFlags::CLOEXEC).map_err(io::Error::from);
+        file.map(|it| Self(it.into()))
+            .map_err(|e| StoreError::from_io("create", Path::new(UPLOAD), &e))
+    }
+
+    /// Appends a part at offset `at`, and returns the size of the upload. The part is not written if
+    /// the offset is wrong or the size limit would be exceeded.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn append(&self, at: u64, part: &[u8]) -> Result<u64, StoreError> {
+        let attempt = || -> io::Result<u64> {
+            let (size, end) = (self.0.metadata()?.len(), at.saturating_add(part.len() as u64));
+            if size != at || end > RECEIVED_BYTES_MAX {
+                return Ok(size);
+            }
+            self.0.write_all_at(part, at).map(|()| end)
+        };
+        attempt().map_err(|e| StoreError::from_io("write", Path::new(UPLOAD), &e))
+    }
+
+    /// Reads the backup.
+    ///
+    /// # Errors
+    /// [`BackupReadError`].
+    pub fn read(&self) -> Result<Backup, BackupReadError> {
+        let file = self
+            .0
+            .try_clone()
+            .map_err(|error| BackupReadError::Failed { path: UPLOAD.into(), error })?;
+        Backup::read_file(file, Path::new(UPLOAD))
+    }
+
+    /// Writes the backup to [`backup_upload_dir`], without the node's metadata, which has the private
+    /// keys and the decrypted secrets. A journal of format 0 has neither.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn save_stripped(mut self, folder: &Path) -> Result<(), StoreError> {
+        let path = create_temp_dir(&folder.join(BACKUPS), RECEIVED)?;
+        if !format_0::is_journal(&self.0) {
+            return copy_journal_filtered(
+                &self.0,
+                &path,
+                None,
+                |name| name == CREATED_AT,
+                &BTreeMap::new(),
+            );
+        }
+        let mut copy = || -> io::Result<()> {
+            let mut file =
+                OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
+            self.0.rewind()?;
+            io::copy(&mut self.0, &mut file)?;
+            file.sync_all()
+        };
+        copy().map_err(|e| StoreError::from_io("write", &path, &e))
+    }
 }
 
 /// Returns the directory of the backup upload.

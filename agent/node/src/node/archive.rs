@@ -21,6 +21,8 @@ pub(super) struct TransitionState {
     /// Why the last membership ended. Set until its data has been archived; no new membership can
     /// start before then.
     pub(super) pending_archive: Option<&'static str>,
+    /// The parts of a backup that have been sent for a restore.
+    pub(super) upload: Option<super::upload::PendingUpload>,
 }
 
 impl Node {

@@ -20,6 +20,7 @@ mod reset_identity;
 mod restore;
 mod restore_identity;
 mod run;
+mod upload;
 
 use std::sync::Arc;
 

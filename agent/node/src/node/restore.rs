@@ -12,16 +12,17 @@ use peerage_crdt::{Actor, Replica};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::AuditStamp;
 use peerage_store::{
-    RecoveredState, Write, backup_upload_dir, forget_received, keep_received, receive,
-    strip_received,
+    RecoveredState, Upload, Write, backup_upload_dir, forget_received, keep_received,
 };
 use peerage_types::id::DataCenterId;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
+use super::archive::TransitionState;
 use super::disk::META_RESTORED;
+use super::upload::PendingUpload;
 use super::{Node, NodeError};
-use crate::backup::{self, Backup, Import};
+use crate::backup::{self, Backup, BackupError, Import};
 use crate::membership::Membership;
 use crate::replica::{WriteFailure, new_incarnation};
 
@@ -100,19 +101,30 @@ impl Node {
     /// # Errors
     /// [`NodeError`], for example if the node is not standalone or earlier chunks are missing.
     pub async fn receive_backup_chunk(&self, at: u64, chunk: Vec<u8>) -> Result<u64, NodeError> {
-        let _turn = self.transition.try_lock().map_err(|_| NodeError::Turning)?;
-        self.store_backup_chunk(at, chunk).await
+        let mut transition = self.transition.try_lock().map_err(|_| NodeError::Turning)?;
+        let size = at.saturating_add(chunk.len() as u64);
+        let upload = self.append_backup_chunk(&mut transition, at, chunk).await?;
+        transition.upload = Some(PendingUpload::new(upload));
+        Ok(size)
     }
 
-    async fn store_backup_chunk(&self, at: u64, chunk: Vec<u8>) -> Result<u64, NodeError> {
+    /// Adds a chunk to the upload, and takes the upload out of `transition`.
+    async fn append_backup_chunk(
+        &self,
+        transition: &mut TransitionState,
+        at: u64,
+        chunk: Vec<u8>,
+    ) -> Result<Upload, NodeError> {
         self.check_standalone()?;
-        let folder = self.data_dir()?;
-        let whole = at + chunk.len() as u64;
-        let receiving = run_blocking(move || {
-            receive(&folder, at, &chunk).inspect_err(|_| forget_received(&folder))
-        });
-        let there = receiving.await??;
-        if there == whole { Ok(there) } else { Err(NodeError::OtherPart { at, there }) }
+        self.data_dir()?;
+        let earlier = transition.upload.take().and_then(PendingUpload::into_upload);
+        let upload = earlier.filter(|_| at > 0).map_or_else(Upload::new, Ok)?;
+        let there = upload.append(at, &chunk)?;
+        if there == at.saturating_add(chunk.len() as u64) {
+            return Ok(upload);
+        }
+        transition.upload = Some(PendingUpload::new(upload));
+        Err(NodeError::OtherPart { at, there })
     }
 
     /// Creates a new cluster with the settings, users, groups, roles and grants of a backup.
@@ -128,9 +140,8 @@ impl Node {
         actor: Actor,
     ) -> Result<RestoredCluster, NodeError> {
         let mut transition = self.transition.lock().await;
-        self.store_backup_chunk(at, chunk).await?;
+        let upload = self.append_backup_chunk(&mut transition, at, chunk).await?;
         let folder = self.data_dir()?;
-        let place = backup_upload_dir(&folder);
         let refounded = async {
             let own = self.own_name()?;
             let name = name.map(datacenter_name).transpose()?;
@@ -145,11 +156,10 @@ impl Node {
             let data_folder = folder.clone();
             let writing = run_blocking(move || {
                 let path = Path::new("that was sent");
+                let file = upload.read().map_err(BackupError::from)?;
                 let backup =
-                    Backup::read(&place).and_then(|backup| backup.require_undamaged(path))?;
-                // This host is a different node and does not need the private keys in the backup.
-                // Decrypted secrets must not stay on its disk either.
-                strip_received(&data_folder)?;
+                    Backup::of(file, Path::new("the uploaded file"))?.require_undamaged(path)?;
+                upload.save_stripped(&data_folder)?;
                 let name = name.unwrap_or_else(|| backup.roster.datacenter_name.clone());
                 let admission =
                     Roster::default().admission(&me, &own, &addresses, None, now.wall_ms);
