@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use peerage_api::former_nodes::ListFormerNodes;
 use peerage_api::invites::{Inspect, Inspection};
 use peerage_api::node::{CheckJoin, Join, JoinChecks, Joined};
 use peerage_api::{ApiError, ErrorCode, text};
@@ -74,6 +75,11 @@ pub(super) async fn join_cluster(
     let request = Join { token, name: args.name, password, replace: args.replace };
     let joined = console.with_progress(&doing, client.call(&request)).await?;
     let printed = print_joined(&joined, console);
+    if args.replace {
+        for document in client.call(&ListFormerNodes {}).await.unwrap_or_default() {
+            console.warn(format_args!("{}; {}", document.message(), document.hint()));
+        }
+    }
     args.allow.apply(args.yes, client, console).await?;
     printed
 }

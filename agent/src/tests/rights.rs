@@ -60,6 +60,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "inspect", "dc.audit", "/"),
     ("GET", "sections", "settings.audit", "any"),
     ("GET", "secrets", "settings.audit", "any"),
+    ("GET", "former-nodes", "settings.audit", "any"),
     ("GET", "approvals", "settings.audit", "any"),
     ("POST", "approvals/{*path}", "settings.modify", "/settings/x"),
     ("GET", "settings", "settings.audit", "any"),

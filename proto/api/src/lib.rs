@@ -31,6 +31,7 @@ pub mod error;
 pub mod events;
 #[doc(hidden)]
 pub mod formats;
+pub mod former_nodes;
 pub mod guests;
 pub mod invites;
 pub mod links;

@@ -64,6 +64,7 @@ macro_rules! operations {
             $crate::invites::Inspect,
             $crate::schema::ListSections,
             $crate::secrets::ListExposed,
+            $crate::former_nodes::ListFormerNodes,
             $crate::approvals::ListPendingApprovals,
             $crate::approvals::ApproveDestination,
             $crate::settings::ListDocuments,

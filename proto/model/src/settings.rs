@@ -10,6 +10,7 @@ mod condition;
 mod custom_schema;
 mod destinations;
 mod format;
+mod former_nodes;
 mod normalize;
 mod pem;
 mod plugin_spelling;
@@ -33,6 +34,7 @@ pub use custom_schema::{
     schemas_above,
 };
 pub use format::Form;
+pub use former_nodes::{documents_with_nodes, former_nodes};
 pub use normalize::normalize_fields;
 pub use plugin_spelling::is_provider_variable;
 pub use presentation::{FieldGroup, Widget};

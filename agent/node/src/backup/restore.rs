@@ -4,6 +4,7 @@ use peerage_cluster::roster::{Roster, is_same_name};
 use peerage_crdt::{Document, Edit, Path};
 use peerage_model::access::{Access, AuditStamp};
 use peerage_model::backup_schedule::BackupSchedule;
+use peerage_model::settings::documents_with_nodes;
 use peerage_model::{approval, network};
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
@@ -88,7 +89,14 @@ impl Backup {
                 schedule.storage
             )
         });
-        let lost = lost.chain(self.missing_secrets()).chain(schedule);
+        // The other hosts get new IDs, or have yet to join.
+        let limited = documents_with_nodes(&self.replica)
+            .filter(|(_, nodes)| nodes.iter().any(|it| *it != me));
+        let nodes = limited.map(|(path, nodes)| {
+            let names = Vec::from_iter(nodes.iter().map(|node| self.roster.name_of(node))).join(",");
+            format!("the nodes of {path}; when they have joined, run `peerage settings set {path} nodes={names}`")
+        });
+        let lost = lost.chain(self.missing_secrets()).chain(schedule).chain(nodes);
         ClusterRestorePlan { edits, left_out: access.left_out.into_iter().chain(lost).collect() }
     }
 }

@@ -23,6 +23,7 @@ mod commit;
 mod commit_confirm;
 mod doctor;
 mod failure;
+mod former_nodes;
 mod guests;
 mod invites;
 mod lazy;

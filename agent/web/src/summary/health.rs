@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use peerage_api::access::ListUsers;
 use peerage_api::certs::ListCerts;
+use peerage_api::former_nodes::ListFormerNodes;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Area, Resource, Verb};
@@ -35,6 +36,11 @@ pub(super) async fn render_health_panel(view: &View, guests: &ClusterGuests) -> 
             .map(|member| render_silent_node(view, member, guests.of(member).unknown)),
     );
     items.extend(notice_items(view, certs.count > 0));
+    items.extend(view.visible_items(ListFormerNodes {}).await.iter().map(|document| {
+        let text = html! { p.say { (view.render_message(&document.message())) } p { (view.render_message(&document.hint())) } };
+        let page = Page::listing(&document.path).unwrap_or(Page::Cluster);
+        render_item("warn", &text, &format!("{}?open={}", page.path(), url_encoded(&document.path, false)), page.label(view.language))
+    }));
     let conflicts = view.status().map_or(0, |status| status.settings.conflicts);
     items.extend((conflicts > 0).then(|| {
         let text = html! { p.say { ((labels.conflicts)(conflicts)) } p { (labels.one_shows) } };
