@@ -1,5 +1,7 @@
 //! Handlers for this node's status and lifecycle: create, join, reconnect, reset and leave.
 
+use std::time::Duration;
+
 use peerage_api::node::{
     CheckJoin, ClockStatus, Create, CreateDataCenter, Created, Departure, GetStatus, IdentityReset,
     Join, JoinCheck, JoinChecks, JoinStep, Joined, Leave, Meet, Notice, ReconnectOutcome,
@@ -19,15 +21,27 @@ use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::links::LinkAddress;
 use peerage_types::notice::{self, NoticeKind};
 use peerage_types::skew::{Estimate, Level};
+use tokio::time::timeout;
 
 use super::agent::run_to_completion;
 use super::failure::{node_error, require_membership, write_error_to_api};
 use super::redaction::NoticeFilter;
 use super::{Agent, ApiResult, Serve, VisibilityFilter, WebStatus, members, quota};
 
+/// How long the status waits for the end of a membership to complete.
+const TRANSITION_TIMEOUT: Duration = Duration::from_secs(8);
+
 impl Serve<GetStatus> for Agent {
     async fn serve(&self, caller: &Caller, _: GetStatus) -> ApiResult<Status> {
-        collect_node_status(self, self.visibility_filter(caller).notice_filter()).await
+        let (mut memberships, filter) =
+            (self.node.watch_membership(), self.visibility_filter(caller).notice_filter());
+        memberships.mark_unchanged();
+        let status = collect_node_status(self, filter).await;
+        // The replica stops before a membership that has ended is withdrawn.
+        match status.is_err() && timeout(TRANSITION_TIMEOUT, memberships.changed()).await.is_ok() {
+            true => collect_node_status(self, filter).await,
+            false => status,
+        }
     }
 }
 
