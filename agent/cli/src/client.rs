@@ -211,7 +211,7 @@ impl Client {
             HttpConnection::handshake(stream).await.map_err(|e| self.disconnect_error(&e))?;
         let response = timeout(time_limit, connection.send_last_request(request))
             .await
-            .map_err(|_| agent.timeout_error(time_limit))?
+            .map_err(|_| agent.timeout_error_through(self.node.as_deref(), time_limit))?
             .map_err(|e| self.disconnect_error(&e))?;
         if response.status().is_success() {
             return Ok((response, agent));

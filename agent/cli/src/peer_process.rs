@@ -25,6 +25,16 @@ impl AgentPeerProcess {
         Self { pid: pid.filter(|pid| *pid > 0), writes }
     }
 
+    /// Like [`Self::timeout_error`], for a request that the agent may have forwarded to `node`.
+    pub(super) fn timeout_error_through(&self, node: Option<&str>, silence: Duration) -> ApiError {
+        let Some(node) = node else { return self.timeout_error(silence) };
+        let message = format!("no answer came from {node} within {} s", silence.as_secs());
+        let applied = if self.writes { "the request may have been applied anyway; " } else { "" };
+        ApiError::new(ErrorCode::Unreachable, message).hint(format!(
+            "{applied}if `peerage status` works on this host, look at the agent on {node}"
+        ))
+    }
+
     /// Returns the error for an agent that sent nothing for `silence`.
     pub(super) fn timeout_error(&self, silence: Duration) -> ApiError {
         let pid = self.pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default();

@@ -134,6 +134,7 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
 }
 
 async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason> {
+    let started_with = config.clone();
     let history = config.saves_history().then(|| config.data_dir.join(HISTORY_FILE));
     let (days, bytes) = config.task_log_limits();
     let proxy_networks = config.trusted_proxy_networks().to_vec();
@@ -219,7 +220,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         certs,
         guests.clone(),
     );
-    let agent = agent.with_task_copies(task_copies.clone());
+    let agent = agent.with_task_copies(task_copies.clone()).with_config(started_with);
     let resources = agent.resources().clone();
     let host = LocalHost {
         helper: helper.clone(),

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::time::UNIX_EPOCH;
 
+use peerage_api::Detailed;
 use peerage_api::approvals::ListPendingApprovals;
-use peerage_api::certs::{Cert, ListCerts};
+use peerage_api::backup_schedule::{GetBackupSchedule, ScheduleDetails};
+use peerage_api::certs::{Cert, CertState, ListCerts};
 use peerage_api::doctor::{Finding, Level};
+use peerage_api::former_nodes::{FormerNodes, ListFormerNodes};
 use peerage_api::members::{ListMembers, Member, MemberState};
 use peerage_api::node::Status;
 use peerage_api::tasks::{ListTasks, TaskPage, TaskStatus};
@@ -30,11 +33,13 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
         ..ListTasks::default()
     };
     let (list_certs, list_approvals) = (ListCerts::default(), ListPendingApprovals::default());
-    let (members, certs, approvals, backups) = tokio::join!(
+    let (members, certs, approvals, backups, schedule, former_nodes) = tokio::join!(
         client.call(&ListMembers {}),
         client.call(&list_certs),
         client.call(&list_approvals),
-        client.call(&backups)
+        client.call(&backups),
+        client.call(&Detailed(GetBackupSchedule {})),
+        client.call(&ListFormerNodes {})
     );
     let unapproved = |path: &String| {
         Finding::failed(
@@ -45,6 +50,7 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
             format!("review it with `peerage settings approve {path}`"),
         )
     };
+    let of_former_nodes = |it: &FormerNodes| Finding::warning("settings", it.message(), it.hint());
     let results = [
         ("members", members.map(|members| check_members(&members))),
         ("certificates", certs.map(|certs| check_certs(&certs))),
@@ -53,6 +59,11 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
             approvals.map(|approvals| approvals.iter().map(|it| unapproved(&it.path)).collect()),
         ),
         ("backup", backups.map(|page| vec![check_backup(&page)])),
+        ("the schedule of backups", schedule.map(|it| it.map(check_schedule).unwrap_or_default())),
+        (
+            "the nodes of documents",
+            former_nodes.map(|all| all.iter().map(of_former_nodes).collect()),
+        ),
     ];
     let mut findings = results
         .map(|(what, result)| result.unwrap_or_else(|error| vec![not_checked(what, &error)]))
@@ -138,12 +149,49 @@ fn check_certs(certs: &[Cert]) -> Vec<Finding> {
             }),
         }
     };
-    let findings = Vec::from_iter(certs.iter().filter_map(check));
+    let check_state = |cert: &Cert| {
+        let (name, why) = (&cert.name, cert.why.as_deref().unwrap_or("the reason is unknown"));
+        let remedy = format!("`peerage cert show {name}` has the details");
+        match cert.state {
+            CertState::Failing => Some(Finding::failed(
+                "certificates",
+                format!("the certificate {name} cannot be ordered: {why}"),
+                remedy,
+            )),
+            CertState::Undeployed => Some(Finding::warning(
+                "certificates",
+                format!("the certificate {name} is not deployed on all its nodes"),
+                remedy,
+            )),
+            _ => None,
+        }
+    };
+    let enabled = certs.iter().filter(|cert| cert.state != CertState::Disabled);
+    let findings =
+        Vec::from_iter(enabled.flat_map(|cert| [check(cert), check_state(cert)]).flatten());
     if findings.is_empty() {
-        vec![Finding::ok("certificates", "no certificate is about to expire")]
+        vec![Finding::ok("certificates", "no certificate is failing or about to expire")]
     } else {
         findings
     }
+}
+
+fn check_schedule(ScheduleDetails { schedule, missing, .. }: ScheduleDetails) -> Vec<Finding> {
+    let problem = schedule.problem.map(|why| {
+        Finding::failed(
+            "backup",
+            format!("scheduled backups fail: {why}"),
+            "fix the cause, then run `peerage backup-schedule set`",
+        )
+    });
+    let lack = |secret| {
+        Finding::warning(
+            "backup",
+            format!("a restore from the scheduled backup would leave out: {secret}"),
+            "keep a copy of it outside the cluster",
+        )
+    };
+    problem.into_iter().chain(missing.into_iter().map(lack)).collect()
 }
 
 fn check_backup(page: &TaskPage) -> Finding {

@@ -78,7 +78,13 @@ async fn diagnose(
     let status = client.call(&GetStatus {}).await;
     let own = status.as_ref().ok().map(|status| status.node.name.clone());
     let mut local = Vec::new();
-    if let Err(error) = &status {
+    let is_remote_failure = match (&status, client.is_forwarding()) {
+        (Err(_), true) => client.clone().through(None).call(&GetStatus {}).await.is_ok(),
+        _ => false,
+    };
+    if let (Err(error), true) = (&status, is_remote_failure) {
+        local.push(failure("members", error, "run `peerage doctor` on that host itself"));
+    } else if let Err(error) = &status {
         local.push(failure(
             "agent",
             error,

@@ -126,6 +126,7 @@ pub struct Config {
     unknown_variables: Vec<String>,
     trusted_proxy_networks: Vec<IpNet>,
     saves_history: bool,
+    sources: Sources,
     task_log_limits: (u64, u64),
 }
 
@@ -153,6 +154,24 @@ pub struct MirrorConfig {
     /// Whether to include secrets, readable by root.
     pub secrets: bool,
 }
+
+/// What a configuration was loaded from. It can hold secrets, and is neither shown nor compared.
+#[derive(Clone, Default)]
+struct Sources(Flags, Environment);
+
+impl std::fmt::Debug for Sources {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("..")
+    }
+}
+
+impl PartialEq for Sources {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Sources {}
 
 /// The source of the Join Information.
 #[derive(Clone, PartialEq, Eq)]
@@ -306,6 +325,7 @@ impl Config {
         }
         Ok(Self {
             unknown_variables: layers::unknown_variables(environment),
+            sources: Sources(flags.clone(), environment.clone()),
             ..Self::parse(&figment)?
         })
     }
@@ -419,12 +439,36 @@ impl Config {
                     * 1_000_000,
             ),
             saves_history: raw.history == Switch::On,
+            sources: Sources::default(),
         })
     }
 
     /// Returns the log message for a reload from `self` to `new`. Only the log level applies
     /// immediately; other changes need a restart.
     pub fn reload_message(&self, new: &Self) -> String {
+        let later = self.keys_needing_restart(new);
+        let level = match self.log == new.log {
+            true => format!("the log stays at {:?}", new.log),
+            false => format!("the log is at {:?} now", new.log),
+        };
+        match later.is_empty() {
+            true => format!("{level}; nothing else has changed"),
+            false => {
+                format!("{level}; what changed of {} holds from the next start", later.join(", "))
+            }
+        }
+    }
+
+    /// Loads the configuration again, and returns the keys whose changes wait for a restart. May block.
+    ///
+    /// # Errors
+    /// It is no longer valid.
+    #[doc(hidden)]
+    pub fn pending_keys(&self) -> Result<Vec<&'static str>, ConfigError> {
+        Ok(self.keys_needing_restart(&Self::load(&self.sources.0, &self.sources.1)?))
+    }
+
+    fn keys_needing_restart(&self, new: &Self) -> Vec<&'static str> {
         let value = |config: &Self, key: &str| {
             config.entries.iter().find(|entry| entry.key == key).map(|entry| entry.value.clone())
         };
@@ -437,18 +481,8 @@ impl Config {
             _ => false,
         };
         let changed = |key: &str| value(self, key) != value(new, key) || secret(key);
-        let later: Vec<_> =
-            KEYS.into_iter().filter(|key| *key != "log").filter(|key| changed(key)).collect();
-        let level = match self.log == new.log {
-            true => format!("the log stays at {:?}", new.log),
-            false => format!("the log is at {:?} now", new.log),
-        };
-        match later.is_empty() {
-            true => format!("{level}; nothing else has changed"),
-            false => {
-                format!("{level}; what changed of {} holds from the next start", later.join(", "))
-            }
-        }
+
+        KEYS.into_iter().filter(|key| *key != "log").filter(|key| changed(key)).collect()
     }
 
     /// Returns a warning about environment variables with our prefix that match no key, if there

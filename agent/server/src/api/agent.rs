@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode, Operation};
+use peerage_host::config::Config;
 use peerage_host::links::LinksHandle;
 use peerage_model::access::Caller;
 use peerage_node::node::Node;
@@ -52,6 +53,8 @@ pub struct AgentServices {
     pub(super) guests: Guests,
     pub(super) resources: Resources,
     pub(super) task_copies: Option<TaskCopies>,
+    /// The configuration with which the agent has started.
+    pub(super) config: Option<Arc<Config>>,
     /// Limits concurrent reads of logs, and concurrent checks of the node.
     pub(super) diagnosis_permits: Arc<Semaphore>,
     /// Limits concurrent fan-out queries to all members.
@@ -106,6 +109,7 @@ impl Agent {
             guests,
             fan_out_permits,
             task_copies: None,
+            config: None,
             diagnosis_permits: Arc::new(Semaphore::new(FAN_OUTS_MAX)),
             live_permits: Arc::new(Semaphore::new(FAN_OUTS_MAX)),
             disk_check_permit: Arc::new(Semaphore::new(1)),
@@ -118,6 +122,14 @@ impl Agent {
     #[must_use]
     pub fn with_task_copies(mut self, copies: TaskCopies) -> Self {
         Arc::make_mut(&mut self.0).task_copies = Some(copies);
+        self
+    }
+
+    /// Adds the configuration with which the agent has started.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_config(mut self, config: Config) -> Self {
+        Arc::make_mut(&mut self.0).config = Some(Arc::new(config));
         self
     }
 

@@ -74,6 +74,23 @@ impl Serve<ListUsage> for Agent {
     }
 }
 
+impl Agent {
+    /// Starts a check of the disks unless one is recent, and returns whether it has ended in time.
+    pub(super) async fn check_disks_within(&self, limit: Duration) -> bool {
+        // The permit keeps requests from piling up behind a check that hangs.
+        let (permit, resources) = (self.disk_check_permit.clone(), self.resources.clone());
+        let check = async move {
+            let Ok(permit) = permit.acquire_owned().await else { return };
+            let _ = tokio::spawn(async move {
+                resources.check_disks(DISK_CHECK_AGE_MAX).await;
+                drop(permit);
+            })
+            .await;
+        };
+        timeout(limit, check).await.is_ok()
+    }
+}
+
 impl Serve<GetHost> for Agent {
     async fn serve(&self, caller: &Caller, request: GetHost) -> ApiResult<Host> {
         let id = self.resolve_node_id(&request.node)?;
@@ -83,18 +100,8 @@ impl Serve<GetHost> for Agent {
             ApiError::new(ErrorCode::NotFound, format!("{} is no longer a member", request.node))
         })?;
         if member.is_self {
-            // The permit keeps requests from piling up behind a check that hangs.
-            let permit = self.disk_check_permit.clone().try_acquire_owned().ok();
-            if let Some(permit) = permit.filter(|_| request.check_disks) {
-                let resources = self.resources.clone();
-                let _ = timeout(
-                    DISK_CHECK_WAIT,
-                    tokio::spawn(async move {
-                        resources.check_disks(DISK_CHECK_AGE_MAX).await;
-                        drop(permit);
-                    }),
-                )
-                .await;
+            if request.check_disks {
+                self.check_disks_within(DISK_CHECK_WAIT).await;
             }
             if let Some(own) = self.resources.measure_live().await {
                 let (system, disks) =

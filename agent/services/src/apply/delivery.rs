@@ -12,9 +12,10 @@ use peerage_helper::HelperClient;
 use peerage_model::helper::Request;
 use peerage_model::metrics::{self, Payload, Report};
 use peerage_model::notify::{
-    ChatTarget, EventId, FailureKind, Mail, NotificationMessage, Pause, Target,
+    ChatTarget, EventId, FailureKind, Mail, Notification, NotificationMessage, Pause, Severity,
+    Target,
 };
-use peerage_model::settings::TYPE;
+use peerage_model::settings::{TYPE, applies_to_node};
 use peerage_node::membership::Membership;
 use peerage_types::web_request::WebRequest;
 use serde::Deserialize;
@@ -32,6 +33,9 @@ const REJECTIONS_MAX: usize = 8;
 
 /// Time after which an attempt starts no further request, so that the timeout does not cut one off.
 const BATCH_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Timeout of a connection that only checks a target.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A callback that collects this node's metrics.
 pub type MetricsSource = Arc<dyn Fn() -> BoxFuture<'static, Result<Report, String>> + Send + Sync>;
@@ -110,6 +114,47 @@ impl TargetSender {
             }
         })
         .await
+    }
+
+    pub(super) fn test_message(&self, target: &Path, who: &str, at_ms: u64) -> NotificationMessage {
+        let roster = self.membership.roster();
+        let witness = roster.name_of(&self.membership.me);
+        let notification = Notification {
+            id: EventId::NONE,
+            at_ms,
+            severity: Severity::Info,
+            kind: "test".to_owned(),
+            node: witness.clone(),
+            path: target.to_string(),
+            message: format!("{who} sent this test to {target}"),
+        };
+        NotificationMessage { datacenter: roster.datacenter_name.clone(), witness, notification }
+    }
+
+    /// Opens a connection to the server of a target that this node may send to, and closes it again.
+    pub(super) async fn connect_to_target(&self, to: &Path) -> Result<(), String> {
+        // A document that cannot be read has a status of its own.
+        let Ok(fields) = read_decrypted::<BTreeMap<String, Value>>(&self.membership, to).await
+        else {
+            return Ok(());
+        };
+        if !applies_to_node(&fields, &self.membership.roster(), &self.membership.me) {
+            return Ok(());
+        }
+        let (fields, message) = (Value::from_iter(fields), self.test_message(to, "", 0));
+        let connect = async {
+            let request = match (ChatTarget::deserialize(&fields), Target::deserialize(&fields)) {
+                (Ok(chat), _) => chat.request(&message),
+                (_, Ok(Target::Gotify(gotify))) => gotify.request(&message),
+                (_, Ok(Target::Webhook(webhook))) => webhook.request(&message)?,
+                (_, Ok(Target::Smtp(smtp))) => {
+                    return self.egress.connect_tcp(&smtp.server, smtp.port()).await.map(drop);
+                }
+                _ => return Ok(()),
+            };
+            self.egress.connect_for(&request).await
+        };
+        with_timeout(CONNECT_TIMEOUT, connect).await
     }
 
     /// Delivers messages, either as one email or as one HTTP request each. With `only_to`, a mail

@@ -34,6 +34,7 @@ use std::future::pending;
 use std::path::{Path as File, PathBuf};
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use peerage_api::apply_status::{TestTarget, Use};
 use peerage_api::storage::{StorageOnNode, StorageState};
 use peerage_crdt::{Path, Stamp};
@@ -41,7 +42,6 @@ use peerage_helper::HelperClient;
 use peerage_host::config::MirrorConfig;
 use peerage_mesh::Message;
 use peerage_model::metrics;
-use peerage_model::notify::{EventId, Notification, NotificationMessage, Severity};
 use peerage_model::resources::StorageUsage;
 use peerage_node::node::Node;
 use tokio::sync::{Notify, mpsc, watch};
@@ -182,23 +182,26 @@ impl Programs {
         if target.begins_with(metrics::SECTION) {
             return with_timeout(TestTarget::TIMEOUT, sender.send_metrics(target)).await;
         }
-        let roster = sender.membership.roster();
-        let witness = roster.name_of(&sender.membership.me);
-        let notification = Notification {
-            id: EventId::NONE,
-            at_ms,
-            severity: Severity::Info,
-            kind: "test".to_owned(),
-            node: witness.clone(),
-            path: target.to_string(),
-            message: format!("{who} sent this test to {target}"),
-        };
-        let letter = NotificationMessage {
-            datacenter: roster.datacenter_name.clone(),
-            witness,
-            notification,
-        };
+        let letter = sender.test_message(target, who, at_ms);
         sender.deliver_notifications(target, &[letter], None).await.failure().map_or(Ok(()), Err)
+    }
+
+    /// Connects to the server of each notification target that `is_wanted`, and sends nothing. Returns
+    /// those that fail, with the reason.
+    #[doc(hidden)]
+    pub async fn unreachable_targets(
+        &self,
+        is_wanted: impl Fn(&Path) -> bool,
+    ) -> Vec<(Path, String)> {
+        let sender = self.sender.borrow().clone();
+        let Some(sender) = &sender else { return Vec::new() };
+        let paths = Vec::from_iter(
+            self.notifications.borrow().uses.keys().filter(|it| is_wanted(it)).cloned(),
+        );
+        let check = |path: Path| async move {
+            sender.connect_to_target(&path).await.err().map(|why| (path, why))
+        };
+        join_all(paths.into_iter().map(check)).await.into_iter().flatten().collect()
     }
 
     /// Returns the apply status of a document for each service that uses it. `stamp` identifies the

@@ -83,6 +83,11 @@ impl Egress {
         Err(DeliveryError { why: format!("{who} answered {status}"), kind })
     }
 
+    /// Connects to the server of a request, without sending it.
+    pub(crate) async fn connect_for(&self, request: &WebRequest) -> Result<(), String> {
+        self.connect_http(&parse_url(request)?, None, request.is_verified).await.map(drop)
+    }
+
     /// Connects to the origin of `url`, through the proxy if one applies. `roots` replaces the
     /// host's root certificates.
     pub(super) async fn connect_http(

@@ -1,5 +1,6 @@
 //! The checks of one node for `peerage doctor`.
 
+mod host;
 mod paths;
 
 use std::time::Duration;
@@ -11,7 +12,7 @@ use peerage_model::access::Caller;
 use peerage_types::notice::NoticeKind;
 use tokio::time::timeout;
 
-use super::{Agent, ApiResult, Serve};
+use super::{Agent, ApiResult, Serve, WebStatus};
 
 /// The sections whose documents a node applies to its host.
 const APPLIED_SECTIONS: [&str; 9] = [
@@ -25,9 +26,6 @@ const APPLIED_SECTIONS: [&str; 9] = [
     "time",
     "trust",
 ];
-
-/// A file system is reported from this share, and counts as failed from the second.
-const FULL_SHARES: [f64; 2] = [0.9, 0.98];
 
 /// A clock offset is reported from this many milliseconds.
 const CLOCK_OFFSET_MS: u64 = 2_000;
@@ -44,13 +42,19 @@ impl Serve<CheckNode> for Agent {
             return Ok(self.check_paths(caller, Some(self.resolve_node_id(peer)?)).await);
         }
         let status = self.serve(caller, GetStatus {}).await?;
-        let (paths, helper, settings, disks) = tokio::join!(
+        let (paths, helper, settings, alerts, config, targets) = tokio::join!(
             self.check_paths(caller, None),
             self.check_helper(),
             self.check_settings(caller),
-            self.check_disk_space()
+            self.check_alerts(caller),
+            self.check_config(),
+            self.check_notify_targets(caller)
         );
-        let mut findings = [paths, vec![helper], disks, self.check_web_and_clock(&status)].concat();
+        let (addresses, web_and_clock) =
+            (self.check_listen_addresses(), self.check_web_and_clock(&status));
+        let mut findings =
+            [paths, vec![helper], alerts, addresses, targets, web_and_clock].concat();
+        findings.extend(config);
         // The findings for single documents say more than their common notice.
         let is_explained = |kind: Option<&str>| {
             kind == Some(NoticeKind::Consumers.as_str())
@@ -61,7 +65,7 @@ impl Serve<CheckNode> for Agent {
                 .into_iter()
                 .find(|kind| Some(kind.as_str()) == notice.kind.as_deref());
             let (check, level) = match kind {
-                Some(NoticeKind::Vitals) => continue,
+                Some(NoticeKind::Vitals | NoticeKind::Resources) => continue,
                 Some(NoticeKind::Bulk) => ("mtu", Level::Failed),
                 Some(NoticeKind::Consumers | NoticeKind::Mirror) => ("settings", Level::Failed),
                 Some(kind @ (NoticeKind::Away | NoticeKind::Name | NoticeKind::Invitation)) => {
@@ -76,11 +80,7 @@ impl Serve<CheckNode> for Agent {
         let troubled = Vec::from_iter(
             findings.iter().filter(|it| it.level != Level::Ok).map(|it| it.check.clone()),
         );
-        // A resource alert can be about disk space, with a lower limit than the one here.
-        let is_troubled = |check: &str| {
-            troubled.iter().any(|it| it == check || (it == "resources" && check == "disk-space"))
-        };
-        findings.retain(|it| it.level != Level::Ok || !is_troubled(&it.check));
+        findings.retain(|it| it.level != Level::Ok || !troubled.contains(&it.check));
         Ok(findings)
     }
 }
@@ -92,6 +92,7 @@ impl Agent {
             let soon =
                 peerage_host::clock::rfc3339(self.now_ms() + EXPIRY_MARGIN.as_millis() as u64);
             findings.extend(match (&web.message, &web.expires, web.port) {
+                _ if matches!(self.web, WebStatus::Off) => Some(Finding::ok("web", "the web UI is turned off")),
                 (Some(why), ..) => Some(Finding::failed("web", format!("the web UI is not served as configured: {why}"), "free the port or correct the `web` keys in peerage.toml, then restart the agent")),
                 (_, Some(expires), _) if *expires < soon => Some(Finding::warning("web", format!("the certificate of the web UI expires at {expires}"), "renew it: `peerage cert list` shows those that peerage manages")),
                 (.., port) => port.map(|port| Finding::ok("web", format!("the web UI listens on TCP port {port}"))),
@@ -111,22 +112,18 @@ impl Agent {
         findings
     }
 
-    async fn check_disk_space(&self) -> Vec<Finding> {
-        let mut findings = vec![Finding::ok("disk-space", "no file system is nearly full")];
-        for it in self.resources.measure_live().await.iter().flat_map(|it| &it.file_systems) {
-            let inodes = it.inodes.map_or(0.0, |(used, total)| used as f64 / total as f64);
-            let (share, mount) = (it.share().max(inodes), &it.mount);
-            let message = match inodes > it.share() {
-                true => format!("the file system {mount} uses {:.0}% of its inodes", share * 100.0),
-                false => format!("the file system {mount} is {:.0}% full", share * 100.0),
-            };
-            let level = if share >= FULL_SHARES[1] { Level::Failed } else { Level::Warning };
-            findings.extend((share >= FULL_SHARES[0]).then(|| Finding {
-                level,
-                ..Finding::warning("disk-space", message, "delete files, or enlarge it")
-            }));
-        }
-        findings
+    async fn check_notify_targets(&self, caller: &Caller) -> Vec<Finding> {
+        let visibility = self.visibility_filter(caller);
+        let unreachable =
+            self.programs.unreachable_targets(|path| visibility.can_read(path.as_str())).await;
+        let finding = |(path, why)| {
+            Finding::failed(
+                "notify",
+                format!("{path} cannot be reached: {why}"),
+                format!("check its server and address, then run `peerage settings test {path}`"),
+            )
+        };
+        unreachable.into_iter().map(finding).collect()
     }
 
     async fn check_helper(&self) -> Finding {

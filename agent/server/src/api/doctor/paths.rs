@@ -13,6 +13,7 @@ use peerage_api::doctor::{Finding, Level};
 use peerage_api::members::{Member, MemberState};
 use peerage_model::access::Caller;
 use peerage_types::id::NodeId;
+use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
 use serde::de::IgnoredAny;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
@@ -28,6 +29,11 @@ const FULL_BYTES: usize = 1200;
 
 /// How long a member that answers small packets has to answer a request that fills several.
 const LARGE_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The largest packet that is tried, a jumbo frame, and the sizes of the IP and UDP headers.
+const MTU_MAX: usize = 9000;
+const IPV4_HEADER_BYTES: usize = 28;
+const IPV6_HEADER_BYTES: usize = 48;
 
 const ATTEMPTS: usize = 3;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(600);
@@ -102,7 +108,8 @@ async fn check_member(own: &str, member: &Member) -> Vec<Finding> {
     let results =
         join_all(member.addresses.iter().map(|address| check_address(own, &member.name, address)))
             .await;
-    let level = if results.iter().any(Option::is_none) || member.state != MemberState::Alive {
+    let works = |it: &Option<Finding>| it.as_ref().is_none_or(|it| it.level == Level::Warning);
+    let level = if results.iter().any(works) || member.state != MemberState::Alive {
         Level::Warning
     } else {
         Level::Failed
@@ -125,7 +132,19 @@ async fn check_address(own: &str, name: &str, address: &str) -> Option<Finding> 
         ));
     };
     let results = join_all(resolved.iter().take(4).map(|address| probe(*address))).await;
-    Some(match results.into_iter().reduce(Result::or)?.err()?.kind() {
+    let error = match results.into_iter().reduce(Result::or)? {
+        Ok(dropped_mtu) => {
+            return dropped_mtu.map(|mtu| {
+                Finding::warning(
+                    "mtu",
+                    format!("packets of {mtu} bytes from {own} to {name} at {address} are dropped, although the route allows them"),
+                    "use the same MTU on both hosts and on the switches and tunnels between them",
+                )
+            });
+        }
+        Err(error) => error,
+    };
+    Some(match error.kind() {
         io::ErrorKind::ConnectionRefused => Finding::failed(
             "port",
             format!("{name} refuses UDP from {own} at {address}"),
@@ -151,7 +170,8 @@ async fn check_address(own: &str, name: &str, address: &str) -> Option<Finding> 
     })
 }
 
-async fn probe(address: SocketAddr) -> io::Result<()> {
+/// Returns the route's MTU if the port answers, but not to packets of that size.
+async fn probe(address: SocketAddr) -> io::Result<Option<usize>> {
     let any: SocketAddr = if address.is_ipv4() {
         (Ipv4Addr::UNSPECIFIED, 0).into()
     } else {
@@ -159,9 +179,25 @@ async fn probe(address: SocketAddr) -> io::Result<()> {
     };
     let socket = UdpSocket::bind(any).await?;
     socket.connect(address).await?;
+    exchange(&socket, FULL_BYTES).await?;
+    let (mtu, header_bytes) = match address {
+        SocketAddr::V4(_) => (ip_mtu(&socket), IPV4_HEADER_BYTES),
+        SocketAddr::V6(_) => (ipv6_mtu(&socket), IPV6_HEADER_BYTES),
+    };
+    let mtu = mtu.map_or(0, |mtu| MTU_MAX.min(mtu as usize));
+    if mtu <= FULL_BYTES + header_bytes {
+        return Ok(None);
+    }
+    // A router that reports its smaller MTU causes another error, and drops nothing silently.
+    let large = exchange(&socket, mtu - header_bytes).await;
+    let is_dropped = large.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut);
+    Ok((is_dropped && exchange(&socket, FULL_BYTES).await.is_ok()).then_some(mtu))
+}
+
+async fn exchange(socket: &UdpSocket, bytes: usize) -> io::Result<()> {
     // A long header with the version, and two connection IDs of eight bytes.
     let mut packet = [&[0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8][..], &[1; 8], &[8], &[2; 8]].concat();
-    packet.resize(FULL_BYTES, 0);
+    packet.resize(bytes, 0);
     for _ in 0..ATTEMPTS {
         socket.send(&packet).await?;
         if let Ok(received) = timeout(ATTEMPT_TIMEOUT, socket.recv(&mut [0; 128])).await {
