@@ -67,6 +67,10 @@ fn status_table(status: &Status) -> Table {
     if let Some(clock) = &status.clock {
         table.add_row(["Clock", &self::format_clock_offset(clock)]);
     }
+    // Notices go to stderr, and a saved status must not look healthy without them.
+    if let Some(alerts) = status.notices.iter().find(|it| it.kind.as_deref() == Some("resources")) {
+        table.add_row(["Alerts", &alerts.message]);
+    }
     table
 }
 
