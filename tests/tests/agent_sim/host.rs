@@ -41,7 +41,7 @@ use crate::wire::{SimMedium, socket_binder};
 pub(crate) const PORT: u16 = 4747;
 
 /// Wall-clock time at the start of every run, in milliseconds since the Unix epoch.
-const START_TIME_MS: i64 = 1_800_000_000_000;
+pub(crate) const START_TIME_MS: i64 = 1_800_000_000_000;
 
 /// Maximum simulated disk latency, in milliseconds. It applies both before and after a commit is
 /// written. One delay in ten is ten times longer.

@@ -10,4 +10,5 @@ mod loss;
 mod member_floods;
 mod partitions;
 mod relays;
+mod rollouts;
 mod unauthenticated_floods;
