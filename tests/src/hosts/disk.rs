@@ -8,6 +8,7 @@ use std::process::Command;
 use std::thread;
 
 use rustix::ioctl::{self, opcode};
+use tempfile::TempDir;
 
 use super::kit::system;
 use crate::wait::POLL;
@@ -58,7 +59,7 @@ impl Drop for Disk {
 #[derive(Debug)]
 pub struct Volume {
     image: PathBuf,
-    mount_point: PathBuf,
+    mount_point: TempDir,
 }
 
 impl Volume {
@@ -67,11 +68,13 @@ impl Volume {
     /// # Panics
     /// If that fails.
     pub fn new(folder: &Path, megabytes: u64) -> Self {
-        let (image, mount_point) = (folder.join("volume.ext4"), folder.join("volume"));
+        // The agents of other tests would raise alerts about a full volume anywhere but in /run.
+        let mount_point =
+            TempDir::with_prefix_in("peerage-volume-", "/run").expect("root can write to /run");
+        let image = folder.join("volume.ext4");
         let file = File::create(&image).expect("a folder of the test can be written");
         file.set_len(megabytes << 20).expect("a file can be as long");
         system("mkfs.ext4", &["-q", "-F", "-m", "0", path_str(&image)]);
-        fs::create_dir(&mount_point).expect("a folder of the test can be written");
         let volume = Self { image, mount_point };
         volume.mount();
         volume
@@ -79,7 +82,7 @@ impl Volume {
 
     /// Returns the mount point.
     pub fn path(&self) -> &Path {
-        &self.mount_point
+        self.mount_point.path()
     }
 
     /// Shuts the file system down like a power cut: unsynced data is lost. All I/O fails until
@@ -90,7 +93,7 @@ impl Volume {
         /// system's journal.
         const SHUTDOWN: ioctl::Opcode = opcode::read::<u32>(b'X', 125);
         const WITHOUT_FLUSH: u32 = 2;
-        let folder = File::open(&self.mount_point).expect("a mounted folder opens");
+        let folder = File::open(self.mount_point.path()).expect("a mounted folder opens");
         // SAFETY: the request reads one u32 and changes no memory of ours.
         let done = unsafe {
             let request = ioctl::Setter::<SHUTDOWN, u32>::new(WITHOUT_FLUSH);
@@ -104,7 +107,7 @@ impl Volume {
     /// # Panics
     /// If the mount fails.
     pub fn remount_after_power_cut(&mut self) {
-        unmount(&self.mount_point);
+        unmount(self.mount_point.path());
         // Mount a copy of the image file. Other test hosts might still hold the old mount, which
         // keeps the shut-down file system on the original image in use.
         let image = self.image.with_extension(format!("after-{}", super::kit::unique_name()));
@@ -114,13 +117,13 @@ impl Volume {
     }
 
     fn mount(&self) {
-        system("mount", &["-o", "loop", path_str(&self.image), path_str(&self.mount_point)]);
+        system("mount", &["-o", "loop", path_str(&self.image), path_str(self.mount_point.path())]);
     }
 }
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        unmount(&self.mount_point);
+        unmount(self.mount_point.path());
     }
 }
 
