@@ -173,6 +173,14 @@ impl Dockerd {
         });
     }
 
+    /// Removes a container without going through the agent.
+    pub fn remove_container(&self, name: &str) {
+        self.update_state(|state| {
+            let container = state.containers.remove(name).expect("the test has made it");
+            state.emit_event(&container.id(), "destroy");
+        });
+    }
+
     /// Changes a container's state without going through the agent.
     pub fn set_container_state(&self, name: &str, to: &str) {
         self.update_state(|state| state.set_container_state(name, to));

@@ -33,6 +33,7 @@ pub mod http2;
 pub mod https;
 pub mod netlab;
 pub mod ports;
+pub mod private_mounts;
 pub mod process;
 pub mod servers;
 pub mod sim;

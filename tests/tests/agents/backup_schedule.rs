@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use peerage_tests::helper::HelperProcess;
 use peerage_tests::https::request_with_token;
@@ -52,13 +53,22 @@ fn backups_are_pruned_restorable_and_cannot_be_redirected() {
         ("set --storage vault --at 25:00", "HH:MM"),
         ("set --storage vault --keep 0", "from 1 to"),
         ("set --storage vault --every 5s", "from 1m"),
+        ("set --storage vault --keep-within 30", "with a unit"),
     ] {
         schedule(first, words).assert_exit(2).assert_stderr_contains(&[text]);
     }
 
+    // The key of an imported certificate stays on its node.
+    let key = rcgen::generate_simple_self_signed(["shop.example.org".to_owned()]).unwrap();
+    let import = json!({"chain": key.cert.pem(), "key": key.signing_key.serialize_pem()});
+    until("the import", LATER, || first.client().post("certs/shop/import", &import), Result::is_ok)
+        .unwrap();
+    fleet.wait_converged();
     schedule(first, "set --storage vault --every 366d --passphrase-stdin").assert_exit(0);
     let last = wait_for_backup(first);
     assert_eq!(last["node"], "pve-2");
+    assert!(schedule(first, "show").stdout.contains("certs/shop: the imported certificate"));
+    crate::doctor::assert_diagnosed(first, &[], "WARNING", "would leave out: certs/shop");
     let oldest = file_names(&dump).remove(0);
     let (prefix, _) = oldest.split_at(oldest.len() - "2026-01-02T030405Z.age".len());
     let foreign = ["notes.txt", "peerage-00000000-2001-01-01T000000Z.age"];
@@ -72,10 +82,32 @@ fn backups_are_pruned_restorable_and_cannot_be_redirected() {
         [foreign[0], foreign[1], &oldest, file.rsplit('/').next().unwrap()]
     );
 
+    // A playbook repeats the command, and an administrator makes further backups.
+    let before = file_names(&dump);
+    let again =
+        schedule(first, "set --storage vault --keep 2 --passphrase-stdin --json").assert_exit(0);
+    assert_eq!(again.json()["due"], false);
+    let another = || {
+        schedule(first, "set").assert_exit(0);
+        wait_for_backup(first);
+        file_names(&dump)
+    };
+    let after = until("there is another file", LATER, another, |after| *after != before);
+    assert!(after.starts_with(&before), "{after:?}");
+
     let fresh = Agent::start("pve-9");
+    // An upload that is never completed leaves no secret on the disk.
+    let part = data_encoding::BASE64.encode(b"hunter2");
+    fresh.client().post("restore/parts", &json!({"at": 0, "part": part})).unwrap();
+    ProcessOutput::run(Command::new("grep").args(["-r", "hunter2"]).arg(fresh.data()), "")
+        .assert_exit(1);
     let restored =
         fresh.run_cli_with_stdin(&["restore", &file, "--passphrase-stdin", "--json"], PASSPHRASE);
-    assert!(restored.assert_exit(0).stdout.contains("the schedule of backups to vault"));
+    let left_out = restored.assert_exit(0).json()["left_out"].to_string();
+    for text in ["the schedule of backups to vault", "settings set storage/vault nodes=pve-2"] {
+        assert!(left_out.contains(text), "{left_out}");
+    }
+    assert_eq!(fresh.client().get("former-nodes").unwrap()[1]["path"], "storage/vault");
     let revealed =
         fresh.run_cli(&["settings", "get", "app/db", "--reveal", "--json"]).assert_exit(0);
     assert!(revealed.stdout.contains("hunter2"), "{}", revealed.stdout);

@@ -131,3 +131,37 @@ fn old_backup_and_expiring_certificate_are_named() {
         .assert_exit(0);
     assert!(fleet[0].run_cli(&["doctor"]).stdout.contains("the last backup was made at"));
 }
+
+#[test]
+fn edited_configuration_and_unreachable_services_are_named() {
+    let mut fleet = Fleet::create_from_agents(vec![
+        Agent::new("pve-1").with_config("web = \"off\"\n"),
+        Agent::new("pve-2"),
+    ]);
+    let agent = &fleet[0];
+    let report = agent.run_cli(&["doctor"]).stdout;
+    assert!(report.contains("ok       web on pve-1: the web UI is turned off"), "{report}");
+    let config = agent.temp_file_path("peerage.toml");
+    fs::write(&config, "web = \"off\"\ntask_log_days = 3\n").unwrap();
+    assert_diagnosed(agent, &[], "WARNING", "this is not in effect: task_log_days");
+    fs::write(&config, "web = off").unwrap();
+    assert_diagnosed(agent, &[], "FAILED", "the agent would not start again");
+
+    // The port of the mesh is reserved, and only UDP uses it on a node without a web UI.
+    let closed = format!("127.0.0.1:{}", agent.port().unwrap());
+    agent.set_fields(
+        "notify/hook",
+        json!({"type": "webhook", "method": "post", "url": format!("http://{closed}/")}),
+    );
+    assert_diagnosed(agent, &[], "FAILED", "notify/hook cannot be reached");
+    agent.set_fields("acme/accounts/ca", json!({"directory": format!("https://{closed}/")}));
+    agent.run_cli(&["acme", "plugin", "add", "http", "standalone"]).assert_exit(0);
+    agent
+        .run_cli(&["cert", "add", "shop", "shop.example.org", "--ca", "ca", "--no-wait"])
+        .assert_exit(0);
+    assert_diagnosed(agent, &[], "FAILED", "the account ca: no answer from the CA");
+
+    fleet[1].kill();
+    let report = fleet[0].run_cli(&["doctor", "--node", "pve-2"]).assert_exit(1).stdout;
+    assert!(report.starts_with("FAILED   members: ") && report.contains("pve-2"), "{report}");
+}

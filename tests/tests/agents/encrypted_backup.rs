@@ -109,7 +109,11 @@ fn restore_brings_back_secrets_keys_the_ca_and_approvals() {
     let report = run_with(&new, "restore --json", &file, PASSPHRASE).assert_exit(0).json();
 
     assert_eq!(report["backup"]["identity"], false);
-    assert_eq!(report["left_out"].as_array().unwrap().len(), 1, "only certs/own: {report}");
+    let left_out = report["left_out"].as_array().unwrap();
+    assert!(
+        left_out.iter().all(|it| it.to_string().contains("certs/own")) && !left_out.is_empty(),
+        "{report}"
+    );
     assert_eq!(pending_approvals(&new), ["storage/merged"]);
     assert!(files_with(new.data(), "hunter2-db").is_empty());
     let second = Agent::start("new-2");

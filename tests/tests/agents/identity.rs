@@ -221,6 +221,9 @@ fn departed_node_does_not_auto_join_after_reset() {
 fn reinstalled_host_replaces_down_member() {
     let mut fleet = Fleet::create(3);
     let token = fleet[0].create_join_token(json!({"uses": "any"}));
+    fleet[0]
+        .set_fields("hooks/own", json!({"run": "reload", "paths": ["app"], "nodes": ["pve-3"]}));
+    fleet.wait_converged();
     fleet.kill_agents(&[2]);
     let mut old = fleet.take_agent(2);
     fleet.wait_for_member_state("pve-3", &["down"], LATER);
@@ -231,7 +234,10 @@ fn reinstalled_host_replaces_down_member() {
         .assert_stderr_contains(&["taken", "--replace"]);
 
     wait_for_alive_count(&fleet[0], 2);
-    reinstalled.run_cli(&["join", &token, "--replace", "--yes"]).assert_exit(0);
+    reinstalled
+        .run_cli(&["join", &token, "--replace", "--yes"])
+        .assert_exit(0)
+        .assert_stderr_contains(&["hooks/own is for former members (pve-3)"]);
 
     assert_eq!(reinstalled.status()["node"]["name"], "pve-3");
     fleet.push(reinstalled);

@@ -290,3 +290,18 @@ fn node_that_left_does_not_auto_join_on_restart() {
     until("it says that it does not join", SOON, log, |log| log.contains("not joining by itself"));
     assert_eq!(datacenter(&node), Value::Null);
 }
+
+#[test]
+fn status_answers_while_a_node_learns_of_its_removal() {
+    let fleet = Fleet::create(2);
+    let (client, deadline) = (fleet[1].client(), std::time::Instant::now() + LATER);
+    std::thread::scope(|scope| {
+        // A pause between the requests would miss the moment.
+        scope.spawn(move || {
+            while client.get("status").unwrap()["node"]["state"] == "member" {
+                assert!(std::time::Instant::now() < deadline, "it is still a member");
+            }
+        });
+        fleet[0].run_cli(&["remove", "pve-2", "--force"]).assert_exit(0);
+    });
+}

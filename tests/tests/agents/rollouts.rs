@@ -14,13 +14,13 @@ use crate::tasks::wait_for_task;
 /// `hold-NODE` exists, and fails if `fail-NODE` exists.
 pub(crate) struct Cluster {
     pub(crate) fleet: Fleet,
-    helpers: Vec<HelperProcess>,
+    pub(crate) helpers: Vec<HelperProcess>,
     folder: TempDir,
 }
 
 impl Cluster {
     pub(crate) fn of(fleet: Fleet) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = TempDir::with_prefix("peerage-").unwrap();
         let start_helper = |agent: &Agent| {
             let (folder, name) = (folder.path().display(), agent.name());
             let script = format!(
@@ -30,7 +30,9 @@ impl Cluster {
             );
             HelperProcess::start_for_agent(
                 agent,
-                &format!("[updates]\nwork = ['sh', '-c', {script:?}]"),
+                &format!(
+                    "[updates]\nwork = ['sh', '-c', {script:?}]\n[storage]\nfolders = ['{folder}/mnt']"
+                ),
             )
         };
         let helpers = fleet.iter().map(start_helper).collect();
@@ -57,6 +59,13 @@ impl Cluster {
         self.fleet[index].run_cli(&Vec::from_iter(["rollout"].into_iter().chain(words.split(' '))))
     }
 
+    /// Waits until a node shows this text for any step.
+    #[track_caller]
+    fn wait_for_message(&self, index: usize, text: &str) {
+        let steps = || self.fleet[index].client().get("rollout").unwrap()["steps"].to_string();
+        until(text, LATER, steps, |steps| steps.contains(text));
+    }
+
     /// Waits until a node shows this state, followed by the phase of each node.
     #[track_caller]
     fn wait_for_status(&self, index: usize, expected: &str) {
@@ -77,6 +86,7 @@ fn rollout_outlives_the_node_that_started_it_and_a_restart_during_the_command() 
     cluster.set("hold-pve-2", true);
     cluster.rollout(0, "work --on pve-3,pve-2 --detach").assert_exit(0);
     cluster.fleet[0].kill();
+    cluster.fleet[0].restart();
     cluster.wait_for_log("pve-2");
 
     // This is what an upgrade of the package does.
@@ -247,4 +257,73 @@ fn hooks_cannot_run_the_commands_of_updates() {
     let reason = || cluster.fleet[0].reason_not_applied("hooks/sneak").to_string();
     until("the helper refuses", LATER, reason, |it| it.contains("allows no command work"));
     assert_eq!(cluster.log(), "");
+}
+
+#[test]
+fn step_waits_for_a_member_that_has_crashed_until_it_is_forced() {
+    let mut cluster = Cluster::of(Fleet::create(3));
+    cluster.set("hold-pve-1", true);
+    cluster.rollout(0, "work --on pve-1,pve-2 --detach").assert_exit(0);
+    cluster.wait_for_log("pve-1");
+    cluster.fleet[2].kill();
+    cluster.fleet.wait_for_member_state("pve-3", &["down"], LATER);
+    cluster.set("hold-pve-1", false);
+    cluster.wait_for_message(0, "waiting, because pve-3 cannot be reached");
+
+    let paused = cluster.rollout(0, "pause --json").assert_exit(0);
+    assert_eq!(paused.json()["unconfirmed"], json!(["pve-3"]));
+    paused.assert_stderr_contains(&["have not heard of this yet", "pve-3"]);
+    cluster.wait_for_status(0, "paused done waiting");
+    cluster.rollout(0, "continue").assert_exit(4).assert_stderr_contains(&["pve-3", "--force"]);
+    assert_eq!(cluster.log(), "pve-1");
+    cluster.rollout(0, "continue --force").assert_exit(0);
+    assert_eq!(cluster.log(), "pve-1 pve-2");
+}
+
+#[test]
+fn node_is_not_healthy_until_its_storage_is_active_again() {
+    let cluster = Cluster::of(Fleet::create(2));
+    let folder = cluster.folder.path().join("mnt");
+    fs::create_dir(&folder).unwrap();
+    for (id, path) in [("good", folder.join("good")), ("broken", "/nowhere/x".into())] {
+        cluster.fleet[0].set_fields(
+            &format!("storage/{id}"),
+            json!({"type": "dir", "path": path, "nodes": ["pve-1"]}),
+        );
+    }
+    cluster.set("hold-pve-1", true);
+    cluster.rollout(0, "work --detach").assert_exit(0);
+    cluster.wait_for_log("pve-1");
+    fs::remove_dir_all(&folder).unwrap();
+    cluster.set("hold-pve-1", false);
+    cluster.wait_for_message(1, "storage/good is not active:");
+    assert_eq!(cluster.log(), "pve-1");
+    // The storage that had failed before the step does not count.
+    fs::create_dir(&folder).unwrap();
+    cluster.wait_for_status(1, "done done done");
+}
+
+#[test]
+fn node_that_is_shutting_down_counts_as_down() {
+    let cluster = Cluster::of(Fleet::create(2));
+    let (log, agent) = (cluster.folder.path().join("log"), &cluster.fleet[0]);
+    agent
+        .run_cli(&["node", "shutdown", "pve-2"])
+        .assert_exit(4)
+        .assert_stderr_contains(&["poweroff"]);
+    for helper in &cluster.helpers {
+        let command = |name| format!("{name} = ['sh', '-c', 'echo {name} >>{}']\n", log.display());
+        helper.set_allowlist(&format!("[updates]\n{}{}", command("reboot"), command("shutdown")));
+    }
+    cluster.rollout(0, "shutdown").assert_exit(2).assert_stderr_contains(&["one node"]);
+    agent.run_cli(&["node", "reboot", "tag:all"]).assert_exit(2);
+    agent.run_cli(&["node", "shutdown", "pve-2"]).assert_exit(0);
+    cluster.wait_for_log("shutdown");
+    assert_eq!(agent.members()[1]["maintenance"]["reason"], "shut down through peerage");
+    agent
+        .run_cli(&["node", "reboot", "pve-1"])
+        .assert_exit(4)
+        .assert_stderr_contains(&["pve-2", "--force"]);
+    agent.run_cli(&["node", "reboot", "pve-1", "--force", "--detach"]).assert_exit(0);
+    cluster.wait_for_log("shutdown reboot");
 }

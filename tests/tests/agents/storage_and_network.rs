@@ -70,3 +70,19 @@ fn network_that_a_node_does_not_allow_is_a_health_warning() {
     agent.set_fields("network/office", json!({"disable": true}));
     until("the warning ends", LATER, notices, |notices| notices == "[]");
 }
+
+#[test]
+fn allowed_folder_may_be_a_link_and_only_usable_space_counts() {
+    let fleet = Fleet::create(1);
+    let (real, link) = (fleet[0].temp_file_path("real"), fleet[0].temp_file_path("mnt"));
+    fs::create_dir(&real).unwrap();
+    std::os::unix::fs::symlink("real", &link).unwrap();
+    let _helper =
+        HelperProcess::start_for_agent(&fleet[0], &format!("[storage]\nfolders = [{link:?}]\n"));
+    fleet[0].set_fields("storage/iso", json!({"type": "dir", "path": link.join("iso")}));
+    let total = wait_for_states(&fleet[0], "iso", &["active"])[0]["total"].as_u64().unwrap();
+    assert!(real.join("iso").is_dir());
+    let it = rustix::fs::statvfs(&real).unwrap();
+    let usable = (it.f_blocks - it.f_bfree + it.f_bavail) * it.f_frsize;
+    assert!(total.abs_diff(usable) <= usable / 100, "{total} is not {usable}");
+}

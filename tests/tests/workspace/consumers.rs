@@ -41,7 +41,7 @@ const CONSUMERS: &[(&str, &[&str])] = &[
             "agent/web/src/tag_style.rs",
             "agent/web/src/view.rs",
             "proto/model/src/guests/labels.rs",
-            "proto/model/src/resources/alerts.rs",
+            "proto/model/src/resources/alerts/rules.rs",
         ],
     ),
     ("storage", &["proto/model/src/helper/storage.rs", "proto/model/src/helper/volume.rs", APPLY]),

@@ -3,11 +3,14 @@
 use std::thread;
 
 use peerage_tests::Agent;
+use peerage_tests::helper::HelperProcess;
 use peerage_tests::servers::{Protocol, RecordingServer};
 use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 
-use super::{fleet_with_containers, run_cli_line, wait_for_guest};
+use super::{fleet_with_containers, list_guests, run_cli_line, wait_for_guest};
+use crate::doctor::assert_diagnosed;
+use crate::targets::{set_matcher, webhook_target};
 
 fn maintenance_phase(agent: &Agent) -> Value {
     agent.members()[1]["maintenance"]["phase"].clone()
@@ -154,4 +157,42 @@ fn rollout_drains_the_node_and_starts_its_guests_again() {
     run_cli_line(first, "rollout status --follow").assert_exit(0);
     wait_for_guest(first, "web", |guest| guest["state"] == "running");
     assert!(first.members().iter().all(|member| member["maintenance"].is_null()));
+}
+
+#[test]
+fn resume_fails_once_and_names_a_guest_that_is_gone() {
+    let (fleet, dockerd) = fleet_with_containers(&["db", "web"]);
+    run_cli_line(&fleet[0], "node drain pve-2").assert_exit(0);
+    dockerd.remove_container("db");
+    until("it is gone", LATER, || list_guests(&fleet[1], "").len(), |count| *count == 1);
+    run_cli_line(&fleet[0], "node resume pve-2")
+        .assert_exit(1)
+        .assert_stderr_contains(&["changed state: db"]);
+    wait_for_guest(&fleet[1], "web", |web| web["state"] == "running");
+    run_cli_line(&fleet[0], "node resume pve-2").assert_exit(0);
+}
+
+#[test]
+fn reboot_without_a_drain_names_the_running_guests() {
+    let (fleet, dockerd) = fleet_with_containers(&["db", "old", "web"]);
+    let _helper = HelperProcess::start_for_agent(&fleet[1], "[updates]\nreboot = ['true']");
+    dockerd.set_container_state("old", "exited");
+    wait_for_guest(&fleet[0], "old", |old| old["state"] == "stopped");
+    let plan = |words| run_cli_line(&fleet[0], words).assert_exit(0).stdout;
+    assert!(plan("node reboot pve-2 --dry-run").contains("go down with the host: db, web"));
+    assert!(!plan("node reboot pve-2 --dry-run --drain").contains("db"));
+}
+
+#[test]
+fn node_that_does_not_return_from_maintenance_is_reported() {
+    let ((mut fleet, _dockerd), hook) =
+        (fleet_with_containers(&[]), RecordingServer::start(Protocol::Http));
+    fleet[0].set_fields("notify/hook", webhook_target(&hook, "http"));
+    set_matcher(&fleet, json!({"target": ["hook"]}));
+    run_cli_line(&fleet[0], "node drain pve-2 --mark-only").assert_exit(0);
+    fleet[1].kill();
+    fleet.wait_for_member_state("pve-2", &["down"], LATER);
+    assert_diagnosed(&fleet[0], &[], "WARNING", "pve-2 is offline, and in maintenance mode");
+    run_cli_line(&fleet[0], "node resume pve-2 --mark-only").assert_exit(0);
+    hook.wait_for(&["pve-2 is down: its maintenance has ended"]);
 }

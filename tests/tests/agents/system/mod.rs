@@ -1,9 +1,11 @@
 //! Modules whose tests all need root, an external tool or a long wait.
 
+mod alerts;
 mod broken_paths;
 mod browser;
 mod certs;
 mod compromised_node;
+mod dnf;
 mod dns_names;
 mod doctor;
 mod host_users;

@@ -327,4 +327,15 @@ fn rollout_is_planned_followed_and_continued() {
     browser.click_text("Skip this node");
     browser.wait_for_text_within(LATER, "#rollout-state", "Done");
     assert_eq!(cluster.log(), "pve-1 pve-2 pve-3");
+
+    // The refused form has left an error in the console.
+    browser.console_errors();
+    browser.open_page("/nodes/pve-2");
+    browser.click("#reboot");
+    browser.wait_for_text("#main", "command reboot is not allowed on pve-2");
+    cluster.helpers[1].set_allowlist("[updates]\nshutdown = ['true']");
+    browser.open_page("/nodes/pve-2/power/shutdown");
+    check_page(&browser, "node-shutdown");
+    browser.click("#plan button");
+    browser.wait_for_text_within(LATER, "#rollout", "host was told to power off");
 }

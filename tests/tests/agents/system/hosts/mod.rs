@@ -13,4 +13,5 @@ mod storages;
 mod supervision;
 mod terminal;
 mod unit;
+mod updates;
 pub(crate) mod writer;

@@ -13,8 +13,19 @@ echo "$*" >>/srv/asked
 while test -e /srv/slow; do sleep 0.1; done
 test -e /srv/away && { echo "mount.nfs: Connection refused" >&2; exit 32; }
 grep -qs password=wrong /etc/peerage/storage/* && { printf 'mount error(13): no\nRefer to it\n' >&2; exit 32; }
+test -e /srv/stale && exec perl /srv/stale "$2"
 exec bindfs /srv/export "$2"
 "#;
+
+/// Mounts a FUSE file system that answers every request with `ESTALE`, once: see fuse(4).
+const STALE_MOUNT: &str = r#"unlink $0; sysopen F, "/dev/fuse", 2; fcntl F, 2, 0;
+system qw(mount -i -t fuse -o), "fd=" . fileno(F) . ",rootmode=40000,user_id=0,group_id=0,allow_other", "stale", $ARGV[0];
+exit if fork; close STDOUT; close STDERR;
+while (sysread F, $request, 1 << 20) {
+    ($opcode, $unique) = unpack "x4 L Q", $request;
+    $body = $opcode == 26 ? pack("L4 S2 L", 7, 22, 0, 0, 0, 0, 4096) : "";
+    syswrite F, pack("L l Q", 16 + length $body, $body ? 0 : -116, $unique) . $body;
+}"#;
 
 const NFS: &str = "peerage settings set storage/nas1 type=nfs server=10.0.0.9 export=/tank path=/mnt/nas-1 content=iso";
 
@@ -103,6 +114,39 @@ fn storage_cannot_hide_files_or_escape_allowlist() {
         wait_for_storage_status(host, name, why);
     }
     assert_eq!(host.shell("find /opt /mnt/disk /mnt/own -mindepth 1"), "");
+}
+
+/// <https://github.com/home-assistant/supervisor/issues/4985>
+#[test]
+fn stale_share_is_mounted_again_and_storages_precede_guests_at_boot() {
+    let Some(mut site) = site_with_mock_mounts() else { return };
+    let host = &mut site[0];
+    fs::write(host.path("/srv/stale"), STALE_MOUNT).unwrap();
+    host.shell(&format!("{NFS} options=defaults,nofail,_netdev"));
+    wait_for_storage_status(host, "nas1", APPLIED);
+    host.shell("test ! -e /srv/stale && test -d /srv/export/template/iso");
+
+    // The programs of LVM and libvirt only log their calls.
+    host.shell(
+        r#"printf '#!/bin/sh\necho ${0##*/} >>/srv/calls; echo 1000 400\n' >/sbin/vgs; chmod +x /sbin/vgs
+        ln /sbin/vgs /sbin/vgchange; ln /sbin/vgs /sbin/libvirtd
+        printf '[Service]\nType=oneshot\nExecStart=/sbin/libvirtd\n[Install]\nWantedBy=multi-user.target\n' >/etc/systemd/system/libvirtd.service
+        echo "types = ['lvm', 'nfs']" >>/etc/peerage/helper.toml; peerage settings set storage/vg type=lvm vgname=vg0"#,
+    );
+    wait_for_storage_status(host, "vg", APPLIED);
+    assert!(
+        host.shell("systemctl show -p Before 'mnt-nas\\x2d1.mount'").contains("libvirtd.service")
+    );
+    host.shell("systemctl enable libvirtd; systemctl disable --now peerage; rm /srv/calls; systemctl reboot &");
+    until("it reboots", LATER, || host.boot_if_rebooting(), |has_booted| *has_booted);
+    let calls = || host.shell("cat /srv/calls || true");
+    assert_eq!(
+        until("libvirt starts", LATER, calls, |it| it.contains("libvirtd")),
+        "vgs\nvgchange\nlibvirtd"
+    );
+
+    host.shell("systemctl start peerage && peerage settings unset storage/vg");
+    wait_for_command_success(host, "test ! -e /etc/systemd/system/peerage-storage.service");
 }
 
 /// Starts a one-node cluster whose allowlist permits storages in `/mnt`.
