@@ -296,7 +296,7 @@ fn node_is_not_healthy_until_its_storage_is_active_again() {
     cluster.wait_for_log("pve-1");
     fs::remove_dir_all(&folder).unwrap();
     cluster.set("hold-pve-1", false);
-    cluster.wait_for_message(1, "storage/good is not active:");
+    cluster.wait_for_message(1, "a storage is not active:");
     assert_eq!(cluster.log(), "pve-1");
     // The storage that had failed before the step does not count.
     fs::create_dir(&folder).unwrap();

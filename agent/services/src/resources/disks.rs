@@ -80,7 +80,7 @@ impl Resources {
     /// Returns whether the last check has failed, or a disk has not answered it.
     pub(super) fn needs_early_disk_check(&self) -> bool {
         let disks = &self.state().disks;
-        !disks.silent.is_empty() || matches!(disks.outcome, CheckOutcome::Failed(_))
+        !disks.silent.is_empty() || disks.outcome.failure().is_some()
     }
 
     /// Reads the states of the software RAID arrays and ZFS pools, which needs no privilege. Returns

@@ -5,7 +5,7 @@ use std::time::Duration;
 use peerage_model::resources::Figures;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use super::{Measurement, Resources, Subject, history_file};
@@ -44,16 +44,20 @@ impl Resources {
         };
         let pool_changed = Notify::new();
         let checking_disks = async {
-            let mut delay = FIRST_DISK_CHECK_DELAY;
+            let (mut delay, mut due_at) = (FIRST_DISK_CHECK_DELAY, Instant::now());
             loop {
                 let has_changed = timeout(delay, pool_changed.notified()).await.is_ok();
-                self.check_disks(if has_changed { Duration::ZERO } else { FIRST_DISK_CHECK_DELAY })
+                // The check that has failed may have been one that a user or a rollout asked for.
+                if has_changed || self.needs_early_disk_check() || Instant::now() >= due_at {
+                    due_at = Instant::now() + DISK_CHECK_INTERVAL;
+                    self.check_disks(if has_changed {
+                        Duration::ZERO
+                    } else {
+                        FIRST_DISK_CHECK_DELAY
+                    })
                     .await;
-                delay = if self.needs_early_disk_check() {
-                    DISK_RETRY_INTERVAL
-                } else {
-                    DISK_CHECK_INTERVAL
-                };
+                }
+                delay = DISK_RETRY_INTERVAL;
             }
         };
         tokio::join!(self.sample_periodically(&pool_changed), saving, checking_disks);

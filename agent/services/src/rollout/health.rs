@@ -7,7 +7,7 @@ use peerage_node::membership::Membership;
 use peerage_types::notice::NoticeKind;
 use tokio::time::{Instant, sleep};
 
-use super::host::{HostCondition, RolloutHost};
+use super::host::{HostCondition, RolloutHost, describe_kind};
 use super::jobs::Jobs;
 use super::recorder::StepRecorder;
 use crate::guests::Guests;
@@ -21,6 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An older check of the disks is repeated before the step.
 const DISK_CHECK_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// How often the host is probed again while it is not healthy.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
 const BOOTING: &str = "the host is still booting";
 
@@ -73,8 +76,12 @@ impl<H: RolloutHost> HealthCheck<'_, H> {
             self.guests.drains.plan_drain(self.membership),
             self.host.probe(Duration::ZERO)
         );
-        let (started, mut healthy_since) = (Instant::now(), Instant::now());
+        let [started, mut healthy_since, mut probed] = [Instant::now(); 3];
         loop {
+            if probed.elapsed() > PROBE_INTERVAL {
+                self.host.probe(PROBE_INTERVAL).await;
+                probed = Instant::now();
+            }
             let is_late = started.elapsed() > TIMEOUT;
             let obstacle = match self.new_problem(step).await {
                 Some(problem) if is_late => return Err(problem),
@@ -124,7 +131,7 @@ impl<H: RolloutHost> HealthCheck<'_, H> {
 }
 
 fn describe_pending(condition: &HostCondition) -> Option<String> {
-    condition.pending.first().map(|path| format!("{path} is not active yet"))
+    condition.pending.first().map(|path| format!("{} is not active yet", describe_kind(path)))
 }
 
 /// Returns the kinds of the active notices that count against the node's health.

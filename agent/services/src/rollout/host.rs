@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use peerage_helper::HelperClient;
 use peerage_model::helper::{HostRequest, HostResponse};
-use peerage_model::resources::alerts::AlertLevel;
+use peerage_model::resources::alerts::{AlertKind, AlertLevel};
 
 use crate::apply::Programs;
 use crate::resources::Resources;
@@ -79,16 +79,28 @@ impl RolloutHost for LocalHost {
             // A failure includes the warning, so that only a change for the worse is a new problem.
             let levels = [AlertLevel::Warning, AlertLevel::Failure].into_iter();
             for level in levels.filter(|level| *level <= alert.level) {
-                let message = format!("the node has a new alert: {}", alert.message);
+                let message = match alert.kind {
+                    AlertKind::Storage => {
+                        "a storage is too full: `peerage storage list` shows which".to_owned()
+                    }
+                    _ => format!("the node has a new alert: {}", alert.message),
+                };
                 problems.insert(format!("{}:{}", level.as_str(), alert.id), message);
             }
         }
         let pending = self.programs.pending_paths();
         for path in self.programs.failed_host_paths() {
-            let message =
-                format!("{path} is not active: `peerage settings status {path}` shows why");
+            let message = format!(
+                "{} is not active: `peerage doctor` shows which, and why",
+                describe_kind(&path)
+            );
             problems.insert(path, message);
         }
         HostCondition { problems, pending }
     }
+}
+
+/// Says what the document at `path` is. Its name may be hidden from those who can see the rollout.
+pub(super) fn describe_kind(path: &str) -> &'static str {
+    if path.starts_with(peerage_model::network::SECTION) { "a network" } else { "a storage" }
 }
