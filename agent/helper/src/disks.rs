@@ -66,7 +66,8 @@ pub(super) fn check() -> Result<DiskCheck, String> {
     let ((disks, disks_error), (pools, pools_error), hidden) = runtime
         .map_err(|error| error.to_string())?
         .block_on(async { tokio::join!(check_disks(), check_pools(), measure_hidden()) });
-    let mut check = DiskCheck::default();
+    let (has_all_disks, has_all_pools) = (disks_error.is_none(), pools_error.is_none());
+    let mut check = DiskCheck { has_all_disks, has_all_pools, ..DiskCheck::default() };
     for (disk, counters) in disks {
         check.counters.insert(disk.device.clone(), counters);
         check.report.disks.push(disk);

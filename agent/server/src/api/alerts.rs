@@ -1,5 +1,7 @@
 //! Handlers that list and acknowledge the alerts of a node.
 
+use std::path::Path;
+
 use peerage_api::alerts::{AcknowledgeAlert, Alert, AlertKind, ListAlerts};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Caller;
@@ -28,7 +30,7 @@ impl Serve<AcknowledgeAlert> for Agent {
             return self.call(caller, other).await?.post(&path, &body).await;
         }
         let (mut alerts, node) = (self.visible_alerts(caller).await, self.node.name());
-        alerts.retain(|it| it.id == alert || it.name == alert);
+        alerts.retain(|it| it.id == alert || Path::new(&it.name) == Path::new(&alert));
         let id = match &alerts[..] {
             [only] => &only.id,
             [] => {

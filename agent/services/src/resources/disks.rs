@@ -123,8 +123,13 @@ impl DiskState {
     fn set_checked(&mut self, result: Result<DiskCheck, CheckOutcome>) {
         let (mut check, outcome) = match result {
             Ok(check) => {
-                let failure = check.report.unchecked.clone();
-                (check, failure.map_or(CheckOutcome::Complete, CheckOutcome::Failed))
+                let outcome = match check.report.unchecked.clone() {
+                    None => CheckOutcome::Complete,
+                    Some(why) if check.has_all_disks => CheckOutcome::Partial(AlertKind::Disk, why),
+                    Some(why) if check.has_all_pools => CheckOutcome::Partial(AlertKind::Pool, why),
+                    Some(why) => CheckOutcome::Failed(why),
+                };
+                (check, outcome)
             }
             Err(outcome) => (DiskCheck::default(), outcome),
         };
@@ -153,7 +158,7 @@ impl DiskState {
             }
         }
         // After a failure, the pools are still listed, but nothing is known of them.
-        let is_failure = !matches!(outcome, CheckOutcome::Complete | CheckOutcome::NotAllowed);
+        let is_failure = outcome.failure().is_some() && !outcome.covers(AlertKind::Pool);
         let unknown = |Pool { name, kind, .. }| Pool { name, kind, ..Pool::default() };
         if is_failure && check.report.pools.is_empty() {
             check.report.pools = self.report.pools.drain(..).map(unknown).collect();
@@ -162,8 +167,7 @@ impl DiskState {
         self.report.hidden_file_systems = check.report.hidden_file_systems;
         self.report.unchecked = match &outcome {
             CheckOutcome::NotAllowed => Some(NOT_ALLOWED.to_owned()),
-            CheckOutcome::NoHelper(why) | CheckOutcome::Failed(why) => Some(why.clone()),
-            _ => None,
+            outcome => outcome.failure().map(str::to_owned),
         };
         self.outcome = outcome;
     }

@@ -90,6 +90,10 @@ pub struct DiskCheck {
     pub report: DiskReport,
     /// Their counters, by device or pool name.
     pub counters: BTreeMap<String, Counters>,
+    /// Whether all disks were checked.
+    pub has_all_disks: bool,
+    /// Whether all pools were listed.
+    pub has_all_pools: bool,
 }
 
 impl Health {

@@ -306,7 +306,9 @@ impl Subject {
     fn on_no_data(&mut self, observation: &Observation<'_>, is_present: bool) -> Option<String> {
         let absence = observation.absence(self.kind, &self.name).filter(|_| !is_present);
         // Unmounting a file system is as normal as unplugging a USB disk.
-        if self.kind == AlertKind::ReadOnly || self.is_removable && !is_present {
+        let is_unmounted =
+            self.kind == AlertKind::ReadOnly && !observation.unresponsive.contains(&self.name);
+        if is_unmounted || self.is_removable && !is_present {
             self.is_expected = false;
         } else if let Some(problem) = absence {
             return self.on_loss(problem, true);
@@ -344,6 +346,9 @@ impl Subject {
         };
         if is_news {
             (alert.state, alert.known) = (AlertState::Active, problem.clone());
+        } else if alert.state == AlertState::Acknowledged {
+            // Once it has improved, the earlier level is a change for the worse again.
+            alert.known.level = problem.level;
         }
         (alert.problem, alert.is_observed) = (problem, is_observed);
         is_news.then(|| alert.problem.message.clone())

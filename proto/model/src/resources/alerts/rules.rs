@@ -107,10 +107,27 @@ pub enum CheckOutcome {
     NotAllowed,
     /// The helper did not say whether it is allowed, for this reason.
     NoHelper(String),
-    /// It failed, in whole or in part, for this reason.
+    /// It failed, for this reason.
     Failed(String),
+    /// It succeeded only for this kind of device, for this reason.
+    Partial(AlertKind, String),
     /// It succeeded.
     Complete,
+}
+
+impl CheckOutcome {
+    /// Returns why the check has failed, in whole or in part.
+    pub fn failure(&self) -> Option<&str> {
+        match self {
+            Self::NoHelper(why) | Self::Failed(why) | Self::Partial(_, why) => Some(why),
+            Self::Pending | Self::NotAllowed | Self::Complete => None,
+        }
+    }
+
+    /// Returns whether all devices of this kind were checked.
+    pub fn covers(&self, kind: AlertKind) -> bool {
+        *self == Self::Complete || matches!(self, Self::Partial(checked, _) if *checked == kind)
+    }
 }
 
 /// What an observation shows of one subject.
@@ -155,7 +172,9 @@ impl Observation<'_> {
         let verdict = match self.disk_check {
             CheckOutcome::Pending | CheckOutcome::NotAllowed => None,
             CheckOutcome::NoHelper(why) => Some(Verdict::Lost(failed(why))),
-            CheckOutcome::Failed(why) => Some(Verdict::Bad(failed(why))),
+            CheckOutcome::Failed(why) | CheckOutcome::Partial(_, why) => {
+                Some(Verdict::Bad(failed(why)))
+            }
             CheckOutcome::Complete => Some(Verdict::WellAndExpected),
         };
         checks.extend(verdict.map(|verdict| Check::new(AlertKind::Check, DISK_CHECK, verdict)));
@@ -168,6 +187,7 @@ impl Observation<'_> {
         let is_health_off = self.options.get("alert-disk-health") == Some(&Value::Bool(false));
         ignored.is_some_and(|all| all.iter().any(|it| it == name))
             || match kind {
+                AlertKind::ReadOnly | AlertKind::Unresponsive => false,
                 AlertKind::Array => is_health_off,
                 AlertKind::Disk | AlertKind::Pool | AlertKind::Check => {
                     is_health_off || *self.disk_check == CheckOutcome::NotAllowed
@@ -185,7 +205,7 @@ impl Observation<'_> {
     pub(super) fn absence(&self, kind: AlertKind, name: &str) -> Option<Problem> {
         let is_listed_in_full = match kind {
             AlertKind::Array => true,
-            AlertKind::Disk | AlertKind::Pool => *self.disk_check == CheckOutcome::Complete,
+            AlertKind::Disk | AlertKind::Pool => self.disk_check.covers(kind),
             _ => false,
         };
         is_listed_in_full.then(|| warning(format!("{name} has disappeared")))
@@ -266,7 +286,7 @@ impl Observation<'_> {
             Health::Ok => Verdict::WellAndExpected,
             Health::Warning => Verdict::Bad(problem(AlertLevel::Warning)),
             Health::Failed => Verdict::Bad(problem(AlertLevel::Failure)),
-            _ if device.is_asleep || *self.disk_check != CheckOutcome::Complete => return None,
+            _ if device.is_asleep || !self.disk_check.covers(*kind) => return None,
             _ => Verdict::Lost(warning(format!("{name} no longer answers its health check"))),
         };
         Some(Check { identity: device.identity.clone(), ..Check::new(*kind, name, verdict) })

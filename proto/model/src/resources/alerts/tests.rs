@@ -200,3 +200,31 @@ fn storage_alert_is_taken_over_and_ends_only_with_its_storage() {
     host.configured_storages = Some(BTreeSet::new());
     assert_eq!(host.observe(), (0, 0));
 }
+
+#[test]
+fn acknowledged_failure_returns_after_it_had_improved() {
+    let mut host = Host::new();
+    host.observe_usage(99);
+    host.alerts.acknowledge("space:/");
+    assert_eq!([99, 92, 100].map(|used| host.observe_usage(used)), [(0, 0), (0, 0), (1, 1)]);
+}
+
+#[test]
+fn file_system_that_hangs_and_returns_read_only_is_announced_without_a_space_limit() {
+    let mut host = Host::with_options(&json!({"alert-disk": {"disable": true}}));
+    host.observe_usage(5);
+    host.file_systems.clear();
+    host.unresponsive.push("/".into());
+    host.observe();
+    std::mem::swap(&mut host.unresponsive, &mut host.read_only);
+    assert_eq!([5; 2].map(|used| host.observe_usage(used)), [(0, 0), (1, 1)]);
+}
+
+#[test]
+fn failure_to_list_the_pools_does_not_hide_a_disk_that_has_disappeared() {
+    let mut host = Host::new();
+    host.disk_check = CheckOutcome::Partial(AlertKind::Disk, "zpool hangs".into());
+    assert_eq!(host.observe_disk(Health::Ok, 0), (1, 1));
+    host.devices.clear();
+    assert_eq!(host.observe(), (1, 2));
+}
