@@ -24,13 +24,22 @@ impl<'a, H: RolloutHost> Jobs<'a, H> {
         Self { host, id_prefix: format!("{}-{}-", step.rollout, step.attempt) }
     }
 
+    /// Starts a command, and waits while the helper is unavailable or busy with another.
     pub(super) async fn start(&self, command: &str, allow_removals: bool) -> Result<(), String> {
+        self.ask(self.start_request(command, allow_removals)).await.map(drop)
+    }
+
+    /// Starts a command now or not at all.
+    pub(super) async fn try_start(&self, command: &str) -> Result<(), String> {
+        self.host.request(&self.start_request(command, false)).await.map(drop)
+    }
+
+    fn start_request(&self, command: &str, allow_removals: bool) -> HostRequest {
         let (id, command) = (self.id_prefix.clone() + command, command.to_owned());
-        let request = match allow_removals {
+        match allow_removals {
             true => HostRequest::StartJobWithRemovals { id, command },
             false => HostRequest::StartJob { id, command },
-        };
-        self.host.request(&request).await.map(drop)
+        }
     }
 
     pub(super) async fn status(&self, command: &str) -> Result<Option<JobStatus>, String> {
@@ -57,7 +66,7 @@ impl<'a, H: RolloutHost> Jobs<'a, H> {
         }
     }
 
-    /// Sends a request that changes nothing, and repeats it while the helper is unavailable.
+    /// Sends an idempotent request, and repeats it while it fails.
     async fn ask(&self, request: HostRequest) -> Result<HostResponse, String> {
         let started = Instant::now();
         loop {

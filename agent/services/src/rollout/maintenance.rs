@@ -63,6 +63,14 @@ impl RolloutMaintenance<'_> {
         self.membership.marks().maintenance(me).is_none().then(|| mark.edit(me))
     }
 
+    /// Returns the edit that changes the mark of a shutdown, which hides a crash for good, into that
+    /// of a rollout.
+    pub(super) fn powered_on_edit(&self) -> Option<(Path, Edit)> {
+        let (marks, me) = (self.membership.marks(), &self.membership.me);
+        let mark = marks.maintenance(me).filter(|it| it.reason == Maintenance::SHUT_DOWN)?;
+        Some(Maintenance { reason: REASON.to_owned(), ..mark.clone() }.edit(me))
+    }
+
     /// Ends the maintenance if a rollout began it. Only a rollout that may stop guests starts them.
     pub(super) async fn end(&self) -> Result<(), String> {
         let (marks, me) = (self.membership.marks(), &self.membership.me);

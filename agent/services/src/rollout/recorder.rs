@@ -54,6 +54,7 @@ impl<'a> StepRecorder<'a> {
     ) -> Option<(Self, Rollout)> {
         let (me, now_ms) = (membership.me, node.now().wall_ms);
         let had_peers = !membership.members.alive().is_empty();
+        let was_in_maintenance = membership.marks().maintenance(&me).is_some();
         let claim = move |replica: &Replica, views: &Views| {
             let records = RolloutRecords::of(replica);
             let is_turn = records.is_turn_of(&me, |node| views.roster.is_current(node), now_ms);
@@ -73,6 +74,7 @@ impl<'a> StepRecorder<'a> {
                 problems,
                 had_peers,
                 drains: rollout.plan.drain,
+                was_in_maintenance,
                 ..Step::default()
             };
             let edit = Step::edit(Some(&step), &me);

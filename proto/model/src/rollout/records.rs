@@ -190,6 +190,8 @@ pub struct Step {
     pub is_shut_down: bool,
     /// A copy of [`Plan::drain`], for a host that stays off until the plan has been replaced.
     pub drains: bool,
+    /// Whether the node was in maintenance when the step began, as it is after a failed attempt.
+    pub was_in_maintenance: bool,
 }
 
 impl Step {

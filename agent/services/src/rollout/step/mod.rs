@@ -136,11 +136,14 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         if self.latest().await.is_none() {
             return self.undo_drain("not run, because the step was called off".to_owned()).await;
         }
-        let started = self.jobs.start(&plan.command, plan.allow_removals).await;
-        if let Err(why) = &started {
-            self.node.tasks().record(self.task("rollout.run"), TaskStatus::Failed, why);
+        let Err(why) = self.jobs.start(&plan.command, plan.allow_removals).await else {
+            return Ok(());
+        };
+        self.node.tasks().record(self.task("rollout.run"), TaskStatus::Failed, &why);
+        match self.jobs.status(&plan.command).await {
+            Ok(None) => self.undo_drain(why).await,
+            _ => Err(why),
         }
-        started
     }
 
     /// Waits for what was begun, and performs the phases after it.
@@ -157,7 +160,13 @@ impl<H: RolloutHost> StepRunner<'_, H> {
                     }
                 }
                 StepPhase::Rebooting => {
-                    self.record_task("rollout.reboot", self.wait_for_boot(&step).await)?;
+                    match self.record_task("rollout.reboot", self.wait_for_boot(&step).await) {
+                        // After the lease, the host may still be on its way down.
+                        Err(why) if step.is_active(self.node.now().wall_ms) => {
+                            return self.undo_drain(why).await;
+                        }
+                        result => result?,
+                    }
                     self.enter_check("rebooted").await?;
                 }
                 StepPhase::Checking => {
@@ -203,8 +212,11 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         if job.is_host_unchanged { self.undo_drain(why).await } else { Err(why) }
     }
 
-    /// Starts the guests again, because the host can run them, and fails with `why`.
+    /// Fails with `why`, and starts the guests again unless an earlier attempt may have broken the host.
     async fn undo_drain(&self, why: String) -> Result<(), String> {
+        if self.recorder.step().await.was_in_maintenance {
+            return Err(why);
+        }
         match self.maintenance().end().await {
             Ok(()) => Err(why),
             Err(error) => Err(format!("{why}; {error}")),

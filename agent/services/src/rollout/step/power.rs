@@ -26,7 +26,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         let why = match self.announce_power_cycle().await {
             Ok(Clearance::Clear) => {
                 // The command can end the helper before it answers, so only its job shows a failure.
-                if let Err(why) = self.jobs.start(command, false).await {
+                if let Err(why) = self.jobs.try_start(command).await {
                     warn!("{why}");
                 }
                 return Ok(());
@@ -72,8 +72,15 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         let command = self.power_command();
         while self.host.boot_id() == step.boot_id {
             match self.jobs.status(command).await? {
-                Some(JobStatus { result: Some(Err(why)), .. }) if elapsed() > REBOOT_GRACE => {
-                    return Err(format!("the host did not go down: {why}"));
+                Some(ref job @ JobStatus { result: Some(Err(ref why)), .. })
+                    if elapsed() > REBOOT_GRACE =>
+                {
+                    let line =
+                        job.last_line().filter(|line| line != why).map(|line| format!(": {line}"));
+                    return Err(format!(
+                        "the host did not go down: {why}{}",
+                        line.unwrap_or_default()
+                    ));
                 }
                 None if elapsed() > REBOOT_GRACE => {
                     return Err(format!("the command {command} could not be started"));
@@ -89,9 +96,13 @@ impl<H: RolloutHost> StepRunner<'_, H> {
 
     /// Ends a shutdown when the host is back, or has not powered off.
     pub(in crate::rollout) async fn end_shutdown(&self) {
-        let step = self.recorder.step().await;
+        // After a shutdown of the whole cluster, the first host that is back has no peers.
+        let step = Step { had_peers: false, ..self.recorder.step().await };
         let booted = self.record_task("rollout.shutdown", self.wait_for_boot(&step).await);
         let resumed = async {
+            if let Some(mark) = self.maintenance().powered_on_edit() {
+                self.recorder.write(mark).await?;
+            }
             if booted.is_ok() {
                 let health = self.health_check().wait_until_healthy(&step).await;
                 self.record_task("rollout.check", health)?;
