@@ -141,6 +141,9 @@ fn members_table(members: &[Member]) -> Table {
 
 /// Returns the text of the message column, with the maintenance state first.
 fn status_message(member: &Member) -> String {
+    if let Some(by) = member.shut_down_by() {
+        return format!("in maintenance: shut down by {by}");
+    }
     let maintenance =
         member.maintenance.iter().map(|it| format!("in maintenance ({})", it.phase.as_str()));
     maintenance.chain(member.message.clone()).collect::<Vec<_>>().join("; ")

@@ -208,7 +208,7 @@ async fn start(
     let before = client.call(&GetRollout {}).await.ok().flatten();
     if let Some(failed) = before.filter(|it| it.state == RolloutState::Failed) {
         console.warn(to_single_line(&format!(
-            "the rollout of {} has failed, and cannot be continued once another starts",
+            "this replaces the previous rollout ({}), which had failed",
             failed.command
         )));
     }
@@ -216,6 +216,9 @@ async fn start(
     if asks {
         let check = CreateRollout { dry_run: true, ..request.clone() };
         let plan = console.with_progress("checking the nodes", client.call(&check)).await?;
+        if plan.command == "shutdown" {
+            console.warn("peerage cannot power the host on again");
+        }
         if !console.confirm(&steps_table(&plan), &format!("run {}?", describe(&plan)))? {
             return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
         }
@@ -238,7 +241,7 @@ fn print_stopped(stopped: &StoppedRollout, console: &mut Console) -> CliResult {
     }
     if !stopped.unconfirmed.is_empty() {
         console.warn(to_single_line(&format!(
-            "these nodes have not heard of this yet, and the rollout may go on there: {}; repeat the command on one of them",
+            "these nodes have not heard of this yet, and the rollout may go on there: {}; if one of them is running, repeat the command there",
             list_names(stopped.unconfirmed.iter().cloned())
         )));
     }
@@ -310,7 +313,7 @@ fn print_status(status: &RolloutStatus, console: &mut Console) -> CliResult {
     let failed = status.steps.iter().find(|step| step.phase == StepPhase::Failed);
     if let Some(node) = failed.filter(|_| status.drain).map(|step| to_single_line(&step.node)) {
         console.print_info(format_args!(
-            "{node} may still be drained: `peerage node resume {node}` starts its guests"
+            "if `peerage members` shows {node} in maintenance, `peerage node resume {node}` starts its guests"
         ));
     }
     Ok(())

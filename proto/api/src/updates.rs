@@ -109,11 +109,14 @@ pub struct UpdateDetails {
     /// The packages that an upgrade would remove or replace. Null if that is unknown.
     #[serde(default)]
     pub removals: Option<Vec<PackageRemoval>>,
+    /// Whether an upgrade fails rather than remove packages, unless the rollout allows removals.
+    #[serde(default)]
+    pub blocks_removals: bool,
 }
 
 impl From<NodeUpdates> for UpdateDetails {
     fn from(updates: NodeUpdates) -> Self {
-        Self { updates, removals: None }
+        Self { updates, removals: None, blocks_removals: false }
     }
 }
 

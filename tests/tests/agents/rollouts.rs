@@ -304,8 +304,8 @@ fn node_is_not_healthy_until_its_storage_is_active_again() {
 }
 
 #[test]
-fn node_that_is_shutting_down_counts_as_down() {
-    let cluster = Cluster::of(Fleet::create(2));
+fn shutdown_counts_at_once_and_is_done_when_the_node_is_offline() {
+    let mut cluster = Cluster::of(Fleet::create(2));
     let (log, agent) = (cluster.folder.path().join("log"), &cluster.fleet[0]);
     agent
         .run_cli(&["node", "shutdown", "pve-2"])
@@ -317,13 +317,30 @@ fn node_that_is_shutting_down_counts_as_down() {
     }
     cluster.rollout(0, "shutdown").assert_exit(2).assert_stderr_contains(&["one node"]);
     agent.run_cli(&["node", "reboot", "tag:all"]).assert_exit(2);
-    agent.run_cli(&["node", "shutdown", "pve-2"]).assert_exit(0);
+    agent.run_cli(&["node", "shutdown", "pve-2", "--detach"]).assert_exit(0);
     cluster.wait_for_log("shutdown");
+    cluster.wait_for_message(0, "is still online");
+    cluster.wait_for_status(0, "running running");
     assert_eq!(agent.members()[1]["maintenance"]["reason"], "shut down through peerage");
     agent
         .run_cli(&["node", "reboot", "pve-1"])
         .assert_exit(4)
-        .assert_stderr_contains(&["pve-2", "--force"]);
+        .assert_stderr_contains(&["pve-2 (shutting down)", "--force"]);
+    cluster.fleet[1].kill();
+    cluster.wait_for_status(0, "done done");
+    let agent = &cluster.fleet[0];
+    let members = agent.run_cli(&["members"]).stdout;
+    assert!(members.contains("shut down by "), "{members}");
     agent.run_cli(&["node", "reboot", "pve-1", "--force", "--detach"]).assert_exit(0);
     cluster.wait_for_log("shutdown reboot");
+}
+
+#[test]
+fn shutdown_whose_command_fails_is_a_failure() {
+    let cluster = Cluster::of(Fleet::create(1));
+    cluster.helpers[0]
+        .set_allowlist("[updates]\nshutdown = ['sh', '-c', 'echo inhibited; exit 1']");
+    let failed = cluster.fleet[0].run_cli(&["node", "shutdown", "pve-1"]).assert_exit(1);
+    assert!(failed.stdout.contains("inhibited"), "{}", failed.stdout);
+    assert_eq!(cluster.fleet[0].members()[0]["maintenance"], Value::Null);
 }

@@ -83,6 +83,12 @@ fn check_members(members: &[Member]) -> Vec<Finding> {
     for member @ Member { name, .. } in members.iter().filter(|it| !it.state.is_gone()) {
         if member.is_overdue(now_ms()) {
             findings.push(Finding::failed("members", format!("{name} is down, and has not come back from maintenance"), format!("look at the console of {name}; if it is gone for good, run `peerage remove {name}`")));
+        } else if let Some(by) = member.shut_down_by() {
+            findings.push(Finding::warning(
+                "members",
+                format!("{name} was shut down by {by}"),
+                format!("power it on again; if it is gone for good, run `peerage remove {name}`"),
+            ));
         } else if member.maintenance.is_some() && member.state != MemberState::Alive {
             findings.push(Finding::warning(
                 "members",

@@ -140,6 +140,9 @@ impl Agent {
             response => return NodeUpdates { message: response.err(), ..updates }.into(),
         };
         let is_known = report.error.is_none() && !skip_packages;
+        // Only apt can be told through its environment, whatever the command is.
+        let blocks_removals =
+            report.has_default_upgrade || report.manager.as_deref() == Some("apt");
         let updates = NodeUpdates {
             manager: report.manager,
             pending: is_known.then_some(report.packages.len() as u64),
@@ -151,7 +154,7 @@ impl Agent {
             ..updates
         };
         let removals = (is_known || !report.removals.is_empty()).then_some(report.removals);
-        UpdateDetails { updates, removals }
+        UpdateDetails { updates, removals, blocks_removals }
     }
 }
 

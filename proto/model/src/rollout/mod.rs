@@ -193,8 +193,7 @@ impl RolloutRecords {
         alive: &BTreeSet<NodeId>,
         now_ms: u64,
     ) -> BTreeSet<NodeId> {
-        let is_leaving =
-            |step: &Step| step.is_shut_down && step.since_ms.abs_diff(now_ms) < REBOOT_MS;
+        let is_leaving = |step: &Step| step.is_powering_off(now_ms);
         members
             .filter(|it| !alive.contains(it) || self.last_step(it).is_some_and(is_leaving))
             .collect()

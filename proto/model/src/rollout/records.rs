@@ -200,6 +200,11 @@ impl Step {
         !matches!(self.phase, StepPhase::Done | StepPhase::Failed) && now_ms <= self.lease_until_ms
     }
 
+    /// Returns whether the host was told to power off, and may not have done so yet.
+    pub fn is_powering_off(&self, now_ms: u64) -> bool {
+        self.is_shut_down && self.since_ms.abs_diff(now_ms) < super::REBOOT_MS
+    }
+
     /// Returns the edit that stores `step` as the last one of `node`, or removes the last one.
     pub fn edit(step: Option<&Self>, node: &NodeId) -> (Path, Edit) {
         let path = system_record::path(&format!("{STEPS}{node}"));

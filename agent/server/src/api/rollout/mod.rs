@@ -85,7 +85,7 @@ impl Serve<ContinueRollout> for Agent {
                 control.watched.insert(failed);
             }
             if is_stopped || gives_up {
-                check_reachable(&unreachable, &roster, request.force)?;
+                check_reachable(&unreachable, &alive, &roster, request.force)?;
                 control.give_up(&unreachable);
             }
             if progress.state == RolloutState::Failed {
@@ -132,7 +132,9 @@ impl Agent {
         let membership = require_membership(&self.node)?;
         let records =
             membership.replica.read(RolloutRecords::of).await.map_err(write_error_to_api)?;
-        Ok(status::of_latest(&records, &membership.roster(), self.now_ms()))
+        let mut online = membership.members.alive();
+        online.insert(membership.me);
+        Ok(status::of_latest(&records, &membership.roster(), &online, self.now_ms()))
     }
 
     /// Edits the latest rollout, unless it has ended.

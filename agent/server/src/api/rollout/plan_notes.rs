@@ -43,21 +43,19 @@ impl Agent {
 
 impl PlanNotes {
     pub(super) fn add_removals(&mut self, nodes: Vec<UpdateDetails>, request: &CreateRollout) {
-        for UpdateDetails { updates, removals } in nodes {
+        for UpdateDetails { updates, removals, blocks_removals } in nodes {
             let note = match removals.as_deref() {
                 Some([]) => continue,
-                Some(all) if request.allow_removals => {
+                Some(all) if request.allow_removals || !blocks_removals => {
                     format!("the upgrade will remove {}", list_removals(all))
                 }
                 Some(all) => format!(
                     "the upgrade will fail, because it would remove {}; --allow-removals allows that",
                     list_removals(all)
                 ),
-                None if updates.pending.is_some() => {
-                    "this node runs an older version, which removes packages without asking"
-                        .to_owned()
-                }
-                None => continue,
+                None if !blocks_removals && !request.allow_removals => {
+"the upgrade may remove packages without asking, because this node has an older version or a custom command".to_owned() }
+None => continue,
             };
             self.0.entry(updates.id).or_default().push(note);
         }

@@ -62,16 +62,19 @@ impl Serve<CreateRollout> for Agent {
             return Err(another_rollout_error());
         }
         let skipped = records.unavailable(roster.others(membership.me), &alive, self.now_ms());
-        check_reachable(&skipped, &roster, request.force)?;
+        check_reachable(&skipped, &alive, &roster, request.force)?;
         let nodes = Vec::from_iter(members.iter().filter_map(|it| it.id.parse().ok()));
         let reachable =
             members.into_iter().filter(|it| it.id.parse().is_ok_and(|id| !skipped.contains(&id)));
         let reachable = Vec::from_iter(reachable);
-        let hosts = self.updates_of_members(caller, &reachable, true).await;
-        check_commands(&Vec::from_iter(hosts.into_iter().map(|it| it.updates)), &request)?;
+        let mut hosts = self.updates_of_members(caller, &reachable, true).await;
+        check_commands(&Vec::from_iter(hosts.iter().map(|it| it.updates.clone())), &request)?;
         let mut notes = self.notes_on_guests(caller, &request).await;
-        if request.dry_run && request.command == UPGRADE {
-            notes.add_removals(self.updates_of_members(caller, &reachable, false).await, &request);
+        if request.command == UPGRADE {
+            if request.dry_run {
+                hosts = self.updates_of_members(caller, &reachable, false).await;
+            }
+            notes.add_removals(hosts, &request);
         }
 
         let CreateRollout { command, drain, reboot, allow_removals, force, dry_run, .. } = request;
@@ -144,7 +147,7 @@ impl Agent {
             let deadline = Instant::now() + PROPOSAL_TIMEOUT;
             let stored =
                 receipts.wait_for_confirmations(deadline, |nodes| expected.is_subset(nodes)).await;
-            check_reachable(&(&expected - &stored), &roster, force)?;
+            check_reachable(&(&expected - &stored), &stored, &roster, force)?;
         }
 
         rollout.control.since_ms = self.now_ms();
@@ -189,15 +192,18 @@ fn select_members(mut members: Vec<Member>, on: &str) -> ApiResult<Vec<Member>> 
     Ok(members)
 }
 
+/// Fails if any member is unavailable, unless forced. One that is also `online` is shutting down.
 pub(super) fn check_reachable(
     unreachable: &BTreeSet<NodeId>,
+    online: &BTreeSet<NodeId>,
     roster: &Roster,
     force: bool,
 ) -> ApiResult<()> {
     if force || unreachable.is_empty() {
         return Ok(());
     }
-    let names = list_names(unreachable.iter().map(|node| roster.name_of(node)));
+    let suffix = |node| if online.contains(node) { " (shutting down)" } else { "" };
+    let names = list_names(unreachable.iter().map(|node| roster.name_of(node) + suffix(node)));
     Err(ApiError::new(ErrorCode::NeedsForce, format!("not all members are reachable: {names}"))
         .hint("bring them back or remove them; --force skips them, but they might run a rollout of their own"))
 }

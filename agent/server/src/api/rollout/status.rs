@@ -1,9 +1,12 @@
 //! Converts the records of a rollout to its status in the API.
 
+use std::collections::BTreeSet;
+
 use peerage_api::rollout::{RolloutStatus, RolloutStep};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
 use peerage_model::rollout::{Rollout, RolloutRecords, RolloutState, StepPhase};
+use peerage_model::updates::SHUTDOWN;
 use peerage_types::id::NodeId;
 
 /// Returns the status of a rollout in which no node has begun.
@@ -33,18 +36,38 @@ pub(super) fn of_plan(rollout: &Rollout, roster: &Roster) -> RolloutStatus {
     }
 }
 
+/// Returns the status of the latest rollout. `online` has the members that are, with this node.
 pub(super) fn of_latest(
     records: &RolloutRecords,
     roster: &Roster,
+    online: &BTreeSet<NodeId>,
     now_ms: u64,
 ) -> Option<RolloutStatus> {
     let rollout = records.latest.as_ref()?;
     let progress = records.progress(|node| roster.is_current(node), now_ms)?;
-    let mut status = of_plan(rollout, roster);
+    let (mut status, mut state) = (of_plan(rollout, roster), progress.state);
     for (node, shown) in rollout.plan.nodes.iter().zip(&mut status.steps) {
         match (records.step(node), &progress.failure) {
             (_, Some(why)) if progress.current == Some(*node) => {
                 (shown.phase, shown.message) = (StepPhase::Failed, why.clone());
+            }
+            (Some(step), _) if step.phase != StepPhase::Done && !roster.is_current(node) => {
+                shown.message = "the node is no longer a member".to_owned();
+            }
+            // A node records its shutdown as done beforehand, and a failure of the command afterwards.
+            (Some(step), _) if step.is_powering_off(now_ms) && online.contains(node) => {
+                (state, shown.phase) = (RolloutState::Running, StepPhase::Running);
+                shown.message = "the host was told to power off, and is still online".to_owned();
+            }
+            (Some(step), _) if step.phase == StepPhase::Rebooting && step.is_active(now_ms) => {
+                shown.phase =
+                    if rollout.plan.command == SHUTDOWN { StepPhase::Running } else { step.phase };
+                if !online.contains(node) {
+                    let limit = rfc3339(step.lease_until_ms.min(1 << 44) / 1000 * 1000);
+                    shown.message = format!(
+                        "the node is offline; all rollouts wait for it until {limit}, or until it is removed"
+                    );
+                }
             }
             (Some(step), _) if step.phase == StepPhase::Done || step.is_active(now_ms) => {
                 (shown.phase, shown.message) = (step.phase, step.message.clone());
@@ -58,5 +81,5 @@ pub(super) fn of_latest(
     }
     let is_stopped = rollout.control.paused || rollout.cancelled_by.is_some();
     let stopping = is_stopped && progress.state == RolloutState::Running;
-    Some(RolloutStatus { state: progress.state, stopping, ..status })
+    Some(RolloutStatus { state, stopping, ..status })
 }
