@@ -36,7 +36,7 @@ impl FormerNodes {
     /// Says what is wrong.
     pub fn message(&self) -> String {
         format!(
-            "{} is for former members ({}), and not for hosts that have replaced them",
+            "{} names former members ({}), so it does not apply to the hosts that replaced them",
             self.path,
             self.nodes.join(", ")
         )

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::helper::{Storage, Volume};
-use crate::settings::{TYPE, deserialize_document, effective_fields};
+use crate::settings::{TYPE, applies_to_node, deserialize_document, effective_fields};
 use crate::system_record;
 
 const SCHEDULE_PATH: &str = "@backup/schedule";
@@ -164,7 +164,7 @@ impl BackupSchedule {
         let storage = BackupStorage::find(&self.storage, replica, roster)?;
         if storage.location != self.location {
             return Err(format!(
-                "storage/{} was changed after the backups were scheduled",
+                "storage/{} was changed after the backups were scheduled; `peerage backup-schedule set` accepts the change",
                 self.storage
             ));
         }
@@ -208,6 +208,9 @@ impl BackupStorage {
         }
         if fields.get("disable").is_some_and(|it| it == true) {
             return Err(format!("{path} is disabled"));
+        }
+        if !roster.current().any(|member| applies_to_node(&fields, roster, &member.id)) {
+            return Err(format!("no member is among the nodes of {path}"));
         }
         let mut hasher = Sha256::new();
         // Stored fields only: the defaults may differ between versions.

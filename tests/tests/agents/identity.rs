@@ -237,7 +237,7 @@ fn reinstalled_host_replaces_down_member() {
     reinstalled
         .run_cli(&["join", &token, "--replace", "--yes"])
         .assert_exit(0)
-        .assert_stderr_contains(&["hooks/own is for former members (pve-3)"]);
+        .assert_stderr_contains(&["hooks/own names former members (pve-3)"]);
 
     assert_eq!(reinstalled.status()["node"]["name"], "pve-3");
     fleet.push(reinstalled);

@@ -197,6 +197,11 @@ fn schedule_edits(
     }
     schedule.keep_within_s =
         request.keep_within.map_or(schedule.keep_within_s, |it| it.duration().as_secs());
+    // A number without a unit is in seconds, and would have older files deleted at once.
+    if request.keep_within.is_some() && (1..schedule.every_s).contains(&schedule.keep_within_s) {
+        return Err(invalid("the time to keep backups is shorter than their interval")
+            .hint("give it with a unit, such as 30d"));
+    }
     let old_passphrase = BackupSchedule::passphrase(replica);
     let passphrase = request.passphrase.or_else(|| old_passphrase.clone());
     let passphrase = passphrase.ok_or_else(|| {
