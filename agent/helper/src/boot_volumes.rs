@@ -4,8 +4,10 @@
 //! activates all records.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{fs, thread};
 
 use peerage_model::helper::{GUEST_UNITS, Volume};
 use tokio::sync::Mutex;
@@ -20,6 +22,9 @@ pub const RESTORE_STORAGE: &str = "@restore-storage";
 
 const UNIT: &str = "peerage-storage.service";
 const EXTENSION: &str = ".volume";
+
+/// How long the iSCSI logins may take, and then the other storages. Both fit in the unit's timeout.
+const PHASE_TIMEOUT: Duration = Duration::from_secs(55);
 
 /// Held while the records or the unit change.
 static LOCK: Mutex<()> = Mutex::const_new(());
@@ -88,13 +93,26 @@ pub fn restore_storage_main() -> Result<(), String> {
     let mut volumes = Vec::from_iter(recorded_ids().into_iter().filter_map(read));
     volumes.retain(|(volume, _)| allowed.allows_type(volume.type_name()));
     // A volume group or a pool can be on a LUN.
-    volumes.sort_by_key(|(volume, _)| volume.type_name() != "iscsi");
-    for (volume, id) in volumes {
-        if let Err(why) = volume::activate(&volume, false) {
-            eprintln!("storage/{id}: {why}");
-        }
-    }
+    let (targets, others) = volumes.into_iter().partition(|(it, _)| it.type_name() == "iscsi");
+    activate_all(targets);
+    activate_all(others);
     Ok(())
+}
+
+/// Activates storages concurrently, so that one that hangs holds up no other.
+fn activate_all(volumes: Vec<(Volume, String)>) {
+    let (running, all_ended) = mpsc::channel::<()>();
+    for (volume, id) in volumes {
+        let running = running.clone();
+        thread::spawn(move || {
+            if let Err(why) = volume::activate(&volume, false) {
+                eprintln!("storage/{id}: {why}");
+            }
+            drop(running);
+        });
+    }
+    drop(running);
+    let _ = all_ended.recv_timeout(PHASE_TIMEOUT);
 }
 
 fn recorded_ids() -> Vec<String> {

@@ -142,7 +142,7 @@ fn judge(report: ProbeReport, path: &str, storage: &Storage) -> Result<HostRespo
     let limited = |why: &str| Ok(HostResponse::Limited(report.usage, why.to_owned()));
     match (report.is_read_only, storage.needs_writes()) {
         (true, true) => Err(format!(
-            "{path} is read-only: look for disk errors with `dmesg`, repair the file system, and mount it again"
+            "{path} is read-only: look for disk errors with `dmesg`; if it is meant to be, limit the storage's content to ISO images and templates, or add ro to a share's options"
         )),
         (true, false) if !storage.is_read_only() => limited("it is read-only"),
         (false, true) if report.is_write_denied => {
