@@ -26,8 +26,8 @@ impl Operation for GetRollout {
     }
 }
 
-/// Starts a rollout, and returns at once. It also needs `node.audit` on the nodes, and
-/// `guest.power` on `/` to drain them.
+/// Starts a rollout, and returns at once. It also needs `node.rollout` and `node.audit` on each node,
+/// and `guest.power` on `/` to drain them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StartRollout {
@@ -70,8 +70,8 @@ impl Operation for StartRollout {
     }
 }
 
-/// Starts a rollout, and returns at once. It also needs `node.audit` on the nodes, and
-/// `guest.power` on `/` to drain them.
+/// Starts a rollout, and returns at once. It also needs `node.rollout` and `node.audit` on each node,
+/// and `guest.power` on `/` to drain them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "StartRollout")]

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use peerage_api::{ApiError, ErrorCode, Item, Operation};
-use peerage_model::access::{Caller, Decision, Forwarded, Policy, Right, decide};
+use peerage_model::access::{Caller, Decision, Forwarded, Policy, Resource, Right, Verb, decide};
+use peerage_types::id::NodeId;
 
 /// Checks that the caller has a privilege.
 ///
@@ -47,6 +48,23 @@ pub struct VisibilityFilter {
 }
 
 impl VisibilityFilter {
+    /// Checks that the caller has a privilege on each node that an operation turns out to affect.
+    pub(super) fn authorize_on_nodes<'n>(
+        &self,
+        verb: Verb,
+        nodes: impl IntoIterator<Item = &'n NodeId>,
+    ) -> Result<(), ApiError> {
+        let check = |node: &NodeId| {
+            authorize(&self.policy, &self.caller, verb.on(Resource::Node(&node.to_string())))
+        };
+        nodes.into_iter().try_for_each(check)
+    }
+
+    /// Returns whether a deny rule takes this privilege from the caller.
+    pub(crate) fn is_denied(&self, right: Right<'_>) -> bool {
+        decide(&self.policy, &self.caller, right).is_by_deny_rule()
+    }
+
     /// Creates the filter for a caller and a policy.
     pub fn new(policy: Policy, caller: Arc<Caller>) -> Self {
         Self { policy, caller }

@@ -1,15 +1,14 @@
-//! The maintenance that a step begins, and therefore ends.
+//! The maintenance that a step begins, and therefore ends. Errors name no guest, because a Deny may
+//! hide it from those who see the rollout.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_api::guests::{DrainReport, StepOutcome};
 use peerage_crdt::{Actor, Edit, Path};
 use peerage_model::guests::{Maintenance, Phase};
 use peerage_model::rollout::Plan;
 use peerage_model::updates::SHUTDOWN;
 use peerage_node::membership::Membership;
-use peerage_types::text::list_names;
 use tokio::time::{Instant, sleep};
 
 use super::recorder::StepRecorder;
@@ -51,7 +50,10 @@ impl RolloutMaintenance<'_> {
         let report = drains.drain(&drain, guests, guard).await.map_err(|error| error.message)?;
         match report.is_complete() {
             true => Ok(()),
-            false => Err(format!("not all guests could be stopped: {}", failures(report))),
+            false => {
+                Err("not all guests could be stopped: `peerage tasks --action guest` shows which"
+                    .to_owned())
+            }
         }
     }
 
@@ -83,7 +85,10 @@ impl RolloutMaintenance<'_> {
             self.guests.drains.resume(&self.request()).await.map_err(|error| error.message)?;
         match report.is_complete() {
             true => Ok(()),
-            false => Err(format!("not all guests could be started: {}", failures(report))),
+            false => {
+                Err("not all guests could be started: `peerage tasks --action guest` shows which"
+                    .to_owned())
+            }
         }
     }
 
@@ -106,9 +111,4 @@ impl RolloutMaintenance<'_> {
 
 fn is_of_rollout(maintenance: &Maintenance) -> bool {
     [REASON, Maintenance::SHUT_DOWN].contains(&maintenance.reason.as_str())
-}
-
-fn failures(report: DrainReport) -> String {
-    let failed = report.steps.into_iter().filter(|step| step.outcome == StepOutcome::Failed);
-    list_names(failed.map(|step| step.name).chain(report.unseen))
 }

@@ -377,6 +377,12 @@ impl Decision<'_> {
         matches!(self, Self::Allowed(_))
     }
 
+    /// Whether a deny rule has refused the right, and not merely the lack of a grant.
+    #[doc(hidden)]
+    pub fn is_by_deny_rule(&self) -> bool {
+        matches!(self, Self::Refused(Refusal { cause: DenyReason::Forbidden(_), .. }))
+    }
+
     /// Formats the reason, with names in place of IDs.
     pub fn reason(&self, policy: &Policy) -> String {
         match self {

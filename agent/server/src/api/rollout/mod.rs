@@ -8,9 +8,9 @@ use peerage_api::members::MemberState;
 use peerage_api::rollout::{
     CancelRollout, ContinueRollout, GetRollout, PauseRollout, RolloutStatus, StoppedRollout,
 };
-use peerage_api::{ApiError, Detailed, ErrorCode, Span, Wait};
+use peerage_api::{ApiError, Detailed, ErrorCode, Operation, Span, Wait};
 use peerage_crdt::{Edit, Path, Replica};
-use peerage_model::access::{Caller, Verb, is_allowed_everywhere};
+use peerage_model::access::{Caller, Resource, Verb, is_allowed_everywhere};
 use peerage_model::rollout::{Progress, Rollout, RolloutRecords, RolloutState};
 use peerage_node::replica::Views;
 
@@ -24,8 +24,8 @@ use super::{Agent, ApiResult, Serve};
 const CONFIRMATION_SECONDS: u64 = 5;
 
 impl Serve<GetRollout> for Agent {
-    async fn serve(&self, _: &Caller, _: GetRollout) -> ApiResult<Option<RolloutStatus>> {
-        self.rollout_status().await
+    async fn serve(&self, caller: &Caller, _: GetRollout) -> ApiResult<Option<RolloutStatus>> {
+        self.rollout_status(caller).await
     }
 }
 
@@ -128,23 +128,31 @@ impl Agent {
         }
     }
 
-    async fn rollout_status(&self) -> ApiResult<Option<RolloutStatus>> {
+    async fn rollout_status(&self, caller: &Caller) -> ApiResult<Option<RolloutStatus>> {
         let membership = require_membership(&self.node)?;
         let records =
             membership.replica.read(RolloutRecords::of).await.map_err(write_error_to_api)?;
         let mut online = membership.members.alive();
         online.insert(membership.me);
-        Ok(status::of_latest(&records, &membership.roster(), &online, self.now_ms()))
+        let mut status = status::of_latest(&records, &membership.roster(), &online, self.now_ms());
+        if let Some(status) = &mut status {
+            let visibility = self.visibility_filter(caller);
+            status
+                .steps
+                .retain(|it| !visibility.is_denied(GetRollout::VERB.on(Resource::Node(&it.id))));
+        }
+        Ok(status)
     }
 
-    /// Edits the latest rollout, unless it has ended.
+    /// Edits the latest rollout, unless it has ended. The caller needs the privilege on each node that
+    /// it has yet to finish.
     async fn control_rollout(
         &self,
         caller: &Caller,
         wait: Wait,
         edit: impl FnOnce(Rollout, Progress) -> ApiResult<(Path, Edit)> + Send + 'static,
     ) -> ApiResult<StoppedRollout> {
-        let now_ms = self.now_ms();
+        let (now_ms, rights) = (self.now_ms(), self.visibility_filter(caller));
         let none = || {
             ApiError::new(ErrorCode::NotFound, "there is no unfinished rollout")
                 .hint("`peerage rollout COMMAND` starts one")
@@ -154,6 +162,12 @@ impl Agent {
             let progress = records.progress(|node| views.roster.is_current(node), now_ms);
             let progress = progress.filter(|it| it.state != RolloutState::Done);
             let (rollout, progress) = records.latest.zip(progress).ok_or_else(none)?;
+            let remaining =
+                rollout.plan.nodes.iter().skip_while(|it| Some(**it) != progress.current);
+            rights.authorize_on_nodes(
+                Verb::ROLLOUT,
+                remaining.filter(|it| !rollout.control.skipped.contains(it)),
+            )?;
             if rollout.cancelled_by.is_some() {
                 return Err(ApiError::new(ErrorCode::Refused, "the rollout was cancelled")
                     .hint("`peerage rollout status` shows whether a node is still at work"));
@@ -171,6 +185,9 @@ impl Agent {
                 members.filter(|it| !it.state.is_gone() && it.state != MemberState::Alive);
             unconfirmed = offline.map(|it| it.name).collect();
         }
-        Ok(StoppedRollout { status: self.rollout_status().await?.ok_or_else(none)?, unconfirmed })
+        Ok(StoppedRollout {
+            status: self.rollout_status(caller).await?.ok_or_else(none)?,
+            unconfirmed,
+        })
     }
 }

@@ -10,7 +10,7 @@ use peerage_api::updates::NodeUpdates;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Actor, Replica};
-use peerage_model::access::Caller;
+use peerage_model::access::{Caller, Verb};
 use peerage_model::rollout::{Control, Plan, Rollout, RolloutRecords, RolloutState};
 use peerage_model::updates::{REBOOT, SHUTDOWN, UPGRADE};
 use peerage_node::membership::Membership;
@@ -49,6 +49,10 @@ impl Serve<CreateRollout> for Agent {
         }
         let (roster, alive) = (membership.roster(), membership.members.alive());
         let members = select_members(list_members(&self.node), &request.on)?;
+        let nodes = Vec::from_iter(members.iter().filter_map(|it| it.id.parse().ok()));
+        self.visibility_filter(caller).authorize_on_nodes(Verb::ROLLOUT, &nodes).map_err(
+            |error| error.hint("select only the nodes on which you may run rollouts, with --on"),
+        )?;
         if request.command == SHUTDOWN && (members.len() > 1 || request.reboot) {
             return Err(ApiError::new(
                 ErrorCode::BadRequest,
@@ -63,7 +67,6 @@ impl Serve<CreateRollout> for Agent {
         }
         let skipped = records.unavailable(roster.others(membership.me), &alive, self.now_ms());
         check_reachable(&skipped, &alive, &roster, request.force)?;
-        let nodes = Vec::from_iter(members.iter().filter_map(|it| it.id.parse().ok()));
         let reachable =
             members.into_iter().filter(|it| it.id.parse().is_ok_and(|id| !skipped.contains(&id)));
         let reachable = Vec::from_iter(reachable);
