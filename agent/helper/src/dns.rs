@@ -6,11 +6,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use peerage_model::helper::DnsChange;
+use peerage_types::redact::SecretMask;
 use serde::Deserialize;
 use tracing::info;
 
 use super::exec::{Command, RunOptions, run_command};
-use super::mask::SecretMask;
 
 /// The script that loads an acme.sh DNS provider.
 const DNSAPI: &str = include_str!("dnsapi.sh");

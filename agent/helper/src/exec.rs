@@ -4,11 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use peerage_base::process::{RunError, Runner};
+use peerage_types::redact::SecretMask;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tracing::{info, warn};
-
-use super::mask::SecretMask;
 
 /// Default command timeout, in seconds.
 const TIMEOUT_SECONDS: u64 = 60;

@@ -29,7 +29,6 @@ mod install;
 mod job;
 mod libvirt_pool;
 mod listen;
-mod mask;
 mod mount;
 mod mount_errors;
 mod network;

@@ -9,6 +9,7 @@ mod recent;
 use std::fmt::{self, Display};
 use std::io::{self, IsTerminal};
 
+use peerage_types::redact::redact;
 pub use recent::recent_lines;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
@@ -43,7 +44,7 @@ impl Filter {
 pub fn begin(filter: &str) -> Result<Filter, FilterError> {
     let (targets, handle) = reload::Layer::new(parse_filter(filter)?);
     let registry = tracing_subscriber::registry().with(targets).with(recent::RecentLines);
-    let stderr = layer().with_writer(io::stderr);
+    let stderr = layer().with_writer(|| RedactedStderr);
     // `try_init` fails if a global subscriber is already installed. That one is then kept.
     let _ = if to_journal() {
         registry.with(stderr.event_format(JournalLine)).try_init()
@@ -98,7 +99,21 @@ pub fn to_journal() -> bool {
 
 /// Writes a fatal error to the journal, for use when the logger is not running.
 pub fn log_fatal(message: impl Display) {
-    eprintln!("<{}>{}", syslog_priority(&Level::ERROR), join_lines(&message.to_string()));
+    eprintln!("<{}>{}", syslog_priority(&Level::ERROR), join_lines(&redact(&message.to_string())));
+}
+
+/// Standard error, without secrets. The subscriber writes each event with one call.
+struct RedactedStderr;
+
+impl io::Write for RedactedStderr {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        io::stderr().write_all(redact(&String::from_utf8_lossy(event)).as_bytes())?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Formats an event for the journal: priority, message and fields. The journal adds the timestamp

@@ -11,6 +11,7 @@ pub mod identity;
 pub mod links;
 pub mod log_throttle;
 pub mod notice;
+pub mod redact;
 pub mod sealing;
 pub mod size;
 pub mod skew;

@@ -16,11 +16,12 @@ use peerage_api::links::GetLinks;
 use peerage_api::logs::GetAgentLog;
 use peerage_api::members::ListMembers;
 use peerage_api::node::GetStatus;
+use peerage_api::redact::redact;
 use peerage_api::resources::GetHost;
 use peerage_api::tasks::ListTasks;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Row;
 use crate::Client;
@@ -82,13 +83,23 @@ pub(super) async fn write_bundle(
     write_archive(file, &files).inspect_err(|_| drop(fs::remove_file(path))).map_err(failed)
 }
 
-/// Returns a response, or the error in its place.
+/// Returns a response, or the error in its place, without the secrets that it may quote.
 fn to_json(response: &Result<impl Serialize, ApiError>) -> Vec<u8> {
-    match response {
-        Ok(value) => serde_json::to_vec_pretty(value),
-        Err(error) => serde_json::to_vec_pretty(&json!({"error": error.message})),
+    let mut json = match response {
+        Ok(value) => json!(value),
+        Err(error) => json!({"error": error.message}),
+    };
+    redact_strings(&mut json);
+    serde_json::to_vec_pretty(&json).unwrap_or_default()
+}
+
+fn redact_strings(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = redact(text),
+        Value::Array(items) => items.iter_mut().for_each(redact_strings),
+        Value::Object(fields) => fields.values_mut().for_each(redact_strings),
+        _ => {}
     }
-    .unwrap_or_default()
 }
 
 fn write_archive(file: fs::File, files: &[(&str, Vec<u8>)]) -> io::Result<()> {

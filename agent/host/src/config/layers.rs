@@ -82,7 +82,7 @@ pub(super) fn read_toml_layer(path: &Path) -> Result<Layer, ConfigError> {
     let text = text.map_err(unreadable)?;
     let mut values: Dict = toml::from_str(&text).map_err(|error| ConfigError::Malformed {
         source_name: source.clone(),
-        message: error.to_string(),
+        message: describe_syntax_error(&error, &text),
     })?;
     for (alias, key) in KEY_ALIASES {
         if let Some(value) = values.remove(alias)
@@ -179,4 +179,10 @@ pub(super) fn flag_layers(flags: &Flags) -> Vec<Layer> {
         layers.push(layer("advertise", Value::from(flags.advertise.clone())));
     }
     layers
+}
+
+/// Says where the error is without quoting the line, which can hold the Join Information.
+fn describe_syntax_error(error: &toml::de::Error, text: &str) -> String {
+    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+    format!("line {}: {}", before.split('\n').count(), error.message())
 }

@@ -25,6 +25,7 @@ use peerage_cluster::roster::{NameError, NodeName};
 use peerage_model::guests::Engine;
 use peerage_swim::overlay::{ACTIVE_VIEW_MAX, ACTIVE_VIEW_MIN};
 use peerage_types::links::Link;
+use peerage_types::redact::redact;
 use serde::Deserialize;
 use tower_http::csrf::CsrfLayer;
 
@@ -248,7 +249,7 @@ pub enum ConfigError {
         message: String,
     },
     /// The key is unknown.
-    #[error("there is no key {key:?}, which {source_name} gives; there are: {}", KEYS.join(", "))]
+    #[error("there is no key {:?}, which {source_name} gives; there are: {}", redact(key), KEYS.join(", "))]
     UnknownKey {
         /// The unknown key.
         key: String,
@@ -256,7 +257,7 @@ pub enum ConfigError {
         source_name: String,
     },
     /// The value is invalid for its key.
-    #[error("{key} as given by {source_name} is wrong: {message}")]
+    #[error("{key} as given by {source_name} is wrong: {}", redact(message))]
     Invalid {
         /// The key.
         key: String,

@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use peerage_model::logs::{LogLine, LogPage, LogQuery};
+use peerage_types::redact::redact;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
@@ -21,6 +22,7 @@ impl<S: Subscriber> Layer<S> for RecentLines {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut text = format!("{} ", event.metadata().level());
         let _ = DefaultFields::new().format_fields(Writer::new(&mut text), event);
+        let text = redact(&text);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
         let number = now.as_nanos().max(lines.back().map_or(0, |last| last.0 + 1));

@@ -8,6 +8,7 @@ use peerage_crdt::{Path, SignedChange};
 use peerage_model::access::Access;
 use peerage_swim::liveness::{LivenessEvent, RecoveryKind, State, StateReason};
 use peerage_types::id::NodeId;
+use peerage_types::redact::redact;
 use peerage_types::time::HumanDuration;
 use serde_json::{Value, json};
 
@@ -37,7 +38,7 @@ impl FeedEvent {
     /// Creates an event without structured data, for something that only this node observed. `name`
     /// is the node that it is about.
     pub fn local_observation(kind: &'static str, name: &str, message: String) -> Self {
-        Self { kind, node: Some(name.to_owned()), message, data: Value::Null }
+        Self { kind, node: Some(name.to_owned()), message: redact(&message), data: Value::Null }
     }
 
     /// Creates the event for a roster change.

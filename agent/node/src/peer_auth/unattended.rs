@@ -14,6 +14,7 @@ use peerage_host::config::JoinSource;
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_types::backoff::Backoff;
 use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::redact::redact;
 use peerage_types::text;
 use tokio::io::AsyncReadExt;
 use tracing::info;
@@ -132,7 +133,8 @@ async fn sleep_with_backoff(backoff: Backoff, attempt: &mut u32) {
 /// Returns the error prefix that names the join file, if any.
 fn error_prefix(source: &JoinSource) -> String {
     match source {
-        JoinSource::File(path) => format!("the file {}: ", path.display()),
+        // The Join Information itself is easily given in the place of its file.
+        JoinSource::File(path) => format!("the file {}: ", redact(&path.to_string_lossy())),
         JoinSource::Token(_) => String::new(),
     }
 }

@@ -9,6 +9,7 @@ use peerage_model::access::{Area, Caller, Verb};
 use peerage_model::guests::GuestKey;
 use peerage_model::helper::{HostRequest, HostResponse};
 use peerage_model::logs::{LINES_MAX, LogLine, LogPage, LogQuery};
+use peerage_types::redact::redact;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::timeout;
 
@@ -59,7 +60,11 @@ impl Serve<GetAgentLog> for Agent {
             let _permit = self.diagnosis_permits.acquire().await;
             match self.guests.helper().request_host(&HostRequest::ReadAgentLog(query.clone())).await
             {
-                Ok(HostResponse::Log(page)) if page.cursor.is_some() => return Ok(page),
+                Ok(HostResponse::Log(mut page)) if page.cursor.is_some() => {
+                    // The journal also has the lines of earlier versions.
+                    page.lines.iter_mut().for_each(|line| line.text = redact(&line.text));
+                    return Ok(page);
+                }
                 _ => {}
             }
         }

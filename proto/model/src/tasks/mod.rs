@@ -4,6 +4,7 @@ mod copy;
 
 pub use copy::{COPY_BYTES_MAX, CopyRequest, SignedCopy, keepers_of};
 use peerage_types::id::NodeId;
+use peerage_types::redact::redact;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -78,7 +79,7 @@ impl TaskRecord {
         Self {
             user: SYSTEM.to_owned(),
             action: action.to_owned(),
-            target: target.chars().take(NAME_CHARS_MAX).collect(),
+            target: redact(target).chars().take(NAME_CHARS_MAX).collect(),
             subject,
             ..Self::default()
         }
@@ -117,7 +118,7 @@ impl TaskRecord {
         if !self.output.is_empty() && !line.is_empty() {
             self.output.push('\n');
         }
-        self.output.push_str(line);
+        self.output.push_str(&redact(line));
         if self.output.len() > bytes_max {
             let start = (self.output.len() - bytes_max + '…'.len_utf8()..)
                 .find(|at| self.output.is_char_boundary(*at));

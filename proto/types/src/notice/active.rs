@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{NoticeKind, SharedNotice};
 use crate::log_throttle::RepeatSchedule;
+use crate::redact::redact;
 use crate::time::Now;
 
 /// The description of a problem: a message, a hint on what to do, and a severity grade.
@@ -19,7 +20,7 @@ impl NoticeText {
     /// Creates a description from a message and a hint on what to do. If the message changes while
     /// the notice is active, the new text is shown but not reported again.
     pub fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { message: message.into(), hint: hint.into(), grade: 0 }
+        Self { message: redact(&message.into()), hint: redact(&hint.into()), grade: 0 }
     }
 
     /// Sets the severity grade. An active notice is reported again when its grade changes.
