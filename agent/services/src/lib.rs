@@ -8,6 +8,7 @@ pub mod apply;
 mod approval;
 pub mod certs;
 pub mod challenges;
+mod command_output;
 mod compat;
 mod dns_providers;
 pub mod egress;

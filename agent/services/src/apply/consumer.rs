@@ -28,6 +28,7 @@ use super::snapshot::Fields;
 use super::status::{ConsumerDescription, ConsumerStatus};
 use super::storage::{self, PROBE_INTERVAL, STORAGES, SWEEP, StorageConsumer};
 use super::template::Template;
+use crate::command_output::mask_secrets;
 
 /// Path prefix of hook documents.
 pub(super) const HOOKS: &str = "hooks/";
@@ -330,6 +331,9 @@ impl Consumer {
             if let ConsumerKind::Template(template) = kind { Some(template) } else { None };
         let group = context.file_groups.for_command(template.and_then(Template::program));
         group.has_secrets.fetch_or(template.is_some_and(Template::has_secrets), Relaxed);
+        context
+            .secret_commands
+            .add(template.filter(|it| it.has_secrets()).into_iter().flat_map(Template::commands));
         let (mut failures, mut is_woken_by_group, mut last_error) = (0, false, None);
         loop {
             let period = kind
@@ -356,6 +360,12 @@ impl Consumer {
             }
             let task = self.begin_task(kind, is_due && failures == 0, context);
             let result = kind.apply_once(&self.path, permit, context).await;
+            // It is created now, so that a wakeup during the masking is not lost.
+            let group_retry = group.retry.notified();
+            let result = match template {
+                Some(_) => mask_secrets(&context.membership, result).await,
+                None => result,
+            };
             // Retries and periodic checks are only recorded if their result differs.
             let error = result.as_ref().err().cloned();
             let is_news = (is_due && error.is_none()) || error != last_error;
@@ -382,7 +392,7 @@ impl Consumer {
                     tokio::select! {
                         () = self.wakeup.notified() => failures = 0,
                         () = kind.wait_for_drift(context) => {}
-                        () = group.retry.notified() => is_woken_by_group = true,
+                        () = group_retry => is_woken_by_group = true,
                         () = sleep(RETRY_BACKOFF.wait(failures).min(period)) => failures += 1,
                     }
                 }

@@ -195,6 +195,7 @@ impl Consumers {
             sender,
             checkpoints: self.checkpoints.clone(),
             named_attributes: self.named_attributes.clone(),
+            secret_commands: Default::default(),
             file_groups: FileGroups::default(),
             mirror: self.mirror.clone(),
             rendering: sync::Mutex::new(()),

@@ -9,7 +9,7 @@ use tokio::sync::{Mutex, Notify};
 
 use super::checkpoint::CheckpointStore;
 use super::delivery::TargetSender;
-use super::file_group::FileGroups;
+use super::file_group::{FileGroups, SecretCommands};
 use super::mirror::Mirror;
 
 pub(super) struct ApplyContext {
@@ -21,6 +21,7 @@ pub(super) struct ApplyContext {
     /// For each generated file, the attributes that any template has ever named.
     pub(super) named_attributes: CheckpointStore,
     pub(super) file_groups: FileGroups,
+    pub(super) secret_commands: SecretCommands,
     pub(super) mirror: Option<Mirror>,
     /// Serializes template rendering, because each render can use a lot of memory.
     pub(super) rendering: Mutex<()>,

@@ -5,7 +5,7 @@
 //! file and takes the write lock, which waits for the other templates that the same change affects.
 //! The first to get the write lock installs everything that is staged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -33,6 +33,21 @@ impl FileGroups {
         let group = groups.get(command).and_then(Weak::upgrade).unwrap_or_default();
         groups.insert(command.to_owned(), Arc::downgrade(&group));
         group
+    }
+}
+
+/// The commands that templates with secrets have named since the agent started. Their output is hidden
+/// from everyone who runs them.
+#[derive(Debug, Default)]
+pub(super) struct SecretCommands(Mutex<BTreeSet<String>>);
+
+impl SecretCommands {
+    pub(super) fn add<'c>(&self, commands: impl Iterator<Item = &'c String>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(commands.cloned());
+    }
+
+    pub(super) fn contains(&self, command: &str) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(command)
     }
 }
 

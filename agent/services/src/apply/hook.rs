@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::ApplyContext;
 use super::queue::query_replica;
+use crate::command_output::mask_secrets;
 
 /// Maximum number of document paths passed to one run of a hook. It is capped so that they fit into
 /// one request to the privileged helper.
@@ -98,7 +99,8 @@ impl Hook {
                 context.checkpoints.save(hook_path, &checkpoint).await;
             }
             let input: String = part.iter().map(|path| format!("{path}\n")).collect();
-            let (command, has_secrets) = (self.run.clone(), false);
+            let (command, has_secrets) =
+                (self.run.clone(), context.secret_commands.contains(&self.run));
             let task =
                 TaskRecord::new("hook.run", hook_path.as_str(), format!("settings/{hook_path}"));
             let is_retry = self.last_error.lock().unwrap_or_else(PoisonError::into_inner).is_some();
@@ -112,6 +114,7 @@ impl Hook {
                 .helper
                 .request(&Request::Run { command, input, has_secrets, loads: None })
                 .await;
+            let result = mask_secrets(&context.membership, result).await;
             let error = result.as_ref().err().cloned();
             // The retries of a failure are not recorded again.
             let is_repeat = std::mem::replace(

@@ -127,7 +127,8 @@ impl Template {
         let file = GeneratedFile {
             file,
             inherited: self.inherited_attributes(context).await?,
-            hides_output: permit.group_has_secrets(),
+            hides_output: permit.group_has_secrets()
+                || self.commands().any(|it| context.secret_commands.contains(it)),
         };
         if context.checkpoints.load(template_path).await.as_ref() == Some(&digest) {
             let compared = context
@@ -179,6 +180,10 @@ impl Template {
 
     pub(super) fn has_secrets(&self) -> bool {
         !self.spec.secrets.is_empty()
+    }
+
+    pub(super) fn commands(&self) -> impl Iterator<Item = &String> {
+        self.spec.check.iter().chain(&self.spec.reload)
     }
 
     /// Returns the command that identifies the program which reads the file.

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::x509::{self, Chain};
 use super::{CertContext, KeyAndChain};
 use crate::approval;
+use crate::command_output::mask_secrets;
 
 /// Timeout for a program to start serving a new certificate after its reload.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -87,9 +88,8 @@ impl CertContext {
         }
         if let Some(command) = reload.filter(|_| is_new) {
             let input = format!("{}\n", case.slot.name);
-            self.helper
-                .request(&Request::Run { command, input, has_secrets: false, loads: None })
-                .await?;
+            let run = Request::Run { command, input, has_secrets: false, loads: None };
+            mask_secrets(&self.membership, self.helper.request(&run).await).await?;
         }
         let Some(port) = check else { return Ok(()) };
         let at: Address = port.parse().map_err(|error| format!("{port}: {error}"))?;

@@ -1,0 +1,45 @@
+//! Keeps the cluster's secrets out of the output of commands.
+//!
+//! A command can quote any file that a template has written, whoever asked for the run.
+
+use peerage_crdt::Replica;
+use peerage_node::membership::Membership;
+use peerage_types::redact::SecretMask;
+use peerage_types::sealing::is_sealed;
+use serde_json::Value;
+
+/// How the helper's error ends before it quotes a command. Only the quotation is masked: the rest has
+/// names that a user has chosen, and masking those would confirm a guessed secret.
+const BEFORE_OUTPUT: [&str; 2] = [" failed (", ", and was ended"];
+
+/// Masks the secrets of all documents in the output that an error of the helper quotes.
+pub(crate) async fn mask_secrets<T>(
+    membership: &Membership,
+    result: Result<T, String>,
+) -> Result<T, String> {
+    let Err(why) = &result else { return result };
+    let Some(at) = BEFORE_OUTPUT.iter().filter_map(|it| why.find(it)).min() else { return result };
+    let (message, output) = why.split_at(at);
+    Err(match membership.replica.read(decrypt_all).await {
+        Ok(secrets) => message.to_owned() + &SecretMask::new(secrets.iter()).apply(output),
+        Err(_) => message.to_owned(),
+    })
+}
+
+fn decrypt_all(replica: &Replica) -> Vec<String> {
+    let (mut values, mut secrets) = (Vec::new(), Vec::new());
+    for (path, document) in replica.documents("") {
+        let sealed = document.fields().filter(|(_, value, _)| is_sealed(value));
+        values.extend(sealed.filter_map(|(field, value, _)| replica.open(path, field, value).ok()));
+    }
+    while let Some(value) = values.pop() {
+        match value {
+            Value::String(text) => secrets.push(text),
+            Value::Number(number) => secrets.push(number.to_string()),
+            Value::Array(items) => values.extend(items),
+            Value::Object(fields) => values.extend(fields.into_values()),
+            Value::Bool(_) | Value::Null => {}
+        }
+    }
+    secrets
+}
