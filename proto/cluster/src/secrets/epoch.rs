@@ -96,7 +96,8 @@ impl<'r> Sealer<'r> {
         Self { replica, roster, key: None, new_epoch: None }
     }
 
-    /// Encrypts `value` and binds it to `path` and `field`.
+    /// Encrypts `value` and binds it to `path` and `field`. A value that a former member knows keeps its
+    /// old ciphertext, so that it stays in [`exposed_secrets`].
     pub fn seal(
         &mut self,
         path: &Path,
@@ -104,6 +105,9 @@ impl<'r> Sealer<'r> {
         value: &Value,
         rng: &mut impl CryptoRng,
     ) -> Value {
+        if let Some(sealed) = self.exposed_ciphertext(path, field, value) {
+            return sealed.clone();
+        }
         let key = self
             .key
             .take()
@@ -122,6 +126,20 @@ impl<'r> Sealer<'r> {
     /// Returns the newly created epoch, if any. It must be written in the same commit.
     pub fn into_new_epoch(self) -> Option<(Path, Edit)> {
         self.new_epoch
+    }
+
+    fn exposed_ciphertext(&self, path: &Path, field: &Field, value: &Value) -> Option<&'r Value> {
+        let Self { replica, roster, .. } = *self;
+        let is_exposed = |id| {
+            let epoch = epochs(replica).find(|epoch| epoch.id == id);
+            epoch.is_some_and(|it| {
+                it.key_holders(roster).iter().any(|node| !roster.is_current(node))
+            })
+        };
+        let stored =
+            replica.document(path)?.history().filter_map(|(change, _)| change.set.get(field));
+        let mut exposed = stored.filter(|sealed| epoch_of(sealed).is_some_and(is_exposed));
+        exposed.find(|sealed| replica.open(path, field, sealed).as_ref() == Ok(value))
     }
 
     fn current_key(&self) -> Option<EpochKey> {
