@@ -1,5 +1,6 @@
 //! Reads the passphrase of an encrypted backup, and explains why one cannot be decrypted.
 
+use peerage_api::backup::check_passphrase_strength;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_base::age::{self, DecryptError};
 
@@ -7,10 +8,16 @@ use super::{CliError, Console};
 
 const STDIN_HINT: &str = "--passphrase-stdin reads it from the first line of stdin";
 
-/// Reads the passphrase for a new backup. On a terminal it is asked for twice, without echo.
+/// Reads the passphrase for a new backup. On a terminal it is asked for twice, without echo,
+/// and must be strong. A script gets a warning instead.
 pub(super) fn read_new(console: &mut Console) -> Result<String, CliError> {
     let passphrase = console.prompt_secret("Passphrase")?.unwrap_or_default();
     age::check_passphrase(&passphrase).map_err(|error| usage_error(error.to_string()))?;
+    match check_passphrase_strength(&passphrase) {
+        Err(weak) if console.can_prompt() => return Err(weak.into()),
+        Err(weak) => console.warn(format!("{}; {}", weak.message, weak.hint.unwrap_or_default())),
+        Ok(()) => {}
+    }
     if console.can_prompt()
         && console.prompt_secret("Repeat the passphrase")?.as_ref() != Some(&passphrase)
     {

@@ -91,7 +91,11 @@ async fn backup_downloads_and_start_page_explains_restore() {
     let events = agent.run_cli_ok("events").await.out;
     assert!(events.contains("made a backup of lab"), "{events}");
 
-    let saved = agent.post_form("/backup", &here, "passphrase=violet&repeated=violet").await;
+    let weak = agent.post_form("/backup", &here, "passphrase=violet&repeated=violet").await;
+    assert!(weak.status == 400 && weak.body.contains("easy to guess"), "{weak:?}");
+    let strong = "violet+tram+under+cheese";
+    let saved =
+        agent.post_form("/backup", &here, &format!("passphrase={strong}&repeated={strong}")).await;
     assert!(saved.head.contains("filename=\"pve-1.peerage.age\""), "{}", saved.head);
     assert!(saved.body.starts_with("age-encryption.org/v1\n-> scrypt "));
     let mistyped = agent.post_form("/backup", &here, "passphrase=violet&repeated=").await;

@@ -6,7 +6,7 @@ use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_api::backup::{MakeBackup, MakeEncryptedBackup};
+use peerage_api::backup::{MakeBackup, MakeEncryptedBackup, check_passphrase_strength};
 use peerage_api::{ApiError, ErrorCode, Operation as _};
 use peerage_server::http::file_download_response;
 use serde::Deserialize;
@@ -70,6 +70,8 @@ pub(super) async fn download_backup(
         Err(ApiError::new(ErrorCode::BadRequest, view.messages().settings.passphrases_differ))
     } else if passphrase.is_empty() {
         view.call(MakeBackup::default()).await
+    } else if let Err(weak) = check_passphrase_strength(&passphrase) {
+        Err(weak)
     } else {
         view.call(MakeEncryptedBackup::new(passphrase)).await
     };

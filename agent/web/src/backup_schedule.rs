@@ -5,6 +5,7 @@ use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use maud::{Markup, html};
+use peerage_api::backup::check_passphrase_strength;
 use peerage_api::backup_schedule::{
     ConfigureBackups, GetBackupSchedule, RemoveBackupSchedule, ScheduleDetails,
 };
@@ -83,6 +84,9 @@ impl ScheduleForm {
         let invalid = |why: String| ApiError::new(ErrorCode::BadRequest, why);
         if self.passphrase != self.repeated {
             return Err(invalid("the two passphrases differ".to_owned()));
+        }
+        if !self.passphrase.is_empty() {
+            check_passphrase_strength(&self.passphrase)?;
         }
         Ok(ConfigureBackups {
             storage: Some(self.storage.clone()),

@@ -6,7 +6,9 @@
 
 use std::time::Duration;
 
+use crate::{ApiError, ErrorCode};
 use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{PASSWORD_CHARS_MIN, PasswordError, check_password};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -212,4 +214,17 @@ pub struct RestoredIdentity {
     pub was: Option<String>,
     /// The directory in which the host's previous data is archived; `None` if it had none.
     pub kept: Option<String>,
+}
+
+/// Checks that a passphrase is as hard to guess as a password must be. Forms and prompts insist on
+/// that. The API does not, since scripts may have weak ones.
+///
+/// # Errors
+/// It is too short or too predictable.
+pub fn check_passphrase_strength(passphrase: &str) -> Result<(), ApiError> {
+    match check_password(passphrase, &[]) {
+        Ok(()) | Err(PasswordError::Long(_)) => Ok(()),
+        Err(_) => Err(ApiError::new(ErrorCode::BadRequest, "the passphrase is easy to guess, and it protects every secret of the cluster")
+            .hint(format!("use at least {PASSWORD_CHARS_MIN} characters, such as a few words that do not belong together"))),
+    }
 }
