@@ -19,6 +19,7 @@ use peerage_types::notice::NoticeKind;
 
 use super::commit::commit_and_wait;
 use super::failure::{require_membership, write_error_to_api};
+use super::redaction::HIDDEN;
 use super::{Agent, ApiResult, Serve};
 
 const DEFAULT_EVERY_S: u64 = 86_400;
@@ -149,6 +150,12 @@ impl Agent {
         });
         let schedule = &mut scheduled.schedule;
         schedule.problem = schedule.problem.take().or(reported.filter(|_| schedule.due));
+        if !self.visibility_filter(caller).can_read(&format!("storage/{}", schedule.storage)) {
+            let file = schedule.last.iter_mut().map(|it| &mut it.file);
+            for text in file.chain([&mut schedule.storage]).chain(&mut schedule.problem) {
+                HIDDEN.clone_into(text);
+            }
+        }
         // The list names documents, certificates and users.
         let verbs = [Area::Settings, Area::Cert, Area::Access].map(Verb::audit);
         if !scheduled.missing.is_empty() && self.require_everywhere(caller, &verbs).is_err() {

@@ -54,6 +54,7 @@ mod status;
 mod storage;
 mod streams;
 mod task_recording;
+mod task_visibility;
 mod tasks;
 mod template_syntax;
 mod updates;

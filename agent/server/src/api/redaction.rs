@@ -34,6 +34,15 @@ impl VisibilityFilter {
     /// Returns whether the caller may read the secrets of every document that is or will be below
     /// `prefix`.
     pub(super) fn can_read_secrets_below(&self, prefix: &str) -> bool {
+        self.holds_below(prefix, |path| self.can_read_secrets(path))
+    }
+
+    /// Returns whether the caller may read every document that is or will be below `prefix`.
+    pub(super) fn can_read_below(&self, prefix: &str) -> bool {
+        self.holds_below(prefix, |path| self.can_read(path))
+    }
+
+    fn holds_below(&self, prefix: &str, is_allowed: impl Fn(&str) -> bool) -> bool {
         // The decision can only change at a path that a grant names. A random name stands for all
         // other children of such a path.
         let (below, child) = (format!("{prefix}/"), rand::random::<u128>());
@@ -42,9 +51,10 @@ impl VisibilityFilter {
             .access
             .grants()
             .filter_map(|grant| grant.place.as_str().strip_prefix("/settings/"));
-        named.filter(|path| path.starts_with(&below)).chain([prefix]).all(|path| {
-            self.can_read_secrets(path) && self.can_read_secrets(&format!("{path}/{child:x}"))
-        })
+        named
+            .filter(|path| path.starts_with(&below))
+            .chain([prefix])
+            .all(|path| is_allowed(path) && is_allowed(&format!("{path}/{child:x}")))
     }
 
     /// Returns whether the caller may see a certificate.

@@ -190,7 +190,7 @@ impl Agent {
                     if id == own.1 {
                         format!("guest/{engine}/{key}")
                     } else {
-                        "cluster".to_owned()
+                        format!("guest-on/{id}/{engine}/{key}")
                     },
                 )
             }

@@ -185,9 +185,7 @@ impl Agent {
         let (visibility, id) = (visibility.clone(), self.id());
         self.node
             .tasks()
-            .search(filter, limit, move |task| {
-                decide(&visibility.policy, &visibility.caller, task.right(&id)).allows()
-            })
+            .search(filter, limit, move |task| visibility.can_see_task(task, &id))
             .await
     }
 
@@ -221,13 +219,11 @@ impl Agent {
 fn to_task(record: TaskRecord, member: &Member, visibility: &VisibilityFilter) -> Option<Task> {
     let (time_ms, _) = TaskRecord::parse_id(&record.id)
         .filter(|(_, node)| !node.is_empty() && member.id.starts_with(node))?;
-    let is_visible =
-        decide(&visibility.policy, &visibility.caller, record.right(&member.id)).allows();
-    is_visible.then(|| Task {
+    visibility.can_see_task(&record, &member.id).then(|| Task {
         time: rfc3339(time_ms),
         node: member.name.clone(),
         node_id: member.id.clone(),
-        record,
+        record: visibility.redact_task(record),
     })
 }
 

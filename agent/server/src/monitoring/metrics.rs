@@ -439,15 +439,18 @@ fn is_in_sync(member: &Member, snapshot: &MetricsSnapshot) -> bool {
     member.is_self || member.digest.as_ref() == Some(&snapshot.status.settings.digest)
 }
 
-/// Renders the metrics in the Prometheus text format.
+/// Renders the metrics in the Prometheus text format, without the samples for whose label and its value
+/// `is_hidden` returns true.
 pub(super) fn render_prometheus_text(
     snapshot: &MetricsSnapshot,
     host: Option<&HostSnapshot>,
+    is_hidden: impl Fn(&str, &str) -> bool,
 ) -> String {
     let mut text = String::new();
     for metric in METRICS {
         let Metric { name, kind, label, help, .. } = metric;
-        let samples = metric.samples(snapshot, host);
+        let mut samples = metric.samples(snapshot, host);
+        samples.retain(|(of, _)| of.is_empty() || !is_hidden(label.unwrap_or_default(), of));
         if samples.is_empty() {
             continue;
         }

@@ -2,6 +2,7 @@
 //!
 //! `/healthz` is for load balancers and unauthenticated clients, so it reveals no names. `/metrics`
 //! names the members, so it requires `dc.audit` on `/` unless the configuration makes it public.
+//! It leaves out the objects that a deny rule hides from the caller.
 
 mod host;
 mod metrics;
@@ -9,7 +10,6 @@ mod metrics;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Bytes;
 use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -26,7 +26,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use self::host::HostSnapshot;
-use crate::api::{Agent, authorize};
+use crate::api::{Agent, MetricsSnapshot, VisibilityFilter, authorize};
 use crate::http::{error_response, require_caller};
 
 pub use metrics::{METRICS, Metric, MetricKind};
@@ -34,7 +34,7 @@ pub use metrics::{METRICS, Metric, MetricKind};
 /// Content type of the Prometheus text format.
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// How long the rendered metrics are cached.
+/// How long the collected metrics are cached.
 const CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// Returns the monitoring routes. With `is_open`, the metrics need no authentication.
@@ -73,8 +73,13 @@ struct MonitoringState {
     agent: Agent,
     /// Whether everyone may read the metrics.
     is_open: bool,
-    /// The cached metrics text and its creation time.
-    cache: Arc<Mutex<Option<(Instant, Bytes)>>>,
+    cache: Arc<Mutex<Option<CachedMetrics>>>,
+}
+
+struct CachedMetrics {
+    collected_at: Instant,
+    agent: MetricsSnapshot,
+    host: Option<HostSnapshot>,
 }
 
 async fn serve_health_check(State(state): State<MonitoringState>) -> Response {
@@ -89,22 +94,45 @@ async fn serve_health_check(State(state): State<MonitoringState>) -> Response {
 
 impl MonitoringState {
     async fn metrics_response(&self, context: &RequestContext) -> Result<Response, ApiError> {
+        let mut visibility = None;
         if !self.is_open {
-            let policy = self.agent.sign_in().rights().policy();
-            let right = Verb::audit(Area::DataCenter).on(Resource::Root);
-            authorize(&policy, &*require_caller(context)?, right)?;
+            let (policy, caller) =
+                (self.agent.sign_in().rights().policy(), require_caller(context)?);
+            authorize(&policy, &caller, Verb::audit(Area::DataCenter).on(Resource::Root))?;
+            visibility = Some(VisibilityFilter::new(policy, caller));
         }
         // Collect the metrics at most once a second, regardless of the number of clients.
-        let mut cached = self.cache.lock().await;
-        let text = match cached.take().filter(|(created_at, _)| created_at.elapsed() < CACHE_TTL) {
-            Some((created_at, text)) => (created_at, text),
-            None => {
-                let (snapshot, host) =
-                    (self.agent.metrics().await?, HostSnapshot::of(self.agent.resources()));
-                (Instant::now(), metrics::render_prometheus_text(&snapshot, host.as_ref()).into())
-            }
+        let mut cache = self.cache.lock().await;
+        let cached = match cache.take().filter(|it| it.collected_at.elapsed() < CACHE_TTL) {
+            Some(cached) => cached,
+            None => CachedMetrics {
+                agent: self.agent.metrics().await?,
+                host: HostSnapshot::of(self.agent.resources()),
+                collected_at: Instant::now(),
+            },
         };
-        *cached = Some(text.clone());
-        Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text.1).into_response())
+        let CachedMetrics { agent, host, .. } = cache.insert(cached);
+        let is_hidden = |label: &str, value: &str| {
+            visibility.as_ref().is_some_and(|it| names_denied_object(it, label, value))
+        };
+        let text = metrics::render_prometheus_text(agent, host.as_ref(), is_hidden);
+        Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response())
+    }
+}
+
+/// Only a deny rule hides a sample, so that `dc.audit` alone is enough for a scraper.
+fn names_denied_object(visibility: &VisibilityFilter, label: &str, value: &str) -> bool {
+    let is_denied =
+        |area, resource: Resource<'_>| visibility.is_denied(Verb::audit(area).on(resource));
+    match label {
+        "member" => is_denied(Area::Member, Resource::Node(value)),
+        "name" => is_denied(Area::Cert, Resource::Cert(value)),
+        // A storage's directory is usually named after it.
+        "storage" | "mount" => {
+            let name = value.rsplit('/').next().unwrap_or_default();
+            is_denied(Area::Settings, Resource::Setting(&format!("storage/{name}")))
+                && (label == "storage" || !is_denied(Area::Settings, Resource::Setting("storage")))
+        }
+        _ => false,
     }
 }

@@ -68,8 +68,8 @@ pub struct TaskRecord {
     pub duration_ms: Option<u64>,
     /// What it reported.
     pub output: String,
-    /// What decides who may see it: `node/ID`, `guest/ENGINE/KEY`, `settings/PATH`, `certs/NAME`,
-    /// `access` or `cluster`.
+    /// What decides who may see it: `node/ID`, `guest/ENGINE/KEY`, `guest-on/ID/ENGINE/KEY` for a guest
+    /// of another node, `settings/PATH`, `certs/NAME`, `access`, `access/own` for self-service, or `cluster`.
     pub subject: String,
 }
 
@@ -131,6 +131,10 @@ impl TaskRecord {
         let (kind, name) = self.subject.split_once('/').unwrap_or((&self.subject, ""));
         match (kind, name.split_once('/')) {
             ("guest", Some((engine, key))) => {
+                Verb::audit(Area::Guest).on(Resource::Guest { node, engine, key })
+            }
+            ("guest-on", Some((node, guest))) => {
+                let (engine, key) = guest.split_once('/').unwrap_or((guest, ""));
                 Verb::audit(Area::Guest).on(Resource::Guest { node, engine, key })
             }
             ("node", _) => Verb::audit(Area::Events).on(Resource::Node(name)),
