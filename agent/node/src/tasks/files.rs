@@ -16,8 +16,13 @@ use super::segments::{Segments, scan};
 use super::{Retention, StoredEvent};
 
 /// The classes of tasks, with their share of the space in 32nds.
-const CLASSES: [(&str, u64); 4] =
-    [("actions", 14), ("writes", 8), ("failed-sign-ins", 1), ("sessions", 3)];
+const CLASSES: [(&str, u64); 5] = [
+    ("actions", 14),
+    ("writes", 8),
+    ("failed-sign-ins", 1),
+    ("sessions", 2),
+    ("own-credentials", 1),
+];
 const EVENTS_SHARE: u64 = 6;
 
 /// How many events are restored at a start.
@@ -29,9 +34,9 @@ pub(super) fn class_of(task: &TaskRecord) -> usize {
     let is_failed = task.status == TaskStatus::Failed;
     match task.action.as_str() {
         "sign-in" if is_failed => 2,
-        "sign-in" | "sign-in.link" | "session.end" | "user.password" | "user.totp"
-        | "user.sign-out" | "token.create" | "token.revoke" => 3,
-        _ if is_failed && task.subject == "access" => 3,
+        "sign-in" | "sign-in.link" | "session.end" => 3,
+        _ if is_failed && task.subject.starts_with("access") => 3,
+        _ if task.subject == "access/own" => 4,
         action if action.starts_with("settings.") => 1,
         _ => 0,
     }

@@ -202,7 +202,7 @@ impl TaskLog {
         limit: usize,
         is_visible: impl Fn(&TaskRecord) -> bool + Send + 'static,
     ) -> Vec<TaskRecord> {
-        self.search_classes(filter, limit, &[0, 1, 2, 3], is_visible).await
+        self.search_classes(filter, limit, &[0, 1, 2, 3, 4], is_visible).await
     }
 
     /// Returns the tasks for a copy on other nodes: the last actions, then half as many writes.
@@ -384,6 +384,26 @@ mod tests {
             .map(|it| it.unwrap().metadata().unwrap().len())
             .sum();
         assert!(size <= 1 << 20, "{size}");
+    }
+
+    #[tokio::test]
+    async fn unprivileged_floods_push_out_no_change_of_credentials() {
+        let own = |action| TaskRecord::new(action, "x", "access/own".to_owned());
+        for (kept, flood) in [
+            (task("user.password"), own("token.create")),
+            (own("user.password"), own("sign-in.link")),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let log = open(folder.path()).await;
+            log.record(kept, TaskStatus::Ok, "");
+            for _ in 0..4 {
+                (0..500).for_each(|_| log.record(flood.clone(), TaskStatus::Ok, ""));
+                log.flush().await;
+            }
+            let filter =
+                TaskFilter { action: Some("password".to_owned()), ..TaskFilter::default() };
+            assert_eq!(log.search(filter, 9, |_| true).await.len(), 1, "{flood:?}");
+        }
     }
 
     #[tokio::test]

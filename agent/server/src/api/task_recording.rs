@@ -6,8 +6,8 @@
 use std::io::Cursor;
 use std::time::Duration;
 
-use peerage_api::{ApiError, Method, Operation};
-use peerage_model::access::{Area, Caller, Resource, Right};
+use peerage_api::{ApiError, ErrorCode, Method, Operation};
+use peerage_model::access::{Area, Caller, Resource, Right, Verb, decide};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use serde::Serialize;
 use serde_json::Value;
@@ -121,7 +121,7 @@ impl Agent {
         let mut recording = action.and_then(|action| {
             let fields = small_fields(&request);
             let task = self
-                .describe_task(action, request.right(), &fields)?
+                .describe_task(action, caller, request.right(), &fields)?
                 .by(&self.caller_label(caller));
             Some((self.node.tasks().begin_unlisted(task), fields))
         });
@@ -140,13 +140,21 @@ impl Agent {
         if let Some((task, fields)) = recording {
             match &result {
                 Ok(_) => task.end(TaskStatus::Ok, &changed_fields(&fields)),
+                // A rate limit must also limit the records.
+                Err(error) if error.code == ErrorCode::Busy && O::PATH == "ui" => task.discard(),
                 Err(error) => task.end(TaskStatus::Failed, &masked_error(error, &fields)),
             }
         }
         result
     }
 
-    fn describe_task(&self, action: &str, right: Right<'_>, fields: &Value) -> Option<TaskRecord> {
+    fn describe_task(
+        &self,
+        action: &str,
+        caller: &Caller,
+        right: Right<'_>,
+        fields: &Value,
+    ) -> Option<TaskRecord> {
         if matches!(action, "node.maintenance" | "node.resume") && fields["mark_only"] != true {
             return None;
         }
@@ -170,9 +178,14 @@ impl Agent {
                         .filter_map(|name| fields[name].as_str())
                         .map(without_token_secret),
                 );
+                // Any user may manage their own credentials, as often as they like.
+                let policy = self.sign_in.rights().policy();
+                let is_self_service = right.verb == Verb::KEYS
+                    && action != "sign-in.link"
+                    && !decide(&policy, caller, Verb::KEYS.on(Resource::Access)).allows();
                 (
                     if named.is_empty() && on == Resource::Own { own.0 } else { named.join(" ") },
-                    "access".to_owned(),
+                    if is_self_service { "access/own" } else { "access" }.to_owned(),
                 )
             }
             (_, Resource::Setting(path)) => (path.to_owned(), format!("settings/{path}")),
@@ -265,7 +278,7 @@ fn masked_error(error: &ApiError, fields: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use peerage_api::{ErrorCode, operations};
+    use peerage_api::operations;
     use serde_json::json;
 
     use super::*;

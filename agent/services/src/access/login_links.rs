@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use data_encoding::BASE64URL_NOPAD;
 use peerage_model::access::Process;
+use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use sha2::{Digest, Sha256};
 
 /// Lifetime of a sign-in link.
@@ -16,10 +17,15 @@ pub const LINK_LIFETIME: Duration = Duration::from_secs(300);
 /// evicted.
 const LINKS_MAX: usize = 64;
 
+/// How often a local user other than root may ask for a link.
+const RATE_LIMIT: RateLimit = RateLimit { per_second: 0.1, burst: 30.0 };
+
 /// The unused links, keyed by the hash of their secret. The secrets themselves are not stored.
 #[derive(Debug, Default)]
 pub(super) struct LoginLinks {
     pending: BTreeMap<[u8; 32], PendingLink>,
+    /// The rate limits that are not full, by user ID.
+    buckets: BTreeMap<u32, TokenBucket>,
 }
 
 #[derive(Debug)]
@@ -29,6 +35,15 @@ struct PendingLink {
 }
 
 impl LoginLinks {
+    /// Counts a request of this user, and returns whether it is within the rate limit.
+    pub(super) fn admit(&mut self, uid: u32, now: Duration) -> bool {
+        self.buckets.retain(|_, bucket| {
+            bucket.refill(RATE_LIMIT, now);
+            *bucket != TokenBucket::full(RATE_LIMIT, now)
+        });
+        uid == 0 || self.buckets.entry(uid).or_insert(TokenBucket::full(RATE_LIMIT, now)).take()
+    }
+
     /// Creates a link for a process and returns its secret. `now` is monotonic time.
     pub(super) fn create_link(&mut self, process: Process, now: Duration) -> String {
         self.pending.retain(|_, open| open.expires_at > now);
@@ -98,5 +113,17 @@ mod tests {
             .collect();
         assert_eq!(links.redeem_link(&secrets[0], Duration::from_secs(1)), None);
         assert!(links.redeem_link(&secrets[1], Duration::from_secs(1)).is_some());
+    }
+
+    #[test]
+    fn requests_are_limited_for_each_user_except_root() {
+        let mut links = LoginLinks::default();
+        let mut admitted = |uid, seconds| {
+            (0..100).filter(|_| links.admit(uid, Duration::from_secs(seconds))).count()
+        };
+        assert_eq!(
+            [admitted(1000, 0), admitted(1001, 0), admitted(0, 0), admitted(1000, 25)],
+            [30, 30, 100, 2]
+        );
     }
 }

@@ -220,6 +220,13 @@ impl SignIn {
         Some((secret, policy.now_ms + super::LINK_LIFETIME.as_millis() as u64))
     }
 
+    /// Counts a request for a link, and returns whether it is within the caller's rate limit.
+    #[doc(hidden)]
+    pub fn admit_link_request(&self, caller: &Caller) -> bool {
+        let Caller::Process(process) = caller else { return true };
+        lock_ignoring_poison(&self.0.links).admit(process.uid, self.0.node.now().mono)
+    }
+
     /// Signs in as the user who requested the link.
     ///
     /// # Errors

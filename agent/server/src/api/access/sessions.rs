@@ -47,6 +47,13 @@ impl Serve<GetSelf> for Agent {
 
 impl Serve<MakeLink> for Agent {
     async fn serve(&self, caller: &Caller, _: MakeLink) -> ApiResult<LinkMade> {
+        if !self.sign_in.admit_link_request(caller) {
+            return Err(ApiError::new(
+                ErrorCode::Busy,
+                "you have asked for too many sign-in links",
+            )
+            .hint("use one of them, or try again in 10 seconds"));
+        }
         let not_served = |why: &str| {
             ApiError::new(
                 ErrorCode::Refused,
