@@ -1,8 +1,9 @@
 //! `peerage grant`: who has which role on which path.
 
 use clap::{Args, Subcommand};
+use peerage_api::Detailed;
 use peerage_api::Span;
-use peerage_api::access::{AddGrant, Grant, ListGrants, RemoveGrant};
+use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants, RemoveGrant};
 
 use super::local_time::LifetimeArg;
 use super::table::Table;
@@ -64,11 +65,14 @@ pub(super) async fn run_grant_command(
             let until = until.map(|it| it.resolve(console));
             let propagate = !no_propagate;
             let request = AddGrant { to, role, path, propagate, until, reason, forbid };
-            let grant = client.call(&request).await?;
-            print_grant(&grant, "", console)?;
-            if !console.wants_json() {
-                warn_if_default_replaced(&grant, console);
+            let checked = client.call(&Detailed(request)).await?;
+            if console.wants_json() {
+                console.print_json(&checked)?;
+            } else {
+                print_grant(&checked.grant, "", console)?;
+                warn_if_default_replaced(&checked.grant, console);
             }
+            warn_if_unmatched(&checked, console);
             Ok(())
         }
         GrantCommand::List => list_grants(client, console).await,
@@ -79,6 +83,15 @@ pub(super) async fn run_grant_command(
             };
             print_grant(&client.call(&RemoveGrant { id, try_for: lasts }).await?, &before, console)
         }
+    }
+}
+
+fn warn_if_unmatched(CheckedGrant { grant, warning }: &CheckedGrant, console: &mut Console) {
+    if let Some(warning) = warning {
+        console.warn(super::text::to_single_line(&format!(
+            "permission {}: {warning}",
+            short_id(grant)
+        )));
     }
 }
 
@@ -103,23 +116,25 @@ fn warn_if_default_replaced(grant: &Grant, console: &mut Console) {
 }
 
 async fn list_grants(client: &Client, console: &mut Console) -> CliResult {
-    let grants = client.call(&ListGrants {}).await?;
+    let grants = client.call(&Detailed(ListGrants {})).await?;
     if console.wants_json() {
         return console.print_json(&grants);
     }
     let mut table = Table::new(&["ID", "TO", "ROLE", "PATH", "EXPIRES", "BY", "REASON"]);
-    for grant in &grants {
+    for CheckedGrant { grant, warning } in &grants {
         table.add_row([
             short_id(grant),
             &grant.to,
             &format_role(grant),
-            &format_path(grant),
+            &(format_path(grant) + if warning.is_some() { " (matches nothing)" } else { "" }),
             or_unknown(grant.until.as_deref()),
             or_unknown(grant.by.as_deref()),
             grant.reason.as_deref().unwrap_or(""),
         ]);
     }
-    console.print_table(&table)
+    console.print_table(&table)?;
+    grants.iter().for_each(|grant| warn_if_unmatched(grant, console));
+    Ok(())
 }
 
 /// Returns the short id that `peerage grant remove` accepts.

@@ -24,6 +24,7 @@ texts! {
         add_up: "privileges add up; Deny takes precedence", "權限累加；禁止優先";
         role: "Role", "角色";
         on: "Path", "範圍";
+        unmatched: "Warning", "警告";
         and_below: "and below", "及其下";
         until: "Expires", "期限";
         no_end: "never", "無期限";

@@ -1,7 +1,10 @@
 //! Grants: the table, the form that adds one, and the confirmation for removing one.
 
+use std::collections::BTreeMap;
+
 use maud::{Markup, html};
-use peerage_api::access::{Grant, ListRoles};
+use peerage_api::Detailed;
+use peerage_api::access::{Grant, ListGrants, ListRoles};
 use peerage_model::access::{Area, Resource, Verb};
 
 use super::choices::{PATHS, list_grantees};
@@ -38,7 +41,7 @@ pub(super) async fn render_grants_on(
         section.panel {
             header { h2 { (labels.grants_panel) } span.soft { (labels.add_up) } }
             @if grants.is_empty() { div.body { p.soft { (labels.no_grants) } } }
-            @else { (render_grants_table(view, current_page, grants)) div.body { p.small.soft { (labels.apart) } } }
+            @else { (render_grants_table(view, current_page, grants).await) div.body { p.small.soft { (labels.apart) } } }
             @match may_not {
                 Some(why) => { div.foot { (why) } }
                 None => (render_add_grant_form(view, current_page, rejected, path).await),
@@ -47,7 +50,13 @@ pub(super) async fn render_grants_on(
     }
 }
 
-fn render_grants_table(view: &View, current_page: &PermissionsPage, grants: &[Grant]) -> Markup {
+async fn render_grants_table(
+    view: &View,
+    current_page: &PermissionsPage,
+    grants: &[Grant],
+) -> Markup {
+    let checked = view.visible_items(Detailed(ListGrants {})).await.into_iter();
+    let warnings = BTreeMap::from_iter(checked.filter_map(|it| Some((it.grant.id, it.warning?))));
     let labels = &view.messages().permissions;
     let may = |id| view.denial_reason(Verb::modify(Area::Access).on(Resource::Grant(id))).is_none();
     let mut grants = Vec::from_iter(grants);
@@ -85,6 +94,9 @@ fn render_grants_table(view: &View, current_page: &PermissionsPage, grants: &[Gr
                         }
                         td data-th=(labels.on) {
                             code { (grant.path) } @if grant.propagate { " " span.soft { (labels.and_below) } }
+                            @if let Some(warning) = warnings.get(&grant.id) {
+                                span.sub2 { span.s.paused { (labels.unmatched) } " " (view.render_phrase(warning)) }
+                            }
                         }
                         td data-th=(labels.until) {
                             @if let Some(until) = &grant.rests_until {

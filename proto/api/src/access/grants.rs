@@ -4,7 +4,7 @@ use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Item, JsonResponse, Listed, Method, Operation, Span};
+use crate::{HasDetails, Item, JsonResponse, Listed, Method, Operation, Span};
 
 /// Lists the grants visible to the caller, default grants first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -56,6 +56,31 @@ impl Item for Grant {
     fn right(&self) -> Option<Right<'_>> {
         Some(Verb::audit(Area::Access).on(Resource::Grant(&self.id)))
     }
+}
+
+/// A role granted or denied to a principal on a path.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CheckedGrant {
+    /// The released fields.
+    #[serde(flatten)]
+    pub grant: Grant,
+    /// Why its path matches nothing, and which path may have been meant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+impl Item for CheckedGrant {
+    fn right(&self) -> Option<Right<'_>> {
+        self.grant.right()
+    }
+}
+
+impl HasDetails for ListGrants {
+    type Details = Listed<CheckedGrant>;
+}
+
+impl HasDetails for AddGrant {
+    type Details = JsonResponse<CheckedGrant>;
 }
 
 /// Grants or denies a role. Requires the privilege `access.modify` on the path.

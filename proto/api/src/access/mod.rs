@@ -8,7 +8,7 @@ mod tokens;
 mod totp;
 mod users;
 
-pub use grants::{AddGrant, Grant, ListGrants, RemoveGrant};
+pub use grants::{AddGrant, CheckedGrant, Grant, ListGrants, RemoveGrant};
 pub use groups::{
     AddGroup, AddRole, Group, ListGroups, ListRoles, RemoveGroup, RemoveRole, Role, SetGroup,
     SetRole,

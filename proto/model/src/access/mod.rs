@@ -31,6 +31,7 @@ mod tests;
 mod ticket;
 mod token;
 mod totp;
+mod unmatched;
 
 pub use access_map::{Access, CustomRole};
 pub use account::{Account, AccountUpdate, COMMENT_CHARS_MAX, Group, Groups, NESTING_MAX};
@@ -57,3 +58,4 @@ pub use totp::{
     RECOVERY_BYTES, RECOVERY_CODES, TOTP_KEY_BYTES, TotpKey, TotpState, VerifiedCode,
     is_recovery_code, recovery_code,
 };
+pub use unmatched::{KnownObjects, unmatched_path_warning};

@@ -1,0 +1,104 @@
+//! Handlers that add and list grants with a warning for each that matches nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_api::Detailed;
+use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants};
+use peerage_api::guests::ListGuests;
+use peerage_crdt::Replica;
+use peerage_model::access::{Caller, KnownObjects, unmatched_path_warning};
+use peerage_model::guests::Engine;
+
+use crate::api::{Agent, ApiResult, List, Serve, VisibilityFilter};
+
+/// The objects that a caller may see.
+struct VisibleObjects {
+    visibility: VisibilityFilter,
+    documents: BTreeSet<String>,
+    /// The engines of guests, by the name of the node and the guest's key.
+    engines: BTreeMap<(String, String), Engine>,
+}
+
+impl Serve<Detailed<ListGrants>> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        Detailed(request): Detailed<ListGrants>,
+    ) -> ApiResult<List<CheckedGrant>> {
+        let grants = self.serve(caller, request).await?.all();
+        let objects = self.objects_for(caller, &grants).await;
+        Ok(List::from_vec(grants.into_iter().map(|grant| objects.check(grant)).collect()))
+    }
+}
+
+impl Serve<Detailed<AddGrant>> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        Detailed(request): Detailed<AddGrant>,
+    ) -> ApiResult<CheckedGrant> {
+        let grant = self.serve(caller, request).await?;
+        Ok(self.objects_for(caller, std::slice::from_ref(&grant)).await.check(grant))
+    }
+}
+
+impl Agent {
+    /// Reads the documents and guests, each only if the paths of `grants` call for it.
+    async fn objects_for(&self, caller: &Caller, grants: &[Grant]) -> VisibleObjects {
+        let visibility = self.visibility_filter(caller);
+        let mut objects =
+            VisibleObjects { visibility, documents: BTreeSet::new(), engines: BTreeMap::new() };
+        let names_documents = grants
+            .iter()
+            .any(|it| it.path.starts_with("/settings/") || it.path.starts_with("/certs/"));
+        if let Some(membership) = self.node.membership().filter(|_| names_documents) {
+            let list = |replica: &Replica| {
+                Vec::from_iter(replica.documents("").map(|(path, _)| path.to_string()))
+            };
+            let paths = membership.replica.read(list).await.unwrap_or_default();
+            objects.documents =
+                paths.into_iter().filter(|it| objects.visibility.can_read(it)).collect();
+        }
+        let is_bad_guest_path = |it: &Grant| {
+            it.path.contains("/guests/") && objects.check(it.clone()).warning.is_some()
+        };
+        if grants.iter().any(is_bad_guest_path) {
+            let guests = self.serve_authorized(caller, ListGuests::default()).await;
+            let visible = guests
+                .map(|list| list.all())
+                .unwrap_or_default()
+                .into_iter()
+                .filter(|it| objects.visibility.is_visible(it));
+            objects.engines =
+                visible.map(|it| ((it.node.clone(), it.key.clone()), it.engine)).collect();
+        }
+        objects
+    }
+}
+
+impl VisibleObjects {
+    fn check(&self, grant: Grant) -> CheckedGrant {
+        CheckedGrant { warning: unmatched_path_warning(&grant.path, grant.propagate, self), grant }
+    }
+}
+
+impl KnownObjects for VisibleObjects {
+    fn has_document(&self, path: &str) -> Option<bool> {
+        let below = format!("{path}/");
+        let exists = self.documents.contains(path)
+            || self
+                .documents
+                .range(below.clone()..)
+                .next()
+                .is_some_and(|it| it.starts_with(&below));
+        (exists || self.visibility.can_read_below(path)).then_some(exists)
+    }
+
+    fn documents(&self) -> impl Iterator<Item = &str> {
+        self.documents.iter().map(String::as_str)
+    }
+
+    fn engine_of(&self, node: &str, key: &str) -> Option<Engine> {
+        self.engines.get(&(node.to_owned(), key.to_owned())).copied()
+    }
+}

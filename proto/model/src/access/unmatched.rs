@@ -1,0 +1,130 @@
+//! Finds out why the path of a permission matches nothing. A Deny with such a path protects nothing.
+
+use strsim::damerau_levenshtein;
+
+use crate::guests::Engine;
+use crate::settings::SECTIONS;
+
+/// A path is suggested if it takes at most this many edits.
+const TYPOS_MAX: usize = 2;
+
+/// What exists, as far as the caller may know.
+pub trait KnownObjects {
+    /// Returns whether a document is at or below this settings path, or `None` if that is hidden.
+    fn has_document(&self, path: &str) -> Option<bool>;
+
+    /// Returns the paths of the documents that the caller may read.
+    fn documents(&self) -> impl Iterator<Item = &str>;
+
+    /// Returns the engine of a guest, if it is known.
+    fn engine_of(&self, node: &str, key: &str) -> Option<Engine>;
+}
+
+/// Returns a warning if a permission on `path`, with names in it, applies to nothing.
+pub fn unmatched_path_warning(
+    path: &str,
+    propagates: bool,
+    known: &impl KnownObjects,
+) -> Option<String> {
+    let is_engine = |name: &str| Engine::ALL.iter().any(|it| it.as_str() == name);
+    let instead = |likely: String| format!("{path} matches nothing: did you mean {likely}?");
+    Some(match Vec::from_iter(path.split('/').skip(1))[..] {
+        ["nodes", node, "guests", key] if !is_engine(key) => {
+            let engine = known.engine_of(node, key).map_or("ENGINE", |it| it.as_str());
+            instead(format!("/nodes/{node}/guests/{engine}/{key}"))
+        }
+        ["nodes", node, "guests", engine, key, ..] if !is_engine(engine) => {
+            let spelled = closest(engine, Engine::ALL.iter().map(|it| it.as_str()));
+            let engine = known.engine_of(node, key).map(|it| it.as_str()).or(spelled);
+            instead(format!("/nodes/{node}/guests/{}/{key}", engine.unwrap_or("ENGINE")))
+        }
+        ["nodes", node, "guests", engine, key, _, ..] => {
+            instead(format!("/nodes/{node}/guests/{engine}/{key}"))
+        }
+        ["nodes"] | ["nodes", _, "guests"] | ["nodes", _, "guests", _] | ["access", "users"]
+            if !propagates =>
+        {
+            format!("{path} matches nothing, because the permission does not apply below it")
+        }
+        [root @ ("settings" | "certs"), _, ..] => {
+            let prefix = if root == "certs" { "/" } else { "/settings/" };
+            let document = &path[prefix.len()..];
+            let is_section =
+                SECTIONS.iter().any(|it| up_to_depth_of(it.name, document) == document);
+            if is_section || known.has_document(document) == Some(true) {
+                return None;
+            }
+            let existing = SECTIONS.iter().map(|it| it.name).chain(known.documents());
+            match closest(document, existing.map(|it| up_to_depth_of(it, document))) {
+                Some(likely) => instead(format!("{prefix}{likely}")),
+                None => {
+                    known.has_document(document).map(|_| format!("{path} matches nothing yet"))?
+                }
+            }
+        }
+        _ => return None,
+    })
+}
+
+/// Cuts `path` to as many segments as `other` has.
+fn up_to_depth_of<'p>(path: &'p str, other: &str) -> &'p str {
+    path.match_indices('/').nth(other.matches('/').count()).map_or(path, |(at, _)| &path[..at])
+}
+
+fn closest<'c>(name: &str, candidates: impl Iterator<Item = &'c str>) -> Option<&'c str> {
+    let similar = candidates.filter(|it| it.len().abs_diff(name.len()) <= TYPOS_MAX);
+    let (distance, closest) = similar.map(|it| (damerau_levenshtein(name, it), it)).min()?;
+    (distance <= TYPOS_MAX && 2 * distance < name.len()).then_some(closest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Known;
+
+    impl KnownObjects for Known {
+        fn has_document(&self, path: &str) -> Option<bool> {
+            (path != "vault").then(|| self.documents().any(|it| up_to_depth_of(it, path) == path))
+        }
+
+        fn documents(&self) -> impl Iterator<Item = &str> {
+            ["app/shop/db", "certs/shop", "storage/nas1"].into_iter()
+        }
+
+        fn engine_of(&self, _: &str, key: &str) -> Option<Engine> {
+            (key == "nginx").then_some(Engine::Docker)
+        }
+    }
+
+    #[test]
+    fn path_that_matches_nothing_gets_the_likely_one() {
+        for (path, expected) in [
+            ("/nodes/a/guests/nginx", "/nodes/a/guests/docker/nginx?"),
+            ("/nodes/a/guests/db", "/nodes/a/guests/ENGINE/db?"),
+            ("/nodes/a/guests/libvrit/db", "/nodes/a/guests/libvirt/db?"),
+            ("/nodes/a/guests/pve/100/console", "/nodes/a/guests/pve/100?"),
+            ("/settings/storge", "/settings/storage?"),
+            ("/settings/storage/nas", "/settings/storage/nas1?"),
+            ("/certs/shpo", "/certs/shop?"),
+            ("/settings/planned", "nothing yet"),
+        ] {
+            let warning = unmatched_path_warning(path, true, &Known);
+            assert!(
+                warning.as_ref().is_some_and(|it| it.ends_with(expected)),
+                "{path}: {warning:?}"
+            );
+        }
+        assert!(unmatched_path_warning("/nodes/a/guests", false, &Known).is_some());
+        for path in [
+            "/",
+            "/nodes/a/guests/pve",
+            "/settings/acme",
+            "/settings/app/shop",
+            "/settings/vault",
+            "/certs",
+        ] {
+            assert_eq!(unmatched_path_warning(path, true, &Known), None, "{path}");
+        }
+    }
+}
