@@ -269,7 +269,11 @@ impl Guests {
                         &replicator
                     ),
                     local::publish_summary(self.local_guests.clone(), &membership),
-                    pve_hosts::record_hosted_guests(self.local_guests.clone(), &membership),
+                    pve_hosts::record_hosted_guests(
+                        self.local_guests.clone(),
+                        &self.node,
+                        &membership
+                    ),
                     replicator.run(),
                     remote_inventories.run(),
                     self.drains.mark_if_interrupted(&membership),

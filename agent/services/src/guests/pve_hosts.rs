@@ -1,10 +1,16 @@
 //! Records which Proxmox VE guests this node has hosted, so that their tags and permissions follow
-//! them when they migrate.
+//! them when they migrate, and do not pass to a new guest with the same VMID.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_crdt::Actor;
+use peerage_crdt::{Actor, Replica};
+use peerage_model::access::{AuditStamp, Subject};
+use peerage_model::guests::{Engine, Inventory, reused_vmid_edits};
+use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::membership::Membership;
+use peerage_node::node::Node;
+use peerage_node::replica::{TransactionError, Views};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -13,22 +19,54 @@ use super::local::LocalGuests;
 /// Delay before a failed write is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Keeps this node's record up to date. Writes only when a guest is new to this node.
+/// Keeps this node's records up to date. Writes only when a guest is new to this node, or has changed.
 pub(super) async fn record_hosted_guests(
     mut local_guests: watch::Receiver<LocalGuests>,
+    node: &Node,
     membership: &Membership,
 ) {
+    let (mut views, mut done) = (membership.replica.views(), None);
     loop {
         let inventory = local_guests.borrow_and_update().inventory.clone();
-        let access = membership.replica.views().borrow().access.clone();
-        if let Some((path, edit)) = access.pve_hosts().edit(&membership.me, &inventory.guests)
-            && membership.replica.write(path, edit, Actor::agent(), false).await.is_err()
-        {
-            sleep(RETRY_DELAY).await;
-            continue;
+        let access = views.borrow_and_update().access.clone();
+        let is_done = done.as_ref().is_some_and(|(guests, rules)| {
+            Arc::ptr_eq(guests, &inventory) && Arc::ptr_eq(rules, &access)
+        });
+        if !is_done && inventory.guests.iter().any(|it| it.engine == Engine::Pve) {
+            if !write_records(inventory.clone(), node, membership).await {
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            done = Some((inventory, access));
         }
-        if local_guests.changed().await.is_err() {
+        let changed = tokio::select! {
+            changed = local_guests.changed() => changed,
+            changed = views.changed() => changed,
+        };
+        if changed.is_err() {
             return;
         }
+    }
+}
+
+/// Returns whether the records are up to date.
+async fn write_records(inventory: Arc<Inventory>, node: &Node, membership: &Membership) -> bool {
+    let stamp = AuditStamp { by: membership.me, actor: Actor::agent(), at_ms: node.now().wall_ms };
+    let decide = move |replica: &Replica, views: &Views| {
+        let hosted = views.access.pve_hosts().edit(&stamp.by, &inventory.guests);
+        let mut edits = reused_vmid_edits(replica, &views.access, &inventory.guests, &stamp);
+        let revoked = edits.iter().filter(|(path, _)| Subject::at(path).is_some()).count();
+        edits.extend(hosted);
+        if edits.is_empty() { Err(()) } else { Ok((revoked, edits)) }
+    };
+    match membership.replica.transact(Actor::agent(), false, decide).await {
+        Ok((1.., _)) => {
+            let task = TaskRecord::new("grant.remove", &node.name(), "access".to_owned());
+            let why = "a new Proxmox VE guest has the VMID of an earlier one, whose permissions were removed";
+            node.tasks().record(task, TaskStatus::Ok, why);
+            true
+        }
+        Ok(_) | Err(TransactionError::Decided(())) => true,
+        Err(TransactionError::Failed(_)) => false,
     }
 }

@@ -73,6 +73,18 @@ impl PveHosts {
         hosts
     }
 
+    /// Returns the nodes that have hosted this VMID in a Proxmox VE cluster, given in hexadecimal.
+    pub(super) fn hosts_in<'a>(
+        &'a self,
+        cluster: &'a str,
+        vmid: u32,
+    ) -> impl Iterator<Item = &'a NodeId> {
+        self.0
+            .iter()
+            .filter(move |(_, it)| it.cluster == cluster && it.vmids.contains(&vmid))
+            .map(|(node, _)| node)
+    }
+
     /// Returns the edit that adds `guests` to those that `node` has hosted, or `None` if the record
     /// is up to date.
     pub fn edit(&self, node: &NodeId, guests: &[Guest]) -> Option<(Path, Edit)> {

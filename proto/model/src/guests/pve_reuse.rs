@@ -1,0 +1,67 @@
+//! Ends the permissions of a Proxmox VE guest when another guest gets its VMID.
+//!
+//! Proxmox VE offers the lowest free VMID, so a new guest often has that of one that was destroyed.
+//! A guest that has permissions therefore gets a record of its SMBIOS UUID and MAC addresses, and a
+//! guest that shares none of them is a new one. Deny rules stay, since keeping them is safe.
+
+use std::collections::BTreeSet;
+
+use peerage_crdt::{Edit, Path, Replica};
+
+use super::engine::Engine;
+use super::guest::Guest;
+use crate::access::{Access, AuditStamp, Grant, Subject};
+use crate::system_record;
+
+const IDENTIFIERS: &str = "identifiers";
+
+/// Returns the edits that record the identities of the guests of the node `stamp.by`, and that revoke
+/// the grants of those that have been replaced.
+pub fn reused_vmid_edits(
+    replica: &Replica,
+    access: &Access,
+    guests: &[Guest],
+    stamp: &AuditStamp,
+) -> Vec<(Path, Edit)> {
+    let grants = Vec::from_iter(
+        access.grants().filter(|it| !it.forbid && it.place.as_str().contains("/guests/pve/")),
+    );
+    let mut edits = Vec::new();
+    for guest in guests.iter().filter(|it| it.engine == Engine::Pve) {
+        let uuid = guest.machine.map(|hash| format!("{hash:016x}"));
+        let current = BTreeSet::from_iter(guest.macs.iter().cloned().chain(uuid));
+        let Some(vmid) = guest.id.parse::<u32>().ok().filter(|_| !current.is_empty()) else {
+            continue;
+        };
+        let cluster = guest
+            .pve
+            .and_then(|it| it.cluster)
+            .map_or(stamp.by.to_string(), |it| format!("{it:016x}"));
+        let path = system_record::path(&format!("@pve-guest/{cluster}/{vmid}"));
+        let recorded: Option<BTreeSet<String>> =
+            replica.document(&path).and_then(|it| system_record::read(it, IDENTIFIERS));
+        if recorded.as_ref() == Some(&current) || recorded.is_none() && grants.is_empty() {
+            continue;
+        }
+        let hosts = access.pve_hosts().hosts_in(&cluster, vmid).chain([&stamp.by]);
+        let places = Vec::from_iter(hosts.map(|host| format!("/nodes/{host}/guests/pve/{vmid}")));
+        let own = Vec::from_iter(
+            grants
+                .iter()
+                .filter(|it| places.iter().any(|place| place == it.place.as_str()))
+                .filter_map(|it| it.id),
+        );
+        match recorded {
+            None if own.is_empty() => continue,
+            Some(recorded) if recorded.is_disjoint(&current) => {
+                edits.extend(
+                    own.into_iter()
+                        .map(|id| (Subject::Grant(id).path(), Grant::revoke_edit(stamp))),
+                );
+            }
+            _ => {}
+        }
+        edits.push(system_record::set(path, IDENTIFIERS, &current));
+    }
+    edits
+}
