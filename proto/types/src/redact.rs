@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::ops::Range;
 
 use data_encoding::BASE64_NOPAD;
+use percent_encoding::percent_decode_str;
 
 use crate::text::url_encoded;
 
@@ -44,6 +45,17 @@ pub fn redact(text: &str) -> String {
         }
         text
     })
+}
+
+/// Returns a proxy's URL without its password, and the decoded password, if it has one.
+pub fn split_proxy_password(url: &str) -> Option<(String, String)> {
+    let ((scheme, credentials), host) =
+        url.rsplit_once('@').and_then(|(start, host)| Some((start.split_once("://")?, host)))?;
+    let (user, password) = credentials.split_once(':').filter(|it| !it.1.is_empty())?;
+    Some((
+        format!("{scheme}://{user}@{host}"),
+        percent_decode_str(password).decode_utf8().ok()?.into_owned(),
+    ))
 }
 
 /// Random base64url has capitals, unlike the name of a metric or a file.

@@ -7,13 +7,14 @@ use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::{self, DecryptError, Sealer, SecretExposure};
-use peerage_crdt::{Document, Field, Path, Replica};
+use peerage_crdt::{Document, Edit, Field, Path, Replica};
 use peerage_model::access::{Area, Caller, Resource, Subject, Verb};
 use peerage_model::approval::{Author, DeniedError, Secret, approval_record_edits};
 use peerage_model::settings::{self, Section};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::feed::FeedEvent;
 use peerage_node::replica::Edits;
+use peerage_types::redact::split_proxy_password;
 use peerage_types::sealing::is_sealed;
 use serde_json::{Value, json};
 
@@ -126,6 +127,9 @@ pub(super) fn encrypt_secrets(
     for (path, edit) in edits.iter_mut().filter(|(path, _)| !path.is_reserved()) {
         let document = replica.document(path);
         let is_free = Section::of(path.as_str()).is_none();
+        if path.as_str() == "options" && returns != RevertScope::Whole {
+            move_proxy_password(edit);
+        }
         for (field, value) in &mut edit.set {
             if is_sealed(value) {
                 if !is_in_history(document, field, value) {
@@ -170,6 +174,20 @@ pub(super) fn encrypt_secrets(
         .map_err(|error| denied_error(&error, visibility))?;
     edits.extend(records.into_iter().chain(sealer.into_new_epoch()));
     Ok(edits)
+}
+
+/// Moves the password in a new `http_proxy` to the field that is encrypted.
+fn move_proxy_password(edit: &mut Edit) {
+    let (Ok(proxy), Ok(secret)) = (Field::named("http_proxy"), Field::named("http_proxy_password"))
+    else {
+        return;
+    };
+    if let Some((url, password)) =
+        edit.set.get(&proxy).and_then(Value::as_str).and_then(split_proxy_password)
+    {
+        edit.unset.remove(&secret);
+        edit.set.extend([(proxy, url.into()), (secret, password.into())]);
+    }
 }
 
 /// Runs the checks of [`encrypt_secrets`] on all edits of a bulk revert at once. A dry run thus reports a

@@ -12,6 +12,8 @@ use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
 use peerage_crdt::{Path, Replica};
 use peerage_model::approval;
+use peerage_types::redact::split_proxy_password;
+use peerage_types::text::url_encoded;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
@@ -36,7 +38,17 @@ impl ProxySettings {
         let url = url.filter(|_| approval::check(replica, &path).is_ok()).unwrap_or_default();
         let exceptions = options.value("no_proxy").and_then(Value::as_array).into_iter().flatten();
         let no_proxy = Vec::from_iter(exceptions.filter_map(Value::as_str)).join(",");
-        Some(Self { http: url.to_owned(), https: url.to_owned(), no_proxy })
+        let field = "http_proxy_password".parse().ok()?;
+        let password = options
+            .value("http_proxy_password")
+            .and_then(|it| replica.open(&path, &field, it).ok());
+        let url = match (url.rsplit_once('@'), password.as_ref().and_then(Value::as_str)) {
+            (Some((user, host)), Some(password)) if split_proxy_password(url).is_none() => {
+                format!("{user}:{}@{host}", url_encoded(password, false))
+            }
+            _ => url.to_owned(),
+        };
+        Some(Self { http: url.clone(), https: url, no_proxy })
     }
 
     fn with_environment(self, variable: impl Fn(&str) -> Option<String>) -> Self {

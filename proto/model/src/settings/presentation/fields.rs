@@ -29,7 +29,7 @@ pub(super) const ESSENTIAL: &[(&str, &str)] = &[
     ("notify:webhook", "header body"),
     (
         "options",
-        "language email_from http_proxy max_workers alert-disk alert-memory alert-cpu description consent-text",
+        "language email_from http_proxy http_proxy_password max_workers alert-disk alert-memory alert-cpu description consent-text",
     ),
     ("storage:cephfs", "monhost username keyring"),
     ("storage:pbs", "username password fingerprint"),
@@ -263,6 +263,7 @@ pub(super) const LABELS: &Labels = &[
             ("description", "Notes", "說明"),
             ("email_from", "Email from address", "寄件者位址"),
             ("http_proxy", "HTTP proxy", "HTTP 代理伺服器"),
+            ("http_proxy_password", "Proxy password", "代理伺服器密碼"),
             ("keyboard", "Keyboard layout", "鍵盤配置"),
             ("language", "Language", "語言"),
             ("location", "Location", "地點"),

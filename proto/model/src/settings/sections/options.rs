@@ -1,7 +1,7 @@
 //! Schema of the cluster-wide options.
 
 use super::super::format::{
-    COLORS, EMAIL, LINE, MAC_PREFIX, NETWORK, PROSE, PROXY_EXCEPTION, TAG, URL,
+    COLORS, EMAIL, LINE, MAC_PREFIX, NETWORK, PASSWORD, PROSE, PROXY_EXCEPTION, TAG, URL,
 };
 use super::{Kind, Rule, Section, help};
 
@@ -34,6 +34,13 @@ pub(super) const OPTIONS: Section = Section {
             "The proxy for requests to CAs, DNS providers, webhooks and metric servers",
             "連線至憑證機構、DNS 服務商、Webhook 與指標伺服器時使用的代理伺服器",
         ),
+        Rule::new(
+            "http_proxy_password",
+            Kind::Text(PASSWORD),
+            "The password of the user in the proxy's address",
+            "代理伺服器網址中使用者的密碼",
+        )
+        .secret(),
         Rule::new(
             "no_proxy",
             Kind::List(&Kind::Text(PROXY_EXCEPTION)),
