@@ -9,8 +9,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
-/// Maximum duration: 10,000 days, so that adding one to the current time cannot overflow.
-const SPAN_MAX: Duration = Duration::from_secs(10_000 * 24 * 3600);
+/// Maximum duration: 100,000 days, so that adding one to the current time cannot overflow.
+const SPAN_MAX: Duration = Duration::from_secs(100_000 * 24 * 3600);
 
 /// The units with their length in milliseconds, largest first. A bare number means seconds.
 const UNITS: [(&str, u64); 5] =
@@ -27,7 +27,7 @@ const UNIT_NAMES: [(&[&str], u64); 6] = [
     (&["sec", "secs", "second", "seconds"], 1000),
 ];
 
-/// A duration in whole milliseconds, of at most 10,000 days. Serialized as a string.
+/// A duration in whole milliseconds, of at most 100,000 days. Serialized as a string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span(Duration);
 
@@ -37,13 +37,13 @@ pub enum SpanError {
     /// The string is not a valid duration.
     #[error("a span of time such as 90s, 15m, 24h, 7d or 1h30m was expected, not {0:?}")]
     Malformed(String),
-    /// The span is longer than ten thousand days.
-    #[error("{0:?} is longer than 10000d")]
+    /// The span is longer than 100,000 days.
+    #[error("{0:?} is longer than 100000d")]
     TooLong(String),
 }
 
 impl Span {
-    /// Creates a span of `seconds`, clamped to 10,000 days.
+    /// Creates a span of `seconds`, clamped to 100,000 days.
     pub fn seconds(seconds: u64) -> Self {
         Self(Duration::from_secs(seconds).min(SPAN_MAX))
     }
@@ -177,7 +177,7 @@ mod tests {
         for text in ["", " ", "h", "1x", "-1s", "1.5h", "1h30", "30 1h"] {
             assert!(matches!(text.parse::<Span>(), Err(SpanError::Malformed(_))), "{text:?}");
         }
-        for text in ["10001d", "18446744073709551615d", "18446744073709551615h1h"] {
+        for text in ["100001d", "18446744073709551615d", "18446744073709551615h1h"] {
             assert!(matches!(text.parse::<Span>(), Err(SpanError::TooLong(_))), "{text:?}");
         }
     }

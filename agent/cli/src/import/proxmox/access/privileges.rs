@@ -1,7 +1,7 @@
 //! The privileges of Proxmox VE that have an equivalent, and the roles that they map to.
 
 /// A set of Proxmox VE's privileges, as a bit mask.
-pub(super) type Privileges = u8;
+pub(super) type Privileges = u16;
 
 const VM_AUDIT: Privileges = 1;
 const VM_POWER: Privileges = 1 << 1;
@@ -9,12 +9,14 @@ const SYS_AUDIT: Privileges = 1 << 2;
 const STORAGE_AUDIT: Privileges = 1 << 3;
 const STORAGE_ALLOCATE: Privileges = 1 << 4;
 const SDN_AUDIT: Privileges = 1 << 5;
+/// It allows reading the notification targets.
+const MAPPING_AUDIT: Privileges = 1 << 7;
 /// Stands for any privilege without an equivalent.
 pub(super) const UNMAPPED: Privileges = 1 << 6;
 /// Only the role Administrator has the highest bit.
 pub(super) const ALL: Privileges = Privileges::MAX;
 
-const AUDIT: Privileges = VM_AUDIT | SYS_AUDIT | STORAGE_AUDIT | SDN_AUDIT;
+const AUDIT: Privileges = VM_AUDIT | SYS_AUDIT | STORAGE_AUDIT | SDN_AUDIT | MAPPING_AUDIT;
 
 pub(super) fn parse_privilege(name: &str) -> Privileges {
     match name {
@@ -24,6 +26,7 @@ pub(super) fn parse_privilege(name: &str) -> Privileges {
         "Datastore.Audit" => STORAGE_AUDIT,
         "Datastore.Allocate" => STORAGE_ALLOCATE,
         "SDN.Audit" => SDN_AUDIT,
+        "Mapping.Audit" => MAPPING_AUDIT,
         _ => UNMAPPED,
     }
 }
@@ -41,9 +44,8 @@ pub(super) fn built_in_role(name: &str) -> Option<Privileges> {
         "PVEDatastoreAdmin" => STORAGE_AUDIT | STORAGE_ALLOCATE | UNMAPPED,
         "PVEDatastoreUser" => STORAGE_AUDIT | UNMAPPED,
         "PVESDNAdmin" | "PVESDNUser" => SDN_AUDIT | UNMAPPED,
-        "PVEUserAdmin" | "PVEPoolAdmin" | "PVEPoolUser" | "PVEMappingAdmin" | "PVEMappingUser" => {
-            UNMAPPED
-        }
+        "PVEMappingAdmin" | "PVEMappingUser" => MAPPING_AUDIT | UNMAPPED,
+        "PVEUserAdmin" | "PVEPoolAdmin" | "PVEPoolUser" => UNMAPPED,
         _ => return None,
     })
 }

@@ -94,7 +94,8 @@ impl<'a> AccessWriter<'a> {
             } else {
                 let comment = Some(mark_comment(&group.comment));
                 let request = AddGroup { name: name.clone(), comment, groups: Vec::new() };
-                self.claim_name(&item, name, &mut taken) && self.add(&item, "", &request).await?
+                self.claim_name(&item, name, &mut taken)
+                    && self.add(&item, comment_note(&group.comment), &request).await?
             };
             grantees.groups.extend(is_usable.then(|| name.clone()));
             for user in group.users.iter().filter(|user| !self.config.users.contains_key(*user)) {
@@ -146,8 +147,13 @@ impl<'a> AccessWriter<'a> {
             expires: (user.expires > now).then(|| Span::seconds(user.expires - now)),
             ..AddUser::default()
         };
-        let note =
-            if is_active { "" } else { "disabled, without groups or grants: it is inactive" };
+        let is_clamped =
+            request.expires.is_some_and(|it| it.duration().as_secs() < user.expires - now);
+        let note = match is_active {
+            false => "disabled, without groups or grants: it is inactive",
+            true if is_clamped => "its expiry is too far away, and was shortened to 100,000 days",
+            true => comment_note(&user.comment),
+        };
         if !self.add(&item, note, &request).await? {
             return Ok(false);
         }
@@ -323,6 +329,10 @@ fn mark_comment(comment: &str) -> String {
     let comment = comment.chars().map(|c| if c.is_control() { ' ' } else { c });
     let comment = String::from_iter(comment.take(COMMENT_CHARS_MAX));
     format!("{comment} {MARK}").trim_start().to_owned()
+}
+
+fn comment_note(comment: &str) -> &'static str {
+    if comment.chars().count() > COMMENT_CHARS_MAX { "its comment was shortened" } else { "" }
 }
 
 fn is_marked(comment: &Option<String>) -> bool {
