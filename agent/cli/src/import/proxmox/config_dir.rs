@@ -24,8 +24,25 @@ const KNOWN_ENTRIES: [&str; 7] = [
     "sdn",
 ];
 
-/// Files whose contents a user might expect to be imported, with the reason why they are not.
-const UNSUPPORTED_FILES: [(&str, &str); 2] = [
+/// The files that are not imported, with the reason. A name that ends in a slash is a directory.
+const UNSUPPORTED_FILES: &[(&str, &str)] = &[
+    ("jobs.cfg", "backup jobs and realm sync jobs are not imported; Proxmox VE keeps running them"),
+    ("vzdump.cron", "backup jobs are not imported; Proxmox VE keeps running them"),
+    ("firewall/", "peerage does not manage the firewall"),
+    ("sdn/firewall/", "peerage does not manage the firewall"),
+    (
+        "ha/resources.cfg",
+        "peerage has no high availability; Proxmox VE keeps managing these guests",
+    ),
+    ("ha/groups.cfg", "peerage has no high availability"),
+    ("ha/rules.cfg", "peerage has no high availability"),
+    ("replication.cfg", "peerage has no storage replication"),
+    ("mapping/", "peerage has no resource mappings"),
+    ("sdn/ipams.cfg", "peerage has no IPAM"),
+    ("sdn/dns.cfg", "peerage does not register guests in DNS"),
+    ("sdn/fabrics.cfg", "peerage has no fabrics"),
+    ("ceph.conf", "peerage does not manage Ceph"),
+    ("notification-templates/", "peerage has no notification templates"),
     ("domains.cfg", "peerage has no realms; every user signs in with a password of their own"),
     ("priv/tfa.cfg", "second factors cannot be imported; enroll again: peerage user totp NAME"),
 ];
@@ -86,13 +103,10 @@ impl ConfigDir {
 
     /// Returns the nodes of the Proxmox VE cluster, each with the IDs of its guests.
     pub(super) fn guests_by_node(&self, report: &mut Report) -> BTreeMap<String, BTreeSet<String>> {
-        let list = |name: &str| {
-            let entries = fs::read_dir(self.0.join(name)).into_iter().flatten().flatten();
-            Vec::from_iter(entries.filter_map(|entry| entry.file_name().into_string().ok()))
-        };
         let mut nodes = BTreeMap::<_, BTreeSet<_>>::new();
-        for node in list("nodes") {
-            let files = ["qemu-server", "lxc"].map(|kind| list(&format!("nodes/{node}/{kind}")));
+        for node in self.list("nodes") {
+            let files =
+                ["qemu-server", "lxc"].map(|kind| self.list(&format!("nodes/{node}/{kind}")));
             let ids = files.iter().flatten().filter_map(|file| file.strip_suffix(".conf"));
             nodes.insert(node, ids.map(str::to_owned).collect());
         }
@@ -110,9 +124,49 @@ impl ConfigDir {
 
     pub(super) fn report_unsupported_files(&self, report: &mut Report) {
         for (name, reason) in UNSUPPORTED_FILES {
-            if self.0.join(name).exists() {
+            if self.has_content(name) {
                 report.skip(name, reason);
             }
         }
+        for node in self.list("nodes") {
+            let (config, firewall) =
+                (format!("nodes/{node}/config"), format!("nodes/{node}/host.fw"));
+            if self
+                .read(&config)
+                .is_ok_and(|text| text.lines().any(|line| line.starts_with("acme")))
+            {
+                report.skip(
+                    &config,
+                    "certificate domains are not imported; add them with: peerage cert add",
+                );
+            }
+            if self.has_content(&firewall) {
+                report.skip(&firewall, "peerage does not manage the firewall");
+            }
+        }
+        if self.list("priv/acme").iter().any(|name| name != "plugins.cfg") {
+            report.skip(
+                "priv/acme/",
+                "ACME accounts are not imported; register one with: peerage acme account add",
+            );
+        }
+    }
+
+    /// Returns whether a directory has entries, or a file has more than what Proxmox VE puts in a new one.
+    fn has_content(&self, name: &str) -> bool {
+        let is_entry = |line: &str| {
+            !line.trim().is_empty() && !line.starts_with('#') && !line.starts_with("PATH=")
+        };
+        match name.ends_with('/') {
+            true => !self.list(name).is_empty(),
+            false => self
+                .read(name)
+                .map_or_else(|_| self.0.join(name).exists(), |text| text.lines().any(is_entry)),
+        }
+    }
+
+    fn list(&self, name: &str) -> BTreeSet<String> {
+        let entries = fs::read_dir(self.0.join(name)).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 }
