@@ -137,7 +137,8 @@ impl Webhook {
         let body = match &self.body {
             Some(body) => filled(body, Syntax::of_body(body, media_type.map(|(_, it)| &**it)))?,
             None if self.method == "get" => String::new(),
-            None => json!(values).to_string(),
+            None => json!(BTreeMap::from_iter(values.iter().filter(|it| *it.0 != TIMESTAMP)))
+                .to_string(),
         };
         let is_json = serde_json::from_str::<Value>(&body).is_ok();
         let media_type = if is_json { "application/json" } else { "text/plain; charset=utf-8" };
@@ -195,6 +196,7 @@ impl Webhook {
             })?;
             syntax = syntax.after(before);
             let value = match filter.trim() {
+                "" if name == TIMESTAMP => value.clone(),
                 "" => syntax.escape(name, value),
                 "tojson" if syntax == (Syntax::Json { in_string: true }) => {
                     syntax.escape(name, value)
@@ -217,9 +219,22 @@ impl Webhook {
     }
 }
 
+/// The variable that is a number, also in JSON. The default body does not have it.
+const TIMESTAMP: &str = "timestamp";
+
 /// The names of the template variables.
-const VALUE_NAMES: [&str; 9] =
-    ["datacenter", "kind", "message", "node", "path", "severity", "time", "title", "witness"];
+const VALUE_NAMES: [&str; 10] = [
+    "datacenter",
+    "kind",
+    "message",
+    "node",
+    "path",
+    "severity",
+    "time",
+    TIMESTAMP,
+    "title",
+    "witness",
+];
 
 /// The template variables of a message, by name.
 type Values = BTreeMap<&'static str, String>;
@@ -274,7 +289,9 @@ impl NotificationMessage {
         let (datacenter, witness) = (self.datacenter.clone(), self.witness.clone());
         let (severity, time, title) =
             (severity.as_str().to_owned(), self.format_time(), self.title());
-        let values = [datacenter, kind, message, node, path, severity, time, title, witness];
+        let timestamp = (self.notification.at_ms / 1000).to_string();
+        let values =
+            [datacenter, kind, message, node, path, severity, time, timestamp, title, witness];
         VALUE_NAMES.into_iter().zip(values).collect()
     }
 }

@@ -9,6 +9,7 @@ mod notifications;
 mod sdn;
 mod storage;
 mod syntax;
+mod webhooks;
 
 use std::collections::BTreeSet;
 

@@ -1,10 +1,11 @@
 //! Maps notifications.cfg, and the secrets in priv/notifications.cfg, to `notify/`.
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::ConfigDir;
 use super::access::UserConfig;
-use super::syntax::{Section, decode_base64, parse_sections, split_properties};
+use super::syntax::{Section, parse_sections};
+use super::webhooks::map_webhook;
 use crate::import::documents::Draft;
 use crate::import::report::Report;
 
@@ -66,7 +67,7 @@ fn map_target(target: &Section, users: &UserConfig, report: &mut Report) -> Draf
             missing.push(("password", "it is not in priv/notifications.cfg"));
         }
         "webhook" => {
-            let malformed = map_webhook(target, &mut draft).into_iter();
+            let malformed = map_webhook(target, &mut draft, report).into_iter();
             missing.extend(malformed.map(|field| (field, "a value is not text in base64")));
         }
         _ => {}
@@ -76,57 +77,6 @@ fn map_target(target: &Section, users: &UserConfig, report: &mut Report) -> Draf
         draft.disable("a field is missing");
     }
     draft
-}
-
-/// Decodes the fields of a webhook. Returns those that are malformed.
-fn map_webhook(webhook: &Section, draft: &mut Draft) -> Vec<&'static str> {
-    let mut malformed = Vec::new();
-    if let Some(url) = draft.take("url") {
-        draft.set("url", convert_template(&url));
-    }
-    match draft.take("body").map(|body| decode_base64(&body)) {
-        Some(Some(body)) => draft.set("body", convert_template(&body)),
-        Some(None) => malformed.push("body"),
-        None => {}
-    }
-    for field in ["header", "secret"] {
-        draft.take(field);
-        let mut values = Map::new();
-        for text in webhook.values(field) {
-            let get = |key| split_properties(text, "").find(|(it, _)| *it == key).map(|it| it.1);
-            match get("name").zip(get("value").and_then(decode_base64)) {
-                Some((name, value)) => {
-                    let value = if field == "header" { convert_template(&value) } else { value };
-                    values.insert(name.to_owned(), value.into());
-                }
-                None => malformed.push(field),
-            }
-        }
-        if !values.is_empty() {
-            draft.set(field, values);
-        }
-    }
-    malformed
-}
-
-/// Rewrites Handlebars expressions as placeholders. The agent rejects any that are left.
-fn convert_template(mut template: &str) -> String {
-    let mut converted = String::new();
-    while let Some((before, rest)) = template.split_once("{{")
-        && let Some((expression, rest)) = rest.split_once("}}")
-    {
-        let (name, filter) = match expression.split_whitespace().collect::<Vec<_>>()[..] {
-            // peerage escapes each value for its place anyway.
-            [name] | ["escape", name] => (name, ""),
-            ["json", name] => (name, "|tojson"),
-            ["url-encode", name] => (name, "|urlencode"),
-            _ => (expression, ""),
-        };
-        let name = if name == "fields.hostname" { "node" } else { name };
-        converted.extend([before, "{{", name, filter, "}}"]);
-        template = rest;
-    }
-    converted + template
 }
 
 /// Maps a matcher. One that loses a condition would match other events, so it is disabled.

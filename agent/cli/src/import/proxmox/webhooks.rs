@@ -1,0 +1,139 @@
+//! Maps the fields of a webhook. Proxmox VE keeps them from ordinary users and peerage does not, so
+//! whatever may be a credential becomes a secret.
+
+use serde_json::{Map, Value};
+
+use super::syntax::{Section, decode_base64, split_properties};
+use crate::import::documents::Draft;
+use crate::import::report::Report;
+
+/// Headers that hold no credential.
+const PLAIN_HEADERS: [&str; 7] =
+    ["accept", "content-type", "markdown", "priority", "tags", "title", "user-agent"];
+
+/// A longer word in a URL may be a token.
+const WORD_CHARS_MAX: usize = 12;
+
+const BODY_STEP: &str = "Everyone who may read notify/ can read the body of a webhook. If one has a \
+                         token, move it to the field `secret`: peerage guide notifications";
+
+/// Decodes the fields of a webhook. Returns those that are malformed.
+pub(super) fn map_webhook(
+    webhook: &Section,
+    draft: &mut Draft,
+    report: &mut Report,
+) -> Vec<&'static str> {
+    let mut malformed = Vec::new();
+    let [mut headers, mut secrets] = ["header", "secret"].map(|field| {
+        draft.take(field);
+        let mut values = Map::new();
+        for text in webhook.values(field) {
+            let get = |key| split_properties(text, "").find(|(it, _)| *it == key).map(|it| it.1);
+            match get("name").zip(get("value").and_then(decode_base64)) {
+                Some((name, value)) => drop(values.insert(name.to_owned(), value.into())),
+                None => malformed.push(field),
+            }
+        }
+        values
+    });
+    if let Some(url) = draft.take("url") {
+        draft.set("url", seal_url(&convert_template(&url), &mut secrets));
+    }
+    for (name, value) in &mut headers {
+        let template = convert_template(value.as_str().unwrap_or_default());
+        let is_plain = PLAIN_HEADERS.contains(&name.to_ascii_lowercase().as_str())
+            || template.contains("{{secrets.");
+        *value =
+            if is_plain { template } else { seal_literals(&template, &mut secrets, |_| false) }
+                .into();
+    }
+    match draft.take("body").map(|body| decode_base64(&body)) {
+        Some(Some(body)) => {
+            if ["token", "key", "pass"].iter().any(|it| body.to_lowercase().contains(it))
+                && !body.contains("secrets.")
+            {
+                report.add_next_step(BODY_STEP);
+            }
+            draft.set("body", convert_template(&body));
+        }
+        Some(None) => malformed.push("body"),
+        None => {}
+    }
+    for (field, values) in [("header", headers), ("secret", secrets)] {
+        if !values.is_empty() {
+            draft.set(field, values);
+        }
+    }
+    malformed
+}
+
+/// Seals the path and the query, unless they consist of ordinary words.
+fn seal_url(url: &str, secrets: &mut Map<String, Value>) -> String {
+    let host = url.find("://").map_or(0, |at| at + 3);
+    let Some(end) = url[host..].find(['/', '?']).map(|at| host + at + 1) else {
+        return url.to_owned();
+    };
+    let is_word = |word: &str| {
+        word.len() <= 2
+            || word.len() <= WORD_CHARS_MAX && word.bytes().all(|it| it.is_ascii_lowercase())
+    };
+    // A value in the query is suspect, whatever it looks like.
+    let is_plain = |text: &str| {
+        !text.trim_end_matches('=').contains('=') && text.split(['/', '?', '&', '=']).all(is_word)
+    };
+    url[..end].to_owned() + &seal_literals(&url[end..], secrets, is_plain)
+}
+
+/// Replaces each text between the placeholders with a new secret, unless it `is_plain`.
+fn seal_literals(
+    mut template: &str,
+    secrets: &mut Map<String, Value>,
+    is_plain: impl Fn(&str) -> bool,
+) -> String {
+    let mut sealed = String::new();
+    while !template.is_empty() {
+        let (literal, rest) = template.split_at(template.find("{{").unwrap_or(template.len()));
+        let (placeholder, rest) = rest.split_at(rest.find("}}").map_or(rest.len(), |at| at + 2));
+        let text = literal.trim();
+        if text.is_empty() || is_plain(text) {
+            sealed += literal;
+        } else {
+            let mut names = (1..).map(|number| format!("imported-{number}"));
+            let name = names.find(|name| !secrets.contains_key(name)).unwrap_or_default();
+            sealed += &literal.replacen(text, &format!("{{{{secrets.{name}}}}}"), 1);
+            secrets.insert(name, text.into());
+        }
+        sealed += placeholder;
+        template = rest;
+    }
+    sealed
+}
+
+/// Rewrites Handlebars expressions as placeholders. The agent rejects any that are left.
+fn convert_template(mut template: &str) -> String {
+    let mut converted = String::new();
+    while let Some((before, rest)) = template.split_once("{{")
+        && let Some((expression, rest)) = rest.split_once("}}")
+    {
+        let (name, filter) = match expression.split_whitespace().collect::<Vec<_>>()[..] {
+            // peerage escapes each value for its place anyway.
+            [name] | ["escape", name] | ["json", name @ "timestamp"] => (name, ""),
+            ["json", name] => (name, "|tojson"),
+            ["url-encode", name] => (name, "|urlencode"),
+            _ => (expression, ""),
+        };
+        converted += before;
+        converted += &match name {
+            "fields" => r#"{"hostname": {{node|tojson}}, "type": {{kind|tojson}} }"#.to_owned(),
+            "fields.hostname" => format!("{{{{node{filter}}}}}"),
+            "fields.type" => format!("{{{{kind{filter}}}}}"),
+            // Proxmox VE renders a field that a notification lacks as nothing.
+            _ if name.starts_with("fields.") => {
+                if filter == "|tojson" { "null" } else { "" }.to_owned()
+            }
+            _ => format!("{{{{{name}{filter}}}}}"),
+        };
+        template = rest;
+    }
+    converted + template
+}
