@@ -147,6 +147,8 @@ fn check_subnet(fields: &Fields) -> Result<(), String> {
     let gateway = gateway.filter(
         |it| !matches!(it, IpAddr::V6(ip) if ip.is_unicast_link_local() && cidr.contains(':')),
     );
+    // A single routed address has its gateway elsewhere.
+    let gateway = gateway.filter(|it| !cidr.ends_with(if it.is_ipv4() { "/32" } else { "/128" }));
     let mut addresses = Vec::from_iter(gateway.map(|gateway| ("gateway", gateway)));
     for (start, end) in
         items(fields, "dhcp-range").filter_map(|range| ip(&range["start"]).zip(ip(&range["end"])))

@@ -1,11 +1,12 @@
 //! Writes imported settings documents, without changing those that exist.
 //!
 //! The agent validates them in dry runs, so its rules are not repeated here. If it rejects a
-//! document, the optional fields are tried one by one, and only the rejected ones are left out.
+//! document, the optional fields and their items are tried one by one, and only the rejected ones are left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::apply::{Applied, ApplyDocuments};
+use peerage_api::redact::split_proxy_password;
 use peerage_api::schema::{FieldInfo, SectionInfo};
 use peerage_api::settings::{Document, Fields, ListDocuments};
 use peerage_api::{ApiError, ErrorCode};
@@ -29,6 +30,9 @@ const UNQUOTED_FIELDS: [&str; 3] = ["http_proxy", "url", "header"];
 
 /// The fields that name other documents of the same section.
 const REFERENCE_FIELDS: [&str; 3] = ["target", "zone", "vnet"];
+
+/// The sections in which an ID may be changed. Guests refer to storages and networks by theirs.
+const RENAMED_SECTIONS: [&str; 3] = ["notify", "metrics", "acme/plugins"];
 
 /// A document to import.
 #[derive(Debug)]
@@ -60,6 +64,27 @@ impl Draft {
     pub(super) fn disable(&mut self, reason: &'static str) {
         self.set("disable", true);
         self.disabled_because.get_or_insert(reason);
+    }
+
+    /// Changes the IDs that Proxmox VE accepts and peerage does not, in the path and in references.
+    fn normalize_ids(&mut self, report: &mut Report) {
+        let Some((section, id)) =
+            self.path.rsplit_once('/').filter(|it| RENAMED_SECTIONS.contains(&it.0))
+        else {
+            return;
+        };
+        let path = format!("{section}/{}", normalize_id(id));
+        if path != self.path {
+            report.skip(
+                &format!("the name of {}", self.path),
+                &format!("it is not valid here, and becomes {path}"),
+            );
+            self.path = path;
+        }
+        let targets = self.fields.get_mut("target").and_then(Value::as_array_mut);
+        for target in targets.into_iter().flatten() {
+            *target = normalize_id(target.as_str().unwrap_or_default()).into();
+        }
     }
 
     /// Returns the name of a field in the report.
@@ -103,6 +128,7 @@ impl<'a> DocumentWriter<'a> {
         mut draft: Draft,
         report: &mut Report,
     ) -> Result<bool, ApiError> {
+        draft.normalize_ids(report);
         let path = draft.path.clone();
         let Some(schema) = schema_of(&draft) else {
             let kind = draft.take("type").unwrap_or_default();
@@ -131,7 +157,19 @@ impl<'a> DocumentWriter<'a> {
         let mut has_added = false;
         for (field, value) in &draft.fields {
             let is_set = self.existing.get(&draft.path).is_some_and(|it| it.contains_key(field));
-            let (item, fields) = (draft.item(field), [(field.clone(), value.clone())].into());
+            let (item, mut fields) =
+                (draft.item(field), Fields::from([(field.clone(), value.clone())]));
+            if let Some((url, password)) =
+                value.as_str().filter(|_| field == "http_proxy").and_then(split_proxy_password)
+            {
+                fields = [
+                    (field.clone(), url.into()),
+                    ("http_proxy_password".to_owned(), password.into()),
+                ]
+                .into();
+            } else if item_count(value) > 1 && self.is_rejected(&draft.path, &fields).await {
+                self.retain_valid_items(&draft.path, &mut fields, field, report).await?;
+            }
             match self.apply(&draft.path, &fields, is_set || report.is_dry_run()).await {
                 Err(error) => report.reject(&item, error)?,
                 Ok(applied) if applied.changed == 0 => report.record(Outcome::Unchanged, &item, ""),
@@ -231,8 +269,10 @@ impl<'a> DocumentWriter<'a> {
         for (field, value) in optional {
             draft.set(&field, value);
             if let Err(error) = self.apply(&draft.path, &draft.fields, true).await {
-                draft.fields.remove(&field);
-                report.reject(&draft.item(&field), error)?;
+                if !self.retain_valid_items(&draft.path, &mut draft.fields, &field, report).await? {
+                    draft.fields.remove(&field);
+                    report.reject(&draft.item(&field), error)?;
+                }
                 is_incomplete |= !COSMETIC_FIELDS.contains(&field.as_str());
             }
         }
@@ -240,6 +280,39 @@ impl<'a> DocumentWriter<'a> {
             draft.disable("a field is missing");
         }
         Ok(())
+    }
+
+    /// Reduces a rejected list or group to the items that the agent accepts, and reports the others.
+    /// Returns false, and changes nothing, if it accepts none.
+    async fn retain_valid_items(
+        &self,
+        path: &str,
+        fields: &mut Fields,
+        field: &str,
+        report: &mut Report,
+    ) -> Result<bool, ApiError> {
+        let (all, mut kept, mut rejected) = (fields[field].clone(), Vec::new(), Vec::new());
+        let mut trial = fields.clone();
+        for index in 0..item_count(&all) {
+            kept.push(index);
+            trial.insert(field.to_owned(), select_items(&all, &kept));
+            if let Err(error) = self.apply(path, &trial, true).await {
+                kept.pop();
+                rejected.push(error);
+            }
+        }
+        if kept.is_empty() {
+            return Ok(false);
+        }
+        fields.insert(field.to_owned(), select_items(&all, &kept));
+        rejected
+            .into_iter()
+            .try_for_each(|error| report.reject(&format!("{path} {field}"), error))?;
+        Ok(true)
+    }
+
+    async fn is_rejected(&self, path: &str, fields: &Fields) -> bool {
+        self.apply(path, fields, true).await.is_err_and(|error| error.code == ErrorCode::BadRequest)
     }
 
     /// Removes the nodes that are not members and the documents that were not imported. Returns
@@ -289,6 +362,28 @@ impl<'a> DocumentWriter<'a> {
         documents.push(document);
         let request = ApplyDocuments { documents, dry_run, ..ApplyDocuments::default() };
         self.client.call(&request).await.map_err(|error| redact_error(error, path))
+    }
+}
+
+fn normalize_id(id: &str) -> String {
+    let starts_well = id.len() > 1 && id.starts_with(|it: char| it.is_ascii_alphabetic());
+    let ends_well = id.ends_with(|it: char| it.is_ascii_alphanumeric());
+    format!("{}{id}{}", if starts_well { "" } else { "pve-" }, if ends_well { "" } else { "pve" })
+}
+
+fn item_count(value: &Value) -> usize {
+    value.as_array().map(Vec::len).or(value.as_object().map(|group| group.len())).unwrap_or(0)
+}
+
+/// Returns a list or group with only the items at these positions.
+fn select_items(value: &Value, positions: &[usize]) -> Value {
+    match value {
+        Value::Object(group) => positions
+            .iter()
+            .filter_map(|at| group.iter().nth(*at))
+            .map(|(key, item)| (key.clone(), item.clone()))
+            .collect(),
+        list => positions.iter().map(|at| list[*at].clone()).collect(),
     }
 }
 

@@ -212,7 +212,10 @@ fn input_problem(
         _ if wants_dhcp && matches!(zone.kind, Kind::Simple { dhcp: false }) => {
             format!("nothing serves its dhcp-range: set dhcp=true in {SECTION}{zone_id}")
         }
-        None if subnet.snat || wants_dhcp => {
+        None if subnet.gateway.is_some_and(|it| it.is_ipv4()) && matches!(zone.kind, Kind::Simple { .. }) => {
+ "peerage provides no gateway outside the subnet: route this address yourself, and unset `gateway`".to_owned()
+}
+None if subnet.snat || wants_dhcp => {
             "snat and dhcp-range need a gateway in the subnet: set `gateway`".to_owned()
         }
         _ if subnet.snat && !has_gateway || wants_dhcp && !serves_dhcp => {

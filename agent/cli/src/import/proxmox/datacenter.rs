@@ -1,5 +1,7 @@
 //! Maps datacenter.cfg to `options`.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
 use peerage_api::schema::SectionInfo;
 use peerage_api::settings::Fields;
 use serde_json::{Map, Value};
@@ -40,9 +42,6 @@ pub(super) fn map_options(dir: &ConfigDir, report: &mut Report) -> Draft {
                 Some(text) => draft.set(key, text),
                 None => report.skip(&item, "it is not text in base64"),
             },
-            ("http_proxy", _) if value.contains('@') => {
-                report.skip(&item, "it has a password, which readers of the options would see");
-            }
             _ => draft.set(key, value),
         }
     }
@@ -66,6 +65,7 @@ fn map_group(
                 report.skip(&format!("{item}.{key}"), "peerage has no such field");
                 continue;
             }
+            "network" => without_host_bits(value).as_deref().unwrap_or(value).into(),
             "user-allow-list" => Value::from_iter(split_list(value)),
             "color-map" => {
                 Value::from_iter(split_list(value).map(|it| it.split_once(':').unwrap_or((it, ""))))
@@ -75,4 +75,19 @@ fn map_group(
         group.insert(key.to_owned(), value);
     }
     group
+}
+
+/// Proxmox VE's web UI stores a node's address with its prefix in the place of a network.
+fn without_host_bits(cidr: &str) -> Option<String> {
+    let (address, prefix) = cidr.split_once('/')?;
+    let prefix: u32 = prefix.parse().ok()?;
+    let network: IpAddr = match address.parse().ok()? {
+        IpAddr::V4(ip) => {
+            Ipv4Addr::from_bits(ip.to_bits() & !u32::MAX.unbounded_shr(prefix)).into()
+        }
+        IpAddr::V6(ip) => {
+            Ipv6Addr::from_bits(ip.to_bits() & !u128::MAX.unbounded_shr(prefix)).into()
+        }
+    };
+    Some(format!("{network}/{prefix}"))
 }

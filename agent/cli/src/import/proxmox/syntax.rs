@@ -83,10 +83,12 @@ pub(super) fn parse_sections(file: &str, text: &str, report: &mut Report) -> Vec
 
 fn parse_header(line: &str) -> Option<Section> {
     let (kind, id) = line.split_once(':')?;
-    let (kind, id) = (kind.to_ascii_lowercase(), id.trim());
+    let kind = kind.to_ascii_lowercase();
+    // An older status.cfg has sections without an ID, which are named after their type.
+    let id = if id.trim().is_empty() { kind.clone() } else { id.trim().to_owned() };
     // The ID becomes part of the names of secret files, so it must not contain a slash.
-    let is_id = !id.is_empty() && id.chars().all(|c| c.is_alphanumeric() || "._-:".contains(c));
-    (is_key(&kind) && is_id).then(|| Section { kind, id: id.to_owned(), entries: Vec::new() })
+    let is_id = id.chars().all(|c| c.is_alphanumeric() || "._-:".contains(c));
+    (is_key(&kind) && is_id).then(|| Section { kind, id, entries: Vec::new() })
 }
 
 pub(super) fn is_key(text: &str) -> bool {
