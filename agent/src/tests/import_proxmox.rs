@@ -171,7 +171,8 @@ async fn import_maps_settings_with_their_secrets() {
         ("notify/post", "mailto", json!(["ida@example.test"])),
         ("notify/post", "password", json!("hush mail")),
         ("notify/hook", "body", json!("{{message}} at {{node}}")),
-        ("notify/hook", "secret", json!({"key": "hush-key"})),
+        ("notify/hook", "secret", json!({"key": "hush-key", "imported-1": "pve"})),
+        ("options", "http_proxy_password", json!("hush")),
         ("notify/odd", "disable", json!(true)),
         ("notify/urgent", "target", json!(["post"])),
         ("notify/urgent", "match-field", json!(["exact:node=pve-1"])),
@@ -205,7 +206,6 @@ async fn import_maps_settings_with_their_secrets() {
         "storage/legacy",
         "options keyboard",
         "options fencing",
-        "options http_proxy",
         "options location.latitude",
         "notify/push",
         "notify/login",
@@ -392,4 +392,46 @@ async fn unreadable_input_is_an_error() {
     assert_eq!(output.exit, Exit::Failed, "{output:?}");
     assert_outcome(&output.json(), "failed", "storage/scans");
     assert_outcome(&output.json(), "added", "storage/local");
+}
+
+#[tokio::test]
+async fn what_proxmox_accepts_is_imported_and_the_rest_is_listed() {
+    let (agent, pve) = (Agent::start_with_cluster().await, PveDir::new());
+    pve.write("datacenter.cfg", "migration: network=192.0.2.11/24,type=insecure\nbwlimit: clone=fast,move=7\n")
+        .write("status.cfg", "influxdb:\n\tserver 127.0.0.1\n\tport PORT\n\tdisable\n")
+        .write("sdn/zones.cfg", "simple: out\n")
+        .write("sdn/vnets.cfg", "vnet: pub\n\tzone out\n")
+        .write("sdn/subnets.cfg", "subnet: out-203.0.113.9-32\n\tvnet pub\n\tgateway 198.51.100.1\n")
+        .write(
+            "notifications.cfg",
+            "webhook: 1chat\n\turl http://127.0.0.1:PORT/api/hush0?t={{ title }}&k=hush\n\tmethod post\n\
+             \theader name=Authorization,value=<Bearer hush>\n\theader name=Accept,value=<text/plain>\n\
+             \tbody <[{{ timestamp }}, {{ json fields }}, {{ json fields.job-id }}]>\n\n\
+             matcher: all\n\ttarget 1chat\n",
+        )
+        .write("user.cfg", "user:ada@pve:1:4102488000::::::\nrole:Watch:Sys.Audit,VM.Audit,Datastore.Audit,SDN.Audit:\nacl:1:/:ada@pve:Watch:\n");
+    let files =
+        ["jobs.cfg", "ha/resources.cfg", "replication.cfg", "nodes/a/config", "nodes/a/host.fw"];
+    files.iter().for_each(|file| _ = pve.write(file, "acme: account=default\n"));
+    let report = pve.import(&agent, "").await;
+    for (path, field, expected) in [
+        ("options", "migration", json!({"type": "insecure", "network": "192.0.2.0/24"})),
+        ("options", "bwlimit", json!({"move": 7})),
+        ("metrics/influxdb", "type", json!("influxdb")),
+        ("network/out-203.0.113.9-32", "gateway", json!("198.51.100.1")),
+        ("notify/pve-1chat", "disable", Value::Null),
+        (
+            "notify/pve-1chat",
+            "header",
+            json!({"Accept": "text/plain", "Authorization": "{{secrets.imported-3}}"}),
+        ),
+        ("notify/all", "target", json!(["pve-1chat"])),
+    ] {
+        assert_eq!(fields_of(&agent, path).await[field], expected, "{path} {field}: {report:#}");
+    }
+    files.iter().for_each(|file| assert_outcome(&report, "skipped", file));
+    assert!(!agent.run_cli_ok("settings export").await.out.contains(SECRET));
+    let expires = agent.run_cli_ok("user show ada@pve --json").await.json()["expires"].to_string();
+    assert!(expires.starts_with("\"2100-"), "{expires}");
+    assert!(!can(&agent, "ada@pve settings.audit /settings/notify/all").await);
 }

@@ -50,6 +50,7 @@ mod resources;
 mod restarts;
 mod rollouts;
 mod secret_destinations;
+mod secret_leaks;
 mod settings;
 mod signals;
 mod socket;

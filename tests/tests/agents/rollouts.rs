@@ -3,6 +3,7 @@
 use std::{fs, thread};
 
 use peerage_tests::helper::HelperProcess;
+use peerage_tests::https::request_with_token;
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet, ProcessOutput};
 use serde_json::{Value, json};
@@ -343,4 +344,32 @@ fn shutdown_whose_command_fails_is_a_failure() {
     let failed = cluster.fleet[0].run_cli(&["node", "shutdown", "pve-1"]).assert_exit(1);
     assert!(failed.stdout.contains("inhibited"), "{}", failed.stdout);
     assert_eq!(cluster.fleet[0].members()[0]["maintenance"], Value::Null);
+}
+
+#[test]
+fn deny_on_a_node_holds_for_the_start_and_the_continuation() {
+    let cluster = Cluster::of(Fleet::create(2));
+    let agent = &cluster.fleet[0];
+    let admin = |line: &str| agent.run_cli(&Vec::from_iter(line.split(' '))).assert_exit(0).stdout;
+    admin("role add Patcher node.rollout node.audit");
+    admin("user add tia");
+    admin("grant add --to user:tia --role Patcher --path /");
+    admin("grant add --to user:tia --role Patcher --path /nodes/pve-2 --forbid");
+    let token = admin("token create tia --user tia --scope all");
+    let request =
+        |line, body: Value| request_with_token(agent, token.trim(), line, &body.to_string());
+    for on in ["", "pve-2", "name:*-2"] {
+        assert_eq!(
+            request("POST /api/v1/rollout", json!({"command": "work", "on": on})).0,
+            403,
+            "{on}"
+        );
+    }
+    cluster.set("fail-pve-1", true);
+    cluster.rollout(0, "work").assert_exit(1);
+    assert_eq!(request("POST /api/v1/rollout/continue", json!({"skip": true})).0, 403);
+    let (_, status) = request_with_token(agent, token.trim(), "GET /api/v1/rollout", "");
+    assert!(status.contains("pve-1") && !status.contains("pve-2"), "{status}");
+    assert_eq!(request("POST /api/v1/rollout", json!({"command": "work", "on": "pve-1"})).0, 200);
+    cluster.wait_for_log("pve-1 pve-1");
 }

@@ -188,6 +188,41 @@ fn tags_and_permissions_follow_a_migration_within_one_proxmox_cluster() {
     assert_eq!((grant_on(100), grant_on(200)), (403, 200));
 }
 
+#[test]
+fn new_guest_with_the_same_vmid_inherits_only_the_deny_rules() {
+    let [from, to] = ["one", "one"].map(EtcPve::new);
+    let [old, new] = ["01", "02"].map(|it| format!("net0: name=eth0,hwaddr=BC:24:11:00:00:{it}"));
+    from.set_guests(&[(100, "lxc", "running", &old), (101, "lxc", "running", &old)]);
+    let fleet = Fleet::create_from_agents(vec![from.agent("pve-1"), to.agent("pve-2")]);
+    let admin = |line: &str| run_cli_line(&fleet[0], line).assert_exit(0).stdout;
+    admin("user add ada");
+    let rule_count = || {
+        fleet[1].client().get("access/grants").unwrap().to_string().matches("guests/pve/").count()
+    };
+    for rule in ["100", "101", "100 --forbid"] {
+        admin(&format!(
+            "grant add --to user:ada --role GuestOperator --path /nodes/pve-1/guests/pve/{rule}"
+        ));
+    }
+    until("all are listed", LATER, || list_guests(&fleet[1], "").len(), |count| *count == 2);
+    until("the rules have arrived", LATER, rule_count, |count| *count == 3);
+    fleet.wait_converged();
+
+    // One has migrated, and the other was destroyed.
+    from.set_guests(&[]);
+    to.set_guests(&[(100, "lxc", "running", &new), (101, "lxc", "running", &old)]);
+    crate::tasks::wait_for_task(&fleet[1], "--action grant.remove", "ok");
+    let grants = run_cli_line(&fleet[1], "grant list").stdout;
+    let mut rules = Vec::from_iter(
+        grants
+            .lines()
+            .filter(|it| it.contains("/pve/"))
+            .map(|it| (it.contains("/100"), it.contains("not "))),
+    );
+    rules.sort_unstable();
+    assert_eq!(rules, [(false, false), (true, true)], "{grants}");
+}
+
 #[cfg(feature = "system")]
 mod system {
     use std::os::unix::fs::PermissionsExt;

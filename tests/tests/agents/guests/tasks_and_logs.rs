@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use peerage_tests::Agent;
+use peerage_tests::helper::HelperProcess;
 use peerage_tests::https::request_with_token;
 use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
@@ -165,4 +166,62 @@ fn only_administrator_reads_logs_and_users_see_only_their_tasks() {
         .find(|it| it["target"] == "pve-2/docker:db")
         .unwrap();
     assert_eq!(get(&auditor, &format!("/api/v1/tasks/{}", hidden["id"].as_str().unwrap())).0, 404);
+}
+
+#[test]
+fn tasks_and_metrics_name_nothing_that_a_deny_hides() {
+    let (fleet, _dockerd) = fleet_with_containers(&["acme-db"]);
+    let (agent, folder) = (&fleet[0], tempfile::TempDir::with_prefix("peerage-").unwrap());
+    let _helper = HelperProcess::start_for_agent(
+        agent,
+        &format!("[storage]\nfolders = [{:?}]", folder.path()),
+    );
+    let token = token_with_role(agent, "aud", "Auditor", "/");
+    let get = |path: &str| request_with_token(agent, &token, &format!("GET {path}"), "").1;
+    agent.set_fields("storage/acme-vault", json!({"type": "dir", "path": folder.path().join("v"), "content": ["backup"], "nodes": ["pve-1"]}));
+    agent.set_fields("network/acme-net", json!({"type": "bridge", "nodes": ["pve-1"]}));
+    agent
+        .run_cli_with_stdin(
+            &["backup-schedule", "set", "--storage", "acme-vault", "--passphrase-stdin"],
+            "x",
+        )
+        .assert_exit(0);
+    run_cli_line(agent, "guest tag pve-2/acme-db --add prod").assert_exit(0);
+    wait_for_task(agent, "--action cluster.backup", "ok");
+    until("the storage has metrics", LATER, || get("/metrics"), |it| it.contains("acme-vault"));
+    let tasks = list_tasks(agent, "");
+    let tasks = tasks.iter().map(|it| format!("/api/v1/tasks/{}", it["id"].as_str().unwrap()));
+    let paths =
+        Vec::from_iter(tasks.chain(["/metrics", "/api/v1/backup-schedule"].map(String::from)));
+    let naming =
+        || Vec::from_iter(paths.iter().map(|it| get(it)).filter(|it| it.contains("acme-")));
+    assert!(naming().len() >= 6, "{:?}", naming());
+
+    for path in [
+        "/nodes/pve-2/guests/docker/acme-db",
+        "/settings/storage/acme-vault",
+        "/settings/network/acme-net",
+    ] {
+        run_cli_line(
+            agent,
+            &format!("grant add --to user:aud --role Auditor --path {path} --forbid"),
+        )
+        .assert_exit(0);
+    }
+    assert_eq!(naming(), [""; 0]);
+}
+
+#[test]
+fn permission_without_the_engine_gets_a_warning_and_a_mark() {
+    let (fleet, _dockerd) = fleet_with_containers(&["web"]);
+    let admin = |line: &str| run_cli_line(&fleet[0], line).assert_exit(0);
+    admin("user add ada");
+    admin("grant add --to user:ada --role Auditor --path /nodes/pve-2/guests/web --forbid")
+        .assert_stderr_contains(&["did you mean /nodes/pve-2/guests/docker/web?"]);
+    admin("grant add --to user:ada --role Auditor --path /settings/storge")
+        .assert_stderr_contains(&["did you mean /settings/storage?"]);
+    admin("grant add --to user:ada --role Auditor --path /settings/app");
+    assert_eq!(admin("grant list").stdout.matches("(matches nothing)").count(), 3);
+    fleet[0].set_fields("app/shop", json!({"port": 80}));
+    assert_eq!(admin("grant list").stdout.matches("(matches nothing)").count(), 2);
 }
