@@ -36,7 +36,11 @@ async fn apply_documents(
     let prune = prune.map_err(|e| bad_name_error(&e))?;
     let edits = move |replica: &Replica, visibility: &VisibilityFilter| {
         let edits = with_prune_removals(wanted, prune, replica, visibility)?;
-        validation::prepare_edits(replica, edits, WriteOptions::new(visibility))
+        validation::prepare_edits(
+            replica,
+            edits,
+            WriteOptions { dry_run, ..WriteOptions::new(visibility) },
+        )
     };
     if !dry_run {
         let underlay = HostUnderlay(require_membership(node)?);

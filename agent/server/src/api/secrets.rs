@@ -120,7 +120,7 @@ pub(super) fn encrypt_secrets(
     mut edits: Edits,
     options: WriteOptions,
 ) -> ApiResult<Edits> {
-    let WriteOptions { visibility, all_secret: are_secret, revert: returns } = options;
+    let WriteOptions { visibility, all_secret: are_secret, revert: returns, dry_run } = options;
     let (roster, mut supplied) = (&*visibility.policy.roster, BTreeSet::new());
     let (mut sealer, has_any_secrets) =
         (Sealer::new(replica, roster), secrets::has_secrets(replica));
@@ -159,6 +159,9 @@ pub(super) fn encrypt_secrets(
             };
             *value = match stored.filter(is_same) {
                 Some(stored) => stored.clone(),
+                None if dry_run && !visibility.can_read_secrets(path.as_str()) => {
+                    sealer.seal_anew(path, field, value, &mut rand::rng())
+                }
                 None => sealer.seal(path, field, value, &mut rand::rng()),
             };
         }

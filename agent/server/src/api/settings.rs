@@ -249,7 +249,11 @@ impl Agent {
         let (visibility, secret) = (self.visibility_filter(caller), request.secret);
         let edit = parse_edit(&self.node, request).await?;
         let validate = move |replica: &Replica| {
-            let options = WriteOptions { all_secret: secret, ..WriteOptions::new(&visibility) };
+            let options = WriteOptions {
+                all_secret: secret,
+                dry_run: true,
+                ..WriteOptions::new(&visibility)
+            };
             validation::prepare_edits(replica, vec![edit], options).map(drop)
         };
         require_membership(&self.node)?.replica.read(validate).await.map_err(write_error_to_api)?

@@ -23,12 +23,14 @@ pub(super) struct WriteOptions<'a> {
     pub(super) revert: RevertScope,
     /// Whether all values are secrets.
     pub(super) all_secret: bool,
+    /// Whether the result is only shown, and not stored.
+    pub(super) dry_run: bool,
 }
 
 impl<'a> WriteOptions<'a> {
     /// Returns the options of an ordinary write.
     pub(super) fn new(visibility: &'a VisibilityFilter) -> Self {
-        Self { visibility, revert: RevertScope::None, all_secret: false }
+        Self { visibility, revert: RevertScope::None, all_secret: false, dry_run: false }
     }
 
     /// Returns the options of a write that restores whole documents from history.

@@ -105,9 +105,21 @@ impl<'r> Sealer<'r> {
         value: &Value,
         rng: &mut impl CryptoRng,
     ) -> Value {
-        if let Some(sealed) = self.exposed_ciphertext(path, field, value) {
-            return sealed.clone();
+        match self.exposed_ciphertext(path, field, value) {
+            Some(sealed) => sealed.clone(),
+            None => self.seal_anew(path, field, value, rng),
         }
+    }
+
+    /// Like [`Self::seal`], but the result never shows whether the value was stored before.
+    #[doc(hidden)]
+    pub fn seal_anew(
+        &mut self,
+        path: &Path,
+        field: &Field,
+        value: &Value,
+        rng: &mut impl CryptoRng,
+    ) -> Value {
         let key = self
             .key
             .take()
