@@ -87,8 +87,12 @@ pub(super) async fn run_command(
         None => {
             let logged_as = (!options.is_quiet).then(|| name.to_owned());
             let keeps_all = options.reports_all_output;
-            let on_line =
-                move |line: &[u8]| record_line(line, logged_as.as_deref(), &printed, keeps_all);
+            let mut is_rest = false;
+            let on_line = move |line: &[u8]| {
+                let is_split = line.len() as u64 == LINE_MAX && !line.ends_with(b"\n");
+                let is_part = std::mem::replace(&mut is_rest, is_split) || is_split;
+                record_line(line, is_part, logged_as.as_deref(), &printed, keeps_all);
+            };
             runner.stream_lines(LINE_MAX, on_line).await
         }
     };
@@ -143,16 +147,29 @@ fn masked_logger(name: String, mask: SecretMask) -> impl FnMut(&[u8]) {
 }
 
 /// Records a line of a command's output. With a `name`, logs it and keeps the last line, or all with
-/// `keeps_all`. Without a `name`, logs nothing and keeps the first lines.
-fn record_line(line: &[u8], name: Option<&str>, last: &watch::Sender<String>, keeps_all: bool) {
+/// `keeps_all`. Without a `name`, logs nothing and keeps the first lines. `is_part` marks a piece of an
+/// overlong line, in which the agent could not recognize a secret.
+fn record_line(
+    line: &[u8],
+    is_part: bool,
+    name: Option<&str>,
+    last: &watch::Sender<String>,
+    keeps_all: bool,
+) {
     let text = String::from_utf8_lossy(line).trim().to_owned();
     match name {
         _ if text.is_empty() => {}
         Some(name) => {
             info!("{name}: {text}");
+            let text = if is_part {
+                "(a long line, which is in the helper's journal)".to_owned()
+            } else {
+                text
+            };
             last.send_modify(|kept| match kept.len() {
                 _ if !keeps_all => *kept = text,
                 0 => *kept = text,
+                _ if is_part && kept.ends_with(&text) => {}
                 1..OUTPUT_BYTES_MAX => kept.extend(["\n", &text]),
                 _ if kept.ends_with(OUTPUT_CUT) => {}
                 _ => *kept += OUTPUT_CUT,

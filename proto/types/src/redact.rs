@@ -22,13 +22,14 @@ const SECRET_BYTES_MIN: usize = 4;
 type Locator = fn(&str) -> Option<Range<usize>>;
 
 /// The markers that precede secrets.
-const PATTERNS: [(&str, Locator); 7] = [
+const PATTERNS: [(&str, Locator); 8] = [
     ("peerage1-", token),
     ("peerage_", token),
     ("/sign-in#", token),
     ("://", url_password),
     ("Authorization:", header_value),
-    ("authorization:", header_value),
+    ("AUTHORIZATION:", header_value),
+    ("authorization:", |rest| header_value(rest).filter(|_| !is_prose(rest))),
     ("PRIVATE KEY-----", pem_body),
 ];
 
@@ -51,10 +52,10 @@ pub fn redact(text: &str) -> String {
 pub fn split_proxy_password(url: &str) -> Option<(String, String)> {
     let ((scheme, credentials), host) =
         url.rsplit_once('@').and_then(|(start, host)| Some((start.split_once("://")?, host)))?;
-    let (user, password) = credentials.split_once(':').filter(|it| !it.1.is_empty())?;
+    let (user, password) = credentials.split_once(':')?;
     Some((
         format!("{scheme}://{user}@{host}"),
-        percent_decode_str(password).decode_utf8().ok()?.into_owned(),
+        percent_decode_str(password).decode_utf8_lossy().into_owned(),
     ))
 }
 
@@ -66,7 +67,7 @@ fn token(rest: &str) -> Option<Range<usize>> {
 }
 
 fn url_password(rest: &str) -> Option<Range<usize>> {
-    let authority = rest.split(|it: char| it == '/' || it.is_whitespace()).next()?;
+    let authority = rest.split(|it: char| it == '/' || it == '?' || it.is_whitespace()).next()?;
     let (user, password) = authority.rsplit_once('@')?.0.split_once(':')?;
     // Messages show the syntax with this placeholder.
     (password != "PASSWORD").then(|| user.len() + 1..user.len() + 1 + password.len())
@@ -74,6 +75,14 @@ fn url_password(rest: &str) -> Option<Range<usize>> {
 
 fn header_value(rest: &str) -> Option<Range<usize>> {
     Some(usize::from(rest.starts_with(' '))..rest.find('\n').unwrap_or(rest.len()))
+}
+
+/// Returns whether a text begins with an ordinary word, and not with an authentication scheme or a key.
+fn is_prose(text: &str) -> bool {
+    let word = text.split_whitespace().next().unwrap_or_default().trim_end_matches([',', '.']);
+    word.len() < 12
+        && word.bytes().all(|it| it.is_ascii_lowercase())
+        && !["basic", "bearer", "token"].contains(&word)
 }
 
 fn pem_body(rest: &str) -> Option<Range<usize>> {
@@ -121,6 +130,7 @@ mod tests {
             ("join = peerage1-§ é, peerage_§.", "join = peerage1-*** é, peerage_***."),
             ("https://n:1/sign-in#§", "https://n:1/sign-in#***"),
             ("via http://me:p@ß@proxy:3128/a@b", "via http://me:***@proxy:3128/a@b"),
+            ("AUTHORIZATION: k", "AUTHORIZATION: ***"),
             ("> authorization: Basic dTp4\nnext", "> authorization: ***\nnext"),
             (
                 "-----BEGIN PRIVATE KEY-----\n§\n-----END PRIVATE KEY----- is bad",
@@ -134,7 +144,7 @@ mod tests {
     #[test]
     fn ordinary_text_is_unchanged() {
         let text = "peerage_host_network_bytes_per_second_and_more, peerage1-…, https://a:8/b:c@d, \
-                    ssh://me@host, http://[USER:PASSWORD@]HOST:PORT";
+                    ssh://me@host, http://a:8?to=b@c, the key authorization: another, http://[USER:PASSWORD@]HOST:PORT";
         assert_eq!(redact(text), text);
     }
 

@@ -1,7 +1,7 @@
 //! Decides what a caller sees of a task. Some tasks concern more than their subject.
 
 use peerage_model::access::{Area, Verb, decide, is_allowed_everywhere};
-use peerage_model::tasks::TaskRecord;
+use peerage_model::tasks::{TaskRecord, TaskStatus};
 
 use super::VisibilityFilter;
 
@@ -34,6 +34,13 @@ impl VisibilityFilter {
                 is_allowed_everywhere(&self.policy, &self.caller, Verb::audit(Area::Settings))
             }
             "settings/network" => self.can_read_below("network"),
+            // An error can name the document that another conflicts with.
+            subject
+                if subject.starts_with("settings/network/")
+                    && task.status == TaskStatus::Failed =>
+            {
+                self.can_read_below("network")
+            }
             "settings/storage" => self.can_read_below("storage"),
             _ if task.action.starts_with("backup-schedule.") => self.can_read_below("storage"),
             _ => true,
