@@ -38,6 +38,18 @@ fn option_sends_webhooks_and_metrics_through_the_proxy() {
     fleet[0].set_fields("options", json!({"no_proxy": "example.org, localhost"}));
     test_hook(&fleet[0]).assert_exit(0);
     assert!(!hook.wait_for(&["POST /in?a=1 "]).contains("proxy-authorization"));
+
+    assert!(
+        fleet[0]
+            .try_set_fields("options", json!({"http_proxy": "http://u:%ff@127.0.0.1:9"}))
+            .is_err()
+    );
+    fleet[0].set_fields("options", json!({"http_proxy": "http://u:@127.0.0.1:9"}));
+    let options = fleet[0].document_fields("options");
+    assert_eq!(
+        [&options["http_proxy"], &options["http_proxy_password"]],
+        [&json!("http://u@127.0.0.1:9"), &json!(null)]
+    );
 }
 
 #[test]

@@ -128,7 +128,7 @@ pub(super) fn encrypt_secrets(
         let document = replica.document(path);
         let is_free = Section::of(path.as_str()).is_none();
         if path.as_str() == "options" && returns != RevertScope::Whole {
-            move_proxy_password(edit);
+            move_proxy_password(edit, document)?;
         }
         for (field, value) in &mut edit.set {
             if is_sealed(value) {
@@ -179,18 +179,37 @@ pub(super) fn encrypt_secrets(
     Ok(edits)
 }
 
-/// Moves the password in a new `http_proxy` to the field that is encrypted.
-fn move_proxy_password(edit: &mut Edit) {
+/// Moves the password in a new `http_proxy` to the field that is encrypted, and removes it with the proxy.
+fn move_proxy_password(edit: &mut Edit, options: Option<&Document>) -> ApiResult<()> {
     let (Ok(proxy), Ok(secret)) = (Field::named("http_proxy"), Field::named("http_proxy_password"))
     else {
-        return;
+        return Ok(());
     };
+    let mut has_no_password = edit.unset.contains(&proxy);
     if let Some((url, password)) =
         edit.set.get(&proxy).and_then(Value::as_str).and_then(split_proxy_password)
     {
-        edit.unset.remove(&secret);
-        edit.set.extend([(proxy, url.into()), (secret, password.into())]);
+        if password.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(ApiError::new(
+                ErrorCode::BadRequest,
+                "the proxy's password has a percent escape that is not UTF-8",
+            )
+            .hint("write a % in it as %25"));
+        }
+        edit.set.insert(proxy, url.into());
+        has_no_password = password.is_empty();
+        if !has_no_password {
+            edit.unset.remove(&secret);
+            edit.set.insert(secret.clone(), password.into());
+        }
     }
+    if has_no_password
+        && !edit.set.contains_key(&secret)
+        && options.is_some_and(|it| it.value(secret.as_str()).is_some())
+    {
+        edit.unset.insert(secret);
+    }
+    Ok(())
 }
 
 /// Runs the checks of [`encrypt_secrets`] on all edits of a bulk revert at once. A dry run thus reports a
