@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use peerage_crdt::{Actor, Replica};
 use peerage_model::access::{AuditStamp, Subject};
-use peerage_model::guests::{Engine, Inventory, reused_vmid_edits};
+use peerage_model::guests::{Engine, Health, Inventory, reused_vmid_edits};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
@@ -32,7 +32,12 @@ pub(super) async fn record_hosted_guests(
         let is_done = done.as_ref().is_some_and(|(guests, rules)| {
             Arc::ptr_eq(guests, &inventory) && Arc::ptr_eq(rules, &access)
         });
-        if !is_done && inventory.guests.iter().any(|it| it.engine == Engine::Pve) {
+        // While the engine fails, the inventory has guests that may be gone.
+        let is_current = inventory
+            .sources
+            .iter()
+            .any(|it| it.source.engine == Engine::Pve && it.health == Health::Ok);
+        if !is_done && is_current {
             if !write_records(inventory.clone(), node, membership).await {
                 sleep(RETRY_DELAY).await;
                 continue;
@@ -55,18 +60,34 @@ async fn write_records(inventory: Arc<Inventory>, node: &Node, membership: &Memb
     let decide = move |replica: &Replica, views: &Views| {
         let hosted = views.access.pve_hosts().edit(&stamp.by, &inventory.guests);
         let mut edits = reused_vmid_edits(replica, &views.access, &inventory.guests, &stamp);
-        let revoked = edits.iter().filter(|(path, _)| Subject::at(path).is_some()).count();
+        let Views { access, roster, .. } = views;
+        let describe = |(path, _): &(_, _)| {
+            let Some(Subject::Grant(id)) = Subject::at(path) else { return None };
+            let grant = access.grant_named(&id.to_string())?;
+            let to = access.name_of_grantee(&grant.to, |node| roster.name_of(node));
+            Some(format!(
+                "{to} {} {}",
+                access.name_of_role(&grant.role),
+                access.format_resource_path(&grant.place, roster)
+            ))
+        };
+        let revoked = Vec::from_iter(edits.iter().filter_map(describe));
         edits.extend(hosted);
         if edits.is_empty() { Err(()) } else { Ok((revoked, edits)) }
     };
     match membership.replica.transact(Actor::agent(), false, decide).await {
-        Ok((1.., _)) => {
-            let task = TaskRecord::new("grant.remove", &node.name(), "access".to_owned());
-            let why = "a new Proxmox VE guest has the VMID of an earlier one, whose permissions were removed";
-            node.tasks().record(task, TaskStatus::Ok, why);
+        Ok((revoked, _)) => {
+            for grant in revoked {
+                let task = TaskRecord::new("grant.remove", &grant, "access".to_owned());
+                node.tasks().record(
+                    task,
+                    TaskStatus::Ok,
+                    "a new Proxmox VE guest has the VMID of the earlier one",
+                );
+            }
             true
         }
-        Ok(_) | Err(TransactionError::Decided(())) => true,
+        Err(TransactionError::Decided(())) => true,
         Err(TransactionError::Failed(_)) => false,
     }
 }

@@ -7,13 +7,21 @@
 use std::collections::BTreeSet;
 
 use peerage_crdt::{Edit, Path, Replica};
+use serde::{Deserialize, Serialize};
 
 use super::engine::Engine;
 use super::guest::Guest;
 use crate::access::{Access, AuditStamp, Grant, Subject};
 use crate::system_record;
 
-const IDENTIFIERS: &str = "identifiers";
+const IDENTITY: &str = "identity";
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Identity {
+    identifiers: BTreeSet<String>,
+    /// The grants that were seen together with the guest. A later one may be meant for its successor.
+    grants: BTreeSet<String>,
+}
 
 /// Returns the edits that record the identities of the guests of the node `stamp.by`, and that revoke
 /// the grants of those that have been replaced.
@@ -38,30 +46,30 @@ pub fn reused_vmid_edits(
             .and_then(|it| it.cluster)
             .map_or(stamp.by.to_string(), |it| format!("{it:016x}"));
         let path = system_record::path(&format!("@pve-guest/{cluster}/{vmid}"));
-        let recorded: Option<BTreeSet<String>> =
-            replica.document(&path).and_then(|it| system_record::read(it, IDENTIFIERS));
-        if recorded.as_ref() == Some(&current) || recorded.is_none() && grants.is_empty() {
-            continue;
-        }
+        let recorded: Option<Identity> =
+            replica.document(&path).and_then(|it| system_record::read(it, IDENTITY));
         let hosts = access.pve_hosts().hosts_in(&cluster, vmid).chain([&stamp.by]);
         let places = Vec::from_iter(hosts.map(|host| format!("/nodes/{host}/guests/pve/{vmid}")));
-        let own = Vec::from_iter(
-            grants
-                .iter()
-                .filter(|it| places.iter().any(|place| place == it.place.as_str()))
-                .filter_map(|it| it.id),
+        let own = grants
+            .iter()
+            .filter(|it| places.iter().any(|place| place == it.place.as_str()))
+            .filter_map(|it| it.id);
+        let replaced = recorded.as_ref().filter(|it| it.identifiers.is_disjoint(&current));
+        let (inherited, kept): (Vec<_>, Vec<_>) =
+            own.partition(|id| replaced.is_some_and(|it| it.grants.contains(&id.to_string())));
+        edits.extend(
+            inherited.into_iter().map(|id| (Subject::Grant(id).path(), Grant::revoke_edit(stamp))),
         );
+        let identity = Identity {
+            identifiers: current,
+            grants: kept.iter().map(ToString::to_string).collect(),
+        };
         match recorded {
-            None if own.is_empty() => continue,
-            Some(recorded) if recorded.is_disjoint(&current) => {
-                edits.extend(
-                    own.into_iter()
-                        .map(|id| (Subject::Grant(id).path(), Grant::revoke_edit(stamp))),
-                );
-            }
-            _ => {}
+            None if kept.is_empty() => {}
+            Some(_) if kept.is_empty() => edits.push(system_record::remove(path)),
+            Some(recorded) if recorded == identity => {}
+            _ => edits.push(system_record::set(path, IDENTITY, &identity)),
         }
-        edits.push(system_record::set(path, IDENTIFIERS, &current));
     }
     edits
 }

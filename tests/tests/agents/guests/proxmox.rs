@@ -39,7 +39,9 @@ impl EtcPve {
         for (id, kind, status, config) in guests {
             let folder = if *kind == "lxc" { "lxc" } else { "qemu-server" };
             self.write(&format!("nodes/a/{folder}/{id}.conf"), &format!("name: g{id}\n{config}\n"));
-            ids[id.to_string()] = json!({"node": "a", "type": kind, "version": 1});
+            let version =
+                config.bytes().fold(1_u32, |hash, it| hash.wrapping_mul(31) ^ u32::from(it));
+            ids[id.to_string()] = json!({"node": "a", "type": kind, "version": version});
             rrd += &format!(
                 "pve-vm-9.0/{id}:9:g{id}:{status}:0:{}\n",
                 peerage_tests::acme::now_ms() / 1000
@@ -191,36 +193,43 @@ fn tags_and_permissions_follow_a_migration_within_one_proxmox_cluster() {
 #[test]
 fn new_guest_with_the_same_vmid_inherits_only_the_deny_rules() {
     let [from, to] = ["one", "one"].map(EtcPve::new);
-    let [old, new] = ["01", "02"].map(|it| format!("net0: name=eth0,hwaddr=BC:24:11:00:00:{it}"));
-    from.set_guests(&[(100, "lxc", "running", &old), (101, "lxc", "running", &old)]);
-    let fleet = Fleet::create_from_agents(vec![from.agent("pve-1"), to.agent("pve-2")]);
-    let admin = |line: &str| run_cli_line(&fleet[0], line).assert_exit(0).stdout;
-    admin("user add ada");
-    let rule_count = || {
-        fleet[1].client().get("access/grants").unwrap().to_string().matches("guests/pve/").count()
+    let nic = |number: u16| {
+        format!("net0: name=eth0,hwaddr=BC:24:11:00:{:02X}:{:02X}", number >> 8, number & 255)
     };
-    for rule in ["100", "101", "100 --forbid"] {
-        admin(&format!(
-            "grant add --to user:ada --role GuestOperator --path /nodes/pve-1/guests/pve/{rule}"
-        ));
+    let (old, new) = (nic(0), nic(1));
+    let mut fleet = Fleet::create_from_agents(vec![from.agent("pve-1"), to.agent("pve-2")]);
+    let admin = |agent: &Agent, line: &str| run_cli_line(agent, line).assert_exit(0).stdout;
+    admin(&fleet[0], "user add ada");
+    for rule in ["100", "100 --forbid", "101", "102"] {
+        admin(
+            &fleet[0],
+            &format!(
+                "grant add --to user:ada --role GuestOperator --path /nodes/pve-1/guests/pve/{rule}"
+            ),
+        );
     }
-    until("all are listed", LATER, || list_guests(&fleet[1], "").len(), |count| *count == 2);
-    until("the rules have arrived", LATER, rule_count, |count| *count == 3);
+    let mut replacements = 2..;
+    let replace_on_one_node = || {
+        let newest = nic(replacements.next().unwrap());
+        from.set_guests(&[
+            (100, "lxc", "running", &old),
+            (101, "lxc", "running", &old),
+            (102, "lxc", "running", &newest),
+        ]);
+        admin(&fleet[0], "grant list")
+    };
+    until("the grant on 102 ends", LATER, replace_on_one_node, |grants| {
+        !grants.contains("pve/102")
+    });
     fleet.wait_converged();
 
-    // One has migrated, and the other was destroyed.
-    from.set_guests(&[]);
+    // 101 migrates, and 100 is destroyed. Its successor gets a grant before an agent has seen it.
+    fleet[0].kill();
+    admin(&fleet[1], "grant add --to user:ada --role Auditor --path /nodes/pve-2/guests/pve/100");
     to.set_guests(&[(100, "lxc", "running", &new), (101, "lxc", "running", &old)]);
-    crate::tasks::wait_for_task(&fleet[1], "--action grant.remove", "ok");
-    let grants = run_cli_line(&fleet[1], "grant list").stdout;
-    let mut rules = Vec::from_iter(
-        grants
-            .lines()
-            .filter(|it| it.contains("/pve/"))
-            .map(|it| (it.contains("/100"), it.contains("not "))),
-    );
-    rules.sort_unstable();
-    assert_eq!(rules, [(false, false), (true, true)], "{grants}");
+    let task = crate::tasks::wait_for_task(&fleet[1], "--action grant.remove --on pve-2", "ok");
+    assert_eq!(task["target"], "user:ada GuestOperator /nodes/pve-1/guests/pve/100");
+    assert_eq!(admin(&fleet[1], "grant list").matches("/guests/pve/").count(), 3);
 }
 
 #[cfg(feature = "system")]
