@@ -16,8 +16,11 @@ pub trait KnownObjects {
     /// Returns the paths of the documents that the caller may read.
     fn documents(&self) -> impl Iterator<Item = &str>;
 
-    /// Returns the engine of a guest, if it is known.
-    fn engine_of(&self, node: &str, key: &str) -> Option<Engine>;
+    /// Returns whether this guest is known.
+    fn has_guest(&self, node: &str, engine: &str, key: &str) -> bool;
+
+    /// Returns the engine and the key of the guest with this key or name, if it is known.
+    fn find_guest(&self, node: &str, name: &str) -> Option<(Engine, &str)>;
 }
 
 /// Returns a warning if a permission on `path`, with names in it, applies to nothing.
@@ -27,24 +30,41 @@ pub fn unmatched_path_warning(
     known: &impl KnownObjects,
 ) -> Option<String> {
     let is_engine = |name: &str| Engine::ALL.iter().any(|it| it.as_str() == name);
+    let closest_engine = |name| closest(name, Engine::ALL.iter().map(|it| it.as_str()));
+    let only_itself =
+        || format!("{path} matches nothing, because the permission does not apply below it");
     let instead = |likely: String| format!("{path} matches nothing: did you mean {likely}?");
     Some(match Vec::from_iter(path.split('/').skip(1))[..] {
-        ["nodes", node, "guests", key] if !is_engine(key) => {
-            let engine = known.engine_of(node, key).map_or("ENGINE", |it| it.as_str());
-            instead(format!("/nodes/{node}/guests/{engine}/{key}"))
+        ["nodes", node, "guests", name] if !is_engine(name) => {
+            instead(match (known.find_guest(node, name), closest_engine(name)) {
+                (Some((engine, key)), _) => format!("/nodes/{node}/guests/{engine}/{key}"),
+                (None, Some(engine)) => format!("/nodes/{node}/guests/{engine}"),
+                (None, None) => format!("/nodes/{node}/guests/ENGINE/{name}"),
+            })
         }
-        ["nodes", node, "guests", engine, key, ..] if !is_engine(engine) => {
-            let spelled = closest(engine, Engine::ALL.iter().map(|it| it.as_str()));
-            let engine = known.engine_of(node, key).map(|it| it.as_str()).or(spelled);
-            instead(format!("/nodes/{node}/guests/{}/{key}", engine.unwrap_or("ENGINE")))
+        ["nodes", node, "guests", engine, name] => {
+            let (likely_engine, key) = match known.find_guest(node, name) {
+                Some((engine, key)) => (engine.as_str(), key),
+                None if engine == Engine::Pve.as_str() && name.parse::<u32>().is_err() => {
+                    (engine, "VMID")
+                }
+                None => (closest_engine(engine).unwrap_or("ENGINE"), name),
+            };
+            if (likely_engine, key) == (engine, name) || known.has_guest(node, engine, name) {
+                return None;
+            }
+            instead(format!("/nodes/{node}/guests/{likely_engine}/{key}"))
         }
         ["nodes", node, "guests", engine, key, _, ..] => {
             instead(format!("/nodes/{node}/guests/{engine}/{key}"))
         }
-        ["nodes"] | ["nodes", _, "guests"] | ["nodes", _, "guests", _] | ["access", "users"]
+        ["nodes" | "settings"]
+        | ["nodes", _, "guests"]
+        | ["nodes", _, "guests", _]
+        | ["access", "users"]
             if !propagates =>
         {
-            format!("{path} matches nothing, because the permission does not apply below it")
+            only_itself()
         }
         [root @ ("settings" | "certs"), _, ..] => {
             let prefix = if root == "certs" { "/" } else { "/settings/" };
@@ -52,7 +72,9 @@ pub fn unmatched_path_warning(
             let is_section =
                 SECTIONS.iter().any(|it| up_to_depth_of(it.name, document) == document);
             if is_section || known.has_document(document) == Some(true) {
-                return None;
+                let is_document = known.documents().any(|it| it == document)
+                    || SECTIONS.iter().any(|it| it.name == document && it.id.is_none());
+                return (!propagates && !is_document).then(only_itself);
             }
             let existing = SECTIONS.iter().map(|it| it.name).chain(known.documents());
             match closest(document, existing.map(|it| up_to_depth_of(it, document))) {
@@ -73,7 +95,9 @@ fn up_to_depth_of<'p>(path: &'p str, other: &str) -> &'p str {
 
 fn closest<'c>(name: &str, candidates: impl Iterator<Item = &'c str>) -> Option<&'c str> {
     let similar = candidates.filter(|it| it.len().abs_diff(name.len()) <= TYPOS_MAX);
-    let (distance, closest) = similar.map(|it| (damerau_levenshtein(name, it), it)).min()?;
+    let (distance, closest) = similar
+        .map(|it| (damerau_levenshtein(&name.to_lowercase(), &it.to_lowercase()), it))
+        .min()?;
     (distance <= TYPOS_MAX && 2 * distance < name.len()).then_some(closest)
 }
 
@@ -92,8 +116,16 @@ mod tests {
             ["app/shop/db", "certs/shop", "storage/nas1"].into_iter()
         }
 
-        fn engine_of(&self, _: &str, key: &str) -> Option<Engine> {
-            (key == "nginx").then_some(Engine::Docker)
+        fn has_guest(&self, _: &str, _: &str, _: &str) -> bool {
+            false
+        }
+
+        fn find_guest(&self, _: &str, name: &str) -> Option<(Engine, &str)> {
+            match name {
+                "nginx" => Some((Engine::Docker, "nginx")),
+                "mail" | "101" => Some((Engine::Pve, "101")),
+                _ => None,
+            }
         }
     }
 
@@ -105,6 +137,11 @@ mod tests {
             ("/nodes/a/guests/libvrit/db", "/nodes/a/guests/libvirt/db?"),
             ("/nodes/a/guests/pve/100/console", "/nodes/a/guests/pve/100?"),
             ("/settings/storge", "/settings/storage?"),
+            ("/settings/storage/NAS1", "/settings/storage/nas1?"),
+            ("/nodes/a/guests/dokcer", "/guests/docker?"),
+            ("/nodes/a/guests/pve/mail", "/pve/101?"),
+            ("/nodes/a/guests/lxc/101", "/pve/101?"),
+            ("/nodes/a/guests/pve/web", "/pve/VMID?"),
             ("/settings/storage/nas", "/settings/storage/nas1?"),
             ("/certs/shpo", "/certs/shop?"),
             ("/settings/planned", "nothing yet"),
@@ -115,7 +152,17 @@ mod tests {
                 "{path}: {warning:?}"
             );
         }
-        assert!(unmatched_path_warning("/nodes/a/guests", false, &Known).is_some());
+        let paths = [
+            "/nodes/a/guests",
+            "/settings/storage",
+            "/settings/app",
+            "/settings/options",
+            "/certs/shop",
+        ];
+        assert_eq!(
+            paths.map(|it| unmatched_path_warning(it, false, &Known).is_some()),
+            [true, true, true, false, false]
+        );
         for path in [
             "/",
             "/nodes/a/guests/pve",

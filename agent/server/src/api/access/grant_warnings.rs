@@ -1,10 +1,10 @@
 //! Handlers that add and list grants with a warning for each that matches nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use peerage_api::Detailed;
 use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants};
-use peerage_api::guests::ListGuests;
+use peerage_api::guests::{Guest, ListGuests};
 use peerage_crdt::Replica;
 use peerage_model::access::{Caller, KnownObjects, unmatched_path_warning};
 use peerage_model::guests::Engine;
@@ -15,8 +15,7 @@ use crate::api::{Agent, ApiResult, List, Serve, VisibilityFilter};
 struct VisibleObjects {
     visibility: VisibilityFilter,
     documents: BTreeSet<String>,
-    /// The engines of guests, by the name of the node and the guest's key.
-    engines: BTreeMap<(String, String), Engine>,
+    guests: Vec<Guest>,
 }
 
 impl Serve<Detailed<ListGrants>> for Agent {
@@ -47,7 +46,7 @@ impl Agent {
     async fn objects_for(&self, caller: &Caller, grants: &[Grant]) -> VisibleObjects {
         let visibility = self.visibility_filter(caller);
         let mut objects =
-            VisibleObjects { visibility, documents: BTreeSet::new(), engines: BTreeMap::new() };
+            VisibleObjects { visibility, documents: BTreeSet::new(), guests: Vec::new() };
         let names_documents = grants
             .iter()
             .any(|it| it.path.starts_with("/settings/") || it.path.starts_with("/certs/"));
@@ -59,18 +58,14 @@ impl Agent {
             objects.documents =
                 paths.into_iter().filter(|it| objects.visibility.can_read(it)).collect();
         }
-        let is_bad_guest_path = |it: &Grant| {
-            it.path.contains("/guests/") && objects.check(it.clone()).warning.is_some()
-        };
-        if grants.iter().any(is_bad_guest_path) {
+        if grants.iter().any(|it| it.path.contains("/guests/")) {
             let guests = self.serve_authorized(caller, ListGuests::default()).await;
             let visible = guests
                 .map(|list| list.all())
                 .unwrap_or_default()
                 .into_iter()
                 .filter(|it| objects.visibility.is_visible(it));
-            objects.engines =
-                visible.map(|it| ((it.node.clone(), it.key.clone()), it.engine)).collect();
+            objects.guests = visible.collect();
         }
         objects
     }
@@ -98,7 +93,15 @@ impl KnownObjects for VisibleObjects {
         self.documents.iter().map(String::as_str)
     }
 
-    fn engine_of(&self, node: &str, key: &str) -> Option<Engine> {
-        self.engines.get(&(node.to_owned(), key.to_owned())).copied()
+    fn has_guest(&self, node: &str, engine: &str, key: &str) -> bool {
+        self.guests
+            .iter()
+            .any(|it| it.key == key && it.engine.as_str() == engine && it.node == node)
+    }
+
+    fn find_guest(&self, node: &str, name: &str) -> Option<(Engine, &str)> {
+        let guest =
+            self.guests.iter().find(|it| (it.key == name || it.name == name) && it.node == node)?;
+        Some((guest.engine, &guest.key))
     }
 }
