@@ -15,7 +15,11 @@ pub(super) fn read_new(console: &mut Console) -> Result<String, CliError> {
     age::check_passphrase(&passphrase).map_err(|error| usage_error(error.to_string()))?;
     match check_passphrase_strength(&passphrase) {
         Err(weak) if console.can_prompt() => return Err(weak.into()),
-        Err(weak) => console.warn(format!("{}; {}", weak.message, weak.hint.unwrap_or_default())),
+        Err(weak) => console.warn(format!(
+            "warning: {}; next time, {}",
+            weak.message,
+            weak.hint.unwrap_or_default()
+        )),
         Ok(()) => {}
     }
     if console.can_prompt()

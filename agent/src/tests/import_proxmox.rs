@@ -171,7 +171,9 @@ async fn import_maps_settings_with_their_secrets() {
         ("notify/post", "mailto", json!(["ida@example.test"])),
         ("notify/post", "password", json!("hush mail")),
         ("notify/hook", "body", json!("{{message}} at {{node}}")),
-        ("notify/hook", "secret", json!({"key": "hush-key", "imported-1": "pve"})),
+        ("notify/hook", "secret", json!({"key": "hush-key", "x-kind-1": "pve"})),
+        ("notify/login", "secret", json!({"login-1": "Basic bWU6aHVzaA=="})),
+        ("notify/login", "body", json!("")),
         ("options", "http_proxy_password", json!("hush")),
         ("notify/odd", "disable", json!(true)),
         ("notify/urgent", "target", json!(["post"])),
@@ -208,7 +210,6 @@ async fn import_maps_settings_with_their_secrets() {
         "options fencing",
         "options location.latitude",
         "notify/push",
-        "notify/login",
         "notify/odd body",
         "notify/nightly match-calendar",
         "network/lab-zone ipam",
@@ -406,7 +407,7 @@ async fn what_proxmox_accepts_is_imported_and_the_rest_is_listed() {
             "notifications.cfg",
             "webhook: 1chat\n\turl http://127.0.0.1:PORT/api/hush0?t={{ title }}&k=hush\n\tmethod post\n\
              \theader name=Authorization,value=<Bearer hush>\n\theader name=Accept,value=<text/plain>\n\
-             \tbody <[{{ timestamp }}, {{ json fields }}, {{ json fields.job-id }}]>\n\n\
+             \tbody <[{{{ timestamp }}}, {{ json fields }}, {{ json fields.job-id }}]>\n\n\
              matcher: all\n\ttarget 1chat\n",
         )
         .write("user.cfg", "user:ada@pve:1:4102488000::::::\nrole:Watch:Sys.Audit,VM.Audit,Datastore.Audit,SDN.Audit:\nacl:1:/:ada@pve:Watch:\n");
@@ -423,12 +424,13 @@ async fn what_proxmox_accepts_is_imported_and_the_rest_is_listed() {
         (
             "notify/pve-1chat",
             "header",
-            json!({"Accept": "text/plain", "Authorization": "{{secrets.imported-3}}"}),
+            json!({"Accept": "text/plain", "Authorization": "{{secrets.authorization-1}}"}),
         ),
         ("notify/all", "target", json!(["pve-1chat"])),
     ] {
         assert_eq!(fields_of(&agent, path).await[field], expected, "{path} {field}: {report:#}");
     }
+    assert_outcome(&report, "skipped", "notify/1chat fields.job-id");
     files.iter().for_each(|file| assert_outcome(&report, "skipped", file));
     assert!(!agent.run_cli_ok("settings export").await.out.contains(SECRET));
     let expires = agent.run_cli_ok("user show ada@pve --json").await.json()["expires"].to_string();

@@ -41,11 +41,13 @@ pub(super) struct Draft {
     pub(super) fields: Fields,
     /// Why the import disables the document, if it does.
     disabled_because: Option<&'static str>,
+    /// Its path with the ID of Proxmox VE, if that is not valid here.
+    former_path: Option<String>,
 }
 
 impl Draft {
     pub(super) fn new(path: String, fields: Fields) -> Self {
-        Self { path, fields, disabled_because: None }
+        Self { path, fields, disabled_because: None, former_path: None }
     }
 
     pub(super) fn set(&mut self, field: &str, value: impl Into<Value>) {
@@ -67,7 +69,7 @@ impl Draft {
     }
 
     /// Changes the IDs that Proxmox VE accepts and peerage does not, in the path and in references.
-    fn normalize_ids(&mut self, report: &mut Report) {
+    fn normalize_ids(&mut self) {
         let Some((section, id)) =
             self.path.rsplit_once('/').filter(|it| RENAMED_SECTIONS.contains(&it.0))
         else {
@@ -75,11 +77,7 @@ impl Draft {
         };
         let path = format!("{section}/{}", normalize_id(id));
         if path != self.path {
-            report.skip(
-                &format!("the name of {}", self.path),
-                &format!("it is not valid here, and becomes {path}"),
-            );
-            self.path = path;
+            self.former_path = Some(std::mem::replace(&mut self.path, path));
         }
         let targets = self.fields.get_mut("target").and_then(Value::as_array_mut);
         for target in targets.into_iter().flatten() {
@@ -128,7 +126,7 @@ impl<'a> DocumentWriter<'a> {
         mut draft: Draft,
         report: &mut Report,
     ) -> Result<bool, ApiError> {
-        draft.normalize_ids(report);
+        draft.normalize_ids();
         let path = draft.path.clone();
         let Some(schema) = schema_of(&draft) else {
             let kind = draft.take("type").unwrap_or_default();
@@ -156,7 +154,6 @@ impl<'a> DocumentWriter<'a> {
     async fn merge(&self, draft: Draft, report: &mut Report) -> Result<bool, ApiError> {
         let mut has_added = false;
         for (field, value) in &draft.fields {
-            let is_set = self.existing.get(&draft.path).is_some_and(|it| it.contains_key(field));
             let (item, mut fields) =
                 (draft.item(field), Fields::from([(field.clone(), value.clone())]));
             if let Some((url, password)) =
@@ -170,6 +167,10 @@ impl<'a> DocumentWriter<'a> {
             } else if item_count(value) > 1 && self.is_rejected(&draft.path, &fields).await {
                 self.retain_valid_items(&draft.path, &mut fields, field, report).await?;
             }
+            let is_set = self
+                .existing
+                .get(&draft.path)
+                .is_some_and(|it| fields.keys().any(|field| it.contains_key(field)));
             match self.apply(&draft.path, &fields, is_set || report.is_dry_run()).await {
                 Err(error) => report.reject(&item, error)?,
                 Ok(applied) if applied.changed == 0 => report.record(Outcome::Unchanged, &item, ""),
@@ -202,7 +203,12 @@ impl<'a> DocumentWriter<'a> {
             self.apply(&path, &draft.fields, false).await?;
         }
         let reason = draft.disabled_because.map(|reason| format!("disabled: {reason}"));
-        report.record(Outcome::Added, &path, &reason.unwrap_or_default());
+        let renamed = draft.former_path.map(|former| format!("renamed from {former}"));
+        report.record(
+            Outcome::Added,
+            &path,
+            &Vec::from_iter(renamed.into_iter().chain(reason)).join("; "),
+        );
         self.imported.insert(path);
         Ok(true)
     }

@@ -21,7 +21,7 @@ texts! {
         keep_within_help: "Such as 30d. If empty, the interval times the number of backups.", "例如 30d。留空則為間隔乘以保留份數。";
         lacks: "A restore from the last backup would leave out:", "從上次備份還原時會遺漏：";
         passphrase: "Passphrase", "密語";
-        passphrase_help: "Keep it outside the cluster: a restore needs it. Leave it empty to keep the current one.", "請保存在叢集之外：還原時需要它。留空則沿用目前的密語。";
+        passphrase_help: "At least 15 characters. Keep it outside the cluster: a restore needs it. Leave it empty to keep the current one.", "至少 15 個字元。請保存在叢集之外：還原時需要它。留空則沿用目前的密語。";
         repeat: "Repeat the passphrase", "再次輸入密語";
         save: "Save and back up now", "儲存並立即備份";
         remove: "End scheduled backups", "停止排程備份";

@@ -150,9 +150,9 @@ texts! {
             "執行 `peerage restore FILE` 可以用它建立新的資料中心。";
         passphrase: "Passphrase (optional)", "密語（選填）";
         passphrase_help:
-            "Encrypts the file, and includes the secrets, the CA and the keys of the shared \
+            "At least 15 characters. Encrypts the file, and includes the secrets, the CA and the keys of the shared \
              certificates that this node serves. A lost passphrase cannot be recovered.",
-            "加密檔案，並納入機密、CA，以及此節點所用共用憑證的金鑰。密語遺失後無法復原。";
+            "至少 15 個字元。加密檔案，並納入機密、CA，以及此節點所用共用憑證的金鑰。密語遺失後無法復原。";
         repeat_passphrase: "Repeat the passphrase", "再輸入一次密語";
         passphrases_differ: "the two passphrases differ", "兩次輸入的密語不同";
         backup_save: "Download backup", "下載備份";

@@ -78,7 +78,7 @@ fn map_group(
 }
 
 /// Proxmox VE's web UI stores a node's address with its prefix in the place of a network.
-fn without_host_bits(cidr: &str) -> Option<String> {
+pub(super) fn without_host_bits(cidr: &str) -> Option<String> {
     let (address, prefix) = cidr.split_once('/')?;
     let prefix: u32 = prefix.parse().ok()?;
     let network: IpAddr = match address.parse().ok()? {

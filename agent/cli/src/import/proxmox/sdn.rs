@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::datacenter::without_host_bits;
 use super::syntax::{Section, split_properties};
 use super::{ConfigDir, MANAGED_BY_PVE};
 use crate::import::documents::Draft;
@@ -67,7 +68,8 @@ fn map_subnet(subnet: &Section) -> Draft {
     // The ID is ZONE-ADDRESS-PREFIX. A document's name cannot have the colons of IPv6.
     draft.path = draft.path.replace(':', ".");
     if let [prefix, address, _] = subnet.id.rsplitn(3, '-').collect::<Vec<_>>()[..] {
-        draft.set("cidr", format!("{address}/{prefix}"));
+        let cidr = format!("{address}/{prefix}");
+        draft.set("cidr", without_host_bits(&cidr).unwrap_or(cidr));
     }
     let to_range = |text| {
         let bounds = split_properties(text, "");

@@ -1,18 +1,21 @@
 //! Maps the fields of a webhook. Proxmox VE keeps them from ordinary users and peerage does not, so
 //! whatever may be a credential becomes a secret.
 
+use std::collections::BTreeSet;
+
+use data_encoding::BASE64;
 use serde_json::{Map, Value};
 
-use super::syntax::{Section, decode_base64, split_properties};
+use super::syntax::{Section, decode_base64, decode_percent, split_properties};
 use crate::import::documents::Draft;
 use crate::import::report::Report;
 
 /// Headers that hold no credential.
-const PLAIN_HEADERS: [&str; 7] =
-    ["accept", "content-type", "markdown", "priority", "tags", "title", "user-agent"];
+const PLAIN_HEADERS: [&str; 8] =
+    ["accept", "click", "content-type", "markdown", "priority", "tags", "title", "user-agent"];
 
 /// A longer word in a URL may be a token.
-const WORD_CHARS_MAX: usize = 12;
+const WORD_CHARS_MAX: usize = 8;
 
 const BODY_STEP: &str = "Everyone who may read notify/ can read the body of a webhook. If one has a \
                          token, move it to the field `secret`: peerage guide notifications";
@@ -36,16 +39,27 @@ pub(super) fn map_webhook(
         }
         values
     });
-    if let Some(url) = draft.take("url") {
-        draft.set("url", seal_url(&convert_template(&url), &mut secrets));
-    }
+    let mut dropped = BTreeSet::new();
     for (name, value) in &mut headers {
-        let template = convert_template(value.as_str().unwrap_or_default());
-        let is_plain = PLAIN_HEADERS.contains(&name.to_ascii_lowercase().as_str())
-            || template.contains("{{secrets.");
-        *value =
-            if is_plain { template } else { seal_literals(&template, &mut secrets, |_| false) }
-                .into();
+        let (name, template) = (
+            name.to_ascii_lowercase(),
+            convert_template(value.as_str().unwrap_or_default(), &mut dropped),
+        );
+        let is_plain = |text: &str| {
+            PLAIN_HEADERS.contains(&name.trim_start_matches("x-"))
+                || ["Basic", "Bearer"].contains(&text)
+        };
+        *value = seal_literals(&template, &name, &mut secrets, is_plain).into();
+    }
+    if let Some(mut url) = draft.take("url") {
+        if let Some(login) = take_login(&mut url) {
+            let value = format!("Basic {}", BASE64.encode(login.as_bytes()));
+            headers.insert(
+                "Authorization".to_owned(),
+                seal_literals(&value, "login", &mut secrets, |_| false).into(),
+            );
+        }
+        draft.set("url", seal_url(&convert_template(&url, &mut dropped), &mut secrets));
     }
     match draft.take("body").map(|body| decode_base64(&body)) {
         Some(Some(body)) => {
@@ -54,10 +68,14 @@ pub(super) fn map_webhook(
             {
                 report.add_next_step(BODY_STEP);
             }
-            draft.set("body", convert_template(&body));
+            draft.set("body", convert_template(&body, &mut dropped));
         }
         Some(None) => malformed.push("body"),
-        None => {}
+        // Without a body, peerage would send the event, and Proxmox VE sends nothing.
+        None => draft.set("body", ""),
+    }
+    for name in dropped {
+        report.skip(&draft.item(&name), "peerage's events have no such value, so it is left empty");
     }
     for (field, values) in [("header", headers), ("secret", secrets)] {
         if !values.is_empty() {
@@ -65,6 +83,16 @@ pub(super) fn map_webhook(
         }
     }
     malformed
+}
+
+/// Removes `USER:PASSWORD@` from a URL, and returns it decoded. One with placeholders stays.
+fn take_login(url: &mut String) -> Option<String> {
+    let start = url.find("://")? + 3;
+    let (login, _) =
+        url[start..].split('/').next()?.rsplit_once('@').filter(|it| !it.0.contains("{{"))?;
+    let (decoded, end) = (decode_percent(login), start + login.len());
+    url.replace_range(start..=end, "");
+    Some(decoded)
 }
 
 /// Seals the path and the query, unless they consist of ordinary words.
@@ -81,12 +109,13 @@ fn seal_url(url: &str, secrets: &mut Map<String, Value>) -> String {
     let is_plain = |text: &str| {
         !text.trim_end_matches('=').contains('=') && text.split(['/', '?', '&', '=']).all(is_word)
     };
-    url[..end].to_owned() + &seal_literals(&url[end..], secrets, is_plain)
+    url[..end].to_owned() + &seal_literals(&url[end..], "url", secrets, is_plain)
 }
 
-/// Replaces each text between the placeholders with a new secret, unless it `is_plain`.
+/// Replaces each text between the placeholders with a new secret that is named after `place`, unless it `is_plain`.
 fn seal_literals(
     mut template: &str,
+    place: &str,
     secrets: &mut Map<String, Value>,
     is_plain: impl Fn(&str) -> bool,
 ) -> String {
@@ -98,7 +127,7 @@ fn seal_literals(
         if text.is_empty() || is_plain(text) {
             sealed += literal;
         } else {
-            let mut names = (1..).map(|number| format!("imported-{number}"));
+            let mut names = (1..).map(|number| format!("{place}-{number}"));
             let name = names.find(|name| !secrets.contains_key(name)).unwrap_or_default();
             sealed += &literal.replacen(text, &format!("{{{{secrets.{name}}}}}"), 1);
             secrets.insert(name, text.into());
@@ -109,12 +138,16 @@ fn seal_literals(
     sealed
 }
 
-/// Rewrites Handlebars expressions as placeholders. The agent rejects any that are left.
-fn convert_template(mut template: &str) -> String {
+/// Rewrites Handlebars expressions as placeholders. The agent rejects any that are left. Values that
+/// have no equivalent are added to `dropped`.
+fn convert_template(mut template: &str, dropped: &mut BTreeSet<String>) -> String {
     let mut converted = String::new();
     while let Some((before, rest)) = template.split_once("{{")
         && let Some((expression, rest)) = rest.split_once("}}")
     {
+        // Three braces turn off escaping, which Proxmox VE does not do anyway.
+        let (expression, rest) =
+            expression.strip_prefix('{').zip(rest.strip_prefix('}')).unwrap_or((expression, rest));
         let (name, filter) = match expression.split_whitespace().collect::<Vec<_>>()[..] {
             // peerage escapes each value for its place anyway.
             [name] | ["escape", name] | ["json", name @ "timestamp"] => (name, ""),
@@ -129,6 +162,7 @@ fn convert_template(mut template: &str) -> String {
             "fields.type" => format!("{{{{kind{filter}}}}}"),
             // Proxmox VE renders a field that a notification lacks as nothing.
             _ if name.starts_with("fields.") => {
+                dropped.insert(name.to_owned());
                 if filter == "|tojson" { "null" } else { "" }.to_owned()
             }
             _ => format!("{{{{{name}{filter}}}}}"),
