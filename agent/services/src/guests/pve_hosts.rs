@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_crdt::{Actor, Replica};
-use peerage_model::access::{AuditStamp, Subject};
-use peerage_model::guests::{Engine, Health, Inventory, reused_vmid_edits};
+use peerage_model::access::{AuditStamp, Subject, reused_vmid_edits};
+use peerage_model::guests::{Engine, Health, Inventory};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;

@@ -32,6 +32,7 @@ mod ticket;
 mod token;
 mod totp;
 mod unmatched;
+mod vmid_reuse;
 
 pub use access_map::{Access, CustomRole};
 pub use account::{Account, AccountUpdate, COMMENT_CHARS_MAX, Group, Groups, NESTING_MAX};
@@ -59,3 +60,4 @@ pub use totp::{
     is_recovery_code, recovery_code,
 };
 pub use unmatched::{KnownObjects, unmatched_path_warning};
+pub use vmid_reuse::reused_vmid_edits;

@@ -19,7 +19,6 @@ mod placement;
 mod power;
 mod pve;
 mod pve_details;
-mod pve_reuse;
 #[cfg(test)]
 mod tests;
 
@@ -42,7 +41,6 @@ pub use power::{
 };
 pub use pve::PveHosts;
 pub use pve_details::PveDetails;
-pub use pve_reuse::reused_vmid_edits;
 
 /// Maximum timeout for a power action.
 pub const DEADLINE_MAX: std::time::Duration = std::time::Duration::from_secs(3600);

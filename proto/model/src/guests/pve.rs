@@ -74,7 +74,7 @@ impl PveHosts {
     }
 
     /// Returns the nodes that have hosted this VMID in a Proxmox VE cluster, given in hexadecimal.
-    pub(super) fn hosts_in<'a>(
+    pub(crate) fn hosts_in<'a>(
         &'a self,
         cluster: &'a str,
         vmid: u32,

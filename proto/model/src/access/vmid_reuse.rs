@@ -9,9 +9,10 @@ use std::collections::BTreeSet;
 use peerage_crdt::{Edit, Path, Replica};
 use serde::{Deserialize, Serialize};
 
-use super::engine::Engine;
-use super::guest::Guest;
-use crate::access::{Access, AuditStamp, Grant, Subject};
+use super::access_map::Access;
+use super::grant::Grant;
+use super::record::{AuditStamp, Subject};
+use crate::guests::{Engine, Guest};
 use crate::system_record;
 
 const IDENTITY: &str = "identity";
