@@ -61,7 +61,7 @@ impl Serve<GetAgentLog> for Agent {
             match self.guests.helper().request_host(&HostRequest::ReadAgentLog(query.clone())).await
             {
                 Ok(HostResponse::Log(mut page)) if page.cursor.is_some() => {
-                    // The journal also has the lines of earlier versions.
+                    // The journal can have lines that were written without redaction.
                     page.lines.iter_mut().for_each(|line| line.text = redact(&line.text));
                     return Ok(page);
                 }

@@ -160,7 +160,7 @@ pub(super) fn encrypt_secrets(
             *value = match stored.filter(is_same) {
                 Some(stored) => stored.clone(),
                 None if dry_run && !visibility.can_read_secrets(path.as_str()) => {
-                    sealer.seal_anew(path, field, value, &mut rand::rng())
+                    sealer.seal_with_current_key(path, field, value, &mut rand::rng())
                 }
                 None => sealer.seal(path, field, value, &mut rand::rng()),
             };

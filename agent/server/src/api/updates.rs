@@ -140,7 +140,7 @@ impl Agent {
             response => return NodeUpdates { message: response.err(), ..updates }.into(),
         };
         let is_known = report.error.is_none() && !skip_packages;
-        // Only apt can be told through its environment, whatever the command is.
+        // Only apt has an environment setting that blocks removals in a custom command.
         let blocks_removals =
             report.has_default_upgrade || report.manager.as_deref() == Some("apt");
         let updates = NodeUpdates {

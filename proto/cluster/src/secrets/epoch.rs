@@ -107,13 +107,13 @@ impl<'r> Sealer<'r> {
     ) -> Value {
         match self.exposed_ciphertext(path, field, value) {
             Some(sealed) => sealed.clone(),
-            None => self.seal_anew(path, field, value, rng),
+            None => self.seal_with_current_key(path, field, value, rng),
         }
     }
 
     /// Like [`Self::seal`], but the result never shows whether the value was stored before.
     #[doc(hidden)]
-    pub fn seal_anew(
+    pub fn seal_with_current_key(
         &mut self,
         path: &Path,
         field: &Field,

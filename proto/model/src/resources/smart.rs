@@ -184,7 +184,7 @@ mod tests {
 
     /// <https://github.com/AnalogJ/scrutiny/issues/436>, and 157 there.
     #[test]
-    fn disk_in_standby_is_told_from_one_that_does_not_answer() {
+    fn disk_in_standby_is_distinguished_from_one_that_does_not_answer() {
         for (message, is_asleep) in [
             ("Device is in STANDBY mode, exit(2)", true),
             ("Device is in SLEEP mode, exit(2)", false),

@@ -40,7 +40,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         self.undo_drain(format!("the host was left running, because {why}")).await
     }
 
-    /// Tells the members. Their confirmations take time, so the clearance is checked again after them.
+    /// Notifies the members. Their confirmations take time, so the clearance is checked again afterwards.
     async fn announce_power_cycle(&self) -> Result<Clearance, String> {
         let clearance = self.wait_for_members(MEMBERS_TIMEOUT).await?;
         let (Clearance::Clear, Some(rollout)) = (&clearance, self.latest().await) else {
