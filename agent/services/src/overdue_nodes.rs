@@ -3,7 +3,6 @@
 //! Its `down` event was suppressed when it happened, and the failure detector does not repeat it.
 
 use std::collections::BTreeMap;
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,12 +17,19 @@ use tokio::time::{sleep, timeout};
 /// Well below the window in which the notifications of several nodes count as one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Changes of states within this time are looked at together.
+/// The shortest time between two checks.
 const COALESCE_DELAY: Duration = Duration::from_millis(100);
 
-/// The members that have been offline in maintenance, and since when. `None` once it is reported.
+/// The members that are or were in maintenance, and have not been seen online since it ended.
 #[derive(Default)]
-struct Absences(BTreeMap<NodeId, Option<u64>>);
+struct Absences(BTreeMap<NodeId, Absence>);
+
+enum Absence {
+    /// Online at the last check. It can go offline and lose its mark before the next one.
+    NotBegun,
+    Since(u64),
+    Reported,
+}
 
 impl Absences {
     /// Returns why a member is to be reported now, if it is.
@@ -35,21 +41,31 @@ impl Absences {
         now_ms: u64,
     ) -> Option<&'static str> {
         // The failure of a member that is only suspected will be reported as usual.
-        if state == State::Alive || mark.is_none() && state == State::Suspect {
+        if mark.is_none() && matches!(state, State::Alive | State::Suspect) {
             self.0.remove(&node);
             return None;
         }
-        if mark.is_some() {
-            self.0.entry(node).or_insert(Some(now_ms));
+        if state == State::Alive {
+            self.0.insert(node, Absence::NotBegun);
+            return None;
         }
-        let since_ms = self.0.get_mut(&node)?;
-        let offline_ms = now_ms.saturating_sub((*since_ms)?);
+        if mark.is_some() {
+            self.0.entry(node).or_insert(Absence::NotBegun);
+        }
+        let absence = self.0.get_mut(&node)?;
+        let since_ms = match *absence {
+            Absence::NotBegun => now_ms,
+            Absence::Since(since_ms) => since_ms,
+            Absence::Reported => return None,
+        };
+        *absence = Absence::Since(since_ms);
+        let offline_ms = now_ms.saturating_sub(since_ms);
         let why = match mark {
             Some(mark) if mark.is_overdue(offline_ms) => "it has not come back from maintenance",
             Some(_) => return None,
             None => "its maintenance has ended, and it is not back",
         };
-        *since_ms = None;
+        *absence = Absence::Reported;
         Some(why)
     }
 }
@@ -57,17 +73,11 @@ impl Absences {
 /// Watches the members for as long as the agent runs.
 pub async fn run(node: Arc<Node>) {
     let mut absences = Absences::default();
+    // Joins, changes of state and changes of a mark all publish an event.
+    let mut events = node.events().watch_count();
     loop {
-        let statuses = node.membership().map(|it| it.members.watch_statuses());
-        let has_changed = async {
-            if let Some(mut statuses) = statuses {
-                statuses.mark_unchanged();
-                let _ = statuses.changed().await;
-                return sleep(COALESCE_DELAY).await;
-            }
-            pending().await
-        };
-        let _ = timeout(CHECK_INTERVAL, has_changed).await;
+        sleep(COALESCE_DELAY).await;
+        let _ = timeout(CHECK_INTERVAL, events.changed()).await;
         let Some(membership) = node.membership() else { continue };
         let (roster, marks, now_ms) = (membership.roster(), membership.marks(), node.now().wall_ms);
         absences.0.retain(|id, _| roster.is_current(id));
@@ -110,6 +120,10 @@ mod tests {
             (900, false, Some(&shut_down), false),
             (901, false, None, true),
             (902, false, None, false),
+            (903, true, Some(&repair), false),
+            (904, false, None, true),
+            (905, true, None, false),
+            (906, false, None, false),
         ] {
             let state = if is_alive { State::Alive } else { State::Down };
             let why = absences.observe(NodeId([1; 32]), state, mark, minute * 60_000);
