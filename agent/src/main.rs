@@ -198,7 +198,7 @@ fn print_guide(topic: Option<&str>, console: &mut Console) -> Exit {
             None => {
                 let message = format!("the guide has no topic {name:?}");
                 let error = ApiError::new(ErrorCode::NotFound, message);
-                return console.end_of(Err(error.hint("`peerage guide` lists what there is")));
+                return console.end_of(Err(error.hint("`peerage guide` lists the topics")));
             }
         },
     };
@@ -212,9 +212,9 @@ fn resolve_join_token(mut flags: Flags) -> Result<Flags, ApiError> {
         None => Ok(flags),
         Some(ON_STDIN) => {
             let token_error = |error: &dyn std::fmt::Display| {
-                let message = format!("--join {ON_STDIN} reads no Join Information: {error}");
+                let message = format!("--join {ON_STDIN} could not read Join Information: {error}");
                 ApiError::new(ErrorCode::BadRequest, message)
-                    .hint("give what `peerage invite` printed on stdin, or use --join-file FILE")
+                    .hint("pass the output of `peerage invite` on stdin, or use --join-file FILE")
             };
             let bytes = reexec::read_token_from_stdin().map_err(|error| token_error(&error))?;
             let read = text::decode_text(bytes).map_err(|error| token_error(&error))?;
@@ -236,8 +236,8 @@ fn resolve_join_token(mut flags: Flags) -> Result<Flags, ApiError> {
 }
 
 fn log_filter_error(config: &Config, error: &log::FilterError) -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, format!("log = {:?} is wrong: {error}", config.log))
-        .hint("such as info, debug, or warn,peerage=debug")
+    ApiError::new(ErrorCode::BadRequest, format!("invalid log = {:?}: {error}", config.log))
+        .hint("for example: info, debug, or warn,peerage=debug")
 }
 
 fn run_agent(flags: &Flags, environment: &Environment) -> Result<(), ApiError> {
@@ -250,7 +250,7 @@ fn run_agent(flags: &Flags, environment: &Environment) -> Result<(), ApiError> {
     let (flags, environment) = (flags.clone(), environment.clone());
     let reload = move || {
         let new = Config::load(&flags, &environment).map_err(|error| error.to_string())?;
-        level.change(&new.log).map_err(|error| format!("log = {:?} is wrong: {error}", new.log))?;
+        level.change(&new.log).map_err(|error| format!("invalid log = {:?}: {error}", new.log))?;
         let summary = in_force.reload_message(&new);
         in_force.log = new.log;
         Ok(summary)

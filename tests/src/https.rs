@@ -103,7 +103,7 @@ pub fn request_with_token(agent: &Agent, token: &str, line: &str, body: &str) ->
     // `close_notify`.
     let _ = stream.read_to_string(&mut response);
     (
-        response.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("it answers"),
+        response.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("it responds"),
         response,
     )
 }

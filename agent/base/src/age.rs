@@ -242,6 +242,6 @@ fn open<'b>(key: &LessSafeKey, nonce: [u8; NONCE_LEN], bytes: &'b mut [u8]) -> O
 fn random() -> io::Result<[u8; RANDOM_LEN]> {
     let mut bytes = [0; RANDOM_LEN];
     let filled = SystemRandom::new().fill(&mut bytes);
-    filled.map_err(|_| io::Error::other("the operating system gave no random bytes"))?;
+    filled.map_err(|_| io::Error::other("cannot get random bytes from the operating system"))?;
     Ok(bytes)
 }

@@ -123,7 +123,7 @@ impl Entry {
                         self.addresses = answer;
                         None
                     }
-                    (true, Some(ip)) => Some(format!("{ip} is no address of a host")),
+                    (true, Some(ip)) => Some(format!("{ip} is not a valid host address")),
                     (true, None) => Some("it has no address".to_owned()),
                 }
             }
@@ -154,7 +154,7 @@ impl Resolver {
     /// Returns a resolver that fails for every name.
     pub fn none() -> Self {
         Self::of(|_| {
-            let error = io::Error::new(io::ErrorKind::NotFound, "no names are known here");
+            let error = io::Error::new(io::ErrorKind::NotFound, "name resolution is not available");
             Box::pin(std::future::ready(Err(error)))
         })
     }
@@ -345,7 +345,7 @@ mod tests {
         let mut all = vec!["0.0.0.0", "224.0.0.1", "240.0.0.1", "169.254.1.1", "fe80::1"];
         zone.set("odd.lan", &all);
         let error = resolver.resolve(&parse_host_name("odd.lan")).await.unwrap_err();
-        assert!(error.to_string().ends_with("0.0.0.0 is no address of a host"), "{error}");
+        assert!(error.to_string().ends_with("0.0.0.0 is not a valid host address"), "{error}");
         let usable = ["2001:db8::1", "192.0.2.1", "192.0.2.1", "192.0.2.2", "192.0.2.3"];
         all.extend(usable);
         all.push("192.0.2.4");

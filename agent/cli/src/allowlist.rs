@@ -80,7 +80,7 @@ impl AllowlistCommand {
         let helper = root.subcommand_matches("helper").filter(|it| it.subcommand().is_some());
         let Some(helper) = helper else { return Ok(None) };
         if helper.contains_id("listen") {
-            let message = "--listen runs the helper, so it takes no subcommand";
+            let message = "--listen runs the helper, so it cannot be combined with a subcommand";
             return Err(clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, message));
         }
         let mut command = Self::from_arg_matches(helper)?;
@@ -132,7 +132,7 @@ impl AllowArgs {
             Err(CliError::Failed(error)) => {
                 let names = self.allow.join(" ");
                 let hint = format!(
-                    "this node is a member nevertheless; to finish, run `peerage helper allow {names}`"
+                    "this node has joined anyway; to finish, run `peerage helper allow {names}`"
                 );
                 Err(error.hint(hint).into())
             }
@@ -289,7 +289,7 @@ async fn newly_effective_documents(
 ) -> Result<Vec<String>, ApiError> {
     let status = client.call(&GetStatus {}).await?;
     if status.datacenter.is_none() {
-        return Err(ApiError::new(ErrorCode::Refused, "this node is in no cluster"));
+        return Err(ApiError::new(ErrorCode::Refused, "this node is not in a cluster yet"));
     }
     let (mut paths, node) = (Vec::new(), (status.node.name.as_str(), status.node.id.as_str()));
     for (old, new) in before.iter().zip(after) {

@@ -194,12 +194,12 @@ fn check_destination(file: &Path, force: bool) -> Result<(), ApiError> {
     match fs::metadata(file) {
         Ok(found) if !found.is_file() => {
             let message = format!("{display_path} exists and is not a regular file");
-            Err(ApiError::new(ErrorCode::Refused, message).hint("give the name of a file"))
+            Err(ApiError::new(ErrorCode::Refused, message).hint("specify a file name"))
         }
         Ok(_) if !force => {
             let message = format!("{display_path} already exists");
             Err(ApiError::new(ErrorCode::Refused, message)
-                .hint("give another name, or --force to replace it"))
+                .hint("choose another name, or use --force to replace it"))
         }
         _ => Ok(()),
     }

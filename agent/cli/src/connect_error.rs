@@ -52,10 +52,11 @@ pub(super) fn connect_error(socket: &Path, error: &io::Error) -> ApiError {
     let (message, hint) = match diagnose_connect_failure(socket, error) {
         ConnectFailure::TooLong(found) => (
             format!(
-                "the socket's path is {found} bytes long, and Linux takes {SOCKET_PATH_BYTES_MAX} \
-                 at most: {path}"
+                "the socket path is {found} bytes long, but Linux allows at most \
+                 {SOCKET_PATH_BYTES_MAX}: {path}"
             ),
-            "give the agent a shorter one, and name it here: --socket or PEERAGE_SOCKET".to_owned(),
+            "configure a shorter path for the agent, and pass it with --socket or PEERAGE_SOCKET"
+                .to_owned(),
         ),
         ConnectFailure::NoDirectory(folder) => (
             format!(
@@ -241,7 +242,7 @@ mod tests {
         let error = UnixStream::connect(&path).unwrap_err();
         let api_error = connect_error(&path, &error);
         assert!(api_error.message.contains("108 bytes"), "{}", api_error.message);
-        assert!(api_error.message.contains("107 at most"), "{}", api_error.message);
+        assert!(api_error.message.contains("at most 107"), "{}", api_error.message);
         assert!(api_error.hint.unwrap().contains("--socket"));
     }
 

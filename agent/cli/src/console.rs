@@ -157,8 +157,8 @@ impl Console {
         let (columns, rows) = (qr_code.columns(), qr_code.rows());
         if let Some((wide, high)) = size.filter(|(wide, high)| *wide < columns || *high < rows) {
             self.warn(format_args!(
-                "the QR code is {columns} columns wide and {rows} lines high, and this terminal \
-                 {wide} and {high}: make it larger, or its font smaller"
+                "the QR code needs {columns} columns and {rows} lines, but this terminal has \
+                 {wide} and {high}: enlarge the window, or use a smaller font"
             ));
         }
     }

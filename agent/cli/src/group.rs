@@ -120,8 +120,8 @@ pub(super) fn print_removal_result(removal: &Gone, kind: &str, console: &mut Con
     }
     let with_it = match removal.ended {
         0 => String::new(),
-        1 => ", with a grant or a token".to_owned(),
-        ended => format!(", with {ended} grants and tokens"),
+        1 => ", along with one permission or token".to_owned(),
+        ended => format!(", along with {ended} permissions and tokens"),
     };
     console.print_info(format_args!("the {kind} {} is removed{with_it}", removal.name));
     Ok(())

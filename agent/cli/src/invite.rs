@@ -98,7 +98,8 @@ async fn create_invitation(
     console.print_info(format_args!("  {}\n", invite.command));
     if !invite.command.contains(&invite.token) {
         console.print_info(
-            "and paste the string above when it asks: as an argument, all users would see it",
+            "then paste the string above at the prompt; do not pass it as an argument, which \
+             other users can see",
         );
     }
     if let Some(password) = &invite.password {

@@ -57,7 +57,7 @@ pub(super) async fn join_cluster(
         && console.can_prompt()
         && !console.confirm(&inspection_table(&inspection), "Join?")?
     {
-        return Err(ApiError::new(ErrorCode::Refused, "not joined: you said no").into());
+        return Err(ApiError::new(ErrorCode::Refused, "cancelled: this node has not joined").into());
     }
     // No password is needed if the token contains the secret, or if this node is already a member
     // and only reconnects.
@@ -138,7 +138,7 @@ fn read_password(console: &mut Console) -> Result<String, CliError> {
     let password = password.map(|password| password.trim().to_owned());
     password.filter(|password| !password.is_empty()).ok_or_else(|| {
         ApiError::new(ErrorCode::BadRequest, "this Join Information requires a password")
-            .hint("give the password that `peerage invite` printed, on a line of stdin")
+            .hint("pass the password that `peerage invite` printed as a line on stdin")
             .into()
     })
 }

@@ -71,5 +71,5 @@ pub(super) async fn leave_cluster(
 }
 
 fn declined_error() -> super::CliError {
-    ApiError::new(ErrorCode::Refused, "nothing was changed: you said no").into()
+    ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed").into()
 }

@@ -155,7 +155,7 @@ fn node_links_table(links: &PeerLinks) -> Table {
         let word = if in_use(address) {
             format_rtt(links)
         } else {
-            "seen there when it joined".to_owned()
+            "its source address when it joined".to_owned()
         };
         table.add_row([address.as_str(), &rank, &word]);
     }
@@ -196,12 +196,9 @@ PEER   STATE  LINK            RTT    PATH
 pve-2  alive  192.0.2.8:4747  0.2ms  direct
 ";
         assert_eq!(peers_table(&links.peers).to_string(), expected);
-        let expected = "\
-LINK               RANK  USE
-10.0.0.8:4747      1     -
-192.0.2.8:4747     2     0.2ms
-203.0.113.8:31000  3     seen there when it joined
-";
+        let expected = "LINK               RANK  USE\n10.0.0.8:4747      1     \
+             -\n192.0.2.8:4747     2     0.2ms\n203.0.113.8:31000  3     its source address when \
+             it joined\n";
         assert_eq!(node_links_table(&links.peers[0]).to_string(), expected);
     }
 }

@@ -97,7 +97,7 @@ impl FromStr for LifetimeArg {
             Err(error) => error,
         };
         if !matches!(text.parse(), Ok(Since::At(_))) {
-            return Err(format!("{not_a_span}; or give the end, such as 2030-01-31"));
+            return Err(format!("{not_a_span}; or specify a date, such as 2030-01-31"));
         }
         let end: TimeArg = text.parse()?;
         let left =

@@ -105,7 +105,7 @@ pub(super) fn parse_member_filter(terms: &[String]) -> Result<Target, ApiError> 
     let text = terms.join(" ");
     match Target::of_nodes(&text) {
         Ok(target) if terms.is_empty() || target.is_explicit() => Ok(target),
-        Ok(_) => Err(format!("{text:?} is not a target such as tag:rack1 or name:pve-*")),
+        Ok(_) => Err(format!("{text:?} is not a filter such as tag:rack1 or name:pve-*")),
         Err(why) => Err(why),
     }
     .map_err(|why| ApiError::new(ErrorCode::BadRequest, why))
@@ -298,7 +298,7 @@ pub(super) async fn rename_member_or_cluster(
             return console.print_json(&renamed);
         }
         console
-            .print_info(format_args!("{} is called {} now", renamed.was, renamed.datacenter.name));
+            .print_info(format_args!("{} was renamed to {}", renamed.was, renamed.datacenter.name));
         return Ok(());
     }
     let (node, name) = (args.node.unwrap_or_default(), args.new.unwrap_or_default());
@@ -307,7 +307,7 @@ pub(super) async fn rename_member_or_cluster(
     if console.wants_json() {
         return console.print_json(&renamed);
     }
-    console.print_info(format_args!("{} is called {} now", renamed.was, renamed.name));
+    console.print_info(format_args!("{} was renamed to {}", renamed.was, renamed.name));
     Ok(())
 }
 
@@ -382,7 +382,7 @@ async fn confirm_removal(node: &str, client: &Client, console: &mut Console) -> 
     if console.confirm(&about, "The node is online. Remove it permanently?")? {
         return Ok(());
     }
-    Err(ApiError::new(ErrorCode::Refused, "nothing was changed: you said no").into())
+    Err(ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed").into())
 }
 
 #[cfg(test)]

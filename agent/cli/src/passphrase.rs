@@ -49,12 +49,12 @@ pub(super) fn read(
 pub(super) fn decrypt_error(name: &str, error: &DecryptError) -> ApiError {
     let (code, hint) = match error {
         DecryptError::WrongPassphrase => {
-            (ErrorCode::Refused, "give the passphrase that the backup was made with")
+            (ErrorCode::Refused, "enter the passphrase that the backup was created with")
         }
         DecryptError::Unsupported | DecryptError::WorkFactor(_) => {
             (ErrorCode::Refused, "pipe it through `age --decrypt`, and give - as the file")
         }
-        DecryptError::Damaged => (ErrorCode::Refused, "copy it again, or take another backup"),
+        DecryptError::Damaged => (ErrorCode::Refused, "copy it again, or use another backup"),
         _ => (ErrorCode::Failed, "check that the file is readable"),
     };
     ApiError::new(code, format!("cannot decrypt {name}: {error}")).hint(hint)

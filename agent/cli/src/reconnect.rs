@@ -27,7 +27,9 @@ pub(super) async fn reconnect_to_members(
     console: &mut Console,
 ) -> CliResult {
     let token = read_token(args.token.as_deref(), args.file.as_deref(), console)?;
-    let met = console.with_progress("looking for the others", client.call(&Meet { token })).await?;
+    let met = console
+        .with_progress("reconnecting to the other members", client.call(&Meet { token }))
+        .await?;
     if console.wants_json() {
         return console.print_json(&met);
     }

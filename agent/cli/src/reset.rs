@@ -84,7 +84,7 @@ fn confirm_reset(args: &ResetArgs, about: &Table, console: &mut Console) -> CliR
     if args.yes || !console.can_prompt() || console.confirm(about, "Reset the identity?")? {
         return Ok(());
     }
-    Err(ApiError::new(ErrorCode::Refused, "nothing was changed: you said no").into())
+    Err(ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed").into())
 }
 
 fn print_reset_result(reset: &IdentityReset, console: &mut Console) -> CliResult {
@@ -93,8 +93,9 @@ fn print_reset_result(reset: &IdentityReset, console: &mut Console) -> CliResult
     }
     let (was, is) =
         (reset.was.as_deref().map_or("unidentified", abbreviate_id), abbreviate_id(&reset.node.id));
-    console
-        .print_info(format_args!("this host was {was} and is {is} now; it can join as a new node"));
+    console.print_info(format_args!(
+        "the identity of this host changed from {was} to {is}; it can join as a new node"
+    ));
     if let Some(backup) = &reset.backup {
         console.print_info(format_args!("its old data is archived in {backup}"));
     }

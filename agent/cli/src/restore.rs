@@ -233,5 +233,5 @@ pub fn print_identity_restore(
 }
 
 fn declined_error() -> ApiError {
-    ApiError::new(ErrorCode::Refused, "nothing was changed: you said no")
+    ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed")
 }

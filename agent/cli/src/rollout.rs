@@ -241,7 +241,8 @@ fn print_stopped(stopped: &StoppedRollout, console: &mut Console) -> CliResult {
     }
     if !stopped.unconfirmed.is_empty() {
         console.warn(to_single_line(&format!(
-            "these nodes have not heard of this yet, and the rollout may go on there: {}; if one of them is running, repeat the command there",
+            "these nodes have not received this yet, and may continue the rollout: {}; if one of \
+             them is running, repeat the command there",
             list_names(stopped.unconfirmed.iter().cloned())
         )));
     }
@@ -301,7 +302,7 @@ fn print_status(status: &RolloutStatus, console: &mut Console) -> CliResult {
     }
     let state = match status.state {
         RolloutState::Planned => "dry run, nothing was started",
-        _ if status.stopping => "stops after the node that is at work",
+        _ if status.stopping => "stops after the current node",
         state => state.as_str(),
     };
     console.print_line(&to_single_line(&format!("{}: {state}", describe(status))))?;

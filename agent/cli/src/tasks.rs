@@ -65,9 +65,8 @@ pub enum TaskCommand {
 
 fn parse_status(text: &str) -> Result<TaskStatus, String> {
     let status = TaskStatus::ALL.into_iter().find(|it| it.as_str().eq_ignore_ascii_case(text));
-    status.ok_or_else(|| {
-        format!("give one of {}", TaskStatus::ALL.map(TaskStatus::as_str).join(", "))
-    })
+    status
+        .ok_or_else(|| format!("use one of {}", TaskStatus::ALL.map(TaskStatus::as_str).join(", ")))
 }
 
 pub(super) async fn list_tasks(

@@ -38,7 +38,7 @@ pub(super) fn read_token(
     let token = text::join_wrapped_token(&text);
     if token.is_empty() {
         let message = "there is no Join Information";
-        let hint = "run `peerage invite` on a member, and give what it prints";
+        let hint = "run `peerage invite` on a member, and paste its output";
         return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
     }
     Ok(token)

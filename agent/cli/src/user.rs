@@ -248,7 +248,7 @@ fn read_new_password(from_stdin: bool, console: &mut Console) -> Result<String, 
         false => console.prompt_secret("Repeat the password")?.unwrap_or_default(),
     };
     if first != again {
-        let message = "the two passwords differ, and nothing is changed";
+        let message = "the passwords do not match; nothing was changed";
         return Err(ApiError::new(ErrorCode::BadRequest, message).hint("try again").into());
     }
     Ok(first)

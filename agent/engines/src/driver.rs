@@ -35,11 +35,11 @@ impl EngineError {
         let path = path.display();
         match error.kind() {
             io::ErrorKind::PermissionDenied => {
-                Self::new(Health::Denied, format!("the agent may not open {path}"))
+                Self::new(Health::Denied, format!("the agent has no permission to open {path}"))
             }
             io::ErrorKind::NotFound => Self::new(Health::Absent, format!("there is no {path}")),
             io::ErrorKind::ConnectionRefused => {
-                Self::new(Health::Absent, format!("nobody listens on {path}"))
+                Self::new(Health::Absent, format!("nothing is listening on {path}"))
             }
             // The socket's listen backlog is full.
             io::ErrorKind::WouldBlock => {

@@ -132,7 +132,10 @@ impl EngineHttpClient {
                 .await
                 .unwrap_or(false)
         {
-            return Err(EngineError::new(Health::Absent, format!("{units}.service does not run")));
+            return Err(EngineError::new(
+                Health::Absent,
+                format!("{units}.service is not running"),
+            ));
         }
         let stream = UnixStream::connect(place)
             .await

@@ -108,7 +108,9 @@ pub async fn power(site: &EngineSite, order: &PowerOrder) -> Result<PowerOutcome
         Engine::Machined => machined::apply_power_action(site, order).await,
         Engine::Lxc => lxc::apply_power_action(site, order).await,
         Engine::Pve => pve::apply_power_action(site, order).await,
-        Engine::Qemu | Engine::Other => Err(EngineError::failed("its guests are only shown")),
+        Engine::Qemu | Engine::Other => {
+            Err(EngineError::failed("its guests are read-only in peerage"))
+        }
     }
 }
 

@@ -66,7 +66,7 @@ pub async fn read_guest_log(
         }),
         Engine::Lxc => Box::new(move || read_file(&lxc_log_file(&place, &name)?, &lines, |_| None)),
         engine => {
-            return Err(EngineError::failed(format!("the guests of {engine} have no log here")));
+            return Err(EngineError::failed(format!("logs are not available for {engine} guests")));
         }
     };
     let key = format!("logs of {}", site.source);
@@ -101,7 +101,7 @@ pub async fn read_journal(units: &[String], query: &LogQuery) -> Result<LogPage,
             Err(EngineError::failed(format!("journalctl cannot be started: {error}")))
         }
         Err(RunError::OutputTooLarge(_)) => {
-            Err(EngineError::failed("its lines are too long: ask for fewer"))
+            Err(EngineError::failed("the log lines are too long: request fewer lines"))
         }
         Err(error) => Err(EngineError::failed(error)),
     }

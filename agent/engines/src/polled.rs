@@ -38,7 +38,7 @@ impl<L: GuestScanner> Driver for PollingDriver<L> {
         let scanner = self.0.clone();
         let looking = spawn_blocking(move || match scanner.try_lock() {
             Ok(mut scanner) => scanner.scan_guests(),
-            Err(_) => Err(EngineError::new(Health::Hung, "its files do not answer")),
+            Err(_) => Err(EngineError::new(Health::Hung, "reading its files timed out")),
         });
         looking.await.map_err(EngineError::failed)?
     }

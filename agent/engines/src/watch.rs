@@ -167,7 +167,10 @@ impl<'w> EngineWatcher<'w> {
             Ok(listed) => (listed?, false),
             Err(_) => {
                 if self.last.is_none() || self.is_healthy() {
-                    let why = format!("its list takes longer than {} s", CALL_TIMEOUT.as_secs());
+                    let why = format!(
+                        "listing its guests takes longer than {} s",
+                        CALL_TIMEOUT.as_secs()
+                    );
                     self.report_if_changed(Report::Trouble { health: Health::Slow, why }).await;
                 }
                 (

@@ -127,7 +127,7 @@ impl LibvirtRpc {
             {
                 if !(HEADER_BYTES..=PACKET_BYTES_MAX).contains(&length) {
                     return Err(EngineError::failed(format!(
-                        "it sends a packet of {length} bytes"
+                        "the response is too large ({length} bytes)"
                     )));
                 }
                 if self.buffer.len() >= length {

@@ -142,20 +142,20 @@ impl Allowlist {
             if !known.contains(&name.as_str()) {
                 let known = known.join(", ");
                 return Err(invalid(&format_args!(
-                    "has [follow.{name}]; a host can follow {known}"
+                    "has the unknown table [follow.{name}]; valid names: {known}"
                 )));
             }
             if let Some(fault) = section.validation_error() {
-                return Err(invalid(&format_args!("is wrong in [follow.{name}]: it {fault}")));
+                return Err(invalid(&format_args!("has an error in [follow.{name}]: it {fault}")));
             }
         }
         for (name, hook) in &parsed.hooks {
             if let Some(fault) = hook.validation_error() {
-                return Err(invalid(&format_args!("is wrong in [dns.{name}]: it {fault}")));
+                return Err(invalid(&format_args!("has an error in [dns.{name}]: it {fault}")));
             }
         }
         if let Some(fault) = parsed.engines.validation_error(&parsed.logs) {
-            return Err(invalid(&format_args!("is wrong in [guests]: it {fault}")));
+            return Err(invalid(&format_args!("has an error in [guests]: it {fault}")));
         }
         let of_hooks = parsed
             .hooks
@@ -173,7 +173,8 @@ impl Allowlist {
             }
             if !(1..=TIMEOUT_SECONDS_MAX).contains(&command.timeout().as_secs()) {
                 return Err(invalid(&format_args!(
-                    "gives {name} a timeout that is not from 1 to {TIMEOUT_SECONDS_MAX} seconds"
+                    "sets a timeout for {name} outside the range of 1 to {TIMEOUT_SECONDS_MAX} \
+                     seconds"
                 )));
             }
         }
@@ -192,7 +193,8 @@ impl Allowlist {
     pub(super) fn find_command(&self, name: &str) -> Result<&Command, String> {
         self.commands.get(name).ok_or_else(|| {
             format!(
-                "this node allows no command {name}: root can list it in {} as [command.{name}]",
+                "the command {name} is not allowed on this node: as root, add it to {} as \
+                 [command.{name}]",
                 self.source.display()
             )
         })
@@ -221,8 +223,8 @@ impl Allowlist {
     pub(super) fn http01_port(&self) -> Result<&Http01Port, String> {
         self.port.as_ref().ok_or_else(|| {
             format!(
-                "this node does not let the agent listen on port 80: root allows it with \
-                 `peerage helper allow http-01`, which adds [http-01] to {}",
+                "this node does not let the agent listen on port 80: as root, run `peerage helper \
+                 allow http-01`, which adds [http-01] to {}",
                 self.source.display()
             )
         })
@@ -248,7 +250,8 @@ impl Allowlist {
     pub(super) fn find_webroot(&self, root: &Path) -> Result<&PathBuf, String> {
         self.webroot.folders.iter().find(|listed| *listed == root).ok_or_else(|| {
             format!(
-                "this node allows no webroot {}: root can list it in {} in `folders` of [webroot]",
+                "the webroot {} is not allowed on this node: as root, add it to `folders` of \
+                 [webroot] in {}",
                 root.display(),
                 self.source.display()
             )
@@ -259,8 +262,8 @@ impl Allowlist {
     pub(super) fn find_dns_hook(&self, name: &str) -> Result<&DnsHook, String> {
         self.hooks.get(name).ok_or_else(|| {
             format!(
-                "this node allows no DNS hook {name}: root can list it in {} as [dns.{name}]; the \
-                 built-in providers are {}",
+                "the DNS hook {name} is not allowed on this node: as root, add it to {} as \
+                 [dns.{name}]; the built-in providers are {}",
                 self.source.display(),
                 DnsProvider::ALL.map(DnsProvider::name).join(", ")
             )
@@ -283,14 +286,15 @@ impl Allowlist {
             .filter(|folder| file.starts_with(&folder.path) && file != folder.path);
         let Some(folder) = above.max_by_key(|folder| folder.path.as_os_str().len()) else {
             return Err(format!(
-                "this node allows no file {}: root can list its directory in {source} as [[folder]]",
+                "writing {} is not allowed on this node: as root, add its directory to {source} \
+                 as [[folder]]",
                 file.display()
             ));
         };
         if has_secrets && !folder.secrets {
             return Err(format!(
-                "this node allows no secrets in {}: root can set `secrets = true` beside it in \
-                 {source}",
+                "secrets are not allowed in {} on this node: as root, set `secrets = true` for it \
+                 in {source}",
                 folder.path.display()
             ));
         }

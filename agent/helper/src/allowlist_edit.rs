@@ -111,7 +111,9 @@ impl EditedFile {
         lock.lock()?;
         let draft = FileDraft::edit_existing(&path, |old| match old == self.original.as_bytes() {
             true => Ok(self.text.clone().into_bytes()),
-            false => Err(io::Error::other("it has changed meanwhile; run the command again")),
+            false => Err(io::Error::other(
+                "the file was changed by another program: run the command again",
+            )),
         })?;
         install_if_changed(draft).map(drop)
     }

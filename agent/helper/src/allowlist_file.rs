@@ -49,7 +49,7 @@ pub(super) fn merge_toml(first: &str, second: &str) -> Result<String, String> {
     let parse = |text: &str| text.parse::<Table>().map_err(|error| error.to_string());
     let mut merged = parse(first)?;
     merge_tables(&mut merged, parse(second)?)
-        .map_err(|key| format!("they give different values for {key}; remove one of the two"))?;
+        .map_err(|key| format!("they set different values for {key}: remove one of them"))?;
     Ok(merged.to_string())
 }
 

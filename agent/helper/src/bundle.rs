@@ -47,7 +47,9 @@ pub(super) fn build_files(cert: &CertFiles) -> Result<Vec<NewFile>, String> {
 
 fn check_key_matches_chain(key: &str, chain: &str) -> Result<(), &'static str> {
     if chain.contains("PRIVATE KEY") {
-        return Err("the chain holds a private key, and all users may read the chain");
+        return Err(
+            "the certificate chain contains a private key, but the chain file is world-readable",
+        );
     }
     let key =
         PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| "the key is not valid PEM")?;

@@ -26,8 +26,9 @@ use super::listen;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2 * TIMEOUT_SECONDS_MAX + 60);
 
 /// Message for when the helper is not listening.
-const NOT_RUNNING_MESSAGE: &str = "this node lets the agent write no files and run no commands: root allows it by \
-                       `systemctl enable --now peerage-hands.socket`";
+const NOT_RUNNING_MESSAGE: &str = "the privileged helper is not running on this node, so the \
+     agent cannot write files or run commands: as root, run `systemctl enable --now \
+     peerage-hands.socket`";
 
 /// Timeout for the helper's next report about an engine. A listing takes at most 30 s.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(45);
@@ -213,7 +214,7 @@ impl HelperClient {
     ) -> Result<Option<String>, String> {
         let name = table.strip_prefix("follow.").unwrap_or(table);
         let has_command = ["hosts", "storage", "time", "trust"].contains(&name);
-        let off = format!("it is off here: root turns it on with [{table}] in {FILE}");
+        let off = format!("it is disabled on this node: as root, add [{table}] to {FILE}");
         match self.call(request).await? {
             None if has_command => Ok(Some(helper_absent_message(name))),
             None => Ok(Some(NOT_RUNNING_MESSAGE.to_owned())),
@@ -259,7 +260,7 @@ impl HelperClient {
             Some(HelperResponse::Failed(why)) => Err(why),
             Some(_) => Ok(reports),
             None => {
-                Err("peerage helper, which queries it for the agent, does not answer".to_owned())
+                Err("the privileged helper, which queries this engine, does not respond".to_owned())
             }
         }
     }
@@ -345,7 +346,8 @@ fn helper_absent_message(capability: &str) -> String {
 
 fn not_running_message(source: Source, key: &str) -> String {
     format!(
-        "root allows it with `peerage helper allow guests`, or `{key} = [\"{}\"]` in [guests] of {FILE}, and `systemctl enable --now peerage-hands.socket`",
+        "to allow it, run `peerage helper allow guests` as root, or set `{key} = [\"{}\"]` in \
+         [guests] of {FILE}; then run `systemctl enable --now peerage-hands.socket`",
         source.engine
     )
 }

@@ -57,8 +57,8 @@ pub(super) fn deploy_certificate(allowed_dir: &Path, cert: &CertFiles) -> io::Re
     let current = versions.read_current_link()?;
     if matches!(current, CurrentLink::Foreign) && !cert.adopt {
         return Err(io::Error::other(
-            "peerage did not write `current` there: choose another directory, or set adopt=true to \
-             move it aside",
+            "`current` in that directory was not created by peerage: choose another directory, or \
+             set adopt=true to move it aside",
         ));
     }
     versions.remove_version_dir(UNFINISHED)?;
@@ -183,7 +183,7 @@ impl VersionsDir<'_> {
         let mut names = (1..=ASIDE_MAX).map(|number| format!("{CURRENT}.before-peerage-{number}"));
         let aside = names.find(|aside| !taken.contains(aside)).ok_or_else(|| {
             io::Error::other(format!(
-                "`current` was moved aside {ASIDE_MAX} times: stop the program that writes it"
+                "another program has replaced `current` {ASIDE_MAX} times: stop that program"
             ))
         })?;
         symlinkat(name, folder, &aside)?;

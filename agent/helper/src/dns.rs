@@ -74,15 +74,15 @@ impl DnsHook {
     /// `cleanup`, ...".
     pub(super) fn validation_error(&self) -> Option<String> {
         if let Some(name) = self.variables.iter().find(|name| !is_variable_allowed(name)) {
-            return Some(format!("lists {name:?}, which is no variable that settings may set"));
+            return Some(format!("lists {name:?}, which is not an allowed variable name"));
         }
         let are_paths = self.run.iter().chain(&self.library).all(|file| file.starts_with('/'));
         let fault = if self.cleanup.is_some() && self.style != HookStyle::Certbot {
-            "has `cleanup`, which only the style certbot takes"
+            "has `cleanup`, which is only valid for the style certbot"
         } else if self.library.is_some() && self.style != HookStyle::AcmeSh {
-            "has `library`, which only the style acme.sh takes"
+            "has `library`, which is only valid for the style acme.sh"
         } else if self.style == HookStyle::AcmeSh && !(self.run.len() == 1 && are_paths) {
-            "must name one file of dnsapi in `run`, and all files by their whole paths"
+            "must name one dnsapi file in `run`, and use absolute paths for all files"
         } else {
             return None;
         };
@@ -100,7 +100,8 @@ impl DnsHook {
         if let Some(variable) = change.environment.keys().find(|it| !self.variables.contains(it)) {
             let variable = if is_variable_name(variable) { variable } else { "with such a name" };
             return Err(format!(
-                "this node allows no variable {variable:.64} in the plugin's data: root can list it in `variables` of [{name}]"
+                "the variable {variable:.64} in the plugin's data is not allowed on this node: as \
+                 root, add it to `variables` of [{name}]"
             ));
         }
         let private = Permissions::from_mode(0o700);

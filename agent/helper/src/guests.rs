@@ -54,7 +54,7 @@ impl AllowedEngines {
             self.list.iter().chain(&self.power).chain(&logs.engines).chain(self.at.keys());
         named.any(|engine| *engine == Engine::Other).then(|| {
             format!(
-                "names an engine that is none of {}",
+                "names an unknown engine; valid engines: {}",
                 Engine::ALL.map(Engine::as_str).join(", ")
             )
         })
@@ -84,20 +84,20 @@ impl AllowedEngines {
         if !is_listed {
             let name = if matches!(access, EngineAccess::Logs) { "logs" } else { "guests" };
             return Err(format!(
-                "root allows it with `peerage helper allow {name}`, or with \
-                 `{key} = [\"{engine}\"]` in [{name}] of {file}"
+                "to allow it, run `peerage helper allow {name}` as root, or set `{key} = \
+                 [\"{engine}\"]` in [{name}] of {file}"
             ));
         }
         match configured_path {
             None => EngineSite::detect(source)
-                .ok_or_else(|| format!("root finds no {source} on this host")),
+                .ok_or_else(|| format!("{source} was not found on this host")),
             Some(configured_path)
                 if self.at.get(&engine).is_some_and(|at| at == configured_path) =>
             {
                 Ok(EngineSite::at_configured_path(source, configured_path.to_owned()))
             }
             Some(configured_path) => Err(format!(
-                "root allows it with `{engine} = {configured_path:?}` in [guests.at] of {file}"
+                "to allow it, set `{engine} = {configured_path:?}` in [guests.at] of {file}"
             )),
         }
     }

@@ -46,7 +46,7 @@ impl SectionTarget {
         match places.clone().count() {
             1 if places.clone().all(|place| place.is_absolute()) => None,
             1 => Some("names a path that is not absolute"),
-            _ => Some("must name one of file, block and folder"),
+            _ => Some("must have exactly one of file, block and folder"),
         }
     }
 
@@ -133,7 +133,8 @@ fn replace_managed_block(old: &[u8], block: &str) -> io::Result<Vec<u8>> {
         // Without both markers it is unknown which lines are ours.
         _ => {
             return Err(io::Error::other(
-                "the block lacks its first or last line: remove the rest of it",
+                "the block that peerage manages in this file has lost its first or last line: \
+                 remove the rest of the block",
             ));
         }
     };

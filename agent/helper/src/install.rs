@@ -44,8 +44,8 @@ pub(super) async fn install_files(
     let finish =
         if outcome.is_ok() { FileDraft::remove_backup } else { FileDraft::restore_previous };
     let mut rejection = outcome.err().map(|why| match &changed[..] {
-        [only] => format!("{} stays as it was: {why}", only.draft.path().display()),
-        all => format!("each of the {} files of this program stays as it was: {why}", all.len()),
+        [only] => format!("{} was not changed: {why}", only.draft.path().display()),
+        all => format!("none of the {} files of this program was changed: {why}", all.len()),
     });
     for ChangedFile { draft, .. } in &changed {
         let _ = run_draft_step(draft, FileDraft::remove_temp_file).await;
@@ -135,7 +135,7 @@ pub(super) fn check_path_characters(path: &Path) -> Result<(), String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@:".contains(c);
     if !path.to_str().is_some_and(|path| path.chars().all(is_plain)) {
         let path = path.display();
-        return Err(format!("{path} has other characters than letters, digits and . _ - + @ :"));
+        return Err(format!("{path} may only contain letters, digits and . _ - + @ :"));
     }
     Ok(())
 }

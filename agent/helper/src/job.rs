@@ -86,7 +86,7 @@ pub(super) async fn start(
     match last_job(state_dir) {
         Some(last) if last.id == id => return Ok(()),
         Some(last) if last.result.is_none() => {
-            return Err(io::Error::other("the command of an earlier rollout still runs"));
+            return Err(io::Error::other("the command of an earlier rollout is still running"));
         }
         _ => {}
     }

@@ -86,8 +86,8 @@ impl AllowedStorage {
                 storage.layout(id, &state_file_path(&storage.path, "credentials"))
             }
             false => Err(format!(
-                "this node allows no storage in {}: choose another path, or root can list it in \
-                 helper.toml, in `folders` of [storage]",
+                "storage in {} is not allowed on this node: choose another path, or as root add \
+                 it to `folders` of [storage] in helper.toml",
                 above.display()
             )),
         }
@@ -133,7 +133,8 @@ pub(super) async fn set_up_storage(
     match unit.filter(|_| !is_up_to_date) {
         None => judge(report, &probe.path, storage),
         Some(MountUnit { name, .. }) => Err(format!(
-            "it is still mounted with its earlier options: when nothing uses it, root runs `systemctl restart '{name}'`"
+            "it is still mounted with its previous options: when it is no longer in use, run \
+             `systemctl restart '{name}'` as root"
         )),
     }
 }
@@ -182,9 +183,15 @@ async fn install_and_start_mount_unit(
     let is_up = is_mounted(path).map_err(|error| error.to_string())?;
     match before.as_deref().map(MountUnit::storage_of) {
         Some(Some((owner, _))) if owner == id => {}
-        Some(Some((owner, _))) => return Err(format!("storage/{owner} has the folder {path}")),
+        Some(Some((owner, _))) => {
+            return Err(format!("storage/{owner} already uses the directory {path}"));
+        }
         None if !is_up && unit_property(name, "FragmentPath").await?.is_empty() => {}
-        _ => return Err(format!("this host mounts something at {path} by itself")),
+        _ => {
+            return Err(format!(
+                "this host already has a mount at {path} that peerage does not manage"
+            ));
+        }
     }
     let mut is_up_to_date = true;
     if is_up {

@@ -63,7 +63,8 @@ pub(super) fn resolve_configured_path(path: &Path) -> io::Result<PathBuf> {
             }
             Some(_) => {
                 return Err(io::Error::other(format!(
-                    "{} is a link that a user other than root could change, and no such link is followed",
+                    "{} is a symbolic link that a user other than root could change, so it is not \
+                     followed",
                     next.display()
                 )));
             }
@@ -86,7 +87,7 @@ pub(super) fn open_descendant_dir(
 ) -> io::Result<OwnedFd> {
     below.components().try_fold(from, |parent, part| match part {
         Component::Normal(name) => open_component(parent, Path::new(name), create_missing),
-        _ => Err(io::Error::other("it is no plain path")),
+        _ => Err(io::Error::other("the path must be absolute, without . or ..")),
     })
 }
 
@@ -135,7 +136,7 @@ fn open_component(parent: impl AsFd, name: &Path, create_missing: bool) -> io::R
             format!("there is no directory {}", name.display()),
         )),
         Err(Errno::LOOP | Errno::NOTDIR) => Err(io::Error::other(format!(
-            "{} is not a directory, and no link is followed",
+            "{} is not a directory (symbolic links are not followed)",
             name.display()
         ))),
         found => Ok(found?),

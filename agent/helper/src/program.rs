@@ -64,7 +64,7 @@ pub(super) fn run_with(
     input: &str,
     variables: &[(&str, &str)],
 ) -> Result<String, String> {
-    let [program, args @ ..] = argv else { return Err("no program is named".to_owned()) };
+    let [program, args @ ..] = argv else { return Err("no program is configured".to_owned()) };
     require_installed(program)?;
     let mut command = clean_command(program);
     command.args(args).envs(variables.iter().copied());
@@ -73,7 +73,7 @@ pub(super) fn run_with(
 
 /// Runs a program with a timeout of its own. Returns its standard output.
 pub(super) async fn run_within(argv: &[&str], timeout: Duration) -> Result<String, String> {
-    let [program, args @ ..] = argv else { return Err("no program is named".to_owned()) };
+    let [program, args @ ..] = argv else { return Err("no program is configured".to_owned()) };
     require_installed(program)?;
     let mut command = clean_command(program);
     command.args(args);

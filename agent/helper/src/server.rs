@@ -113,8 +113,8 @@ fn systemd_listener() -> anyhow::Result<Listener> {
     let stdin = io::stdin();
     if !rustix::net::sockopt::socket_acceptconn(stdin.as_fd()).unwrap_or(false) {
         bail!(
-            "systemd starts this command when the agent needs it (peerage-hands.socket); where there is no \
-             systemd, --listen says where it listens"
+            "systemd starts this command on demand (peerage-hands.socket); without systemd, pass \
+             a socket path with --listen"
         );
     }
     Ok(stdin.as_fd().try_clone_to_owned()?.into())
@@ -212,7 +212,10 @@ impl HelperServer {
         let (files, is_dry_run) = match request {
             FilesRequest::InstallFiles(files) => (files, false),
             FilesRequest::CompareFiles(files) => (files, true),
-            _ => return Err("this helper does not know the request".to_owned()),
+            _ => {
+                return Err("the helper does not support this request: it may be an older version"
+                    .to_owned());
+            }
         };
         // Locks are taken in sorted order, so that two requests cannot deadlock.
         let folders =
@@ -222,7 +225,7 @@ impl HelperServer {
             locks.push(self.lock_dir(folder).await);
         }
         if has_hung_up(stream) {
-            return Err("the agent that asked is gone".to_owned());
+            return Err("the requesting agent has disconnected".to_owned());
         }
         Ok(install::install_files(&allowlist, files, is_dry_run).await)
     }
@@ -258,7 +261,7 @@ impl HelperServer {
                     None => None,
                 };
                 if has_hung_up(stream) {
-                    return Err(format!("{command}: the agent that asked is gone"));
+                    return Err(format!("{command}: the requesting agent has disconnected"));
                 }
                 let with = RunOptions { input: &input, has_secrets, ..RunOptions::default() };
                 run_command(&command, listed, with).await?;
@@ -355,7 +358,10 @@ impl HelperServer {
                 // concurrent calls would lose a value.
                 let _lock = self.lock_resource(format!("dns {}", change.hook)).await;
                 if change.is_added && has_hung_up(stream) {
-                    return Err(format!("dns.{}: the agent that asked is gone", change.hook));
+                    return Err(format!(
+                        "dns.{}: the requesting agent has disconnected",
+                        change.hook
+                    ));
                 }
                 hook.apply_change(&change).await?
             }
@@ -364,7 +370,7 @@ impl HelperServer {
                 return Ok(HelperResponse::Taken(guests::apply_power_action(&site, &order).await));
             }
             Request::Guests { .. } => {
-                return Err("a list of guests has more than one answer".to_owned());
+                return Err("the engine returned more than one list of guests".to_owned());
             }
         };
         Ok(HelperResponse::Done { changed })
@@ -390,7 +396,9 @@ impl HelperServer {
 
     async fn lock_storage(&self, path: &str, stream: &UnixStream) -> Result<ResourceLock, String> {
         match timeout(STORAGE_LOCK_TIMEOUT, self.lock_resource(format!("storage {path}"))).await {
-            Ok(_) if has_hung_up(stream) => Err(format!("{path}: the agent that asked is gone")),
+            Ok(_) if has_hung_up(stream) => {
+                Err(format!("{path}: the requesting agent has disconnected"))
+            }
             Ok(lock) => Ok(lock),
             Err(_) => Err(format!("{path} does not answer")),
         }
@@ -432,7 +440,7 @@ async fn read_request_line(stream: &mut UnixStream) -> Result<Vec<u8>, String> {
     let socket = address.as_ref().and_then(|address| address.as_pathname()).map(fs::metadata);
     let agent = socket.and_then(Result::ok).map(|socket| socket.uid());
     if caller != 0 && caller != own && Some(caller) != agent {
-        return Err(format!("the user {caller} is not the agent's"));
+        return Err(format!("the user {caller} is not the user that runs the agent"));
     }
     let mut line = Vec::new();
     let mut reader = BufReader::new(stream).take(REQUEST_BYTES_MAX + 1);

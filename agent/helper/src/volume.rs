@@ -78,7 +78,7 @@ pub(super) fn activate(volume: &Volume, is_active: bool) -> Result<Usage, String
                 &run_with(&argv, "", &variables).map_err(|why| format!("{why}; {remedy}"))?,
             )
         }
-        _ => return Err("this helper does not know the type".to_owned()),
+        _ => return Err("the helper does not support this storage type".to_owned()),
     };
     usage.ok_or_else(|| {
         format!("the usage report of this {} storage cannot be read", volume.type_name())

@@ -37,7 +37,9 @@ impl FileDraft {
     /// does not exist on this host.
     pub(super) fn new(allowed_dir: &Path, file: NewFile) -> io::Result<Self> {
         let below = file.path.strip_prefix(allowed_dir).map_err(io::Error::other)?;
-        let between = below.parent().ok_or_else(|| io::Error::other("it is no plain path"))?;
+        let between = below
+            .parent()
+            .ok_or_else(|| io::Error::other("the path must be absolute, without . or .."))?;
         let allowed_dir = nofollow::open_allowlisted_dir(allowed_dir)?;
         let folder = nofollow::open_descendant_dir(allowed_dir, between, true)?;
         Self::in_open_dir(&nofollow::reopen_readable(folder)?, file)
@@ -48,7 +50,10 @@ impl FileDraft {
     /// # Errors
     /// If the owner does not exist on this host.
     pub(super) fn in_open_dir(folder: &OwnedFd, file: NewFile) -> io::Result<Self> {
-        let name = file.path.file_name().ok_or_else(|| io::Error::other("it is no plain path"))?;
+        let name = file
+            .path
+            .file_name()
+            .ok_or_else(|| io::Error::other("the path must be absolute, without . or .."))?;
         let (name, attributes) = (name.to_owned(), Attributes::requested_for(&file)?);
         let NewFile { path, text, has_secrets, .. } = file;
         Ok(Self {
@@ -138,14 +143,15 @@ impl FileDraft {
             Err(Errno::NOENT) => return Ok(None),
             Err(Errno::LOOP) => {
                 return Err(io::Error::other(
-                    "it is a link, and no link is followed: name the file that it points to",
+                    "it is a symbolic link, which peerage does not follow: use the path of its \
+                     target",
                 ));
             }
             Err(error) => return Err(error.into()),
         };
         match found.metadata()?.is_file() {
             true => Ok(Some(found)),
-            false => Err(io::Error::other("it is no plain file")),
+            false => Err(io::Error::other("it is not a plain file")),
         }
     }
 

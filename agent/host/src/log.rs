@@ -62,7 +62,7 @@ pub enum FilterError {
     Malformed(#[from] ParseError),
     /// The filter contains a bare word that is not a log level. It is rejected because it would be
     /// parsed as a module name and silence all other modules.
-    #[error("{0:?} is no level")]
+    #[error("{0:?} is not a log level")]
     NoLevel(String),
 }
 

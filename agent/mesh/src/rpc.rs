@@ -27,7 +27,7 @@ pub enum RpcError {
     #[error("not connected")]
     NotConnected,
     /// The peer is reachable but rejected the request: it does not know the kind, or is busy.
-    #[error("the peer does not answer that: {0}")]
+    #[error("the peer does not support this request: {0}")]
     Declined(StreamCode),
     /// The connection failed or the request timed out.
     #[error("no answer")]

@@ -91,7 +91,7 @@ pub async fn run(node: Arc<Node>) {
             };
             let name = roster.name_of(&id);
             let event =
-                FeedEvent::local_observation("down", &name, format!("{name} is down: {why}"));
+                FeedEvent::local_observation("down", &name, format!("{name} is offline: {why}"));
             let data = json!({"id": id, "was": "down", "restarted": false, "overdue": true});
             node.events().publish(FeedEvent { data, ..event }, now_ms);
         }

@@ -98,7 +98,7 @@ pub(crate) async fn assemble_with_queues(
     let HostEnv {
         key, name, addresses, clock, look, network, underlay, bind, store, image, ..
     } = context;
-    let bound = underlay.local_address().context("the mesh's own address")?;
+    let bound = underlay.local_address().context("the address for cluster traffic")?;
     let boot = next_boot_number(&image, clock);
     let remembered = vec![
         Write::Meta { name: META_BOOT, value: boot.to_be_bytes().to_vec() },
@@ -192,7 +192,7 @@ async fn verify_journal_periodically(store: Store, notices: Notices) {
         tokio::time::sleep(SELF_CHECK_EVERY).await;
         let state = match store.self_check().await {
             Ok(report) if report.damage.is_none() => {
-                info!(records = report.records, bytes = report.bytes, "the journal is sound");
+                info!(records = report.records, bytes = report.bytes, "the journal is intact");
                 None
             }
             Ok(report) => Some(NoticeText::new(

@@ -76,14 +76,14 @@ pub(super) async fn bind_web_socket(
 fn bind_error_message(address: SocketAddr, error: &io::Error) -> String {
     let why = match error.kind() {
         io::ErrorKind::AddrInUse => {
-            "is another agent running? (--listen ADDR:PORT takes another)".to_owned()
+            "is another agent running? (--listen ADDR:PORT selects another address)".to_owned()
         }
         io::ErrorKind::AddrNotAvailable if !address.ip().is_unspecified() => {
             let (ip, all) =
                 (address.ip(), SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port())));
             format!(
-                "this host has no address {ip} (yet); `ip addr` shows what it has, and --listen \
-                 {all} takes all addresses, also those that come later"
+                "this host does not have the address {ip} (yet); `ip addr` lists its addresses, \
+                 and --listen {all} listens on all of them, including future ones"
             )
         }
         _ => "--listen ADDR:PORT selects another address".to_owned(),
@@ -118,7 +118,7 @@ mod tests {
         assert!(taken.contains("another agent") && taken.contains("[::]:4747"), "{taken}");
         let missing = message("[::ffff:10.0.0.9]:4747", io::ErrorKind::AddrNotAvailable);
         assert!(missing.contains("UDP 10.0.0.9:4747"), "{missing}");
-        assert!(missing.contains("no address 10.0.0.9 (yet)"), "{missing}");
+        assert!(missing.contains("not have the address 10.0.0.9 (yet)"), "{missing}");
         let forbidden = message("0.0.0.0:47", io::ErrorKind::PermissionDenied);
         assert!(forbidden.contains("--listen") && !forbidden.contains("another agent"));
     }

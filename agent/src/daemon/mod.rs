@@ -140,7 +140,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     let proxy_networks = config.trusted_proxy_networks().to_vec();
     // Install the signal handlers first. Once other nodes can see this agent, a signal must make it
     // send a leave message instead of killing it.
-    let mut signals = Signals::catch(reload).context("the signals cannot be caught")?;
+    let mut signals = Signals::catch(reload).context("the signal handlers cannot be installed")?;
     let clock = Clock::start();
     DataDir::check_format(&config.data_dir)?;
     let folder = Arc::new(Folder::open(&config.data_dir)?);
@@ -150,7 +150,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     let DataDir { key, store, image, about, .. } = home;
     let socket = http::Socket::bind(&config.socket).await?;
     let underlay = listen::bind_mesh_socket(config.listen, &image)?;
-    let bound = underlay.local_address().context("the mesh's own address")?;
+    let bound = underlay.local_address().context("the address for cluster traffic")?;
     let stored_links = image.meta.get(META_LINKS).cloned();
     let stored_certificate = image.meta.get(META_WEB).cloned();
     let link_sources = LinkInputs { configured: config.links.clone(), kept: stored_links, bound };

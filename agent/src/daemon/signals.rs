@@ -86,7 +86,7 @@ impl Signals {
                 }
                 SignalAction::Hangup => match (self.reload)() {
                     Ok(summary) => info!("{name}: the configuration was reloaded: {summary}"),
-                    Err(error) => warn!("{name}: nothing is changed: {error}"),
+                    Err(error) => warn!("{name}: the configuration was not reloaded: {error}"),
                 },
                 SignalAction::Ignore => {}
                 SignalAction::Log => warn!("{name} is ignored"),

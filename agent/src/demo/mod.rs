@@ -79,7 +79,7 @@ pub fn run(options: Options) -> anyhow::Result<()> {
             stop.wait_for_signal().await;
         }
         demo.shut_down().await;
-        outcome.map(|_| ()).context("the demo did not go as promised")
+        outcome.map(|_| ()).context("the demo failed")
     })
 }
 
@@ -126,7 +126,9 @@ impl Demo {
         let all = node_names(&self.nodes);
         clock.print_step("start", format_args!("the agents {} answer", format_names(&all)));
 
-        let [founder, others @ ..] = &self.nodes[..] else { bail!("a demo takes two agents") };
+        let [founder, others @ ..] = &self.nodes[..] else {
+            bail!("a demo needs at least two agents")
+        };
         let clock = StepTimer::start();
         founder.client().call(&Create { name: DATA_CENTER.to_owned() }).await?;
         let description = format_args!("{} creates the cluster {DATA_CENTER:?}", founder.name());

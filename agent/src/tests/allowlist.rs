@@ -42,7 +42,7 @@ async fn allow_needs_neither_a_cluster_nor_an_agent() {
     let mut agent = Agent::start().await;
     let config = format!("--config {}", agent.folder().join("allowed.toml").display());
     let output = agent.run_cli_ok(&format!("helper allow hosts {config}")).await;
-    assert!(output.err.contains("in no cluster"), "{output:?}");
+    assert!(output.err.contains("not in a cluster"), "{output:?}");
     agent.close_socket().await;
     let output = agent.run_cli_ok(&format!("helper allow guests {config}")).await;
     assert!(output.err.contains("cannot list") && output.err.contains("guests: allowed"));

@@ -43,9 +43,9 @@ async fn target_errors_are_relayed_and_calls_are_forwarded_only_once() {
     assert_eq!(missing.exit, Exit::NotFound, "{missing:?}");
     assert_eq!(first.run_cli("--node pve-9 status").await.exit, Exit::NotFound);
     let twice = first.request("GET /api/v1/nodes/pve-2/nodes/pve-1/status", "").await;
-    assert!(twice.status == 409 && twice.body.contains("forwarded no further"), "{twice:?}");
+    assert!(twice.status == 409 && twice.body.contains("cannot be forwarded again"), "{twice:?}");
     let unknown = first.request("GET /api/v1/nodes/pve-2/dance", "").await;
-    assert!(unknown.status == 404 && unknown.body.contains("in version "), "{unknown:?}");
+    assert!(unknown.status == 404 && unknown.body.contains("has no endpoint"), "{unknown:?}");
 }
 
 #[tokio::test]
@@ -55,7 +55,7 @@ async fn older_node_without_forwarding_is_reported() {
     let output = first.run_cli("--node pve-2 status").await;
     assert_eq!(output.exit, Exit::Refused, "{output:?}");
     assert!(output.err.contains("pve-2 runs an older version"), "{output:?}");
-    assert!(output.err.contains("update pve-2"), "{output:?}");
+    assert!(output.err.contains("upgrade peerage on pve-2"), "{output:?}");
 }
 
 #[tokio::test]
@@ -68,6 +68,6 @@ async fn call_to_a_down_node_fails_fast_with_last_seen_time() {
     let output = first.run_cli("--node pve-2 status").await;
     assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
     assert_eq!(output.exit, Exit::Unreachable, "{output:?}");
-    assert!(output.err.contains("pve-2 does not answer; this node sees it down"), "{output:?}");
+    assert!(output.err.contains("pve-2 does not answer; this node sees it as down"), "{output:?}");
     assert!(output.err.contains(" ago"), "{output:?}");
 }

@@ -51,7 +51,7 @@ async fn member_awaiting_the_ca_key_reports_no_failure() {
     wait_until("both nodes have their certificates", is_deployed).await;
 
     let events = second.run_cli_ok("events").await.out;
-    assert!(events.contains("was issued") && !events.contains("cannot open"), "{events}");
+    assert!(events.contains("was issued") && !events.contains("cannot decrypt"), "{events}");
 }
 
 #[tokio::test]
@@ -98,11 +98,7 @@ async fn plan_shows_duration_and_irreversible_actions_ask_first() {
     for command_line in ["cert revoke hosts", "acme account deactivate le"] {
         assert!(agent.run_cli(command_line).await.err.contains("--yes"), "{command_line}");
         assert!(
-            agent
-                .run_cli_with_input(command_line, "n\n", TERMINAL)
-                .await
-                .err
-                .contains("you said no"),
+            agent.run_cli_with_input(command_line, "n\n", TERMINAL).await.err.contains("cancelled"),
             "{command_line}"
         );
         assert_eq!(
@@ -193,7 +189,7 @@ async fn import_keeps_a_newer_certificate() {
     import(2021).await;
     wait_for_output(&agent, show, "7abcdef00001").await;
     import(2020).await;
-    wait_for_output(&agent, "events", "keeps serial 7abcdef00001").await;
+    wait_for_output(&agent, "events", "keeps the certificate with serial 7abcdef00001").await;
     wait_for_output(&agent, show, "7abcdef00001").await;
     import(2022).await;
     wait_for_output(&agent, show, "7abcdef00002").await;

@@ -170,7 +170,7 @@ async fn events_are_one_line_each() {
     let output = agent.run_cli("events").await;
     let lines: Vec<&str> = output.out.lines().collect();
     let created = lines.iter().find(|line| line.contains("  created  ")).expect("its event");
-    assert!(created.ends_with("founded lab on pve-1"), "{output:?}");
+    assert!(created.ends_with("created the cluster lab on pve-1"), "{output:?}");
     let shown = agent.run_cli("events --json").await.out;
     let items: Vec<Value> = shown.lines().map(|l| serde_json::from_str(l).unwrap()).collect();
     assert_eq!(items.len(), lines.len());

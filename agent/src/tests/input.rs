@@ -77,7 +77,7 @@ async fn apply_accepts_files_with_comments_bom_or_utf16() {
 
     for (number, words) in [
         ("0.10000000000000000001", "at [0].fields.x would become 0.1"),
-        ("1e400", "at [0].fields.x is larger"),
+        ("1e400", "at [0].fields.x is too large"),
     ] {
         std::fs::write(&file, format!(r#"[{{"path": "dns", "fields": {{"x": {number}}}}}]"#))
             .unwrap();

@@ -78,7 +78,7 @@ async fn a_token_without_its_secret_needs_the_password() {
     let command_line = format!("join {token} --name pve-2");
     let without = Agent::start().await.run_cli(&command_line).await;
     assert_eq!(without.exit, Exit::Usage);
-    assert!(without.err.contains("on a line of stdin"), "{without:?}");
+    assert!(without.err.contains("as a line on stdin"), "{without:?}");
 
     for (number, input) in [
         format!("{password}\n"),

@@ -10,17 +10,20 @@ use super::commands::TERMINAL;
 async fn nodes_are_renamed_and_removed_and_a_node_leaves() {
     let (agent, _other) = Agent::start_pair().await;
     let output = agent.run_cli_ok("rename pve-2 db-1").await;
-    assert!(output.err.contains("pve-2 is called db-1 now"), "{output:?}");
+    assert!(output.err.contains("pve-2 was renamed to db-1"), "{output:?}");
     assert_eq!(agent.run_cli("rename pve-9 c").await.exit, Exit::NotFound);
     assert!(agent.run_cli("members accept db-1").await.err.contains("accepted already"));
     assert_eq!(agent.run_cli("members accept pve-9").await.exit, Exit::NotFound);
     assert_eq!(agent.run_cli("members --watch accept pve-1").await.exit, Exit::Usage);
     let whole = agent.run_cli_ok("rename --datacenter home").await;
-    assert!(whole.err.contains("lab is called home now"), "{whole:?}");
+    assert!(whole.err.contains("lab was renamed to home"), "{whole:?}");
     let long = format!("rename --datacenter {}", "x".repeat(70_000));
     assert_eq!(agent.run_cli(&long).await.exit, Exit::Usage);
     let nobody = agent.run_cli("members confirm db-1").await;
-    assert!(nobody.exit == Exit::Refused && nobody.err.contains("nobody has asked"), "{nobody:?}");
+    assert!(
+        nobody.exit == Exit::Refused && nobody.err.contains("no pending request"),
+        "{nobody:?}"
+    );
     assert!(agent.run_cli("remove db-1").await.err.contains("db-1 is removed"));
     let invite = agent.run_cli("invite --json").await.json()["id"].as_str().unwrap().to_owned();
     let revoked = agent.run_cli(&format!("invite revoke {}", &invite[..8])).await;

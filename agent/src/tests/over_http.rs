@@ -70,7 +70,7 @@ async fn released_routes_and_their_aliases_respond_alike() {
         ("GET /api/v1/effects/hooks/none", "GET /api/v1/apply-status/hooks/none"),
     ] {
         let (old, new) = (agent.request(released, "").await, agent.request(alias, "").await);
-        assert!(!old.body.contains("there is nothing at"), "{released}: {old:?}");
+        assert!(!old.body.contains("has no endpoint"), "{released}: {old:?}");
         assert_eq!((old.status, old.body), (new.status, new.body), "{alias}");
     }
     // Create the hook only now: its status changes while it runs for the first time.
@@ -116,7 +116,7 @@ async fn malformed_request_gets_an_error_with_a_hint() {
         ("GET /api/v1/settings?prefix=%zz", "", 400, "percent-encoded"),
         ("GET /api/v1/settings?prefix=a&prefix=b", "", 400, "twice"),
         ("GET /api/v1/settings/%ff", "", 400, "UTF-8"),
-        ("GET /api/v1/nothing", "", 404, "nothing at /api/v1/nothing"),
+        ("GET /api/v1/nothing", "", 404, "no endpoint /api/v1/nothing"),
         ("PUT /api/v1/status", "", 405, "PUT cannot be used"),
     ] {
         let reply = agent.request(line, body).await;

@@ -359,7 +359,7 @@ async fn backup_needs_full_access_and_its_keys_need_root() {
     let ask = async |body: &str| agent.request_with_auth("POST /api/v1/backup", &ada, body).await;
     assert_eq!(ask("{}").await.status, 200);
     let keys = ask(r#"{"with_identity": true}"#).await;
-    assert!(keys.status == 403 && keys.body.contains("only root of this host"), "{keys:?}");
+    assert!(keys.status == 403 && keys.body.contains("only root on this host"), "{keys:?}");
     agent
         .run_cli_ok("grant add --to user:ada --role SettingsEditor --path /settings/x --forbid")
         .await;

@@ -95,7 +95,7 @@ async fn secret_is_encrypted_and_revealed_on_each_member() {
     let elsewhere = export.replace("storage/w1", "storage/w2");
     let refused =
         first.run_cli_with_input("settings apply -f -", &elsewhere, Default::default()).await;
-    assert!(refused.err.contains("sealed for another document"), "{refused:?}");
+    assert!(refused.err.contains("encrypted for another document"), "{refused:?}");
 }
 
 #[tokio::test]

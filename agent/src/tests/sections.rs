@@ -15,7 +15,7 @@ async fn invalid_write_is_rejected_by_cli_and_api() {
     for (command_line, expected_message) in [
         ("settings set storage/nas1 type=nfs", "export is missing: an absolute path"),
         ("settings set storage/nas1 server=10.0.0.9", "type is missing: one of btrfs"),
-        ("settings set time servers=a/b", r#"servers[0] is "a/b", but must be a host name"#),
+        ("settings set time servers=a/b", r#"item 1 of servers is "a/b", but must be a host name"#),
         ("settings set time zoen=Asia/Taipei", "there is no field zoen; did you mean zone?"),
     ] {
         let output = agent.run_cli(command_line).await;
@@ -49,7 +49,7 @@ async fn node_reference_is_stored_by_id_and_shown_by_name() {
     let (agent, _other) = Agent::start_pair().await;
     let output = agent.run_cli(&format!("{NFS} nodes=pve-2,pve-7")).await;
     assert!(
-        output.err.contains("nodes[1] names the node pve-7, which does not exist"),
+        output.err.contains("item 2 of nodes names the node pve-7, which does not exist"),
         "{output:?}"
     );
     agent.run_cli_ok(&format!("{NFS} nodes=pve-2")).await;
@@ -221,7 +221,7 @@ async fn settings_roll_back_to_a_time_and_history_verifies() {
     agent.run_cli_ok(&format!("settings revert --all --at {then}")).await;
     assert_eq!(agent.run_cli_ok("settings export").await.out, before);
     let early = agent.run_cli("settings revert --all --at 2020-01-02T03:04:05Z").await;
-    assert!(early.exit == Exit::Refused && early.err.contains("began at"), "{early:?}");
+    assert!(early.exit == Exit::Refused && early.err.contains("was created at"), "{early:?}");
     let verified = agent.run_cli_ok("settings verify").await;
     assert!(verified.err.contains("all signatures are valid"), "{verified:?}");
 }
@@ -236,10 +236,7 @@ async fn custom_documents_are_validated_by_their_schema() {
     };
     let no_schema = json!([{"path": "custom/printers", "fields": {"json_schema": {"type": "x"}}}]);
     let refused = apply(no_schema).await;
-    assert!(
-        refused.status == 400 && refused.body.contains("must be a type of JSON"),
-        "{refused:?}"
-    );
+    assert!(refused.status == 400 && refused.body.contains("must be a JSON type"), "{refused:?}");
 
     // Documents written together with the schema are validated against it too.
     let schema = json!({"properties": {"address": {"format": "ipv4"}}, "required": ["address"]});

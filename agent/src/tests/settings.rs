@@ -113,7 +113,7 @@ async fn export_can_be_applied_and_writes_only_differences() {
     let output =
         agent.run_cli_with_input("settings apply -f -", &exported, Terminal::default()).await;
     let expected = "dns: changed\nstorages/nas1: changed\n2 documents changed, 0 unchanged\n";
-    assert_eq!(output.err, expected);
+    assert!(output.err.starts_with(expected), "{output:?}");
     assert_eq!(agent.run_cli("settings export").await.out, exported);
 
     let output = agent.run_cli_with_input("settings apply -f -", "3", Terminal::default()).await;

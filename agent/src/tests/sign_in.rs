@@ -30,7 +30,7 @@ async fn sign_in_link_works_only_once() {
         "{home:?}"
     );
     let again = agent.sign_in(&form).await.unwrap_err();
-    assert!(again.status == 401 && again.body.contains("used already"), "{again:?}");
+    assert!(again.status == 401 && again.body.contains("already used"), "{again:?}");
 
     // The session survives creating a cluster.
     let created =
@@ -56,7 +56,7 @@ async fn password_session_is_valid_on_all_nodes_until_ended() {
         let refused = first.sign_in(wrong).await.unwrap_err();
         assert!(refused.status == 401, "{refused:?}");
         assert!(
-            refused.body.contains("The name or the password is wrong, or the code"),
+            refused.body.contains("The user name, the password or the TOTP code is wrong"),
             "{refused:?}"
         );
     }
@@ -208,7 +208,10 @@ async fn revoked_token_is_rejected_on_all_nodes() {
     let set = |path: &'static str| second.request_with_auth(path, &bearer, r#"{"set": {"x": 1}}"#);
     assert_eq!(set("PATCH /api/v1/settings/build/7").await.status, 200);
     let other = set("PATCH /api/v1/settings/dns").await;
-    assert!(other.status == 403 && other.body.contains("the token build is not for"), "{other:?}");
+    assert!(
+        other.status == 403 && other.body.contains("outside the scopes of the token build"),
+        "{other:?}"
+    );
     let history = second.run_cli_ok("settings history build/7 --json").await.json();
     assert_eq!(history[0]["actor"], "ci");
     // The time of a token's last use is recorded, so that administrators can find unused tokens.
@@ -226,7 +229,7 @@ async fn revoked_token_is_rejected_on_all_nodes() {
     }
     let broken = &bearer[..bearer.len() - 1];
     let refused = first.request_with_auth("GET /api/v1/settings", broken, "").await;
-    assert!(refused.body.contains("not copied whole"), "{refused:?}");
+    assert!(refused.body.contains("incomplete or mistyped"), "{refused:?}");
 }
 
 #[tokio::test]
@@ -282,7 +285,7 @@ async fn unknown_user_name_is_not_logged() {
     let agent = Agent::start_with_cluster().await;
     agent.sign_in("name=hunter2+my+secret&password=x").await.unwrap_err();
     let events = agent.run_cli_ok("events --json").await.out;
-    assert!(events.contains("an unknown name did not sign in") && !events.contains("hunter2"));
+    assert!(events.contains("an unknown name failed to sign in") && !events.contains("hunter2"));
 }
 
 #[tokio::test]
@@ -423,7 +426,10 @@ async fn permission_check_gives_a_reason_and_a_hint() {
     let verdict = cannot.json();
     assert_eq!(verdict["allowed"], false);
     let reason = verdict["reason"].as_str().unwrap();
-    assert!(reason.starts_with("ada may not do this: it takes settings.modify"), "{reason}");
+    assert!(
+        reason.starts_with("permission denied for ada: this requires settings.modify"),
+        "{reason}"
+    );
     assert!(verdict["hint"].as_str().unwrap().contains("--role SettingsEditor"), "{verdict}");
     for (command_line, exit) in [
         ("user can ada settings.dance /settings", Exit::Usage),

@@ -29,7 +29,7 @@ async fn enable_totp(agent: &Agent) -> (TotpKey, Vec<String>) {
     let typed = format!("{text}\n12\n");
     let wrong =
         agent.run_cli_with_input("user totp ada --stdin", &typed, Terminal::default()).await;
-    assert!(wrong.err.contains("not the code that the app shows now"), "{wrong:?}");
+    assert!(wrong.err.contains("enter the one that the app shows now"), "{wrong:?}");
     let typed = format!("{text}\n{}\n", key.code_at(now_ms()));
     let set = agent.run_cli_with_input("user totp ada --stdin", &typed, Terminal::default()).await;
     let recovery: Vec<String> = set.out.lines().map(str::to_owned).collect();
@@ -60,7 +60,10 @@ async fn totp_code_is_required_and_single_use_cluster_wide() {
             sign_in_form_with_code(&recovery[0][1..]),
         ] {
             let refused = agent.sign_in(&wrong).await.expect_err("it takes a right code");
-            assert!(refused.status == 401 && refused.body.contains("or the code"), "{refused:?}");
+            assert!(
+                refused.status == 401 && refused.body.contains("or the TOTP code"),
+                "{refused:?}"
+            );
         }
     }
     let code = next_code(&key);
@@ -134,7 +137,7 @@ async fn user_enrols_totp_on_the_account_page() {
     let wrong = send("wrong", &code).await;
     assert!(wrong.body.contains("current password is wrong"), "{wrong:?}");
     assert!(wrong.body.contains(&key.text()), "the app has this key already: {wrong:?}");
-    assert!(send(PASSWORD, "1").await.body.contains("not the code"));
+    assert!(send(PASSWORD, "1").await.body.contains("The TOTP code is wrong"));
     let set = send(PASSWORD, &code).await;
     assert!(set.status == 200 && set.body.contains("id=\"recovery\""), "{set:?}");
     first.sign_in(FORM).await.expect_err("a code is needed now");

@@ -40,9 +40,9 @@ async fn trial_is_reverted_even_if_the_writing_node_stops() {
     assert_eq!((&after["fields"], after.get("tried")), (&tried["tried"][0]["before"], None));
     assert_ne!(after["etag"], tried["etag"]);
     let events = second.run_cli_ok("events").await.out;
-    assert!(events.contains("as before again: nobody confirmed the trial"), "{events}");
+    assert!(events.contains("was reverted, because the trial"), "{events}");
     let history = second.run_cli_ok("settings history app/web").await.out;
-    assert!(history.contains("(tried until "), "{history}");
+    assert!(history.contains("(trial until "), "{history}");
 }
 
 #[tokio::test]

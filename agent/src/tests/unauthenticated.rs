@@ -71,7 +71,7 @@ async fn plain_http_get_is_redirected_and_post_rejected() {
         "{get:?}"
     );
     let post = ask("POST /sign-in").await;
-    assert!(post.status == 400 && post.body.contains("readable on the way"), "{post:?}");
+    assert!(post.status == 400 && post.body.contains("sent unencrypted"), "{post:?}");
 }
 
 #[tokio::test]

@@ -204,8 +204,8 @@ impl DataDir {
     }
 }
 
-const RESTORE_JOURNAL_HINT: &str = "Bring the journal back from a backup of this host";
-const RESTORE_KEY_HINT: &str = "Bring node.key back from a backup of this host";
+const RESTORE_JOURNAL_HINT: &str = "Restore the journal from a backup of this host";
+const RESTORE_KEY_HINT: &str = "Restore node.key from a backup of this host";
 
 /// Initializes a new node in an empty data directory.
 fn init_node(folder: &Folder) -> Result<(), StoreError> {
@@ -244,7 +244,7 @@ fn load_journal_owner_key(
         && about.node == node
     {
         let what = format!(
-            "{} is another node's ({}): node.key and node.about beside it are those of {}",
+            "{} belongs to another node ({}): node.key and node.about belong to {}",
             path.join(journal::NAME).display(),
             owner.short(),
             node.short()
@@ -257,15 +257,15 @@ fn load_journal_owner_key(
             )));
     }
     let what = match &key_file {
-        KeyFile::Missing => format!("{} is missing, and the journal is there", file.display()),
+        KeyFile::Missing => format!("{} is missing, although the journal exists", file.display()),
         KeyFile::Intact(key) => format!(
-            "{} and the journal beside it belong to different nodes: the key makes {}, the journal is \
-             that of {}",
+            "{} and the journal belong to different nodes: the key is that of {}, and the journal \
+             is that of {}",
             file.display(),
             key.node_id().short(),
             owner.short()
         ),
-        _ => format!("{} is damaged: its checksum does not hold", file.display()),
+        _ => format!("{} is damaged: its checksum does not match", file.display()),
     };
     Err(StoreError::inconsistent_data_dir(path, what, RESTORE_KEY_HINT)
         .with_owner(whose(Some(owner))))
@@ -276,15 +276,15 @@ fn missing_journal_error(path: &Path, key: &KeyFile, about: &NodeInfoState) -> S
     let journal = path.join(journal::NAME);
     let (what, remedy) = match key {
         KeyFile::Missing => (
-            format!("node.key and the journal are missing in {}, and were there", path.display()),
-            "Bring both back from a backup of this host",
+            format!("node.key and the journal have disappeared from {}", path.display()),
+            "Restore both files from a backup of this host",
         ),
         KeyFile::Damaged => (
-            format!("{} is missing, and node.key beside it is damaged", journal.display()),
-            "Bring both back from a backup of this host",
+            format!("{} is missing, and node.key is damaged", journal.display()),
+            "Restore both files from a backup of this host",
         ),
         _ => (
-            format!("{} is missing, and node.key had one", journal.display()),
+            format!("{} is missing, although this node had one", journal.display()),
             RESTORE_JOURNAL_HINT,
         ),
     };

@@ -94,7 +94,7 @@ pub enum StoreError {
         cause: String,
     },
     /// A value exceeds the size limit of a record.
-    #[error("{what} of {found} bytes is larger than the {bound} bytes that a record can hold")]
+    #[error("{what} of {found} bytes exceeds the record size limit of {bound} bytes")]
     TooLarge {
         /// What was too large.
         what: &'static str,
@@ -132,23 +132,23 @@ impl Failure {
     /// Returns the remedy, as a full sentence.
     pub fn hint(self) -> &'static str {
         match self {
-            Self::Full => "Free some space on that file system; nothing else needs doing.",
+            Self::Full => "Free some space on that file system; the agent then recovers by itself.",
             Self::TooLarge => {
-                "The size of the agent's files is limited: allow more by `systemctl edit peerage`, \
-                 LimitFSIZE=infinity."
+                "The agent's file size is limited: set LimitFSIZE=infinity with `systemctl edit \
+                 peerage`."
             }
             Self::ReadOnly => {
-                "The file system is read-only, often after a disk error: see `dmesg`, repair and \
-                 remount it, then restart the agent. Or the agent's unit does not let it write \
-                 there: `systemctl edit peerage`, and name the directory in ReadWritePaths=."
+                "The file system is read-only, often after a disk error: check `dmesg`, repair \
+                 and remount it, then restart the agent. If the agent's unit restricts writing, \
+                 add the directory to ReadWritePaths= with `systemctl edit peerage`."
             }
             Self::Denied => "Give the agent's user access to it, then restart the agent.",
             Self::Foreign => {
-                "The agent follows no symbolic links in its data directory, and opens only regular \
-                 files there: put the file itself in its place, or remove what is not the agent's."
+                "The agent opens only regular files in its data directory, and follows no \
+                 symbolic links: replace the link with the file itself, or remove it."
             }
             Self::Device => {
-                "See `dmesg` for the health of the disk; restart the agent when it is well."
+                "Check the disk with `dmesg`, and restart the agent when it is repaired."
             }
         }
     }
@@ -255,9 +255,8 @@ fn migration_hint(folder: &Path) -> String {
 /// Returns instructions for resetting the host to a new node, whatever its data directory contains.
 fn reset_hint(folder: &Path) -> String {
     format!(
-        "make this host a new node by `peerage reset --identity --data-dir {}`, which keeps all that \
-         lies there in its backup; it then joins again (`peerage join --replace` takes the old name \
-         over)",
+        "make this host a new node with `peerage reset --identity --data-dir {}`, which archives \
+         the existing data, and join again (`peerage join --replace` keeps the old name)",
         folder.display()
     )
 }
@@ -269,7 +268,7 @@ fn wrong_owner_hint(path: &Path, owner: u32, our_uid: u32) -> String {
         format!("run it as that user, `sudo -u '#{owner}' peerage ...`")
     } else {
         format!(
-            "as root, give it to this one: `chown -R {our_uid} {}`; or run it as that user",
+            "as root, change its owner with `chown -R {our_uid} {}`, or run peerage as that user",
             path.display()
         )
     }

@@ -47,7 +47,7 @@ pub(super) fn read_journal(file: &File, len: u64) -> io::Result<(RecoveredState,
     let damage = match image.changes.len() - converted.len() {
         _ if !image.damage.is_none() => Some(image.damage.to_string()),
         0 => None,
-        invalid => Some(format!("{invalid} changes are not what their writers signed")),
+        invalid => Some(format!("{invalid} changes have invalid signatures")),
     };
     image.changes = converted;
     Ok((image, damage))

@@ -37,8 +37,7 @@ pub(super) const DAMAGED: &str = "journal.damaged";
 pub(super) const TORN: &str = "journal.torn";
 
 /// The message for a journal whose records are all lost.
-pub(super) const LOST_ALL: &str =
-    "it was cut off within its first records: all that it held is lost";
+pub(super) const LOST_ALL: &str = "it is truncated at the start, so all its data is lost";
 
 /// The journal of a data directory. It keeps the directory locked.
 #[derive(Debug)]
@@ -152,8 +151,8 @@ impl Journal {
     /// Returns the error for a file with neither a header nor any record.
     fn not_a_journal_error(&self, bytes_read: usize) -> StoreError {
         match bytes_read {
-            0 => self.damaged_error("it is empty: all that it held is lost"),
-            _ => self.damaged_error("it does not begin as a journal of peerage does"),
+            0 => self.damaged_error("it is empty, so all its data is lost"),
+            _ => self.damaged_error("it does not have the header of a peerage journal"),
         }
     }
 
@@ -162,7 +161,7 @@ impl Journal {
         StoreError::inconsistent_data_dir(
             self.folder.path(),
             what,
-            "Bring the file back from a backup of this host",
+            "Restore the file from a backup of this host",
         )
     }
 

@@ -90,7 +90,7 @@ impl NewKey {
     pub fn prepare(folder: &Path) -> Result<Self, StoreError> {
         let mut seed = [0; 32];
         SystemRandom::new().fill(&mut seed).map_err(|_| {
-            let none = io::Error::other("the operating system gave no random bytes");
+            let none = io::Error::other("cannot get random bytes from the operating system");
             StoreError::from_io("create", &folder.join(PENDING_NAME), &none)
         })?;
         let key = Keypair::from_seed(seed);
@@ -146,7 +146,9 @@ pub(super) fn archive_current_key(folder: &Path) -> Result<Option<PathBuf>, Stor
             return Ok(Some(old_key_path));
         }
     }
-    let full = io::Error::other(format!("{OLD_KEYS_MAX} old keys are kept beside it: remove some"));
+    let full = io::Error::other(format!(
+        "the limit of {OLD_KEYS_MAX} old keys in its directory is reached: remove some"
+    ));
     Err(StoreError::from_io("replace", &path, &full))
 }
 

@@ -63,8 +63,8 @@ pub(super) fn describe_owner(
 
 fn describe_owner_from_label(node: &NodeId, label: &Label) -> String {
     let at = match &label.datacenter {
-        Some((id, name)) => format!("a member of the Data Center {name} ({})", id.short()),
-        None => "in no Data Center".into(),
+        Some((id, name)) => format!("a member of the cluster {name} ({})", id.short()),
+        None => "not in a cluster".into(),
     };
     format!("{} ({}), {at}", label.name, node.short())
 }

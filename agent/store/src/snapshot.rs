@@ -56,7 +56,7 @@ impl fmt::Display for Damage {
             parts.push("its header, which identifies the node".to_owned());
         }
         if !self.meta.is_empty() {
-            parts.push(format!("what was kept as {}", self.meta.join(", ")));
+            parts.push(format!("the stored metadata {}", self.meta.join(", ")));
         }
         if let [first, rest @ ..] = &self.changes[..] {
             let Dot { writer, seq } = first;
@@ -72,7 +72,7 @@ impl fmt::Display for Damage {
         if self.unnamed > 0 {
             let stretches = if self.unnamed == 1 { "stretch" } else { "stretches" };
             let unnamed = self.unnamed;
-            parts.push(format!("{unnamed} {stretches} of which not even the names can be read"));
+            parts.push(format!("{unnamed} unreadable {stretches}"));
         }
         f.write_str(&parts.join("; "))
     }

@@ -16,7 +16,7 @@ pub struct RecordLayout {
 pub fn record_layouts(bytes: &[u8]) -> Vec<RecordLayout> {
     let (mut at, mut records) = (HEADER_LEN, Vec::new());
     while at < bytes.len() {
-        let head = RecordHeader::parse(&bytes[at..], at as u64).expect("the journal is sound");
+        let head = RecordHeader::parse(&bytes[at..], at as u64).expect("the journal is intact");
         let value = at + head.len;
         let end = value + head.value_len;
         let about = format!("{:?}", head.subject);

@@ -185,8 +185,8 @@ pub(super) async fn undo_change(
         Err(error) => return view.render_error_page(&error),
     };
     let Some((_, Some(undo))) = find_own_change(&view, &path, &stamp).await else {
-        let message = "this change is not the latest any more, so that it is not undone";
-        let hint = "the history of the document shows what each change wrote, and goes back to it";
+        let message = "this change cannot be undone, because the document was changed again since";
+        let hint = "the document's history shows each change, and lets you roll back to it";
         return view.render_error_page(&ApiError::new(ErrorCode::Changed, message).hint(hint));
     };
     let undone = match undo {

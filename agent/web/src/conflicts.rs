@@ -55,17 +55,15 @@ fn to_resolve_request(choice: &ConflictForm) -> ApiResult<SettleConflict> {
     let request = SettleConflict { path, field, ..SettleConflict::default() };
     let refused = |message: String| Err(ApiError::new(ErrorCode::BadRequest, message));
     match (take.as_str(), value.trim()) {
-        ("", "") => {
-            refused("nothing is chosen: choose one of the values, or type another".to_owned())
-        }
+        ("", "") => refused("select one of the values, or enter a new one".to_owned()),
         ("" | OTHER, _) => match values::parse_cli_value(&value) {
             Ok(value) => Ok(SettleConflict { value: Some(value), ..request }),
             Err(error) => refused(error.to_string()),
         },
         (_, "") => Ok(SettleConflict { take: Some(take), ..request }),
-        _ => {
-            refused("an edit is chosen, and another value is typed: choose one of them".to_owned())
-        }
+        _ => refused(
+            "you selected an existing value and also entered a new one: choose one".to_owned(),
+        ),
     }
 }
 

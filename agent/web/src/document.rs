@@ -106,7 +106,7 @@ pub(super) fn changed_fields(path: &str, rows: &[Row]) -> ApiResult<(Fields, Vec
     for row in rows.iter().filter(|row| row.is_changed()) {
         if row.field.is_empty() {
             return refused(format!(
-                "the value {:?} has no field: name one",
+                "enter a field name for the value {:?}",
                 truncate(&row.value, 40)
             ));
         }

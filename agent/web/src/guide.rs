@@ -36,7 +36,7 @@ pub(super) async fn show_topic(view: View, Path(name): Path<String>) -> Response
     let Some(topic) = Topic::named(&name) else {
         let message = format!("the guide has no topic {name:?}");
         let error = ApiError::new(ErrorCode::NotFound, message);
-        return view.render_error_page(&error.hint("/guide lists what there is"));
+        return view.render_error_page(&error.hint("/guide lists the topics"));
     };
     let topic = localized(&view, topic);
     let content = html! {

@@ -58,8 +58,7 @@ fn impersonated_caller(policy: &Policy, id: &str) -> Option<Caller> {
 
 /// Returns the error for a write during impersonation.
 pub(super) fn read_only_error() -> ApiError {
-    let message =
-        "you are viewing the web UI as another user, and cannot change anything meanwhile";
+    let message = "you are viewing the web UI as another user, so you cannot make changes";
     ApiError::new(ErrorCode::Refused, message).hint("go back to your own view first")
 }
 

@@ -270,6 +270,9 @@ impl View {
 }
 
 fn unknown_node_error(name: &str) -> ApiError {
-    ApiError::new(ErrorCode::NotFound, format!("there is no node {name:?} that you may look at"))
-        .hint("the page Cluster lists the nodes")
+    ApiError::new(
+        ErrorCode::NotFound,
+        format!("the node {name:?} does not exist, or you have no permission to view it"),
+    )
+    .hint("the Cluster page lists the nodes")
 }

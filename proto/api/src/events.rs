@@ -77,7 +77,7 @@ impl Gap {
     /// Creates the gap for a reader that fell behind.
     pub fn of_slow_reader(missed: u64, from: String, to: String) -> Self {
         let message = format!(
-            "{missed} {} missed here: they came faster than this reader took them",
+            "{missed} {} missing here, because the client read too slowly",
             if missed == 1 { "is" } else { "are" }
         );
         Self { missed: Some(missed), from, to, message }
@@ -86,8 +86,8 @@ impl Gap {
     /// Creates the gap for a cursor from a previous run of the agent, or from another agent.
     pub fn of_another_run(from: String, to: String) -> Self {
         let message = format!(
-            "what came after {from} is not known: the agent has restarted since, or {from} is of \
-             another agent"
+            "the events after {from} are not available: the agent has restarted, or {from} is \
+             from another agent"
         );
         Self { missed: None, from, to, message }
     }
@@ -248,7 +248,7 @@ mod tests {
             text,
             json!({"gap": {
                 "missed": 3, "from": "7-1", "to": "7-4",
-                "message": "3 are missed here: they came faster than this reader took them",
+                "message": "3 are missing here, because the client read too slowly",
             }})
         );
         assert_eq!(

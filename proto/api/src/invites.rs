@@ -51,7 +51,7 @@ impl Uses {
 
 /// The string is neither `any` nor a positive number.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a number of nodes from 1 on, or \"any\", was expected, not {0:?}")]
+#[error("expected a number of nodes (at least 1) or \"any\", not {0:?}")]
 pub struct UsesError(String);
 
 impl FromStr for Uses {
@@ -95,7 +95,7 @@ impl<'de> Deserialize<'de> for Uses {
             type Value = Uses;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a number of nodes from 1 on, or \"any\"")
+                f.write_str("a number of nodes (at least 1), or \"any\"")
             }
 
             fn visit_u64<E: de::Error>(self, number: u64) -> Result<Uses, E> {
@@ -333,7 +333,7 @@ mod tests {
         }
         for invalid in [json!(0), json!("0"), json!("all"), json!(-1), json!(4_294_967_296_u64)] {
             let error = read(json!({ "uses": invalid })).unwrap_err().to_string();
-            assert!(error.contains("a number of nodes from 1 on, or \"any\""), "{error}");
+            assert!(error.contains("a number of nodes (at least 1), or \"any\""), "{error}");
         }
         for uses in [Uses::Any, Uses::default()] {
             assert_eq!(uses.to_string().parse(), Ok(uses));

@@ -142,7 +142,7 @@ fn deserialize_positive_count<'de, D: Deserializer<'de>>(
         type Value = Option<NonZeroU32>;
 
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("a number from 1 on")
+            f.write_str("a number of at least 1")
         }
 
         fn visit_u64<E: de::Error>(self, count: u64) -> Result<Self::Value, E> {

@@ -175,7 +175,7 @@ impl FromStr for RequestedLink {
         };
         let number = priority.parse();
         let number = number.map_err(|_| {
-            format!("ADDRESS[:PORT][@PRIORITY] such as 10.0.1.5@2 was expected, not {text:?}")
+            format!("expected ADDRESS[:PORT][@PRIORITY], such as 10.0.1.5@2, not {text:?}")
         })?;
         Ok(Self { address: address.to_owned(), priority: Some(number), name: None })
     }

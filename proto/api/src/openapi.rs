@@ -66,7 +66,7 @@ fn operation_object(description: &Description) -> Value {
     let mut operation = json!({
         "operationId": description.name,
         "summary": description.summary,
-        "description": format!("{}\n\nIt takes the right `{}`.", description.text, description.verb),
+        "description": format!("{}\n\nRequires the privilege `{}`.", description.text, description.verb),
         "tags": [description.verb.area.as_str()],
         "x-required-right": description.verb.to_string(),
         "parameters": elsewhere.into_iter().map(parameter_object).collect::<Vec<_>>(),
@@ -130,8 +130,8 @@ fn operation_responses(description: &Description) -> Map<String, Value> {
     }
     if description.may_be_on_its_way {
         let mut accepted = done.clone();
-        accepted["description"] = "The change is on this node's disk, and on its way to the nodes \
-                                   that `wait` asked for."
+        accepted["description"] = "The change is stored on this node's disk, and is being \
+             replicated to the nodes that `wait` requires."
             .into();
         responses.insert("202".into(), accepted);
     }

@@ -34,7 +34,7 @@ pub enum Since {
 /// The string is not a duration, a timestamp or `ever`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a span back such as 2h, a time such as 2026-01-02T03:04:05Z, or ever was expected, not {0:?}"
+    "expected a duration such as 2h, a time such as 2026-01-02T03:04:05Z, or \"ever\", not {0:?}"
 )]
 pub struct SinceError(String);
 

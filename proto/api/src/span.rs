@@ -35,7 +35,7 @@ pub struct Span(Duration);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpanError {
     /// The string is not a valid duration.
-    #[error("a span of time such as 90s, 15m, 24h, 7d or 1h30m was expected, not {0:?}")]
+    #[error("expected a duration such as 90s, 15m, 24h, 7d or 1h30m, not {0:?}")]
     Malformed(String),
     /// The span is longer than 100,000 days.
     #[error("{0:?} is longer than 100000d")]
@@ -125,7 +125,7 @@ impl<'de> Deserialize<'de> for Span {
             type Value = Span;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a span of time such as \"24h\", or a number of seconds")
+                f.write_str("a duration such as \"24h\", or a number of seconds")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Span, E> {

@@ -129,7 +129,7 @@ impl Target {
         validate_value: impl Fn(Key, &str) -> Result<String, String>,
     ) -> Result<Self, String> {
         if text.len() > TEXT_BYTES_MAX {
-            return Err(format!("a target has at most {TEXT_BYTES_MAX} bytes"));
+            return Err(format!("a filter can be at most {TEXT_BYTES_MAX} bytes long"));
         }
         let term = |word: &str| {
             // A colon does not always end a key, since MAC and IPv6 addresses contain colons too. A
@@ -144,12 +144,12 @@ impl Target {
             let Some(&(_, key)) = keys.iter().find(|(known, _)| *known == name) else {
                 let choices: Vec<&str> = keys.iter().map(|(known, _)| *known).collect();
                 return Err(format!(
-                    "a target has no key \"{name}\"; it has: {}",
+                    "\"{name}\" is not a filter key; valid keys: {}",
                     choices.join(", ")
                 ));
             };
             let value = |value: &str| match value {
-                "" => Err(format!("\"{word}\" lacks a value")),
+                "" => Err(format!("\"{word}\" needs a value")),
                 value => validate_value(key, value).map(|value| WildMatch::new(&value)),
             };
             Ok(Term {
@@ -175,7 +175,7 @@ impl Term {
 fn require_one_of(key: &str, value: &str, choices: &[&str]) -> Result<String, String> {
     match choices.contains(&value) {
         true => Ok(value.to_owned()),
-        false => Err(format!("there is no {key} \"{value}\"; there are: {}", choices.join(", "))),
+        false => Err(format!("unknown {key} \"{value}\"; valid values: {}", choices.join(", "))),
     }
 }
 
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn misspelt_term_error_lists_valid_choices() {
         for (text, expected) in
-            [("stat:running", "state, tag"), ("state:up", "running, "), ("tag:", "lacks")]
+            [("stat:running", "state, tag"), ("state:up", "running, "), ("tag:", "needs a value")]
         {
             let error = Target::of_guests(text).unwrap_err();
             assert!(error.contains(expected), "{error}");

@@ -37,7 +37,7 @@ impl Wait {
 
 /// The string is not `local`, `majority`, `all` or a positive number.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("local, majority, all or a number of nodes was expected, not {0:?}")]
+#[error("expected local, majority, all or a number of nodes, not {0:?}")]
 pub struct WaitError(String);
 
 impl FromStr for Wait {

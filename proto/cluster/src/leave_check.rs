@@ -84,10 +84,10 @@ impl Loss {
     /// Returns a hint on what the operator can do.
     pub fn hint(&self) -> String {
         let first = match self.lacking {
-            DataLossReason::Last => "`peerage settings export > FILE` keeps the settings",
-            DataLossReason::Unreached { .. } => "bring one of them back, and leave then",
+            DataLossReason::Last => "`peerage settings export > FILE` saves the settings",
+            DataLossReason::Unreached { .. } => "bring one of them back online, then leave",
             DataLossReason::Unconfirmed { .. } => {
-                "look at `peerage members`, and leave once one of them answers"
+                "check `peerage members`, and leave when one of them is online"
             }
         };
         format!("{first}; to discard the data: `peerage leave --force`")
@@ -102,8 +102,8 @@ impl fmt::Display for Loss {
             DataLossReason::Last => {
                 return write!(
                     f,
-                    "this node is the last member of {datacenter}: if it leaves, the cluster is \
-                     gone, with {documents}"
+                    "this node is the last member of {datacenter}: leaving deletes the cluster, \
+                     with {documents}"
                 );
             }
             DataLossReason::Unreached { away } => write!(
@@ -123,11 +123,7 @@ impl fmt::Display for Loss {
             return Ok(());
         }
         let paths: Vec<String> = unseen.iter().map(Path::to_string).collect();
-        write!(
-            f,
-            "; not known to be elsewhere: what was last written here to {}",
-            format_names(&paths)
-        )
+        write!(f, "; the latest changes to {} may exist only on this node", format_names(&paths))
     }
 }
 
@@ -192,8 +188,7 @@ mod tests {
         let loss = Loss::of(&last, &[], true, &VersionVector::default()).expect("all is lost");
         assert_eq!(
             loss.to_string(),
-            "this node is the last member of north: if it leaves, the cluster is gone, with 1 \
-             document"
+            "this node is the last member of north: leaving deletes the cluster, with 1 document"
         );
         assert!(loss.hint().contains("export") && loss.hint().contains("leave --force"));
     }
@@ -218,8 +213,8 @@ mod tests {
         assert_eq!(
             loss.to_string(),
             "no other member of north is reachable (pve-2, pve-3), so this node's data may exist \
-             nowhere else: 8 documents; not known to be elsewhere: what was last written here to \
-             storage/nas0, storage/nas1, storage/nas2, storage/nas3, storage/nas4 and 2 more"
+             nowhere else: 8 documents; the latest changes to storage/nas0, storage/nas1, \
+             storage/nas2, storage/nas3, storage/nas4 and 2 more may exist only on this node"
         );
     }
 }

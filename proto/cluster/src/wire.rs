@@ -291,7 +291,7 @@ macro_rules! codes {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 match self {
                     $(Self::$entry => f.write_str($words),)*
-                    Self::Other(number) => write!(f, "for a reason unknown here ({number})"),
+                    Self::Other(number) => write!(f, "for an unknown reason (code {number})"),
                 }
             }
         }
@@ -300,7 +300,7 @@ macro_rules! codes {
 
 codes! {
     /// The cause of a [`Refusal`].
-    RefusalCode: u32, "A cause that only a newer version knows.";
+    RefusalCode: u32, "The cause is unknown to this version of peerage.";
     /// The peer belongs to another cluster.
     WrongDataCenter = 1, "a member of another cluster";
     /// The peer does not know this node.
@@ -310,37 +310,37 @@ codes! {
     /// This node left.
     Left = 4, "left the cluster";
     /// The two nodes share no version of the protocol.
-    Version = 5, "of an incompatible version";
+    Version = 5, "the version is incompatible";
     /// The peer is standalone.
     Standalone = 6, "connecting to a standalone node";
     /// Another live host has the same key.
-    DuplicateIdentity = 7, "another host with the same identity is alive";
+    DuplicateIdentity = 7, "another host with the same identity is online";
     /// The peer is at capacity; try later.
     Busy = 8, "too busy, try later";
     /// The hello is malformed.
-    Malformed = 9, "not understood";
+    Malformed = 9, "the message was not understood";
 }
 
 codes! {
     /// Why a connection was closed.
-    CloseCode: u32, "A reason that only a newer version knows.";
+    CloseCode: u32, "The reason is unknown to this version of peerage.";
     /// No reason was given. QUIC uses this code when the agent drops its last handle to a
     /// connection, such as an abandoned dial. It implies nothing about the node.
-    Dropped = 0, "given up";
+    Dropped = 0, "connection abandoned";
     /// The hello was refused.
     Refused = 1, "refused";
     /// The two nodes have a better connection.
-    Duplicate = 2, "superseded by another connection of the two";
+    Duplicate = 2, "replaced by another connection between the same nodes";
     /// The peer restarted, and has a new connection.
-    Replaced = 3, "superseded by a connection of a later start";
+    Replaced = 3, "replaced by a connection from the restarted agent";
     /// The peer sent something that does not follow the protocol.
-    Protocol = 4, "the protocol was not followed";
+    Protocol = 4, "protocol violation";
     /// The hello or its response timed out.
-    TooSlow = 5, "the answer did not come in time";
+    TooSlow = 5, "the response timed out";
     /// The peer read too slowly, and the send queue overflowed.
     Overrun = 6, "the peer reads too slowly";
     /// The node is leaving the cluster.
-    Leaving = 7, "the node leaves the cluster";
+    Leaving = 7, "the node is leaving the cluster";
     /// The peer was removed from the cluster.
     Removed = 8, "the peer was removed";
     /// The connection is no longer needed.
@@ -348,22 +348,22 @@ codes! {
     /// The node has reached its connection limit.
     Busy = 10, "too many connections";
     /// The agent is shutting down.
-    Shutdown = 11, "the agent stops";
+    Shutdown = 11, "the agent is shutting down";
 }
 
 codes! {
     /// Why a stream was reset or stopped while its connection stays open.
-    StreamCode: u32, "A reason that only a newer version knows.";
+    StreamCode: u32, "The reason is unknown to this version of peerage.";
     /// The node does not know the stream kind, or does not serve it.
-    UnknownKind = 1, "of a kind that is not served";
+    UnknownKind = 1, "the request type is not supported";
     /// A message or frame exceeds its size limit.
-    TooLong = 2, "longer than allowed";
+    TooLong = 2, "the size limit is exceeded";
     /// The handler for this stream kind is at capacity.
     Busy = 3, "too busy, try later";
     /// The stream took too long.
     TooSlow = 4, "too slow";
     /// The message is unknown because the peer runs a newer version.
-    Unknown = 5, "a message that only a newer version knows";
+    Unknown = 5, "a message from a newer version of peerage";
 }
 
 /// The type of a stream, given by its first byte.

@@ -498,7 +498,7 @@ impl SignedChange {
             return Err(ChangeError::Content("it sets too many fields"));
         }
         if change.is_equivocation_evidence() && !change.has_valid_evidence() {
-            return Err(ChangeError::Content("its equivocation evidence is invalid"));
+            return Err(ChangeError::Content("its proof of conflicting signatures is invalid"));
         }
         Ok(())
     }

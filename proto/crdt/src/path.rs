@@ -89,11 +89,14 @@ pub enum NameError {
     },
     /// The name is not in NFC. Only a peer can send such a name, because user input is normalized
     /// first.
-    #[error("{0} {1:?} is not in the composed form of Unicode (NFC)")]
+    #[error("{0} {1:?} is not in Unicode normalization form NFC")]
     NotComposed(&'static str, String),
     /// The path has an empty segment (a doubled, leading or trailing slash), or one that is only
     /// dots.
-    #[error("the path {0:?} has an empty part, or one that is only dots; write it as storage/nas1")]
+    #[error(
+        "the path {0:?} has an empty component, or one of only dots: use a path such as \
+         storage/nas1"
+    )]
     Part(String),
     /// The path is reserved for system records.
     #[error("paths that start with @ are reserved for the cluster's system records")]

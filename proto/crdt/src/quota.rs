@@ -82,8 +82,8 @@ impl QuotaUsage {
         let short = self.settings.live >= self.limit / 100 * percent;
         short.then(|| {
             format!(
-                "the settings are nearly full: of the {} allowed, more than {CLEAR_PERCENT} % is \
-                 in use; writes that exceed the quota will be refused",
+                "the settings are nearly full: more than {CLEAR_PERCENT} % of the {} quota is in \
+                 use, and writes that exceed it will be refused",
                 ByteSize::from(self.limit)
             )
         })
@@ -235,7 +235,7 @@ impl Replica {
             let (of, bound) = (change.path.to_string(), self.total_quota() * CEILING_FACTOR);
             return Err(WriteError::Bound {
                 of,
-                what: "the bytes of all settings and records",
+                what: "the total size of all settings and records",
                 size: self.bytes,
                 bound,
             });

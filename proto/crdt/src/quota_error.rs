@@ -44,9 +44,12 @@ impl fmt::Display for QuotaExceeded {
         let what = if path.is_reserved() { "the cluster's system records" } else { "the settings" };
         let (live, limit, more) =
             (ByteSize::from(*live), ByteSize::from(*limit), ByteSize::from(*more));
-        write!(f, "{what} are full: {live} of {limit} live, and this would be {more} more")?;
+        write!(
+            f,
+            "{what} are full: {live} of {limit} is in use, and this write needs {more} more"
+        )?;
         for (index, usage) in largest.iter().enumerate() {
-            f.write_str(if index == 0 { ". Most of it: " } else { "; " })?;
+            f.write_str(if index == 0 { ". Largest users: " } else { "; " })?;
             write!(f, "{usage}")?;
         }
         match history {

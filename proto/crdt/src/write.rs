@@ -75,7 +75,7 @@ pub enum WriteError {
         field: Field,
     },
     /// The document has changed, locally or remotely, since the caller read it.
-    #[error("{path} has changed: it is at {found}, not at {expected}")]
+    #[error("{path} was changed by someone else: its revision is {found}, not {expected}")]
     Changed {
         /// The document.
         path: Path,
@@ -85,7 +85,7 @@ pub enum WriteError {
         found: String,
     },
     /// The commit writes the same document twice.
-    #[error("{0} is to be written twice at once")]
+    #[error("{0} appears twice in one write")]
     Twice(Path),
     /// A limit on size, count or nesting depth is exceeded.
     #[error("{of}: {what} would be {size}; the maximum is {bound}")]
@@ -259,7 +259,7 @@ impl Replica {
             effective_edits.push((path, edit));
         }
         let count = effective_edits.iter().filter(|(_, edit)| !edit.is_empty()).count();
-        let together = || format!("what is written together ({count} documents)");
+        let together = || format!("this write ({count} documents)");
         check_limit(together, "the number of changes", count, COMMIT_CHANGES_MAX)?;
         let first = self.vector.seen(&writer) + 1;
         let commit = CommitRange::from_count(first, count);

@@ -210,7 +210,7 @@ impl BackupStorage {
             return Err(format!("{path} is disabled"));
         }
         if !roster.current().any(|member| applies_to_node(&fields, roster, &member.id)) {
-            return Err(format!("no member is among the nodes of {path}"));
+            return Err(format!("none of the nodes of {path} is a member of the cluster"));
         }
         let mut hasher = Sha256::new();
         // Stored fields only: the defaults may differ between versions.

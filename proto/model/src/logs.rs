@@ -133,8 +133,7 @@ impl LogPage {
         let note = if kept < lines.len().min(query.tail) || kept == LINES_MAX {
             Some("earlier lines are left out, because there are too many")
         } else {
-            is_timeless
-                .then_some("this log has no times, so lines from before that time are shown too")
+            is_timeless.then_some("this log has no timestamps, so older lines are shown too")
         };
         Self {
             lines: lines.split_off(lines.len() - kept),

@@ -48,7 +48,7 @@ pub use stored::{
     effective_fields_for_node, last_valid_state, validate_by_custom_schema,
 };
 pub(crate) use strict::unusable_values;
-pub use violation::{Violation, ViolationKind};
+pub use violation::{Violation, ViolationKind, describe_place};
 
 /// A help text in each language of the web UI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

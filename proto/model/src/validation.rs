@@ -122,10 +122,12 @@ fn check_options(fields: &Fields) -> Result<(), String> {
         let default = ["alert-disk", "alert-inodes"].contains(name).then_some(90);
         match threshold["above"].as_i64().or(default) {
             None if threshold["disable"] != true => {
-                return Err(format!("{name} needs the percentage above which it begins"));
+                return Err(format!("{name} needs an alert threshold in percent"));
             }
             Some(above) if threshold["clear"].as_i64() > Some(above) => {
-                return Err(format!("{name} must end at or below {above}%, where it begins"));
+                return Err(format!(
+                    "the alert for {name} must clear at or below its threshold of {above}%"
+                ));
             }
             _ => {}
         }

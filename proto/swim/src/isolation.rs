@@ -157,9 +157,13 @@ impl Isolation {
     /// Returns advice for the operator.
     pub fn hint(&self) -> String {
         let look = match (self.is_gone, self.down.is_empty()) {
-            (true, _) => "look at this host's network first (`ip address`): the others may be up",
-            (_, false) => "look at this host's cable first (`ip link`): the others may be up",
-            _ => "look at this host's network first: the others may be up",
+            (true, _) => {
+                "check this host's network first (`ip address`): the other nodes may be online"
+            }
+            (_, false) => {
+                "check this host's network cable first (`ip link`): the other nodes may be online"
+            }
+            _ => "check this host's network first: the other nodes may be online",
         };
         format!("{look}; {RECONNECT_HINT}")
     }
@@ -167,24 +171,24 @@ impl Isolation {
 
 /// Operator advice for when the addresses of this node and of its peers have both changed, so that
 /// neither side can find the other.
-pub const RECONNECT_HINT: &str = "if addresses changed, get fresh Join Information on one of them (`peerage invite`), then here \
-     `peerage reconnect TOKEN`";
+pub const RECONNECT_HINT: &str = "if their addresses have changed, run `peerage invite` on one of \
+     them, then `peerage reconnect TOKEN` here";
 
 impl fmt::Display for Isolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { reach: Reach { members, reached }, down, .. } = self;
         match reached {
-            0 | 1 => f.write_str("this node reaches nobody")?,
+            0 | 1 => f.write_str("this node cannot reach any other member")?,
             _ => write!(f, "this node reaches {} of {} other members", reached - 1, members - 1)?,
         }
         if self.since_the_start {
             f.write_str(" since its agent started")?;
         }
         match &down[..] {
-            _ if self.is_gone => f.write_str("; this host has no address but its loopback"),
+            _ if self.is_gone => f.write_str("; this host has only a loopback address"),
             [] => Ok(()),
-            [card] => write!(f, "; {card} is down"),
-            cards => write!(f, "; {} are down", cards.join(", ")),
+            [card] => write!(f, "; the interface {card} is down"),
+            cards => write!(f, "; the interfaces {} are down", cards.join(", ")),
         }
     }
 }
@@ -231,19 +235,19 @@ mod tests {
         ];
         assert_eq!(
             isolation_message(&all, &working_network()).unwrap(),
-            "this node reaches nobody"
+            "this node cannot reach any other member"
         );
         let pulled = network_with_interfaces(&[("eth0", false)]);
         assert_eq!(
             isolation_message(&all, &pulled).unwrap(),
-            "this node reaches nobody; eth0 is down"
+            "this node cannot reach any other member; the interface eth0 is down"
         );
         let both = network_with_interfaces(&[("eth0", false), ("eth1", false)]);
         assert_eq!(
             isolation_message(&all, &both).unwrap(),
-            "this node reaches nobody; eth0, eth1 are down"
+            "this node cannot reach any other member; eth0, eth1 are down"
         );
-        let gone = "this node reaches nobody; this host has no address but its loopback";
+        let gone = "this node cannot reach any other member; this host has only a loopback address";
         assert_eq!(isolation_message(&all, &Network::Gone).unwrap(), gone);
         let connectivity = Connectivity::of(&all, &working_network());
         assert!(!connectivity.can_suggest_removal() && connectivity.needs_force_to_remove());
@@ -260,7 +264,7 @@ mod tests {
         let soon = [member_status(State::Suspect, 10)];
         assert_eq!(
             isolation_message(&soon, &pulled).unwrap(),
-            "this node reaches nobody; eth0 is down"
+            "this node cannot reach any other member; the interface eth0 is down"
         );
         assert_eq!(isolation_message(&soon, &working_network()), None);
         // One interface being down is no evidence of isolation while a second one works.
@@ -318,7 +322,10 @@ mod tests {
         };
         let all = [never(State::Down), never(State::Down)];
         let isolation = Connectivity::of(&all, &working_network()).isolation.expect("it is alone");
-        assert_eq!(isolation.to_string(), "this node reaches nobody since its agent started");
+        assert_eq!(
+            isolation.to_string(),
+            "this node cannot reach any other member since its agent started"
+        );
         assert!(isolation.hint().contains("peerage reconnect TOKEN"), "{}", isolation.hint());
         // In the first seconds, the state of every member is still unknown.
         assert_eq!(

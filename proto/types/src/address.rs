@@ -23,27 +23,26 @@ pub enum HostNameError {
     #[error("it is empty")]
     Empty,
     /// The name is longer than [`HOST_NAME_BYTES_MAX`].
-    #[error("a name has at most {HOST_NAME_BYTES_MAX} bytes, and this one has {0}")]
+    #[error("a DNS name can be at most {HOST_NAME_BYTES_MAX} bytes long, and this one has {0}")]
     TooLong(usize),
     /// The name has a leading dot, or two dots in a row.
-    #[error("there is nothing before one of its dots")]
+    #[error("it has an empty label before a dot")]
     EmptyLabel,
     /// A label is too long.
-    #[error("a part between dots has at most {LABEL_BYTES_MAX} letters, and {0:?} has more")]
+    #[error("the DNS label {0:?} is longer than {LABEL_BYTES_MAX} characters")]
     LabelTooLong(String),
     /// A label begins or ends with a hyphen.
-    #[error("a part between dots does not begin or end with a hyphen, as {0:?} does")]
+    #[error("the DNS label {0:?} must not start or end with a hyphen")]
     Hyphen(String),
     /// The name contains a character that is not allowed.
     #[error(
-        "{0:?} cannot stand in a name: take letters from a to z, digits and hyphens (a name in \
-         another script has a form of these, which begins with xn--)"
+        "{0:?} is not allowed in a DNS name: use a to z, digits and hyphens (write an \
+         international name in its xn-- form)"
     )]
     Character(char),
     /// Resolvers would interpret the name as an IPv4 address.
     #[error(
-        "it ends with a number like an IPv4 address, which has four numbers from 0 to 255 with dots \
-         between them"
+        "it looks like an IPv4 address, but is not four numbers from 0 to 255 separated by dots"
     )]
     Number,
 }
@@ -238,7 +237,7 @@ impl fmt::Display for Address {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
     /// The port is missing or invalid.
-    #[error("ADDRESS:PORT or NAME:PORT was expected")]
+    #[error("expected ADDRESS:PORT or NAME:PORT")]
     NoPort,
     /// The part before the port is neither an IP address nor a name.
     #[error(transparent)]

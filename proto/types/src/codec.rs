@@ -33,7 +33,7 @@ const USUAL_BYTES: usize = 512;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The input exceeds the length limit.
-    #[error("{found} bytes, more than the {bound} that are allowed")]
+    #[error("{found} bytes exceed the limit of {bound}")]
     TooLong {
         /// The length of the input in bytes.
         found: usize,
@@ -41,11 +41,11 @@ pub enum DecodeError {
         bound: usize,
     },
     /// Bytes are left over after the value.
-    #[error("bytes are left over after the value")]
+    #[error("there is trailing data after the value")]
     LeftOver,
     /// The value contains a variant that this version does not know. The sender is newer, not
     /// faulty.
-    #[error("it speaks of {0:?}, which only a newer version knows: upgrade this node")]
+    #[error("it contains {0:?}, which only a newer version supports: upgrade this node")]
     Unknown(String),
     /// The bytes are not a valid encoding of the type.
     #[error("not well-formed: {0}")]

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 
 /// A string is not a valid ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("an id of {expected} hex digits was expected, not {found:?}")]
+#[error("expected an ID of {expected} hex digits, not {found:?}")]
 pub struct IdError {
     /// The expected number of hex digits.
     pub expected: usize,
@@ -100,7 +100,7 @@ macro_rules! byte_id {
                     type Value = $name;
 
                     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                        write!(f, "{} bytes, or as many hex digits twice", $len)
+                        write!(f, "{} bytes, or twice as many hex digits", $len)
                     }
 
                     fn visit_str<E: de::Error>(self, text: &str) -> Result<$name, E> {
@@ -217,7 +217,7 @@ mod tests {
     #[test]
     fn wrong_length_is_reported() {
         let error = "abcd".parse::<DataCenterId>().unwrap_err();
-        assert_eq!(error.to_string(), "an id of 32 hex digits was expected, not \"abcd\"");
+        assert_eq!(error.to_string(), "expected an ID of 32 hex digits, not \"abcd\"");
         assert!(rmp_serde::from_slice::<NodeId>(&[0xc4, 2, 1, 2]).is_err());
     }
 }

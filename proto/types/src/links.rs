@@ -42,7 +42,7 @@ const HOLD_RESET_AFTER: Duration = Duration::from_secs(900);
 pub enum LinkError {
     /// The input is neither an address nor a name.
     #[error(
-        "an address or a DNS name was expected, such as 192.0.2.7, [2001:db8::7]:4747 or \
+        "expected an IP address or a DNS name, such as 192.0.2.7, [2001:db8::7]:4747 or \
          pve-1.example.org:4747, not {0:?}"
     )]
     NoAddress(String),
@@ -55,17 +55,17 @@ pub enum LinkError {
         why: HostNameError,
     },
     /// The port is invalid.
-    #[error("{0:?} does not end with a port: that is a number from 1 to 65535")]
+    #[error("{0:?} does not end with a valid port, from 1 to 65535")]
     NoPort(String),
     /// The address does not identify one host: it is unspecified, multicast or broadcast, or has
     /// port 0.
-    #[error("{0:?} is no address of a host: nobody can be found there")]
+    #[error("{0:?} is not a unicast host address")]
     Nowhere(String),
     /// The address is in an unrouted range, which peerage uses for the synthetic addresses of
     /// relayed paths.
     #[error(
-        "{0:?} is of 240.0.0.0/4, which is reserved and routed nowhere (RFC 1112, section 4): give \
-         an address that other hosts can reach"
+        "{0:?} is in the reserved range 240.0.0.0/4, which is not routed: use an address that \
+         other hosts can reach"
     )]
     Reserved(String),
     /// The address is link-local, so it means a different host on each network segment.
@@ -76,13 +76,13 @@ pub enum LinkError {
     LinkLocal(String),
     /// The priority is invalid.
     #[error(
-        "a priority is a number from {best} (the best) to {last}, not {0}",
+        "a priority must be a number from {best} (highest) to {last}, not {0}",
         best = Priority::BEST,
         last = Priority::LAST
     )]
     Priority(String),
     /// The link's name is invalid.
-    #[error("{0:?} cannot name a link: take 1 to 63 characters, none of them control characters")]
+    #[error("{0:?} is not a valid link name: use 1 to 63 characters, without control characters")]
     Name(String),
     /// The same address is given twice.
     #[error("{0} is given twice")]
@@ -91,11 +91,11 @@ pub enum LinkError {
     #[error("no link is given")]
     None,
     /// More than [`ADDRESSES_MAX`] links are given.
-    #[error("{0} links are given; a node has at most {ADDRESSES_MAX}")]
+    #[error("{0} links were specified; a node can have at most {ADDRESSES_MAX}")]
     TooMany(usize),
     /// More than [`NAMES_MAX`] of the links are names, which every other node would have to look
     /// up.
-    #[error("{0} of the links are names; a node has at most {NAMES_MAX} of these")]
+    #[error("{0} of the links are DNS names; a node can have at most {NAMES_MAX} of those")]
     TooManyNames(usize),
 }
 
@@ -453,9 +453,9 @@ mod tests {
             ("10.0.0.300", "four numbers from 0 to 255"),
             ("10.0.0.300:4747", "four numbers from 0 to 255"),
             ("4747", "four numbers from 0 to 255"),
-            ("10.0.0.0/8", "'/' cannot stand in a name"),
-            ("pve_1..lan", "nothing before one of its dots"),
-            ("büro.lan", "begins with xn--"),
+            ("10.0.0.0/8", "'/' is not allowed in a DNS name"),
+            ("pve_1..lan", "empty label before a dot"),
+            ("büro.lan", "xn-- form"),
             (":4747", "it is empty"),
         ] {
             let error = refused(text);
@@ -487,7 +487,7 @@ mod tests {
         assert!(Priority::try_from(255).is_ok());
         for invalid in ["0", "256", "-1", "best", ""] {
             let error = invalid.parse::<Priority>().unwrap_err().to_string();
-            assert!(error.contains("from 1 (the best) to 255"), "{error}");
+            assert!(error.contains("from 1 (highest) to 255"), "{error}");
         }
     }
 

@@ -74,8 +74,8 @@ impl fmt::Display for SuppressedCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.unsaid, self.mixed) {
             (0, _) => Ok(()),
-            (unsaid, false) => write!(f, " (and {unsaid} times more since this was said last)"),
-            (unsaid, true) => write!(f, " (and {unsaid} more like it since the last such line)"),
+            (unsaid, false) => write!(f, " (repeated {unsaid} more times)"),
+            (unsaid, true) => write!(f, " (and {unsaid} similar messages)"),
         }
     }
 }
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(logged, KEYS_MAX + 1);
         let next = throttle.check(20_000, at_secs(70)).unwrap();
         assert_eq!(next, SuppressedCount { unsaid: 10_000 - KEYS_MAX as u64 - 1, mixed: true });
-        assert!(next.to_string().contains("9743 more like it"), "{next}");
+        assert!(next.to_string().contains("9743 similar messages"), "{next}");
         assert_eq!(throttle.check(30_000, at_secs(200)).unwrap().to_string(), "");
         assert!(throttle.lines.len() <= KEYS_MAX);
     }

@@ -15,7 +15,7 @@ const COMMENT: char = '#';
 
 /// The input is not valid text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is not text in UTF-8")]
+#[error("it is not UTF-8 text")]
 pub struct NotText;
 
 /// Decodes file contents as UTF-8, or as UTF-16 if a byte order mark indicates it. The mark is

@@ -44,7 +44,7 @@ impl fmt::Display for LossyNumber {
         }
         match &self.becomes {
             Some(becomes) => write!(f, " would become {becomes}"),
-            None => write!(f, " is larger than any that can be kept"),
+            None => write!(f, " is too large to store"),
         }
     }
 }

@@ -52,7 +52,7 @@ impl MockDns {
         let request = Message::new_request("POST", path, &body.to_string());
         let stream =
             self.host.run_inside(|| TcpStream::connect((Ipv4Addr::LOCALHOST, MANAGEMENT_PORT)));
-        let reply = stream.and_then(|mut stream| request.send(&mut stream)).expect("it answers");
+        let reply = stream.and_then(|mut stream| request.send(&mut stream)).expect("it responds");
         assert_eq!(reply.status(), 200, "{reply:?}");
     }
 }

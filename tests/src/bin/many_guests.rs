@@ -121,7 +121,7 @@ fn timed_get(agent: &Agent, path: &str) -> (Duration, String) {
     stream
         .write_all(format!("GET {path} HTTP/1.0\r\nHost: peerage\r\n\r\n").as_bytes())
         .expect("it reads");
-    stream.read_to_string(&mut text).expect("it answers");
+    stream.read_to_string(&mut text).expect("it responds");
     assert!(text.lines().next().is_some_and(|line| line.contains("200")), "{text:.200}");
     (begun.elapsed(), text)
 }

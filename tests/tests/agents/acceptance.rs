@@ -48,7 +48,7 @@ fn node_over_invite_limit_cannot_invite_until_accepted() {
             |r| r["accepted"] == false,
         );
         let why = row["unaccepted"].as_str().unwrap_or_default();
-        assert!(why.contains("admits 1 node, and pve-3 used it before"), "{row}");
+        assert!(why.contains("is limited to 1 node, and was already used by pve-3"), "{row}");
         let message = row["message"].as_str().unwrap_or_default();
         assert!(message.contains("peerage members accept pve-4"), "{row}");
         for other in ["pve-1", "pve-2", "pve-3"] {
@@ -67,11 +67,11 @@ fn node_over_invite_limit_cannot_invite_until_accepted() {
     fleet[3]
         .run_cli(&["invite"])
         .assert_exit(REFUSED)
-        .assert_stderr_contains(&["pve-3 used it before", "accept pve-4"]);
+        .assert_stderr_contains(&["already used by pve-3", "accept pve-4"]);
     fleet[3]
         .run_cli(&["members", "accept", "pve-4"])
         .assert_exit(REFUSED)
-        .assert_stderr_contains(&["not accepted itself"]);
+        .assert_stderr_contains(&["not been accepted itself"]);
     fleet[2].run_cli(&["members", "accept", "pve-9"]).assert_exit(3);
     fleet[0]
         .run_cli_with_stdin(
@@ -92,7 +92,7 @@ fn node_over_invite_limit_cannot_invite_until_accepted() {
     for agent in fleet.iter() {
         until("it is whole", LATER, || member_row(agent, "pve-4"), |row| row["accepted"] == true);
         let events = || agent.run_cli(&["events"]).assert_exit(0).stdout;
-        let accepted = format!("pve-4 was accepted: {} on pve-3", current_user_name());
+        let accepted = format!("pve-4 was accepted by {} on pve-3", current_user_name());
         until("it is reported", LATER, events, |events| events.contains(&accepted));
     }
     let notices = || fleet[3].status()["notices"].to_string();

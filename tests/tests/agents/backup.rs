@@ -260,7 +260,7 @@ fn remote_backup_works_but_excludes_private_keys() {
     let asked = run_backup(&fleet[0], &keys, &["--node", "pve-2", "--with-identity"]);
     asked
         .assert_exit(REFUSED)
-        .assert_stderr_contains(&["only root of this host", "sudo peerage backup"]);
+        .assert_stderr_contains(&["only root on this host", "sudo peerage backup"]);
     assert!(!keys.exists());
 }
 
@@ -303,7 +303,7 @@ fn identity_restore_recovers_the_node_and_its_later_writes() {
     fleet[2].set_fields("storages/nas1", json!({"size": 6}));
     fleet.wait_for_fields("storages/nas1", &json!({"size": 6}));
     fleet.wait_converged();
-    assert_event(&fleet[2], "made this host pve-3 again");
+    assert_event(&fleet[2], "restored this host as pve-3");
     for file in ["node.key", "journal"] {
         let mode = fs::metadata(fleet[2].data().join(file)).unwrap().mode();
         assert_eq!(mode & 0o777, 0o600, "{file}");
@@ -322,7 +322,7 @@ fn refusals_suggest_a_remedy_and_change_nothing() {
     let mut alone = Agent::start("new-1");
     run_backup(&alone, &alone.temp_file_path("none"), &[])
         .assert_exit(REFUSED)
-        .assert_stderr_contains(&["in no Data Center", "create"]);
+        .assert_stderr_contains(&["not in a cluster", "create"]);
     assert!(!alone.temp_file_path("none").exists());
     let missing = alone.temp_file_path("missing");
     run_restore(&alone, &missing, &["--yes"])

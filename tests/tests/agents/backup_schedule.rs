@@ -44,7 +44,7 @@ fn backups_are_pruned_restorable_and_cannot_be_redirected() {
     first.run_cli(&["settings", "set", "app/db", "password=hunter2", "--secret"]).assert_exit(0);
     schedule(first, "set --storage vault")
         .assert_exit(2)
-        .assert_stderr_contains(&["does not include backup"]);
+        .assert_stderr_contains(&["does not have the content type backup"]);
     first.set_fields("storage/vault", json!({"content": ["backup"]}));
     for (words, text) in [
         ("set --passphrase-stdin", "needs a storage"),
@@ -53,7 +53,7 @@ fn backups_are_pruned_restorable_and_cannot_be_redirected() {
         ("set --storage vault --at 25:00", "HH:MM"),
         ("set --storage vault --keep 0", "from 1 to"),
         ("set --storage vault --every 5s", "from 1m"),
-        ("set --storage vault --keep-within 30", "with a unit"),
+        ("set --storage vault --keep-within 30", "add a unit"),
     ] {
         schedule(first, words).assert_exit(2).assert_stderr_contains(&[text]);
     }

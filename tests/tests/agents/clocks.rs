@@ -169,7 +169,7 @@ mod system {
                 || notice_message(agent),
                 |reported| reported.contains("clock"),
             );
-            assert!(notice.contains("one of the two is wrong"), "{notice}");
+            assert!(notice.contains("one of the two clocks is wrong"), "{notice}");
             agent
                 .run_cli(&["settings", "set", &format!("by/{}", agent.name()), "x=1"])
                 .assert_exit(0);

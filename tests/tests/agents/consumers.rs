@@ -139,10 +139,10 @@ fn failed_whole_config_check_restores_the_old_file() {
     agent.set_fields("templates/old", template(&old, "good\n"));
     wait_for_content(&old, "good\n");
     agent.set_fields("templates/old", template(&old, "bad\n"));
-    wait_for_apply_error(&agent, "templates/old", "stays as it was");
+    wait_for_apply_error(&agent, "templates/old", "changed: ");
     assert_eq!(read_or_empty(&old), "good\n");
     agent.set_fields("templates/new", template(&new, "bad\n"));
-    wait_for_apply_error(&agent, "templates/new", "stays as it was");
+    wait_for_apply_error(&agent, "templates/new", "changed: ");
     let left = fs::read_dir(create_conf_dir(&agent)).expect("it is there").count();
     assert!(!new.exists() && left == 1, "{left}");
 }
@@ -229,7 +229,7 @@ fn missing_helper_or_permission_is_reported_with_a_remedy() {
     wait_for_apply_error(&agent, "storage/local", "systemctl enable --now peerage-hands.socket");
     let _helper = HelperProcess::start_for_agent(&agent, "");
     agent.set_fields("time", json!({"servers": ["10.0.0.1"]}));
-    wait_for_apply_error(&agent, "time", "root turns it on with [follow.time]");
+    wait_for_apply_error(&agent, "time", "add [follow.time]");
     agent.set_fields("hooks/here", json!({"disable": true}));
     agent.set_fields("storage/local", json!({"disable": true}));
     let is_off = |why: &Value| why == "nothing uses it";
@@ -308,14 +308,14 @@ fn template_failure_on_one_node_is_reported_and_keeps_old_file() {
 
     fleet[0].set_fields("app/web", json!({"port": 81}));
 
-    wait_for_apply_error(&fleet[6], "app/web", "stays as it was");
+    wait_for_apply_error(&fleet[6], "app/web", "changed: ");
     for (n, agent) in fleet.iter().enumerate() {
         wait_for_content(&create_conf_dir(agent).join("web"), if n == 6 { "80" } else { "81" });
     }
     let status = || fleet[0].run_cli(&["settings", "status", "app/web"]);
     let output =
         until("the others have it", LATER, status, |output| output.stderr.contains("9 of 10"));
-    let failed = output.stdout.lines().find(|row| row.contains("stays as it was"));
+    let failed = output.stdout.lines().find(|row| row.contains("changed: "));
     assert!(failed.is_some_and(|row| row.starts_with("pve-7 ")), "{}", output.stdout);
 }
 
@@ -401,11 +401,15 @@ mod system {
         let template = |file: &str| json!({"text": "x\n", "file": agent.temp_file_path(file)});
         agent.set_fields("app/x", json!({"n": 1}));
         agent.set_fields("hooks/any", json!({"run": "record", "paths": ["app"]}));
-        wait_for_apply_error(&agent, "hooks/any", "allows no command record");
+        wait_for_apply_error(&agent, "hooks/any", "the command record is not allowed");
         for file in ["other/x", "conf"] {
             agent.set_fields("templates/any", template(file));
             let place = agent.temp_file_path(file).display().to_string();
-            wait_for_apply_error(&agent, "templates/any", &format!("allows no file {place}:"));
+            wait_for_apply_error(
+                &agent,
+                "templates/any",
+                &format!("writing {place} is not allowed"),
+            );
         }
         assert!(agent.try_set_fields("templates/any", template("conf/../x")).is_err());
 
@@ -414,7 +418,7 @@ mod system {
         symlink(agent.temp_file_path("mine"), folder.join("link")).expect("it can be made");
         symlink(agent.temp_file_path(""), folder.join("up")).expect("it can be made");
         agent.set_fields("templates/link", template("conf/link"));
-        wait_for_apply_error(&agent, "templates/link", "it is a link");
+        wait_for_apply_error(&agent, "templates/link", "it is a symbolic link");
         agent.set_fields("templates/up", template("conf/up/mine"));
         wait_for_apply_error(&agent, "templates/up", "conf/up/mine");
         assert_eq!(read_or_empty(&agent.temp_file_path("mine")), "mine");
@@ -427,7 +431,7 @@ mod system {
         agent.set_fields("templates/secret", json!({"text": text, "file": secret}));
         wait_for_content(&secret, "none\n");
         agent.set_fields("templates/secret", json!({"secrets": ["storage/w1"]}));
-        wait_for_apply_error(&agent, "templates/secret", "allows no secrets");
+        wait_for_apply_error(&agent, "templates/secret", "secrets are not allowed");
         helper.set_allowlist(&expand_dir_placeholder(
             &agent,
             &format!("{CONF}secrets = true\n{RECORDING_COMMAND}"),

@@ -28,7 +28,7 @@ fn reconnect_requires_members_of_the_same_cluster() {
     fleet[0]
         .run_cli(&["meet", own])
         .assert_exit(REFUSED)
-        .assert_stderr_contains(&["this very node", "peerage invite"]);
+        .assert_stderr_contains(&["created on this node", "peerage invite"]);
     fleet.kill_agents(&[0]);
     let address = format!("127.0.0.1:{}", fleet[0].port().unwrap());
     fleet[1].run_cli(&["meet", own]).assert_exit(1).assert_stderr_contains(&["pve-1", &address]);
@@ -56,7 +56,7 @@ mod system {
             "it says that it is cut off",
             LATER,
             || notice_message(&fleet[0]),
-            |message| message.contains("this node reaches nobody; eth0 is down"),
+            |message| message.contains("this node cannot reach any other member; eth0 is down"),
         );
         for (name, state) in [("pve-2", "down"), ("pve-3", "down"), ("pve-4", "down")] {
             until(
@@ -66,11 +66,14 @@ mod system {
                 |seen| seen == state,
             );
             let row = member_message(&fleet[0], name);
-            assert!(row.starts_with("this node reaches nobody; eth0 is down"), "{row}");
+            assert!(
+                row.starts_with("this node cannot reach any other member; eth0 is down"),
+                "{row}"
+            );
             assert!(!row.contains("remove"), "{row}");
             let refused = fleet[0].run_cli(&["remove", name]).assert_exit(REFUSED);
             refused.assert_stderr_contains(&[
-                "this node reaches nobody; eth0 is down",
+                "this node cannot reach any other member; eth0 is down",
                 "for good",
                 "--force",
             ]);
@@ -80,8 +83,8 @@ mod system {
         assert!(member_message(&fleet[0], "pve-1").contains("eth0 is down"));
         let output = fleet[0].run_cli(&["status"]).assert_exit(0);
         output.assert_stderr_contains(&[
-            "this node reaches nobody; eth0 is down",
-            "this host's cable",
+            "this node cannot reach any other member; eth0 is down",
+            "network cable",
         ]);
         let events = || fleet[0].run_cli(&["events"]).assert_exit(0).stdout;
         until("it is an event", SOON, events, |printed| printed.contains("eth0 is down"));
@@ -188,7 +191,7 @@ mod system {
                 .run_cli(&["events"])
                 .assert_exit(0)
                 .stdout
-                .contains("met pve-1 by Join Information")
+                .contains("reconnected to pve-1 with Join Information")
         );
         // Reconnecting to a connected member succeeds immediately.
         fleet[1]

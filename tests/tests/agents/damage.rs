@@ -35,7 +35,7 @@ fn corrupt_cluster_record_is_reported_and_repaired() {
     let status = fleet[1].status();
     assert_eq!((&status["node"]["state"], &status["node"]["id"]), (&json!("member"), &id));
     let notices = status["notices"].to_string();
-    assert!(notices.contains("which Data Center this node is in was damaged"), "{notices}");
+    assert!(notices.contains("the record of this node's cluster was damaged"), "{notices}");
     assert!(fleet[1].log_tail().contains("datacenter"), "the journal says so, too");
     fleet.wait_all_alive();
     fleet[1].set_fields("a/c", json!({"x": 2}));
@@ -67,7 +67,7 @@ fn damaged_missing_or_foreign_key_prevents_startup() {
             None => fs::remove_file(&path).unwrap(),
         }
         let ended = fleet[1].run_until_exit().assert_exit(NEEDS_OPERATOR);
-        let whose = format!("pve-2 ({short}), a member of the Data Center north");
+        let whose = format!("pve-2 ({short}), a member of the cluster north");
         ended.assert_stderr_contains(&[
             "node.key",
             word,

@@ -93,9 +93,9 @@ fn refused_recipient_is_reported_and_a_deferred_one_is_retried_alone() {
 
     fleet[0].set_fields("app/x", json!({"n": 1}));
 
-    mail.wait_for(&["greylisted", "RCPT TO:<ops@", "app/x: n by"]);
+    mail.wait_for(&["greylisted", "RCPT TO:<ops@", "app/x: n changed by"]);
     let retry = until("it is retried", LATER, || mail.received(), |all| all.len() == 3).remove(2);
-    assert!(retry.contains("RCPT TO:<grey@") && retry.contains("app/x: n by"), "{retry}");
+    assert!(retry.contains("RCPT TO:<grey@") && retry.contains("app/x: n changed by"), "{retry}");
     assert!(!retry.contains("RCPT TO:<ops@"), "{retry}");
 }
 

@@ -137,7 +137,7 @@ fn check_output_is_hidden_if_an_unchanged_file_of_the_program_has_secrets() {
     );
     wait_until_applied(&agent, "templates/secret");
     agent.set_fields("templates/plain", json!({"file": plain, "text": "bad", "check": "check"}));
-    wait_for_apply_error(&agent, "templates/plain", "stays as it was");
+    wait_for_apply_error(&agent, "templates/plain", "changed: ");
     assert!(!agent.reason_not_applied("templates/plain").to_string().contains("hunter2"));
 }
 
@@ -219,7 +219,7 @@ mod system {
         );
         wait_for("peerage settings status templates/mounted --json; cat /srv/app", "good");
         host.shell("peerage settings set templates/mounted text=bad");
-        wait_for("peerage settings status templates/mounted --json", "stays as it was");
+        wait_for("peerage settings status templates/mounted --json", "changed: ");
         wait_for("cat /srv/app; find /etc -name '.*.peerage-*' | wc -l", "good0");
     }
 }

@@ -270,7 +270,7 @@ fn live_member_cannot_be_replaced() {
 
     for name in ["pve-3", "pve-1"] {
         let refused = reinstalled.run_cli(&["join", &token, "--replace", "--name", name, "--yes"]);
-        refused.assert_exit(REFUSED).assert_stderr_contains(&[name, "not gone"]);
+        refused.assert_exit(REFUSED).assert_stderr_contains(&[name, "still online"]);
     }
     let refused = reinstalled.client().post("join", &json!({"token": token, "replace": true}));
     refused.unwrap_err().assert_contains(&["pve-3", "alive", &address]);
@@ -308,14 +308,14 @@ fn restarting_member_is_not_replaced() {
     reinstalled.restart();
     let log = || reinstalled.log_tail();
     until("the joiner has to wait", LATER, log, |log| {
-        log.contains("may not be gone: its agent was stopped")
+        log.contains("may still be online: its agent was stopped")
     });
 
     old.restart();
 
     fleet.push(old);
     fleet.wait_all_alive();
-    until("it gives up", LATER, log, |log| log.contains("joining was refused"));
+    until("it gives up", LATER, log, |log| log.contains("the join was refused"));
     assert_eq!(reinstalled.status()["datacenter"], Value::Null);
     assert_eq!(member_states(&fleet[0], "pve-3"), ["alive"]);
 }
@@ -379,8 +379,8 @@ fn event_messages(agent: &Agent, name: &str) -> Vec<String> {
         // Ignore a node that goes silent and returns without a restart, because a stall of the test
         // machine causes that.
         let is_stall = ["suspect", "down"].contains(&kind)
-            || message.ends_with(" alive: answered")
-            || message.contains("same boot");
+            || kind == "alive" && event.data["data"]["was"] == "suspect"
+            || message.contains("its agent kept running");
         if event.data["node"] == name && !["settings", "duplicate"].contains(&kind) && !is_stall {
             messages.push(message.to_owned());
         }

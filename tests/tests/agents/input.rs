@@ -294,5 +294,7 @@ fn config_show_agrees_with_the_agent() {
         shown.lines().any(|line| line.starts_with("connections") && line.contains(" 20 ")),
         "{shown}"
     );
-    show("log = \"warning\"").assert_exit(2).assert_stderr_contains(&["\"warning\" is no level"]);
+    show("log = \"warning\"")
+        .assert_exit(2)
+        .assert_stderr_contains(&["\"warning\" is not a log level"]);
 }

@@ -256,10 +256,10 @@ fn failed_archive_is_retried_before_new_cluster() {
 
     node.run_cli(&["leave", "--force"])
         .assert_exit(1)
-        .assert_stderr_contains(&["standalone now", "could not be put aside"]);
+        .assert_stderr_contains(&["standalone now", "could not be archived"]);
     node.run_cli(&["create", "south"])
         .assert_exit(1)
-        .assert_stderr_contains(&["could not be put aside"]);
+        .assert_stderr_contains(&["could not be archived"]);
     node.stop();
     node.restart();
     assert_eq!(node.status()["datacenter"], Value::Null);

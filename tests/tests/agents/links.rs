@@ -77,9 +77,7 @@ fn trial_links_revert_unless_confirmed() {
     let links = |one: &Agent| one.client().get("links").unwrap();
     let address = |one: &Agent| links(one)["links"][0]["address"].clone();
     let before = address(&one);
-    one.run_cli(&["links", "confirm"])
-        .assert_exit(3)
-        .assert_stderr_contains(&["no links are tried"]);
+    one.run_cli(&["links", "confirm"]).assert_exit(3).assert_stderr_contains(&["no link trial"]);
     one.run_cli(&["links", "set", "127.0.0.3", "--for", "1s"])
         .assert_exit(0)
         .assert_stderr_contains(&["on trial until"]);
@@ -106,12 +104,12 @@ fn invalid_links_are_rejected() {
     let before = agent.client().get("links").unwrap();
     for (words, says) in [
         (&["10.0.0.300"][..], "four numbers from 0 to 255"),
-        (&["pve_1..lan:4747"], "nothing before one of its dots"),
-        (&["pve-1.lan:x"], "does not end with a port"),
+        (&["pve_1..lan:4747"], "empty label before a dot"),
+        (&["pve-1.lan:x"], "does not end with a valid port"),
         (&["a.lan", "b.lan", "c.lan", "d.lan", "e.lan"], "at most 4 of these"),
         (&["fe80::1"], "link-local"),
-        (&["0.0.0.0"], "nobody can be found"),
-        (&["10.0.1.5@0"], "from 1 (the best) to 255"),
+        (&["0.0.0.0"], "not a unicast host address"),
+        (&["10.0.1.5@0"], "from 1 (highest) to 255"),
         (&["10.0.1.5", "::ffff:10.0.1.5"], "twice"),
     ] {
         let line = [&["links", "set"], words].concat();
@@ -160,7 +158,7 @@ fn listen_error_names_missing_address() {
         assert_eq!(ended.code, 1, "{ended:?}");
         let spelt = if host.contains("2001") { "2001:db8::77" } else { "192.0.2.77" };
         ended.assert_stderr_contains(&[
-            &format!("this host has no address {spelt} (yet)"),
+            &format!("this host does not have the address {spelt} (yet)"),
             "--listen",
         ]);
         assert!(!ended.stderr.contains("another agent"), "{}", ended.stderr);

@@ -48,7 +48,7 @@ fn member_version_is_known_from_the_handshake() {
 fn graceful_stop_is_reported_as_such() {
     let mut fleet = Fleet::create(3);
     assert!(fleet.take_agent(2).stop().success());
-    let leave_message = "pve-3 stopped: shut down gracefully".to_owned();
+    let leave_message = "the agent on pve-3 was stopped".to_owned();
     for agent in fleet.iter() {
         let messages = || event_messages(agent, "pve-3");
         until("the stop is reported", SOON, messages, |all| all.contains(&leave_message));
@@ -68,17 +68,17 @@ fn failure_is_reported_once_per_node_with_reason() {
     for (agent, before) in fleet.iter().zip(&before[1..]) {
         let messages = event_messages(agent, "pve-1").split_off(*before);
         let downs: Vec<_> =
-            messages.iter().filter(|message| message.starts_with("pve-1 down: ")).collect();
+            messages.iter().filter(|message| message.starts_with("pve-1 is offline: ")).collect();
         assert_eq!(downs.len(), 1, "{messages:?}");
         // One member detects the failure. The others learn of it by gossip or detect it
         // concurrently.
-        let found_by = downs[0].strip_prefix("pve-1 down: found by pve-");
-        let saw_it = downs[0].contains("no answer to ");
+        let found_by = downs[0].strip_prefix("pve-1 is offline: reported by pve-");
+        let saw_it = downs[0].contains("got no response in ");
         assert!(saw_it || found_by.is_some(), "{downs:?}");
         witnesses += usize::from(saw_it);
-        asked_others += usize::from(downs[0].contains(", nor through pve-"));
+        asked_others += usize::from(downs[0].contains(", directly or through pve-"));
         let shown = agent.members().into_iter().find(|member| member["name"] == "pve-1").unwrap();
-        let why = downs[0].strip_prefix("pve-1 down: ").unwrap();
+        let why = downs[0].strip_prefix("pve-1 is offline: ").unwrap();
         assert!(shown["message"].as_str().unwrap().starts_with(why), "{shown:#}");
         assert!(agent.log_tail().contains(downs[0].as_str()), "the journal says the same");
     }
@@ -178,7 +178,7 @@ mod long {
         }
         assert!(best <= LEAVE_LATENCY_MAX, "{best:?}");
         for agent in fleet.iter() {
-            let leave_message = format!("{name} stopped: shut down gracefully");
+            let leave_message = format!("the agent on {name} was stopped");
             assert!(event_messages(agent, &name).contains(&leave_message));
         }
     }

@@ -204,7 +204,7 @@ fn schema_violation_keeps_last_valid_file() {
     agent.set_fields("custom/app/web", json!({"port": 81}));
 
     let why = || agent.reason_not_applied("custom/app/web").to_string();
-    until("it is held", SOON, why, |why| why.contains("does not fit the schema"));
+    until("it is held", SOON, why, |why| why.contains("does not match its custom schema"));
     assert_eq!(read_json(&mirror_path(&agent, "custom/app/web.json")), json!({"port": 80}));
     agent.set_fields("custom/app/web", json!({"host": "a"}));
     wait_for_content(&agent, "custom/app/web.json", &json!({"host": "a", "port": 81}));

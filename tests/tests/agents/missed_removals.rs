@@ -38,9 +38,9 @@ fn node_admitted_by_removed_seed_is_notified_and_can_rejoin() {
         "it is notified",
         NOTICE_TIMEOUT,
         || status_or_null(&newcomer)["notice"]["message"].as_str().unwrap_or_default().to_owned(),
-        |notice| notice.contains("is void"),
+        |notice| notice.contains("does not accept this node"),
     );
-    assert!(["pve-1 does not take", "pve-2 was removed by"].iter().all(|w| notice.contains(w)));
+    assert!(["pve-1 does not accept", "pve-2 was removed by"].iter().all(|w| notice.contains(w)));
     let hint = newcomer.status()["notice"]["hint"].as_str().unwrap_or_default().to_owned();
     assert!(["export", "leave", "from pve-1"].iter().all(|word| hint.contains(word)), "{hint}");
     assert!(events_output(&newcomer).contains("contested"));
@@ -220,7 +220,10 @@ mod system {
             "it is notified",
             NOTICE_TIMEOUT,
             || status_or_null(&back)["notice"]["message"].as_str().unwrap_or_default().to_owned(),
-            |notice| notice.contains("is void") && notice.contains("pve-2 was removed by"),
+            |notice| {
+                notice.contains("does not accept this node")
+                    && notice.contains("pve-2 was removed by")
+            },
         );
         assert_eq!(fleet[0].member_state("pve-3"), "left");
     }

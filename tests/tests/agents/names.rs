@@ -22,7 +22,7 @@ fn rename_emits_event_and_survives_restart() {
     let reported = reported.expect("a rename event is emitted").data;
     assert_eq!(
         (&reported["node"], reported["message"].as_str().unwrap()),
-        (&json!("db-1"), "pve-2 is now named db-1")
+        (&json!("db-1"), "pve-2 was renamed to db-1")
     );
     fleet.wait_converged();
     fleet.kill_agents(&[0, 1, 2]);
@@ -155,7 +155,7 @@ fn localhost_and_addresses_are_invalid_names() {
     let joiner = Agent::start("web1");
     for name in ["localhost", "LOCALHOST", "localhost.localdomain", "localhost4"] {
         let refused = joiner.run_cli(&["join", &token, "--yes", "--name", name]).assert_exit(2);
-        refused.assert_stderr_contains(&["every host calls itself that"]);
+        refused.assert_stderr_contains(&["every host uses it for itself"]);
     }
     for name in ["10.0.0.1", "10", "fd00::1"] {
         joiner
@@ -170,7 +170,7 @@ fn localhost_and_addresses_are_invalid_names() {
     let mut agent = Agent::new("localhost");
     let ran = agent.run_until_exit();
     assert_eq!(ran.code, 2, "the configuration says so: {}", ran.stderr);
-    ran.assert_stderr_contains(&["--name", "every host calls itself that"]);
+    ran.assert_stderr_contains(&["--name", "every host uses it for itself"]);
 }
 
 /// Returns the sorted member names.
@@ -218,10 +218,10 @@ mod system {
         };
 
         let status = || ask(&["status", "--json"]);
-        let status = until("it answers", SOON, status, |ran| ran.code == 0).json();
+        let status = until("it responds", SOON, status, |ran| ran.code == 0).json();
         assert_eq!(status["node"]["name"], "localhost");
         let notice = status["notices"][0].to_string();
-        assert!(notice.contains("every host calls itself that"), "{notice}");
+        assert!(notice.contains("every host uses it for itself"), "{notice}");
         ask(&["create", "north"]).assert_exit(4).assert_stderr_contains(&[
             "localhost",
             "hostnamectl set-hostname",

@@ -34,7 +34,7 @@ fn full_disk_notice_shows_on_all_nodes_and_is_logged_once() {
     let seen = || member_row(&fleet[1], "pve-1");
     let reported = until("the other one shows it", LATER, seen, |row| row["notices"] != json!([]));
     assert_eq!(reported["notices"][0]["kind"], "disk", "{reported}");
-    assert!(reported["message"].as_str().unwrap().starts_with("disk: "), "{reported}");
+    assert_eq!(reported["message"], reported["notices"][0]["message"], "{reported}");
     let shown = fleet[0].run_cli(&["status"]).assert_exit(0);
     shown.assert_stderr_contains(&["journal", "LimitFSIZE", "times since"]);
 
@@ -72,7 +72,7 @@ fn joiner_with_full_disk_is_not_admitted() {
     let token = fleet[0].create_join_token(json!({}));
     let refused = joiner.run_cli(&["join", &token]).assert_exit(1);
     refused.assert_stderr_contains(&[
-        "this node cannot keep what pve-1 sent",
+        "this node cannot store the data from pve-1",
         "journal",
         "LimitFSIZE",
     ]);

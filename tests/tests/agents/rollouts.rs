@@ -256,7 +256,7 @@ fn hooks_cannot_run_the_commands_of_updates() {
     cluster.fleet[0].set_fields("hooks/sneak", json!({"paths": ["app"], "run": "work"}));
     cluster.fleet[0].set_fields("app/shop", json!({"port": 80}));
     let reason = || cluster.fleet[0].reason_not_applied("hooks/sneak").to_string();
-    until("the helper refuses", LATER, reason, |it| it.contains("allows no command work"));
+    until("the helper refuses", LATER, reason, |it| it.contains("the command work is not allowed"));
     assert_eq!(cluster.log(), "");
 }
 
@@ -273,7 +273,7 @@ fn step_waits_for_a_member_that_has_crashed_until_it_is_forced() {
 
     let paused = cluster.rollout(0, "pause --json").assert_exit(0);
     assert_eq!(paused.json()["unconfirmed"], json!(["pve-3"]));
-    paused.assert_stderr_contains(&["have not heard of this yet", "pve-3"]);
+    paused.assert_stderr_contains(&["have not received this yet", "pve-3"]);
     cluster.wait_for_status(0, "paused done waiting");
     cluster.rollout(0, "continue").assert_exit(4).assert_stderr_contains(&["pve-3", "--force"]);
     assert_eq!(cluster.log(), "pve-1");

@@ -75,10 +75,10 @@ fn edit_command_preserves_concurrent_writes() {
     let refused = edit("sed -i s/true/17/").assert_exit(2);
     refused.assert_stderr_contains(&[
         "disable is 17, but must be true or false",
-        "what you wrote is in",
+        "your edits are saved in",
     ]);
     let kept =
-        refused.stderr.split("what you wrote is in ").nth(1).expect("a file is named").trim();
+        refused.stderr.split("your edits are saved in ").nth(1).expect("a file is named").trim();
     assert!(fs::read_to_string(kept).expect("it is there").contains("disable = 17"));
     fs::remove_file(kept).expect("it can be removed");
     let also = format!("sh -c '{other} comment=theirs && sed -i s/new/mine/ $0'");
@@ -88,7 +88,7 @@ fn edit_command_preserves_concurrent_writes() {
         "comment is now \"theirs\"",
     ]);
     let kept =
-        refused.stderr.split("what you wrote is in ").nth(1).expect("a file is named").trim();
+        refused.stderr.split("your edits are saved in ").nth(1).expect("a file is named").trim();
     fs::remove_file(kept).expect("it can be removed");
 }
 

@@ -47,11 +47,11 @@ fn sighup_reloads_configuration() {
     };
     fs::write(agent.temp_file_path("peerage.toml"), "log = \"info\"\ngroup = \"wheel\"\n").unwrap();
     process::send_signal(agent.pid(), Signal::HUP);
-    says("the log is at \"info\" now; what changed of group holds from the next start");
+    says("the log level is now \"info\"; the changes to group take effect when the agent restarts");
 
     fs::write(agent.temp_file_path("peerage.toml"), "lgo = \"info\"\n").unwrap();
     process::send_signal(agent.pid(), Signal::HUP);
-    says("nothing is changed: there is no key \"lgo\"");
+    says("the configuration was not reloaded: unknown key \"lgo\"");
     agent.status();
 }
 

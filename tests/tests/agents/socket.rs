@@ -101,7 +101,7 @@ fn every_error_is_a_code_a_message_and_a_hint() {
 #[test]
 fn overlong_socket_path_error_shows_length() {
     let long = format!("/tmp/{}.sock", "x".repeat(110));
-    let expected = ["120 bytes long", "107 at most", "--socket"];
+    let expected = ["120 bytes long", "at most 107", "--socket"];
     let home = tempfile::tempdir().unwrap();
     let mut agent = command::peerage_command();
     agent.args(["agent", "--listen", "127.0.0.1:0", "--socket", &long, "--data-dir"]);
@@ -145,7 +145,7 @@ fn events_are_streamed_live() {
     fleet.kill_agents(&[2]);
     let dead = fleet.take_agent(2);
     fleet.wait_for_member_state("pve-3", &["down"], LATER);
-    let down = next_event_containing(&mut events, &format!("{} down: ", dead.name()));
+    let down = next_event_containing(&mut events, &format!("{} is offline: ", dead.name()));
     assert_eq!((&down["kind"], &down["node"]), (&json!("down"), &json!(dead.name())));
 }
 

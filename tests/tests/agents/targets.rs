@@ -32,14 +32,14 @@ fn node_failure_notifies_each_target_once() {
     fleet[1].set_fields("app/x", json!({"n": 1}));
     fleet.take_agent(3).kill();
 
-    mail.wait_for(&["RCPT TO:<ops@example.org>", "] error: down pve-4", "seen by pve-"]);
+    mail.wait_for(&["RCPT TO:<ops@example.org>", "] error: pve-4 is offline", "seen by pve-"]);
     hook.wait_for(&["POST /in?a=1 ", "x-key: hunter2", r#""kind":"down""#, r#""node":"pve-4""#]);
     gotify.wait_for(&["POST /message ", "x-gotify-key: t0k", r#""priority":9"#]);
     fleet.wait_for_member_state("pve-4", &["down"], LATER);
     for (path, server) in [("notify/mail", mail), ("notify/hook", hook), ("notify/phone", gotify)] {
         wait_until_applied(&fleet, path);
         assert_eq!(
-            (server.count_occurrences("pve-4 down:"), server.count_occurrences("app/x")),
+            (server.count_occurrences("pve-4 is offline:"), server.count_occurrences("app/x")),
             (1, 0),
             "{path}"
         );
@@ -59,7 +59,7 @@ fn queued_mail_survives_outage_and_agent_kills() {
     }
     let status = || fleet[0].run_cli(&["settings", "status", "notify/mail"]).stdout;
     until("the status shows the cause", LATER, status, |status| {
-        status.contains("did not take the mail")
+        status.contains("rejected the mail")
     });
     let members = || json!(fleet[0].members()).to_string();
     until("all show it", LATER, members, |members| members.contains("notify/mail failed"));
@@ -74,11 +74,11 @@ fn queued_mail_survives_outage_and_agent_kills() {
     thread::sleep(soak_duration(Duration::ZERO, Duration::from_secs(600)));
     mail.set_down(false);
 
-    (0..40).for_each(|n| drop(mail.wait_for(&[&format!("app/n{n}: n by")])));
+    (0..40).for_each(|n| drop(mail.wait_for(&[&format!("app/n{n}: n changed by")])));
     wait_until_applied(&fleet, "notify/mail");
     println!(
         "{} notifications of 40 events, in {} mails",
-        mail.count_occurrences(": n by"),
+        mail.count_occurrences(": n changed by"),
         mail.received().len()
     );
 }
@@ -98,15 +98,15 @@ fn events_are_forwarded_to_the_sending_node_without_duplicates() {
 
     fleet[1].kill();
     fleet[0].set_fields("app/x", json!({"n": 1}));
-    hook.wait_for(&["app/x: n by"]);
+    hook.wait_for(&["app/x: n changed by"]);
     fleet[0].set_fields("notify/hook", json!({"nodes": ["pve-2"]}));
     fleet[1].restart();
     fleet.wait_converged();
     fleet[1].set_fields("app/y", json!({"n": 1}));
 
-    hook.wait_for(&["app/y: n by"]);
+    hook.wait_for(&["app/y: n changed by"]);
     wait_until_applied(&fleet, "notify/hook");
-    assert_eq!(hook.count_occurrences("app/x: n by"), 1);
+    assert_eq!(hook.count_occurrences("app/x: n changed by"), 1);
 }
 
 #[test]
@@ -242,6 +242,6 @@ mod system {
         let mail = || fs::read_to_string(other.temp_file_path("mail")).unwrap_or_default();
         until("the other one sends", LATER, mail, |mail| mail.contains("To: ops@example.org\n"));
         wait_until_applied(&fleet, "notify/mail");
-        assert_eq!(mail().matches("app/x: n by").count(), 1);
+        assert_eq!(mail().matches("app/x: n changed by").count(), 1);
     }
 }

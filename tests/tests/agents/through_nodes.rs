@@ -47,7 +47,7 @@ fn membership_commands_are_not_forwarded() {
     let fleet = Fleet::create(3);
     for order in [&["leave", "--force"][..], &["remove", "pve-3", "--force"]] {
         let output = fleet[0].run_cli(&[&["--node", "pve-2"], order].concat());
-        output.assert_exit(4).assert_stderr_contains(&["only for who is on this host"]);
+        output.assert_exit(4).assert_stderr_contains(&["cannot be forwarded from"]);
     }
     fleet.wait_all_alive();
 }

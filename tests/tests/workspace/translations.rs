@@ -58,7 +58,10 @@ const HEADER: &str =
 
 /// Returns the translation of each message, or `None` if it is flagged as needing none.
 fn read_catalog(path: &Path) -> BTreeMap<String, Option<String>> {
-    let text = fs::read_to_string(path).unwrap_or_default();
+    parse_catalog(&fs::read_to_string(path).unwrap_or_default(), path)
+}
+
+fn parse_catalog(text: &str, path: &Path) -> BTreeMap<String, Option<String>> {
     let entries = text.split("\n\n").skip(1).map(|entry| {
         let string = |key| {
             let line = entry.lines().find_map(|line| line.strip_prefix(key));
@@ -103,4 +106,41 @@ fn every_message_is_translated() {
     }
     assert!(outdated.is_empty(), "run this test with PEERAGE_WRITE_CATALOG=1 for {outdated:?}");
     assert!(missing.is_empty(), "translate these in {CATALOGS}: {missing:#?}");
+}
+
+/// Needs the git history, which a source archive lacks.
+#[cfg(feature = "system")]
+mod system {
+    use std::process::Command;
+
+    use super::*;
+
+    /// The releases that have catalogs.
+    const RELEASES: [&str; 1] = ["8b12463e"];
+
+    /// Returns the path of each catalog, relative to the workspace.
+    fn catalog_paths() -> Vec<std::path::PathBuf> {
+        let entries = fs::read_dir(binary::workspace_root().join(CATALOGS)).unwrap();
+        entries.map(|entry| Path::new(CATALOGS).join(entry.unwrap().file_name())).collect()
+    }
+
+    #[test]
+    fn messages_of_each_release_are_still_translated() {
+        let root = binary::workspace_root();
+        let current =
+            BTreeMap::from_iter(catalog_paths().iter().flat_map(|it| read_catalog(&root.join(it))));
+        for release in RELEASES {
+            let released = BTreeMap::from_iter(catalog_paths().iter().flat_map(|path| {
+                let object = format!("{release}:{}", path.display());
+                let output = Command::new("git").args(["show", &object]).current_dir(root).output();
+                parse_catalog(&String::from_utf8(output.unwrap().stdout).unwrap(), path)
+            }));
+            assert!(!released.is_empty(), "the git history lacks {release}");
+            let is_lost = |(message, translation): &(&String, &Option<String>)| {
+                translation.is_some() && current.get(*message).is_none_or(Option::is_none)
+            };
+            let lost = Vec::from_iter(released.iter().filter(is_lost));
+            assert!(lost.is_empty(), "add these to {CATALOGS}/released.po: {lost:#?}");
+        }
+    }
 }

@@ -75,6 +75,6 @@ fn require_confirmation(consequence: &str, question: &str, console: &mut Console
     about.add_row([consequence]);
     match console.confirm(&about, question)? {
         true => Ok(()),
-        false => Err(ApiError::new(ErrorCode::Refused, "nothing was changed: you said no").into()),
+        false => Err(ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed").into()),
     }
 }

@@ -74,7 +74,7 @@ pub(super) async fn run_plugin_command(
                 complete_credentials(provider, &name, &mut fields, client, console).await?;
             }
             let message = format!(
-                "the plugin {name} is set: `peerage acme plugin test {name} DOMAIN` tries it"
+                "the plugin {name} is saved: test it with `peerage acme plugin test {name} DOMAIN`"
             );
             print_json_or_message(
                 &client.call(&SetPlugin { name, fields, unset }).await?,

@@ -73,7 +73,7 @@ impl CertSpecArgs {
                     format!("the field {field:?} is set twice"),
                 );
                 return Err(error
-                    .hint("a DOMAIN sets names, and --ca sets type and account")
+                    .hint("DOMAIN already sets names, and --ca already sets type and account")
                     .into());
             }
         }

@@ -76,7 +76,7 @@ pub(super) async fn write_bundle(
     }
     let failed = |error: io::Error| {
         ApiError::new(ErrorCode::Failed, format!("{} cannot be written: {error}", path.display()))
-            .hint("give the name of a new file")
+            .hint("specify a file that does not exist yet")
     };
     let file =
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;

@@ -137,7 +137,8 @@ fn check_certs(certs: &[Cert]) -> Vec<Finding> {
         let (name, days) =
             (&cert.name, cert.until_ms?.checked_sub(now_ms()).map(|left_ms| left_ms / DAY_MS));
         let remedy = format!(
-            "`peerage cert show {name}` says why it is not renewed; import an imported one again"
+            "`peerage cert show {name}` shows why it is not renewed; if it was imported, import a \
+             new one"
         );
         match days {
             None => Some(Finding::failed(

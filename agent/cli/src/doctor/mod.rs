@@ -72,7 +72,7 @@ async fn diagnose(
 ) -> CliResult {
     if let Some(path) = args.bundle.as_ref().filter(|path| path.exists()) {
         return Err(ApiError::new(ErrorCode::Failed, format!("{} exists", path.display()))
-            .hint("give the name of a new file")
+            .hint("specify a file that does not exist yet")
             .into());
     }
     let status = client.call(&GetStatus {}).await;

@@ -116,10 +116,7 @@ pub(crate) async fn run_who_has(
         .with_progress("querying the nodes", client.call(&WhoHas { what: what.clone() }))
         .await?;
     if owners.is_empty() {
-        let error = ApiError::new(
-            ErrorCode::NotFound,
-            format!("no node and no guest is known to have {what}"),
-        );
+        let error = ApiError::new(ErrorCode::NotFound, format!("no node or guest matches {what}"));
         return Err(error
             .hint("`peerage tree` reports engines and nodes whose guests are not known")
             .into());

@@ -153,7 +153,7 @@ fn print_drain_report(report: &DrainReport, is_plan: bool, console: &mut Console
     match &report.maintenance {
         Some(maintenance) => console
             .print_info(format_args!("{node} is in maintenance ({})", maintenance.phase.as_str())),
-        None => console.print_info(format_args!("{node} is not in maintenance")),
+        None => console.print_info(format_args!("{node} is out of maintenance")),
     }
     if is_plan || report.is_complete() {
         return Ok(());
@@ -180,7 +180,7 @@ async fn tag_nodes(
         let target = Target::of_nodes(&text).map_err(usage_error)?;
         if !target.is_explicit() {
             return Err(usage_error(format!(
-                "{text:?} is neither names of nodes, nor a target such as name:pve-*"
+                "{text:?} is not a list of node names, or a filter such as name:pve-*"
             ))
             .into());
         }

@@ -18,7 +18,7 @@ pub(super) async fn select_guest(text: &str, client: &Client) -> Result<Guest, A
         [guest] => Ok(guest.clone()),
         [] => Err(ApiError::new(
             ErrorCode::NotFound,
-            format!("no guest {text} is known that you may look at"),
+            format!("the guest {text} does not exist, or you have no permission to view it"),
         )
         .hint(format!(
             "`peerage guests --on {}` lists them, and reports engines that do not respond",
@@ -87,7 +87,7 @@ pub(super) async fn select_guests(
         || !Target::of_guests(&target).map_err(usage_error)?.is_explicit()
     {
         let message = format!(
-            "{target:?} is neither names such as NODE/NAME, nor a target such as tag:prod name:web-*"
+            "{target:?} is not a guest such as NODE/NAME, or a filter such as tag:prod name:web-*"
         );
         return Err(
             usage_error(message).hint("`peerage who-has NAME` shows on which node a guest is")

@@ -351,7 +351,10 @@ impl<'a> DocumentWriter<'a> {
                 Some(name) => resolves(name),
             };
             if !is_left {
-                report.skip(&draft.path, &format!("nothing is left of its field {field}"));
+                report.skip(
+                    &draft.path,
+                    &format!("none of the values of its field {field} could be imported"),
+                );
                 return false;
             }
         }

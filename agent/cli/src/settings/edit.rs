@@ -229,7 +229,7 @@ async fn run_editor(initial_text: &str) -> Result<String, CliError> {
     let text = match ended.success() {
         true => text::decode_text(bytes).map_err(|error| failed(&error)),
         false => Err(failed(&format_args!("{editor} ended with {ended}"))
-            .hint("EDITOR names the editor, such as nano; nothing was changed")),
+            .hint("set EDITOR to an editor, such as nano; nothing was changed")),
     };
     match text {
         Err(error) if is_new => {
@@ -256,7 +256,7 @@ fn save_rejected_text(error: ApiError, text: &str) -> ApiError {
 /// Adds the path of the file with the rejected text to the error's hint.
 fn with_file_hint(error: ApiError, saved_path: &Path) -> ApiError {
     let hint = error.hint.iter().map(|hint| format!("{hint}; ")).collect::<String>();
-    let hint = format!("{hint}what you wrote is in {}", saved_path.display());
+    let hint = format!("{hint}your edits are saved in {}", saved_path.display());
     ApiError::new(error.code, error.message).hint(hint)
 }
 

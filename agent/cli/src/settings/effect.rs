@@ -235,7 +235,7 @@ fn node_problem<'s>(
                 && !["templates/", "hooks/"].iter().any(|it| usage.by.starts_with(it))
     });
     if uses.clone().next().is_none() {
-        return problem("nothing applies it yet", true);
+        return problem("the node has not started to apply it", true);
     }
     let reasons = uses.filter_map(|usage| usage.why.as_deref());
     let reason = reasons.min_by_key(|reason| PENDING_REASONS.contains(reason))?;

@@ -123,7 +123,7 @@ fn check_no_duplicates(documents: &[Document]) -> Result<(), ApiError> {
         Some(twice) => {
             let message = format!("{} is named twice", twice.path);
             Err(ApiError::new(ErrorCode::BadRequest, message)
-                .hint("put all fields of a document together"))
+                .hint("list each document only once, with all its fields"))
         }
     }
 }

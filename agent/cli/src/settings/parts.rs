@@ -95,7 +95,7 @@ fn check_size(request: &ApplyDocuments) -> Result<(), ApiError> {
     let message = format!("these documents are {size}, and {limit} can be written at once");
     Err(ApiError::new(ErrorCode::TooLarge, message).hint(match &request.documents[..] {
         [only] => format!("split {} into several documents", only.path),
-        _ if request.prune.is_some() => "give --prune a longer prefix".to_owned(),
+        _ if request.prune.is_some() => "use a longer prefix with --prune".to_owned(),
         _ => "leave --parts out, or give it a smaller number".to_owned(),
     }))
 }

@@ -193,7 +193,8 @@ pub(super) async fn print_document(
         for tried in &document.tried {
             let fields = tried.fields.join(", ");
             console.print_info(format_args!(
-                "{fields} tried by {} on {} until {}; to keep it: peerage settings confirm {}",
+                "{fields} changed as a trial by {} on {} until {}; to keep it: peerage settings \
+                 confirm {}",
                 tried.actor, tried.writer, tried.until, document.path
             ));
         }
@@ -261,7 +262,7 @@ pub(super) async fn print_history(
     for entry in &entries {
         let mut description = describe_change(&entry.set, &entry.unset, entry.removed);
         if let Some(until) = &entry.tried_until {
-            description = format!("{description} (tried until {until})");
+            description = format!("{description} (trial until {until})");
         }
         if !entry.left_out.is_empty() {
             let fields = entry.left_out.join(", ");

@@ -34,7 +34,7 @@ pub(super) async fn print_apply_status(
     let unused = statuses.iter().filter(|effect| effect.answered && effect.uses.is_empty()).count();
     let files = match unused {
         0 => String::new(),
-        unused => format!("; on {unused} of them nothing uses it"),
+        unused => format!("; it is not used on {unused} of them"),
     };
     console.print_info(format_args!("applied on {good} of {} nodes{files}", statuses.len()));
     effect::warnings_of(&request.path, &statuses).iter().for_each(|warning| console.warn(warning));

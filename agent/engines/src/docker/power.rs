@@ -61,7 +61,8 @@ async fn act_through_unit(
     }
     match systemd::is_unit_loaded(source, unit).await? {
         true => Err(EngineError::failed(format!(
-            "the container is gone, and the command of {unit} does not name it: if that unit creates it, run `systemctl start {unit}`"
+            "the container no longer exists, and {unit} does not mention it: if that unit creates \
+             it, run `systemctl start {unit}`"
         ))),
         false => Ok(Some(PowerOutcome::NoUnit)),
     }

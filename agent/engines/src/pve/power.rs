@@ -40,7 +40,9 @@ pub(crate) async fn apply_power_action(
         (Action::Restart, Kind::Container) => {
             let deadline = Instant::now() + order.deadline() + order.grace_period() / 2;
             run_command(None, &shutdown).await.map_err(|error| {
-                EngineError::failed(format!("{error}; if it shuts down later it stays stopped"))
+                EngineError::failed(format!(
+                    "{error}; if the guest shuts down later, it will not be restarted"
+                ))
             })?;
             wait_for_container_exit(id, deadline).await?;
             &[program, "start", id]
@@ -67,8 +69,8 @@ async fn wait_for_container_exit(id: &str, deadline: Instant) -> Result<(), Engi
         }
         if Instant::now() >= deadline {
             return Err(EngineError::failed(
-                "it has not shut down in time; nothing has killed it, and if it shuts down later it \
-                 stays stopped",
+                "the guest did not shut down in time and is still running; if it shuts down \
+                 later, it will not be restarted",
             ));
         }
         sleep(POLL_INTERVAL).await;

@@ -127,7 +127,7 @@ pub(super) fn state<'a>(
             match line.status {
                 _ if is_earlier_run => "running",
                 "running" => "running",
-                _ if line.time + RRD_AGE_MAX < now => "alive; pvestatd is not reporting",
+                _ if line.time + RRD_AGE_MAX < now => "running, but pvestatd is not reporting",
                 status => status,
             }
         }

@@ -132,7 +132,7 @@ fn port_in_use(port: &LinkName, host: &Host) -> Option<String> {
         };
         let device = &device.ifname;
         Some(format!(
-            "{port} is not made a port, because {device} {reason}: use another interface, or \
+            "{port} was not added as a port, because {device} {reason}: use another interface, or \
              remove that from the host's network configuration"
         ))
     })
@@ -141,7 +141,7 @@ fn port_in_use(port: &LinkName, host: &Host) -> Option<String> {
 fn port_with_address(port: &LinkName, plan: &Plan) -> Option<String> {
     let link = plan.links.iter().find(|link| link.name == *port && !link.addresses.is_empty())?;
     let document = &link.document;
-    Some(format!("{port} is not made a port, because network/{document} gives it an address"))
+    Some(format!("{port} was not added as a port, because network/{document} gives it an address"))
 }
 
 /// Delays a new port while the host has no network, as before DHCP answers. It may be the uplink.
@@ -152,7 +152,10 @@ fn port_without_network(
 ) -> Option<String> {
     let is_offline = !members.is_empty() && members.iter().all(|it| host.route_to(*it).is_none());
     (is_offline && host.owned(port).is_none()).then(|| {
-        format!("{port} is not made a port while this host has no route to any member, because it may be the uplink")
+        format!(
+            "{port} was not added as a port, because it may be the uplink and this host has \
+             no route to any member"
+        )
     })
 }
 

@@ -90,7 +90,7 @@ impl HelperServer {
             HostRequest::ApplyNetwork(plan) if allowlist.network.is_some() => {
                 let _lock = self.lock_resource("network".to_owned()).await;
                 if has_hung_up(stream) {
-                    return Err("network: the agent that asked is gone".to_owned());
+                    return Err("network: the requesting agent has disconnected".to_owned());
                 }
                 HostTask::Network { plan, state_dir: network::state_dir(&self.allowlist_path) }
                     .run()
@@ -99,7 +99,7 @@ impl HelperServer {
             HostRequest::ReconcileNetwork(request) if allowlist.network.is_some() => {
                 let _lock = self.lock_resource("network".to_owned()).await;
                 if has_hung_up(stream) {
-                    return Err("network: the agent that asked is gone".to_owned());
+                    return Err("network: the requesting agent has disconnected".to_owned());
                 }
                 let state_dir = network::state_dir(&self.allowlist_path);
                 HostTask::ReconcileNetwork { request, state_dir }.run().await
@@ -132,7 +132,7 @@ impl HelperServer {
                 let response = HostTask::Volume { volume: volume.clone(), is_active }.run().await?;
                 // The storage may have been removed meanwhile, and its record with it.
                 if has_hung_up(stream) {
-                    return Err(format!("storage/{id}: the agent that asked is gone"));
+                    return Err(format!("storage/{id}: the requesting agent has disconnected"));
                 }
                 self.record_for_boot(&id, Some(&volume)).await?;
                 offer_to_libvirt(&id, pool, &allowlist).await.map(|()| response)
@@ -157,7 +157,7 @@ impl HelperServer {
         if !skip_packages {
             let _lock = self.lock_resource("packages".to_owned()).await;
             if has_hung_up(stream) {
-                return Err("the agent that asked is gone".to_owned());
+                return Err("the requesting agent has disconnected".to_owned());
             }
             let state_dir = self.job_dir()?;
             let refreshes = commands.values().any(|run| DefaultCommand::of(run).is_some());

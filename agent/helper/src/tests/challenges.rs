@@ -40,8 +40,8 @@ async fn allowed_webroot_accepts_only_challenge_responses() {
     assert_eq!(ask("www", "t", Some("t.k")).await, Ok(false));
     let file = "www/.well-known/acme-challenge/t";
     assert_eq!((host.read_file(file).as_str(), host.file_mode(file)), ("t.k", 0o644));
-    assert_refused(ask("other", "t", Some("t.k")).await, "allows no webroot");
-    assert_refused(ask("linked", "t", None).await, "no link is followed");
+    assert_refused(ask("other", "t", Some("t.k")).await, "the webroot");
+    assert_refused(ask("linked", "t", None).await, "symbolic link");
     assert_refused(ask("www", "../../index.html", None).await, "letters");
     assert_refused(ask("www", "t", Some("<script>")).await, "letters");
     assert_eq!(ask("www", "t", None).await, Ok(true));
@@ -93,18 +93,18 @@ async fn hook_gets_only_allowed_variables_and_leaks_no_secret() {
     let unlisted = [("BASH_ENV".to_owned(), "hunter2".to_owned())].into();
     for (change, expected) in [
         (DnsChange { hook: "other".into(), ..dns_change() }, "[dns.other]"),
-        (DnsChange { environment: unlisted, ..dns_change() }, "no variable BASH_ENV"),
-        (DnsChange { fqdn: "$(id)".into(), ..dns_change() }, "only domains"),
+        (DnsChange { environment: unlisted, ..dns_change() }, "the variable BASH_ENV"),
+        (DnsChange { fqdn: "$(id)".into(), ..dns_change() }, "only accepts domains"),
         (DnsChange { environment: [].into(), ..dns_change() }, "denied"),
         (dns_change(), "output is in the helper's journal"),
     ] {
         assert_refused(host.request_dns_change(change).await, expected);
     }
     for (list, expected) in [
-        (HOOK.replace("KEY", "LD_PRELOAD"), "no variable that settings may set"),
-        (format!("{HOOK}cleanup = ['true']"), "only the style certbot"),
+        (HOOK.replace("KEY", "LD_PRELOAD"), "not an allowed variable name"),
+        (format!("{HOOK}cleanup = ['true']"), "only valid for the style certbot"),
         (format!("{HOOK}style = 'certbot'\ncleanup = []"), "names no program"),
-        (format!("{HOOK}style = 'acme.sh'"), "one file of dnsapi"),
+        (format!("{HOOK}style = 'acme.sh'"), "one dnsapi file"),
     ] {
         host.write_file("helper.toml", &list);
         assert_refused(host.request_dns_change(dns_change()).await, expected);

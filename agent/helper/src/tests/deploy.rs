@@ -92,16 +92,19 @@ async fn invalid_request_leaves_the_current_certificate() {
     let new = host.generate_cert("0b");
     let at = |folder| CertFiles { folder: host.path(folder), ..new.clone() };
     for (cert, expected) in [
-        (at("/elsewhere"), "allows no file"),
-        (at("open"), "allows no secrets"),
-        (at("web/../open"), "no plain path"),
-        (at("link"), "no link is followed"),
+        (at("/elsewhere"), "add its directory to"),
+        (at("open"), "secrets are not allowed"),
+        (at("web/../open"), "must be absolute"),
+        (at("link"), "symbolic link"),
         (CertFiles { serial: "../a".into(), ..new.clone() }, "hex digits"),
         (CertFiles { mode: 0o644, ..new.clone() }, "mode 0644"),
         (CertFiles { owner: Some("no-such-user".into()), ..new.clone() }, "has no user"),
         (CertFiles { key: host.generate_cert("0c").key, ..new.clone() }, "does not belong"),
         (CertFiles { key: "hunter2".into(), ..new.clone() }, "not valid PEM"),
-        (CertFiles { chain: new.chain.clone() + &new.key, ..new.clone() }, "holds a private key"),
+        (
+            CertFiles { chain: new.chain.clone() + &new.key, ..new.clone() },
+            "contains a private key",
+        ),
     ] {
         assert_refused(host.request_deploy(&cert).await, expected);
         assert_eq!(host.list_dir("web"), ["current", "peerage-1-0a"]);

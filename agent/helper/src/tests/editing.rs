@@ -116,6 +116,6 @@ async fn uneditable_or_concurrently_changed_file_is_left_alone() {
     let mut editor = open(&host);
     editor.allow(Capability::Network).unwrap();
     host.write_file("helper.toml", "[comand]\n");
-    assert!(editor.save().unwrap_err().to_string().contains("changed meanwhile"));
+    assert!(editor.save().unwrap_err().to_string().contains("changed by another program"));
     assert!(AllowlistEditor::open(&host.path("helper.toml")).is_err());
 }

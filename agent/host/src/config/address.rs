@@ -38,7 +38,7 @@ impl FromStr for Listen {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let address: SocketAddr = text.parse().map_err(|_| {
-            format!("ADDRESS:PORT such as 0.0.0.0:{PORT} or [::]:{PORT} was expected, not {text:?}")
+            format!("expected ADDRESS:PORT, such as 0.0.0.0:{PORT} or [::]:{PORT}, not {text:?}")
         })?;
         if is_reserved(address.ip()) {
             return Err(LinkError::Reserved(text.to_owned()).to_string());
@@ -86,7 +86,7 @@ impl FromStr for WebListen {
             Self::DEFAULT => Ok(Self::BesideMesh),
             _ => text.parse().map(Self::At).map_err(|_| {
                 format!(
-                    "ADDRESS:PORT such as [::]:{}, auto or off was expected, not {text:?}",
+                    "expected ADDRESS:PORT such as [::]:{}, auto or off, not {text:?}",
                     PORT + 1
                 )
             }),

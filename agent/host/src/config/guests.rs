@@ -21,7 +21,7 @@ pub(super) fn parse_engine_sockets(
                 Err(format!("qemu has no socket: it can only be \"{OFF}\""))
             }
             Some(path) if path.starts_with('/') => Ok((engine, Some(path.into()))),
-            _ => Err(format!("{name} takes a path that begins with /, or \"{OFF}\"")),
+            _ => Err(format!("{name} must be an absolute path, or \"{OFF}\"")),
         }
     };
     match value {
@@ -30,6 +30,6 @@ pub(super) fn parse_engine_sockets(
         Some(value) if value.as_str() == Some(OFF) => {
             Ok(Engine::ALL.map(|engine| (engine, None)).into())
         }
-        Some(_) => Err(format!("it is a table of engines, or \"{OFF}\" for all")),
+        Some(_) => Err(format!("it must be a table of engines, or \"{OFF}\" to disable all")),
     }
 }

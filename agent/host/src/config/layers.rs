@@ -88,7 +88,7 @@ pub(super) fn read_toml_layer(path: &Path) -> Result<Layer, ConfigError> {
         if let Some(value) = values.remove(alias)
             && values.insert(key.to_owned(), value).is_some()
         {
-            let message = format!("{alias} is another name for it: remove one of the two");
+            let message = format!("{alias} is an alias of this key: remove one of the two");
             return Err(ConfigError::Invalid { key: key.to_owned(), source_name: source, message });
         }
     }

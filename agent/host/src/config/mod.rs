@@ -241,7 +241,7 @@ pub enum ConfigError {
         source: io::Error,
     },
     /// The file is not TOML.
-    #[error("{source_name} is not TOML: {message}")]
+    #[error("{source_name} is not valid TOML: {message}")]
     Malformed {
         /// The file.
         source_name: String,
@@ -249,7 +249,7 @@ pub enum ConfigError {
         message: String,
     },
     /// The key is unknown.
-    #[error("there is no key {:?}, which {source_name} gives; there are: {}", redact(key), KEYS.join(", "))]
+    #[error("unknown key {:?} in {source_name}; valid keys: {}", redact(key), KEYS.join(", "))]
     UnknownKey {
         /// The unknown key.
         key: String,
@@ -257,7 +257,7 @@ pub enum ConfigError {
         source_name: String,
     },
     /// The value is invalid for its key.
-    #[error("{key} as given by {source_name} is wrong: {}", redact(message))]
+    #[error("invalid {key} in {source_name}: {}", redact(message))]
     Invalid {
         /// The key.
         key: String,
@@ -268,12 +268,15 @@ pub enum ConfigError {
     },
     /// The configuration file sets both `advertise` and `[[link]]`.
     #[error(
-        "{0} gives both advertise and [[link]]: say it one way, and take the other away; [[link]] \
-         can say priorities, advertise is in order"
+        "{0} sets both advertise and [[link]]: remove one of them; [[link]] has priorities, while \
+         advertise is tried in order"
     )]
     TwoLinkLists(String),
     /// Links with priorities can be set only in the file.
-    #[error("{source_name} cannot give links with priorities: use {advertise}, best first")]
+    #[error(
+        "{source_name} cannot set link priorities: use {advertise}, with the preferred \
+         address first"
+    )]
     OnlyInFile {
         /// The environment variable.
         source_name: String,
@@ -281,7 +284,7 @@ pub enum ConfigError {
         advertise: String,
     },
     /// Both `join` and `join_file` are set.
-    #[error("both join (by {join}) and join_file (by {join_file}) are given: take one away")]
+    #[error("both join (from {join}) and join_file (from {join_file}) are set: remove one")]
     TwoJoins {
         /// The file, environment variable or flag that sets `join`.
         join: String,
@@ -364,9 +367,9 @@ impl Config {
         let length = raw.socket.as_os_str().len();
         if length > SOCKET_PATH_BYTES_MAX {
             let message = format!(
-                "the path is {length} bytes long, and Linux takes {SOCKET_PATH_BYTES_MAX} at most \
-                 for a socket: give a shorter one, and the same to the commands (--socket or \
-                 PEERAGE_SOCKET)"
+                "the socket path is {length} bytes long, but Linux allows at most \
+                 {SOCKET_PATH_BYTES_MAX}: use a shorter one, for the agent and the CLI (--socket \
+                 or PEERAGE_SOCKET)"
             );
             return Err(invalid("socket", message));
         }
@@ -390,10 +393,10 @@ impl Config {
                 (None, None) => None,
                 (Some(certificate), Some(key)) => Some((certificate, key)),
                 (Some(_), None) => {
-                    return Err(invalid("web_certificate", "web_key is missing beside it".into()));
+                    return Err(invalid("web_certificate", "web_key must be set too".into()));
                 }
                 (None, Some(_)) => {
-                    return Err(invalid("web_key", "web_certificate is missing beside it".into()));
+                    return Err(invalid("web_key", "web_certificate must be set too".into()));
                 }
             },
             trusted_origins: raw.web_trusted_origins,
@@ -401,12 +404,13 @@ impl Config {
             metrics_open: raw.web_metrics_open,
         };
         if let Some(origin) = web.trusted_origins.iter().find(|origin| !is_web_origin(origin)) {
-            let message = format!("{origin:?} is no origin, such as https://dc.example.org");
+            let message =
+                format!("{origin:?} is not a valid origin, such as https://dc.example.org");
             return Err(invalid("web_trusted_origins", message));
         }
         for (key, dir) in [("mirror", &raw.mirror), ("credentials", &raw.credentials)] {
             if let Some(dir) = dir.as_ref().filter(|dir| !dir.is_absolute()) {
-                let message = format!("{dir:?} does not begin with /, so it is no certain place");
+                let message = format!("{dir:?} is not an absolute path");
                 return Err(invalid(key, message));
             }
         }
@@ -449,13 +453,16 @@ impl Config {
     pub fn reload_message(&self, new: &Self) -> String {
         let later = self.keys_needing_restart(new);
         let level = match self.log == new.log {
-            true => format!("the log stays at {:?}", new.log),
-            false => format!("the log is at {:?} now", new.log),
+            true => format!("the log level is still {:?}", new.log),
+            false => format!("the log level is now {:?}", new.log),
         };
         match later.is_empty() {
             true => format!("{level}; nothing else has changed"),
             false => {
-                format!("{level}; what changed of {} holds from the next start", later.join(", "))
+                format!(
+                    "{level}; the changes to {} take effect when the agent restarts",
+                    later.join(", ")
+                )
             }
         }
     }
@@ -497,8 +504,8 @@ impl Config {
         let more =
             if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
         Some(format!(
-            "ignored, since no key is named so: {names}{more}; if {first} was meant for this agent, \
-             it is misspelt: `peerage config show` lists the keys"
+            "unknown configuration keys were ignored: {names}{more}; if {first} is meant for this \
+             agent, check its spelling with `peerage config show`"
         ))
     }
 
@@ -606,14 +613,14 @@ fn parse_connections(value: &Value) -> Result<usize, String> {
     let fits = |number: &usize| (ACTIVE_VIEW_MIN..=ACTIVE_VIEW_MAX).contains(number);
     number
         .filter(fits)
-        .ok_or_else(|| format!("give a number from {ACTIVE_VIEW_MIN} to {ACTIVE_VIEW_MAX}"))
+        .ok_or_else(|| format!("use a number from {ACTIVE_VIEW_MIN} to {ACTIVE_VIEW_MAX}"))
 }
 
 fn parse_limit(value: &Value, max: u64) -> Result<u64, String> {
     let number = value.as_str().map_or(value.deserialize().ok(), |text| text.parse().ok());
     number
         .filter(|number| (1..=max).contains(number))
-        .ok_or_else(|| format!("give a number from 1 to {max}"))
+        .ok_or_else(|| format!("use a number from 1 to {max}"))
 }
 
 /// Returns whether `text` is a web origin: a scheme, a host and an optional port.
@@ -646,7 +653,7 @@ fn display_entries(figment: &Figment) -> Vec<ConfigEntry> {
             }
             Ok(value) => value.as_str().map(str::to_owned).into_iter().collect(),
             Err(_) if key == "name" => {
-                let source = "the host's name, unless the node has one already".to_owned();
+                let source = "the host name, unless the node already has a name".to_owned();
                 return ConfigEntry { key, value: vec![host_name()], source };
             }
             Err(_) => return ConfigEntry { key, value: vec![], source: DEFAULTS.to_owned() },

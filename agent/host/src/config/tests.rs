@@ -109,12 +109,13 @@ fn reload_reports_when_changes_take_effect() {
     let before = load();
     assert_eq!(
         before.reload_message(&load()),
-        "the log stays at \"info\"; nothing else has changed"
+        "the log level is still \"info\"; nothing else has changed"
     );
     fs::write(&file, "log = 'debug'\njoin = 'peerage1-y'\nname = 'pve-7'\n").unwrap();
     assert_eq!(
         before.reload_message(&load()),
-        "the log is at \"debug\" now; what changed of name, join holds from the next start"
+        "the log level is now \"debug\"; the changes to name, join take effect when the agent \
+         restarts"
     );
 }
 
@@ -139,7 +140,7 @@ fn long_socket_path_error_gives_length_and_source() {
     let (_folder, file) = write_config(&text);
     let name = file.display().to_string();
     let error = load_config(file, &[]).unwrap_err();
-    for word in ["socket", &name, "108 bytes", "107 at most", "--socket"] {
+    for word in ["socket", &name, "108 bytes", "at most 107", "--socket"] {
         assert!(error.contains(word), "{word:?} is not in {error:?}");
     }
     let long = text.trim_start_matches("socket = '").trim_end_matches("'\n").to_owned();
@@ -154,10 +155,10 @@ fn invalid_value_error_says_what_is_expected() {
     for (text, expected) in [
         ("name = 5\n", ["name", "string"]),
         ("listen = 'here'\n", ["listen", "ADDRESS:PORT"]),
-        ("advertise = ['0.0.0.0']\n", ["advertise", "nobody can be found"]),
+        ("advertise = ['0.0.0.0']\n", ["advertise", "not a unicast host address"]),
         ("advertise = '192.0.2.7'\n", ["advertise", "sequence"]),
         ("socket = ''\n", ["socket", "empty"]),
-        ("name = \n", ["not TOML", "line 1"]),
+        ("name = \n", ["not valid TOML", "line 1"]),
     ] {
         let (_folder, file) = write_config(text);
         let name = file.display().to_string();
@@ -188,7 +189,7 @@ fn helper_socket_can_be_set_under_either_name() {
     }
     let (_directory, file) = write_config("helper = '/a'\nhands = '/b'");
     let error = load_config(file, &[]).unwrap_err();
-    assert!(error.contains("hands is another name for it"), "{error}");
+    assert!(error.contains("hands is an alias of this key"), "{error}");
 }
 
 #[test]
@@ -258,15 +259,18 @@ fn advertise_keeps_its_order_and_overrides_file_links() {
 fn invalid_link_error_gives_key_and_reason() {
     for (text, expected) in [
         ("[[link]]\naddress = '10.0.0.300'\n", ["link", "four numbers from 0 to 255"]),
-        ("[[link]]\naddress = 'pve_1..lan'\n", ["link", "nothing before one of its dots"]),
+        ("[[link]]\naddress = 'pve_1..lan'\n", ["link", "empty label before a dot"]),
         ("[[link]]\naddress = 'fe80::1'\n", ["link", "link-local"]),
-        ("[[link]]\naddress = '10.0.1.5'\npriority = 0\n", ["link", "from 1 (the best) to 255"]),
-        ("[[link]]\naddress = '10.0.1.5'\npriority = -1\n", ["link", "from 1 (the best) to 255"]),
+        ("[[link]]\naddress = '10.0.1.5'\npriority = 0\n", ["link", "from 1 (highest) to 255"]),
+        ("[[link]]\naddress = '10.0.1.5'\npriority = -1\n", ["link", "from 1 (highest) to 255"]),
         ("[[link]]\naddress = '10.0.1.5'\nprio = 1\n", ["prio", "priority"]),
         ("[[link]]\npriority = 1\n", ["link", "address"]),
         ("[link]\naddress = '10.0.1.5'\n", ["link", "sequence"]),
         ("[[link]]\naddress = '10.0.1.5'\n[[link]]\naddress = '10.0.1.5'\n", ["link", "twice"]),
-        ("advertise = ['10.0.1.5']\n[[link]]\naddress = '10.0.1.6'\n", ["[[link]]", "one way"]),
+        (
+            "advertise = ['10.0.1.5']\n[[link]]\naddress = '10.0.1.6'\n",
+            ["[[link]]", "remove one of them"],
+        ),
     ] {
         let (_folder, file) = write_config(text);
         let name = file.display().to_string();

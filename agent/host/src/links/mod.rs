@@ -235,7 +235,7 @@ pub enum LinksError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The agent is shutting down.
-    #[error("the agent stops")]
+    #[error("the agent is shutting down")]
     Stopping,
 }
 

@@ -43,7 +43,7 @@ impl<P: Into<RosterAddrs>, F: Fn(NodeId) -> P + Send + Sync + 'static> Addresses
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum DialError {
     /// This node is not in a cluster, so it has no peers.
-    #[error("this node is in no Data Center")]
+    #[error("this node is standalone")]
     Standalone,
     /// A node cannot connect to itself.
     #[error("this is the node itself")]
@@ -82,13 +82,13 @@ pub enum DialError {
     #[error("refused: {0}")]
     Refused(Refusal),
     /// This node refused the node that it reached.
-    #[error("refused here: {0}")]
+    #[error("refused by this node: {0}")]
     RefusedHere(Refusal),
     /// The node was reached, but the hello exchange failed.
-    #[error("reached, but {0}")]
+    #[error("it is reachable, but {0}")]
     NoHello(String),
     /// The node is in backoff after a failed dial.
-    #[error("not tried again for {}: {last}", HumanDuration(*.wait))]
+    #[error("the next attempt is in {}; last error: {last}", HumanDuration(*.wait))]
     Resting {
         /// The remaining backoff.
         wait: Duration,
@@ -97,7 +97,7 @@ pub enum DialError {
     },
     /// Dials to nodes that were never reached since this agent started are rate-limited, and the
     /// limit is exhausted.
-    #[error("never reached so far, and not tried again for {}", HumanDuration(*.wait))]
+    #[error("it has never been reached; the next attempt is in {}", HumanDuration(*.wait))]
     Unmet {
         /// The time until the next attempt is allowed.
         wait: Duration,
@@ -106,10 +106,10 @@ pub enum DialError {
     #[error("the connection ended: {0}")]
     Lost(String),
     /// The node is connected, but large packets do not reach it (MTU black hole).
-    #[error("nothing larger than a small packet arrives there")]
+    #[error("large packets do not reach it (MTU problem)")]
     Stalled,
     /// The mesh was shut down.
-    #[error("the agent stops")]
+    #[error("the agent is shutting down")]
     Stopped,
 }
 
@@ -146,9 +146,9 @@ impl std::fmt::Display for WrongKeyDisplay<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { at, found, is_self } = self;
         match is_self {
-            true => f.write_str("that address is this very host's"),
+            true => f.write_str("that address belongs to this host"),
             false => {
-                write!(f, "the host {at:#} is node {}, not the one that was dialled", found.short())
+                write!(f, "the host {at:#} is node {}, not the expected node", found.short())
             }
         }
     }
@@ -319,7 +319,9 @@ fn describe_pending_candidate(candidate: &DialCandidate) -> String {
         DialCandidate::Direct(address, _) => {
             small_mtu_hint(*address).unwrap_or_else(|| "silent".to_owned())
         }
-        DialCandidate::Named(..) | DialCandidate::Relay(_) => "not looked up yet".to_owned(),
+        DialCandidate::Named(..) | DialCandidate::Relay(_) => {
+            "its address has not been resolved yet".to_owned()
+        }
     }
 }
 

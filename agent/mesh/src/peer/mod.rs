@@ -259,7 +259,7 @@ impl Peer {
             EnqueueOutcome::Full => {
                 self.counters.overruns.add(1);
                 self.counters.frames_dropped.add(1);
-                let message = format!("{OUTBOX_BYTES_MAX} bytes wait to be taken");
+                let message = format!("the send queue is full ({OUTBOX_BYTES_MAX} bytes)");
                 self.close(CloseCode::Overrun, &message);
                 return false;
             }

@@ -27,7 +27,7 @@ impl Pool {
         let new = Arc::new(new);
         let mut table = self.write_state();
         if table.stopped {
-            return new.close(CloseCode::Shutdown, "the agent stops");
+            return new.close(CloseCode::Shutdown, "the agent is shutting down");
         }
         self.counters.connections.add(1);
         let old = table.peers.get(&new.id).cloned();
@@ -76,7 +76,7 @@ impl Pool {
             }
             (Some(Precedence::Worse), Some(_)) => self.retire_connection(new.clone()),
             (Some(Precedence::Stale), Some(_)) => {
-                new.close(CloseCode::Replaced, "of an earlier start of this node");
+                new.close(CloseCode::Replaced, "the connection predates the agent's restart");
             }
         }
         if let Some(dial) = dial {

@@ -94,7 +94,7 @@ async fn connection_closed_during_the_hello_reports_the_reason() {
     let (dialled, ()) = tokio::join!(with_timeout(a.mesh.connect(b.id)), close_during_hello);
     let error = dialled.unwrap_err().to_string();
     let code = CloseCode::Shutdown;
-    assert_eq!(error, format!(r#"reached, but closed by the peer: {code} "two\nlines""#));
+    assert_eq!(error, format!("it is reachable, but closed by the peer: {code} \"two\\nlines\""));
 }
 
 #[tokio::test(start_paused = true)]

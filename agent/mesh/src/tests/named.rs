@@ -101,14 +101,14 @@ async fn dial_reaching_own_host_is_not_reported_as_wrong_key() {
         let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err();
         let DialError::Unreachable { .. } = &error else { panic!("{error:?}") };
         let message = error.to_string();
-        assert!(message.contains(&format!("{} (that address is this very host's)", a.address())));
+        assert!(message.contains(&format!("{} (that address belongs to this host)", a.address())));
         assert!(message.contains("127.0.0.9:9 (silent)"), "{message}");
     }
     // If the dialling host's own address is the only one, the error reports just that.
     network.set_socket_addrs(b.id, vec![a.address()]);
     let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err();
     assert!(matches!(error, DialError::WrongKey { is_self: true, .. }), "{error:?}");
-    assert_eq!(error.to_string(), "that address is this very host's");
+    assert_eq!(error.to_string(), "that address belongs to this host");
     // If another host responds at one of the addresses, the error reports that.
     let c = network.start_member(3);
     network.set_socket_addrs(b.id, vec![c.address(), a.address()]);

@@ -15,7 +15,7 @@ pub enum DisconnectReason {
         message: String,
     },
     /// This node closed the connection.
-    #[error("closed here: {code} {message:?}")]
+    #[error("closed by this node: {code} {message:?}")]
     Here {
         /// The close code that this node sent.
         code: CloseCode,
@@ -23,7 +23,7 @@ pub enum DisconnectReason {
         message: String,
     },
     /// No packet arrived within [`crate::IDLE_TIMEOUT`].
-    #[error("silent for too long")]
+    #[error("the connection timed out")]
     Silent,
     /// A stateless reset arrived: the peer's agent has restarted.
     #[error("the peer restarted")]

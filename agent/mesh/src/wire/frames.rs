@@ -22,7 +22,7 @@ const STEP_TIMES: usize = 4;
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The frame exceeds the size limit; none of it was read or written.
-    #[error("a frame of {found} bytes, more than the {bound} that are allowed")]
+    #[error("a frame of {found} bytes exceeds the limit of {bound}")]
     TooLong {
         /// The length of the frame.
         found: usize,
@@ -30,7 +30,7 @@ pub enum FrameError {
         bound: usize,
     },
     /// The stream ended within a frame.
-    #[error("the stream ended within a frame")]
+    #[error("the stream ended in the middle of a frame")]
     CutShort,
     /// The stream or its connection failed.
     #[error(transparent)]

@@ -78,7 +78,7 @@ impl Gate for ClosedGate {
     }
 
     async fn judge(&self, _peer: NodeId, _hello: &Hello, _remote: SocketAddr) -> Verdict {
-        Verdict::Refuse(Refusal::new(RefusalCode::Standalone, "nobody is served here"))
+        Verdict::Refuse(Refusal::new(RefusalCode::Standalone, "this node accepts no connections"))
     }
 
     fn refused(&self, _peer: NodeId, _refusal: Refusal) {}
@@ -175,17 +175,17 @@ pub(crate) struct HelloOutcome {
 /// Why the hello exchange failed. The connection is closed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum HelloError {
-    #[error("this node is in no Data Center")]
+    #[error("this node is standalone")]
     Standalone,
     #[error("refused: {0}")]
     RefusedByPeer(Refusal),
-    #[error("refused here: {0}")]
+    #[error("refused by this node: {0}")]
     RefusedHere(Refusal),
-    #[error("no answer to the hello within {}", HumanDuration(HELLO_TIMEOUT))]
+    #[error("the handshake got no response within {}", HumanDuration(HELLO_TIMEOUT))]
     TooSlow,
-    #[error("not a hello: {0}")]
+    #[error("invalid handshake: {0}")]
     Malformed(String),
-    #[error("the answer is of a newer version: {0}")]
+    #[error("the response is from a newer version: {0}")]
     Newer(DecodeError),
     #[error(transparent)]
     Connection(DisconnectReason),
@@ -278,7 +278,7 @@ pub(crate) async fn accept_hello(
         let ours = gate.hello();
         let verdict = match (&theirs, &ours) {
             (Err(error), _) => {
-                refusal_verdict(RefusalCode::Malformed, format!("not a hello: {error}"))
+                refusal_verdict(RefusalCode::Malformed, format!("invalid handshake: {error}"))
             }
             (Ok(_), Some(_)) if peer == key.node_id() => {
                 refusal_verdict(RefusalCode::DuplicateIdentity, "this node has the same identity")
@@ -330,8 +330,8 @@ async fn check_version_and_authorize(
 ) -> Verdict {
     if theirs.wire_version < WIRE_VERSION_OLDEST {
         let message = format!(
-            "the older of the two nodes speaks version {} of the protocol between members, and the \
-             newer one needs {WIRE_VERSION_OLDEST} or later: upgrade the older one",
+            "the older node uses cluster protocol version {}, but the newer one needs \
+             {WIRE_VERSION_OLDEST} or later: upgrade the older node",
             theirs.wire_version
         );
         return refusal_verdict(RefusalCode::Version, message);

@@ -23,7 +23,7 @@ const IPV6_BYTES: u32 = 40;
 /// Sends no packets.
 pub fn small_mtu_hint(address: SocketAddr) -> Option<String> {
     small_mtu_problem(address).map(|problem| {
-        format!("{problem}: raise the MTU of the link or tunnel, or take another address")
+        format!("{problem}: raise the MTU of the link or tunnel, or use another address")
     })
 }
 
@@ -36,8 +36,7 @@ pub fn small_mtu_problem(address: SocketAddr) -> Option<String> {
 }
 
 fn describe_small_mtu(mtu: u32, needed: u32) -> Option<String> {
-    (mtu < needed)
-        .then(|| format!("the way there takes packets of {mtu} bytes, and QUIC needs {needed}"))
+    (mtu < needed).then(|| format!("the path has an MTU of {mtu} bytes, but QUIC needs {needed}"))
 }
 
 /// Returns the kernel's path MTU to `address`, including headers.
@@ -59,7 +58,7 @@ mod tests {
     fn mtu_below_the_quic_minimum_is_reported() {
         assert_eq!(describe_small_mtu(1228, 1228), None);
         assert!(
-            describe_small_mtu(1227, 1228).unwrap().contains("1227 bytes, and QUIC needs 1228")
+            describe_small_mtu(1227, 1228).unwrap().contains("1227 bytes, but QUIC needs 1228")
         );
     }
 

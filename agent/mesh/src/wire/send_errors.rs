@@ -58,13 +58,13 @@ impl SendErrorLog {
 fn describe_error(ip: IpAddr, error: &io::Error) -> String {
     match error.raw_os_error().map(Errno::from_raw_os_error) {
         Some(Errno::NETUNREACH | Errno::NETDOWN | Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT) => {
-            format!("the network is unreachable to {ip}: this host has no route there now")
+            format!("the network is unreachable: this host has no route to {ip}")
         }
         Some(Errno::HOSTUNREACH | Errno::HOSTDOWN) => {
-            format!("{ip} is unreachable: no host answers there, or a router turned it away")
+            format!("{ip} is unreachable: the host is down, or a router rejected the packets")
         }
         Some(Errno::PERM | Errno::ACCESS) => {
-            format!("this host's firewall lets nothing out to {ip}")
+            format!("this host's firewall blocks outgoing packets to {ip}")
         }
         _ => format!("nothing can be sent to {ip}: {error}"),
     }
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn errors_have_readable_messages() {
         let of = |errno: Errno| describe_error([192, 0, 2, 7].into(), &errno.into());
-        let expected = "the network is unreachable to 192.0.2.7: this host has no route there now";
+        let expected = "the network is unreachable: this host has no route to 192.0.2.7";
         assert_eq!(of(Errno::NETUNREACH), expected);
         assert!(of(Errno::PERM).contains("firewall"));
         for errno in [Errno::NETUNREACH, Errno::HOSTUNREACH, Errno::PERM, Errno::NOBUFS] {

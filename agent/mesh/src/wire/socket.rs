@@ -361,7 +361,7 @@ mod tests {
         });
         let lines = String::from_utf8(lines.lock().unwrap().clone()).unwrap();
         assert_eq!(lines.lines().count(), 1, "{lines}");
-        assert!(lines.contains("nothing out to 255.255.255.255"), "{lines}");
+        assert!(lines.contains("outgoing packets to 255.255.255.255"), "{lines}");
         assert!(!lines.contains("sendmsg") && !lines.contains("Os {"), "{lines}");
     }
 

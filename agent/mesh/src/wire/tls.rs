@@ -37,7 +37,7 @@ const PKCS8_PREFIX: [u8; 16] = [
 
 /// The dialled host presented a different key than expected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the host there is node {}, not {}", found.short(), expected.short())]
+#[error("the host at that address is node {}, not {}", found.short(), expected.short())]
 pub(crate) struct WrongKeyError {
     /// The node that was dialled.
     pub(crate) expected: NodeId,

@@ -183,7 +183,7 @@ impl<S: AdmissionTransport> Admitter<S> {
         }
         write_member_frame(send, &MemberFrame::Done(ProvenVector { vector, tallies })).await?;
         if read_joiner_frame(recv).await? != JoinerFrame::Ready {
-            return Err(AdmissionError::Joiner("said something out of turn").into());
+            return Err(AdmissionError::Joiner("sent an unexpected message").into());
         }
         if let Some(batch_ticket) = batch_ticket {
             batch_ticket.wait_for_batch(join_batch_delay(self.roster().count())).await;
@@ -274,7 +274,9 @@ impl<S: AdmissionTransport> Admitter<S> {
             if validated.replaces != replaces {
                 // The requested name now belongs to a different member, which has not been checked
                 // for being offline.
-                return Err(Refusal::Busy("the name is just being given to another".into()));
+                return Err(Refusal::Busy(
+                    "another node is joining with the same name right now".into(),
+                ));
             }
             if replica.gc_round_count() != gc_rounds_at_snapshot {
                 // A garbage-collection round completed after the snapshot was sent, so the joining

@@ -152,7 +152,9 @@ where
         silent = match (outcome, address.name()) {
             (Ok(()), _) => return Ok(()),
             (Err(cause), None) => cause,
-            (Err(cause), Some(name)) => format!("{name} leads there to {}: {cause}", at.ip()),
+            (Err(cause), Some(name)) => {
+                format!("the admitting node resolves {name} to {}: {cause}", at.ip())
+            }
         };
     }
     Err(DialBackError::Silent(silent))
@@ -191,10 +193,10 @@ fn describe_failure(causes: DialBackCauses, sources: &[SocketAddr]) -> String {
     let DialBackCauses { unresolved, last_dial_error: silent } = causes;
     let mut causes: Vec<String> = silent.into_iter().chain(unresolved).collect();
     if causes.is_empty() {
-        causes.push("it gave no address".to_owned());
+        causes.push("it has not advertised an address".to_owned());
     }
     if let Some(source) = sources.first() {
-        causes.push(format!("nor does it answer where its packets come from, at {source}"));
+        causes.push(format!("it does not respond at its source address {source} either"));
     }
     causes.join("; ")
 }
@@ -304,7 +306,7 @@ mod tests {
         let (found, _) = run_dial_back(&named, "127.0.0.1:4747", &zone, &[]).await;
         assert_eq!(
             found.unwrap_err(),
-            "pve-8.lan leads there to 10.0.0.8: 10.0.0.8:4747 is silent"
+            "the admitting node resolves pve-8.lan to 10.0.0.8: 10.0.0.8:4747 is silent"
         );
     }
 
@@ -314,8 +316,8 @@ mod tests {
         let (found, _) = run_dial_back(&named, SOURCE, &Zone::default(), &[]).await;
         assert_eq!(
             found.unwrap_err(),
-            "10.0.0.5:4747 is silent; pve-9.lan does not resolve: Name or service not known; nor \
-             does it answer where its packets come from, at 203.0.113.9:31000"
+            "10.0.0.5:4747 is silent; pve-9.lan does not resolve: Name or service not known; it \
+             does not respond at its source address 203.0.113.9:31000 either"
         );
     }
 

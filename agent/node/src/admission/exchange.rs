@@ -29,7 +29,7 @@ pub enum AdmissionError {
     #[error(transparent)]
     Connection(#[from] quinn::ConnectionError),
     /// The joiner timed out or violated the protocol.
-    #[error("the joiner {0}")]
+    #[error("the joining node {0}")]
     Joiner(&'static str),
     /// A local write failed.
     #[error(transparent)]
@@ -41,7 +41,7 @@ pub enum AdmissionError {
 /// # Errors
 /// [`Refusal::Busy`] if the TLS session exports no keying material.
 pub fn binding(connection: &Connection) -> Result<Binding, Refusal> {
-    let none = || Refusal::Busy("the connection gives no keying material".into());
+    let none = || Refusal::Busy("the TLS session cannot export keying material".into());
     joining_binding(connection).ok_or_else(none)
 }
 
@@ -53,10 +53,12 @@ pub(super) async fn read_join_request(
     recv: &mut RecvStream,
 ) -> Result<FirstRequest, AdmissionError> {
     let frame = with_preauth_timeout(read_frame(recv, REQUEST_BYTES_MAX)).await??;
-    let frame = frame.ok_or(AdmissionError::Joiner("said nothing"))?;
+    let frame = frame.ok_or(AdmissionError::Joiner("sent no response"))?;
     Ok(match JoinerFrame::decode(&frame) {
         Ok(JoinerFrame::Request(request)) => binding(connection).map(|b| (request, b)),
-        Ok(JoinerFrame::Ready) => Err(Refusal::Malformed("it does not open with a request".into())),
+        Ok(JoinerFrame::Ready) => {
+            Err(Refusal::Malformed("the stream does not begin with a request".into()))
+        }
         Err(error) => Err(Refusal::Malformed(error.to_string())),
     })
 }
@@ -77,8 +79,8 @@ pub(super) async fn read_joiner_frame(
     recv: &mut RecvStream,
 ) -> Result<JoinerFrame, AdmissionError> {
     let frame = with_frame_timeout(read_frame(recv, REQUEST_BYTES_MAX)).await??;
-    let frame = frame.ok_or(AdmissionError::Joiner("hung up before it was ready"))?;
-    JoinerFrame::decode(&frame).map_err(|_| AdmissionError::Joiner("sent what does not read"))
+    let frame = frame.ok_or(AdmissionError::Joiner("closed the connection too early"))?;
+    JoinerFrame::decode(&frame).map_err(|_| AdmissionError::Joiner("sent malformed data"))
 }
 
 pub(super) async fn write_member_frame(
@@ -91,11 +93,11 @@ pub(super) async fn write_member_frame(
 pub(super) async fn with_preauth_timeout<T>(
     step: impl Future<Output = T>,
 ) -> Result<T, AdmissionError> {
-    timeout(PREAUTH_TIMEOUT, step).await.map_err(|_| AdmissionError::Joiner("said nothing"))
+    timeout(PREAUTH_TIMEOUT, step).await.map_err(|_| AdmissionError::Joiner("sent no response"))
 }
 
 pub(super) async fn with_frame_timeout<T>(
     step: impl Future<Output = T>,
 ) -> Result<T, AdmissionError> {
-    timeout(FRAME_TIMEOUT, step).await.map_err(|_| AdmissionError::Joiner("fell silent"))
+    timeout(FRAME_TIMEOUT, step).await.map_err(|_| AdmissionError::Joiner("stopped sending"))
 }

@@ -99,9 +99,9 @@ pub async fn serve_invite_usage_query(
 ) -> Result<(), AdmissionError> {
     let bound = StreamKind::InviteUses.frame_bytes_max();
     let frame = with_frame_timeout(read_frame(recv, bound)).await??;
-    let frame = frame.ok_or(AdmissionError::Joiner("asked nothing"))?;
+    let frame = frame.ok_or(AdmissionError::Joiner("sent no request"))?;
     let request = InviteUsageRequest::decode(&frame)
-        .map_err(|_| AdmissionError::Joiner("asked what does not read"))?;
+        .map_err(|_| AdmissionError::Joiner("sent a malformed request"))?;
     let response = record_and_build_usage_response(roster, pending, request).encode();
     Ok(with_frame_timeout(write_response(send, StreamKind::InviteUses, &response)).await??)
 }

@@ -57,7 +57,7 @@ const ADMISSION_RESERVE_BYTES: usize = 64 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// None of the seed members named in the token responds.
-    #[error("no seed of the Join Information can be reached; tried for {}: {}", HumanDuration(*.after), .tried.join("; "))]
+    #[error("none of the nodes in the Join Information could be reached within {}: {}", HumanDuration(*.after), .tried.join("; "))]
     Unreachable {
         /// Each address with its error.
         tried: Vec<String>,
@@ -73,13 +73,13 @@ pub enum JoinError {
         refusal: Refusal,
     },
     /// A seed responded, then timed out or violated the protocol.
-    #[error("joining broke off: {0}")]
+    #[error("the join was interrupted: {0}")]
     BrokeOff(String),
     /// The seed sent a message that requires a newer version.
-    #[error("the seed is of a newer version: {0}")]
+    #[error("the admitting node runs a newer version: {0}")]
     Newer(DecodeError),
     /// The data received from the seed member could not be stored. This node has not been admitted.
-    #[error("this node cannot keep what {seed} sent: {error}")]
+    #[error("this node cannot store the data from {seed}: {error}")]
     Disk {
         /// The seed.
         seed: String,
@@ -348,7 +348,9 @@ impl Joiner {
             GcWatermark::decode(&gc_watermark).map_err(|e| JoinError::BrokeOff(e.to_string()))?;
         let snapshot = ReplicaSnapshot { changes, vector, tallies, floor: gc_watermark };
         if !snapshot.is_complete() {
-            return Err(JoinError::BrokeOff("the seed left out values that show".to_owned()));
+            return Err(JoinError::BrokeOff(
+                "the admitting node sent incomplete settings".to_owned(),
+            ));
         }
         let empty_replica = Replica::new(terms.datacenter, self.key.clone(), self.limits.clone());
         let Resync { mut replica, commit, .. } =
@@ -368,7 +370,9 @@ impl Joiner {
         }
         self.steps.record(JoinProgress::ADMITTED, &seed);
         if !Roster::of(&replica).is_current(&me) {
-            return Err(JoinError::BrokeOff(format!("{seed} sent no admission of this node")));
+            return Err(JoinError::BrokeOff(format!(
+                "{seed} did not send this node's admission record"
+            )));
         }
         Ok(Admission { replica, outputs, seed })
     }
@@ -384,7 +388,9 @@ impl Joiner {
             outputs.extend(replica.merge(change.clone(), false, self.clock.now()));
         }
         match changes.iter().all(|change| replica.knows(&change.dot)) {
-            false => Err(JoinError::BrokeOff("the seed left out values that show".to_owned())),
+            false => {
+                Err(JoinError::BrokeOff("the admitting node sent incomplete settings".to_owned()))
+            }
             true => Ok(()),
         }
     }
@@ -442,23 +448,24 @@ fn describe_seed_by_address(connection: &Connection) -> String {
 fn unexpected_frame_error(frame: MemberFrame, member: &str) -> JoinError {
     match frame {
         MemberFrame::Refused(refusal) => JoinError::Refused { member: member.to_owned(), refusal },
-        _ => JoinError::BrokeOff(format!("{member} said something out of turn")),
+        _ => JoinError::BrokeOff(format!("{member} sent an unexpected message")),
     }
 }
 
 async fn write_joiner_frame(send: &mut SendStream, frame: &JoinerFrame) -> Result<(), JoinError> {
     let bytes = frame.encode();
     let written = timeout(FRAME_TIMEOUT, write_frame(send, &bytes, FRAME_BYTES_MAX)).await;
-    let written = written.map_err(|_| JoinError::BrokeOff("the seed takes nothing in".into()))?;
+    let written =
+        written.map_err(|_| JoinError::BrokeOff("the admitting node stopped reading".into()))?;
     written.map_err(|e| JoinError::BrokeOff(e.to_string()))
 }
 
 async fn read_member_frame(recv: &mut RecvStream) -> Result<MemberFrame, JoinError> {
     let broke = |cause: String| JoinError::BrokeOff(cause);
     let frame = timeout(FRAME_TIMEOUT, read_frame(recv, FRAME_BYTES_MAX)).await;
-    let frame = frame.map_err(|_| broke("the seed fell silent".into()))?;
+    let frame = frame.map_err(|_| broke("the admitting node stopped responding".into()))?;
     let frame = frame.map_err(|e| broke(e.to_string()))?;
-    let frame = frame.ok_or_else(|| broke("the seed hung up".into()))?;
+    let frame = frame.ok_or_else(|| broke("the admitting node closed the connection".into()))?;
     MemberFrame::decode(&frame).map_err(|error| match error {
         DecodeError::Unknown(_) => JoinError::Newer(error),
         _ => broke(error.to_string()),
@@ -486,7 +493,7 @@ mod tests {
         let elsewhere = || {
             refusal_error(Refusal::WrongDataCenter { wanted: "a".into(), found: None, ended: None })
         };
-        let broke_off = || JoinError::BrokeOff("the seed hung up".into());
+        let broke_off = || JoinError::BrokeOff("the admitting node closed the connection".into());
         for [less, more] in [[broke_off(), clock_off()], [elsewhere(), broke_off()]] {
             let (less, more) = (failed_round_with(less), failed_round_with(more));
             let expected = more.error.to_string();

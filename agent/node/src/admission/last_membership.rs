@@ -65,7 +65,7 @@ impl LastMembership {
     /// Returns the refusal for a peer that still considers this node a member.
     pub fn refusal(&self, code: RefusalCode) -> Refusal {
         let evidence = self.evidence.clone();
-        Refusal { evidence, ..Refusal::new(code, format!("the node that answers {}", self.how)) }
+        Refusal { evidence, ..Refusal::new(code, format!("the responding node {}", self.how)) }
     }
 }
 

@@ -13,7 +13,7 @@ impl<S: AdmissionTransport> Admitter<S> {
     /// allowed, but if the member's agent is alive, the joining node must be a clone.
     pub(super) async fn check_not_cloned(&self, joiner: NodeId) -> Result<(), Refusal> {
         let place = match joiner == self.me {
-            true => Some("on the host that was asked".to_owned()),
+            true => Some("on the host that handles this join".to_owned()),
             false => self.surroundings.lives(joiner).await,
         };
         let name = self.roster().name_of(&joiner);
@@ -28,7 +28,7 @@ impl<S: AdmissionTransport> Admitter<S> {
     ) -> Result<(), Refusal> {
         let Some(replaced) = validated.replaces else { return Ok(()) };
         let presence = match replaced == self.me {
-            true => Presence::There("it is the node that was asked".to_owned()),
+            true => Presence::There("it is the node that handles this join".to_owned()),
             false => self.surroundings.presence(replaced).await,
         };
         let roster = self.roster();
@@ -49,8 +49,8 @@ impl<S: AdmissionTransport> Admitter<S> {
                     return Ok(());
                 }
                 format!(
-                    "{} sees only {alive} of {others} other members, so it cannot be sure; \
-                     `peerage remove` takes out those that are gone",
+                    "{} reaches only {alive} of {others} other members, so it cannot be sure; \
+                     remove the ones that are permanently gone with `peerage remove`",
                     roster.name_of(&self.me)
                 )
             }

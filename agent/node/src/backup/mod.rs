@@ -54,7 +54,7 @@ pub enum BackupError {
         damage: String,
     },
     /// The backup contains no cluster data.
-    #[error("{} holds nothing of a Data Center", .0.display())]
+    #[error("{} contains no cluster data", .0.display())]
     Empty(PathBuf),
 }
 
@@ -80,7 +80,7 @@ impl Backup {
         }
         let altered = all - file.image.changes.len();
         if altered > 0 && file.damage.is_none() {
-            file.damage = Some(format!("{altered} changes are not what their writers signed"));
+            file.damage = Some(format!("{altered} changes have invalid signatures"));
         }
         // Loading a replica requires a key pair. A dummy one is enough, because nothing is signed
         // here.

@@ -79,7 +79,8 @@ impl Backup {
             let fields: Vec<&str> = conflicts.iter().map(|c| c.field.as_str()).collect();
             let fields = fields.join(", ");
             format!(
-                "{path}: the edits that lost in the conflict about {fields}; its history shows them"
+                "{path}: the conflicting values of {fields} that were not chosen; they are in its \
+                 history"
             )
         });
         // A trial restore must not begin to write to the storage of the real cluster.

@@ -58,35 +58,41 @@ impl FeedEvent {
             }
             RosterEvent::Left(member, ending) => {
                 let node_name = roster.name_of(&ending.by);
-                let message = format!("{} left: {} on {node_name}", member.name, ending.who);
+                let message = format!(
+                    "{} left the cluster, at the request of {} on {node_name}",
+                    member.name, ending.who
+                );
                 let data = json!({ "id": member.id, "ended_ms": ending.at_ms });
                 Self { data, ..named("left", &member.name, member.id, message) }
             }
             RosterEvent::Removed(member, ending) => {
                 let node_name = roster.name_of(&ending.by);
-                let message = format!("{} was removed: {} on {node_name}", member.name, ending.who);
+                let message = format!(
+                    "{} was removed from the cluster by {} on {node_name}",
+                    member.name, ending.who
+                );
                 let data = json!({ "id": member.id, "ended_ms": ending.at_ms });
                 Self { data, ..named("removed", &member.name, member.id, message) }
             }
             RosterEvent::Objected(member, removal_request) => {
                 let (name, who) = (&member.name, removal_request.describe(roster));
                 let message = format!(
-                    "{name} objects to its removal, which {who} asked for: it stays until another \
-                     member says so, too (`peerage members confirm {name}`)"
+                    "{who} asked to remove {name}, but it is online and objects: it stays a \
+                     member until another member runs `peerage members confirm {name}`"
                 );
                 named("objected", name, member.id, message)
             }
             RosterEvent::DataCenterRenamed(before) => {
                 let message =
-                    format!("the Data Center {before} is now named {}", roster.datacenter_name);
+                    format!("the cluster {before} was renamed to {}", roster.datacenter_name);
                 Self { kind: "renamed", node: None, message, data: Value::Null }
             }
             RosterEvent::Renamed(member, before) => {
                 let message = match roster.name_conflict_winner(member) {
-                    None => format!("{before} is now named {}", member.name),
+                    None => format!("{before} was renamed to {}", member.name),
                     Some(holder) => format!(
-                        "{before} shows as {} now: {} has the name {}, and had it earlier; \
-                         `peerage rename {} NEW` gives it another",
+                        "{before} is now shown as {}, because {} already had the name {}; rename \
+                         it with `peerage rename {} NEW`",
                         member.name,
                         holder.id.short(),
                         member.given_name,
@@ -98,8 +104,8 @@ impl FeedEvent {
             RosterEvent::Unaccepted(member) => {
                 let (name, why) = (&member.name, roster.why_unaccepted(member));
                 let message = format!(
-                    "{name} cannot admit nodes until it is accepted: {}; `peerage members accept \
-                     {name}` if it is to stay, `peerage remove {name}` if not",
+                    "{name} cannot admit nodes until it is accepted: {}; run `peerage members \
+                     accept {name}` to keep it, or `peerage remove {name}`",
                     why.unwrap_or_default()
                 );
                 named("unaccepted", name, member.id, message)
@@ -108,9 +114,12 @@ impl FeedEvent {
                 let message = match &member.accepted {
                     Some(MembershipStamp { by, who, .. }) => {
                         let node_name = roster.name_of(by);
-                        format!("{} was accepted: {who} on {node_name}", member.name)
+                        format!("{} was accepted by {who} on {node_name}", member.name)
                     }
-                    None => format!("{} is accepted with the one it came in by", member.name),
+                    None => format!(
+                        "{} was accepted together with the node that admitted it",
+                        member.name
+                    ),
                 };
                 named("accepted", &member.name, member.id, message)
             }
@@ -128,9 +137,14 @@ impl FeedEvent {
             State::Left => "stopped",
         };
         let why = reason(&event.why, roster);
-        let message = match event.why {
-            StateReason::Back { .. } => format!("{name} {why}"),
-            _ => format!("{name} {kind}: {why}"),
+        let message = match (&event.why, event.to) {
+            (StateReason::Back { .. }, _) => format!("{name} is {why}"),
+            (StateReason::Met | StateReason::Answered, State::Alive) => format!("{name} is online"),
+            (StateReason::Goodbye, _) => format!("the agent on {name} was stopped"),
+            (_, State::Alive) => format!("{name} is online: {why}"),
+            (_, State::Suspect) => format!("{name} may be offline: {why}"),
+            (_, State::Down | State::Left) => format!("{name} is offline: {why}"),
+            (_, State::Unknown) => format!("the state of {name} is unknown: {why}"),
         };
         let restarted = matches!(event.why, StateReason::Back { how: RecoveryKind::Restarted, .. });
         Self {
@@ -171,7 +185,8 @@ impl FeedEvent {
         let fields = trial.touched_fields().map(|field| field.as_str()).take(FIELDS_LISTED_MAX);
         let fields = fields.collect::<Vec<_>>().join(", ");
         let message = format!(
-            "{}: {fields} as before again: nobody confirmed the trial of {} on {node_name}",
+            "{}: the change to {fields} was reverted, because the trial that {} started on \
+             {node_name} was not confirmed",
             trial.path, trial.actor.who
         );
         let data =
@@ -187,11 +202,11 @@ impl FeedEvent {
         let message = if let Some(trial) = &change.trial {
             let lasts = trial.until_ms.saturating_sub(change.at.wall_ms());
             let (fields, lasts) = (touched.join(", "), HumanDuration(Duration::from_millis(lasts)));
-            format!("{}: {fields} tried by {who} on {node_name}, for {lasts}", change.path)
+            format!("{}: {who} on {node_name} changed {fields} as a trial for {lasts}", change.path)
         } else if change.remove {
-            format!("{} removed by {who} on {node_name}", change.path)
+            format!("{} was removed by {who} on {node_name}", change.path)
         } else {
-            format!("{}: {} by {who} on {node_name}", change.path, touched.join(", "))
+            format!("{}: {} changed by {who} on {node_name}", change.path, touched.join(", "))
         };
         let data = json!({
             "path": change.path, "fields": touched, "stamp": change.stamp().to_string(),
@@ -210,7 +225,7 @@ impl FeedEvent {
         }
         let to_event = |((node, who), count): ((NodeId, &str), usize)| {
             let node_name = roster.name_of(&node);
-            let message = format!("{count} documents: written or removed by {who} on {node_name}");
+            let message = format!("{who} changed or removed {count} documents on {node_name}");
             Self {
                 kind: "settings",
                 node: Some(node_name),

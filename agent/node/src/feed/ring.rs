@@ -55,7 +55,7 @@ pub struct FeedSubscription<T> {
 
 /// A string that is not a valid feed cursor.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a position in a stream: use the id of an event, such as 7-120")]
+#[error("{0:?} is not a valid stream position: use an event ID, such as 7-120")]
 pub struct InvalidCursorError(pub String);
 
 /// An item in the ring, possibly built lazily.

@@ -46,8 +46,8 @@ const STEP_MIN_MS: u64 = 300;
 const MEASUREMENTS_MAX: usize = 64;
 
 /// The advice shown to the operator when this node's clock is wrong.
-pub const CLOCK_HINT: &str = "set the clock of this host: `timedatectl set-ntp true`, or \
-                              `chronyc makestep`; nothing else needs to be done";
+pub const CLOCK_HINT: &str =
+    "set the clock of this host with `timedatectl set-ntp true` or `chronyc makestep`";
 
 /// The state of this node's clock relative to its peers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -71,10 +71,12 @@ impl ClockSkewStatus {
         match self.level {
             Level::Good => None,
             Level::Warned if off.estimate.peers == 1 => {
-                Some(format!("{off}: one of the two is wrong"))
+                Some(format!("{off}: one of the two clocks is wrong"))
             }
             Level::Warned => Some(off.to_string()),
-            Level::Refusing => Some(format!("{off}: nothing is written here until it is right")),
+            Level::Refusing => {
+                Some(format!("{off}: writes on this node are refused until the clock is corrected"))
+            }
         }
     }
 }
@@ -329,6 +331,7 @@ fn wall_minus_monotonic_ms(now: Now) -> i64 {
 /// Returns a warning about a member's clock offset, or `None` if it is small enough.
 pub fn member_warning(ahead_ms: i64) -> Option<String> {
     let is_off = ahead_ms.unsigned_abs() >= peerage_types::skew::WARN_AT.as_millis() as u64;
-    is_off
-        .then(|| format!("its clock is {} the others'; set it there (NTP)", ClockOffset(ahead_ms)))
+    is_off.then(|| {
+        format!("its clock is {} the other nodes: synchronize it (NTP)", ClockOffset(ahead_ms))
+    })
 }

@@ -148,13 +148,14 @@ impl GcCoordinator {
         let bytes = progress.room.settings.markers + progress.room.records.markers;
         (lasted > AWAY_MAX).then(|| {
             let message = format!(
-                "{name} has been away for {}: until it is back, the members cannot discard the \
-                 records of deleted settings ({} kB) and of past writers ({} starts of agents)",
+                "{name} has been offline for {}: until it returns or is removed, the members \
+                 cannot discard the records of deleted settings ({} kB) and of {} past agent \
+                 starts",
                 HumanDuration(lasted),
                 bytes / 1000,
                 progress.writers
             );
-            NoticeText::new(message, format!("start it, or take it out: `peerage remove {name}`"))
+            NoticeText::new(message, format!("start it, or remove it with `peerage remove {name}`"))
         })
     }
 

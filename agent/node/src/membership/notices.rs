@@ -102,14 +102,14 @@ fn quota_notice(message: String, progress: &Progress, roster: &Roster) -> Notice
     let Some((node, bytes)) = most else { return NoticeText::new(message, QUOTA_HINT) };
     let (name, megabytes) = (roster.name_of(&node), bytes / 1_000_000);
     let refused = match progress.is_flooded {
-        true => format!(", and nothing more is taken of {name} until there is room"),
+        true => format!(", and further changes from {name} are refused until space is freed"),
         false => String::new(),
     };
     NoticeText::new(
-        format!("{message}. {name} wrote most of what is kept ({megabytes} MB){refused}"),
+        format!("{message}. {name} wrote most of the stored data ({megabytes} MB){refused}"),
         format!(
-            "{QUOTA_HINT}; or list what {name} wrote: `peerage settings history --by {name}`, and take it \
-             back: `peerage settings revert --by {name} --since TIME`"
+            "{QUOTA_HINT}; or list the changes of {name} with `peerage settings history --by \
+             {name}`, and revert them with `peerage settings revert --by {name} --since TIME`"
         ),
     )
 }
@@ -123,11 +123,12 @@ pub fn pending_removal_notice(
     let name = &member.name;
     Some((
         format!(
-            "{} asked to remove {name}, which objects: it stays until another member says so, too",
+            "{} asked to remove {name}, but it is online and objects: it stays a member until \
+             another member confirms the removal",
             request.describe(roster)
         ),
         format!(
-            "if it is to go: `peerage members confirm {name}` on a member other than {}",
+            "to remove it, run `peerage members confirm {name}` on a member other than {}",
             roster.name_of(&request.by)
         ),
     ))
@@ -142,10 +143,10 @@ fn equivocation_notice(
     let (node, seq) = equivocations.iter().find(|(node, _)| roster.is_current(node))?;
     let name = roster.name_of(node);
     let message = format!(
-        "{name} signed two different changes as its change {seq}, which no unaltered agent does: its \
-         host may be taken over, or was set back together with its memory"
+        "{name} signed two different changes with the same sequence number {seq}: its host may be \
+         compromised, or was restored from a snapshot with RAM"
     );
-    Some(NoticeText::new(message, format!("take it out: `peerage remove {name}`")))
+    Some(NoticeText::new(message, format!("remove it with `peerage remove {name}`")))
 }
 
 /// Describes a name conflict that `member` lost, as `(message, hint)`. Returns `None` if there is
@@ -157,19 +158,19 @@ pub fn name_clash(member: &roster::Member, roster: &Roster) -> Option<(String, S
     let winner = roster.name_conflict_winner(member)?;
     Some((
         format!(
-            "the name {} went to {} too, which was given it earlier",
+            "the name {} was also given to {}, which had it first",
             member.given_name,
             winner.id.short()
         ),
-        format!("give this one another: `peerage rename {} NEW`", member.name),
+        format!("rename this node: `peerage rename {} NEW`", member.name),
     ))
 }
 
 /// Returns a notice if this node is not yet allowed to admit other nodes.
 fn cannot_admit_notice(me: &roster::Member, roster: &Roster) -> Option<NoticeText> {
     let why = roster.why_unaccepted(me)?;
-    let hint = format!("if it is to stay: `peerage members accept {}` on another member", me.name);
-    Some(NoticeText::new(format!("this node may not let others in: {why}"), hint))
+    let hint = format!("to keep it, run `peerage members accept {}` on another member", me.name);
+    Some(NoticeText::new(format!("this node cannot admit other nodes: {why}"), hint))
 }
 
 /// Returns the notice for a cluster so large that this node exchanges metadata with only some
@@ -177,9 +178,9 @@ fn cannot_admit_notice(me: &roster::Member, roster: &Roster) -> Option<NoticeTex
 fn partial_metadata_notice(others: usize, subset_size: usize) -> Option<NoticeText> {
     (others > CIRCLE_MAX && subset_size < others).then(|| {
         let message = format!(
-            "of {others} other members {subset_size} send this node their version, load and digest; who \
-             is alive is known of all"
+            "{subset_size} of the {others} other members report their version, load and sync \
+             state to this node; the online state is known for all"
         );
-        NoticeText::new(message, "ask another node for the members that are not shown here")
+        NoticeText::new(message, "to see the other members' details, query another node")
     })
 }

@@ -158,7 +158,7 @@ impl PeerEventHandler {
             Path::Through(other) => format!("through {}", roster.name_of(&other)),
         };
         let (from, to) = (way(from), way(to));
-        let message = format!("{name} is reached another way: {to}, and before {from}");
+        let message = format!("the path to {name} changed to {to} (previously {from})");
         info!("{message}");
         self.events.publish_member_event(&name, "path", message);
     }

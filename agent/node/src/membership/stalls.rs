@@ -8,18 +8,15 @@ use super::members::Members;
 use crate::notices::Notices;
 
 /// The hint for an MTU black hole.
-const MTU_HINT: &str = "see to the MTU of the way there: packets of 1,228 bytes must pass (IPv6: \
-                         1,248)";
+const MTU_HINT: &str =
+    "check the MTU of the path to that node: it must carry packets of 1,228 bytes (IPv6: 1,248)";
 
 /// Describes a peer's MTU black hole, with its duration and a hint. Returns `None` if there is
 /// none.
 pub fn describe_black_hole(peer: &PeerStatus) -> Option<String> {
     let lasts = HumanDuration(peer.stalled?);
     let width = mtu_suffix(peer);
-    Some(format!(
-        "reached, but nothing larger than a small packet arrives there, for {lasts}{width}: \
-         {MTU_HINT}"
-    ))
+    Some(format!("reachable, but large packets have been dropped for {lasts}{width}: {MTU_HINT}"))
 }
 
 /// Formats the kernel's path MTU to a peer in parentheses, if it is too small.
@@ -41,8 +38,8 @@ pub(super) fn update_black_hole_notice(members: &Members, mesh: &Mesh, notices: 
     let state = (!stalled.is_empty()).then(|| {
         let members = stalled.join(", ");
         let message = format!(
-            "nothing larger than a small packet gets through from this node to {members}, which \
-             answers: what is set here does not arrive there"
+            "large packets from this node do not reach {members}, although small ones do, so \
+             changes made here are not replicated there"
         );
         NoticeText::new(message, MTU_HINT)
     });

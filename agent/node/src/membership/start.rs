@@ -283,7 +283,7 @@ async fn run_replica<D: Disk>(
     ended: mpsc::Sender<MembershipEnd>,
 ) {
     let outcome = AssertUnwindSafe(task.run()).catch_unwind().await;
-    let outcome = outcome.unwrap_or_else(|_| Err("the replica's task panicked".into()));
+    let outcome = outcome.unwrap_or_else(|_| Err("the replication task panicked".into()));
     if let Err(cause) = outcome {
         let _ = ended.send(MembershipEnd::Disk(cause)).await;
     }

@@ -543,7 +543,7 @@ fn missing_key_error_names_the_owner() {
         }
         let error_text = open_and_repair(fixture.dir.path()).unwrap_err().to_string();
         let of = format!(
-            "pve-1 ({}), a member of the Data Center North ({})",
+            "pve-1 ({}), a member of the cluster North ({})",
             fixture.node.short(),
             fixture.peer.datacenter().short()
         );

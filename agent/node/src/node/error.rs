@@ -44,7 +44,7 @@ pub enum NodeError {
     #[error("{0}")]
     Loss(Loss),
     /// An uploaded backup chunk does not continue at the expected offset.
-    #[error("this part of the backup begins at byte {at}, and {there} bytes are here")]
+    #[error("this part of the backup starts at byte {at}, but {there} bytes have been received")]
     OtherPart {
         /// The chunk's offset.
         at: u64,
@@ -55,25 +55,25 @@ pub enum NodeError {
     #[error(transparent)]
     Backup(#[from] BackupError),
     /// The backup does not hold the key of the node that made it.
-    #[error("this backup has no private keys, so no host can become its node by it")]
+    #[error("this backup contains no private keys, so it cannot restore the node's identity")]
     NoIdentity,
     /// The node's key is not stored in a data directory.
-    #[error("this agent keeps its key nowhere")]
+    #[error("this agent has no stored key")]
     NoKeyPlace,
     /// The node belongs to no Data Center.
-    #[error("this node is in no Data Center")]
+    #[error("this node is standalone")]
     Standalone,
     /// The name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
     /// The host name is not a valid node name, and no other name was given.
-    #[error("this node has no name yet: by the name of its host, {0}")]
+    #[error("this node has no name yet, and its host name cannot be used: {0}")]
     Nameless(NameError),
     /// The Join Information is invalid, or the password is wrong.
     #[error(transparent)]
     Token(#[from] TokenError),
     /// The Join Information has no secret, and no password was given.
-    #[error("this Join Information was made without its secret")]
+    #[error("this Join Information was created without its secret")]
     PasswordNeeded,
     /// No seed admitted the node.
     #[error(transparent)]
@@ -89,8 +89,8 @@ pub enum NodeError {
     Store(#[from] StoreError),
     /// The node has left its cluster, but its data could not be archived.
     #[error(
-        "this node is standalone now, but what it had in its last Data Center could not be put \
-         aside yet: {0}"
+        "this node is now standalone, but the data of its last cluster could not be archived yet: \
+         {0}"
     )]
     PutAside(#[source] StoreError),
     /// The write violates a limit or rule.
@@ -106,11 +106,11 @@ pub enum NodeError {
 pub enum ReconnectError {
     /// The Join Information names only the node itself.
     #[error(
-        "this Join Information was made on this very node, and names no other node to reconnect to"
+        "this Join Information was created on this node, and names no other node to reconnect to"
     )]
     OnlyItself,
     /// None of the nodes listed in the Join Information responds.
-    #[error("no seed of the Join Information can be reached: {}", .0.join("; "))]
+    #[error("none of the nodes in the Join Information can be reached: {}", .0.join("; "))]
     Unreachable(Vec<String>),
     /// A seed answered and refused this node.
     #[error("{by} refused: {cause}")]

@@ -74,7 +74,7 @@ impl Node {
         edits.extend(initial);
         let (_, outputs) = replica.write_all(edits, actor.clone(), new_incarnation(), now)?;
         self.become_member(replica, &outputs).await?;
-        let message = format!("{} founded {name} on {own}", actor.who);
+        let message = format!("{} created the cluster {name} on {own}", actor.who);
         self.publish_event("created", message);
         self.membership().ok_or(NodeError::Standalone)
     }
@@ -109,7 +109,7 @@ impl Node {
         let datacenter = membership.roster().datacenter_name.clone();
         self.publish_event(
             "joined",
-            format!("{} joined {datacenter} by {}", joiner.name, admission.seed),
+            format!("{} joined {datacenter} through {}", joiner.name, admission.seed),
         );
         Ok((membership, admission.seed))
     }

@@ -93,14 +93,14 @@ impl Node {
             )
             .await;
         membership.stop(true).await;
-        self.deps.mesh.disconnect_all(CloseCode::Leaving, "the node leaves the Data Center");
+        self.deps.mesh.disconnect_all(CloseCode::Leaving, "this node is leaving the cluster");
         let is_heard = !acked_by.is_empty() || roster.others(me).next().is_none();
         let unheard = (!is_heard).then(|| unacknowledged_leave_notice(&roster.name_of(&me)));
         // Persisted, so that Join Information left in the configuration does not rejoin the node
         // automatically.
         let notice = Notice {
             message: format!(
-                "{who} took this node out of {datacenter} at {}{}",
+                "{who} removed this node from {datacenter} at {}{}",
                 rfc3339(self.now().wall_ms),
                 unheard.as_ref().map_or_else(String::new, |u| format!("; {}", u.message))
             ),
@@ -111,7 +111,7 @@ impl Node {
             removed: false,
         };
         let backup = self.become_standalone(&mut transition, notice, past, "left").await?;
-        let heard = if is_heard { "" } else { ", and nobody heard" };
+        let heard = if is_heard { "" } else { ", but no other member confirmed it" };
         self.publish_event("left", format!("{who} left {datacenter}{heard}"));
         Ok(LeaveOutcome {
             datacenter_name: roster.datacenter_name.clone(),
@@ -146,10 +146,11 @@ async fn changes_lost_by_leaving(
 /// Returns the notice for a leave that no member acknowledged.
 fn unacknowledged_leave_notice(name: &str) -> Notice {
     Notice {
-        message: "no other member confirmed that it heard, so they show this node as down".into(),
+        message: "no other member confirmed the departure, so they will show this node as offline"
+            .into(),
         hint: format!(
-            "this agent informs the members that contact it, for as long as it runs; if it goes \
-             first, `peerage remove {name}` on one of them"
+            "this agent informs the members that contact it while it runs; if it is stopped \
+             before that, run `peerage remove {name}` on one of them"
         ),
         removed: false,
     }

@@ -249,7 +249,7 @@ impl Node {
         if let Some(membership) = self.membership() {
             membership.stop(true).await;
         }
-        self.deps.mesh.shutdown(CloseCode::Shutdown, "the agent stops").await;
+        self.deps.mesh.shutdown(CloseCode::Shutdown, "the agent is shutting down").await;
         self.deps.store.close().await;
     }
 

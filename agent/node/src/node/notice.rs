@@ -16,10 +16,10 @@ pub(super) const REMOVED_HINT: &str = "to join again it needs a new identity: `p
                             new Join Information";
 
 /// The hint for a duplicate identity, caused by a cloned disk.
-pub const DUPLICATE_IDENTITY_HINT: &str = "if this host is the copy, give it an identity of its own: `peerage reset --identity`; if it \
-     is the one to stay, stop the other for good, do the same here, and take the name over by \
-     `peerage join --replace` with Join Information of another member; restarting it changes \
-     nothing";
+pub const DUPLICATE_IDENTITY_HINT: &str = "if this host is the clone, run `peerage reset \
+     --identity`; if this host should stay, stop the other one permanently, reset the identity \
+     here, and take over the name with `peerage join --replace` and Join Information from \
+     another member; a restart does not help";
 
 /// A message for the operator that is shown until the condition is resolved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,8 +3,9 @@
 use peerage_cluster::roster::{NameError, NodeName};
 
 /// The hint for a host name that is not a valid node name.
-pub const NAMELESS_HINT: &str = "give the host a name of its own (`hostnamectl set-hostname NAME`), or the node: `peerage join \
-     --name NAME ...`, or name = \"NAME\" in /etc/peerage/peerage.toml, and restart the agent";
+pub const NAMELESS_HINT: &str = "set a unique host name (`hostnamectl set-hostname NAME`), or \
+     name the node: use `peerage join --name NAME ...`, or set name = \"NAME\" in \
+     /etc/peerage/peerage.toml and restart the agent";
 
 /// The source of a node's default name.
 #[derive(Debug, Clone)]

@@ -79,7 +79,7 @@ impl Node {
         let names: Vec<_> = met.iter().map(|node| membership.roster().name_of(node)).collect();
         self.publish_event(
             "met",
-            format!("{} met {} by Join Information", self.name(), names.join(", ")),
+            format!("{} reconnected to {} with Join Information", self.name(), names.join(", ")),
         );
         Ok(SeedReconnectResult { met, missed })
     }

@@ -120,16 +120,16 @@ impl RepairContext<'_> {
         let mut plan = RepairPlan::default();
         if !image.damage.is_none() {
             plan.add_message(format!(
-                "the journal was damaged: {}. What is left of it counts, what a change said comes \
-                 back from the members that have it, and the file as it was is kept as \
-                 journal.damaged",
+                "the journal was damaged: {}. The intact part is in use, missing changes are \
+                 restored from other members, and the original file is kept as journal.damaged",
                 image.damage
             ));
         }
         if self.is_behind {
             plan.add_message(format!(
-                "the journal lost its end, commits that had been acknowledged: {} changes are left. \
-                 What other members hold comes back from them, what only this node held is gone",
+                "the end of the journal is lost, including acknowledged writes: {} changes \
+                 remain. Changes that other members have are restored from them; changes that \
+                 only this node had are lost",
                 image.changes.len()
             ));
         }
@@ -140,7 +140,7 @@ impl RepairContext<'_> {
         if let Some(datacenter) = datacenter {
             let Some(mut cluster) = own else {
                 return Err(format!(
-                    "all that it held of its Data Center ({}) is lost",
+                    "all its data of the cluster ({}) is lost",
                     datacenter.short()
                 ));
             };
@@ -149,13 +149,16 @@ impl RepairContext<'_> {
             drop_foreign_changes(&clusters, &mut plan);
         } else if is_meta_lost(image, META_LINKS) {
             plan.delete_meta(image, META_LINKS);
-            plan.add_message("this node's links, as `peerage links set` kept them, were damaged and are lost: set them again");
+            plan.add_message(
+                "the links that were set with `peerage links set` were damaged and \
+                 are lost: set them again",
+            );
         }
         self.repair_last_membership(image, datacenter, &clusters, find_in_archives, &mut plan);
         if is_meta_lost(image, META_DUPLICATE_IDENTITY) {
             let notice = Notice {
-                message: "this host keeps apart: that another host with its node.key was alive is \
-                          on its disk, and which one is damaged"
+                message: "this host stays disconnected, because another host used its node.key; \
+                     the record of which host is damaged"
                     .into(),
                 hint: DUPLICATE_IDENTITY_HINT.into(),
                 removed: false,
@@ -167,7 +170,7 @@ impl RepairContext<'_> {
         if is_meta_lost(image, META_PORT) {
             plan.delete_meta(image, META_PORT);
             plan.add_message(
-                "the port that this agent had was damaged and is lost: it may take another",
+                "the agent's stored port is lost, so the agent may listen on another port",
             );
         }
         plan.writes.push(Write::Mended);
@@ -192,15 +195,16 @@ impl RepairContext<'_> {
             };
             return match labelled {
                 Some(later) if later != stated && self.is_behind => Err(format!(
-                    "its end is lost, in which this node went from the Data Center {} to {}",
+                    "the end of the journal is lost, including this node's move from the cluster \
+                     {} to {}",
                     stated.short(),
                     later.short()
                 )),
                 None if self.is_behind || !clusters.iter().any(stands) => {
                     plan.delete_meta(image, META_DATACENTER);
                     plan.add_message(
-                        "that this node left its Data Center is in a part of the journal that is \
-                         lost: it stays out",
+                        "the record that this node left its cluster is in a lost part of the \
+                         journal; the node stays standalone",
                     );
                     Ok(None)
                 }
@@ -218,7 +222,8 @@ impl RepairContext<'_> {
                 let datacenter = cluster.replica.datacenter();
                 plan.set_meta(image, META_DATACENTER, datacenter.0.to_vec());
                 plan.add_message(format!(
-                    "which Data Center this node is in was damaged; its signed changes say {} ({})",
+                    "the record of this node's cluster was damaged, and was restored from its \
+                     signed changes: {} ({})",
                     cluster.roster.datacenter_name,
                     datacenter.short()
                 ));
@@ -228,12 +233,13 @@ impl RepairContext<'_> {
                     let is_known =
                         self.about.is_some() || self.find_ended_membership(clusters).is_some();
                     if !is_known {
-                        return Err("which Data Center this node is in is lost, and all that was \
-                                    decided there"
-                            .into());
+                        return Err(
+                            "this node's cluster membership and all its cluster data are lost"
+                                .into(),
+                        );
                     }
                     plan.add_message(
-                        "which Data Center this node was in was damaged; it is in none any more",
+                        "the record of this node's cluster was damaged; the node is now standalone",
                     );
                 }
                 plan.delete_meta(image, META_DATACENTER);
@@ -262,14 +268,15 @@ impl RepairContext<'_> {
         match (&current[..], named) {
             ([one], _) => Ok(Some(one)),
             ([_, ..], Some(named)) if named.roster.is_current(&me) => Ok(Some(named)),
-            ([_, ..], _) => Err("which of several Data Centers this node is in is lost".into()),
+            ([_, ..], _) => Err("this node has data of several clusters, and the record of the \
+                 current one is lost"
+                .into()),
             // The node's own admission is among the lost changes.
             ([], Some(named)) if !is_ended(named) => Ok(Some(named)),
             ([], None) => match (labelled, clusters) {
-                (Some(datacenter), _) => Err(format!(
-                    "all that it held of its Data Center ({}) is lost",
-                    datacenter.short()
-                )),
+                (Some(datacenter), _) => {
+                    Err(format!("all its data of the cluster ({}) is lost", datacenter.short()))
+                }
                 (None, [one]) if self.about.is_none() && !is_ended(one) => Ok(Some(one)),
                 (None, _) => Ok(None),
             },
@@ -293,7 +300,7 @@ impl RepairContext<'_> {
         if cluster.roster.current().next().is_none() && cluster.roster.member(&me).is_none() {
             let only_that = image.damage.changes.len() == 1 && image.damage.unnamed == 0;
             if !only_that || self.is_behind {
-                return Err("no member of its Data Center is left in it, this node included".into());
+                return Err("its cluster has no members left, including this node".into());
             }
             let name = label
                 .and_then(|label| label.name.parse().ok())
@@ -303,13 +310,14 @@ impl RepairContext<'_> {
             let record = cluster.replica.document(&datacenter_path());
             let founded = record.and_then(|record| record.value("founded_ms")?.as_u64());
             let at_ms = founded.filter(by_me).ok_or(
-                "this node's own admission was damaged, and no other member is left that could let it in",
+                "this node's admission record was damaged, and no other member is left to admit \
+                 it again",
             )?;
             let admission = cluster.roster.admission(&me, &name, &[], None, at_ms);
             self.write_change(image, cluster, member_path(&me), admission, plan)?;
             plan.add_message(
-                "this node's own admission was damaged, and no other member holds it: it is \
-                 written again",
+                "this node's admission record was damaged and no other member has a copy, so it \
+                 was written again",
             );
         }
         let alone = cluster.roster.others(me).next().is_none();
@@ -323,7 +331,7 @@ impl RepairContext<'_> {
             let founded = admitted.filter(by_me).unwrap_or(self.now.wall_ms);
             let founding = Roster::create_cluster_edit(name, founded);
             self.write_change(image, cluster, datacenter_path(), founding, plan)?;
-            plan.add_message(format!("the Data Center's name was damaged: it is {name} again"));
+            plan.add_message(format!("the cluster's name was damaged, and was restored to {name}"));
         }
         Ok(())
     }
@@ -364,7 +372,7 @@ impl RepairContext<'_> {
         {
             plan.set_meta(image, META_PORT, address.port().to_be_bytes().to_vec());
             plan.add_message(format!(
-                "the agent's port was damaged; its own record says {}",
+                "the agent's stored port was damaged, and was restored to {}",
                 address.port()
             ));
         }
@@ -379,15 +387,18 @@ impl RepairContext<'_> {
         match links.is_empty() {
             true => {
                 plan.delete_meta(image, META_LINKS);
-                plan.add_message("this node's links, as `peerage links set` kept them, were damaged and are lost: set them again");
+                plan.add_message(
+                    "the links that were set with `peerage links set` were damaged \
+                     and are lost: set them again",
+                );
             }
             false => {
                 let value = serde_json::to_vec(&links).expect("links are plain text and numbers");
                 plan.set_meta(image, META_LINKS, value);
                 plan.add_message(
-                    "this node's links, as `peerage links set` kept them, were damaged: the \
-                     addresses are those that the others know, and their names are lost (`peerage \
-                     links`)",
+                    "the links that were set with `peerage links set` were damaged: their \
+                     addresses were restored from the other members, but their names are lost \
+                     (`peerage links`)",
                 );
             }
         }
@@ -408,13 +419,16 @@ impl RepairContext<'_> {
             match self.find_ended_membership(clusters).or_else(find_in_archives) {
                 Some(past) => {
                     plan.set_meta(image, META_PAST, past.encode());
-                    plan.add_message("how this node's last membership ended was damaged; its signed changes say it");
+                    plan.add_message(
+                        "the record of how this node left its last cluster was \
+                         damaged, and was restored from its signed changes",
+                    );
                 }
                 None => {
                     plan.delete_meta(image, META_PAST);
                     plan.add_message(
-                        "how this node's last membership ended was damaged and is lost: who still \
-                         takes it for a member there hears no proof (`peerage remove` there helps)",
+                        "the record of how this node left its last cluster is lost: if members \
+                         there still list it, run `peerage remove` on one of them",
                     );
                 }
             }
@@ -431,15 +445,15 @@ impl RepairContext<'_> {
         } else if went_out && wants {
             let removed = past.as_ref().is_some_and(|past| past.was_removed(&self.own_id()));
             let how = past.map_or_else(
-                || "may have left a Data Center: what would say so on its disk is lost".into(),
+                || "may have left a cluster, but the record of that is lost".into(),
                 |past| past.how,
             );
             let hint = if removed { REMOVED_HINT } else { LEFT_HINT };
             let notice = Notice { message: format!("this node {how}"), hint: hint.into(), removed };
             plan.set_meta(image, META_NOTICE, notice.encode());
             plan.add_message(
-                "whether this node was taken out of a Data Center is lost: it joins one only when \
-                 it is explicitly asked to",
+                "the record of whether this node was removed from a cluster is lost, so it will \
+                 not join one automatically",
             );
         }
     }
@@ -475,7 +489,10 @@ impl RepairContext<'_> {
             plan.set_meta(image, META_BOOT, highest.unwrap_or(0).to_be_bytes().to_vec());
         }
         if is_meta_lost(image, META_BOOT) {
-            plan.add_message("the number of this node's starts was damaged: it goes on from the last that is known, and the clock");
+            plan.add_message(
+                "the agent's stored start counter was damaged, and was restored from \
+                 the last known value and the clock",
+            );
         }
     }
 }
@@ -497,7 +514,7 @@ fn drop_foreign_changes(clusters: &[RecoveredCluster], plan: &mut RepairPlan) {
     }
     if forgotten > 0 {
         plan.add_message(format!(
-            "{forgotten} changes of a Data Center that this node is not in are forgotten"
+            "{forgotten} changes that belong to another cluster were discarded"
         ));
     }
 }

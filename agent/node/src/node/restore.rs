@@ -90,7 +90,8 @@ impl Node {
         let created_at = rfc3339(self.now().wall_ms);
         let file = self.deps.store.back_up_transformed(self.id(), created_at, encrypt).await?;
         let (who, datacenter) = (&actor.who, &membership.roster().datacenter_name);
-        let message = format!("{who} made an encrypted backup of {datacenter}, with its secrets");
+        let message =
+            format!("{who} created an encrypted backup of {datacenter}, including its secrets");
         self.publish_event("backup", message);
         Ok((file, missing.await.unwrap_or_default()))
     }

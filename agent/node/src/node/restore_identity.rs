@@ -49,7 +49,7 @@ pub fn restore_identity_offline(
     }
     let made = backup.file.made.as_ref().map(|made| format!(" of {made}")).unwrap_or_default();
     let name = backup.roster.name_of(&node);
-    let message = format!("{who} made this host {name} again, out of its backup{made}");
+    let message = format!("{who} restored this host as {name} from its backup{made}");
     let beside = BTreeMap::from([(META_RESTORED.to_owned(), message.into_bytes())]);
     let at = rfc3339(Clock::start().now().wall_ms).replace(':', "");
     let aside = DataDir::restore_identity(&folder, &format!("before-{at}"), &backup.file, &beside)?;

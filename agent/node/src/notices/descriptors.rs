@@ -56,7 +56,7 @@ fn low_descriptors_notice(used: Option<u64>, limit: u64) -> NoticeText {
             "the agent has {used} of its {limit} file descriptors in use: further connections to its \
              socket wait, and files cannot be opened"
         ),
-        "end programs that hold many connections to the agent's socket; or allow more: `systemctl \
-         edit peerage`, LimitNOFILE=",
+        "stop the programs that hold many connections to the agent's socket, or raise \
+         LimitNOFILE= with `systemctl edit peerage`",
     )
 }

@@ -71,8 +71,8 @@ impl DuplicateDetector {
         let from = self.describe_path(self.mesh.path_of(remote));
         if boot_id > known.boot_id {
             let event_text = format!(
-                "a host {from} with the key of {name} was refused: {name} is alive {}, so a disk was \
-                 copied",
+                "a host {from} with the key of {name} was refused: {name} is already online {}, \
+                 so its disk was probably cloned",
                 known.location
             );
             warn!("{event_text}");
@@ -91,8 +91,8 @@ impl DuplicateDetector {
         let fresh = self.mesh.fetch_hello(peer, remote, None, PROBE_TIMEOUT).await;
         if known.connected && fresh.and_then(|fresh| fresh.boot_id()) == Some(boot_id) {
             let event_text = format!(
-                "hung up on a host {} with the key of {name}: another {from} was started before it, so \
-                 a disk was copied",
+                "closed the connection to a host {} with the key of {name}: another host {from} \
+                 started earlier with that key, so a disk was cloned",
                 known.location
             );
             warn!("{event_text}");
@@ -221,11 +221,14 @@ fn addresses_to_probe(
 
 fn refusal_message(name: &str, first: &Hello, location: &str, later: &Hello) -> String {
     let machine = match (&first.machine, &later.machine) {
-        (Some(first), Some(later)) if first == later => "on this very machine",
+        (Some(first), Some(later)) if first == later => "on this machine",
         (Some(_), Some(_)) => "on another machine",
         _ => "on another host",
     };
-    format!("an agent with the same node.key runs {machine}, {location}, and is {name} already")
+    format!(
+        "another agent with the same node.key runs {machine}, {location}, and is already the \
+         member {name}"
+    )
 }
 
 /// Waits, with a timeout, until the connection to the agent process with this `boot_id` has left

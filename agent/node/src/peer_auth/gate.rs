@@ -76,13 +76,13 @@ impl Gate for NodeGate {
     async fn judge(&self, peer: NodeId, hello: &Hello, remote: SocketAddr) -> Verdict {
         let Some(membership) = self.membership() else {
             let code = RefusalCode::Standalone;
-            let plain = || Refusal::new(code, "this node is in no Data Center");
+            let plain = || Refusal::new(code, "this node is standalone");
             let refusal_with_past =
                 self.last_membership_in(hello.datacenter).map(|past| past.refusal(code));
             return Verdict::Refuse(refusal_with_past.unwrap_or_else(plain));
         };
         if peer == self.me {
-            let message = "this host has the same node.key: one of the two is a copy of the other";
+            let message = "this host has the same node.key: one of the two is a clone of the other";
             return Verdict::Refuse(Refusal::new(RefusalCode::DuplicateIdentity, message));
         }
         let detector = || DuplicateDetector {

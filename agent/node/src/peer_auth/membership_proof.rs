@@ -64,7 +64,7 @@ pub(super) async fn refusal_for_ex_member(
     let code = match state {
         MembershipState::Removed(_) => RefusalCode::Removed,
         MembershipState::Left(_) => RefusalCode::Left,
-        MembershipState::Member => return Refusal::new(RefusalCode::Busy, "ask again"),
+        MembershipState::Member => return Refusal::new(RefusalCode::Busy, "try again"),
     };
     let evidence = departure_evidence(replica, peer).await;
     let how = describe_departure(roster, state);
@@ -78,7 +78,7 @@ pub(super) async fn refusal_for_non_member(
     roster: &Roster,
     proof: &[ByteBuf],
 ) -> Refusal {
-    let message = "this node has not heard of an admission of yours";
+    let message = "this node has no record that your node was admitted";
     // Walk the admission chain backwards: the peer's own admission is last, preceded by that of the
     // node that admitted it.
     for bytes in proof.iter().take(PROOF_CHANGES_MAX).rev() {

@@ -127,7 +127,9 @@ impl AdmissionTransport for MeshAdmissionTransport {
             let _ = result_tx.send(dialled.map(drop).map_err(|error| error.to_string()));
             temporary_mesh.shutdown(CloseCode::Done, "done").await;
         });
-        result_rx.await.unwrap_or_else(|_| Err("the dial-back was cut off".into()))
+        result_rx.await.unwrap_or_else(|_| {
+            Err("the check whether the joining node is reachable was interrupted".into())
+        })
     }
 
     async fn ask_uses(
@@ -156,20 +158,22 @@ impl AdmissionTransport for MeshAdmissionTransport {
         if !self.rejections.persistent_rejections().is_empty() {
             // Some nodes reject this node, so it sees only part of the cluster. The member could be
             // alive in the other part.
-            return Presence::Lately("other nodes do not take in the one that was asked".into());
+            return Presence::Lately(
+                "other members do not accept the node that handles this join".into(),
+            );
         }
         let standing = self.members.status(&member);
         let since = standing.as_ref().map(|standing| standing.since).unwrap_or_default();
         let since = self.clock.now().mono.saturating_sub(since);
         match standing.map_or(State::Unknown, |standing| standing.state) {
-            State::Alive => return Presence::There("it is alive".into()),
-            State::Suspect => return Presence::There("it was alive a moment ago".into()),
+            State::Alive => return Presence::There("it is online".into()),
+            State::Suspect => return Presence::There("it was online a moment ago".into()),
             State::Unknown => {
-                return Presence::Lately("nothing was heard of it here yet".into());
+                return Presence::Lately("this node has not had contact with it yet".into());
             }
             State::Left if since < RESTART_MAX => {
                 return Presence::Lately(format!(
-                    "its agent was stopped {} ago, and it counts as gone after {}",
+                    "its agent was stopped {} ago, and it can be replaced after {}",
                     HumanDuration(since),
                     HumanDuration(RESTART_MAX)
                 ));
@@ -180,7 +184,7 @@ impl AdmissionTransport for MeshAdmissionTransport {
         let mesh = &self.mesh;
         match timeout(PROBE_TIMEOUT, mesh.connect(member)).await {
             Ok(Ok(())) if mesh.is_responsive(member, PROBE_TIMEOUT).await => {
-                Presence::There("it answers".into())
+                Presence::There("it responds".into())
             }
             Ok(Err(error)) => presence_after_failed_dial(&error),
             Ok(Ok(())) | Err(_) => Presence::Gone,
@@ -190,7 +194,7 @@ impl AdmissionTransport for MeshAdmissionTransport {
 
 /// Decides what a failed dial says about a member that is marked down or has left.
 fn presence_after_failed_dial(error: &DialError) -> Presence {
-    let answers = |refusal: &dyn Display| Presence::There(format!("it answers: {refusal}"));
+    let answers = |refusal: &dyn Display| Presence::There(format!("it responds with: {refusal}"));
     match error {
         // The host has the member's key, but is standalone or in another cluster.
         DialError::Refused(refusal) if is_outside_this_cluster(refusal.code) => Presence::Gone,
@@ -204,7 +208,7 @@ fn presence_after_failed_dial(error: &DialError) -> Presence {
         | DialError::Stalled
         | DialError::Stopped
         | DialError::Standalone
-        | DialError::Own => Presence::Lately("it could not be asked yet".into()),
+        | DialError::Own => Presence::Lately("it has not been contacted yet".into()),
         DialError::NoAddress
         | DialError::Unresolved(_)
         | DialError::Unreachable { .. }
@@ -226,7 +230,7 @@ mod tests {
     #[test]
     fn failed_hello_or_full_agent_is_not_gone() {
         let no_hello = DialError::NoHello("too many callers".into());
-        let there = Presence::There("it answers: too many callers".into());
+        let there = Presence::There("it responds with: too many callers".into());
         assert_eq!(presence_after_failed_dial(&no_hello), there);
         assert!(matches!(presence_after_failed_dial(&DialError::Full), Presence::Lately(_)));
     }

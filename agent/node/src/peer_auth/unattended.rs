@@ -51,16 +51,16 @@ impl Obstacle {
     fn to_notice(self, message: String, source: &JoinSource) -> NoticeText {
         let hint = match (self, source) {
             (Self::Transient, _) => {
-                "it is tried again; `peerage join` says at once what is in the way".to_owned()
+                "the agent keeps retrying; run `peerage join` to see the error now".to_owned()
             }
             (_, JoinSource::File(path)) => format!(
-                "put right what is in the way, or put other Join Information (`peerage invite` on a \
-                 member) into {}: it is read again every few seconds",
+                "fix the cause, or write new Join Information (`peerage invite` on a member) to \
+                 {}, which is reread every few seconds",
                 path.display()
             ),
             (_, JoinSource::Token(_)) => {
-                "once what is in the way is put right: `peerage join`, with this Join \
-                 Information or new one (`peerage invite` on a member); it says what to do"
+                "fix the cause, then run `peerage join` with this Join Information or a new one \
+                 (`peerage invite` on a member)"
                     .to_owned()
             }
         };
@@ -105,8 +105,8 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
             },
         };
         let message = match obstacle {
-            Obstacle::Refused => format!("joining was refused: {why}"),
-            _ => format!("not joined yet: {why}"),
+            Obstacle::Refused => format!("the join was refused: {why}"),
+            _ => format!("this node has not joined yet: {why}"),
         };
         let state = obstacle.to_notice(message, &source);
         match obstacle {

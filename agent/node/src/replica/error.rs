@@ -14,10 +14,10 @@ pub enum WriteFailure {
     #[error(transparent)]
     Rule(#[from] WriteError),
     /// The local clock, which would timestamp the write, is too far off.
-    #[error("{0}, and nothing is written with a clock that is so wrong")]
+    #[error("{0}, so writes are refused until the clock is corrected")]
     Clock(ClockOff),
     /// The write could not be stored on disk.
-    #[error("it could not be put on disk: {0}")]
+    #[error("it could not be written to disk: {0}")]
     Disk(Arc<str>),
     /// The node is leaving the cluster, or its agent is stopping. It is unknown whether the write
     /// was applied.
@@ -53,7 +53,7 @@ pub enum SyncError {
     #[error("a large sync from another member is in progress")]
     Brought,
     /// Large packets do not reach the peer (MTU black hole).
-    #[error("nothing larger than a small packet arrives there")]
+    #[error("large packets do not reach it (MTU problem)")]
     Stalled,
     /// This node could not store the received changes.
     #[error(transparent)]

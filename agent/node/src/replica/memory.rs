@@ -17,7 +17,7 @@ impl Disk for NoDisk {
     }
 
     async fn reload(&self) -> Result<Replica, Arc<str>> {
-        Err("nothing was kept".into())
+        Err("nothing was saved".into())
     }
 }
 

@@ -535,7 +535,7 @@ mod tests {
         }
 
         async fn reload(&self) -> Result<Replica, Arc<str>> {
-            Err("nothing was kept".into())
+            Err("nothing was saved".into())
         }
     }
 

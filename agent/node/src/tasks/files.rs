@@ -82,7 +82,7 @@ impl Files {
         }
         for task in &mut interrupted {
             task.status = TaskStatus::Interrupted;
-            task.add_output("the agent ended while this task was running", OUTPUT_BYTES_MAX);
+            task.add_output("the agent stopped while this task was running", OUTPUT_BYTES_MAX);
         }
         files.write(&interrupted, Vec::new(), &[], now_ms)?;
         Ok(files)

@@ -83,7 +83,7 @@ impl Drop for RunningTask {
     fn drop(&mut self) {
         self.record(
             TaskStatus::Interrupted,
-            "it was cancelled before it ended, and may have had an effect",
+            "the task was cancelled before it finished, and may have had an effect",
         );
     }
 }

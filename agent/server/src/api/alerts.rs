@@ -46,7 +46,7 @@ impl Serve<AcknowledgeAlert> for Agent {
                     ErrorCode::BadRequest,
                     format!("{node} has several alerts about {alert}"),
                 )
-                .hint(format!("give one of these IDs: {ids}")));
+                .hint(format!("use one of these IDs: {ids}")));
             }
         };
         self.resources.acknowledge(id, undo).await.map_err(|error| {

@@ -74,8 +74,10 @@ pub(super) fn redact_hidden_documents(
     };
     if is_hidden(&usage.by) {
         (usage.by, usage.at) = (HIDDEN.to_owned(), HIDDEN.to_owned());
-        usage.why =
-            usage.why.take().map(|_| "a consumer that you may not read lacks it".to_owned());
+        usage.why = usage
+            .why
+            .take()
+            .map(|_| "a hook or template that you may not read has not applied it".to_owned());
     } else if let Some((subject, rest)) = usage.why.as_deref().and_then(|why| why.split_once(' '))
         && is_hidden(subject.trim_end_matches(':'))
     {
@@ -94,8 +96,14 @@ impl Serve<TestTarget> for Agent {
         let fits =
             require_membership(&self.node)?.replica.read(look).await.map_err(write_error_to_api)?;
         if !fits.ok_or_else(|| no_document_error(&path))? {
-            return Err(ApiError::new(ErrorCode::BadRequest, format!("{path} is no target"))
-                .hint("name a document below metrics/, or one below notify/ that is no matcher"));
+            return Err(ApiError::new(
+                ErrorCode::BadRequest,
+                format!("{path} is not a notification target or a metric server"),
+            )
+            .hint(
+                "specify a metric server (metrics/NAME) or a notification target \
+                     (notify/NAME)",
+            ));
         }
         let node = self.node.name();
         match self.programs.test_target(&target, &caller.actor().who, self.now_ms()).await {

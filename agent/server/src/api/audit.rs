@@ -128,7 +128,7 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
             of_members(format!("accepted {name}"), None)
         } else if sets("name") && id != by {
             let renaming = is_there.then(|| format!("peerage rename {name} NEW"));
-            of_members(format!("gave {name} that name"), renaming)
+            of_members(format!("gave {name} its name"), renaming)
         } else {
             None
         };
@@ -144,7 +144,7 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
         } else {
             let revoking = invites::is_invite_open(roster, &id, now_ms);
             let revoking = revoking.then(|| format!("peerage invite revoke {short}"));
-            of_members(format!("made the invitation {short}"), revoking)
+            of_members(format!("created the invitation {short}"), revoking)
         };
     }
     match access.describe_change(change, roster) {
@@ -154,7 +154,7 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
             command: undo_command(change, access),
         }),
         None if sets("name") && !Access::is_access_path(&change.path) => {
-            of_members("named the Data Center".to_owned(), None)
+            of_members("named the cluster".to_owned(), None)
         }
         None => None,
     }

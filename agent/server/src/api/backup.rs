@@ -29,7 +29,7 @@ impl Serve<MakeBackup> for Agent {
             _ => false,
         };
         if request.with_identity && !is_root {
-            let message = "only root of this host gets the private keys of its node";
+            let message = "only root on this host can export the node's private keys";
             return Err(ApiError::new(ErrorCode::Forbidden, message)
                 .hint("on the host: `sudo peerage backup FILE --with-identity`"));
         }
@@ -71,7 +71,7 @@ impl Agent {
     ) -> ApiResult<FileDownload> {
         require_membership(&self.node)?;
         let permit = self.backup_permits.clone().try_acquire_owned().map_err(|_| {
-            ApiError::new(ErrorCode::Busy, "this node is sending as many backups as it may")
+            ApiError::new(ErrorCode::Busy, "this node has reached its limit of concurrent backups")
                 .hint("try again when they are done")
         })?;
         let file = backup.await.map_err(node_error)?;
@@ -125,12 +125,11 @@ impl Serve<Restore> for Agent {
 /// Converts a failed restore to an API error.
 fn restore_error(error: NodeError) -> ApiError {
     match error {
-        NodeError::AlreadyMember { .. } => {
-            ApiError::new(ErrorCode::Refused, error.to_string()).hint(
-                "to bring settings back into its Data Center: `peerage settings list PREFIX --in FILE \
-                 --json > x`, then `peerage settings apply --file x`",
-            )
-        }
+        NodeError::AlreadyMember { .. } => ApiError::new(ErrorCode::Refused, error.to_string())
+            .hint(
+                "to restore settings into the existing cluster, run `peerage settings list PREFIX \
+                 --in FILE --json > x`, then `peerage settings apply --file x`",
+            ),
         error => node_error(error),
     }
 }
@@ -143,7 +142,7 @@ fn decode_backup_part(part: &str) -> ApiResult<Vec<u8>> {
         bytes.map_err(|error| bad_request(format!("the part is not in Base64: {error}")))?;
     if bytes.len() > PART_BYTES_MAX {
         return Err(bad_request(format!("a part has at most {PART_BYTES_MAX} bytes"))
-            .hint("send the beginning ahead by `restore/parts`"));
+            .hint("upload the earlier parts to `restore/parts` first"));
     }
     Ok(bytes)
 }

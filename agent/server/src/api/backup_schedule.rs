@@ -182,7 +182,8 @@ fn schedule_edits(
     if let Some(storage) = request.storage {
         schedule.storage = storage.strip_prefix("storage/").unwrap_or(&storage).to_owned();
     }
-    let storage_hint = "name a storage with a directory whose content includes backup; `peerage storage list` lists the storages";
+    let storage_hint = "specify a storage that holds files and has the content type backup; \
+         `peerage storage list` lists the storages";
     if schedule.storage.is_empty() {
         return Err(invalid("a new schedule needs a storage").hint(storage_hint));
     }
@@ -207,12 +208,12 @@ fn schedule_edits(
     // A number without a unit is in seconds, and would have older files deleted at once.
     if request.keep_within.is_some() && (1..schedule.every_s).contains(&schedule.keep_within_s) {
         return Err(invalid("the time to keep backups is shorter than their interval")
-            .hint("give it with a unit, such as 30d"));
+            .hint("add a unit, such as 30d"));
     }
     let old_passphrase = BackupSchedule::passphrase(replica);
     let passphrase = request.passphrase.or_else(|| old_passphrase.clone());
     let passphrase = passphrase.ok_or_else(|| {
-        invalid("a new schedule needs a passphrase").hint("give one with --passphrase-stdin")
+        invalid("a new schedule needs a passphrase").hint("pass one with --passphrase-stdin")
     })?;
     age::check_passphrase(&passphrase).map_err(|error| invalid(&error.to_string()))?;
     // A backup that is due is retried at once, as the notice of its failure promises.

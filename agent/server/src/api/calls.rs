@@ -87,7 +87,8 @@ impl OutgoingCall {
         let broken = |error: &hyper::Error| {
             let message = format!("the connection with {} broke: {error}", node.name);
             ApiError::new(ErrorCode::NodeUnreachable, message).hint(
-                "it is unknown whether the request was carried out: check when the node is back",
+                "it is unknown whether the request was carried out: check when the node is back \
+                 online",
             )
         };
         let connection = HttpConnection::handshake(stream).await.map_err(|error| broken(&error))?;
@@ -132,10 +133,10 @@ impl OtherNode {
         loop {
             tokio::time::sleep(PROBE_INTERVAL).await;
             if !self.mesh.is_responsive(self.id, ACCEPT_TIMEOUT).await {
-                let message = format!("{} took the call, and does not answer any more", self.name);
+                let message = format!("{} accepted the request, but stopped responding", self.name);
                 return ApiError::new(ErrorCode::NodeUnreachable, message).hint(
                     "it is unknown whether the request was carried out: check when the node is \
-                         back",
+                     back online",
                 );
             }
         }
@@ -178,18 +179,21 @@ impl Agent {
         let OtherNode { name, id, mesh } = &node;
         let asker =
             self.sign_in.rights().policy().identity_to_forward(caller).ok_or_else(|| {
-                let message = "this call came through another node, and is forwarded no further";
-                ApiError::new(ErrorCode::Refused, message).hint(format!("ask {name} directly"))
+                let message = "this request was already forwarded by another node, and cannot be \
+                     forwarded again";
+                ApiError::new(ErrorCode::Refused, message)
+                    .hint(format!("run the command directly on {name}"))
             })?;
         let head = CallHead { asker };
         match timeout(ACCEPT_TIMEOUT, open_call_stream(mesh, *id, &head)).await {
             Ok(Ok(stream)) => Ok(OutgoingCall { stream, node }),
             Ok(Err(CallOpenError::Unsupported)) => {
                 let message = format!(
-                    "{name} runs an older version, which does not take this call through another node"
+                    "{name} runs an older version, which does not accept this request from \
+                     another node"
                 );
                 Err(ApiError::new(ErrorCode::Refused, message)
-                    .hint(format!("ask it on its own host, or update {name}")))
+                    .hint(format!("run the command on that host, or upgrade peerage on {name}")))
             }
             Ok(Err(CallOpenError::Busy)) => {
                 let message = format!("{name} has reached its limit of forwarded calls");
@@ -281,17 +285,17 @@ impl Agent {
         let status = members::list_members(&self.node).into_iter().find(|member| member.id == id);
         let mut message = format!("{name} does not answer");
         if let Some(status) = &status {
-            message += &format!("; this node sees it {}", status.state);
+            message += &format!("; this node sees it as {}", status.state);
             if let Some(seen_s) = status.seen_s {
                 let ago = HumanDuration::ms((seen_s * 1000.0) as u64);
-                message += &format!(", and heard from it {ago} ago");
+                message += &format!(", last seen {ago} ago");
             }
             if let Some(why) = &status.message {
                 message += &format!(": {why}");
             }
         }
         ApiError::new(ErrorCode::NodeUnreachable, message)
-            .hint("`peerage members` shows what is known of all nodes, and how old that is")
+            .hint("`peerage members` shows the last known state of each node")
     }
 }
 
@@ -309,7 +313,7 @@ pub(super) fn query_string(request: &impl Serialize, in_path: &[&str]) -> String
 }
 
 fn just_joined_error() -> ApiError {
-    ApiError::new(ErrorCode::Refused, "this node has just joined a Data Center").hint("ask again")
+    ApiError::new(ErrorCode::Refused, "this node has just joined a cluster").hint("try again")
 }
 
 /// Why a node did not accept a call.

@@ -48,7 +48,7 @@ pub(super) async fn commit_and_wait(
     let member_count = u32::try_from(membership.roster().count()).unwrap_or(u32::MAX);
     if wait.needed(member_count) > member_count.max(1) {
         let message =
-            format!("there are {member_count} nodes: a write cannot be on {wait} of them");
+            format!("the cluster has {member_count} nodes, so a write cannot wait for {wait}");
         return Err(ApiError::new(ErrorCode::BadRequest, message));
     }
     let actor = visibility.caller.actor();
@@ -177,7 +177,7 @@ async fn wait_for_replication(
             return Some(format!("{} is {why}", member.name));
         }
         let why = lag.iter().find(|one| one.name == member.name)?.message.as_ref()?;
-        Some(format!("{} says: {why}", member.name))
+        Some(format!("{} reports: {why}", member.name))
     };
     WaitOutcome {
         wanted: wait,

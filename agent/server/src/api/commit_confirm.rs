@@ -32,9 +32,9 @@ async fn confirm_trial(
         let fields =
             replica.document(&path).map(replica::Document::confirmation_values).unwrap_or_default();
         if fields.is_empty() {
-            let message = format!("nothing is tried in {named} now");
+            let message = format!("{named} has no trial in progress");
             return Err(ApiError::new(ErrorCode::NotFound, message)
-                .hint(format!("`peerage settings history {named}` shows trials that are over")));
+                .hint(format!("`peerage settings history {named}` shows past trials")));
         }
         // Write the trial's values permanently. They need no validation here, because they were
         // validated when the trial started.

@@ -28,7 +28,7 @@ pub(super) fn require_membership(node: &Node) -> Result<Arc<Membership>, ApiErro
 
 /// Returns the error for a node that is not in a cluster.
 pub(super) fn standalone_error() -> ApiError {
-    ApiError::new(ErrorCode::Refused, "this node is in no Data Center")
+    ApiError::new(ErrorCode::Refused, "this node is standalone")
         .hint("create a cluster (`peerage create NAME`) or join one (`peerage join`) first")
 }
 
@@ -47,12 +47,12 @@ pub(super) fn resolve_error_to_api(error: &ResolveError) -> ApiError {
         ResolveError::Nobody(_) => ErrorCode::NotFound,
         ResolveError::Ambiguous { .. } => ErrorCode::BadRequest,
     };
-    ApiError::new(code, error.to_string()).hint("`peerage members` lists names and ids")
+    ApiError::new(code, error.to_string()).hint("`peerage members` lists the nodes' names and IDs")
 }
 
 pub(super) fn feed_position_error(error: &InvalidCursorError) -> ApiError {
     ApiError::new(ErrorCode::BadRequest, error.to_string())
-        .hint("reload the state, then follow without an id")
+        .hint("reload the current state, then follow the stream without an ID")
 }
 
 pub(super) fn transaction_error_to_api(why: TransactionError<ApiError>) -> ApiError {
@@ -68,16 +68,16 @@ pub(super) fn write_error_to_api(failure: WriteFailure) -> ApiError {
         WriteFailure::Rule(rule) => {
             let (code, hint) = match rule {
                 WriteError::NoDocument(_) | WriteError::NoField { .. } => {
-                    (ErrorCode::NotFound, "`peerage settings list` shows what there is")
+                    (ErrorCode::NotFound, "`peerage settings list` lists the documents")
                 }
                 WriteError::Changed { .. } => {
-                    (ErrorCode::Changed, "read it again, and write with the ETag that it has now")
+                    (ErrorCode::Changed, "read the document again, and retry with its current ETag")
                 }
                 WriteError::Twice(_) => {
-                    (ErrorCode::BadRequest, "put all fields of a document together")
+                    (ErrorCode::BadRequest, "list each document only once, with all its fields")
                 }
                 WriteError::Bound { .. } | WriteError::Unfit { .. } => {
-                    (ErrorCode::TooLarge, "write less, or split it into several documents")
+                    (ErrorCode::TooLarge, "make the document smaller, or split it into several")
                 }
                 WriteError::Full(exceeded) => {
                     return ApiError::new(ErrorCode::Full, message).hint(quota_hint(&exceeded));
@@ -95,16 +95,16 @@ pub(super) fn write_error_to_api(failure: WriteFailure) -> ApiError {
 /// Converts an unusable backup to an API error.
 pub fn backup_error(error: &BackupError) -> ApiError {
     let message = error.to_string();
-    let other = "take another backup; `peerage backup FILE` makes one on any node that runs";
+    let other = "use another backup; `peerage backup FILE` creates one on any running node";
     let (code, hint) = match error {
         BackupError::Unreadable(BackupReadError::Missing(_)) => (
             ErrorCode::NotFound,
-            "name a file that `peerage backup` wrote, or a subdirectory of `backup` in a data \
+            "specify a file that `peerage backup` wrote, or a subdirectory of `backup` in a data \
              directory",
         ),
         BackupError::Unreadable(BackupReadError::Format { .. }) => (
             ErrorCode::Refused,
-            "install the version of peerage that made it, restore it there, and upgrade then",
+            "install the version of peerage that created the backup, restore it, and then upgrade",
         ),
         BackupError::Unreadable(BackupReadError::Failed { error, .. })
             if error.kind() == std::io::ErrorKind::PermissionDenied =>
@@ -120,8 +120,7 @@ pub fn backup_error(error: &BackupError) -> ApiError {
 /// Returns a hint on how to free quota.
 fn quota_hint(exceeded: &QuotaExceeded) -> String {
     if exceeded.path.is_reserved() {
-        return "members can be removed, and whatever is there can be changed; nothing can be \
-                added"
+        return "you can still remove members and change existing settings, but not add any"
             .to_owned();
     }
     let largest = exceeded.largest.first().map(|holder| holder.largest.to_string());
@@ -138,20 +137,20 @@ pub fn node_error(error: NodeError) -> ApiError {
     let message = error.to_string();
     match error {
         NodeError::AlreadyMember { .. } => ApiError::new(ErrorCode::Refused, message)
-            .hint("`peerage leave` first, if it is to belong to another"),
-        NodeError::Turning => ApiError::new(ErrorCode::Busy, message).hint("ask again in a moment"),
+            .hint("to join another cluster, run `peerage leave` first"),
+        NodeError::Turning => ApiError::new(ErrorCode::Busy, message).hint("try again in a moment"),
         NodeError::Twin(_) => {
             ApiError::new(ErrorCode::Refused, message).hint(DUPLICATE_IDENTITY_HINT)
         }
         NodeError::StillMember { .. } => ApiError::new(ErrorCode::Refused, message)
-            .hint("`peerage leave` first; then reset its identity, if that is still wanted"),
+            .hint("run `peerage leave` first, then reset the identity"),
         NodeError::Loss(loss) => ApiError::new(ErrorCode::NeedsForce, message).hint(loss.hint()),
         NodeError::OtherPart { .. } => ApiError::new(ErrorCode::Refused, message)
             .hint("send the backup again from the beginning"),
         NodeError::Backup(error) => backup_error(&error),
         NodeError::NoIdentity => ApiError::new(ErrorCode::Refused, message).hint(
-            "`peerage backup FILE --with-identity` puts them in; without them, `peerage restore \
-             FILE` creates a new cluster",
+            "use `peerage backup FILE --with-identity` to include them; without them, `peerage \
+             restore FILE` creates a new cluster",
         ),
         NodeError::NoKeyPlace => ApiError::new(ErrorCode::Refused, message),
         NodeError::Standalone => standalone_error(),
@@ -160,37 +159,38 @@ pub fn node_error(error: NodeError) -> ApiError {
             ApiError::new(ErrorCode::BadRequest, message)
         }
         NodeError::Token(TokenError::Password) => ApiError::new(ErrorCode::Refused, message)
-            .hint("`peerage invite --no-secret` printed it beside the string"),
+            .hint("`peerage invite --no-secret` printed the password with the Join Information"),
         NodeError::Token(_) => ApiError::new(ErrorCode::BadRequest, message)
-            .hint("`peerage invite` on any member prints a string to paste"),
+            .hint("run `peerage invite` on any member to get Join Information"),
         NodeError::PasswordNeeded => ApiError::new(ErrorCode::Refused, message)
-            .hint("give the password that `peerage invite --no-secret` printed"),
+            .hint("enter the password that `peerage invite --no-secret` printed"),
         NodeError::Join(JoinError::Refused { refusal, .. }) => {
             ApiError::new(ErrorCode::Refused, message).hint(refusal.hint())
         }
         NodeError::Join(JoinError::Unreachable { .. }) => ApiError::new(ErrorCode::Failed, message)
             .hint(
-                "check that one of these hosts is up and accepts UDP on that port, or make new \
-                 Join Information on a member that is; then paste it here",
+                "check that one of these hosts is online and accepts UDP on that port, or create \
+                 new Join Information on a member that is online and paste it here",
             ),
         NodeError::Join(JoinError::Disk { error, .. }) => {
             ApiError::new(ErrorCode::Failed, message).hint(error.remedy())
         }
-        NodeError::Join(JoinError::BrokeOff(_)) => {
-            ApiError::new(ErrorCode::Failed, message).hint("paste the same string again")
-        }
-        NodeError::Join(JoinError::Newer(_)) => ApiError::new(ErrorCode::Refused, message)
-            .hint("install that version on this host, then paste the same string again"),
+        NodeError::Join(JoinError::BrokeOff(_)) => ApiError::new(ErrorCode::Failed, message)
+            .hint("join again with the same Join Information"),
+        NodeError::Join(JoinError::Newer(_)) => ApiError::new(ErrorCode::Refused, message).hint(
+            "install that version on this host, then join again with the same Join \
+                 Information",
+        ),
         NodeError::Meet(ReconnectError::Refused { .. }) => {
             ApiError::new(ErrorCode::Refused, message)
                 .hint("see `peerage status` on both nodes for details")
         }
         NodeError::Meet(ReconnectError::OnlyItself) => ApiError::new(ErrorCode::Refused, message)
-            .hint("`peerage invite` on one of the others prints what to paste here"),
+            .hint("run `peerage invite` on one of the other members, and paste its output here"),
         NodeError::Meet(ReconnectError::Unreachable(_)) => {
             ApiError::new(ErrorCode::Failed, message).hint(
-                "check that one of these hosts is up and accepts UDP on that port, or make new \
-                 Join Information on a member that is (`peerage invite`)",
+                "check that one of these hosts is online and accepts UDP on that port, or run \
+                 `peerage invite` on a member that is online",
             )
         }
         NodeError::Write(failure) => write_error_to_api(failure),

@@ -52,18 +52,18 @@ async fn create_invite(
     let CreateInvite { ttl, uses, node_name, strict, no_secret } = request;
     let bad = |message: &str| ApiError::new(ErrorCode::BadRequest, message);
     if node_name.as_ref().is_some_and(|p| p.is_empty() || p.len() > PATTERN_BYTES_MAX) {
-        return Err(bad("the pattern for names has 1 to 128 characters, such as pve-*"));
+        return Err(bad("the node name pattern must have 1 to 128 characters, such as pve-*"));
     }
     let ttl = ttl.unwrap_or(Span::seconds(TTL_DEFAULT_S)).duration();
     if ttl.is_zero() {
-        return Err(bad("an invitation of no duration admits nobody"));
+        return Err(bad("an invitation must be valid for more than zero seconds"));
     }
     let roster = membership.roster();
     if let Some(why) = members::local_unaccepted_reason(&membership.me, &roster) {
         let message = format!("this node may not admit other nodes yet: {why}");
         return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
-            "make the Join Information on another member, or have this one accepted there: `peerage \
-             members accept {}`",
+            "create the Join Information on another member, or accept this node there with \
+             `peerage members accept {}`",
             node.name()
         )));
     }
@@ -163,15 +163,15 @@ fn seed_reachability_warnings(links: &OwnLinks, seeds: &[Seed]) -> Vec<String> {
     let alone = |seed: &Seed| seed.addresses.iter().all(Address::is_loopback);
     if seeds.iter().all(alone) {
         let why = match links.origin {
-            Origin::Listen => "the agent listens there and nowhere else (--listen)",
+            Origin::Listen => "the agent listens only on that address (--listen)",
             Origin::Interfaces => "this host has no other address (yet)",
-            Origin::Set | Origin::Configured(_) => "that is what its links say",
+            Origin::Set | Origin::Configured(_) => "its links are configured that way",
         };
         let at: Vec<_> = links.addresses().iter().map(Address::to_string).collect();
         return vec![format!(
-            "this Join Information is good on this host alone: it names {}, since {why}; once \
-             other hosts reach this one, or you have set an address (`peerage links set ADDRESS`), \
-             create it again",
+            "this Join Information works only on this host: it contains only {}, because {why}; \
+             create it again once this host has a network address, or after `peerage links set \
+             ADDRESS`",
             at.join(", ")
         )];
     }
@@ -182,8 +182,8 @@ fn seed_reachability_warnings(links: &OwnLinks, seeds: &[Seed]) -> Vec<String> {
     }
     let left: Vec<_> = left.iter().map(Address::to_string).collect();
     vec![format!(
-        "Join Information names {SEED_ADDRESSES_MAX} addresses of this node at most, and left out {}; \
-         where these are the ones that matter, `peerage links set ADDRESS...` puts them first",
+        "Join Information holds at most {SEED_ADDRESSES_MAX} addresses of this node, so {} was \
+         left out; to include it, list it first in `peerage links set ADDRESS...`",
         left.join(", ")
     )]
 }
@@ -261,12 +261,14 @@ fn find_invite<'a>(roster: &'a Roster, id: &str) -> ApiResult<&'a InviteRecord> 
         [record] => Ok(record),
         [] => {
             let message = format!("there is no invitation {:?}", truncate_for_message(id));
-            Err(ApiError::new(ErrorCode::NotFound, message)
-                .hint("`peerage invite list` shows them; four digits of the id are enough"))
+            Err(ApiError::new(ErrorCode::NotFound, message).hint(
+                "`peerage invite list` lists the invitations; the first four digits of an \
+                     ID are enough",
+            ))
         }
         _ => {
-            let message = format!("{:?} is the beginning of several ids", truncate_for_message(id));
-            Err(ApiError::new(ErrorCode::BadRequest, message).hint("give more digits"))
+            let message = format!("the prefix {:?} matches several IDs", truncate_for_message(id));
+            Err(ApiError::new(ErrorCode::BadRequest, message).hint("use more digits of the ID"))
         }
     }
 }
@@ -285,7 +287,7 @@ fn inspect_invite(node: &Node, request: &Inspect) -> ApiResult<Inspection> {
     let read = JoinInformation::parse(&request.token);
     let information = read.map_err(|error| {
         ApiError::new(ErrorCode::BadRequest, error.to_string())
-            .hint("`peerage invite` on any member prints a string to paste")
+            .hint("run `peerage invite` on any member to get Join Information")
     })?;
     let terms = information.invitation.terms();
     let now_ms = node.now().wall_ms;
@@ -297,10 +299,10 @@ fn inspect_invite(node: &Node, request: &Inspect) -> ApiResult<Inspection> {
     } else if record.is_some_and(|record| record.revoked) {
         Some("revoked".into())
     } else if member_of_it.is_some() {
-        Some("this node is a member of that Data Center already".into())
+        Some("this node is already a member of that cluster".into())
     } else if let Some(membership) = &membership {
         let name = &membership.roster().datacenter_name;
-        Some(format!("this node is a member of {name}; it would have to leave first"))
+        Some(format!("this node is a member of {name}, and must leave it first"))
     } else {
         None
     };

@@ -116,8 +116,8 @@ impl Serve<SetLinks> for Agent {
             request.links.into_iter().map(parse_link).collect();
         let wanted = each.and_then(validate_and_sort).map_err(|error| {
             ApiError::new(ErrorCode::BadRequest, error.to_string()).hint(
-                "such as `peerage links set 10.0.1.5 pve-1.example.org:4747@2`; 1 is the best \
-                 priority",
+                "for example, `peerage links set 10.0.1.5 pve-1.example.org:4747@2`; 1 is the \
+                 highest priority",
             )
         })?;
         let taken = match request.try_for.map(parse_trial_duration).transpose()? {
@@ -132,9 +132,9 @@ impl Serve<SetLinks> for Agent {
 impl Serve<ConfirmLinks> for Agent {
     async fn serve(&self, _: &Caller, _: ConfirmLinks) -> ApiResult<Links> {
         if !self.links.confirm().await.map_err(links_error)? {
-            let message = "no links are tried now";
+            let message = "no link trial is in progress";
             return Err(ApiError::new(ErrorCode::NotFound, message)
-                .hint("`peerage links` shows the links that hold; a trial may be over"));
+                .hint("`peerage links` shows the current links; the trial may have expired"));
         }
         Ok(local_links(&self.node, &self.links))
     }

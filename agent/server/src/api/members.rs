@@ -289,7 +289,7 @@ impl<'a> MembersSnapshot<'a> {
                     remote_notices
                         .iter()
                         .filter(|remote_notices| !is_derived_locally(remote_notices))
-                        .map(format_notice),
+                        .map(|notice| notice.message.clone()),
                 ),
             ),
             notices: remote_notices,
@@ -374,7 +374,7 @@ fn state_message(
     let why = reason(&status.why, roster);
     match status.state {
         State::Alive => through.map(|_| "its direct path is broken".into()),
-        State::Unknown => Some("not heard from yet since this agent started".into()),
+        State::Unknown => Some("not seen since this agent started".into()),
         State::Suspect => Some(partition_guard::suspect_message(why, connectivity)),
         State::Left => Some("its agent was stopped; start it: systemctl start peerage".into()),
         State::Down => Some(partition_guard::down_message(&why, status, connectivity)),
@@ -389,10 +389,6 @@ const ROSTER_NOTICES: [NoticeKind; 3] =
 /// from its own measurement of the clock offset. The member's copy is then redundant.
 fn is_derived_locally(notice: &SharedNotice) -> bool {
     ROSTER_NOTICES.iter().chain(&[NoticeKind::Clock]).any(|kind| notice.kind == kind.as_str())
-}
-
-fn format_notice(notice: &SharedNotice) -> String {
-    format!("{}: {}", notice.kind, notice.message)
 }
 
 /// Returns a message that explains why a member is not allowed to admit new nodes, and how to fix

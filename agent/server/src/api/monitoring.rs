@@ -26,10 +26,10 @@ pub enum NotReadyError {
     #[error("the agent is stopping")]
     Stopping,
     /// Writes to the disk fail.
-    #[error("the disk does not take what is written")]
+    #[error("writing to the disk fails")]
     Disk,
     /// The settings cannot be read.
-    #[error("the settings do not answer")]
+    #[error("the settings store does not respond")]
     Settings,
 }
 

@@ -65,7 +65,8 @@ pub fn query_backup(path: &Path, operation: Outline, fields: Value) -> ApiResult
     if operation.path == GetDocument::PATH && operation.method.is_read_only() {
         let get: GetDocument = parse_request(fields)?;
         if get.reveal && !backup.has_secrets() {
-            let message = "a backup holds its secrets sealed, and no key that opens them";
+            let message =
+                "the secrets in this backup are encrypted, and it contains no key to decrypt them";
             return Err(ApiError::new(ErrorCode::Refused, message));
         }
         let path = replica::Path::setting(&get.path).map_err(|e| bad_name_error(&e))?;
@@ -76,8 +77,8 @@ pub fn query_backup(path: &Path, operation: Outline, fields: Value) -> ApiResult
         }
         return to_json(&document);
     }
-    Err(ApiError::new(ErrorCode::BadRequest, "a backup does not answer this")
-        .hint("`settings list`, `get` and `history` read it"))
+    Err(ApiError::new(ErrorCode::BadRequest, "this request is not supported for a backup")
+        .hint("use `settings list`, `get` or `history` to read a backup"))
 }
 
 fn reveal_secrets(backup: &Backup, path: &replica::Path, document: &mut StampedDocument) {

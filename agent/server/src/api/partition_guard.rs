@@ -23,13 +23,13 @@ pub(super) async fn check_connectivity_for_removal(
     }
     let (what, look) = match &connectivity.isolation {
         Some(isolation) => (isolation.to_string(), isolation.hint()),
-        None => (reach_summary(&connectivity), "look at this host's network first".to_owned()),
+        None => (reach_summary(&connectivity), "check this host's network first".to_owned()),
     };
     let message = format!(
-        "{what}, so it may be this host that is cut off from {datacenter}, and whoever is removed \
-         stays out for good"
+        "{what}, so this host may be the one that is cut off from {datacenter}, and a removal \
+         cannot be undone"
     );
-    let hint = format!("{look}; if {name} is gone all the same: `peerage remove {name} --force`");
+    let hint = format!("{look}; if {name} really is gone, run `peerage remove {name} --force`");
     Err(ApiError::new(ErrorCode::NeedsForce, message).hint(hint))
 }
 
@@ -41,10 +41,10 @@ pub(super) fn down_message(
 ) -> String {
     let never = status.why == StateReason::NeverHeard || !status.was_alive;
     let mut message = match (&connectivity.isolation, connectivity.can_suggest_removal()) {
-        (Some(isolation), _) => format!("{isolation}: look at this host first; {why}"),
-        (None, false) => format!("{why}; {}: look at both hosts", reach_summary(connectivity)),
+        (Some(isolation), _) => format!("{isolation}: check this host first; {why}"),
+        (None, false) => format!("{why}; {}: check both hosts", reach_summary(connectivity)),
         (None, true) => {
-            format!("{why}; look at its host, or `peerage remove` it if it is gone for good")
+            format!("{why}; check its host, or `peerage remove` it if it is permanently gone")
         }
     };
     if never {
@@ -57,12 +57,12 @@ pub(super) fn down_message(
 /// Returns the message for a suspect member.
 pub(super) fn suspect_message(why: String, connectivity: &Connectivity) -> String {
     match &connectivity.isolation {
-        Some(isolation) => format!("{isolation}: look at this host first; {why}"),
+        Some(isolation) => format!("{isolation}: check this host first; {why}"),
         None => why,
     }
 }
 
 fn reach_summary(connectivity: &Connectivity) -> String {
     let (reached, members) = (connectivity.reach.reached, connectivity.reach.members);
-    format!("this node reaches {reached} of {members} members, itself counted")
+    format!("this node reaches {reached} of {members} members, including itself")
 }

@@ -33,10 +33,11 @@ impl Serve<CompactSettings> for Agent {
         let forgotten = membership.replica.compact().await.map_err(write_error_to_api)?;
         membership.forgetting.request_full_gc();
         self.node.compact_journal().await.map_err(|error| {
-            let message =
-                format!("the history is forgotten, but the journal is as large as it was: {error}");
+            let message = format!(
+                "the history was discarded, but the journal could not be compacted: {error}"
+            );
             ApiError::new(ErrorCode::Failed, message)
-                .hint("rewriting it briefly needs disk space for a second copy")
+                .hint("compaction temporarily needs disk space for a second copy of the journal")
         })?;
         Ok(Compacted {
             forgotten,

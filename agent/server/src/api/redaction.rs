@@ -98,7 +98,7 @@ impl VisibilityFilter {
 /// Returns the error for a bulk write that would change a document that the caller cannot read. It
 /// does not name the document.
 pub(super) fn hidden_document_error() -> ApiError {
-    let message = "this would also change a document that you may neither read nor change this way";
+    let message = "this would also change a document that you have no permission to read or change";
     ApiError::new(ErrorCode::Forbidden, message)
         .hint("limit it to a path on which you have settings.modify, or ask an administrator")
 }
@@ -151,10 +151,10 @@ impl NoticeFilter {
             "`peerage settings status PATH` shows it for a document that you may read";
         match NoticeKind::ALL.into_iter().find(|known| known.as_str() == kind)? {
             NoticeKind::Consumers if !self.settings => {
-                Some(("a hook, template, storage or other consumer of settings failed", STATUS))
+                Some(("a hook, template, storage or network could not be applied", STATUS))
             }
             NoticeKind::Notify if !self.settings => {
-                Some(("notifications do not get through to a target", STATUS))
+                Some(("notifications cannot be delivered to a target", STATUS))
             }
             NoticeKind::Resources if !self.settings => Some((
                 "a disk, storage, memory or CPU is beyond its limit",

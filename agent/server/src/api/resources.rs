@@ -141,7 +141,7 @@ impl Serve<GetStorageHistory> for Agent {
         let Some(id) = request.path.strip_prefix("storage/") else {
             let error =
                 ApiError::new(ErrorCode::BadRequest, format!("{} has no history", request.path));
-            return Err(error.hint("give the path of a storage, such as storage/nas1"));
+            return Err(error.hint("use the path of a storage, such as storage/nas1"));
         };
         self.history_on(caller, &request.node, Subject::Storage(id), request.range).await
     }

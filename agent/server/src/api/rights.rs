@@ -33,9 +33,10 @@ pub fn authorize_operation<O: Operation>(
     authorize(policy, caller, request.right())?;
     if let (false, Caller::Forwarded(Forwarded { by, .. })) = (O::THROUGH_NODES, caller) {
         let by = policy.roster.name_of(by);
-        let message = format!("{by} asks for this, and it is done only for who is on this host");
+        let message =
+            format!("this command cannot be forwarded from {by}: run it on the target node itself");
         return Err(ApiError::new(ErrorCode::Refused, message)
-            .hint("sign in on this host, or ask for it on yours without `--node`"));
+            .hint("sign in on that node, or run the command there without `--node`"));
     }
     request.parts().into_iter().try_for_each(|part| authorize(policy, caller, O::VERB.on(part)))
 }

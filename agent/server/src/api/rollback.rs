@@ -109,8 +109,8 @@ impl RollbackTarget {
         if self.at_ms >= began {
             return Ok(());
         }
-        let message = format!("this Data Center began at {}", rfc3339(began));
-        Err(ApiError::new(ErrorCode::Refused, message).hint("name a time since then"))
+        let message = format!("this cluster was created at {}", rfc3339(began));
+        Err(ApiError::new(ErrorCode::Refused, message).hint("choose a later time"))
     }
 
     fn documents_in_scope<'r>(

@@ -42,7 +42,7 @@ impl Serve<RenameMember> for Agent {
                 roster.holder_of(name.as_str()).filter(|name_owner| name_owner.id != member.id);
             if let Some(name_owner) = name_owner {
                 let message = format!("the name {name} is taken by {}", name_owner.id.short());
-                return Err(ApiError::new(ErrorCode::Refused, message).hint("choose another"));
+                return Err(ApiError::new(ErrorCode::Refused, message).hint("choose another value"));
             }
             // Write nothing if the name is unchanged. Name conflicts are won by the earlier write,
             // so a rewrite could make the member lose its name.
@@ -66,10 +66,11 @@ impl Serve<AcceptMember> for Agent {
             let member = find_current_member(roster, &request.node)?;
             let was = roster.why_unaccepted(member);
             if was.is_some() && !roster.may_accept(&me) {
-                let message = "this node is not accepted itself, so it can accept nobody";
+                let message =
+                    "this node has not been accepted itself, so it cannot accept other nodes";
                 return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
-                    "`peerage members accept {}` on a member that is; if all of those are gone for \
-                 good, `peerage remove` them, then this node may",
+                    "run `peerage members accept {}` on an accepted member; if all of those are \
+                     permanently gone, `peerage remove` them first",
                     member.name
                 )));
             }
@@ -128,9 +129,9 @@ async fn confirm_removal(
     let target = roster.resolve(&request.node).map_err(|e| resolve_error_to_api(&e))?;
     let name = &target.name;
     if target.removals.is_empty() {
-        let message = format!("nobody has asked to remove {name}");
+        let message = format!("there is no pending request to remove {name}");
         return Err(ApiError::new(ErrorCode::Refused, message)
-            .hint(format!("`peerage remove {name}` does so")));
+            .hint(format!("to remove it, run `peerage remove {name}`")));
     }
     if target.is_current() && target.has_removal_vote_from(&membership.me) {
         return Err(still_member_error(target));
@@ -211,16 +212,17 @@ async fn write_removal(
 fn still_member_error(member: &Member) -> ApiError {
     let Member { name, .. } = member;
     if member.pending_removal().is_none() {
-        let message = format!("{name} still belongs: its record does not hold the removal");
+        let message = format!("{name} is still a member: the removal was not recorded");
         return ApiError::new(ErrorCode::Refused, message);
     }
     let message = format!(
-        "{name} stays for now: it is there, and this node has removed {} others on its word alone",
+        "{name} was not removed: it is online, and this node has already removed {} other members \
+         without a second member's confirmation",
         roster::ALONE_MAX
     );
     ApiError::new(ErrorCode::Refused, message).hint(format!(
-        "`peerage members confirm {name}` on another member removes it; where there is no other, \
-             `peerage leave` on {name} itself takes it out"
+        "run `peerage members confirm {name}` on another member; if there is none, run `peerage \
+         leave` on {name}"
     ))
 }
 
@@ -233,14 +235,14 @@ fn find_removable_member<'a>(
 ) -> ApiResult<&'a Member> {
     let member = roster.resolve(text).map_err(|e| resolve_error_to_api(&e))?;
     if member.id == me {
-        let message = format!("{} is this very node", member.name);
+        let message = format!("{} is the node on which you are running this command", member.name);
         return Err(ApiError::new(ErrorCode::Refused, message)
-            .hint("`peerage leave` takes this node out; another node can remove it"));
+            .hint("run `peerage leave` on this node, or remove it from another node"));
     }
     let is_second =
         vote == RemovalVote::Second && member.removed_alone_by().is_some_and(|by| by != me);
     if let (MembershipState::Removed(ending), false) = (&member.standing, is_second) {
-        let message = format!("{} was removed already, by {}", member.name, ending.who);
+        let message = format!("{} was already removed by {}", member.name, ending.who);
         return Err(ApiError::new(ErrorCode::Refused, message));
     }
     Ok(member)
@@ -251,6 +253,6 @@ fn find_current_member<'a>(roster: &'a Roster, text: &str) -> ApiResult<&'a Memb
     if member.is_current() {
         return Ok(member);
     }
-    let message = format!("{} no longer belongs to the Data Center", member.name);
+    let message = format!("{} is no longer a member of the cluster", member.name);
     Err(ApiError::new(ErrorCode::Refused, message))
 }

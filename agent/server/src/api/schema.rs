@@ -24,7 +24,8 @@ impl Serve<ListSections> for Agent {
             },
         };
         if found.is_empty() {
-            let message = format!("{wanted} is in no section, so it may have any fields");
+            let message =
+                format!("{wanted} is not in a built-in section, so it may have any fields");
             return Err(ApiError::new(ErrorCode::NotFound, message)
                 .hint("`peerage settings schema` lists the sections"));
         }

@@ -140,9 +140,9 @@ pub(super) fn encrypt_secrets(
             }
             let is_secret = is_secret(path, document, field, has_any_secrets);
             if are_secret && !is_free && !is_secret {
-                let message = format!("{path}: {field} is no secret in its section");
+                let message = format!("{path}: {field} is not a secret field of its section");
                 let hint =
-                    "leave `--secret` out: the secret fields of sections are sealed without it";
+                    "omit `--secret`: the secret fields of built-in sections are always encrypted";
                 return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint));
             }
             if !(are_secret || is_secret) {
@@ -194,7 +194,7 @@ fn move_proxy_password(edit: &mut Edit, options: Option<&Document>) -> ApiResult
                 ErrorCode::BadRequest,
                 "the proxy's password has a percent escape that is not UTF-8",
             )
-            .hint("write a % in it as %25"));
+            .hint("write % as %25"));
         }
         edit.set.insert(proxy, url.into());
         has_no_password = password.is_empty();
@@ -227,18 +227,19 @@ pub(super) fn check_revert_of_secrets(
 fn denied_error(error: &DeniedError, visibility: &VisibilityFilter) -> ApiError {
     let DeniedError { path, secret, .. } = error;
     if !visibility.can_read(path.as_str()) {
-        let message = "this write would bring a stored secret to another place";
-        return ApiError::new(ErrorCode::Forbidden, message)
-            .hint("give the secret again with it, or ask for the right secrets.audit");
+        let message = "this write would send a stored secret to a different destination";
+        return ApiError::new(ErrorCode::Forbidden, message).hint(
+            "set the secret again in the same write, or ask for the privilege secrets.audit",
+        );
     }
-    let right = format!("the right secrets.audit on /settings/{}", secret.source(path));
+    let right = format!("the privilege secrets.audit on /settings/{}", secret.source(path));
     let hint = match secret {
         Secret::Field(field) => format!("set {field} again in the same write, or ask for {right}"),
         Secret::ImportedKey(_) => format!("import the certificate again, or ask for {right}"),
         Secret::Proxied(_) => {
-            format!("a proxy sees the secrets in plain-HTTP requests: ask for {right}")
+            format!("a proxy can read the secrets in plain HTTP requests, so this requires {right}")
         }
-        _ => format!("every change to a template that uses secrets takes {right}"),
+        _ => format!("any change to a template that uses secrets requires {right}"),
     };
     ApiError::new(ErrorCode::Forbidden, error.to_string()).hint(hint)
 }
@@ -246,7 +247,7 @@ fn denied_error(error: &DeniedError, visibility: &VisibilityFilter) -> ApiError 
 fn decrypt_error(why: &DecryptError, field: &str, roster: &Roster) -> ApiError {
     let message =
         format!("the secret {field} cannot be written: {}", decrypt_error_message(why, roster));
-    ApiError::new(ErrorCode::Refused, message).hint("give the value itself")
+    ApiError::new(ErrorCode::Refused, message).hint("specify the value itself")
 }
 
 fn decrypt_error_message(why: &DecryptError, roster: &Roster) -> String {
@@ -258,13 +259,14 @@ fn decrypt_error_message(why: &DecryptError, roster: &Roster) -> String {
             match names.as_slice() {
                 [] => "no member has its key".to_owned(),
                 names => format!(
-                    "this node does not have its key yet, and gets it from a member: {}",
+                    "this node does not have the decryption key yet, and is fetching it from a \
+                     member: {}",
                     names.join(", ")
                 ),
             }
         }
         DecryptError::Strange => {
-            "it was sealed for another document, or in another Data Center".to_owned()
+            "it was encrypted for another document, or in another cluster".to_owned()
         }
     }
 }

@@ -263,7 +263,10 @@ impl Agent {
 async fn parse_edit(node: &Node, request: SetFields) -> ApiResult<(Path, replica::Edit)> {
     let SetFields { path, set, unset, if_match, try_for, .. } = request;
     if set.is_empty() && unset.is_empty() {
-        return Err(ApiError::new(ErrorCode::BadRequest, "no field to set or to unset was given"));
+        return Err(ApiError::new(
+            ErrorCode::BadRequest,
+            "specify at least one field to set or unset",
+        ));
     }
     let until_ms = try_for
         .map(parse_trial_duration)
@@ -288,7 +291,7 @@ async fn parse_edit(node: &Node, request: SetFields) -> ApiResult<(Path, replica
 pub(super) fn parse_trial_duration(span: Span) -> ApiResult<Duration> {
     let lasts = span.duration();
     if lasts.is_zero() || lasts > TRIAL_MAX {
-        let message = format!("a change is tried for a second to a day, not for {span}");
+        let message = format!("a trial must last from one second to one day, not {span}");
         return Err(ApiError::new(ErrorCode::BadRequest, message));
     }
     Ok(lasts)
@@ -319,7 +322,7 @@ pub(super) fn parse_fields(fields: Fields) -> ApiResult<BTreeMap<Field, Value>> 
         if named.insert(field, value).is_some() {
             // Two different strings can normalize to one name, such as a combining accent and the
             // precomposed letter.
-            let message = format!("the field {name:?} is set twice, in two ways of writing it");
+            let message = format!("the field {name:?} is set twice, with different spellings");
             return Err(ApiError::new(ErrorCode::BadRequest, message));
         }
     }
@@ -403,14 +406,14 @@ async fn resolve_conflict(
         let conflicts = replica.document(&at).map(replica::Document::conflicts).unwrap_or_default();
         let conflict = conflicts.into_iter().find(|conflict| conflict.field == field);
         let conflict = conflict.ok_or_else(|| {
-            ApiError::new(ErrorCode::NotFound, format!("{field} of {path} is in no conflict"))
-                .hint("`peerage settings conflicts` shows those that are open")
+            ApiError::new(ErrorCode::NotFound, format!("{field} of {path} has no conflict"))
+                .hint("`peerage settings conflicts` lists the unresolved conflicts")
         })?;
         let value = match (take, value) {
             (Some(take), None) => chosen_conflict_value(&conflict, &take, me)?,
             (None, Some(value)) => Some(value),
             _ => {
-                let message = "either `take` or `value` says what the field is to hold";
+                let message = "specify either `take` or `value` to choose the field's value";
                 return Err(ApiError::new(ErrorCode::BadRequest, message));
             }
         };
@@ -444,16 +447,16 @@ fn chosen_conflict_value(
         (Some(side), None) => Ok(side.value.clone()),
         (first, _) => {
             let message = match (take, first) {
-                ("mine", None) => "no edit of the conflict was written on this node".to_owned(),
-                ("theirs", None) => {
-                    "all edits of the conflict were written on this node".to_owned()
+                ("mine", None) => {
+                    "none of the conflicting values was written on this node".to_owned()
                 }
+                ("theirs", None) => "all conflicting values were written on this node".to_owned(),
                 (_, None) => format!("the conflict has no edit with the stamp {take:?}"),
-                (_, Some(_)) => "more than one edit of the conflict is meant by that".to_owned(),
+                (_, Some(_)) => "this matches more than one of the conflicting values".to_owned(),
             };
             let stamps: Vec<_> = sides().map(|side| side.change.stamp().to_string()).collect();
             Err(ApiError::new(ErrorCode::Refused, message)
-                .hint(format!("give the value, or the stamp of one: {}", stamps.join(", "))))
+                .hint(format!("specify the value, or one of these stamps: {}", stamps.join(", "))))
         }
     }
 }
@@ -479,9 +482,9 @@ fn fields_as_of(
 ) -> ApiResult<BTreeMap<Field, Value>> {
     let document = document.ok_or_else(|| no_document_error(path))?;
     let then = document.as_of(stamp, trials).ok_or_else(|| {
-        let message = format!("{path} has no change {stamp:?} that is still kept");
+        let message = format!("{path} has no stored change {stamp:?}");
         ApiError::new(ErrorCode::NotFound, message)
-            .hint(format!("`peerage settings history {path}` shows the stamps"))
+            .hint(format!("`peerage settings history {path}` shows the stamp of each change"))
     })?;
     if let Some(field) = document.forgotten_as_of(stamp) {
         let message = format!(
@@ -489,7 +492,7 @@ fn fields_as_of(
              restored: history is discarded when space runs low, and by `peerage settings compact`"
         );
         return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
-            "`peerage settings history {path}` shows what is kept; set the fields that you want"
+            "`peerage settings history {path}` shows the stored changes; set the fields by hand"
         )));
     }
     Ok(then)
@@ -714,5 +717,5 @@ fn field_metadata(snapshot: &[DocumentFragment], roster: &Roster) -> BTreeMap<St
 
 pub(super) fn no_document_error(path: &str) -> ApiError {
     ApiError::new(ErrorCode::NotFound, format!("there is no document {path}"))
-        .hint("`peerage settings list` shows what there is")
+        .hint("`peerage settings list` lists the documents")
 }

@@ -199,8 +199,8 @@ async fn join_cluster(node: &Node, request: Join) -> ApiResult<Joined> {
             if let Some(name) = name.filter(|name| *name != node.name()) {
                 let is = node.name();
                 let message =
-                    format!("this node is a member already, as {is}: it takes no name now");
-                let hint = format!("`peerage rename {is} {name}` gives it that name");
+                    format!("this node is already a member, named {is}, so --name has no effect");
+                let hint = format!("to rename it, run `peerage rename {is} {name}`");
                 return Err(ApiError::new(ErrorCode::Refused, message).hint(hint));
             }
             let met = node.reconnect(&token).await.map_err(node_error)?.met;

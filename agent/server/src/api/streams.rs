@@ -239,7 +239,7 @@ mod tests {
             |entry: FeedEntry<u64>| entry.thing.is_multiple_of(100).then_some(entry.thing);
         let mut items = spawn_stream(Vec::new(), subscription, move |entry| ready(hundreds(entry)));
         let place = |id: &str| Some(StreamStep { id: id.to_owned(), told: None });
-        assert_eq!(items.recv().await, place("7-0"), "where it begins");
+        assert_eq!(items.recv().await, place("7-0"), "at or below its threshold");
         (1..=150).for_each(|n| feed.publish(n, 0));
         let hundred = StreamStep { id: "7-100".to_owned(), told: Some(StreamEntry::Item(100)) };
         assert_eq!(items.recv().await, Some(hundred));

@@ -204,10 +204,11 @@ fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> Ap
     for (path, edit) in own() {
         if let Some(schema) = edit.set.get(&field) {
             if is_secret {
-                let message = format!("{path}: a schema is no secret, for the nodes check by it");
-                return Err(
-                    ApiError::new(ErrorCode::BadRequest, message).hint("leave `--secret` out")
+                let message = format!(
+                    "{path}: a schema cannot be secret, because the nodes \
+                     validate documents with it"
                 );
+                return Err(ApiError::new(ErrorCode::BadRequest, message).hint("omit `--secret`"));
             }
             let violations = settings::schema_violations(schema);
             if !violations.is_empty() {
@@ -292,9 +293,10 @@ pub(super) fn stored_problems(path: &Path, document: &Document, roster: &Roster)
         let id = id.parse::<NodeId>().ok().filter(|id| !roster.is_current(id))?;
         let (name, short) = (roster.name_of(&id), id.short());
         let remedy = match roster.holder_of(&name) {
-            Some(_) => "another node has that name now: write the name again to use that one",
-            None => "name its successor, or take it out",
+            Some(_) => "another node now has that name: set the field again to refer to that node",
+            None => "replace it with a current member, or remove it from the field",
         };
+        let place = settings::describe_place(&place);
         Some(format!("{place} names {name} ({short}), which is no longer a member; {remedy}"))
     };
     let former_members =
@@ -347,7 +349,7 @@ fn normalize_stored_edit(path: &Path, mut edit: Edit, roster: &Roster) -> Edit {
 pub(super) fn violation_messages(path: &str, fields: &Fields) -> Vec<String> {
     let fields = fields.iter().map(|(name, value)| (name.as_str(), value)).collect();
     let describe = |fault: &Violation| match fault.may_be_newer() {
-        true => format!("{fault} (it is kept: a newer version may know it)"),
+        true => format!("{fault} (the value is kept, because a newer version may support it)"),
         false => fault.to_string(),
     };
     settings::section_violations(path, &fields).iter().map(describe).collect()

@@ -156,7 +156,7 @@ pub(super) async fn serve_until_shutdown<C: GracefulConnection>(
 fn connection_limit_error(limit_error: LimitReachedError) -> ApiError {
     let message = match limit_error.held {
         0 => "the agent has reached its connection limit".to_owned(),
-        held => format!("you have {held} connections to the agent, and may have no more now"),
+        held => format!("you have {held} connections to the agent, which is the current limit"),
     };
     let hint = "close some of them, or try again: the limit is shared among the users of the host";
     ApiError::new(ErrorCode::Busy, message).hint(hint)

@@ -93,9 +93,12 @@ impl ForwardState {
         let limiter =
             all.entry(node.id).or_insert_with(|| FairLimiter::new(FORWARDED, agent_uid()));
         limiter.try_acquire(client, 1).map_err(|_| {
-            let message = format!("this node forwards as many calls to {} as it may", node.name);
-            ApiError::new(ErrorCode::Busy, message)
-                .hint(format!("end some of them, try again, or ask {} directly", node.name))
+            let message =
+                format!("this node has reached its limit of requests forwarded to {}", node.name);
+            ApiError::new(ErrorCode::Busy, message).hint(format!(
+                "stop some of them, try again, or run the command directly on {}",
+                node.name
+            ))
         })
     }
 }
@@ -119,7 +122,10 @@ async fn forward_request(
         };
         let client = request.extensions().get::<LimiterKey>().copied();
         let client = client.ok_or_else(|| {
-            ApiError::new(ErrorCode::Internal, "a connection came without its caller")
+            ApiError::new(
+                ErrorCode::Internal,
+                "the caller of this connection could not be identified",
+            )
         })?;
         let (permit, name) = (forward_state.acquire_permit(&node, client)?, node.name.clone());
         let is_valid =
@@ -137,7 +143,10 @@ fn remote_uri(uri: &Uri) -> Result<Uri, ApiError> {
     let rest = path.strip_prefix(ROOT).and_then(|rest| rest.strip_prefix("nodes/"));
     let rest = rest.and_then(|rest| Some(rest.split_once('/')?.1)).unwrap_or_default();
     format!("{ROOT}{rest}").parse().map_err(|_| {
-        ApiError::new(ErrorCode::BadRequest, format!("{path} names nothing to ask a node for"))
+        ApiError::new(
+            ErrorCode::BadRequest,
+            format!("{path} lacks the API path to request from the node"),
+        )
     })
 }
 

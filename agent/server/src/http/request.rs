@@ -98,7 +98,10 @@ pub(super) async fn read_request(
     let extensions =
         (parts.extensions.remove::<RequestContext>(), parts.extensions.remove::<LimiterKey>());
     let (Some(context), Some(limiter_key)) = extensions else {
-        return Err(ApiError::new(ErrorCode::Internal, "a connection came without its caller"));
+        return Err(ApiError::new(
+            ErrorCode::Internal,
+            "the caller of this connection could not be identified",
+        ));
     };
     let caller = require_caller(&context)?;
     let anywhere = outline.verb.on(Resource::Anywhere);
@@ -196,7 +199,7 @@ pub(super) async fn limit_page_memory(
     let Some(limiter_key) = parts.extensions.get::<LimiterKey>().copied() else {
         return error_response(&ApiError::new(
             ErrorCode::Internal,
-            "a connection came without its caller",
+            "the caller of this connection could not be identified",
         ));
     };
     let response = if parts.method == axum::http::Method::POST {
@@ -237,7 +240,7 @@ async fn read_body_with_timeout(
         |_| {
             let seconds = BODY_TIMEOUT.as_secs();
             let message = format!("the body did not arrive within {seconds} s");
-            let hint = "send as many bytes as Content-Length says, or the last chunk";
+            let hint = "send exactly as many bytes as Content-Length states, or the final chunk";
             Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint))
         },
     )
@@ -257,7 +260,7 @@ async fn read_body(
     let mut refused = None;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
-            ApiError::new(ErrorCode::BadRequest, format!("the body broke off: {error}"))
+            ApiError::new(ErrorCode::BadRequest, format!("the request body is incomplete: {error}"))
         })?;
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();
@@ -274,7 +277,7 @@ async fn read_body(
         }
     }
     if length > bytes_max {
-        let message = format!("the body has more than the {bytes_max} bytes that are allowed");
+        let message = format!("the request body exceeds the limit of {bytes_max} bytes");
         return Err(ApiError::new(ErrorCode::TooLarge, message).hint("send it in smaller parts"));
     }
     match refused {
@@ -322,8 +325,8 @@ fn parse_json_object(body: &[u8], outline: Outline) -> Result<Map<String, Value>
 
 fn usage_hint(outline: Outline) -> String {
     let what = match outline.method {
-        Method::Post | Method::Patch => "takes one JSON object in its body",
-        Method::Get | Method::Delete => "takes all it needs from the URL",
+        Method::Post | Method::Patch => "expects one JSON object in its body",
+        Method::Get | Method::Delete => "accepts parameters only in the URL",
     };
     format!("{} {ROOT}{} {what}", outline.method.name(), outline.path)
 }

@@ -156,10 +156,10 @@ fn add_route(
 async fn path_not_found_response(uri: Uri) -> Response {
     let version = env!("CARGO_PKG_VERSION");
     let path: String = uri.path().chars().take(ECHOED_PATH_CHARS_MAX).collect();
-    let message = format!("there is nothing at {path} in version {version} of the agent");
+    let message = format!("version {version} of the agent has no endpoint {path}");
     let hint = format!(
-        "try {ROOT}status, {ROOT}members or {ROOT}settings; where a newer command asked for it, update \
-         this node"
+        "try {ROOT}status, {ROOT}members or {ROOT}settings; if a newer CLI sent this request, \
+         upgrade this node"
     );
     error_response(&ApiError::new(ErrorCode::NotFound, message).hint(hint))
 }

@@ -52,9 +52,9 @@ pub fn with_security_layers(
 }
 
 fn cross_site_response(_: ProtectionError) -> Response<Body> {
-    let message = "this request comes from a page of another site";
-    let hint = "open the node's own page; behind a proxy that changes the host name, name the origin \
-                that browsers see in web_trusted_origins";
+    let message = "this request comes from another website";
+    let hint = "open the node's web UI directly; behind a proxy that changes the host name, add \
+         the public origin to web_trusted_origins";
     error_response(&ApiError::new(ErrorCode::Forbidden, message).hint(hint))
 }
 

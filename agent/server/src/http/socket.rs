@@ -29,17 +29,17 @@ pub enum BindError {
         pid: Option<i32>,
     },
     /// The path exists and is not a socket, so it is left untouched.
-    #[error("{} is there already and is not a socket", .0.display())]
+    #[error("{} already exists, and is not a socket", .0.display())]
     NotASocket(PathBuf),
     /// The path exceeds the kernel's limit for socket paths.
     #[error(
-        "the socket's path is {} bytes long, and Linux takes {SOCKET_PATH_BYTES_MAX} at most: {}; \
-         give a shorter one with --socket",
+        "the socket path is {} bytes long, but Linux allows at most {SOCKET_PATH_BYTES_MAX}: {}; \
+         use a shorter one with --socket",
         .0.as_os_str().len(), .0.display()
     )]
     TooLong(PathBuf),
     /// A file system operation failed.
-    #[error("the socket {} cannot be made", .path.display())]
+    #[error("the socket {} cannot be created", .path.display())]
     Io {
         /// The socket's path.
         path: PathBuf,
@@ -201,7 +201,7 @@ mod tests {
         let error = Socket::bind(&path).await.unwrap_err().to_string();
         let length = path.as_os_str().len();
         assert!(error.contains(&format!("{length} bytes long")), "{error}");
-        assert!(error.contains("107 at most") && error.contains("--socket"), "{error}");
+        assert!(error.contains("at most 107") && error.contains("--socket"), "{error}");
         assert!(!folder.exists());
     }
 

@@ -55,10 +55,10 @@ impl StreamLimiter {
         limiter.try_acquire(client, 1).map_err(|taken| {
             let message = match taken.held {
                 0 => "the agent has reached its limit of open streams".to_owned(),
-                held => format!("you follow {held} streams of the agent, and may follow no more now"),
+                held => format!("you have {held} open streams, which is the current limit"),
             };
-            let hint = "end some of them (`settings watch`, `events --follow`), or try again: the limit \
-                 is shared among all clients";
+            let hint = "stop some of them (`settings watch`, `events --follow`), or try again: \
+                 all clients share the limit";
             ApiError::new(ErrorCode::Busy, message).hint(hint)
         })
     }

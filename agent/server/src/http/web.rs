@@ -240,11 +240,12 @@ fn too_many_requests_response(limit_error: LimitReachedError) -> Response {
     let message = match limit_error.held {
         0 => "the agent has reached its limit of concurrent requests".to_owned(),
         held => {
-            format!("{held} requests from your network are under way, and no more are taken now")
+            format!("your network has {held} requests in progress, which is the current limit")
         }
     };
     error_response(
-        &ApiError::new(ErrorCode::Busy, message).hint("wait for the answers, and try again"),
+        &ApiError::new(ErrorCode::Busy, message)
+            .hint("wait for the pending responses, then try again"),
     )
 }
 
@@ -273,7 +274,7 @@ fn response_to_plain_http(request: &hyper::Request<Incoming>) -> Response {
             response
         }
         _ => {
-            let message = "this port speaks HTTPS, and what was sent here was readable on the way";
+            let message = "this port uses HTTPS, and this request was sent unencrypted";
             error_response(
                 &ApiError::new(ErrorCode::BadRequest, message).hint("begin the URL with https://"),
             )
@@ -339,12 +340,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PrefaceTimeout<S> {
 pub async fn bind_web(address: SocketAddr) -> Result<TcpListener, String> {
     TcpListener::bind(address).await.map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => {
-            format!("another program has the TCP port {address}")
+            format!("another program is using the TCP port {address}")
         }
         io::ErrorKind::PermissionDenied => format!(
-            "the agent may not listen on TCP {address}: ports below 1024 take \
-             a right that it does not have (CAP_NET_BIND_SERVICE); take a higher port, or put a proxy \
-             before it"
+            "the agent cannot listen on TCP {address}: ports below 1024 require \
+             CAP_NET_BIND_SERVICE; use a higher port, or a reverse proxy"
         ),
         _ => format!("cannot listen on TCP {address}: {error}"),
     })

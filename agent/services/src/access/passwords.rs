@@ -23,7 +23,7 @@ const WAITING_MAX: usize = 64;
 
 /// The password hashing queue is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("too many people sign in just now: try again in a moment")]
+#[error("too many sign-ins are in progress: try again in a moment")]
 pub struct Overloaded;
 
 /// A password hasher with a concurrency limit. Cheap to clone; clones share the limit.

@@ -31,13 +31,13 @@ const USES_MAX: usize = 1024;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SignInError {
     /// The name, password or code is wrong. The error does not reveal which.
-    #[error("the name or the password is wrong, or the code, if this user has an app for codes")]
+    #[error("the user name, the password or the TOTP code is wrong")]
     Wrong,
     /// The password is correct, but the user is not allowed to sign in.
     #[error("{0}")]
     Barred(String),
     /// The link is unknown, used or expired.
-    #[error("this sign-in link was used already, or is older than five minutes")]
+    #[error("this sign-in link was already used, or is older than five minutes")]
     NoLink,
     /// There were too many attempts.
     #[error(transparent)]
@@ -49,7 +49,7 @@ pub enum SignInError {
     #[error(transparent)]
     Token(#[from] TokenError),
     /// The token is revoked, expired or unknown.
-    #[error("this token was revoked, has expired, or was never made here")]
+    #[error("this token was revoked, has expired, or belongs to another cluster")]
     TokenGone,
     /// The ticket is not valid.
     #[error(transparent)]
@@ -148,12 +148,10 @@ impl SignIn {
         let is_right = is_right?;
         let Some(account) = account.filter(|_| is_right) else {
             let why = match account.is_some_and(|account| account.password_contested) {
-                true => {
-                    "two passwords were set on both sides of a partition, and neither counts until \
-                         one is set again"
-                        .to_owned()
-                }
-                false => format!("somebody at {} tried a wrong password", client.address),
+                true => "two different passwords were set during a network partition, so neither \
+                     works until one is set again"
+                    .to_owned(),
+                false => format!("a wrong password was entered from {}", client.address),
             };
             self.report_failure(account, Some(source), &why);
             return Err(SignInError::Wrong);
@@ -199,7 +197,7 @@ impl SignIn {
         }
         taken.map_err(|why| match why {
             TotpError::Rejected(why) => {
-                let why = format!("the password was right, and {why}");
+                let why = format!("the password was correct, but {why}");
                 self.report_failure(Some(account), source, &why);
                 SignInError::Wrong
             }
@@ -258,7 +256,7 @@ impl SignIn {
         self.report(
             name,
             TaskStatus::Ok,
-            format!("{name} signed in by {method} from {}", client.address),
+            format!("{name} signed in with {method} from {}", client.address),
         );
         self.issue_ticket(&ticket)
     }
@@ -395,7 +393,7 @@ impl SignIn {
             lock_ignoring_poison(&state.attempts).refund(attempt);
             return is_right.map(|_| ()).map_err(SignInError::from);
         }
-        let why = "somebody tried a wrong password in an open session of this user";
+        let why = "a wrong password was entered in an open session of this user";
         self.report_failure(Some(account), None, why);
         Err(SignInError::Wrong)
     }
@@ -429,7 +427,7 @@ impl SignIn {
             self.report(
                 name,
                 TaskStatus::Failed,
-                format!("{name} did not sign in: {why}{repeated}"),
+                format!("{name} failed to sign in: {why}{repeated}"),
             );
         }
     }

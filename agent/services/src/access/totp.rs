@@ -29,17 +29,17 @@ pub(super) async fn verify_and_consume_code(
     account: &Account,
     code: &str,
 ) -> Result<String, TotpError> {
-    const WRONG: TotpError = TotpError::Rejected("the code was wrong, or was used before");
+    const WRONG: TotpError = TotpError::Rejected("the TOTP code was wrong, or was already used");
     let (Some(membership), Some(codes)) = (node.membership(), &account.codes) else {
         return Err(WRONG);
     };
     if code.is_empty() {
-        return Err(TotpError::Rejected("no code was given"));
+        return Err(TotpError::Rejected("no TOTP code was entered"));
     }
     let Some(sealed) = codes.key.clone() else {
         return Err(TotpError::Rejected(
-            "two keys for codes were set on both sides of a partition, and neither counts until one is \
-             set again",
+            "two different TOTP keys were set during a network partition, so neither works until \
+             one is set again",
         ));
     };
     let (replica, user) = (&membership.replica, account.id);
@@ -54,8 +54,8 @@ pub(super) async fn verify_and_consume_code(
     let Some(matched) = matched else {
         return Err(match opened {
             Err(DecryptError::NoKey(_)) => TotpError::Unavailable(format!(
-                "this node cannot check codes yet: try another node, or a recovery code; if no node \
-                 can, `peerage user totp {} --off` on a host helps",
+                "this node cannot verify TOTP codes yet: try another node or a recovery code; if \
+                 no node can, run `peerage user totp {} --off` on a host",
                 account.name.shown
             )),
             _ => WRONG,
@@ -88,7 +88,7 @@ pub(super) async fn verify_and_consume_code(
 
 fn describe_code(matched: &VerifiedCode, codes: &TotpState) -> String {
     match matched.is_recovery() {
-        false => "a code".to_owned(),
+        false => "a TOTP code".to_owned(),
         true => format!("a recovery code ({} are left)", codes.recovery_left()),
     }
 }

@@ -120,7 +120,7 @@ impl Client {
         };
         let answer = timeout(RESPONSE_TIMEOUT, self.session.send(&request)).await;
         let answer =
-            answer.unwrap_or_else(|_| Err(format!("it was silent for {RESPONSE_TIMEOUT:?}")));
+            answer.unwrap_or_else(|_| Err(format!("it did not respond for {RESPONSE_TIMEOUT:?}")));
         let reply = AcmeResponse(answer.map_err(AcmeError::Unanswered)?);
         self.nonce = reply.header("replay-nonce").map(str::to_owned).or(self.nonce.take());
         let (status, retry_after) = (reply.0.status(), reply.retry_after());
@@ -154,5 +154,5 @@ impl AcmeResponse {
 }
 
 pub(super) fn not_acme_error() -> AcmeError {
-    AcmeError::Unanswered("what the server sent is not ACME; check the directory's URL".to_owned())
+    AcmeError::Unanswered("the server's response is not ACME: check the directory URL".to_owned())
 }

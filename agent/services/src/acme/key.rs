@@ -23,7 +23,7 @@ impl AccountKey {
             EcdsaKeyPair::from_pkcs8(&ES256, der.secret_pkcs8_der(), &SystemRandom::new()).ok()
         });
         pair.map(Self)
-            .ok_or_else(|| "the account key is no P-256 key in PKCS #8 and PEM".to_owned())
+            .ok_or_else(|| "the account key is not a P-256 key in PKCS #8 PEM format".to_owned())
     }
 
     /// Returns the JWK thumbprint of the public key (RFC 7638).

@@ -208,7 +208,7 @@ impl Client {
         let wait =
             POLL.wait(polls).max(order.retry_after.unwrap_or_default()).min(PROCESSING_TIMEOUT / 3);
         if begun.elapsed() + wait > PROCESSING_TIMEOUT {
-            return Err(AcmeError::Unanswered("it still works on the order".to_owned()));
+            return Err(AcmeError::Unanswered("the CA is still processing the order".to_owned()));
         }
         sleep(wait).await;
         self.order(&order.url).await

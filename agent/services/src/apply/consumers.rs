@@ -362,10 +362,10 @@ fn refuse_conflicts(definitions: &mut BTreeMap<Path, ConsumerDescription>) {
             }
         });
         if let Some(other) = other {
-            description.rejection = Some(format!("{other} makes the same file"));
+            description.rejection = Some(format!("{other} writes the same file"));
         } else if nth >= CONSUMERS_MAX {
             description.rejection = Some(format!(
-                "a node has at most {CONSUMERS_MAX} hooks, templates and targets of metrics"
+                "a node can have at most {CONSUMERS_MAX} hooks, templates and metric servers"
             ));
         }
     }

@@ -56,8 +56,8 @@ impl CredentialUnits {
             stamp: outcome.as_ref().ok().map(Stamp::to_string),
             why: match outcome {
                 Ok(delivered) if Some(*delivered) == stamp => None,
-                Ok(_) => Some("the unit keeps what it got until it is started again".to_owned()),
-                Err(why) => Some(format!("the unit waits: {why}")),
+                Ok(_) => Some("the unit keeps the previous value until it is restarted".to_owned()),
+                Err(why) => Some(format!("the unit is waiting for the credential: {why}")),
             },
         };
         self.0
@@ -195,10 +195,10 @@ impl CredentialRequest {
             let document = replica.document(&path).filter(|document| document.exists());
             let document = document.ok_or("there is no such document")?;
             let fields = effective_fields_for_node(&path, document, &roster, &me)
-                .ok_or("it is not for this node")?;
+                .ok_or("it does not apply to this node")?;
             let units = fields.get("units").and_then(Value::as_array);
             if units.is_some_and(|units| !units.iter().any(|named| named.as_str() == Some(&unit))) {
-                return Err("it is for other units".to_owned());
+                return Err("the credential is restricted to other units".to_owned());
             }
             let snapshot = DocumentSnapshot::from_replica(replica, &path, &roster, true)?
                 .ok_or("it has no value")?;
@@ -206,7 +206,7 @@ impl CredentialRequest {
             let value = fields.get("value").and_then(Value::as_str);
             Ok((value.ok_or("it has no value")?.to_owned(), snapshot.stamp))
         };
-        query_replica(&membership, look).await.ok_or("the agent stops")?
+        query_replica(&membership, look).await.ok_or("the agent is shutting down")?
     }
 }
 

@@ -88,7 +88,7 @@ impl TargetSender {
         let pauses = || self.metrics_paused_until.lock().unwrap_or_else(PoisonError::into_inner);
         pauses().retain(|_, (until, _)| *until > Instant::now());
         if let Some((_, why)) = pauses().get(to) {
-            return Err(format!("{why}, and asked for a pause"));
+            return Err(format!("{why}, and asked to retry later"));
         }
         let target: metrics::Target = read_decrypted(&self.membership, to).await?;
         let (payload, host) = (target.payload(&(self.metrics_source)().await?), &target.server);
@@ -214,7 +214,8 @@ impl TargetSender {
             fields["mailto"] = Value::from_iter([address]);
         }
         // Discard serde's message, because it could quote a secret.
-        let invalid = |_| format!("{to} does not fit its section: see `peerage settings get {to}`");
+        let invalid =
+            |_| format!("{to} is invalid for its section: see `peerage settings get {to}`");
         if fields[TYPE].as_str().is_some_and(|name| ChatTarget::TYPES.contains(&name)) {
             let to = ChatTarget::deserialize(fields).map_err(invalid)?;
             return self.send_as_http_requests(messages, |one| Ok(to.request(one)), result).await;

@@ -72,7 +72,7 @@ impl MirrorDir {
             return Err(refused("is not a directory"));
         }
         if found.uid() != rustix::process::geteuid().as_raw() || found.mode() & 0o022 != 0 {
-            return Err(refused("belongs to another user, or others may write in it"));
+            return Err(refused("belongs to another user, or is writable by others"));
         }
         for folder in root.ancestors().skip(1) {
             let mode = fs::metadata(folder)?.mode();
@@ -286,7 +286,8 @@ impl MirrorDir {
         let is_short = |free: u64, all: u64| free < (all / 8).min(RESERVE);
         if is_short(stats.f_bavail, stats.f_blocks) || is_short(stats.f_favail, stats.f_files) {
             return Err(io::Error::other(
-                "its file system is nearly full, and the rest is for others",
+                "its file system is nearly full, and the remaining space is reserved for other \
+                 programs",
             ));
         }
         let parents = file.ancestors().skip(1).take_while(|folder| *folder != base_dir);
@@ -305,7 +306,7 @@ impl MirrorDir {
                 fchown(&*new, None, Some(group)).map_err(|error| {
                     let why = "the agent's user must be in that group";
                     io::Error::other(format!(
-                        "cannot give the file to the group {group}: {error}; {why}"
+                        "cannot change the file's group to {group}: {error}; {why}"
                     ))
                 })?;
             }

@@ -479,9 +479,9 @@ impl Notifier {
                 queue.is_some() && !self.routes.matchers().any(|one| routes_to(one, path));
             let why = failure
                 .or_else(|| {
-                    (waiting > 0).then(|| format!("notifications wait to be sent: {waiting}"))
+                    (waiting > 0).then(|| format!("notifications waiting to be sent: {waiting}"))
                 })
-                .or_else(|| is_unused.then(|| "no matcher names this target".to_owned()));
+                .or_else(|| is_unused.then(|| "no matcher uses this target".to_owned()));
             let stamp = stamp.filter(|_| why.is_none()).map(|stamp| stamp.to_string());
             uses.insert(
                 path.clone(),
@@ -493,7 +493,7 @@ impl Notifier {
             .send_modify(|status_out| (status_out.uses, status_out.counts.waiting) = (uses, all));
         let state = failing.map(|path| {
             let hint = format!("`peerage settings status {path}` shows why");
-            NoticeText::new(format!("notifications do not get through: {path} failed"), hint)
+            NoticeText::new(format!("notifications cannot be delivered: {path} failed"), hint)
         });
         self.node.notices().set(NoticeKind::Notify, state);
     }

@@ -144,12 +144,14 @@ async fn run_subprocess(job: &SubprocessJob<&RenderJob>) -> io::Result<RenderOut
         Runner::new(command, RENDER_TIMEOUT).input(&request).redirect_stderr(Stdio::null());
     let render_error = |why: &str| Ok(RenderOutcome::Wrong(why.to_owned()));
     match runner.capture(OUTCOME_BYTES_MAX).await {
-        Ok(ended) if ended.is_input_cut => render_error("what it reads is too much for one file"),
+        Ok(ended) if ended.is_input_cut => {
+            render_error("the template's input is too large to render into one file")
+        }
         Ok(ended) if ended.status.success() => Ok(serde_json::from_slice(&ended.stdout)?),
         Ok(_) | Err(RunError::OutputTooLarge(_)) => {
-            render_error("it takes too much memory or time, or it is nested too deeply")
+            render_error("the template needs too much memory or time, or is nested too deeply")
         }
-        Err(RunError::TimedOut(_)) => render_error("it takes too much time"),
+        Err(RunError::TimedOut(_)) => render_error("the template takes too long to render"),
         Err(error) => Err(io::Error::other(error)),
     }
 }
@@ -281,7 +283,7 @@ impl TemplateSettings {
             return Ok(path);
         }
         lock_ignoring_poison(&self.missing).get_or_insert(need);
-        Err(template_error(format!("{path} is not read yet")))
+        Err(template_error(format!("{path} has not been loaded yet")))
     }
 }
 

@@ -57,7 +57,7 @@ pub(super) async fn apply_section(
         query_replica(&context.membership, look).await.ok_or("the agent is stopping")?;
     let last: Option<String> = context.checkpoints.load(checkpoint_key).await;
     if documents.get(kind.section()).is_some_and(BTreeMap::is_empty) {
-        let unfit = "its document does not fit its section, so the host stays as it is";
+        let unfit = "the document is invalid for its section, so the host was not changed";
         return if last.is_some() { Err(unfit.to_owned()) } else { Ok(ConsumerStatus::Off(None)) };
     }
     let texts = kind.render_files_keeping_v0_1(&documents, &members, &legacy);
@@ -88,7 +88,7 @@ pub(super) async fn apply_section(
             }
             match documents.iter().find(|(_, fields)| fields.is_empty()) {
                 Some((unfit, _)) => {
-                    Err(format!("{unfit} does not fit its section, and is left out"))
+                    Err(format!("{unfit} is invalid for its section, and was skipped"))
                 }
                 None => Ok(ConsumerStatus::Done(latest)),
             }

@@ -43,12 +43,14 @@ impl DocumentSnapshot {
         let mut whole = effective_fields(path, document, roster);
         if whole.is_empty() {
             return Err(
-                "it does not fit its section, and no earlier state that does is known".into()
+                "the document is invalid for its section, and no earlier valid version is known"
+                    .into(),
             );
         }
         if !validate_by_custom_schema(replica, path, document).is_empty() {
             return Err(
-                "it does not fit the schema above it: `peerage settings get` shows why".into()
+                "the document does not match its custom schema: `peerage settings get` shows why"
+                    .into(),
             );
         }
         let mut open = whole.clone();

@@ -161,7 +161,7 @@ impl StorageConsumer {
             Ok(HostResponse::Limited(usage, why)) => activated(usage, Some(why)),
             Ok(_) => Err(not_allowed()),
             Err(why) if why.contains(ACCESS_DENIED_MESSAGE) => {
-                let why = format!("{why}; it is not tried again until its document changes");
+                let why = format!("{why}; it will be retried when its document changes");
                 Err(self.auth_error.get_or_init(|| why).clone())
             }
             Err(why) => Err(why),

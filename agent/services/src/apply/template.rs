@@ -231,8 +231,8 @@ impl Template {
                 RenderOutcome::Wrong(why) => return Err(why),
                 RenderOutcome::Needs(_) if needs.len() >= DEPENDENCIES_MAX => {
                     return Err(format!(
-                        "it reads more than {DEPENDENCIES_MAX} documents one by one: `settings(\"storage\")` has all \
-                         below storage"
+                        "the template reads more than {DEPENDENCIES_MAX} documents individually: \
+                         read a whole section at once, as in `settings(\"storage\")`"
                     ));
                 }
                 RenderOutcome::Needs(need) => drop(needs.insert(need)),
@@ -294,7 +294,7 @@ impl Template {
                 // The template was edited meanwhile. Wait for this task to be replaced by one for
                 // the new version, so that no failure is reported.
                 sleep(REPLACED_WITHIN).await;
-                return Err("it was changed while it was rendered".to_owned());
+                return Err("the template was changed while it was being rendered".to_owned());
             };
             for (path, stamp, snapshot) in snapshots {
                 latest = latest.max(stamp);
@@ -302,7 +302,7 @@ impl Template {
                     bytes += to_json(&snapshot.public_fields).len();
                     if bytes > INPUT_BYTES_MAX {
                         return Err(format!(
-                            "it reads more than {INPUT_BYTES_MAX} bytes of settings"
+                            "the template reads more than {INPUT_BYTES_MAX} bytes of settings"
                         ));
                     }
                     documents

@@ -154,7 +154,7 @@ impl CertContext {
     async fn register_account(&self, name: &str, account: &Account) -> Result<(), OrderError> {
         let mut client = self.client(name).await?;
         if let (None, Some(terms)) = (&account.terms, &client.directory.meta.terms_of_service) {
-            let how = format!("`peerage acme account add {name} --agree-tos` agrees");
+            let how = format!("to agree, run `peerage acme account add {name} --agree-tos`");
             return Err(format!("nobody has agreed to the terms at {terms}: {how}").into());
         }
         let mut binding = None;
@@ -182,7 +182,7 @@ impl CertContext {
                 self.wait_for_state(|fleet| !fleet.has_open_orders(name)),
             )
             .await;
-            quiet.map_err(|_| "orders of the account are still open".to_owned())?;
+            quiet.map_err(|_| "the account still has open orders".to_owned())?;
             match self.client(name).await?.change_key(&new.key).await {
                 // Fail only if the CA does not know the new key. The change can succeed despite an
                 // error, if the reply was lost or another node did it first.

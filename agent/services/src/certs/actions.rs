@@ -135,7 +135,8 @@ impl CertContext {
         let revoking = async {
             let leaf =
                 x509::certificates(&self.current_certificate(case).await?.1.chain)?.swap_remove(0);
-            let account = issuing_account(case).ok_or("it has no account at a CA".to_owned())?;
+            let account =
+                issuing_account(case).ok_or("the certificate has no ACME account".to_owned())?;
             Ok::<_, OrderError>(self.client(account).await?.revoke(&leaf, revocation.reason).await?)
         };
         let (outcome, what) = match revoking.await {
@@ -190,7 +191,13 @@ impl CertContext {
     ) -> Result<(&'f Issued, KeyAndChain), String> {
         let issued = case.record.issued.as_ref().ok_or("it is not issued yet")?;
         let pair = self.vault.load_key_and_chain(&case.slot, &issued.key).await?;
-        Ok((issued, pair.ok_or("this node does not have its key: `peerage cert renew` makes one")?))
+        Ok((
+            issued,
+            pair.ok_or(
+                "this node does not have the certificate's key: `peerage cert \
+             renew` creates a new one",
+            )?,
+        ))
     }
 }
 

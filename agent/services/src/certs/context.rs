@@ -121,7 +121,7 @@ impl CertContext {
             };
             if !may_come || !matches!(timeout_at(deadline, views.changed()).await, Ok(Ok(()))) {
                 return Err(format!(
-                    "this node cannot open the {field} of {path}: `peerage settings get {path} \
+                    "this node cannot decrypt the {field} of {path}: `peerage settings get {path} \
                      --reveal` shows why"
                 ));
             }

@@ -73,7 +73,9 @@ impl CertContext {
         let (issued, KeyAndChain { key, chain }) = self.current_certificate(case).await?;
         let Chain { leaf, pem: chain, .. } = Chain::checked(&chain, &key)?;
         if (&leaf.serial, leaf.until_ms) != (&issued.leaf.serial, issued.leaf.until_ms) {
-            return Err("its record is not that of its chain: run `peerage cert renew`".to_owned());
+            return Err("the stored details of the certificate do not match its chain: run \
+                 `peerage cert renew`"
+                .to_owned());
         }
         let mut is_new = case.deployment_status(case.fleet.me).is_none_or(|it| it.fault.is_some());
         if let Some(folder) = folder {
@@ -102,13 +104,17 @@ impl CertContext {
                 let served = self.outside.fetch_certificate(&at.host(), at.port(), &name).await;
                 match served.and_then(|der| x509::leaf(&der)) {
                     Ok(served) if served.serial == leaf.serial => return,
-                    Ok(served) => why = format!("it serves the serial {}", served.serial),
+                    Ok(served) => {
+                        why = format!("it serves the certificate with the serial {}", served.serial)
+                    }
                     Err(error) => why = error,
                 }
                 sleep(POLL_INTERVAL).await;
             }
         };
         let verified = timeout(SERVE_TIMEOUT, asking).await;
-        verified.map_err(|_| format!("{port} does not serve the serial {}: {why}", leaf.serial))
+        verified.map_err(|_| {
+            format!("{port} does not serve the certificate with the serial {}: {why}", leaf.serial)
+        })
     }
 }

@@ -75,7 +75,7 @@ impl CertContext {
         ));
         let outcome = tokio::select! {
             outcome = attempt.obtain_certificate(name, plugin, profile.as_deref(), &pair.key) => Some(outcome),
-            () = sleep(time_limit) => Some(Err(format!("it took over {}", HumanDuration(time_limit)).into())),
+            () = sleep(time_limit) => Some(Err(format!("it took longer than {}", HumanDuration(time_limit)).into())),
             () = self.wait_for_state(is_over) => None,
         };
         match &outcome {
@@ -215,7 +215,10 @@ impl OrderAttempt<'_> {
         for authorization in all.iter().filter(|it| it.status == Status::Pending) {
             let name = authorization.name();
             if !names.iter().any(|name| name.trim_start_matches("*.") == authorization.host()) {
-                return Err(format!("the CA asks about {name:?}, which was not ordered").into());
+                return Err(format!(
+                    "the CA requested validation of {name:?}, which was not ordered"
+                )
+                .into());
             }
             let offer = authorization.challenges.iter().find(|offer| offer.kind == kind);
             let offer = offer.ok_or_else(|| format!("the CA offers no {kind} for {name}"))?;
@@ -246,7 +249,7 @@ impl OrderAttempt<'_> {
         };
         let fault = findings.iter().find_map(|it| {
             Some(format!(
-                "{} looked for {} at {}: {}",
+                "{} checked {} at {}: {}",
                 it.from,
                 it.name,
                 it.target,
@@ -257,11 +260,13 @@ impl OrderAttempt<'_> {
         if let Some(fault) = fault {
             if self.plugin.self_check == SelfCheck::Require {
                 self.commit_step(Step::Challenged, findings).await?;
-                return Err(format!("the pre-flight failed, so the CA was not asked: {fault}"));
+                return Err(format!(
+                    "the pre-flight check failed, so the CA was not contacted: {fault}"
+                ));
             }
             self.context.emit_event(
                 &self.case.slot.name,
-                &format!("may fail, says the pre-flight: {fault}"),
+                &format!("may fail, according to the pre-flight check: {fault}"),
             );
         }
         self.commit_step(Step::Checked, findings).await
@@ -283,8 +288,8 @@ impl OrderAttempt<'_> {
         }
         Ok(match &order.error {
             _ if !reasons.is_empty() => reasons.join("; "),
-            Some(problem) => format!("the CA gave the order up: {problem}"),
-            None => "the CA gave the order up without a reason".to_owned(),
+            Some(problem) => format!("the CA marked the order as invalid: {problem}"),
+            None => "the CA marked the order as invalid without a reason".to_owned(),
         })
     }
 
@@ -296,7 +301,9 @@ impl OrderAttempt<'_> {
             [Entry::Order(Some(self.order.clone()))].into_iter().chain(extra_entry).collect();
         let if_own = move |now: &CertCase| is_current_attempt(now, number).then_some(entries);
         let is_written = self.context.update_record(&self.case.slot, if_own).await?;
-        is_written.then_some(()).ok_or_else(|| "another node has taken the order over".to_owned())
+        is_written
+            .then_some(())
+            .ok_or_else(|| "another node has taken over the certificate order".to_owned())
     }
 
     async fn withdraw_challenges(&self) {
@@ -339,7 +346,7 @@ impl OrderAttempt<'_> {
         }
         let again = rfc3339(failed_attempt.retry_ms.max(pause_ms));
         let what =
-            format!("was not issued, and is tried again at {again}: {}", failed_attempt.words);
+            format!("was not issued, and will be retried at {again}: {}", failed_attempt.words);
         let written = context.update_record(&case.slot, move |now| {
             let spent = now.usage_after(&directory, wasted);
             let entries = [

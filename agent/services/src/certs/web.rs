@@ -357,7 +357,7 @@ type DerChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 fn read_pem_files(certificate: &Path, key: &Path) -> Result<DerChainAndKey, CertificateError> {
     let bytes = |file: &Path| fs::read(file).map_err(|error| file_error(file, &error));
     let missing_error = |file: &Path, what: &str| {
-        let cause = format!("it holds no {what} in PEM");
+        let cause = format!("it contains no {what} in PEM format");
         CertificateError::File { file: file.to_owned(), cause }
     };
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes(certificate)?).collect();

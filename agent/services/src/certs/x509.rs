@@ -35,7 +35,8 @@ pub fn generate(kind: KeyType) -> Result<String, String> {
 /// Returns the id of a private key: the first half of the SHA-256 of its public key.
 pub fn key_id(key: &str) -> Result<String, String> {
     let der = PrivateKeyDer::from_pem_slice(key.as_bytes());
-    let der = der.map_err(|_| "the key is no private key in PEM, or it has a password")?;
+    let der =
+        der.map_err(|_| "the key is not a private key in PEM format, or it is password-protected")?;
     let key = rustls::crypto::ring::sign::any_supported_type(&der).ok();
     let id = key.and_then(|key| Some(public_key_id(&key.public_key()?)));
     id.ok_or_else(|| {
@@ -72,7 +73,7 @@ impl Chain {
         let parsed =
             all.iter().map(|der| parse_der_certificate(der)).collect::<Result<Vec<_>, _>>()?;
         if public_key_id(parsed[0].public_key().raw) != key_id(key)? {
-            return Err("the first certificate is not that of the key".to_owned());
+            return Err("the first certificate does not match the private key".to_owned());
         }
         for pair in parsed.windows(2) {
             let verdict = pair[0].verify_signature(Some(pair[1].public_key()));
@@ -98,7 +99,7 @@ impl Chain {
 pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let all = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>().ok();
     all.filter(|all| (1..=CHAIN_MAX).contains(&all.len()))
-        .ok_or_else(|| format!("1 to {CHAIN_MAX} certificates in PEM were expected"))
+        .ok_or_else(|| format!("expected 1 to {CHAIN_MAX} certificates in PEM format"))
 }
 
 /// Parses the relevant fields of a DER certificate.
@@ -159,5 +160,5 @@ fn encode_pem(label: &str, der: &[u8]) -> String {
 }
 
 pub(super) fn generation_error(error: impl std::fmt::Display) -> String {
-    format!("a key or a certificate cannot be made: {error}")
+    format!("a key or a certificate cannot be generated: {error}")
 }

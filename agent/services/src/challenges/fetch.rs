@@ -71,12 +71,14 @@ pub(super) async fn verify_http_challenge(
     for _ in 0..REDIRECTS_MAX {
         let ChallengeHttpResponse::Redirect(location) = &served else { break };
         url = resolve_redirect(&url, location)
-            .ok_or("it redirects to something that is no HTTP address")?;
+            .ok_or("it redirects to a URL that is not HTTP or HTTPS")?;
         let (host, port) = host_and_port(&url);
         if is_public && ![HTTP_PORT, HTTPS_PORT].contains(&port) {
-            return Err(
-                format!("it redirects to port {port}: a CA follows only to 80 and 443").into()
-            );
+            return Err(format!(
+                "it redirects to port {port}, but a CA only follows redirects to ports 80 \
+                     and 443"
+            )
+            .into());
         }
         let same_server = host.eq_ignore_ascii_case(name).then_some(address.ip());
         let followed = follow_redirect(dns, &url, same_server).await;
@@ -90,7 +92,9 @@ pub(super) async fn verify_http_challenge(
             Ok(())
         }
         ChallengeHttpResponse::Body(_) => {
-            Err("the answer is not the key authorization: another server answers there".into())
+            Err("the response is not the expected key authorization: another server handles that \
+                 address"
+                .into())
         }
         ChallengeHttpResponse::Redirect(_) => {
             Err(format!("it redirects more than {REDIRECTS_MAX} times").into())

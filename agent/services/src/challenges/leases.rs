@@ -94,7 +94,7 @@ impl Leases {
             Method::Proxy { listen } => ChallengeEndpoint::Proxy(*listen),
             Method::Webroot { path } => ChallengeEndpoint::Webroot(path.clone()),
             Method::Rfc2136 { .. } | Method::Exec { .. } => {
-                return Err("the plugin is for dns-01".into());
+                return Err("the plugin only supports dns-01".into());
             }
         };
         let mut table = self.table.lock().await;
@@ -244,7 +244,7 @@ impl LeaseTable {
         if self.closed.contains(&id) {
             Err("the order has ended")
         } else if self.leases.len() >= LEASES_MAX || of_asker >= LEASES_EACH_MAX {
-            Err("it answers for too many orders: try again later")
+            Err("it is serving challenges for too many orders: try again later")
         } else {
             Ok(())
         }

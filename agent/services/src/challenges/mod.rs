@@ -104,7 +104,9 @@ impl Prover {
         // Stream errors below are ignored, because they only mean that the requester has gone away.
         let reply = match ChallengeRequest::decode(&frame) {
             Ok(request) if is_accepted => self.handle_request(from, request).await,
-            Ok(_) => Reply::Refused("the node that orders is no accepted member".into()),
+            Ok(_) => Reply::Refused(
+                "the node that orders the certificate is not an accepted member".into(),
+            ),
             Err(DecodeError::Unknown(_)) => {
                 let _ = send.reset(StreamCode::Unknown.number().into());
                 return;
@@ -143,7 +145,7 @@ impl Prover {
                     return Ok(Reply::Seen(Vec::new()));
                 }
                 let turn = timeout(preflight::CHECK_TIMEOUT, self.checks.acquire()).await;
-                let _turn = turn.map_err(|_| "it runs too many pre-flights")?;
+                let _turn = turn.map_err(|_| "it is running too many pre-flight checks")?;
                 return Ok(Reply::Seen(
                     preflight::check_all_challenges(&plugin, &claim, &challenges).await,
                 ));

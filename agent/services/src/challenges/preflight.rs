@@ -113,7 +113,7 @@ impl PreflightChecker<'_> {
         {
             let (name, alias) = (display_name(&name), display_name(&challenge_name(alias)?));
             return Err(format!(
-                "{name} does not lead to the alias: add a CNAME record to {alias}"
+                "{name} does not point to the alias: add a CNAME record to {alias}"
             ));
         }
         let value = txt_value(&challenge.token, &self.claim.thumbprint);
@@ -160,7 +160,8 @@ async fn check_txt(server: SocketAddr, record_name: &Name, value: &str) -> Targe
             Ok(())
         }
         Ok(_) => Err(PreflightError::Wrong(format!(
-            "the value is missing at {}: raise `self-check-timeout` if this server is only late",
+            "the TXT record is missing at {}: raise `self-check-timeout` if that server is slow \
+             to update",
             display_name(record_name)
         ))),
         Err(DnsError::NoResponse(_, error)) if is_ipv6_unroutable(server, &error) => {

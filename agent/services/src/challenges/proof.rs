@@ -67,12 +67,12 @@ impl Proof {
         for name in &claim.names {
             if plugin.is_dns() && name.parse::<IpAddr>().is_ok() {
                 return Err(format!(
-                    "dns-01 cannot prove the address {name}: use an http-01 plugin"
+                    "dns-01 cannot validate the IP address {name}: use an http-01 plugin"
                 ));
             }
             if !plugin.is_dns() && name.starts_with("*.") {
                 return Err(format!(
-                    "http-01 cannot prove the wildcard {name}: use a dns-01 plugin"
+                    "http-01 cannot validate the wildcard {name}: use a dns-01 plugin"
                 ));
             }
         }

@@ -126,7 +126,7 @@ impl Egress {
 }
 
 pub(super) fn parse_url(request: &WebRequest) -> Result<Uri, String> {
-    request.url.parse().map_err(|error| format!("the address is wrong: {error}"))
+    request.url.parse().map_err(|error| format!("the address is invalid: {error}"))
 }
 
 pub(super) fn no_response_error(error: impl std::fmt::Display) -> String {
@@ -149,7 +149,9 @@ pub(crate) fn build_request(
 ) -> Result<Request<Full<Bytes>>, String> {
     let authority = url.authority().map_or("", |authority| authority.as_str());
     if authority.contains('@') {
-        return Err("the address names a user: give the header Authorization instead".to_owned());
+        return Err(
+            "the address contains a user name: use an Authorization header instead".to_owned()
+        );
     }
     let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut head = Request::builder()
@@ -169,8 +171,9 @@ pub(crate) fn build_request(
     if body.is_empty() && matches!(&*request.method, "POST" | "PUT" | "PATCH") {
         head = head.header(CONTENT_LENGTH, 0);
     }
-    let mut http_request =
-        head.body(body.into()).map_err(|error| format!("the request is wrong: {error}"))?;
+    let mut http_request = head
+        .body(body.into())
+        .map_err(|error| format!("the request is invalid, and was not sent: {error}"))?;
     for (name, value) in &request.headers {
         let header = HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
         let (name, value) = header.ok_or("a header has a character that HTTP does not allow")?;

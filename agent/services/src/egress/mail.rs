@@ -29,5 +29,5 @@ pub fn compose(mail: &Mail, notifications: &[NotificationMessage]) -> Result<Mes
         .header(MIME_VERSION_1_0)
         .header(ContentType::TEXT_PLAIN)
         .body(text)
-        .map_err(|error| format!("the mail cannot be made: {error}"))
+        .map_err(|error| format!("the mail cannot be composed: {error}"))
 }

@@ -110,7 +110,7 @@ impl Egress {
         stream
             .write_all(text.as_bytes())
             .await
-            .map_err(|error| format!("the server hung up: {error}"))
+            .map_err(|error| format!("the server closed the connection: {error}"))
     }
 
     /// Sends UDP packets. Delivery is not confirmed.
@@ -163,7 +163,7 @@ impl Egress {
         let stream = self.handshake_unverified(self.connect_tcp(host, port).await?, name).await;
         let stream = stream.map_err(|error| format!("TLS with the server failed: {error}"))?;
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        Ok(leaf.ok_or("the server shows no certificate")?.to_vec())
+        Ok(leaf.ok_or("the server presented no certificate")?.to_vec())
     }
 
     pub(crate) async fn connect_tcp(&self, host: &str, port: u16) -> Result<TcpStream, String> {

@@ -146,7 +146,7 @@ impl Egress {
 pub(super) fn refusal(proxy: &Intercept, status: StatusCode) -> String {
     let remedy = match status {
         StatusCode::PROXY_AUTHENTICATION_REQUIRED | StatusCode::UNAUTHORIZED => {
-            "give its user and password as http://USER:PASSWORD@HOST:PORT"
+            "specify its user and password as http://USER:PASSWORD@HOST:PORT"
         }
         _ => "allow this server there, or list it in `no_proxy` of the options",
     };

@@ -65,7 +65,9 @@ impl Egress {
                     Security::Insecure => "set mode=starttls, or remove the username",
                     _ => "check the port, or remove the username",
                 };
-                return Err(refused(format!("the mail server offers no login here: {remedy}")));
+                return Err(refused(format!(
+                    "the mail server does not offer authentication on this connection: {remedy}"
+                )));
             }
             let credentials = Credentials::new(user, to.password.clone().unwrap_or_default());
             connection.auth(DEFAULT_MECHANISMS, &credentials).await?;
@@ -83,7 +85,8 @@ impl Egress {
         if to.mode != Security::Tls
             && timeout(GREETING_TIMEOUT, stream.peek(&mut [0])).await.is_err()
         {
-            let why = "the mail server does not greet: if this port expects TLS, as 465 does, set mode=tls";
+            let why = "the mail server sent no greeting: if this port expects TLS, as 465 does, \
+                 set mode=tls";
             return Err(why.to_owned().into());
         }
         let stream = match to.mode {
@@ -127,14 +130,17 @@ async fn request_starttls(stream: &mut TcpStream, hello: &ClientId) -> Result<()
         if !line.starts_with(b"2") {
             // The address comes from the settings, so quote only what is an SMTP reply.
             let is_reply = line[..3].iter().all(u8::is_ascii_digit);
-            let reply =
-                if is_reply { one_line(&String::from_utf8_lossy(&line)) } else { "no SMTP".into() };
+            let reply = if is_reply {
+                one_line(&String::from_utf8_lossy(&line))
+            } else {
+                "the server does not speak SMTP".into()
+            };
             return Err(refused(match command.starts_with("STARTTLS") {
                 true => format!(
                     "the mail server does not offer STARTTLS ({reply}): check the port, or set \
                      mode=insecure to send without encryption"
                 ),
-                false => format!("the mail server did not take the mail: {reply}"),
+                false => format!("the mail server rejected the mail: {reply}"),
             }));
         }
     }
@@ -191,10 +197,7 @@ fn describe_reply(error: &smtp::Error) -> String {
 impl From<smtp::Error> for DeliveryError {
     fn from(error: smtp::Error) -> Self {
         let kind = error.status().map_or(FailureKind::Unreachable, |_| FailureKind::Refused);
-        Self {
-            why: format!("the mail server did not take the mail: {}", describe_reply(&error)),
-            kind,
-        }
+        Self { why: format!("the mail server rejected the mail: {}", describe_reply(&error)), kind }
     }
 }
 

@@ -116,7 +116,7 @@ impl Drains {
                 ErrorCode::Refused,
                 format!("{} is being drained or resumed", self.node.name()),
             )
-            .hint("wait for the end, or interrupt a drain with `peerage node resume`")
+            .hint("wait for it to finish, or interrupt a drain with `peerage node resume`")
         })?;
         self.enter_phase(drain, Phase::Draining).await?;
         Ok(guard)
@@ -178,7 +178,7 @@ impl Drains {
             {
                 (StepOutcome::Failed, "the drain was interrupted by a resume".to_owned())
             } else if now.is_none() {
-                (StepOutcome::Left, "it has stopped meanwhile".to_owned())
+                (StepOutcome::Left, "the guest has stopped in the meantime".to_owned())
             } else {
                 let turn = marks
                     .stopped(&membership.me)

@@ -80,18 +80,18 @@ impl GuestHistory {
                     if was.state != guest.state
                         || was.is_halted_by_error() != guest.is_halted_by_error() =>
                 {
-                    format!("was {}, and is {}", was.state, guest.describe_state())
+                    format!("changed from {} to {}", was.state, guest.describe_state())
                 }
                 Some(was) if was.pid.is_some() && guest.pid.is_some() && was.pid != guest.pid => {
                     "has restarted".to_owned()
                 }
-                None if was_listed => format!("is new, and {}", guest.state),
+                None if was_listed => format!("was created, and is {}", guest.state),
                 _ => continue,
             };
             self.record_change(guest, guest.state.as_str(), &text);
         }
         for guest in before.guests.iter().filter(|guest| now.guest(&guest.full_key()).is_none()) {
-            self.record_change(guest, "gone", "is gone");
+            self.record_change(guest, "gone", "no longer exists");
         }
     }
 

@@ -28,7 +28,7 @@ impl Guests {
                 ErrorCode::NotFound,
                 format!("{} has no guest {guest}", self.node.name()),
             )
-            .hint("`peerage guests` lists them"));
+            .hint("`peerage guests` lists the guests"));
         };
         let query = GuestLogQuery {
             source: site.source,
@@ -47,7 +47,7 @@ impl Guests {
             };
             match self.power.helper.request_host(&request).await? {
                 HostResponse::Log(page) => Ok(page),
-                _ => Err("the helper gave no log".to_owned()),
+                _ => Err("the helper returned no log".to_owned()),
             }
         };
         let page = timeout(READ_TIMEOUT, read)

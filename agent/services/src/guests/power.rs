@@ -126,7 +126,7 @@ impl Power {
         let ended =
             outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
         ended.unwrap_or_else(|| {
-            Err(ApiError::new(ErrorCode::Internal, "the operation has broken off"))
+            Err(ApiError::new(ErrorCode::Internal, "the operation was interrupted"))
         })
     }
 
@@ -152,10 +152,12 @@ impl Power {
                 return Ok(earlier.outcome.clone());
             }
             Some(PowerOperation { action, .. }) => {
-                let message =
-                    format!("the operation {} was to {action} this guest", request.operation);
+                let message = format!(
+                    "the operation {} was already used to {action} this guest",
+                    request.operation
+                );
                 return Err(ApiError::new(ErrorCode::BadRequest, message)
-                    .hint("give each action an id of its own"));
+                    .hint("use a different ID for each action"));
             }
             None => {}
         }
@@ -199,13 +201,13 @@ impl Power {
                 ErrorCode::NotFound,
                 format!("{} has no guest {}", self.history.node.name(), request.guest),
             )
-            .hint("`peerage guests` lists them")
+            .hint("`peerage guests` lists the guests")
         })?;
         self.history.record_power_step(
             guest,
             operation,
             "asked",
-            &format!("{by} asks to {action} it"),
+            &format!("{by} requested to {action} it"),
         );
         let name = self.history.qualified_name(guest);
         let task = TaskRecord::new(
@@ -265,7 +267,7 @@ impl Power {
         let before = local_guests.inventory.guest(&request.guest).unwrap_or(guest);
         match need(&local_guests) {
             PowerRequirement::Nothing => {
-                return Ok((false, format!("it is {} already", before.state)));
+                return Ok((false, format!("it is already {}", before.state)));
             }
             PowerRequirement::Impossible(why) => {
                 return Err(ApiError::new(ErrorCode::Refused, why));
@@ -285,7 +287,7 @@ impl Power {
                     ErrorCode::Failed,
                     format!("{engine} has not answered within {given}"),
                 )
-                .hint("it may still do it: `peerage guest show` shows the state")
+                .hint("the action may still complete: `peerage guest show` shows the state")
             })??;
         if taken == PowerOutcome::NoUnit {
             let _ = self.lost_units.try_send(request.guest.clone());
@@ -303,7 +305,7 @@ impl Power {
         if taken == PowerOutcome::Untold {
             return Ok((
                 true,
-                format!("it was asked to reboot; {engine} does not report whether it does"),
+                format!("the reboot was requested; {engine} does not report whether it happened"),
             ));
         }
         let is_seen = |local_guests: &LocalGuests| {
@@ -324,11 +326,11 @@ impl Power {
             let state = now.map_or(State::Unknown, |now| now.state);
             if before.is_ha_managed() && action != Action::Restart {
                 let message = format!(
-                    "it is still {state}, and Proxmox HA has yet to {action} it: {}",
+                    "the guest is still {state}, and Proxmox HA has yet to {action} it: {}",
                     action.effect(before)
                 );
                 return Err(ApiError::new(ErrorCode::Failed, message)
-                    .hint("the request stands: see `ha-manager status` on that host"));
+                    .hint("the request is still pending: see `ha-manager status` on that host"));
             }
             if action == Action::Restart && state.is_off() {
                 let message = format!("it has shut down, but {engine} has not started it again");
@@ -336,10 +338,11 @@ impl Power {
                 return Err(ApiError::new(ErrorCode::Failed, message).hint(hint));
             }
             let message = format!(
-                "it is still {state}, {given} after {engine} asked it to {action}; nothing has killed it"
+                "the guest is still {state} {given} after {engine} asked it to {action}; it was \
+                 not forced"
             );
             let hint = format!(
-                "give it more time (--timeout), or end it: `peerage guest kill {}`",
+                "allow more time with --timeout, or force it to stop with `peerage guest kill {}`",
                 self.history.qualified_name(guest)
             );
             return Err(ApiError::new(ErrorCode::Failed, message).hint(hint));
@@ -347,13 +350,18 @@ impl Power {
         if !is_seen(&local_guests) && !is_current(&local_guests, guest) {
             return Ok((
                 true,
-                format!("{engine} says that the {action} is done; its list is late"),
+                format!(
+                    "{engine} reports that the {action} is done; its list of guests has not \
+                     been updated yet"
+                ),
             ));
         }
         let runs_on = now.is_some_and(|now| now.state == State::Running) && !is_seen(&local_guests);
         if runs_on && matches!(action, Action::Stop | Action::Kill) {
-            let message =
-                format!("{engine} says that the {action} is done, but still lists it as running");
+            let message = format!(
+                "{engine} reports that the {action} is done, but still lists the guest as \
+                     running"
+            );
             return Err(ApiError::new(ErrorCode::Failed, message)
                 .hint("`peerage guest show` shows the state"));
         }
@@ -368,7 +376,8 @@ impl Power {
         order: PowerOrder,
     ) -> Result<PowerOutcome, ApiError> {
         let source = order.source;
-        let failed = |why: &str| ApiError::new(ErrorCode::Failed, format!("{source} says: {why}"));
+        let failed =
+            |why: &str| ApiError::new(ErrorCode::Failed, format!("{source} reports: {why}"));
         let site = local_guests
             .sites
             .iter()
@@ -399,9 +408,9 @@ impl Power {
             .any(|(guest, operation, _)| *guest == request.guest && *operation == request.operation)
         {
             let message =
-                "this operation was begun before the agent restarted, and is not repeated";
+                "this operation started before the agent restarted, and will not be repeated";
             return Err(ApiError::new(ErrorCode::Failed, message)
-                .hint("`peerage guest show` shows what has become of it"));
+                .hint("`peerage guest show` shows its current state"));
         }
         all.push((request.guest.clone(), request.operation.clone(), now_ms));
         self.cache

@@ -59,9 +59,8 @@ async fn watch_with_fallback(
                 if has_listed {
                     refusals = 0;
                 } else {
-                    let why =
-                        "peerage helper, which queries it for the agent, has exited without a list"
-                            .to_owned();
+                    let why = "the privileged helper exited without listing this engine's guests"
+                        .to_owned();
                     reports.send(Report::Trouble { health: Health::Failed, why }).await.ok()?;
                 }
             }

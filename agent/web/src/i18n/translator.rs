@@ -30,7 +30,7 @@ macro_rules! catalogs {
 
 /// The translator into Traditional Chinese. It is built on first use.
 pub(super) static CHINESE: LazyLock<Translator> = LazyLock::new(|| {
-    let catalogs = catalogs!("phrases" "types" "swim" "crdt" "cluster" "model" "api" "base" "store" "mesh" "host" "engines" "helper" "node" "services" "server" "web");
+    let catalogs = catalogs!("phrases" "types" "swim" "crdt" "cluster" "model" "api" "base" "store" "mesh" "host" "engines" "helper" "node" "services" "server" "web" "released");
     Translator::new(catalogs.into_iter().flat_map(read_catalog))
 });
 
@@ -342,6 +342,19 @@ mod tests {
                     |part: &Part| matches!(part, Part::Argument(it) if it.name == wanted.name);
                 assert!(template.source.iter().any(is_it), "{message} has no {}", wanted.name);
             }
+        }
+    }
+
+    #[test]
+    fn earlier_and_current_wording_are_both_translated() {
+        for message in [
+            "pve-2 alive: heard of for the first time",
+            "pve-2 is online",
+            "nothing is tried in app/web now",
+            "app/web has no trial in progress",
+            "item 1 of contact names ada twice",
+        ] {
+            assert!(!CHINESE.translate(message).has_english, "{message}");
         }
     }
 

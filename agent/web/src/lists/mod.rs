@@ -64,7 +64,9 @@ async fn show_page(view: View, page: Page) -> Response {
     let sections = Vec::from_iter(sections);
     if sections.is_empty() {
         let error = ApiError::new(ErrorCode::Forbidden, "you may not read these settings");
-        return view.render_error_page(&error.hint("All Settings lists those that you may read"));
+        return view.render_error_page(
+            &error.hint("the page All Settings lists the settings that you may read"),
+        );
     }
     let load = async |section| {
         (load_documents(&view, section).await, Statuses::load(&view, section, None).await)

@@ -134,7 +134,7 @@ async fn render_confirmation_page(
         }
         // The item was not found, for example because another user has already removed it.
         None => {
-            let gone = ApiError::new(ErrorCode::NotFound, "there is no such thing any more");
+            let gone = ApiError::new(ErrorCode::NotFound, "this object no longer exists");
             view.render_error_page(error.unwrap_or(&gone))
         }
     }
@@ -267,7 +267,7 @@ async fn render_guest_permissions(
     else {
         return view.render_error_page(&ApiError::new(
             ErrorCode::NotFound,
-            "there is no such thing any more",
+            "this object no longer exists",
         ));
     };
     let detail = match view.call(GetGuest { node, engine, key }).await {

@@ -18,7 +18,7 @@ const OVERDUE_PERMILLE: u64 = 800;
 /// Time without progress after which a certificate order is reported as stalled, in milliseconds.
 const STALL_TIMEOUT_MS: u64 = 15 * 60 * 1000;
 const STALLED_MESSAGE: &str =
-    "its order makes no progress: see `peerage status` and the version of its nodes";
+    "the certificate order is stalled: check `peerage status` and the peerage version on its nodes";
 
 impl Cert {
     /// Builds the status of the certificate `name`. `fields` are the fields of its settings
@@ -32,9 +32,11 @@ impl Cert {
         instances.sort_by(|a, b| (a.state, &a.node).cmp(&(b.state, &b.node)));
         let (state, why) = match instances.first() {
             Some(worst) => (worst.state, worst.why.clone()),
-            None => {
-                (CertState::Failing, spec.err().or(Some("none of its nodes is a member".into())))
-            }
+            None => (
+                CertState::Failing,
+                spec.err()
+                    .or(Some("none of the certificate's nodes is a member of the cluster".into())),
+            ),
         };
         let deployments = || instances.iter().flat_map(|instance| &instance.deployments);
         let leaves = || instances.iter().filter_map(|instance| instance.leaf.as_ref());
@@ -147,11 +149,14 @@ fn wait_reason(case: &CertCase, blocker: Option<&OrderBlocker>) -> Option<String
     let Fleet { away, now_ms, .. } = case.fleet;
     let pause = case.pause().filter(|failure| failure.pause_ms > *now_ms);
     if case.nodes.iter().all(|node| away.contains_key(node)) {
-        Some("no node is up that can order it".to_owned())
+        Some("no node that can order the certificate is online".to_owned())
     } else if let Some(failure) = pause {
-        Some(format!("the CA is left alone for now: {}", failure.words))
+        Some(format!("requests to the CA are on hold: {}", failure.words))
     } else if case.attempt_ms() > *now_ms {
-        Some("most of its nodes are out of reach, and may renew it on their side".to_owned())
+        Some(
+            "most of the certificate's nodes are unreachable, and may be renewing it themselves"
+                .to_owned(),
+        )
     } else {
         blocker.filter(|blocker| **blocker != OrderBlocker::Busy).map(OrderBlocker::to_string)
     }

@@ -53,7 +53,8 @@ impl DocumentFileFormat {
         // Empty input is rejected because it may be the output of a failed command, and `--prune`
         // would then remove every document.
         let empty_error = || {
-            parse_error(name, &"there is nothing in it").hint("[] says that there are no documents")
+            parse_error(name, &"the file is empty")
+                .hint("use [] to state that there are no documents")
         };
         if content.trim().is_empty() {
             return Err(empty_error());
@@ -76,7 +77,7 @@ impl DocumentFileFormat {
                 let located =
                     is_json_list.then(|| serde_json::from_str::<Vec<Document>>(&content).err());
                 parse_error(name, &located.flatten().map_or(error, |it| it.to_string())).hint(
-                    "a file maps the path of each document to its fields, or is the output of \
+                    "the file must map each document's path to its fields, or be the output of \
                      `peerage settings export`",
                 )
             })?);
@@ -168,7 +169,7 @@ fn to_fields(path: &str, node: Node) -> Result<Fields, String> {
     };
     // Each value takes at least one byte. This spares the agent a request that must fail.
     if fields.values().map(Node::count_values).sum::<usize>() > peerage_crdt::DOCUMENT_BYTES_MAX {
-        return Err(format!("{path} has more values than fit into one document: split it"));
+        return Err(format!("{path} is too large for one document: split it"));
     }
     let section = peerage_model::settings::Section::of(path);
     let convert = |(field, node): (String, Node)| {
@@ -192,7 +193,7 @@ fn json_error(error: JsonInputError, name: &str) -> ApiError {
     match error {
         JsonInputError::Altered(altered) => parse_error(name, &altered).hint(altered.hint()),
         other => {
-            parse_error(name, &other).hint("it should be as `peerage settings export` prints it")
+            parse_error(name, &other).hint("use the format that `peerage settings export` prints")
         }
     }
 }

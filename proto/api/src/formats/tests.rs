@@ -97,7 +97,7 @@ fn input_that_would_be_dropped_is_rejected_with_its_place() {
             r#"[{"path": "a/b", "fields": {}, "port": 80}]"#,
             "a/b: the key \"port\" is outside",
         ),
-        (Yaml, "---\n---\n", "there is nothing in it"),
+        (Yaml, "---\n---\n", "the file is empty"),
     ] {
         assert!(error(format, text).contains(expected), "{text}: {}", error(format, text));
     }
@@ -136,7 +136,7 @@ fn yaml_expansion_and_nesting_are_bounded() {
 fn document_with_too_many_values_is_rejected() {
     let json =
         format!("{{\"a/b\": {{\"l\": [{}1]}}}}", "1,".repeat(peerage_crdt::DOCUMENT_BYTES_MAX));
-    assert!(error(Json, &json).contains("a/b has more values"));
+    assert!(error(Json, &json).contains("a/b is too large for one document"));
 }
 
 #[test]

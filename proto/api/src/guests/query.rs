@@ -156,7 +156,7 @@ impl FromStr for GuestName {
         let parts =
             text.split_once('/').filter(|(node, name)| !node.is_empty() && !name.is_empty());
         let (node, name) = parts.ok_or_else(|| {
-            format!("\"{text:.80}\" names no guest: write NODE/NAME, or NODE/ENGINE:NAME")
+            format!("\"{text:.80}\" is not a guest: use NODE/NAME or NODE/ENGINE:NAME")
         })?;
         let with_engine =
             name.split_once(':').and_then(|(it, name)| Some((it.parse().ok()?, name)));

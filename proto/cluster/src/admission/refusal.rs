@@ -19,7 +19,7 @@ pub enum Refusal {
     #[error("the Join Information was altered, or its secret is wrong")]
     NotProven,
     /// The contacted member belongs to another cluster, or to none.
-    #[error("wrong cluster: the Join Information is for {wanted}, the node that answered {}", describe_other_cluster(.found.as_deref(), .ended.as_deref()))]
+    #[error("wrong cluster: the Join Information is for {wanted}, but the node at its address {}", describe_other_cluster(.found.as_deref(), .ended.as_deref()))]
     WrongDataCenter {
         /// The cluster name in the invitation.
         wanted: String,
@@ -33,7 +33,7 @@ pub enum Refusal {
     },
     /// The node that issued the invitation is unknown to the contacted member, or is no longer a
     /// member.
-    #[error("the Join Information was issued by {issuer}, which {}", if *.removed { "was removed from the cluster" } else { "is not known as a member here (yet)" })]
+    #[error("the Join Information was issued by {issuer}, which {}", if *.removed { "was removed from the cluster" } else { "is not a known member yet" })]
     Issuer {
         /// The issuer's name.
         issuer: String,
@@ -43,8 +43,8 @@ pub enum Refusal {
     /// The node that issued the invitation had itself joined beyond an invitation's use limit. It
     /// cannot admit nodes until an operator accepts it.
     #[error(
-        "the Join Information was issued by {issuer}, which joined beyond the use limit of its own \
-         invitation and cannot admit nodes until it is accepted"
+        "the Join Information was issued by {issuer}, which joined after its own invitation was \
+         used up, and cannot admit nodes until it is accepted"
     )]
     IssuerUnaccepted {
         /// The issuer's name.
@@ -53,8 +53,8 @@ pub enum Refusal {
     /// The contacted member had itself joined beyond an invitation's use limit. It cannot admit
     /// nodes until an operator accepts it.
     #[error(
-        "{member} joined beyond the use limit of its own invitation, and cannot admit nodes until \
-         it is accepted"
+        "{member} joined after its own invitation was used up, and cannot admit nodes until it is \
+         accepted"
     )]
     SeedUnaccepted {
         /// The name of the contacted member.
@@ -77,7 +77,9 @@ pub enum Refusal {
     },
     /// The invitation is strict, meaning that its issuer must confirm each admission, and the
     /// issuer is unreachable.
-    #[error("the Join Information is strict, and its issuer {issuer} cannot be asked now")]
+    #[error(
+        "the Join Information was created with --strict, and its issuer {issuer} is unreachable"
+    )]
     IssuerSilent {
         /// The issuer's name.
         issuer: String,
@@ -91,7 +93,7 @@ pub enum Refusal {
         holder: String,
     },
     /// The joiner asked to replace a member that is still online.
-    #[error("{name} ({holder}) is not gone: {why}, at {}", .addresses.join(", "))]
+    #[error("{name} ({holder}) is still online: {why}, at {}", .addresses.join(", "))]
     NotGone {
         /// The requested node name.
         name: String,
@@ -103,7 +105,7 @@ pub enum Refusal {
         addresses: Vec<String>,
     },
     /// The joiner asked to replace a member that is offline but might return soon.
-    #[error("{name} ({holder}) may not be gone: {why}")]
+    #[error("{name} ({holder}) may still be online: {why}")]
     MaybeGone {
         /// The requested node name.
         name: String,
@@ -113,7 +115,7 @@ pub enum Refusal {
         why: String,
     },
     /// The name does not match the invitation's name pattern.
-    #[error("the Join Information admits names like {pattern}, not {name}")]
+    #[error("the Join Information only allows node names that match {pattern}, not {name}")]
     NamePattern {
         /// The pattern.
         pattern: String,
@@ -133,7 +135,8 @@ pub enum Refusal {
     },
     /// The contacted member knows that its own clock is wrong. It rejects writes until that is
     /// fixed, so it cannot admit nodes.
-    #[error("the clock of {member} itself is {} the median of {peers} other nodes, and it admits nobody until it is right", ClockOffset(*.ahead_ms))]
+    #[error("the clock of {member} is {} the median of {peers} other nodes, so it admits no nodes \
+         until its clock is corrected", ClockOffset(*.ahead_ms))]
     SeedClockOff {
         /// The name of the contacted member.
         member: String,
@@ -143,9 +146,7 @@ pub enum Refusal {
         peers: usize,
     },
     /// A member with the joiner's key is already online (duplicate identity).
-    #[error(
-        "an agent with the same node.key is {name} already, and is alive {place}: a disk or an image was copied"
-    )]
+    #[error("{name} has the same node.key and is online {place}: a disk or an image was cloned")]
     Copy {
         /// The name of the member that has the same key.
         name: String,
@@ -290,65 +291,64 @@ impl Refusal {
     pub fn hint(&self) -> String {
         match self {
             Self::Malformed(_) | Self::Version { .. } => {
-                "upgrade the older of the two nodes, then paste the same string again".into()
+                "upgrade the older of the two nodes, then join again with the same Join \
+                 Information".into()
             }
-            Self::NotProven => "copy the whole string again from `peerage invite`".into(),
+            Self::NotProven => "copy the complete Join Information again from `peerage invite`".into(),
             Self::WrongDataCenter { .. } => {
                 "create the Join Information on a node of the intended cluster: `peerage invite`"
                     .into()
             }
             Self::Issuer { removed: false, .. } => {
-                "wait a moment and paste the same string again, or make one on another node: \
-                 `peerage invite`"
+                "try again in a moment, or run `peerage invite` on another node"
                     .into()
             }
             Self::Issuer { .. } | Self::Expired { .. } | Self::Revoked | Self::UsedUp { .. } => {
-                "make a new one on any member: `peerage invite`".into()
+                "run `peerage invite` on any member to get new Join Information".into()
             }
             Self::IssuerUnaccepted { issuer: name } | Self::SeedUnaccepted { member: name } => {
                 format!(
-                    "if {name} is to stay, `peerage members accept {name}` on another member, and \
-                     paste the same string again; or make a new one on another member: `peerage \
-                     invite`"
+                    "to keep {name}, run `peerage members accept {name}` on another member and \
+                     join again; or run `peerage invite` on another member"
                 )
             }
             Self::IssuerSilent { issuer } => {
-                format!("bring {issuer} back, or make one without --strict on another node")
+                format!("bring {issuer} back online, or create an invitation without --strict on \
+                     another node")
             }
             Self::MaybeGone { name, .. } => {
                 format!(
-                    "if it is gone for good, `peerage remove {name}` on a member, and paste the \
-                     same string again; or join under another name"
+                    "if that node is permanently gone, run `peerage remove {name}` on a member \
+                     and join again; or join under another name"
                 )
             }
             Self::NotGone { .. } => {
-                "only a node that is gone can be replaced: run `peerage leave` on it, or `peerage \
-                 remove` it on another member, and paste the same string again; or join under \
-                 another name"
+                "only an offline node can be replaced: run `peerage leave` on it, or `peerage \
+                 remove` on another member, and join again; or join under another name"
                     .into()
             }
             Self::NameTaken { .. } => {
-                "choose another: `peerage join --name NAME ...`; if this is the same host \
-                 reinstalled and the old node is offline: `peerage join --replace ...`; the same \
-                 string is still valid"
+                "choose another name: `peerage join --name NAME ...`; if this is the same host \
+                 reinstalled and the old node is offline, use `peerage join --replace ...`; the \
+                 Join Information is still valid"
                     .into()
             }
             Self::NamePattern { .. } | Self::BadName(_) => {
-                "choose another: `peerage join --name NAME ...`; the same string is still valid".into()
+                "choose another name: `peerage join --name NAME ...`; the Join Information is \
+                 still valid".into()
             }
             Self::ClockOff { member, .. } => format!(
-                "correct the wrong clock, this node's or that of {member} (timedatectl set-ntp \
-                 true), then paste the same string again"
+                "correct the clock of this node or of {member} (timedatectl set-ntp true), then \
+                 join again with the same Join Information"
             ),
             Self::SeedClockOff { member, .. } => format!(
-                "set the clock of {member} (timedatectl set-ntp true) and paste the same string \
-                 again, or make one on another node: `peerage invite`"
+                "set the clock of {member} (timedatectl set-ntp true) and join again, or run \
+                 `peerage invite` on another node"
             ),
             Self::Copy { .. } => {
-                "if this host is the copy, give it an identity of its own: `peerage reset \
-                 --identity`, then paste the same string again; if it is the one to stay, stop the \
-                 other for good, do the same here, and take the name over by `peerage join \
-                 --replace`"
+                "if this host is the clone, run `peerage reset --identity` and join again; if \
+                 this host should stay, stop the other one permanently, reset the identity here, \
+                 and take over the name with `peerage join --replace`"
                     .into()
             }
             Self::Removed { .. } => {
@@ -362,8 +362,8 @@ impl Refusal {
                 let resolve = match names.is_empty() {
                     true => String::new(),
                     false => format!(
-                        "see that {member}, too, finds this host by its name (DNS, or /etc/hosts \
-                         there): {}; ",
+                        "check that {member} can resolve this host's name (DNS, or its \
+                         /etc/hosts): {}; ",
                         names.join(", ")
                     ),
                 };
@@ -373,12 +373,12 @@ impl Refusal {
                     .collect();
                 let ports = ports.into_iter().collect::<Vec<_>>().join(", ");
                 format!(
-                    "{resolve}open UDP port {ports} on this host (nft add rule inet filter input udp dport \
-                     {{ {ports} }} accept), or say where it is reached: --advertise ADDR:PORT; then \
-                     paste the same string again"
+                    "{resolve}open UDP port {ports} on this host (nft add rule inet filter input \
+                     udp dport {{ {ports} }} accept), or set its reachable address with \
+                     --advertise ADDR:PORT; then join again"
                 )
             }
-            Self::Busy(_) => "paste the same string again".into(),
+            Self::Busy(_) => "join again with the same Join Information".into(),
             Self::Other(fallback) => fallback.hint.clone(),
         }
     }
@@ -426,9 +426,9 @@ pub(super) mod wire_format {
 /// for an error message.
 fn describe_other_cluster(found: Option<&str>, ended: Option<&str>) -> String {
     match (ended, found) {
-        (Some(ended), None) => format!("{ended}, and belongs to none now"),
+        (Some(ended), None) => format!("{ended}, and is now standalone"),
         (Some(ended), Some(name)) => format!("{ended}, and belongs to {name} now"),
         (None, Some(name)) => format!("belongs to {name}"),
-        (None, None) => "belongs to none".to_owned(),
+        (None, None) => "is not in a cluster".to_owned(),
     }
 }

@@ -12,7 +12,8 @@ pub enum TokenError {
     NotJoinInformation,
     /// The token was made by an incompatible version of peerage.
     #[error(
-        "this Join Information was made by another version of peerage; upgrade this node, or make it on a node of this version"
+        "this Join Information is from another version of peerage: upgrade this node, or create \
+         it on a node that runs this version"
     )]
     Version,
     /// A character is missing, added or altered.
@@ -22,7 +23,8 @@ pub enum TokenError {
     Damaged,
     /// The token's checksum is valid, but the issuer's signature does not match.
     #[error(
-        "this Join Information was not signed by the node that it names as its issuer: do not trust where it came from"
+        "this Join Information is not signed by the node that it names as its issuer: do not \
+         trust its source"
     )]
     Forged,
     /// The password does not belong to the token.

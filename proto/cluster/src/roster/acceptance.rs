@@ -67,13 +67,14 @@ impl Roster {
                 let nodes = if *uses == 1 { "node" } else { "nodes" };
                 let more = if *uses as usize > NAMED_MAX { " and others" } else { "" };
                 Some(format!(
-                    "its invitation {} admits {uses} {nodes}, and {}{more} used it before",
+                    "its invitation {} is limited to {uses} {nodes}, and was already used by \
+                     {}{more}",
                     invite.short(),
                     names.join(", ")
                 ))
             }
             Unaccepted::Through(other) => Some(format!(
-                "it joined through {}, which joined beyond the use limit of its invitation",
+                "it was admitted by {}, which joined after its own invitation was used up",
                 self.name_of(other)
             )),
         }
@@ -225,7 +226,7 @@ mod tests {
         assert_eq!(unaccepted_nodes(&a), [4]);
         let roster = Roster::of(&a);
         let why = roster.why_unaccepted(roster.member(&node_id(4)).unwrap()).unwrap();
-        assert!(why.contains("admits 1 node, and pve-3 used it before"), "{why}");
+        assert!(why.contains("is limited to 1 node, and was already used by pve-3"), "{why}");
         let is_expected =
             |event: &RosterEvent| matches!(event, RosterEvent::Unaccepted(m) if m.id == node_id(4));
         assert!(roster.events_since(&before).iter().any(is_expected));

@@ -58,10 +58,10 @@ pub use peerage_types::links::ADDRESSES_MAX;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
     /// No node has that name or ID.
-    #[error("no node is named {0:?}, and no node's id starts with that")]
+    #[error("no node has the name or ID prefix {0:?}")]
     Nobody(String),
     /// The prefix matches several IDs.
-    #[error("{text:?} is the beginning of the ids of {}", .candidates.join(", "))]
+    #[error("the ID prefix {text:?} matches several nodes: {}", .candidates.join(", "))]
     Ambiguous {
         /// The input.
         text: String,

@@ -23,15 +23,20 @@ pub enum NameError {
     Node(String),
     /// A loopback name such as `localhost`.
     #[error(
-        "{0:?} cannot name a node: every host calls itself that; choose a name that is unique to \
-         this host"
+        "{0:?} is not a valid node name, because every host uses it for itself: choose a unique \
+         name"
     )]
     OfEveryHost(String),
     /// An IP address, or a string that programs parse as one.
-    #[error("{0:?} cannot name a node: it reads as an address; choose a name with a letter in it")]
+    #[error(
+        "{0:?} is not a valid node name, because it looks like an address: choose a name that \
+         contains a letter"
+    )]
     Address(String),
     /// Not a valid cluster name.
-    #[error("{0:?} cannot name a cluster: use 1 to 64 characters, none of them control characters")]
+    #[error(
+        "{0:?} is not a valid cluster name: use 1 to 64 characters, without control characters"
+    )]
     DataCenter(String),
 }
 

@@ -34,7 +34,7 @@ impl PendingConfirm {
     pub(super) fn validation_error(&self, change: &Change) -> Option<&'static str> {
         let is_deep = |value: &Value| codec::json_depth(value) > codec::JSON_DEPTH_MAX;
         if change.path.is_reserved() || change.remove {
-            return Some("a system record or a removal cannot be a trial");
+            return Some("a system record or a removal cannot be written as a trial");
         }
         if self.until_ms > change.at.wall_ms().saturating_add(TRIAL_MAX.as_millis() as u64) {
             return Some("the trial lasts longer than a day");

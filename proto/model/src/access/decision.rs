@@ -419,8 +419,8 @@ pub enum AllowReason<'a> {
 impl fmt::Display for AllowReason<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Root => f.write_str("root may do everything on its host"),
-            Self::AgentsUser => f.write_str("the user that the agent runs as may do everything"),
+            Self::Root => f.write_str("root has all privileges on its own host"),
+            Self::AgentsUser => f.write_str("the agent's own system user has all privileges"),
             Self::Own => f.write_str("everyone may manage their own password, tokens and sessions"),
             Self::Granted(grant) => {
                 write!(f, "{} has the role {} on {}", grant.to, grant.role, grant.place)
@@ -481,7 +481,7 @@ impl Refusal<'_> {
                 Caller::Forwarded(Forwarded { asker: OriginalCaller::Local(_), by }),
             ) => {
                 let host = self.policy.roster.name_of(by);
-                format!("root of {host} may, or sign in as a user who may")
+                format!("run it as root on {host}, or sign in as a user who has the privilege")
             }
             (
                 DenyReason::Missing,
@@ -508,25 +508,28 @@ impl Refusal<'_> {
                 )
             }
             (DenyReason::Scope(_), _) if self.right.verb.area == Area::Secrets => {
-                "make a token with `--scope secrets`; scopes add up".to_owned()
+                "create a token with `--scope secrets`, in addition to the other scopes".to_owned()
             }
             (DenyReason::Scope(token), _) => {
                 let resource_path = self.path_to_grant();
                 let on = access.format_resource_path(&resource_path, &self.policy.roster);
                 format!(
-                    "make a token with `--scope {}@{on}`, or let {} add to this one: `peerage grant \
-                     add --to token:{} ...`",
+                    "create a token with `--scope {}@{on}`, or ask {} to extend this one: \
+                     `peerage grant add --to token:{} ...`",
                     self.smallest_role().unwrap_or_default(),
                     self.format_possible_grantors(&resource_path),
                     access.name_of_token(&token.id)
                 )
             }
-            (DenyReason::TokenGone, _) => "make another one: `peerage token create`".to_owned(),
+            (DenyReason::TokenGone, _) => {
+                "create a new token with `peerage token create`".to_owned()
+            }
             (DenyReason::Above(..), _) => {
-                format!("{} can do it", self.format_possible_grantors(&ResourcePath::root()))
+                format!("ask {} to do this", self.format_possible_grantors(&ResourcePath::root()))
             }
             (DenyReason::Gone, _) => {
-                "a user is removed for good: `peerage user add` makes another one".to_owned()
+                "a removed user cannot be restored: create a new one with `peerage user add`"
+                    .to_owned()
             }
             (DenyReason::Disabled | DenyReason::Expired, caller) => {
                 let name = caller.user().map_or("NAME", |user| &user.name);
@@ -559,8 +562,11 @@ impl Refusal<'_> {
         };
         match (host.group_id, &process.user) {
             _ if !group_may => "use sudo".to_owned(),
-            (None, _) => format!("use sudo; this host has no group {group:?} whose members may"),
-            (Some(_), None) => format!("use sudo; the members of the group {group} may, too"),
+            (None, _) => format!(
+                "use sudo; the group {group:?}, which would also be allowed, \
+                 does not exist on this host"
+            ),
+            (Some(_), None) => format!("use sudo, or run it as a member of the group {group}"),
             (Some(_), Some(user)) => {
                 format!("use sudo, or have root run: usermod -aG {group} {user}")
             }
@@ -642,7 +648,7 @@ impl Refusal<'_> {
         let accounts = access.accounts().filter(applies).filter(decides);
         let mut names: Vec<_> =
             accounts.take(GRANTORS_LISTED_MAX).map(|account| account.name.shown.clone()).collect();
-        names.push("root of any node".to_owned());
+        names.push("root on any node".to_owned());
         names.join(" or ")
     }
 }
@@ -652,18 +658,18 @@ impl fmt::Display for Refusal<'_> {
         let Self { policy, right, cause, .. } = self;
         let caller = self.name_of_caller();
         match cause {
-            DenyReason::Gone => return write!(f, "there is no user {caller} any more"),
+            DenyReason::Gone => return write!(f, "the user {caller} no longer exists"),
             DenyReason::Disabled => return write!(f, "the user {caller} is disabled"),
             DenyReason::Expired => return write!(f, "the user {caller} has expired"),
             DenyReason::TokenGone => return f.write_str("this token was revoked, or has expired"),
             DenyReason::Above(account, verb) => {
                 let name = &account.name.shown;
-                let why = "on /, so only users who have it, too, may manage that account";
-                return write!(f, "you ({caller}) may not do this: {name} has {verb} {why}");
+                let why = "on /, so only users who have it too can manage that account";
+                return write!(f, "permission denied for {caller}: {name} has {verb} {why}");
             }
             _ => {}
         }
-        write!(f, "you ({caller}) may not do this: it takes {right}")?;
+        write!(f, "permission denied for {caller}: this requires {right}")?;
         match cause {
             DenyReason::Forbidden(grant) => {
                 write!(f, ", and {}", grant.describe(&policy.access, &policy.roster))
@@ -672,10 +678,14 @@ impl fmt::Display for Refusal<'_> {
                 let name = policy.access.name_of_token(&token.id);
                 let scope = |scope| policy.access.name_of_scope(scope, &policy.roster);
                 let scopes: Vec<_> = token.scopes.iter().map(scope).collect();
-                write!(f, ", which the token {name} is not for ({})", scopes.join(", "))
+                write!(
+                    f,
+                    ", which is outside the scopes of the token {name} ({})",
+                    scopes.join(", ")
+                )
             }
             _ => match self.smallest_role() {
-                Some(role) => write!(f, "; the role {role} has it"),
+                Some(role) => write!(f, "; the role {role} includes it"),
                 None => Ok(()),
             },
         }

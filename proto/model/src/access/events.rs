@@ -54,8 +54,8 @@ impl Access {
             Subject::Grant(id) => {
                 let description = self.grant_including_revoked(&id)?.describe(self, roster);
                 match sets(SUSPENDED) {
-                    _ if sets("removed") => format!("ended: {description}"),
-                    true => format!("does not count for a while: {description}"),
+                    _ if sets("removed") => format!("permission removed: {description}"),
+                    true => format!("permission suspended: {description}"),
                     false => description,
                 }
             }

@@ -20,8 +20,8 @@ const ID_DIGITS: usize = 32;
 /// An invalid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} cannot be a name: use 1 to 64 letters, digits, '.', '_', '-', '+' or '@', the first a \
-     letter or digit, and not 32 hexadecimal digits, which would be an id"
+    "{0:?} is not a valid name: use 1 to 64 letters, digits, '.', '_', '-', '+' or '@', starting \
+     with a letter or digit; 32 hexadecimal digits are reserved for IDs"
 )]
 pub struct BadName(pub String);
 

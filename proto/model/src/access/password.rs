@@ -129,8 +129,8 @@ pub enum PasswordError {
     Long(usize),
     /// The password consists of predictable parts.
     #[error(
-        "the password is made of words, names, numbers or rows of keys that are guessed first: take \
-         a few words that do not belong together"
+        "the password is too easy to guess (common words, names, numbers or keyboard patterns): \
+         use a few unrelated words"
     )]
     Guessed,
 }

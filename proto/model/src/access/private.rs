@@ -24,7 +24,7 @@ pub fn private_cluster_permission_edits(
 ) -> Vec<(Path, Edit)> {
     let (role, others) = (RoleId(new_id()), Grantee::Local(Rank::Others, None));
     let verbs = [Area::Node, Area::Member].map(Verb::audit).into_iter().collect();
-    let comment = "sees the state of the nodes, and no settings or users";
+    let comment = "views the state of the nodes, but no settings or users";
     let definition = CustomRole::update_edit(None, Some(ROLE), Some(comment), Some(verbs));
     // Write a grant on `/` and revoke it immediately. That disables the default read access of
     // these users without granting anything.

@@ -17,8 +17,8 @@ const RESOURCE_PATH_BYTES_MAX: usize = replica::path::PATH_BYTES_MAX + 16;
 pub enum ResourcePathError {
     /// The path does not match any resource type.
     #[error(
-        "{0:?} is no path to grant on: write / for everything, or /nodes/NAME, /settings/PATH, \
-         /access, /access/users/NAME, /certs/NAME"
+        "{0:?} is not a valid permission path: use / for everything, or /nodes/NAME, \
+         /nodes/NAME/guests/GUEST, /settings/PATH, /access, /access/users/NAME, /certs/NAME"
     )]
     Malformed(String),
     /// The part after `/settings/` is not a valid settings path.

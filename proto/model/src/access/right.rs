@@ -87,7 +87,7 @@ pub struct Verb {
 
 /// An unknown verb name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there is no privilege {0:?}; there are: {all}", all = Verb::ALL.map(|verb| verb.to_string()).join(", "))]
+#[error("unknown privilege {0:?}; valid privileges: {all}", all = Verb::ALL.map(|verb| verb.to_string()).join(", "))]
 pub struct ParseVerbError(pub String);
 
 impl Verb {
@@ -216,7 +216,7 @@ impl fmt::Display for Resource<'_> {
             Self::Account(name) => write!(f, "/access/users/{name}"),
             Self::Own => f.write_str("/access/users/self"),
             Self::Path(path) => f.write_str(path),
-            Self::Grant(id) => write!(f, "the path of the grant {id}"),
+            Self::Grant(id) => write!(f, "the path of the permission {id}"),
             Self::Token(name) => write!(f, "the user of the token {name}"),
             Self::Anywhere => f.write_str("some path"),
         }

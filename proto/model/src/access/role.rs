@@ -96,11 +96,12 @@ impl BuiltIn {
             Self::Inviter => "invites nodes; give it only to people who may be administrators",
             Self::GuestOperator => "views, starts and stops guests",
             Self::SettingsEditor => "reads and writes settings",
-            Self::Auditor => "views everything but secrets",
+            Self::Auditor => "views everything but secrets and logs",
             Self::Operator => {
-                "does everything but secrets, logs, rollouts and permissions; it invites nodes, as Inviter does"
+                "has all privileges except for secrets, logs, rollouts and permissions; can \
+                 invite nodes, like Inviter"
             }
-            Self::Administrator => "does everything",
+            Self::Administrator => "has all privileges",
         }
     }
 

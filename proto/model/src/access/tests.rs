@@ -49,7 +49,7 @@ fn root_and_agent_user_bypass_deny_rules() {
         side.add_grant(&Grant { forbid: true, ..admin_grant(Grantee::Local(rank, None)) });
     }
     let policy = policy_of(&side);
-    for (uid, reason) in [(0, "root may do everything"), (991, "the user that the agent runs as")] {
+    for (uid, reason) in [(0, "root has all privileges"), (991, "the agent's own system user")] {
         let caller = process_caller(uid, 5, &[]);
         let decision = decide(&policy, &caller, WRITE);
         assert!(decision.allows() && decision.to_string().starts_with(reason), "{decision}");
@@ -66,8 +66,8 @@ fn denial_names_the_missing_right_and_a_fix() {
         Decision::Refused(refusal) => (refusal.to_string(), refusal.hint()),
         Decision::Allowed(_) => panic!("{caller}"),
     };
-    let missing = "you (alice) may not do this: it takes settings.modify on /settings/storage/nas1; \
-                   the role SettingsEditor has it";
+    let missing = "permission denied for alice: this requires settings.modify on \
+         /settings/storage/nas1; the role SettingsEditor includes it";
     let (message, hint) = refusal(&process_caller(1000, 1000, &[27]));
     assert_eq!(message, missing);
     assert_eq!(hint, "use sudo, or have root run: usermod -aG peerage alice");
@@ -75,10 +75,13 @@ fn denial_names_the_missing_right_and_a_fix() {
     assert_eq!(message, missing);
     let command = "`peerage grant add --to user:alice --role SettingsEditor --path \
                    /settings/storage/nas1`";
-    assert!(hint.starts_with("root of any node can") && hint.ends_with(command), "{hint}");
+    assert!(hint.starts_with("root on any node can") && hint.ends_with(command), "{hint}");
     let nameless = Process { user: None, ..local_process(1000, 1000, &[]) };
     let (message, hint) = refusal(&Caller::Process(nameless));
-    assert!(message.starts_with("you (uid 1000) may not") && !hint.contains("usermod"), "{hint}");
+    assert!(
+        message.starts_with("permission denied for uid 1000") && !hint.contains("usermod"),
+        "{hint}"
+    );
 }
 
 #[test]
@@ -88,7 +91,7 @@ fn missing_host_group_has_no_members() {
     let (policy, caller) =
         (Policy { host: Arc::new(host), ..policy }, process_caller(1000, 1000, &[0]));
     let Decision::Refused(refusal) = decide(&policy, &caller, WRITE) else { panic!() };
-    assert!(refusal.hint().contains("no group \"peerage\""), "{}", refusal.hint());
+    assert!(refusal.hint().contains("does not exist on this host"), "{}", refusal.hint());
 }
 
 /// Restores the permissions into a new cluster, which has a different first node and no other
@@ -348,7 +351,7 @@ fn removal_wins_over_concurrent_edits() {
         assert!(access.account(&ALICE).is_none() && access.grant_named(&id.to_string()).is_none());
         let (policy, caller) = (policy_of(side), user_caller(ALICE));
         let decision = decide(&policy, &caller, READ);
-        assert!(decision.to_string().contains("any more"), "{decision}");
+        assert!(decision.to_string().contains("no longer exists"), "{decision}");
     }
 }
 
@@ -525,7 +528,7 @@ fn account_manager_cannot_manage_stronger_accounts() {
         let (bob, right) = (user_caller(bob), verb.on(Resource::Account("alice")));
         let Decision::Refused(refusal) = decide(&policy, &bob, right) else { panic!() };
         assert!(refusal.to_string().contains("alice has access.modify on /"), "{refusal}");
-        assert_eq!(refusal.hint(), "alice or root of any node can do it");
+        assert_eq!(refusal.hint(), "ask alice or root on any node to do this");
     }
     let looks = Verb::audit(Area::Access).on(Resource::Account("alice"));
     assert!(decide(&policy, &user_caller(bob), looks).allows());
@@ -585,7 +588,7 @@ fn grant_path_must_match_a_resource_type() {
         access.parse_resource_path(path, &Roster::of(&side.replica)).unwrap_err().to_string()
     };
     for path in ["/access/user/alice", "/access/groups", "/node/pve-1", "/nodes/pve-1/x", "dns"] {
-        assert!(error(path).contains("no path to grant on"), "{path}");
+        assert!(error(path).contains("not a valid permission path"), "{path}");
     }
     assert!(error("/settings/a b").contains("contains ' '"), "{}", error("/settings/a b"));
 }

@@ -49,23 +49,23 @@ pub enum TicketError {
     Altered,
     /// The ticket is dated in this node's future.
     #[error(
-        "this node's clock is more than two minutes behind that of the node which signed your \
-         ticket: see `peerage status`"
+        "this node's clock is more than two minutes behind the node on which you signed in: see \
+         `peerage status`"
     )]
     Early,
     /// The idle timeout has passed.
-    #[error("you were signed out, since you did nothing for an hour")]
+    #[error("you were signed out after an hour of inactivity")]
     Idle,
     /// The maximum session lifetime has passed.
-    #[error("you were signed out: a session lasts a day at most")]
+    #[error("you were signed out: a session expires after one day")]
     Over,
     /// The session was revoked.
     #[error("this session was ended")]
     Ended,
     /// The node no longer knows the session, because its agent restarted.
     #[error(
-        "you were signed out, since the agent was restarted: `peerage ui` on the host makes \
-         another link"
+        "you were signed out because the agent restarted: run `peerage ui` on the host for a new \
+         link"
     )]
     Forgotten,
     /// The ticket belongs to a local user of another host.
@@ -75,7 +75,7 @@ pub enum TicketError {
     )]
     OtherHost(String),
     /// The signing node is no longer a member.
-    #[error("you were signed out: the node {0}, on which you signed in, is no member any more")]
+    #[error("you were signed out: the node {0}, on which you signed in, is no longer a member")]
     SignerGone(String),
     /// The ticket is for another cluster, or for one that this node has left.
     #[error("you were signed out: this session belongs to another cluster")]

@@ -41,7 +41,7 @@ pub enum TokenError {
     #[error("this is not a peerage API token: it must start with {TOKEN_PREFIX}")]
     Foreign,
     /// A character is missing or wrong.
-    #[error("the token was not copied whole: its checksum does not match")]
+    #[error("the token is incomplete or mistyped: its checksum does not match")]
     Altered,
 }
 

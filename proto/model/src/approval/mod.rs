@@ -50,8 +50,8 @@ type Fields = BTreeMap<Field, Value>;
 /// does not name the document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "secrets are withheld, because nobody who may read them has approved their destination: \
-     review it with `peerage settings approve`"
+    "its secrets are not sent until a user who can read them approves their destination: review \
+     it with `peerage settings approve`"
 )]
 #[non_exhaustive]
 pub struct UnapprovedError;

@@ -135,7 +135,10 @@ impl Catalog {
     /// # Errors
     /// A message if it is missing or invalid.
     pub fn authority(&self) -> Result<&Authority, String> {
-        let ca = self.ca.as_ref().ok_or("the cluster has no CA: `peerage ca init` makes one")?;
+        let ca = self
+            .ca
+            .as_ref()
+            .ok_or("the cluster has no internal CA: create one with `peerage ca init`")?;
         ca.value.as_ref().map_err(|why| format!("the cluster's CA cannot be used: {why}"))
     }
 
@@ -206,7 +209,9 @@ fn parse_setting<T: DeserializeOwned>(path: &Path, document: &Document) -> Optio
         Plugin::add_defaults_of_provider(&mut fields);
     }
     let value = match fields.is_empty() {
-        true => Err(format!("it does not fit its section: see `peerage settings get {path}`")),
+        true => Err(format!(
+            "it does not match the schema of its section: see `peerage settings get {path}`"
+        )),
         false => deserialize_document(path.as_str(), fields),
     };
     let stamp = document.stamp()?;

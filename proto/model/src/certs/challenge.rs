@@ -113,7 +113,7 @@ impl ChallengeRequest {
     /// [`DecodeError`] if the input is malformed or has an invalid name or token.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let request: Self = codec::decode(bytes, StreamKind::Challenge.frame_bytes_max())?;
-        let malformed = || DecodeError::Malformed("a name or a token is out of bounds".into());
+        let malformed = || DecodeError::Malformed("a name or a token is too long or empty".into());
         request.has_valid_fields().then_some(request).ok_or_else(malformed)
     }
 

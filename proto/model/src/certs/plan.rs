@@ -153,12 +153,13 @@ fn suggest_cheaper_spec(spec: &Spec) -> Option<String> {
         Shape::Shared => return None,
         Shape::Node if names.contains('*') && !names.contains('{') => {
             format!(
-                "one shared wildcard certificate for {names} takes one order, with a DNS plugin"
+                "one shared wildcard certificate for {names} needs only one order, with a DNS \
+                 plugin"
             )
         }
         Shape::Node if !names.contains('{') => {
-            format!("one shared certificate for {names} takes one order")
+            format!("one shared certificate for {names} needs only one order")
         }
-        _ => "the cluster's internal CA has no limits: see `peerage ca init`".to_owned(),
+        _ => "the cluster's internal CA has no name constraints: see `peerage ca init`".to_owned(),
     })
 }

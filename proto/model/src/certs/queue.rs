@@ -67,12 +67,16 @@ impl OrderBlocker {
 impl fmt::Display for OrderBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Account => f.write_str("its account is being registered, or gets a new key"),
-            Self::Paused(_, message) => write!(f, "all orders of its account pause: {message}"),
+            Self::Account => {
+                f.write_str("its ACME account is being registered, or its key is being replaced")
+            }
+            Self::Paused(_, message) => {
+                write!(f, "all orders of its ACME account are paused: {message}")
+            }
             Self::Limit(_, limit, subject) => {
                 write!(f, "{subject} has reached the limit of {}", limit.description())
             }
-            Self::Busy => f.write_str("other orders go first"),
+            Self::Busy => f.write_str("other certificate orders are ahead in the queue"),
         }
     }
 }

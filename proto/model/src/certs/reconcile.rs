@@ -167,7 +167,9 @@ impl<'f> CertCase<'f> {
     pub fn source(&self) -> Result<Source, String> {
         let (catalog, names) = (&self.fleet.catalog, self.names.as_ref()?);
         if self.nodes.is_empty() {
-            return Err("none of its nodes is a member: name other nodes".to_owned());
+            return Err(
+                "none of its nodes is a member of the cluster: choose other nodes".to_owned()
+            );
         }
         let (account, name, profile) = match &self.spec.issuer {
             Issuer::Acme { account, plugin, profile } => (account, plugin, profile.clone()),
@@ -191,9 +193,9 @@ impl<'f> CertCase<'f> {
             Err(format!("the account {account} is deactivated: give it another account"))
         } else if let Some(wrong) = names.iter().find(is_unprovable) {
             let other = if plugin.is_dns() { "an HTTP" } else { "a DNS" };
-            Err(format!("the plugin {name} cannot prove {wrong}: that takes {other} plugin"))
+            Err(format!("the plugin {name} cannot validate {wrong}: use {other} plugin"))
         } else if !self.nodes.iter().any(|node| plugin.can_order(node)) {
-            Err(format!("the plugin {name} is turned off, or is for other nodes"))
+            Err(format!("the plugin {name} is disabled, or is limited to other nodes"))
         } else {
             Ok(Source::Acme {
                 directory: acme_account.directory.clone(),

@@ -149,7 +149,8 @@ impl Spec {
     ) -> Result<Vec<String>, String> {
         let authority = authority.filter(|_| matches!(self.issuer, Issuer::Internal { .. }));
         let permitted = |name: &String| authority.is_none_or(|ca| ca.permits(name));
-        let widen = "`peerage ca rotate --permit DOMAIN` and then `--finish` let it sign for more";
+        let widen = "to sign for more domains, run `peerage ca rotate --permit DOMAIN` and then \
+             `--finish`";
         let implied = (self.shape == Shape::Address).then_some(ADDRESS);
         let mut names = BTreeSet::new();
         for name in self.names.iter().map(String::as_str).chain(implied) {

@@ -97,7 +97,7 @@ impl GuestCollector {
         match report {
             Report::Listed { mut guests, is_slow } => {
                 let status = match is_slow {
-                    true => status(Health::Slow, "its list takes long".to_owned()),
+                    true => status(Health::Slow, "listing its guests is slow".to_owned()),
                     false => status(Health::Ok, String::new()),
                 };
                 // Keep one extra, so that the overflow is detected later.

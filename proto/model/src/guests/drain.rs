@@ -33,7 +33,7 @@ pub fn plan(inventory: &Inventory) -> Plan<'_> {
             matches!(guest.engine, Engine::Docker | Engine::Podman) && guest.since_ms.is_none();
         match reason_to_leave_running(guest) {
             _ if guest.is_halted_by_error() => {
-                plan.leaves.push((guest, "an error has halted it, and so it cannot shut down"));
+                plan.leaves.push((guest, "it is halted by an error, so it cannot shut down"));
                 plan.unseen.push(format!(
                     "{} is halted ({}), and a reboot would lose its memory: fix the cause and \
                      resume it, or kill it",
@@ -67,12 +67,14 @@ fn reason_to_leave_running(guest: &Guest) -> Option<&'static str> {
         Some(ManagerKind::Ha) => {
             "Proxmox HA moves it: `ha-manager crm-command node-maintenance enable`"
         }
-        _ if guest.engine == Engine::Qemu => "no engine manages it",
+        _ if guest.engine == Engine::Qemu => {
+            "no supported hypervisor or container engine manages it"
+        }
         _ if guest.is_transient && guest.unit().is_none() => {
             "its engine would remove it, and it could not be started again"
         }
         _ if guest.state == State::Paused && guest.word != ASLEEP => {
-            "it is paused, and so cannot shut down"
+            "it is paused, so it cannot shut down"
         }
         _ => return None,
     })

@@ -69,7 +69,7 @@ impl FromStr for Engine {
         let word = if text == "lxd" { "incus" } else { text };
         Self::ALL.into_iter().find(|engine| engine.as_str() == word).ok_or_else(|| {
             let all = Self::ALL.map(Self::as_str).join(", ");
-            format!("there is no engine \"{text:.40}\"; there are: {all}")
+            format!("unknown engine \"{text:.40}\"; valid engines: {all}")
         })
     }
 }

@@ -112,9 +112,10 @@ impl Action {
     /// Like [`requirement`](Self::requirement), without the rules that depend on the guest's kind.
     pub fn need(self, engine: Engine, state: State) -> PowerRequirement {
         match (self, engine, state) {
-            (_, Engine::Qemu, _) => {
-                PowerRequirement::Impossible("no engine manages this QEMU, so it is only shown")
-            }
+            (_, Engine::Qemu, _) => PowerRequirement::Impossible(
+                "this QEMU process is not managed by libvirt or \
+                     another engine, so peerage can only display it",
+            ),
             (Self::Pause | Self::Resume, Engine::Machined, _) => {
                 PowerRequirement::Impossible("machined cannot pause a guest")
             }
@@ -166,28 +167,27 @@ impl Action {
             }
             (Self::Start, ..) => format!("{engine} starts it"),
             (Self::Stop | Self::Restart, _, Engine::Docker | Engine::Podman) => format!(
-                "{engine} sends its stop signal, and kills it if it has not ended after its stop timeout (usually 10 s)"
+                "{engine} sends the stop signal, and kills the container if it is still running \
+                 after its stop timeout (usually 10 s)"
             ),
             (Self::Stop, ..) if guest.is_ha_vm() => {
                 "Proxmox HA asks it to shut down, and kills it if it still runs after the timeout"
                     .to_owned()
             }
             (Self::Restart, _, Engine::Pve) if guest.kind == Kind::Container => {
-                format!(
-                    "{engine} shuts it down and starts it again; nothing kills it if it goes on"
-                )
+                format!("{engine} shuts the guest down and starts it again, and does not force it")
             }
             (Self::Stop, ..) => {
-                format!("{engine} asks it to shut down; nothing kills it if it goes on")
+                format!("{engine} asks the guest to shut down, and does not force it")
             }
             (Self::Restart, ..) => {
-                format!("{engine} asks it to reboot; nothing kills it if it goes on")
+                format!("{engine} asks the guest to reboot, and does not force it")
             }
             (Self::Kill, ..) => {
-                format!("{engine} ends it at once; what it has not written is lost")
+                format!("{engine} stops the guest immediately; unsaved data is lost")
             }
-            (Self::Pause, ..) => "it keeps its memory, and gets no processor time".to_owned(),
-            (Self::Resume, ..) => "it gets processor time again".to_owned(),
+            (Self::Pause, ..) => "it is frozen, and keeps its memory".to_owned(),
+            (Self::Resume, ..) => "it continues to run".to_owned(),
         };
         match self.describe_side_effect(guest) {
             Some(side_effect) => format!("{effect}; {side_effect}"),
@@ -203,13 +203,13 @@ impl Action {
         now: Option<&Guest>,
     ) -> String {
         let mut message = match now {
-            None => format!("it has ended, and {} has removed it", before.engine),
+            None => format!("it has stopped, and {} has removed it", before.engine),
             Some(now) => format!("it is {}", now.describe_state()),
         };
         if engine_outcome == PowerOutcome::Killed
             || (self == Self::Stop && now.is_some_and(|it| it.word.ends_with(SIGKILL_SUFFIX)))
         {
-            message += &format!("; it did not end in time, so {} killed it", before.engine);
+            message += &format!("; it did not stop in time, so {} killed it", before.engine);
         } else if self == Self::Stop && before.is_ha_vm() {
             message += "; if its shutdown took longer than the timeout, Proxmox HA killed it";
         }
@@ -231,10 +231,10 @@ impl Action {
                 Some("Proxmox HA keeps it stopped until it is started".to_owned())
             }
             Self::Stop | Self::Kill if comes_back => {
-                manager.map(|it| format!("it may be started again by {it}"))
+                manager.map(|it| format!("{it} may start it again"))
             }
             Self::Stop | Self::Kill if guest.is_transient && guest.unit().is_none() => {
-                Some(format!("{} removes it then", guest.engine))
+                Some(format!("{} removes it when it stops", guest.engine))
             }
             _ => None,
         }

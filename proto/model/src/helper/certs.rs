@@ -57,7 +57,7 @@ impl CertFiles {
         }
         if self.mode & !0o770 != 0 {
             return Err(format!(
-                "a key cannot have the mode {:04o}: give it 0600, or 0640 with a group",
+                "a private key cannot have the mode {:04o}: use 0600, or 0640 with a group",
                 self.mode
             ));
         }
@@ -103,11 +103,13 @@ impl DnsChange {
         let is_label = |label: &str| is_token(label) && !label.starts_with('-');
         for name in [&self.domain, &self.fqdn] {
             if name.len() > DOMAIN_BYTES_MAX || !name.split('.').all(is_label) {
-                return Err("a hook takes only domains of letters, digits and . _ -".to_owned());
+                return Err(
+                    "a DNS hook only accepts domains of letters, digits and . _ -".to_owned()
+                );
             }
         }
         if !is_token(&self.token) || !is_token(&self.value) {
-            return Err(base64url_error("the token and the value of a challenge"));
+            return Err(base64url_error("the token and the value of an ACME challenge"));
         }
         let is_invalid = |value: &String| value.len() > VARIABLE_BYTES_MAX || value.contains('\0');
         if self.environment.values().any(is_invalid) {
@@ -133,7 +135,9 @@ impl fmt::Debug for DnsChange {
 pub fn check_webroot_file(token: &str, text: Option<&str>) -> Result<(), String> {
     match is_token(token) && text.is_none_or(|text| text.splitn(2, '.').all(is_token)) {
         true => Ok(()),
-        false => Err(base64url_error("the token of a challenge and both parts of its answer")),
+        false => {
+            Err(base64url_error("the token of an ACME challenge and both parts of its response"))
+        }
     }
 }
 

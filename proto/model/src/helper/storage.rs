@@ -309,7 +309,7 @@ fn render_credentials(
         // Reject commas in the user and domain, because mount.cifs passes those to the kernel in a
         // comma-separated list.
         match value.contains(|c: char| c.is_control() || (c == ',' && field != "password")) {
-            true => Err(format!("{field} has a character that mount.cifs does not take")),
+            true => Err(format!("{field} contains a character that mount.cifs does not accept")),
             false => Ok(format!("{field}={value}\n")),
         }
     };

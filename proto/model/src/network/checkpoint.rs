@@ -108,7 +108,7 @@ impl Checkpoint {
     pub fn refusal_problems(&self, elements: &BTreeSet<Element>) -> BTreeMap<String, String> {
         let refusals = self.refusals.iter().filter(|it| elements.contains(&it.element));
         let describe = |Refusal { element, reason, .. }: &Refusal| {
-            let problem = format!("{reason}; the node tries again when this document is edited");
+            let problem = format!("{reason}; the node retries when this document is edited");
             (element.document().to_owned(), problem)
         };
         refusals.map(describe).collect()

@@ -81,7 +81,7 @@ fn check(id: &str, document: &Document, all: &Parsed<'_>) -> Result<(), String> 
     let name = document.device_name(id).map(|name| LinkName::try_from(name.to_owned()));
     let name = name.transpose().map_err(|why| match document.interface() {
         Some(_) => format!("{why}; `iface` sets the name"),
-        None => format!("{why}; a vnet's bridge is named as the vnet"),
+        None => format!("{why}; a vnet's bridge has the name of the vnet"),
     })?;
     if name.is_some_and(|name| document.ports().contains(&name)) {
         return Err("a device cannot be its own port".to_owned());

@@ -210,7 +210,7 @@ fn input_problem(
             "the gateway {address} is the subnet's network or broadcast address: choose another"
         ),
         _ if wants_dhcp && matches!(zone.kind, Kind::Simple { dhcp: false }) => {
-            format!("nothing serves its dhcp-range: set dhcp=true in {SECTION}{zone_id}")
+            format!("its dhcp-range has no effect: set dhcp=true in {SECTION}{zone_id}")
         }
         None if subnet.gateway.is_some_and(|it| it.is_ipv4()) && matches!(zone.kind, Kind::Simple { .. }) => {
  "peerage provides no gateway outside the subnet: route this address yourself, and unset `gateway`".to_owned()

@@ -318,8 +318,8 @@ impl TryFrom<String> for LinkName {
         match is_valid {
             true => Ok(Self(name)),
             false => Err(format!(
-                "{name:.80?} cannot be the name of a device: use at most 15 letters, digits and \
-                 . _ -, and not all, default or lo"
+                "{name:.80?} is not a valid device name: use at most 15 letters, digits and . _ \
+                 -; all, default and lo are reserved"
             )),
         }
     }

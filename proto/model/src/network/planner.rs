@@ -214,7 +214,10 @@ impl Planner<'_> {
             self.result.plan.links.extend(ready);
         }
         for link in waiting {
-            self.report(&link.document, "it needs devices that are ports or parents of each other");
+            self.report(
+                &link.document,
+                "its devices depend on each other in a loop, as ports or parents",
+            );
         }
     }
 }

@@ -50,7 +50,7 @@ impl Matcher {
             None => Ok(self),
             Some(Condition { field, .. }) => {
                 let known = FIELDS.map(|(name, _)| name).join(", ");
-                Err(format!("notifications have no field {field}: their fields are {known}"))
+                Err(format!("notifications have no field {field}; valid fields: {known}"))
             }
         }
     }

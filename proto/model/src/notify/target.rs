@@ -192,7 +192,7 @@ impl Webhook {
             };
             let value = value.ok_or_else(|| {
                 let known = Vec::from_iter(values.keys().copied()).join(", ");
-                format!("there is no value {name:.40}: there are {known}, and secrets.NAME")
+                format!("unknown value {name:.40}; valid values: {known}, and secrets.NAME")
             })?;
             syntax = syntax.after(before);
             let value = match filter.trim() {
@@ -204,9 +204,7 @@ impl Webhook {
                 "tojson" => json!(value).to_string(),
                 "urlencode" => url_encoded(value, false),
                 other => {
-                    return Err(format!(
-                        "there is no filter {other:.40}: take tojson or urlencode"
-                    ));
+                    return Err(format!("unknown filter {other:.40}: use tojson or urlencode"));
                 }
             };
             let left = budget.checked_sub(before.len() + value.len());

@@ -82,7 +82,7 @@ pub fn add_status(pool: &mut Pool, text: &str) -> Counters {
                 Some(format!("zpool reports: {status:.200}"))
             }
             _ if errors != Some("No known data errors") => {
-                Some("`zpool status` does not say that it has no errors".to_owned())
+                Some("`zpool status` does not confirm that the pool is free of errors".to_owned())
             }
             _ => None,
         };

@@ -147,7 +147,7 @@ impl RolloutRecords {
             None if cancelled_by.is_some() => {}
             None if control.paused => progress.state = RolloutState::Paused,
             None if now_ms > since_ms.saturating_add(MISSED_TURN_MS) => {
-                progress.failure = Some("the node did not begin when it was its turn".to_owned());
+                progress.failure = Some("the node did not start its step in time".to_owned());
             }
             None => {
                 (progress.state, progress.turn_since_ms) = (RolloutState::Running, Some(since_ms))

@@ -35,7 +35,9 @@ pub fn section_violations(path: &str, fields: &Fields) -> Vec<Violation> {
         (form, _) => {
             let expected = match form {
                 Some(form) => format!("{}/ and {}", section.name, form.expected),
-                None => format!("the path {}, for there is one such document only", section.name),
+                None => {
+                    format!("the path {}, because this section has only one document", section.name)
+                }
             };
             let id = form.map(|form| format!("/{}", form.example)).unwrap_or_default();
             let example = format!("{}{id}", section.name);

@@ -51,7 +51,7 @@ const TYPES: [(&str, &str, &str); 7] = [
     ("null", "null", "null"),
     ("number", "a number", "1.5"),
     ("object", "an object", "{\"a\": 1}"),
-    ("string", "a text", "\"a text\""),
+    ("string", "a text value", "\"a text\""),
 ];
 
 /// Returns whether the document at `path` is under `custom/`, where it can hold a user-defined
@@ -96,7 +96,7 @@ fn check_schema(schema: &Value, field_path: &str, faults: &mut Vec<Violation>) {
                     || value
                         .as_array()
                         .is_some_and(|all| !all.is_empty() && all.iter().all(is_type));
-                (fits, "a type of JSON, or a list of them", "\"string\"")
+                (fits, "a JSON type, or a list of JSON types", "\"string\"")
             }
             "enum" => {
                 let fits =
@@ -343,12 +343,12 @@ mod tests {
         assert_eq!(violation_messages(&schema, &whole), Vec::<String>::new());
         let sealed = json!({"address": "192.0.2.7", "pin": {(peerage_types::sealing::MARK): format!("{}.x", "0".repeat(32))}});
         for (document, expected_text) in [
-            (json!({}), "address is missing: a text, such as \"10.0.0.7\""),
+            (json!({}), "address is missing: a text value, such as \"10.0.0.7\""),
             (json!({"address": "hall"}), "address is \"hall\", but must be an IPv4 address"),
             (json!({"address": 7}), "address is 7, but must be a text"),
             (
                 json!({"trays": ["a4", "b5"]}),
-                "trays[1] is \"b5\", but must be one of [\"a4\",\"a5\"]",
+                "item 2 of trays is \"b5\", but must be one of [\"a4\",\"a5\"]",
             ),
             (json!({"trays": ["a4", "a4", "a4", "a4"]}), "at most 3 values"),
             (json!({"pages": 0}), "pages is 0, but must be at least 1, for example 1"),
@@ -368,7 +368,7 @@ mod tests {
         for (schema, expected_text) in [
             (json!({"$ref": "#"}), "json_schema.$ref"),
             (json!({"properties": {"a": {"allOf": [{}]}}}), "json_schema.properties.a.allOf"),
-            (json!({"type": "nonsense"}), "must be a type of JSON"),
+            (json!({"type": "nonsense"}), "must be a JSON type"),
             (
                 json!({"pattern": "(a{1000}){1000}"}),
                 "keywords are supported, for example type, enum",

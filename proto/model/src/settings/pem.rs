@@ -41,7 +41,7 @@ pub(super) fn check_certificates(text: &str) -> Result<(), String> {
         require(
             is_whole,
             &format!(
-                "has a certificate (number {}) that is cut off or damaged: copy it again",
+                "has a truncated or damaged certificate (number {}): copy it again",
                 index + 1
             ),
         )?;

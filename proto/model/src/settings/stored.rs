@@ -154,5 +154,5 @@ pub fn deserialize_document<T: DeserializeOwned>(
         }
     }
     serde_json::from_value(Value::Object(fields.into_iter().collect()))
-        .map_err(|error| format!("its document does not fit: {error}"))
+        .map_err(|error| format!("its document is invalid for its section: {error}"))
 }

@@ -59,7 +59,7 @@ fn violation_gives_location_expectation_and_example() {
         (
             "storage/nas1",
             json!({"type": "floppy"}),
-            "this version does not know this type; it knows: btrfs",
+            "this version does not support this type; valid values: btrfs",
         ),
         (
             "storage/nas1",
@@ -79,7 +79,7 @@ fn violation_gives_location_expectation_and_example() {
         (
             "storage/nas1",
             json!({"type": "dir", "path": "/x", "content": ["iso", "ISO"]}),
-            r#"content[1] is "ISO", but must be one of images"#,
+            r#"item 2 of content is "ISO", but must be one of images"#,
         ),
         (
             "storage/nas1",
@@ -100,7 +100,7 @@ fn violation_gives_location_expectation_and_example() {
         (
             "time/x",
             json!({}),
-            "time/x is not the path time, for there is one such document only, such as time",
+            "time/x is not the path time, because this section has only one document, such as time",
         ),
         (
             "network/lan",

@@ -96,12 +96,17 @@ pub(super) fn mode(text: &str) -> Verdict {
     let meant = octal
         .map(|octal| format!(" \"{octal:04o}\" if it was converted to decimal, or"))
         .unwrap_or_default();
-    Err(format!("gives others more than the owner: write{meant} \"0{text}\" if you mean it"))
+    Err(format!(
+        "gives other users more access than the owner: write{meant} \"0{text}\" if you mean it"
+    ))
 }
 
 pub(super) fn private_mode(text: &str) -> Verdict {
     mode(text)?;
-    require(text.ends_with('0'), "lets all users access a secret: use 0600, or 0640 with a group")
+    require(
+        text.ends_with('0'),
+        "makes a secret readable by all users: use 0600, or 0640 with a group",
+    )
 }
 
 /// Accepts a dot-atom (RFC 5322, section 3.4.1) at a DNS name.

@@ -65,7 +65,7 @@ impl Violation {
         | ViolationKind::Twice { value }
         | ViolationKind::Fixed { value } = &mut self.wrong
         {
-            *value = "a secret of another kind".to_owned();
+            *value = "a secret of another type".to_owned();
         }
     }
 
@@ -77,7 +77,7 @@ impl Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { place, wrong } = self;
+        let (place, wrong) = (describe_place(&self.place), &self.wrong);
         match (wrong, place.as_str()) {
             (ViolationKind::Missing { expected, example }, _) => {
                 write!(f, "{place} is missing: {expected}, such as {example}")
@@ -87,7 +87,7 @@ impl fmt::Display for Violation {
             }
             (ViolationKind::Unknown { near: None }, _) => write!(f, "there is no field {place}"),
             (ViolationKind::UnknownType { known }, _) => {
-                write!(f, "this version does not know this {place}; it knows: {known}")
+                write!(f, "this version does not support this {place}; valid values: {known}")
             }
             (ViolationKind::Value { found, expected, example }, "") => {
                 write!(f, "{found} is not {expected}, such as {example}")
@@ -107,6 +107,19 @@ impl fmt::Display for Violation {
     }
 }
 
+/// Describes a location such as `dhcp-range[0].start` in words, counting items from 1.
+pub fn describe_place(place: &str) -> String {
+    let item = place.split_once('[').and_then(|(list, rest)| {
+        let (index, rest) = rest.split_once(']')?;
+        Some((list, index.parse::<usize>().ok()?.checked_add(1)?, rest.trim_start_matches('.')))
+    });
+    match item {
+        None => place.to_owned(),
+        Some((list, number, "")) => format!("item {number} of {list}"),
+        Some((list, number, field)) => format!("{field} in item {number} of {list}"),
+    }
+}
+
 /// Formats a value for an error message, truncating it if it is long.
 pub(super) fn format_value(value: &serde_json::Value) -> String {
     const CHARS_MAX: usize = 60;
@@ -114,5 +127,22 @@ pub(super) fn format_value(value: &serde_json::Value) -> String {
     match text.char_indices().nth(CHARS_MAX) {
         Some((at, _)) => format!("{}…", &text[..at]),
         None => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn place_in_a_list_is_described_in_words() {
+        for (place, words) in [
+            ("prune-backups.keep-last", "prune-backups.keep-last"),
+            ("contact[0]", "item 1 of contact"),
+            ("dhcp-range[1].start", "start in item 2 of dhcp-range"),
+            ("header.a[b]", "header.a[b]"),
+        ] {
+            assert_eq!(describe_place(place), words);
+        }
     }
 }

@@ -38,7 +38,7 @@ const COUNT_LEN: usize = 2;
 
 /// The bytes are not a liveness datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a liveness datagram")]
+#[error("the packet is not a failure detector message")]
 pub(super) struct MalformedError;
 
 /// A SWIM message. The probe number lets the sender match responses to requests.

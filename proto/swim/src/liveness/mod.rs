@@ -89,7 +89,7 @@ pub struct Outputs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LivenessError {
     /// The datagram is malformed or of an unsupported version.
-    #[error("not a liveness datagram of a version that this agent speaks")]
+    #[error("the failure detector message is from an unsupported version")]
     Malformed,
     /// The datagram names a sender other than the peer that it came from, or is addressed to
     /// another node.
@@ -99,7 +99,7 @@ pub enum LivenessError {
     #[error("the leave message is not signed by its node, or the peer sends too many")]
     Unsigned,
     /// The datagram is from or about a node that is not, or not yet, in the roster.
-    #[error("the roster names no such node")]
+    #[error("the node is not a member")]
     Stranger,
 }
 

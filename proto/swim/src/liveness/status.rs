@@ -121,41 +121,42 @@ impl StateReason {
     /// Describes the reason for an operator. The callback returns the display name of a node.
     pub fn describe(&self, display_name: impl Fn(&NodeId) -> String) -> String {
         match self {
-            Self::Taught => "newly in the roster".into(),
-            Self::Met => "heard of for the first time".into(),
+            Self::Taught => "it has just joined".into(),
+            Self::Met => "first contact".into(),
             Self::Answered => "answered".into(),
             Self::Back { after, how } => {
                 let how = match how {
                     RecoveryKind::Restarted => "its agent restarted",
                     RecoveryKind::CutOff => {
-                        "same boot, so the network failed, not the host: it had missed this node, too"
+                        "its agent kept running and also lost contact with this node, so the \
+                         network had failed"
                     }
                     RecoveryKind::SameBoot => {
-                        "same boot, so the network failed or the host stood still"
+                        "its agent kept running, so the network had failed or the host had stalled"
                     }
                 };
                 if after.is_zero() {
-                    format!("back before it was missed: {how}")
+                    format!("back online after a brief interruption: {how}")
                 } else {
-                    format!("back after {}: {how}", HumanDuration(*after))
+                    format!("back online after {}: {how}", HumanDuration(*after))
                 }
             }
             Self::NoAnswer { tried } => tried.describe(display_name),
             Self::Told { by, silent: Some(silent) } => {
                 format!(
-                    "found by {}; not heard from here for {}",
+                    "reported by {}; last seen by this node {} ago",
                     display_name(by),
                     HumanDuration(*silent)
                 )
             }
             Self::Told { by, silent: None } => {
-                format!("found by {}", display_name(by))
+                format!("reported by {}", display_name(by))
             }
             Self::Refused { tried } => {
-                format!("its port refused, and {}", tried.describe(display_name))
+                format!("its port is closed, and {}", tried.describe(display_name))
             }
             Self::Goodbye => "shut down gracefully".into(),
-            Self::NeverHeard => "not heard from since this agent started".into(),
+            Self::NeverHeard => "not seen since this agent started".into(),
         }
     }
 }
@@ -170,12 +171,12 @@ impl ProbeAttempts {
     fn describe(&self, display_name: impl Fn(&NodeId) -> String) -> String {
         let mut message = match self.probes {
             0 => "no answer".to_owned(),
-            1 => format!("no answer to a probe over {}", HumanDuration(self.over)),
-            probes => format!("no answer to {probes} probes over {}", HumanDuration(self.over)),
+            1 => format!("a probe got no response in {}", HumanDuration(self.over)),
+            probes => format!("{probes} probes got no response in {}", HumanDuration(self.over)),
         };
         if !self.through.is_empty() {
             let through: Vec<String> = self.through.iter().map(display_name).collect();
-            message += &format!(", nor through {}", through.join(", "));
+            message += &format!(", directly or through {}", through.join(", "));
         }
         message
     }
@@ -228,33 +229,33 @@ mod tests {
         for (why, message) in [
             (
                 StateReason::NoAnswer { tried: tried.clone() },
-                "no answer to 3 probes over 2.1 s, nor through pve-1, pve-4, pve-5",
+                "3 probes got no response in 2.1 s, directly or through pve-1, pve-4, pve-5",
             ),
             (
                 StateReason::Refused { tried: ProbeAttempts { through: vec![], ..tried } },
-                "its port refused, and no answer to 3 probes over 2.1 s",
+                "its port is closed, and 3 probes got no response in 2.1 s",
             ),
             (StateReason::NoAnswer { tried: ProbeAttempts::default() }, "no answer"),
             (
                 StateReason::Told { by: node(2), silent: Some(over) },
-                "found by pve-2; not heard from here for 2.1 s",
+                "reported by pve-2; last seen by this node 2.1 s ago",
             ),
             (
                 StateReason::Back {
                     after: Duration::from_millis(41_200),
                     how: RecoveryKind::CutOff,
                 },
-                "back after 41 s: same boot, so the network failed, not the host: it had missed \
-                 this node, too",
+                "back online after 41 s: its agent kept running and also lost contact with this node, so \
+                 the network had failed",
             ),
             (
                 StateReason::Back { after: Duration::ZERO, how: RecoveryKind::Restarted },
-                "back before it was missed: its agent restarted",
+                "back online after a brief interruption: its agent restarted",
             ),
         ] {
             assert_eq!(why.describe(display_name), message);
         }
         let reported = StateReason::Told { by: node(0xab), silent: None };
-        assert_eq!(reported.to_string(), "found by abababab");
+        assert_eq!(reported.to_string(), "reported by abababab");
     }
 }

@@ -56,7 +56,7 @@ fn measure_forwarding(record_result: &mut impl FnMut(&str, String)) {
     let (mut here, mut there) = (open(&fleet[1]), open(&fleet[0]));
     let ask = |connection: &mut Connection, path: &str| {
         let asked = Instant::now();
-        let answer = connection.request("GET", path, None, &[]).expect("it answers");
+        let answer = connection.request("GET", path, None, &[]).expect("it responds");
         assert_eq!(answer.status, 200, "{answer:?}");
         asked.elapsed()
     };
@@ -123,7 +123,7 @@ fn measure_sign_in_load(record_result: &mut impl FnMut(&str, String)) {
         let mut connection = Connection::open(&agent.socket()).expect("the agent answers");
         let ask = |_| {
             let asked = Instant::now();
-            connection.request("GET", "status", None, &[]).expect("it answers");
+            connection.request("GET", "status", None, &[]).expect("it responds");
             thread::sleep(Duration::from_millis(1));
             asked.elapsed() - Duration::from_millis(1)
         };
@@ -164,6 +164,6 @@ fn sign_in_once(agent: &Agent, from: Ipv4Addr) {
     );
     stream.write_all(request.as_bytes()).expect("it is taken");
     let mut answer = [0; 12];
-    stream.read_exact(&mut answer).expect("it answers");
+    stream.read_exact(&mut answer).expect("it responds");
     assert_eq!(&answer, b"HTTP/1.1 303");
 }

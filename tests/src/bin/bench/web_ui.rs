@@ -91,7 +91,7 @@ fn fetch_gzip(stream: &mut HttpsStream, path: &str, auth_header: &str) -> Vec<u8
     stream.write_all(request.as_bytes()).expect("it is taken");
     let (mut answer, mut piece) = (Vec::new(), [0; 16 * 1024]);
     loop {
-        let length = stream.read(&mut piece).expect("it answers");
+        let length = stream.read(&mut piece).expect("it responds");
         answer.extend_from_slice(&piece[..length]);
         let Some(head) = answer.windows(4).position(|four| four == b"\r\n\r\n") else { continue };
         let headers = String::from_utf8_lossy(&answer[..head]).to_ascii_lowercase();

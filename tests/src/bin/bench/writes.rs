@@ -64,7 +64,7 @@ pub(crate) fn measure_single_writes(fleet: &Fleet, record_result: &mut impl FnMu
             });
         }
         let mut connections: Vec<_> =
-            fleet.iter().map(|a| Connection::open(&a.socket()).expect("it answers")).collect();
+            fleet.iter().map(|a| Connection::open(&a.socket()).expect("it responds")).collect();
         for i in 0..SINGLE_WRITES {
             thread::sleep(PAUSE);
             let body = json!({"set": {"i": i, "value": "x".repeat(VALUE_BYTES)}});
@@ -72,7 +72,7 @@ pub(crate) fn measure_single_writes(fleet: &Fleet, record_result: &mut impl FnMu
             let started = Instant::now();
             let answer =
                 connections[at].request("PATCH", "settings/bench/single", Some(&body), &[]);
-            assert_eq!(answer.expect("it answers").status, 200);
+            assert_eq!(answer.expect("it responds").status, 200);
             acknowledged.push(started.elapsed());
             let mut last = started;
             for _ in 0..fleet.len() {
@@ -219,9 +219,9 @@ pub(crate) fn measure_import(
             json!({"path": format!("import/{i}"), "fields": {"text": text}})
         };
         let body = json!({"documents": (0..IMPORTED).map(document).collect::<Vec<_>>()});
-        let mut connection = Connection::open(&agents[0].socket()).expect("it answers");
+        let mut connection = Connection::open(&agents[0].socket()).expect("it responds");
         let started = Instant::now();
-        let answer = connection.request("POST", "apply", Some(&body), &[]).expect("it answers");
+        let answer = connection.request("POST", "apply", Some(&body), &[]).expect("it responds");
         let took = started.elapsed();
         assert_eq!(answer.status, 200, "{answer:?}");
         here.push(IMPORTED as f64 / took.as_secs_f64());
@@ -255,7 +255,7 @@ fn run_writer(socket: &Path, path: &str, started: Instant) -> u64 {
     while started.elapsed() < SUSTAINED_FOR {
         let body = json!({"set": {"i": written, "value": value}});
         let path = format!("settings/{path}/{}", written % DOCUMENTS_PER_WRITER);
-        let answer = connection.request("PATCH", &path, Some(&body), &[]).expect("it answers");
+        let answer = connection.request("PATCH", &path, Some(&body), &[]).expect("it responds");
         assert_eq!(answer.status, 200, "{answer:?}");
         written += 1;
     }

@@ -41,7 +41,7 @@ async fn import_documents(
     let running = (0..store.node_count()).filter(|node| Some(*node) != stopped_node).cycle();
     let mut importers = JoinSet::new();
     for (node, mut share) in running.zip(shares) {
-        let mut client = store.connect_client(node).await.expect("it answers");
+        let mut client = store.connect_client(node).await.expect("it responds");
         importers.spawn_local(async move {
             while !share.is_empty() {
                 client.write_many(share.drain(..share.len().min(BATCH_SIZE)).collect()).await;
@@ -54,7 +54,7 @@ async fn import_documents(
 /// Measures an import as one atomic request, which only peerage supports.
 pub(crate) async fn measure_atomic_import(store: impl StoreUnderTest, results: &mut BenchResults) {
     let (all, mut client) =
-        (generate_documents(0), store.connect_client(0).await.expect("it answers"));
+        (generate_documents(0), store.connect_client(0).await.expect("it responds"));
     let started = Instant::now();
     client.write_many(all).await;
     let rate = vec![DOCUMENTS as f64 / time_until_converged(&store, started).await.as_secs_f64()];

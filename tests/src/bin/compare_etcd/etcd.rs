@@ -75,8 +75,8 @@ impl StoreUnderTest for Etcd {
 
     async fn node_to_kill(&self) -> usize {
         for node in 0..self.node_count() {
-            let mut client = self.connect_client(node).await.expect("it answers");
-            let status: Status = client.call("Maintenance/Status", &()).await.expect("it answers");
+            let mut client = self.connect_client(node).await.expect("it responds");
+            let status: Status = client.call("Maintenance/Status", &()).await.expect("it responds");
             if status.header.is_some_and(|header| header.member != status.leader) {
                 return node;
             }

@@ -36,7 +36,7 @@ pub(crate) async fn measure_latency(store: &impl StoreUnderTest, results: &mut B
     let mut watches = JoinSet::new();
     let mut clients = Vec::new();
     for node in 0..store.node_count() {
-        let client = store.connect_client(node).await.expect("it answers");
+        let client = store.connect_client(node).await.expect("it responds");
         let mut watch = client.watch(KEY).await;
         let sender = sender.clone();
         watches.spawn_local(async move {
@@ -49,7 +49,7 @@ pub(crate) async fn measure_latency(store: &impl StoreUnderTest, results: &mut B
                 }
             }
         });
-        clients.push(store.connect_client(node).await.expect("it answers"));
+        clients.push(store.connect_client(node).await.expect("it responds"));
     }
     let (mut acknowledged, mut shown, mut on_all) = (Vec::new(), Vec::new(), Vec::new());
     for number in 0..WARMUP_WRITES + 2 * WRITES {

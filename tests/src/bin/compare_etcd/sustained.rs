@@ -25,8 +25,9 @@ pub(crate) async fn measure_throughput(
 ) {
     let mut clients = Vec::new();
     for connection in 0..connections {
-        clients
-            .push(store.connect_client(connection % store.node_count()).await.expect("it answers"));
+        clients.push(
+            store.connect_client(connection % store.node_count()).await.expect("it responds"),
+        );
     }
     let started = Instant::now();
     let mut writers = JoinSet::new();

@@ -182,7 +182,7 @@ fn measure_failure_detection(fleet: &mut Fleet, record_result: &mut impl FnMut(&
 
 /// Returns how long after `killed` the agent logged that member `name` is down.
 fn time_until_logged_down(agent: &Agent, name: &str, killed_at: SystemTime) -> Duration {
-    let words = format!(" {name} down: ");
+    let words = format!(" {name} is offline: ");
     eventually(&format!("{} logs that {name} is down", agent.name()), SOON, || {
         let log = whole_log(agent);
         let line = log.lines().rfind(|line| line.contains(&words));

@@ -294,7 +294,9 @@ impl AgentSimulation<'_> {
                 .membership(host)
                 .map(|m| m.objections.persistent_rejections())
                 .unwrap_or_default();
-            let reported = contested.iter().find(|reported| reported.message.contains("is void"));
+            let reported = contested
+                .iter()
+                .find(|reported| reported.message.contains("does not accept this node"));
             let busy = self.pending.values().any(|p| p.host == host);
             let Some(reported) = reported.filter(|_| !busy) else { continue };
             let is_meant = |other: &usize| reported.by.contains(&self.hosts[*other].id());

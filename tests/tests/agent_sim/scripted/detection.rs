@@ -39,7 +39,7 @@ fn graceful_stop_is_seen_by_all_before_failure_detection() {
         reporters.sort_unstable();
         assert_eq!(reporters, cluster.others(2));
         for stop in stops {
-            assert_eq!(stop.event.message, "h2 stopped: shut down gracefully");
+            assert_eq!(stop.event.message, "the agent on h2 was stopped");
         }
     });
 }

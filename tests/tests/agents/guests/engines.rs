@@ -177,8 +177,8 @@ fn ambiguous_guest_name_is_refused_with_both_full_names() {
 #[test]
 fn unknown_engine_or_invalid_path_in_config_is_reported() {
     for (config, expected) in [
-        ("[guests]\ndokker = 'off'", "there are: docker"),
-        ("[guests]\ndocker = 'on'", "begins with /"),
+        ("[guests]\ndokker = 'off'", "valid keys: docker"),
+        ("[guests]\ndocker = 'on'", "absolute path"),
     ] {
         Agent::new("pve-1")
             .with_config(config)

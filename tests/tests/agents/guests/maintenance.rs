@@ -91,7 +91,9 @@ fn resume_interrupts_a_drain_after_the_current_guest() {
             .assert_stderr_contains(&["is being drained"]);
         run_cli_line(&fleet[0], "node resume pve-2 --detach").assert_exit(0);
         dockerd.set_actions_blocked("b", false);
-        assert!(draining.join().unwrap().assert_exit(1).stdout.contains("interrupted by a resume"));
+        assert!(
+            draining.join().unwrap().assert_exit(1).stdout.contains("because the node was resumed")
+        );
     });
     until("it has ended", LATER, || maintenance_phase(&fleet[1]), Value::is_null);
     assert_eq!(dockerd.requested_actions(), ["stop b", "start b"]);
@@ -194,5 +196,5 @@ fn node_that_does_not_return_from_maintenance_is_reported() {
     fleet.wait_for_member_state("pve-2", &["down"], LATER);
     assert_diagnosed(&fleet[0], &[], "WARNING", "pve-2 is offline, and in maintenance mode");
     run_cli_line(&fleet[0], "node resume pve-2 --mark-only").assert_exit(0);
-    hook.wait_for(&["pve-2 is down: its maintenance has ended"]);
+    hook.wait_for(&["pve-2 is offline: its maintenance has ended"]);
 }

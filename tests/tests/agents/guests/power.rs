@@ -63,14 +63,14 @@ fn remote_power_actions_work_and_emit_events() {
         ["asked", "accepted", "done"]
     );
     assert!(
-        steps[0]["message"].as_str().unwrap().ends_with("via pve-1 asks to pause it"),
+        steps[0]["message"].as_str().unwrap().ends_with("via pve-1 requested to pause it"),
         "{steps:?}"
     );
     assert!(
         run_cli_line(&fleet[0], "guest show pve-2/web")
             .assert_exit(0)
             .stdout
-            .contains("asks to kill it")
+            .contains("requested to kill it")
     );
 }
 
@@ -160,7 +160,7 @@ fn restart_is_not_repeated_after_an_agent_crash() {
     wait_for_guest(&fleet[1], "web", Value::is_object);
     run_cli_line(&fleet[1], "guest restart pve-2/web --operation once")
         .assert_exit(1)
-        .assert_stderr_contains(&["is not repeated"]);
+        .assert_stderr_contains(&["will not be repeated"]);
     assert_eq!(dockerd.requested_actions(), ["restart web"]);
 }
 
@@ -237,7 +237,7 @@ fn tags_select_guests_and_nodes_for_lists_and_actions() {
     wait_for_guest(&fleet[0], "web-2", |web| web["state"] == "stopped");
     run_cli_line(&fleet[0], "guest stop web")
         .assert_exit(2)
-        .assert_stderr_contains(&["neither names"]);
+        .assert_stderr_contains(&["not a list of node names"]);
     run_cli_line(&fleet[0], "guest stop tag:prod stat:running")
         .assert_exit(2)
         .assert_stderr_contains(&["no key"]);

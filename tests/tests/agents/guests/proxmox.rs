@@ -136,7 +136,7 @@ fn effects_of_actions_match_what_proxmox_does() {
     };
 
     assert!(stop_effect("g100").contains("kills it if it still runs"), "{}", stop_effect("g100"));
-    assert!(stop_effect("g102").contains("nothing kills it"));
+    assert!(stop_effect("g102").contains("does not force it"));
     run_cli_line(&fleet[0], "guest pause pve-1/g101")
         .assert_stderr_contains(&["cannot pause a container"]);
 }

@@ -77,7 +77,7 @@ fn check_start_and_tag(browser: &Browser) {
     browser.wait_for_text("h1", "web Stopped");
     browser.click("#start");
     browser.wait_for_text("h1", "web Running");
-    browser.wait_for_text("#latest", "asks to start it");
+    browser.wait_for_text("#latest", "requested to start it");
     let points = || {
         browser.run_script("return document.querySelector('#load polyline')?.points.length ?? 0")
     };
@@ -128,7 +128,7 @@ fn check_restart_asks_first(browser: &Browser, dockerd: &Dockerd) {
     assert_eq!(dockerd.requested_actions().len(), before);
     browser.click("dialog:popover-open .primary");
     until("it is restarted", LATER, || dockerd.requested_actions().len(), |now| *now > before);
-    browser.wait_for_text("#latest", "asks to restart it");
+    browser.wait_for_text("#latest", "requested to restart it");
 }
 
 fn check_guests_of_dead_node_are_unknown(browser: &Browser) {

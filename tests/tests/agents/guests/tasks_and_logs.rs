@@ -64,7 +64,7 @@ fn stop_through_a_third_node_is_shown_after_restarts_and_with_its_node_dead() {
 
     fleet[1].restart();
     assert_eq!(list_tasks(&fleet[1], "--action stop"), [row]);
-    assert!(run_cli_line(&fleet[1], "events").stdout.contains("asks to stop it"));
+    assert!(run_cli_line(&fleet[1], "events").stdout.contains("requested to stop it"));
 }
 
 #[test]

@@ -169,8 +169,11 @@ fn unresolvable_name_is_reported_on_both_sides() {
     eventually("the seed says why it does not let it in", LATER, || {
         let refused = two.run_cli(&["join", &token, "--yes"]);
         let output = format!("{}{}", refused.stdout, refused.stderr);
-        let all =
-            ["pve-2.lab.test does not resolve", "pve-1, too, finds this host", source.as_str()];
+        let all = [
+            "pve-2.lab.test does not resolve",
+            "pve-1 can resolve this host's name",
+            source.as_str(),
+        ];
         if all.iter().all(|words| output.contains(words)) { Ok(()) } else { Err(output) }
     });
 }

@@ -30,7 +30,7 @@ fn report_and_heal_black_hole() -> Option<StateReports> {
 
     let row = wait_for_black_hole(&fleet[0], "pve-2");
     let message = row["message"].as_str().unwrap();
-    assert!(message.contains("see to the MTU of the way there"), "{row}");
+    assert!(message.contains("check the MTU of the path"), "{row}");
     assert_ne!(fleet[1].document_fields("a/big"), big);
     // The problem is also reported on other nodes, and to a client that waits for a write.
     let reported = until(
@@ -43,7 +43,7 @@ fn report_and_heal_black_hole() -> Option<StateReports> {
                 .is_some_and(|reported| reported.iter().any(|one| one["kind"] == "bulk"))
         },
     );
-    assert!(reported["message"].as_str().unwrap().contains("bulk: "), "{reported}");
+    assert!(reported["message"].as_str().unwrap().contains("large packets from"), "{reported}");
     let notices = &fleet[0].status()["notices"];
     assert!(notices.as_array().unwrap().iter().any(|one| one["kind"] == "bulk"), "{notices}");
     // A small write and its acknowledgement get through.
@@ -54,11 +54,11 @@ fn report_and_heal_black_hole() -> Option<StateReports> {
     let waited =
         fleet[0].run_cli(&["settings", "set", "a/c", &large, "--wait", "all", "--timeout", "1s"]);
     waited.assert_exit(6).assert_stderr_contains(&[
-        "pve-2 is reached, but nothing larger than a small packet arrives there",
+        "pve-2 is reachable, but large packets do not reach it (MTU problem)",
     ]);
     let lag = fleet[0].client().get("lag").unwrap();
     let lag = lag.as_array().unwrap().iter().find(|lag| lag["name"] == "pve-2").unwrap();
-    assert!(lag["message"].as_str().unwrap().contains("nothing larger"), "{lag}");
+    assert!(lag["message"].as_str().unwrap().contains("large packets"), "{lag}");
 
     lab.set_path_mtu(1, 0, USUAL_BYTES);
 
@@ -86,7 +86,7 @@ fn black_hole_message_includes_the_interface_mtu() {
 
     let row = wait_for_black_hole(&fleet[0], "pve-2");
     let message = row["message"].as_str().unwrap();
-    assert!(message.contains("takes packets of 1100 bytes, and QUIC needs 1228"), "{row}");
+    assert!(message.contains("has an MTU of 1100 bytes, but QUIC needs 1228"), "{row}");
 }
 
 #[test]
@@ -130,10 +130,7 @@ fn wait_for_black_hole(agent: &Agent, name: &str) -> Value {
             false => Err(row),
         }
     });
-    assert!(
-        row["message"].as_str().unwrap().contains("nothing larger than a small packet"),
-        "{row}"
-    );
+    assert!(row["message"].as_str().unwrap().contains("large packets"), "{row}");
     row
 }
 

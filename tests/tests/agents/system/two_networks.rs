@@ -148,7 +148,7 @@ fn join_error_says_if_seed_address_is_the_joiners_own() {
 
     let refused = joiner.run_cli(&["join", &token, "--yes"]).assert_exit(1);
 
-    refused.assert_stderr_contains(&["10.10.1.1:4747", "that address is this very host's"]);
+    refused.assert_stderr_contains(&["10.10.1.1:4747", "that address belongs to this host"]);
     let me = joiner.status()["node"]["id"].as_str().unwrap()[..8].to_owned();
     assert!(!refused.stderr.contains(&me), "{}", refused.stderr);
 }

@@ -256,7 +256,7 @@ async fn node_responds_to_peers_with_a_wider_subset() {
                 .news
             {}
         };
-        tokio::time::timeout(Duration::from_secs(5), answered).await.expect("it answers");
+        tokio::time::timeout(Duration::from_secs(5), answered).await.expect("it responds");
     }
 }
 

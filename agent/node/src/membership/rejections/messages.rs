@@ -36,12 +36,13 @@ pub(super) fn describe_rejection(
             RejectionReport {
                 by: by.to_vec(),
                 message: format!(
-                    "{who} {does} not take this node in: its admission by {name} is void there, \
-                     since {name} {ended} before that was heard of"
+                    "{who} {does} not accept this node: it was admitted by {name}, but {name} \
+                     {ended} before they learned of the admission"
                 ),
                 hint: format!(
-                    "what is set here does not reach them: keep it by `peerage settings export`; \
-                     then `peerage leave`, and join again with new Join Information from {}",
+                    "changes made here do not reach them: save the settings with `peerage \
+                     settings export`, run `peerage leave`, and join again with new Join \
+                     Information from {}",
                     names.first().map_or("a member", String::as_str)
                 ),
             }
@@ -57,10 +58,10 @@ pub(super) fn describe_rejection(
                     here.join(", "),
                     roster.name_of(&on)
                 ),
-                hint: "to make them one, on each node of the side that is to give way: keep its \
-                       settings by `peerage settings export`, then `peerage leave`, `peerage reset \
-                       --identity`, and join by new Join Information of the other side (`peerage \
-                       invite` there)"
+                hint: "to merge them, choose one side, and on each of its nodes run `peerage \
+                     settings export` to save its settings, then `peerage leave` and `peerage \
+                     reset --identity`, and join with new Join Information from the other side \
+                     (`peerage invite`)"
                     .into(),
             }
         }

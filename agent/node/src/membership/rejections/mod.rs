@@ -79,10 +79,10 @@ impl MembershipRejections {
     pub fn rejection_reason(&self, node: &NodeId) -> Option<&'static str> {
         self.table.reported_reason(node).map(|reason| match reason {
             MembershipRejectionReason::AdmittedBy(_) => {
-                "it does not take this node in (see status)"
+                "it does not accept this node as a member (see `peerage status`)"
             }
             MembershipRejectionReason::PutOutBoth { .. } => {
-                "it goes on, and holds this node to be removed (see status)"
+                "it is running, but considers this node removed (see `peerage status`)"
             }
         })
     }

@@ -105,7 +105,7 @@ where
         let SyncFrame::Parts(theirs) =
             exchange_frames(&mut send, &mut recv, SyncFrame::Parts(own)).await?
         else {
-            return Err(SyncError::Peer("did not say in which parts it differs"));
+            return Err(SyncError::Peer("did not report which data differs"));
         };
         parts = Some(theirs);
     }

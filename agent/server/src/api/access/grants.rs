@@ -57,10 +57,12 @@ fn grant_to_api(grant: &Grant, policy: &Policy) -> api::Grant {
 /// Parses a grantee such as `user:NAME` or `local:root@NODE`.
 fn parse_grantee(text: &str, access: &Access, roster: &Roster) -> ApiResult<Grantee> {
     let invalid_grantee = || {
-        let message =
-            format!("{:?} is not a valid grantee", text.chars().take(80).collect::<String>());
+        let message = format!(
+            "{:?} is not a valid user, group or token",
+            text.chars().take(80).collect::<String>()
+        );
         ApiError::new(ErrorCode::BadRequest, message).hint(
-            "write user:NAME, group:NAME, token:NAME, or local:root, local:group, local:others, with \
+            "use user:NAME, group:NAME, token:NAME, local:root, local:group or local:others; add \
              @NODE for one node",
         )
     };
@@ -99,9 +101,9 @@ impl Serve<AddGrant> for Agent {
     async fn serve(&self, caller: &Caller, request: AddGrant) -> ApiResult<api::Grant> {
         check_length("the reason", request.reason.as_deref(), REASON_CHARS_MAX)?;
         if request.until.is_some_and(|span| span.duration().is_zero()) {
-            let message = "this grant would end as it begins";
+            let message = "this permission would expire immediately";
             return Err(ApiError::new(ErrorCode::BadRequest, message)
-                .hint("give a longer time, or none for a grant without an end"));
+                .hint("choose a later expiry, or none for a permanent permission"));
         }
         let id = GrantId(rand::random());
         let decide = move |tx: &AccessTxContext<'_>, request| {
@@ -127,10 +129,8 @@ impl Serve<AddGrant> for Agent {
                     && (&other.role, &other.place) == (&grant.role, &grant.place)
             };
             if let Some(id) = access.grants().find(is_same).and_then(|same| same.id) {
-                let message = format!("the grant {} says the same already", id.short());
-                return Err(
-                    ApiError::new(ErrorCode::Refused, message).hint("nothing is to be done")
-                );
+                let message = format!("the permission {} already grants this", id.short());
+                return Err(ApiError::new(ErrorCode::Refused, message).hint("no change is needed"));
             }
             Ok(((), vec![(Subject::Grant(id).path(), grant.create_edit(tx.audit_stamp))]))
         };
@@ -157,10 +157,9 @@ impl Serve<RemoveGrant> for Agent {
             // overrides it, so store an explicit copy that is already revoked.
             if let Some(rank) = request.id.strip_prefix(DEFAULT_ID_PREFIX) {
                 if until_ms.is_some() {
-                    let message = "what holds by default cannot be ended for a trial";
+                    let message = "a default permission cannot be removed as a trial";
                     return Err(ApiError::new(ErrorCode::BadRequest, message).hint(
-                        "end it for good, or first make the grant that is to take its place, and try \
-                         without that one",
+                        "remove it permanently, or add the permission that replaces it first",
                     ));
                 }
                 let mut defaults = tx.access.defaults_of(policy.me);

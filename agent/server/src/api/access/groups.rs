@@ -105,7 +105,7 @@ fn check_nesting(tx: &AccessTxContext<'_>, id: GroupId, edits: &Edits) -> ApiRes
         "the group {name} would contain itself, or be nested more than {NESTING_MAX} levels deep"
     );
     Err(ApiError::new(ErrorCode::Refused, message)
-        .hint("`peerage group list` shows which groups are in which"))
+        .hint("`peerage group list` shows how the groups are nested"))
 }
 
 impl Serve<RemoveGroup> for Agent {
@@ -158,7 +158,10 @@ fn parse_verbs(verb_strings: &[String]) -> ApiResult<Verbs> {
     match verbs {
         Ok(verbs) if verbs.count() > 0 => Ok(verbs),
         Ok(_) => Err(ApiError::new(ErrorCode::BadRequest, "a role needs at least one privilege")
-            .hint("such as settings.audit; `peerage role list` shows those of other roles")),
+            .hint(
+                "for example, settings.audit; `peerage role list` shows the privileges of other \
+                 roles",
+            )),
         Err(error) => Err(ApiError::new(ErrorCode::BadRequest, error.to_string())),
     }
 }
@@ -199,9 +202,9 @@ fn find_custom_role<'a>(access: &'a Access, name: &str) -> ApiResult<&'a CustomR
             .find(|role| role.id == id)
             .ok_or_else(|| not_found_error("role", name)),
         Some(RoleRef::BuiltIn(role)) => {
-            let message = format!("the role {} is built in, and stays as it is", role.name());
+            let message = format!("the role {} is built in, and cannot be changed", role.name());
             Err(ApiError::new(ErrorCode::Refused, message)
-                .hint("`peerage role add NAME RIGHT...` makes one of your own"))
+                .hint("create a custom role with `peerage role add NAME PRIVILEGE...`"))
         }
         None => Err(not_found_error("role", name)),
     }

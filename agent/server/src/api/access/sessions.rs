@@ -50,7 +50,7 @@ impl Serve<MakeLink> for Agent {
         if !self.sign_in.admit_link_request(caller) {
             return Err(ApiError::new(
                 ErrorCode::Busy,
-                "you have asked for too many sign-in links",
+                "you have requested too many sign-in links",
             )
             .hint("use one of them, or try again in 10 seconds"));
         }
@@ -71,7 +71,7 @@ impl Serve<MakeLink> for Agent {
             }
             WebStatus::Off => {
                 return Err(not_served("`web` is off in its configuration")
-                    .hint("take `web = \"off\"` away, and restart the agent"));
+                    .hint("remove `web = \"off\"` from the configuration, and restart the agent"));
             }
             WebStatus::Failed(why) => {
                 return Err(not_served(why)
@@ -192,13 +192,14 @@ impl Serve<EndSession> for Agent {
             (Some(session), None) => session,
             (one, _) => {
                 let many = one.map_or("no", |_| "more than one");
-                let message = format!("the nodes know of {many} such session: {:?}", request.id);
-                return Err(ApiError::new(ErrorCode::NotFound, message)
-                    .hint("`peerage user sessions --json` lists them with their whole ids"));
+                let message = format!("{many} session matches {:?}", request.id);
+                return Err(ApiError::new(ErrorCode::NotFound, message).hint(
+                    "`peerage user sessions --json` lists the sessions with their full IDs",
+                ));
             }
         };
         let id = session.id.parse().map_err(|_| {
-            ApiError::new(ErrorCode::Internal, format!("{} is no id of a session", session.id))
+            ApiError::new(ErrorCode::Internal, format!("{} is not a valid session ID", session.id))
         })?;
         if let SessionOwner::User(user) = whose {
             // Refer to the user by ID from here on, in case the name is reassigned.

@@ -48,12 +48,12 @@ fn parse_scope(text: &str, access: &Access, roster: &Roster) -> ApiResult<Scope>
         _ => {}
     }
     let bad_request = |message: String| {
-        ApiError::new(ErrorCode::BadRequest, message).hint(
-            "write read, secrets, all, or ROLE@PATH, such as SettingsEditor@/settings/storage",
-        )
+        ApiError::new(ErrorCode::BadRequest, message)
+            .hint("use read, secrets, all, or ROLE@PATH, such as SettingsEditor@/settings/storage")
     };
     // Split at "@/", because a role name may contain '@'.
-    let at = text.find("@/").ok_or_else(|| bad_request(format!("{text:?} is no scope")))?;
+    let at =
+        text.find("@/").ok_or_else(|| bad_request(format!("{text:?} is not a valid scope")))?;
     let (role, path) = (&text[..at], &text[at + 1..]);
     let role = access.role_named(role).ok_or_else(|| not_found_error("role", role))?;
     let place =
@@ -64,7 +64,7 @@ fn parse_scope(text: &str, access: &Access, roster: &Roster) -> ApiResult<Scope>
 impl Serve<CreateToken> for Agent {
     async fn serve(&self, caller: &Caller, mut request: CreateToken) -> ApiResult<CreatedToken> {
         if request.scopes.len() > SCOPES_MAX {
-            let message = format!("a token has {SCOPES_MAX} scopes at most");
+            let message = format!("a token can have at most {SCOPES_MAX} scopes");
             return Err(ApiError::new(ErrorCode::BadRequest, message));
         }
         self.reauthenticate(caller, &mut request.user, request.current.take()).await?;

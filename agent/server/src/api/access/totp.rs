@@ -55,9 +55,9 @@ impl Agent {
         })?;
         let code = request.code.take().unwrap_or_default();
         let verified_code = key.verify(&code, self.node.now().wall_ms).ok_or_else(|| {
-            bad_request("this is not the code that the app shows now").hint(
-                "type the newest one; if it is refused again, compare the clocks of the device and \
-                 of this host",
+            bad_request("the TOTP code is wrong: enter the one that the app shows now").hint(
+                "enter the newest code; if it is refused again, compare the clocks of your device \
+                 and this host",
             )
         })?;
         let policy = self.sign_in.rights().policy();
@@ -97,10 +97,11 @@ impl Agent {
         if account.codes.is_some() && is_own_session(caller, account) {
             let code = request.code.take().unwrap_or_default();
             self.sign_in.check_code(account, &code, None).await.map_err(|why| match why {
-                SignInError::Wrong => {
-                    ApiError::new(ErrorCode::Forbidden, "the code is wrong, or was used before")
-                        .hint("wait for the next one, or take a recovery code")
-                }
+                SignInError::Wrong => ApiError::new(
+                    ErrorCode::Forbidden,
+                    "the TOTP code is wrong, or was already used",
+                )
+                .hint("wait for the next code, or use a recovery code"),
                 why => ApiError::new(ErrorCode::Busy, why.to_string()),
             })?;
         }

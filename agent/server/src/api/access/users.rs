@@ -222,7 +222,7 @@ impl Agent {
             return Ok(name);
         }
         let refused = |message: &str| ApiError::new(ErrorCode::Forbidden, message);
-        let current = current.ok_or_else(|| refused("the current password is needed, too"))?;
+        let current = current.ok_or_else(|| refused("the current password is required"))?;
         self.sign_in.confirm_password(account, current).await.map_err(|why| match why {
             SignInError::Wrong => refused("the current password is wrong"),
             why => ApiError::new(ErrorCode::Busy, why.to_string()),
@@ -280,11 +280,7 @@ impl Serve<CanUser> for Agent {
             Decision::Allowed(_) => None,
             Decision::Refused(refusal) => Some(refusal.hint()),
         };
-        let reason = decision.reason(&policy).replacen(
-            &format!("you ({})", account.name.shown),
-            &account.name.shown,
-            1,
-        );
+        let reason = decision.reason(&policy);
         Ok(Verdict { allowed: decision.allows(), reason, hint })
     }
 }

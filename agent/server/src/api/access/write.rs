@@ -78,8 +78,8 @@ fn check_no_lockout(now: &Policy, after: &Policy) -> ApiResult<()> {
         return Ok(());
     }
     let message = "no administrator would be left who can sign in";
-    let hint = "give another user with a password the role Administrator on / first, without an end; \
-                root of a node may do this all the same";
+    let hint = "first give the role Administrator on / permanently to another user who has a \
+         password; root on a node can override this";
     Err(ApiError::new(ErrorCode::Refused, message).hint(hint))
 }
 
@@ -95,7 +95,7 @@ pub(super) fn validate_new_name<'a>(
 ) -> ApiResult<String> {
     let name = access_name(text.trim()).map_err(|error| bad_name_error(&error))?;
     if taken.any(|other| same_name(other, &name)) {
-        let message = format!("there is a {label} named {name} already");
+        let message = format!("a {label} named {name} already exists");
         return Err(ApiError::new(ErrorCode::Refused, message).hint("choose another name"));
     }
     Ok(name)
@@ -112,7 +112,7 @@ pub(super) fn not_found_error(label: &str, name: &str) -> ApiError {
 pub(super) fn check_length(label: &str, text: Option<&str>, chars_max: usize) -> ApiResult<()> {
     match text.map(|text| text.chars().count()) {
         Some(length) if length > chars_max => {
-            let message = format!("{label} has {length} characters; {chars_max} are the most");
+            let message = format!("{label} has {length} characters; the maximum is {chars_max}");
             Err(ApiError::new(ErrorCode::TooLarge, message))
         }
         _ => Ok(()),
@@ -145,7 +145,7 @@ pub(super) fn check_no_deny_rules(tx: &AccessTxContext<'_>, subject: Subject) ->
     let description = forbid.describe(tx.access, &tx.policy.roster);
     let id = forbid.id.map(|id| id.short()).unwrap_or_default();
     let message = format!("a deny rule depends on it and must be removed first: {description}");
-    let hint = format!("if that is meant: `peerage grant remove {id}`");
+    let hint = format!("to allow it, run `peerage grant remove {id}`");
     Err(ApiError::new(ErrorCode::Refused, message).hint(hint))
 }
 

@@ -58,7 +58,7 @@ impl Serve<AddAccount> for Agent {
                 drop(ExternalAccountBinding::new(id, key).map_err(bad_request)?)
             }
             (None, None) => {}
-            _ => return Err(bad_request("an external account binding takes a key id and a key")),
+            _ => return Err(bad_request("an external account binding needs a key ID and a key")),
         }
         let key = x509::generate(KeyType::P256).map_err(failed_error)?;
         let session = context.outside.session(request.ca.as_deref().or(before.ca.as_deref()));
@@ -67,15 +67,15 @@ impl Serve<AddAccount> for Agent {
         let meta =
             client.map_err(|error| failed_error(format!("{directory}: {error}")))?.directory.meta;
         if let (Some(terms), false, None) = (&meta.terms_of_service, request.agree, &before.terms) {
-            let message = format!("the CA wants you to agree to its terms: {terms}");
+            let message = format!("the CA requires you to agree to its terms: {terms}");
             return Err(ApiError::new(ErrorCode::NeedsForce, message)
-                .hint("read them, and say --agree-tos"));
+                .hint("read them, and pass --agree-tos"));
         }
         if meta.external_account_required && request.eab_kid.is_none() && before.eab_kid.is_none() {
-            return Err(refused_error(
-                "this CA takes accounts only with an external account binding (EAB)",
-            )
-            .hint("get a key id and a key from the CA, and give --eab-kid and --eab-hmac-key"));
+            return Err(refused_error("this CA requires an external account binding (EAB)").hint(
+                "get a key ID and a key from the CA, and pass them with --eab-kid and \
+                 --eab-hmac-key",
+            ));
         }
         let is_new = before.url.is_none();
         // If the terms of service have no HTTP URL (the pebble test CA uses a `data:` URL), record
@@ -122,16 +122,16 @@ fn resolve_directory_url(request: &AddAccount, before: Option<&Account>) -> ApiR
     if !url.starts_with("https://") {
         let known = Vec::from_iter(open_directories()).join(", ");
         return Err(bad_request(format!(
-            "{url:.80} is no CA: name one of {known}, or a URL with https://"
+            "unknown CA {url:.80}: use one of {known}, or an https:// URL"
         )));
     }
     check_ca_is_open(url).map_err(bad_request)?;
     if before.is_some_and(|account| account.directory != url || account.deactivated) {
         return Err(refused_error(format!(
-            "the account {} is deactivated or of another CA",
+            "the account {} is deactivated, or belongs to another CA",
             request.name
         ))
-        .hint("take another name, or remove that account first"));
+        .hint("choose another name, or remove that account first"));
     }
     Ok(url.to_owned())
 }
@@ -157,12 +157,15 @@ impl Serve<RolloverAccount> for Agent {
             let fleet = context.fleet();
             if 2 * fleet.present().count() < fleet.roster.count() {
                 return Err(refused_error(
-                    "most members are out of reach, and would be left with a dead key",
+                    "most members are unreachable, and would be left with a key that no longer \
+                     works",
                 )
-                .hint("wait for them, or remove those that are gone"));
+                .hint("wait for them, or remove the ones that are permanently gone"));
             }
             let offered = self.open_acme_client(&name).await?.directory.key_change;
-            offered.ok_or_else(|| refused_error("this CA changes no keys: add another account"))?;
+            offered.ok_or_else(|| {
+                refused_error("this CA does not support key rollover: add another account")
+            })?;
             let key = x509::generate(KeyType::P256).map_err(failed_error)?;
             let (path, edit) =
                 (document_path(ACCOUNTS, &name)?, json_to_edit(json!({"next-key": key}))?);
@@ -179,8 +182,8 @@ impl Serve<RolloverAccount> for Agent {
         let now = self.acme_account(&name)?;
         match settled {
             Err(error) if now.next_key.is_some() => Err(failed_error(error).hint(RETRY_HINT)),
-            Err(error) => Err(failed_error(error).hint("the account keeps its key")),
-            Ok(()) if now.key == old => Err(failed_error("the CA did not take the new key")),
+            Err(error) => Err(failed_error(error).hint("the account's key was not changed")),
+            Ok(()) if now.key == old => Err(failed_error("the CA rejected the new key")),
             Ok(()) => self.account_to_api(caller, &name).await,
         }
     }

@@ -53,12 +53,12 @@ impl Serve<InitCa> for Agent {
     ) -> ApiResult<Ca> {
         let fleet = self.cert_context()?.fleet();
         if fleet.catalog.ca.is_some() {
-            return Err(refused_error("the Data Center has a CA already")
+            return Err(refused_error("the cluster already has an internal CA")
                 .hint("`peerage ca show` shows it, and `peerage ca rotate` gives it a new root"));
         }
         if unconstrained && !permit.is_empty() {
             return Err(bad_request(
-                "a CA without constraints needs no permitted names: give one of both",
+                "specify either permitted names or an unconstrained CA, not both",
             ));
         }
         let permitted = (!unconstrained).then(|| Authority::constraints(&permit, &fleet.roster));
@@ -85,7 +85,7 @@ impl Serve<RotateCa> for Agent {
         let fields = match request.finish {
             true if !request.permit.is_empty() => {
                 return Err(bad_request(
-                    "names are permitted when a rotation begins, not when it ends",
+                    "--permit can only be used when a rotation starts, not with --finish",
                 ));
             }
             true => self.finish_rotation_fields(&fleet, authority, request.force).await?,
@@ -106,12 +106,11 @@ impl Agent {
         // Refuse to restart a rotation unless the new root's key is exposed: some clients might
         // already trust only the new root.
         if authority.next_key.is_some() && !self.is_next_root_exposed().await? {
-            return Err(refused_error("a rotation is under way").hint(
-                "`peerage ca rotate --finish` ends it, once all clients trust the new root",
-            ));
+            return Err(refused_error("a CA rotation is already in progress")
+                .hint("when all clients trust the new root, run `peerage ca rotate --finish`"));
         }
         if authority.permitted.is_empty() && !permit.is_empty() {
-            return Err(bad_request("this CA has no constraints, and permits all names already"));
+            return Err(bad_request("this CA has no constraints, so it already permits all names"));
         }
         let requested =
             [authority.permitted.clone(), authority.next_permitted.clone(), permit].concat();
@@ -143,13 +142,12 @@ impl Agent {
         force: bool,
     ) -> ApiResult<Value> {
         if authority.next_key.is_none() {
-            return Err(
-                refused_error("no rotation is under way").hint("`peerage ca rotate` begins one")
-            );
+            return Err(refused_error("no CA rotation is in progress")
+                .hint("start a rotation with `peerage ca rotate`"));
         }
         if self.is_next_root_exposed().await? {
-            return Err(refused_error("a node that is gone knows the key of the new root, too")
-                .hint("`peerage ca rotate` makes another one"));
+            return Err(refused_error("a removed node also knows the key of the new root")
+                .hint("create a new root with `peerage ca rotate`"));
         }
         if let ([first, extra @ ..], false) = (lagging_nodes(fleet).as_slice(), force) {
             let extra =
@@ -157,7 +155,7 @@ impl Agent {
             let message =
                 format!("certificates of the old root are still in use on {first}{extra}");
             return Err(ApiError::new(ErrorCode::NeedsForce, message)
-                .hint("wait for these nodes, or say --force"));
+                .hint("wait for these nodes, or use --force"));
         }
         let key = self
             .cert_context()?
@@ -190,7 +188,7 @@ impl Agent {
             let is_same = now.authority().ok().map(Authority::generation) == expected;
             is_same
                 .then_some(edits)
-                .ok_or_else(|| refused_error("somebody has just changed the CA"))
+                .ok_or_else(|| refused_error("the CA was just changed by someone else"))
         });
         stored.await?;
         self.serve(caller, GetCa {}).await

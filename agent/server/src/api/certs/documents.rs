@@ -91,7 +91,7 @@ impl Agent {
 pub(super) fn document_path(root: &str, name: &str) -> ApiResult<Path> {
     if let Some(form) = Section::of(root).and_then(|section| section.id).filter(|it| !it.fits(name))
     {
-        return Err(bad_request(format!("{name:.80} cannot be its name: give {}", form.expected)));
+        return Err(bad_request(format!("{name:.80} is not a valid name: use {}", form.expected)));
     }
     Path::setting(&format!("{root}{name}")).map_err(|error| bad_name_error(&error))
 }
@@ -130,7 +130,7 @@ pub(super) fn build_edit(
 pub(super) fn not_found_error(root: &str, name: &str) -> ApiError {
     let command = root.trim_end_matches("s/").replace('/', " ");
     ApiError::new(ErrorCode::NotFound, format!("there is no {root}{name:.80}"))
-        .hint(format!("`peerage {command} list` shows what there is"))
+        .hint(format!("`peerage {command} list` shows the valid names"))
 }
 
 pub(super) fn bad_request(message: impl Into<String>) -> ApiError {

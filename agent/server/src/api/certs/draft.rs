@@ -49,9 +49,10 @@ impl Draft {
             if is_acme && set.get(field).or(stored(field)).is_none() {
                 let named = only.or((purpose == Purpose::Plan).then(|| "new-account".into()));
                 let named = named.ok_or_else(|| {
-                    bad_request(format!("name the {field} of this certificate, as {field}=NAME"))
+                    bad_request(format!("specify the {field} of this certificate, as {field}=NAME"))
                         .hint(format!(
-                            "`peerage acme {field} add` adds one; `--ca internal` needs none"
+                            "add one with `peerage acme {field} add`, or use `--ca internal`, \
+                             which needs none"
                         ))
                 })?;
                 set.insert(field.to_owned(), named);

@@ -59,7 +59,7 @@ impl Serve<ImportCert> for Agent {
                 "{} must be valid for {missing}, and this one is not",
                 slot.name
             ))
-            .hint("give its names as names=, or import it under another name"));
+            .hint("pass its domains as names=, or import it under another name"));
         }
         // The other program's files may predate a renewal by peerage.
         let is_better = |current: &&Issued| {

@@ -100,10 +100,10 @@ impl Serve<OrderCert> for Agent {
         let (spec, slots) = find_spec_and_slots(&fleet, &name, on.as_deref())?;
         if spec.disable {
             return Err(refused_error(format!("the certificate {name} is disabled"))
-                .hint(format!("`peerage cert add {name} disable=false` turns it on")));
+                .hint(format!("enable it with `peerage cert add {name} disable=false`")));
         }
         if renew && spec.issuer == Issuer::Manual {
-            return Err(refused_error(format!("the certificate {name} has no CA that renews it"))
+            return Err(refused_error(format!("the certificate {name} has no CA to renew it"))
                 .hint(format!("import a new one, or run `peerage cert add {name} --ca ACCOUNT`")));
         }
         // Use a timestamp after all earlier requests, which may come from a node whose clock is
@@ -152,7 +152,10 @@ impl Serve<RevokeCert> for Agent {
             return Err(refused_error(format!(
                 "{name} has no certificate that an ACME account can revoke"
             ))
-            .hint("the Data Center's CA revokes nothing: renew, or run `peerage ca rotate`"));
+            .hint(
+                "the internal CA cannot revoke certificates: renew the certificate, or run \
+                 `peerage ca rotate`",
+            ));
         }
         let edits = revocations
             .iter()
@@ -172,7 +175,7 @@ impl Serve<RevokeCert> for Agent {
         let answered = context.wait_for_state(|fleet| !outcomes(fleet).contains(&Outcome::Asked));
         timeout(REVOKE_TIMEOUT, answered).await.map_err(|_| {
             failed_error(format!("{name} is not revoked yet"))
-                .hint("its node goes on trying while this certificate is in force")
+                .hint("its node keeps retrying while this certificate is valid")
         })?;
         for outcome in outcomes(&context.fleet()) {
             if let Outcome::Failed(why) = outcome {

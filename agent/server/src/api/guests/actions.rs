@@ -33,7 +33,7 @@ impl Serve<PowerGuest> for Agent {
             || !operation.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
         {
             let message = format!(
-                "the id of an operation has 1 to {ID_BYTES_MAX} letters, digits and hyphens"
+                "an operation ID must have 1 to {ID_BYTES_MAX} letters, digits and hyphens"
             );
             return Err(ApiError::new(ErrorCode::BadRequest, message));
         }
@@ -89,14 +89,15 @@ impl Serve<TagGuest> for Agent {
         if let Some(tag) =
             remove.iter().find(|tag| listed.is_some_and(|listed| listed.tags.contains(tag)))
         {
-            let message = format!("{engine} gives the tag {tag} to this guest");
-            return Err(ApiError::new(ErrorCode::Refused, message).hint("take it away there"));
+            let message = format!("the tag {tag} of this guest is set by {engine}");
+            return Err(
+                ApiError::new(ErrorCode::Refused, message).hint("remove the tag in that engine")
+            );
         }
         if !add.is_empty() && listed.is_none() {
             let message = format!("no guest {guest} is known on {node}");
-            return Err(
-                ApiError::new(ErrorCode::NotFound, message).hint("`peerage guests` lists them")
-            );
+            return Err(ApiError::new(ErrorCode::NotFound, message)
+                .hint("`peerage guests` lists the guests"));
         }
         self.update_tags(caller, id, Some(guest.clone()), add, remove).await?;
         let policy = self.sign_in.rights().policy();
@@ -139,7 +140,9 @@ impl Agent {
         let sent = FeedEvent::local_observation(
             "guest-power",
             name,
-            format!("{name}/{guest}: {by} asks to {action} it; sent to {name}"),
+            format!(
+                "{name}/{guest}: {by} requested to {action} it; the request was sent to {name}"
+            ),
         );
         self.node.events().publish(FeedEvent { data, ..sent }, self.now_ms());
         let mut answer = call.post(&path, &body).await;
@@ -154,7 +157,8 @@ impl Agent {
         }
         answer.map_err(|error| match error.code {
             ErrorCode::NodeUnreachable => error.hint(format!(
-                "whether it was done is not known; asked again with `--operation {operation}`, it is done at most once"
+                "the result is unknown; repeat the request with `--operation {operation}` to make \
+                 sure that it runs at most once"
             )),
             _ => error,
         })
@@ -185,9 +189,11 @@ impl Agent {
             if let Some(tag) =
                 add.iter().chain(&remove).find(|tag| !rules_all && rules.is_reserved(tag))
             {
-                let message = format!("the tag {tag} is given and taken only with dc.modify on /");
+                let message = format!(
+                    "adding or removing the tag {tag} requires the privilege dc.modify on /"
+                );
                 return Err(ApiError::new(ErrorCode::Forbidden, message).hint(
-                    "`registered-tags` and `user-tag-access` of the setting `options` say so",
+                    "this is configured by `registered-tags` and `user-tag-access` in `options`",
                 ));
             }
             Ok(edits.into_iter().flatten().collect())

@@ -117,11 +117,11 @@ impl Agent {
                 true => error,
                 false => ApiError::new(
                     ErrorCode::Forbidden,
-                    format!("that takes guest.power on all guests of {node}"),
+                    format!("this requires the privilege guest.power on all guests of {node}"),
                 )
                 .hint(format!(
-                    "have the role GuestOperator granted on /nodes/{node}, or only set or \
-                         clear the maintenance mark"
+                    "ask for the role GuestOperator on /nodes/{node}, or only set or clear the \
+                     maintenance mark"
                 )),
             })?;
         }
@@ -164,7 +164,8 @@ impl Agent {
                 key: stopped.guest.key.clone(),
                 name: stopped.name.clone(),
                 outcome: StepOutcome::Left,
-                message: "the drain has stopped it, and no resume will start it".to_owned(),
+                message: "the drain stopped this guest, but resuming the node will not start it"
+                    .to_owned(),
             });
         let steps = forgotten.collect();
         if !dry_run && mark.as_ref() != self.node_and_guest_labels().maintenance(&node) {
@@ -179,8 +180,11 @@ impl Agent {
                 decision,
             )
             .await?;
-            let words =
-                if mark.is_some() { "is in maintenance (marked)" } else { "is out of maintenance" };
+            let words = if mark.is_some() {
+                "was marked as in maintenance"
+            } else {
+                "is out of maintenance"
+            };
             let message = format!("{name} {words}, by {}", self.caller_label(caller));
             self.node.events().publish(
                 FeedEvent::local_observation("maintenance", &name, message),

@@ -67,7 +67,7 @@ impl Serve<GetGuest> for Agent {
         );
         let missing = || {
             ApiError::new(ErrorCode::NotFound, format!("no guest {key} is known on {node}"))
-                .hint("`peerage guests` lists them")
+                .hint("`peerage guests` lists the guests")
         };
         let Branch { name, engines, guests, .. } = tree.into_iter().next().ok_or_else(missing)?;
         let guest = guests
@@ -78,7 +78,7 @@ impl Serve<GetGuest> for Agent {
         let listed = node_guests.inventory.guest(&key).ok_or_else(missing)?;
         let effect = |action: Action| match action.requirement(engine, guest.kind, guest.state) {
             PowerRequirement::Engine => action.effect(listed),
-            PowerRequirement::Nothing => format!("it is {} already", guest.state),
+            PowerRequirement::Nothing => format!("it is already {}", guest.state),
             PowerRequirement::Impossible(why) => why.to_owned(),
         };
         let status =

@@ -78,7 +78,7 @@ impl Serve<ContinueRollout> for Agent {
             let gives_up = request.force && !unreachable.is_empty();
             if !is_stopped && !control.paused && !gives_up {
                 return Err(ApiError::new(ErrorCode::Refused, "the rollout is running")
-                    .hint("`peerage rollout status` shows the node that is at work"));
+                    .hint("`peerage rollout status` shows which node is running its step"));
             }
             if let Some(failed) = progress.current.filter(|_| request.skip) {
                 control.skipped.insert(failed);
@@ -123,7 +123,7 @@ impl Agent {
             true => Ok(()),
             false => Err(ApiError::new(
                 ErrorCode::Forbidden,
-                "draining the nodes needs guest.power on /",
+                "draining the nodes requires the privilege guest.power on /",
             )),
         }
     }
@@ -155,7 +155,7 @@ impl Agent {
         let (now_ms, rights) = (self.now_ms(), self.visibility_filter(caller));
         let none = || {
             ApiError::new(ErrorCode::NotFound, "there is no unfinished rollout")
-                .hint("`peerage rollout COMMAND` starts one")
+                .hint("start one with `peerage rollout COMMAND`")
         };
         let decide = move |replica: &Replica, views: &Views, _: &_| {
             let records = RolloutRecords::of(replica);
@@ -169,8 +169,9 @@ impl Agent {
                 remaining.filter(|it| !rollout.control.skipped.contains(it)),
             )?;
             if rollout.cancelled_by.is_some() {
-                return Err(ApiError::new(ErrorCode::Refused, "the rollout was cancelled")
-                    .hint("`peerage rollout status` shows whether a node is still at work"));
+                return Err(ApiError::new(ErrorCode::Refused, "the rollout was cancelled").hint(
+                    "`peerage rollout status` shows whether a node is still running its step",
+                ));
             }
             Ok(vec![edit(rollout, progress)?])
         };

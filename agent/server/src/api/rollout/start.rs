@@ -56,7 +56,7 @@ impl Serve<CreateRollout> for Agent {
         if request.command == SHUTDOWN && (members.len() > 1 || request.reboot) {
             return Err(ApiError::new(
                 ErrorCode::BadRequest,
-                "a shutdown takes one node, and no reboot",
+                "a shutdown applies to one node, and cannot be combined with a reboot",
             )
             .hint("run `peerage node shutdown NODE` for each node"));
         }
@@ -167,13 +167,13 @@ fn select_members(mut members: Vec<Member>, on: &str) -> ApiResult<Vec<Member>> 
     members.retain(|member| !member.state.is_gone());
     let bad_request = |why: String| {
         ApiError::new(ErrorCode::BadRequest, why)
-            .hint("give names of nodes, or a target such as tag:web or name:pve-*")
+            .hint("use node names, or a filter such as tag:web or name:pve-*")
     };
     if on.contains(':') {
         let target = Target::of_nodes(on).map_err(bad_request)?;
         // A bare word matches part of a name, which is too loose for a reboot.
         if !target.is_explicit() {
-            return Err(bad_request(format!("{on:?} mixes names and a target")));
+            return Err(bad_request(format!("{on:?} mixes node names and a filter")));
         }
         members.retain(|member| target.matches(member));
     } else if !on.is_empty() {
@@ -208,7 +208,10 @@ pub(super) fn check_reachable(
     let suffix = |node| if online.contains(node) { " (shutting down)" } else { "" };
     let names = list_names(unreachable.iter().map(|node| roster.name_of(node) + suffix(node)));
     Err(ApiError::new(ErrorCode::NeedsForce, format!("not all members are reachable: {names}"))
-        .hint("bring them back or remove them; --force skips them, but they might run a rollout of their own"))
+        .hint(
+            "bring them back online or remove them; --force skips them, but they might start a \
+             rollout of their own",
+        ))
 }
 
 /// Fails unless each node allows the commands that the rollout needs.
@@ -222,7 +225,7 @@ fn check_commands(nodes: &[NodeUpdates], request: &CreateRollout) -> ApiResult<(
             "{node} cannot take part: {}",
             message.as_deref().unwrap_or_default()
         ))
-        .hint("leave it out with --on"));
+        .hint("exclude it by selecting the other nodes with --on"));
     }
     for command in [request.command.as_str()].into_iter().chain(request.reboot.then_some(REBOOT)) {
         let lacking = Vec::from_iter(
@@ -233,7 +236,8 @@ fn check_commands(nodes: &[NodeUpdates], request: &CreateRollout) -> ApiResult<(
         let hint = match first.commands.as_deref().unwrap_or_default() {
             [] => "as root on each of them, run `peerage helper allow updates`, or leave them out with --on".to_owned(),
             _ if command == SHUTDOWN => r#"as root there, add `shutdown = ["systemctl", "poweroff"]` to [updates] in helper.toml"#.to_owned(),
-            allowed => format!("{} allows {}; root there adds others with `peerage helper allow updates`, or in [updates] of helper.toml", first.node, allowed.join(", ")),
+            allowed => format!("{} allows {}; to allow more, run `peerage helper allow updates` \
+                 there as root, or edit [updates] in helper.toml", first.node, allowed.join(", ")),
         };
         return Err(
             refused(format!("the command {command:.80} is not allowed on {names}")).hint(hint)
@@ -244,5 +248,5 @@ fn check_commands(nodes: &[NodeUpdates], request: &CreateRollout) -> ApiResult<(
 
 fn another_rollout_error() -> ApiError {
     ApiError::new(ErrorCode::Refused, "another rollout is in progress")
-        .hint("wait for its end, or cancel it; `peerage rollout status` shows it")
+        .hint("wait for it to finish, or cancel it; `peerage rollout status` shows it")
 }

@@ -57,7 +57,7 @@ pub(super) fn of_latest(
             // A node records its shutdown as done beforehand, and a failure of the command afterwards.
             (Some(step), _) if step.is_powering_off(now_ms) && online.contains(node) => {
                 (state, shown.phase) = (RolloutState::Running, StepPhase::Running);
-                shown.message = "the host was told to power off, and is still online".to_owned();
+                shown.message = "the host is still online after its shutdown command".to_owned();
             }
             (Some(step), _) if step.phase == StepPhase::Rebooting && step.is_active(now_ms) => {
                 shown.phase =

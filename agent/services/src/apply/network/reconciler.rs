@@ -271,9 +271,13 @@ impl Reconciler {
         let has_retried = self.failed_change.as_ref().is_some_and(|failed| failed.retries > 0);
         for (id, commands) in report.drift.into_iter().filter(|(id, _)| !id.is_empty()) {
             match commands.first().filter(|_| has_retried) {
-                Some(command) => drop(seen.problems.insert(id, format!(
-                    "the host does not keep the effect of `{command}`: check whether another program manages the device"
-                ))),
+                Some(command) => drop(seen.problems.insert(
+                    id,
+                    format!(
+                        "the effect of `{command}` does not persist: check whether another program \
+                     manages the device"
+                    ),
+                )),
                 None => drop(seen.pending.insert(id)),
             }
         }

@@ -85,7 +85,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         let (plan, report) = (&self.rollout.plan, self.jobs.host_report().await?);
         let mut needed = [plan.command.as_str()].into_iter().chain(plan.reboot.then_some(REBOOT));
         if let Some(missing) = needed.find(|name| !report.commands.iter().any(|it| it == name)) {
-            return Err(format!("this node allows no command {missing}"));
+            return Err(format!("the command {missing} is not allowed on this node"));
         }
         let checks = async {
             // The job checks this too, but only after the guests have been stopped.
@@ -134,7 +134,9 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         }
         self.recorder.enter(StepPhase::Running).await?;
         if self.latest().await.is_none() {
-            return self.undo_drain("not run, because the step was called off".to_owned()).await;
+            return self
+                .undo_drain("the command was not run, because the step was cancelled".to_owned())
+                .await;
         }
         let Err(why) = self.jobs.start(&plan.command, plan.allow_removals).await else {
             return Ok(());

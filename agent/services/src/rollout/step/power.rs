@@ -32,9 +32,11 @@ impl<H: RolloutHost> StepRunner<'_, H> {
                 return Ok(());
             }
             Ok(Clearance::CalledOff) if command == REBOOT => {
-                return self.enter_check("not rebooted, because the step was called off").await;
+                return self
+                    .enter_check("the node was not rebooted, because the step was cancelled")
+                    .await;
             }
-            Ok(Clearance::CalledOff) => "the step was called off".to_owned(),
+            Ok(Clearance::CalledOff) => "the step was cancelled".to_owned(),
             Ok(Clearance::Blocked(why)) | Err(why) => why,
         };
         self.undo_drain(format!("the host was left running, because {why}")).await
@@ -58,7 +60,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         if self.power_command() == SHUTDOWN && matches!(self.clearance().await, Clearance::Clear) {
             // Nothing can record the end of the step afterwards.
             self.recorder.set_shut_down(true).await;
-            self.recorder.set_message("the host was told to power off").await;
+            self.recorder.set_message("the host is powering off").await;
             self.recorder.finish(Ok(())).await;
         }
         self.node.tasks().flush().await;

@@ -13,7 +13,7 @@ fn fields_that_cannot_work_are_problems() {
         (json!({"type": "simple"}), json!({"gateway": "10.9.0.255"}), "broadcast address"),
         (json!({"type": "simple"}), json!({"gateway": "10.9.0.0"}), "broadcast address"),
         (json!({"type": "simple"}), json!({"dhcp-range": range}), "set dhcp=true in network/z"),
-        (json!({"type": "vxlan"}), json!({"dhcp-range": range}), "name it in `nodes`"),
+        (json!({"type": "vxlan"}), json!({"dhcp-range": range}), "set `nodes` to that node"),
         (json!({"type": "simple"}), json!({"gateway": null, "snat": true}), "need a gateway"),
         (json!({"type": "simple"}), json!({"cidr": "10.9.0.0/31"}), ""),
     ] {

@@ -155,7 +155,7 @@ fn conflicts_are_found_only_on_shared_nodes() {
         (json!({"type": "subnet", "vnet": "dmz", "cidr": "10.9.4.0/24", "nodes": ["c"]}), ""),
         (json!({"type": "bridge", "iface": "lan"}), "also uses the device name lan"),
         (json!({"type": "bridge", "iface": "br0", "nodes": ["b"]}), ""),
-        (json!({"type": "bridge", "iface": "a:b"}), "cannot be the name of a device"),
+        (json!({"type": "bridge", "iface": "a:b"}), "is not a valid device name"),
         (json!({"type": "bond", "slaves": ["eth1"]}), "also uses the port eth1"),
         (json!({"type": "bond", "slaves": ["eth2"], "bond-primary": "eth2"}), "has no primary"),
         (json!({"type": "bond", "slaves": ["eth1"], "disable": true}), ""),

@@ -496,7 +496,7 @@ fn ui_resolves_conflict() {
     browser.wait_for_text(".sides", "192.0.2.92");
     browser.save_screenshot("conflict-plain");
     browser.click(".foot .btn.primary");
-    browser.wait_for_text("[role=alert]", "Nothing is chosen");
+    browser.wait_for_text("[role=alert]", "Select one of the values");
     assert_eq!(browser.count_elements(".sides"), 1, "nothing is chosen for anybody");
     // Typing into the field for a third value also selects that option.
     browser.fill_input(".neither .mono", "192.0.2.93");

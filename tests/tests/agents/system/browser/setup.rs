@@ -337,5 +337,5 @@ fn rollout_is_planned_followed_and_continued() {
     browser.open_page("/nodes/pve-2/power/shutdown");
     check_page(&browser, "node-shutdown");
     browser.click("#plan button");
-    browser.wait_for_text_within(LATER, "#rollout", "host was told to power off");
+    browser.wait_for_text_within(LATER, "#rollout", "host is powering off");
 }

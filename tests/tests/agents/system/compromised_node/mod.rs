@@ -23,7 +23,7 @@ const MEMORY_PER_BYTE: f64 = 4.5;
 
 /// Substrings that the audit log of the compromised node must contain. The attacks that produce
 /// them run first, since the random selection might never pick them.
-const TRACES: [&str; 4] = ["gave ", "made the invitation", "admitted guest", OWN];
+const TRACES: [&str; 4] = ["gave ", "created the invitation", "admitted guest", OWN];
 
 /// How much an honest node must receive during the attacks, in bytes.
 const FLOOD_BYTES: u64 = 1_000_000;

@@ -33,9 +33,13 @@ fn deploy_respects_allowlist_and_keeps_key_private() {
         "peerage cert add app app.example.org --ca internal --no-wait reload=reload-app retry=1";
     let shown = || host.cli(&["cert", "show", "app", "--json"]).stdout;
     host.shell(&format!("{add} folder=/etc/other"));
-    until("the folder is refused", LATER, shown, |it| it.contains("allows no file /etc/other"));
+    until("the folder is refused", LATER, shown, |it| {
+        it.contains("writing /etc/other/current is not allowed")
+    });
     host.shell(&format!("{add} folder=/etc/app/tls"));
-    until("the unit is refused", LATER, shown, |it| it.contains("allows no command reload-app"));
+    until("the unit is refused", LATER, shown, |it| {
+        it.contains("the command reload-app is not allowed")
+    });
     host.shell("test ! -e /etc/other; test ! -e /run/reloaded");
 
     write_allowlist(host, &format!("{FOLDER}{RELOAD}"));

@@ -156,7 +156,7 @@ fn member_vm_is_nested_under_its_host(host: &Host, other: &Host) {
     other
         .cli(&["guest", "kill", "pve-1/outer"])
         .assert_exit(4)
-        .assert_stderr_contains(&["only shown"]);
+        .assert_stderr_contains(&["only display it"]);
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn stopped_dockerd_is_not_reactivated(host: &Host) {
         "docker run -d --stop-timeout 2 --name slow box sleep 999; systemctl stop docker.service",
     );
     let absent = wait_for_health(host, "docker", "absent");
-    assert_eq!(absent["message"], "docker.service does not run");
+    assert_eq!(absent["message"], "docker.service is not running");
     host.wait_for_guest("docker", "one", |guest| {
         guest["state"] == "unknown" && guest["age_s"].as_f64() >= Some(5.0)
     });
@@ -232,7 +232,7 @@ fn a_vm_that_ignores_the_stop_is_not_killed(host: &Host) {
     let stop = |guest| host.cli(&["guest", "stop", guest, "--timeout", "2s"]);
     stop("pve-1/libvirt:one").assert_exit(1).assert_stderr_contains(&[
         "still running",
-        "nothing has killed it",
+        "it was not forced",
         "peerage guest kill",
     ]);
     assert_eq!(host.shell("virsh domstate one"), "running");

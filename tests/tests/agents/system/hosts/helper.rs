@@ -20,7 +20,9 @@ fn helper_writes_files_and_reloads_within_allowlist() {
     let set = "peerage settings set templates/app text='name={{ node.name }}' file=/etc/app/conf reload=reload-app";
     host.shell(set);
     let why = || host.shell("peerage settings status templates/app --json");
-    until("nothing is listed yet", LATER, why, |why| why.contains("allows no file /etc/app/conf"));
+    until("nothing is listed yet", LATER, why, |why| {
+        why.contains("writing /etc/app/conf is not allowed")
+    });
 
     let list = "[[folder]]\npath = '/etc/app'\n[command.reload-app]\nrun = ['systemctl', 'reload', 'app']\n";
     fs::write(host.path("/etc/peerage/helper.toml"), list).expect("root can write it");
@@ -31,7 +33,8 @@ fn helper_writes_files_and_reloads_within_allowlist() {
     });
     let journal = host.shell("journalctl --no-pager --quiet --output=cat --unit=peerage-hands");
     assert!(
-        journal.contains("allows no file /etc/app/conf") && journal.contains("wrote /etc/app/conf"),
+        journal.contains("writing /etc/app/conf is not allowed")
+            && journal.contains("wrote /etc/app/conf"),
         "{journal}"
     );
 

@@ -98,7 +98,7 @@ fn paused_host_returns() {
     for other in &site[..2] {
         let back = || other.event_messages("alive", "pve-3");
         let same = |reported: &Vec<String>| {
-            reported.last().is_some_and(|message| message.contains("same boot"))
+            reported.last().is_some_and(|message| message.contains("its agent kept running"))
         };
         until("its return is reported", SOON, back, same);
     }

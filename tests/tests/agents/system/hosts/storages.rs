@@ -54,7 +54,7 @@ fn unreachable_or_hung_share_blocks_nothing() {
     wait_for_storage_status(host, "nas1", APPLIED);
 
     host.shell("peerage settings set storage/nas1 options=vers=4.2");
-    wait_for_storage_status(host, "nas1", "still mounted with its earlier options");
+    wait_for_storage_status(host, "nas1", "still mounted with its previous options");
     host.shell("systemctl restart 'mnt-nas\\x2d1.mount' && grep vers=4.2 /srv/asked");
     wait_for_storage_status(host, "nas1", APPLIED);
 }
@@ -102,12 +102,12 @@ fn storage_cannot_hide_files_or_escape_allowlist() {
     host.shell("ln -s /opt /mnt/link && ln -s /opt /srv/export/template");
     let nfs = "type=nfs server=nas export=/tank";
     for (name, fields, why) in [
-        ("out", format!("{nfs} path=/etc/cron.d"), "allows no storage in /etc"),
-        ("link", format!("{nfs} path=/mnt/link"), "no link is followed"),
-        ("full", format!("{nfs} path=/mnt/full"), "it is not empty"),
-        ("own", format!("{nfs} path=/mnt/own"), "mounts something at /mnt/own by itself"),
+        ("out", format!("{nfs} path=/etc/cron.d"), "storage in /etc is not allowed"),
+        ("link", format!("{nfs} path=/mnt/link"), "symbolic link"),
+        ("full", format!("{nfs} path=/mnt/full"), "mount point is not empty"),
+        ("own", format!("{nfs} path=/mnt/own"), "already has a mount at /mnt/own"),
         ("lure", format!("{nfs} path=/mnt/lure"), "template/iso cannot be created"),
-        ("shared", format!("{nfs} path=/mnt/lure"), "storage/lure has the folder"),
+        ("shared", format!("{nfs} path=/mnt/lure"), "storage/lure already uses the directory"),
         ("disk", "type=dir path=/mnt/disk is_mountpoint=yes".into(), "nothing is mounted"),
     ] {
         host.shell(&format!("peerage settings set storage/{name} content=iso {fields}"));

@@ -59,7 +59,7 @@ fn reload_changes_log_level_without_restart() {
     host.shell("echo 'log = \"debug\"' >>/etc/peerage/peerage.toml && systemctl reload peerage");
     let logged = || host.journal(&[]);
     until("the journal says so", SOON, logged, |logged| {
-        logged.contains("the log is at \"debug\" now")
+        logged.contains("the log level is now \"debug\"")
     });
     assert_eq!(host.unit_property("MainPID"), before);
     host.wait_ready();

@@ -126,7 +126,7 @@ fn what_the_host_begins_to_need_is_given_back() {
         0,
         "ip address add 10.5.0.20/24 dev eth0; ip route replace default via 10.5.0.254 dev eth0",
     );
-    site.wait_for_reason(0, "lan4", "tries again when this document is edited");
+    site.wait_for_reason(0, "lan4", "retries when this document is edited");
     assert!(!site.shell(0, "ip address show dev lan").contains("10.5.0.1"));
 }
 

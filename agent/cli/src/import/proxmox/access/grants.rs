@@ -50,7 +50,7 @@ pub(super) fn plan_grants<'a>(
             let holders = Vec::from_iter(users.values().filter(is_holder));
             let is_group = subject.strip_prefix('@').is_some_and(|it| grantees.groups.contains(it));
             if holders.is_empty() && !is_group {
-                let reason = "it is for a token, or for nobody who is imported and enabled";
+                let reason = "it applies to a token, or to no imported and enabled user";
                 report.skip(&format!("acl {path} {subject}"), reason);
             } else {
                 planner.plan_entry(path, subject, roles, &holders, report);
@@ -98,7 +98,10 @@ impl<'a> Planner<'a> {
             wanted.extend(shared.map(|(name, role)| (vec![format!("group:{name}")], role)));
             for (user, role) in held {
                 if role != Some(offered_role) {
-                    let reason = format!("other entries restrict {}, who gets less", user.name);
+                    let reason = format!(
+                        "other entries restrict {}, who therefore gets fewer privileges",
+                        user.name
+                    );
                     report.skip(&item, &reason);
                 }
                 let groups = user.groups.iter().map(|group| group.replacen('@', "group:", 1));

@@ -32,7 +32,7 @@ const NAME_CHARS_MAX: usize = 64;
 const PASSWORD_STEP: &str = "Passwords cannot be imported. Set one for each user who signs in: \
                              peerage user passwd NAME";
 
-const NAME_TAKEN: &str = "the name is taken by one that was not imported";
+const NAME_TAKEN: &str = "the name is taken by an object that was not imported";
 
 /// Imports the users, groups and permissions.
 ///
