@@ -126,6 +126,20 @@ impl RecordingServer {
     pub fn count_occurrences(&self, substring: &str) -> usize {
         self.received().concat().matches(substring).count()
     }
+
+    /// Like [`count_occurrences`](Self::count_occurrences), without the titles of notifications.
+    pub fn count_messages(&self, substring: &str) -> usize {
+        without_titles(&self.received().concat()).matches(substring).count()
+    }
+}
+
+/// Removes the titles, which repeat the start of a message, from notifications of the cluster north.
+pub fn without_titles(text: &str) -> String {
+    let unfolded = text.replace("\r\n ", " ").replace("\n ", " ");
+    let mut parts = unfolded.split("[north] ");
+    let first = parts.next().unwrap_or_default();
+    let rest = parts.map(|part| &part[part.find(['"', '\n', '\\']).unwrap_or(part.len())..]);
+    std::iter::once(first).chain(rest).collect()
 }
 
 impl Drop for RecordingServer {

@@ -207,5 +207,5 @@ fn each_alert_is_shown_on_other_nodes_and_sent_once() {
     }
     fleet[0].set_fields("options", json!({"alert-disk": {"disable": true}}));
     hook.wait_for(&["within their limits again"]);
-    assert_eq!(["first", "second"].map(|id| hook.count_occurrences(&message(id))), [1, 1]);
+    assert_eq!(["first", "second"].map(|id| hook.count_messages(&message(id))), [1, 1]);
 }

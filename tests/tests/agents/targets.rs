@@ -39,7 +39,7 @@ fn node_failure_notifies_each_target_once() {
     for (path, server) in [("notify/mail", mail), ("notify/hook", hook), ("notify/phone", gotify)] {
         wait_until_applied(&fleet, path);
         assert_eq!(
-            (server.count_occurrences("pve-4 is offline:"), server.count_occurrences("app/x")),
+            (server.count_messages("pve-4 is offline:"), server.count_messages("app/x")),
             (1, 0),
             "{path}"
         );
@@ -78,7 +78,7 @@ fn queued_mail_survives_outage_and_agent_kills() {
     wait_until_applied(&fleet, "notify/mail");
     println!(
         "{} notifications of 40 events, in {} mails",
-        mail.count_occurrences(": n changed by"),
+        mail.count_messages(": n changed by"),
         mail.received().len()
     );
 }
@@ -106,7 +106,7 @@ fn events_are_forwarded_to_the_sending_node_without_duplicates() {
 
     hook.wait_for(&["app/y: n changed by"]);
     wait_until_applied(&fleet, "notify/hook");
-    assert_eq!(hook.count_occurrences("app/x: n changed by"), 1);
+    assert_eq!(hook.count_messages("app/x: n changed by"), 1);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn tls_target_requires_trusted_certificate() {
             .assert_stderr_contains(&["certificate"]);
         fs::write(&trusted, &server.certificate).unwrap();
         fleet[0].run_cli(&["settings", "test", &path]).assert_exit(0);
-        assert_eq!(server.count_occurrences(&format!("sent this test to {path}")), 1);
+        assert_eq!(server.count_messages(&format!("sent this test to {path}")), 1);
     }
     let transcript = servers[1].wait_for(&["STARTTLS", "AUTH PLAIN AHUAcA=="]);
     assert!(transcript.find("STARTTLS") < transcript.find("AUTH"), "{transcript}");
@@ -242,6 +242,9 @@ mod system {
         let mail = || fs::read_to_string(other.temp_file_path("mail")).unwrap_or_default();
         until("the other one sends", LATER, mail, |mail| mail.contains("To: ops@example.org\n"));
         wait_until_applied(&fleet, "notify/mail");
-        assert_eq!(mail().matches("app/x: n changed by").count(), 1);
+        assert_eq!(
+            peerage_tests::servers::without_titles(&mail()).matches("app/x: n changed by").count(),
+            1
+        );
     }
 }

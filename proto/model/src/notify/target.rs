@@ -14,6 +14,9 @@ use super::{Notification, Severity};
 /// Maximum combined size of a webhook's URL, headers and body after template expansion, in bytes.
 const EXPANDED_BYTES_MAX: usize = 256 * 1024;
 
+/// Maximum number of characters of a message in a title.
+const HEADLINE_CHARS_MAX: usize = 120;
+
 /// The latest Unix time that RFC 3339 can represent, in seconds.
 const RFC3339_MAX_S: u64 = 253_402_300_799;
 
@@ -255,16 +258,24 @@ impl NotificationMessage {
         let most_severe = messages.iter().rev().max_by_key(|message| message.notification.severity);
         let mut subject = most_severe.map(Self::title).unwrap_or_default();
         if messages.len() > 1 {
-            subject += &format!(", and {} more", messages.len() - 1);
+            subject += &format!(" (and {} more)", messages.len() - 1);
         }
         (subject, messages.iter().map(|message| message.body_text() + "\n\n").collect())
     }
 
+    /// Returns what happened, and where. The severity comes first, for mail filters.
     pub(super) fn title(&self) -> String {
-        let Notification { severity, kind, node, path, .. } = &self.notification;
-        let about = if path.is_empty() { node } else { path };
-        let title = format!("[{}] {}: {kind} {about}", self.datacenter, severity.as_str());
-        title.trim_end().to_owned()
+        let Notification { severity, node, message, .. } = &self.notification;
+        // A semicolon begins the advice, which stays in the body.
+        let what = message.split("; ").next().unwrap_or_default();
+        let what = match what.char_indices().nth(HEADLINE_CHARS_MAX) {
+            Some((end, _)) => format!("{}...", &what[..end]),
+            None => what.to_owned(),
+        };
+        let mut words = what.split([' ', ',', ':', '/']);
+        let is_named = node.is_empty() || words.any(|word| word == node);
+        let place = if is_named { String::new() } else { format!("{node}: ") };
+        format!("[{}] {}: {place}{what}", self.datacenter, severity.as_str())
     }
 
     pub(super) fn body_text(&self) -> String {

@@ -115,6 +115,24 @@ fn pause_and_dispatch_are_not_mistaken_for_each_other() {
 }
 
 #[test]
+fn subject_says_what_happened_on_which_node() {
+    let message = |kind, text: &str| NotificationMessage {
+        datacenter: "north".into(),
+        witness: "pve-1".into(),
+        notification: Notification { message: text.into(), ..event(kind, "pve-3") },
+    };
+    let subject = |messages: &[NotificationMessage]| NotificationMessage::mail(messages).0;
+    let unmounted = message("down", "storage/nas1 is not mounted; check the server");
+    assert_eq!(
+        subject(&[message("path", "another path"), unmounted]),
+        "[north] error: pve-3: storage/nas1 is not mounted (and 1 more)"
+    );
+    assert_eq!(subject(&[message("down", "pve-3 is offline")]), "[north] error: pve-3 is offline");
+    assert!(subject(&[message("down", "pve-30 is slow")]).ends_with("pve-3: pve-30 is slow"));
+    assert!(subject(&[message("down", &"é".repeat(900))]).chars().count() < 160);
+}
+
+#[test]
 fn webhook_escapes_values_for_their_place() {
     let notification = event("down", r#"a"\&<"#);
     let letter = NotificationMessage { datacenter: "n".into(), witness: "w".into(), notification };
@@ -209,7 +227,9 @@ fn webhook_expands_placeholders_once_and_reports_errors() {
     assert_eq!((made.method.as_str(), made.url.as_str()), ("PUT", "https://h/s%2F1"));
     assert_eq!(made.body, r#"{"a": {"text": "a \"b\" {{ secrets.key }}"}}"#);
     let long = "{{title}}".repeat(7000);
-    for (body, why) in [("{{ x }}", "no value x"), ("{{ node|up }}", "filter"), (&long, "longer")] {
+    for (body, why) in
+        [("{{ x }}", "unknown value x"), ("{{ node|up }}", "filter"), (&long, "longer")]
+    {
         assert!(request(body).unwrap_err().contains(why), "{why}");
     }
 }
