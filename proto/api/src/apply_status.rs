@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Item, JsonResponse, Listed, Method, Operation};
+use super::{HasDetails, Item, JsonResponse, Listed, Method, Operation};
 
 /// Queries each node for whether it has a document and whether it has applied it. A member that
 /// does not respond within two seconds is listed as such.
@@ -55,6 +55,28 @@ impl Item for NodeApplyStatus {
     }
 }
 
+/// The apply status of a document on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Effect")]
+pub struct ApplyProgress {
+    /// The released fields.
+    #[serde(flatten)]
+    pub status: NodeApplyStatus,
+    /// The `by` of each use that the node is applying or has queued, so that waiting is enough.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pending: Vec<String>,
+}
+
+impl Item for ApplyProgress {
+    fn right(&self) -> Option<Right<'_>> {
+        self.status.right()
+    }
+}
+
+impl HasDetails for ListApplyStatus {
+    type Details = Listed<ApplyProgress>;
+}
+
 /// A feature that applies a document on a node, such as a template, a hook or a storage mount.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Use {
@@ -73,9 +95,9 @@ pub struct Use {
 
 impl Use {
     /// The reason of a use that the node has yet to apply.
-    pub const QUEUED: &str = "it is about to be done";
+    pub const QUEUED: &str = "it is waiting to be applied";
     /// The reason of a use that the node is applying.
-    pub const RUNNING: &str = "it is being done";
+    pub const RUNNING: &str = "it is being applied";
 
     /// The `by` of an entry that is no use, but has a warning in `at`.
     #[doc(hidden)]
@@ -83,7 +105,11 @@ impl Use {
 
     /// Returns whether the node will apply the document without anyone's help.
     pub fn is_pending(&self) -> bool {
-        matches!(self.why.as_deref(), Some(Self::QUEUED | Self::RUNNING))
+        // The last two are the wording of nodes on 8b12463e.
+        matches!(
+            self.why.as_deref(),
+            Some(Self::QUEUED | Self::RUNNING | "it is about to be done" | "it is being done")
+        )
     }
 }
 

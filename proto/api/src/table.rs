@@ -72,7 +72,7 @@ macro_rules! operations {
             $crate::settings::SetFields,
             $crate::settings::RemoveDocument,
             $crate::commit_confirm::ConfirmTrial,
-            $crate::apply_status::ListApplyStatus,
+            $crate::Detailed<$crate::apply_status::ListApplyStatus>,
             $crate::apply_status::TestTarget,
             $crate::section_status::ListSectionStatus,
             $crate::storage::ListStorage,
@@ -176,6 +176,7 @@ crate::operations!(are_in_table);
 are_in_table!(
     crate::node::Create,
     crate::access::SetPassword,
+    crate::apply_status::ListApplyStatus,
     crate::access::AddGrant,
     crate::access::ListGrants,
     crate::updates::ListUpdates,

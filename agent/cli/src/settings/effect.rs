@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use peerage_api::apply_status::Use;
-use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus};
+use peerage_api::Detailed;
+use peerage_api::apply_status::{ApplyProgress, ListApplyStatus, NodeApplyStatus, Use};
 use peerage_api::schema::{ListSections, SectionInfo};
 use peerage_api::settings::{Document, Fields, GetDocument, ListDocuments};
 use serde_json::Value;
@@ -27,9 +27,6 @@ const QUERY_GRACE: Duration = Duration::from_millis(300);
 
 /// Maximum number of documents whose status is awaited. Each query goes to every member.
 const AWAITED_DOCUMENTS_MAX: usize = 8;
-
-/// The reasons that a node gives while it is still applying a document.
-const PENDING_REASONS: [&str; 2] = [Use::QUEUED, Use::RUNNING];
 
 /// The longest chain of network documents: a subnet, its vnet and their zone.
 const NETWORK_DEPTH_MAX: usize = 3;
@@ -161,31 +158,34 @@ async fn await_warnings(
     let all = timeout_at(deadline, client.call(&request)).await.ok()?.ok()?;
     let document = all.iter().find(|document| document.path == path)?;
     let marks = timeout_at(deadline, StoredOnly::fetch(path, client)).await.ok()?;
-    let request = ListApplyStatus { path: path.to_owned() };
+    let request = Detailed(ListApplyStatus { path: path.to_owned() });
     let mut warnings = vec![format!(
         "whether {path} is in effect is not known yet: `peerage settings status {path}`"
     )];
     while let Ok(statuses) = timeout_at(deadline + QUERY_GRACE, client.call(&request)).await {
-        let statuses = statuses.ok()?;
-        let latest = statuses.iter().filter_map(|status| status.stamp.as_ref()).max();
-        let (mut nodes_by_reason, mut is_pending) = (BTreeMap::<&str, Vec<&str>>::new(), false);
-        for status in &statuses {
+        let progress = statuses.ok()?;
+        let latest = progress.iter().filter_map(|it| it.status.stamp.as_ref()).max();
+        let mut nodes_by_problem = BTreeMap::<NodeProblem, Vec<&str>>::new();
+        for node @ ApplyProgress { status, .. } in &progress {
             if is_meant_for_node(document, &all, &marks, (&status.name, &status.id))
-                && let Some(problem) = node_problem(status, path, latest)
+                && let Some(problem) = node_problem(node, path, latest)
             {
-                nodes_by_reason.entry(problem.reason).or_default().push(&status.name);
-                is_pending |= problem.is_pending;
+                nodes_by_problem.entry(problem).or_default().push(&status.name);
             }
         }
-        warnings = Vec::from_iter(nodes_by_reason.iter().map(|(reason, nodes)| {
+        let is_pending = nodes_by_problem.keys().any(|it| !matches!(it, NodeProblem::Failed(_)));
+        warnings = Vec::from_iter(nodes_by_problem.iter().map(|(problem, nodes)| {
             let nodes = nodes.join(", ");
-            match PENDING_REASONS.contains(reason) {
-                true => format!(
+            match problem {
+                NodeProblem::Applying => format!(
                     "{path} is still being applied on {nodes}: see `peerage settings status {path}`"
                 ),
-                false => format!("{path} is not in effect on {nodes}: {reason}"),
+                NodeProblem::Failed(reason) | NodeProblem::NotStarted(reason) => {
+                    format!("{path} is not in effect on {nodes}: {reason}")
+                }
             }
         }));
+        let statuses = Vec::from_iter(progress.into_iter().map(|it| it.status));
         warnings.extend(warnings_of(path, &statuses));
         if !is_pending || Instant::now() + POLL_INTERVAL >= deadline {
             break;
@@ -210,23 +210,24 @@ pub(super) fn warnings_of(path: &str, statuses: &[NodeApplyStatus]) -> Vec<Strin
 }
 
 /// Why a document is not in effect on a node.
-struct NodeProblem<'s> {
-    reason: &'s str,
-    /// Whether waiting may resolve it.
-    is_pending: bool,
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum NodeProblem<'s> {
+    /// Waiting does not resolve it.
+    Failed(&'s str),
+    NotStarted(&'s str),
+    Applying,
 }
 
 fn node_problem<'s>(
-    status: &'s NodeApplyStatus,
+    ApplyProgress { status, pending }: &'s ApplyProgress,
     path: &str,
     latest: Option<&String>,
 ) -> Option<NodeProblem<'s>> {
-    let problem = |reason, is_pending| Some(NodeProblem { reason, is_pending });
     if !status.answered {
-        return problem("the node does not answer", false);
+        return Some(NodeProblem::Failed("the node does not answer"));
     }
     if status.stamp.as_ref() != latest {
-        return problem("the change has not arrived yet", true);
+        return Some(NodeProblem::NotStarted("the change has not arrived yet"));
     }
     // The mirror, templates and hooks only pass the document on to other programs.
     let uses = status.uses.iter().filter(|usage| {
@@ -235,9 +236,34 @@ fn node_problem<'s>(
                 && !["templates/", "hooks/"].iter().any(|it| usage.by.starts_with(it))
     });
     if uses.clone().next().is_none() {
-        return problem("the node has not started to apply it", true);
+        return Some(NodeProblem::NotStarted("the node has not started to apply it"));
     }
-    let reasons = uses.filter_map(|usage| usage.why.as_deref());
-    let reason = reasons.min_by_key(|reason| PENDING_REASONS.contains(reason))?;
-    problem(reason, PENDING_REASONS.contains(&reason))
+    let problems = uses.filter_map(|usage| match pending.contains(&usage.by) {
+        true => Some(NodeProblem::Applying),
+        false => usage.why.as_deref().map(NodeProblem::Failed),
+    });
+    problems.min_by_key(|problem| *problem == NodeProblem::Applying)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn pending_write_is_recognized_by_its_field_whatever_the_reason_says() {
+        for (pending, expected) in [
+            (json!(["storage/a"]), NodeProblem::Applying),
+            (json!([]), NodeProblem::Failed("any text")),
+        ] {
+            let usage = json!({"by": "storage/a", "at": "/mnt", "stamp": null, "why": "any text"});
+            let node = json!({
+                "name": "a", "id": "1", "answered": true, "stamp": null, "uses": [usage],
+                "pending": pending,
+            });
+            let node = serde_json::from_value(node).unwrap();
+            assert_eq!(node_problem(&node, "storage/a", None), Some(expected));
+        }
+    }
 }

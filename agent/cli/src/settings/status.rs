@@ -2,6 +2,7 @@
 //! `settings test`, which sends a test message to a notification or metrics target.
 
 use clap::Args;
+use peerage_api::Detailed;
 use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget, Use};
 use peerage_api::settings::GetDocument;
 
@@ -20,11 +21,12 @@ pub(super) async fn print_apply_status(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let request = ListApplyStatus { path: args.path };
-    let statuses = console.with_progress("querying the nodes", client.call(&request)).await?;
+    let request = Detailed(ListApplyStatus { path: args.path });
+    let progress = console.with_progress("querying the nodes", client.call(&request)).await?;
     if console.wants_json() {
-        return console.print_json(&statuses);
+        return console.print_json(&progress);
     }
+    let (request, statuses) = (request.0, Vec::from_iter(progress.into_iter().map(|it| it.status)));
     console.print_table(&apply_status_table(&statuses))?;
     let latest = statuses.iter().filter_map(|effect| effect.stamp.as_ref()).max();
     let is_good = |effect: &&NodeApplyStatus| {

@@ -1,9 +1,11 @@
 //! Handlers that report the apply status of a document on each node, and that test notification and
 //! metric targets.
 
-use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget, Tested, Use};
+use peerage_api::apply_status::{
+    ApplyProgress, ListApplyStatus, NodeApplyStatus, TestTarget, Tested, Use,
+};
 use peerage_api::text::url_encoded;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, Detailed, ErrorCode};
 use peerage_crdt::{Document, Path, Replica};
 use peerage_model::access::Caller;
 use peerage_model::approval;
@@ -17,6 +19,21 @@ use super::{Agent, ApiResult, List, Serve, VisibilityFilter};
 
 /// The `by` of the use which says that a document has no effect.
 pub(super) const STORED_ONLY: &str = "schema";
+
+impl Serve<Detailed<ListApplyStatus>> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        Detailed(request): Detailed<ListApplyStatus>,
+    ) -> ApiResult<List<ApplyProgress>> {
+        let with_progress = |status: NodeApplyStatus| {
+            let pending = status.uses.iter().filter(|usage| usage.is_pending());
+            ApplyProgress { pending: pending.map(|usage| usage.by.clone()).collect(), status }
+        };
+        let statuses = self.serve(caller, request).await?.all();
+        Ok(List::from_vec(statuses.into_iter().map(with_progress).collect()))
+    }
+}
 
 impl Serve<ListApplyStatus> for Agent {
     async fn serve(
