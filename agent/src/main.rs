@@ -44,7 +44,8 @@ fn main() -> ExitCode {
         let restored = peerage_helper::restore_storage_main().inspect_err(|why| eprintln!("{why}"));
         return if restored.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
-    cli::handle_shell_completion(config::client_socket(None, &read_environment()));
+    let topics = TOPICS.iter().map(|topic| topic.name).collect();
+    peerage_cli::complete_with_topics(config::client_socket(None, &read_environment()), topics);
     let exit = match CommandLine::read_with_version(std::env::args_os(), VERSION) {
         Ok(line) => run_command(line),
         Err(exit) => exit,

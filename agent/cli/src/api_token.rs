@@ -3,6 +3,9 @@
 use clap::{Args, Subcommand};
 use peerage_api::access::{CreateToken, ListTokens, RevokeToken};
 
+use super::completion::{token_completer, user_completer};
+use super::confirm::Confirmation;
+use super::details::{find_named, print_details};
 use super::local_time::LifetimeArg;
 use super::table::Table;
 use super::text::or_unknown;
@@ -12,13 +15,24 @@ use super::{CliResult, Client, Console};
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
     /// Create a token and print it once
+    #[command(name = "add", alias = "create")]
     Create(CreateArgs),
     /// List the tokens, without their secrets
     List,
+    /// Show a token, without its secret
+    Show {
+        /// The token's name or id
+        #[arg(add = token_completer())]
+        name: String,
+    },
     /// Revoke a token permanently
+    #[command(name = "remove", alias = "revoke")]
     Revoke {
         /// The token's name or id
+        #[arg(add = token_completer())]
         name: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
@@ -27,14 +41,14 @@ pub struct CreateArgs {
     /// The token's name
     name: String,
     /// The user whose permissions the token gets
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", add = user_completer())]
     user: String,
     /// The token's scope: read (without secrets), secrets, all, or ROLE@PATH; may be repeated
     /// [default: read]
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,
     /// The token's lifetime or its expiry date, 0 for unlimited [default: 90d]
-    #[arg(long, value_name = "SPAN")]
+    #[arg(long = "expires", aliases = ["ttl", "until"], value_name = "SPAN")]
     ttl: Option<LifetimeArg>,
 }
 
@@ -88,7 +102,21 @@ pub(super) async fn run_token_command(
             }
             console.print_table(&table)
         }
-        TokenCommand::Revoke { name } => {
+        TokenCommand::Show { name } => {
+            let all = client.call(&ListTokens {}).await?;
+            let token = find_named("token", &name, all, |it| (&it.name, &it.id))?;
+            let rows = [
+                ("Name", &*token.name),
+                ("User", &token.user),
+                ("Scopes", &token.scopes.join(" ")),
+                ("Created", &token.created),
+                ("Expires", token.expires.as_deref().unwrap_or("never")),
+                ("Last used", token.used.as_deref().unwrap_or_default()),
+            ];
+            print_details(&token, &rows, console)
+        }
+        TokenCommand::Revoke { name, confirmation } => {
+            confirmation.ask(&format!("Revoke the token {name} permanently?"), console)?;
             let token = client.call(&RevokeToken { token: name }).await?;
             if console.wants_json() {
                 return console.print_json(&token);

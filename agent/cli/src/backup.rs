@@ -88,6 +88,8 @@ pub(super) async fn run_backup(
     console: &mut Console,
 ) -> CliResult {
     let (file, force) = (args.file.clone(), args.force);
+    let name = file.to_string_lossy();
+    super::habits::hint_if_verb(&name, "the file to write", "backup-schedule show", console);
     let is_stdout = is_standard_stream(&file)
         || ["/dev/stdout", "/dev/fd/1"].iter().any(|it| file == Path::new(it));
     if is_stdout || fs::metadata(&file).is_ok_and(|metadata| metadata.file_type().is_fifo()) {

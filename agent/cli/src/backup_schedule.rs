@@ -6,6 +6,7 @@ use peerage_api::backup_schedule::{
 };
 use peerage_api::{Detailed, HumanDuration, Span};
 
+use super::confirm::Confirmation;
 use super::table::Table;
 use super::{CliResult, Client, Console, passphrase};
 
@@ -40,7 +41,7 @@ pub enum ScheduleCommand {
         passphrase_stdin: bool,
     },
     /// End the scheduled backups. The files stay
-    Remove,
+    Remove(Confirmation),
 }
 
 pub(super) async fn run_schedule_command(
@@ -61,7 +62,8 @@ pub(super) async fn run_schedule_command(
             });
             Some(scheduled)
         }
-        ScheduleCommand::Remove => {
+        ScheduleCommand::Remove(confirmation) => {
+            confirmation.ask("Stop making scheduled backups?", console)?;
             let removed = client.call(&Detailed(RemoveBackupSchedule {})).await?;
             if let Some(removed) = removed.as_ref().filter(|_| !console.wants_json()) {
                 console.print_info(format_args!(

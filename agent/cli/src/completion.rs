@@ -1,5 +1,5 @@
-//! Shell completion. clap completes commands and options. This module adds settings paths, field
-//! names and node names, which it fetches from the agent.
+//! Shell completion. clap completes commands and options. This module adds the names of objects,
+//! settings paths and fields, which it fetches from the agent.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -8,15 +8,17 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use clap::CommandFactory;
+use clap::Command;
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate};
+use peerage_api::access::{ListGroups, ListRoles, ListTokens, ListUsers};
 use peerage_api::certs::{ListAccounts, ListCerts, ListPlugins, open_directories};
+use peerage_api::guests::GetTree;
 use peerage_api::members::ListMembers;
 use peerage_api::schema::ListSections;
 use peerage_api::settings::{GetDocument, ListDocuments};
 use peerage_api::{FiniteResponse, Operation, Output};
 
-use super::{Client, CommandLine};
+use super::Client;
 
 /// Timeout for a completion request to the agent.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -25,10 +27,69 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// given arguments.
 static SOCKET: OnceLock<PathBuf> = OnceLock::new();
 
-/// If the shell requested completions, prints them and exits the process. Otherwise does nothing.
-pub fn handle_shell_completion(socket: PathBuf) {
-    let _ = SOCKET.set(socket);
-    CompleteEnv::with_factory(CommandLine::command).complete();
+/// The names of the guide's topics, which this crate does not contain.
+static TOPICS: OnceLock<Vec<&'static str>> = OnceLock::new();
+
+/// If the shell requested completions of these commands, prints them and exits the process.
+pub(super) fn complete(commands: fn() -> Command, socket: PathBuf, topics: Vec<&'static str>) {
+    let _ = (SOCKET.set(socket), TOPICS.set(topics));
+    CompleteEnv::with_factory(commands).complete();
+}
+
+pub(super) fn topic_completer() -> ArgValueCompleter {
+    name_completer(|| Some(TOPICS.get()?.iter().map(|name| (*name).to_owned()).collect()))
+}
+
+pub(super) fn user_completer() -> ArgValueCompleter {
+    name_completer(user_names)
+}
+
+pub(super) fn group_completer() -> ArgValueCompleter {
+    name_completer(group_names)
+}
+
+pub(super) fn role_completer() -> ArgValueCompleter {
+    name_completer(|| Some(query_agent(&ListRoles {})?.into_iter().map(|it| it.name).collect()))
+}
+
+pub(super) fn token_completer() -> ArgValueCompleter {
+    name_completer(|| Some(query_agent(&ListTokens {})?.into_iter().map(|it| it.name).collect()))
+}
+
+/// Completes `user:NAME` and `group:NAME`.
+pub(super) fn grantee_completer() -> ArgValueCompleter {
+    name_completer(|| {
+        let users = user_names()?.into_iter().map(|name| format!("user:{name}"));
+        Some(users.chain(group_names()?.into_iter().map(|name| format!("group:{name}"))).collect())
+    })
+}
+
+/// Completes guests as `NODE/NAME`.
+pub(super) fn guest_completer() -> ArgValueCompleter {
+    name_completer(|| {
+        let tree = query_agent(&GetTree { target: String::new(), bare: false })?;
+        let guests = tree.into_iter().flat_map(|branch| branch.guests);
+        let names = BTreeSet::from_iter(guests.map(|it| format!("{}/{}", it.node, it.name)));
+        Some(Vec::from_iter(names))
+    })
+}
+
+/// Completes the names of the documents in a section.
+pub(super) fn object_completer(section: &'static str) -> ArgValueCompleter {
+    name_completer(move || {
+        let prefix = format!("{section}/");
+        let request = ListDocuments { prefix: prefix.clone(), ..ListDocuments::default() };
+        let documents = query_agent(&request)?.into_iter();
+        documents.map(|it| it.path.strip_prefix(&prefix).map(str::to_owned)).collect()
+    })
+}
+
+fn user_names() -> Option<Vec<String>> {
+    Some(query_agent(&ListUsers {})?.into_iter().map(|user| user.name).collect())
+}
+
+fn group_names() -> Option<Vec<String>> {
+    Some(query_agent(&ListGroups {})?.into_iter().map(|group| group.name).collect())
 }
 
 /// Completes member names.
@@ -177,7 +238,10 @@ fn matching_candidates(
     current: &OsStr,
 ) -> Vec<CompletionCandidate> {
     let current = current.to_string_lossy();
-    let fitting = all.filter(|(value, _)| value.starts_with(&*current));
+    // Other nodes choose some of the names, and the shell inserts a candidate as it is.
+    let is_plain = |c: char| c.is_alphanumeric() || "-_.,:/@+=~".contains(c);
+    let fitting =
+        all.filter(|(value, _)| value.starts_with(&*current) && value.chars().all(is_plain));
     let candidate = |(value, about): (String, String)| {
         let about = (!about.is_empty()).then(|| about.into());
         CompletionCandidate::new(value).help(about)

@@ -11,7 +11,7 @@ use super::{CliResult, Client, Console};
 #[derive(Debug, Args)]
 pub struct EventsArgs {
     /// Keep printing new events
-    #[arg(long, short)]
+    #[arg(long, short, alias = "watch")]
     follow: bool,
     #[command(flatten)]
     gaps: GapArgs,

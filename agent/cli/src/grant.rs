@@ -5,6 +5,8 @@ use peerage_api::Detailed;
 use peerage_api::Span;
 use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants, RemoveGrant};
 
+use super::completion::{grantee_completer, role_completer};
+use super::confirm::Confirmation;
 use super::local_time::LifetimeArg;
 use super::table::Table;
 use super::text::or_unknown;
@@ -25,6 +27,8 @@ pub enum GrantCommand {
         /// [default: remove it permanently]
         #[arg(long = "for", value_name = "SPAN")]
         lasts: Option<Span>,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
@@ -32,10 +36,10 @@ pub enum GrantCommand {
 pub struct AddArgs {
     /// The user or group: user:NAME, group:NAME, token:NAME, or local:group and local:others for
     /// local users of the hosts, with @NODE for one host
-    #[arg(long, value_name = "WHOM")]
+    #[arg(long, value_name = "WHOM", add = grantee_completer())]
     to: String,
     /// The role; `peerage role list` shows them
-    #[arg(long, value_name = "ROLE")]
+    #[arg(long, value_name = "ROLE", add = role_completer())]
     role: String,
     /// The path, such as / for everything, /settings/storage or /nodes/pve-1
     #[arg(long, value_name = "PATH")]
@@ -44,13 +48,13 @@ pub struct AddArgs {
     #[arg(long)]
     no_propagate: bool,
     /// Expire after this time, such as 2h, or on a date [default: never]
-    #[arg(long, value_name = "SPAN")]
+    #[arg(long = "expires", aliases = ["ttl", "until"], value_name = "SPAN")]
     until: Option<LifetimeArg>,
-    /// The reason for the grant, stored as a comment
-    #[arg(long, value_name = "TEXT")]
+    /// A comment, such as the reason for the permission
+    #[arg(long = "comment", alias = "reason", value_name = "TEXT")]
     reason: Option<String>,
     /// Deny the role's privileges on the path, overriding all other grants
-    #[arg(long)]
+    #[arg(long = "deny", alias = "forbid")]
     forbid: bool,
 }
 
@@ -76,7 +80,10 @@ pub(super) async fn run_grant_command(
             Ok(())
         }
         GrantCommand::List => list_grants(client, console).await,
-        GrantCommand::Remove { id, lasts } => {
+        GrantCommand::Remove { id, lasts, confirmation } => {
+            if lasts.is_none() {
+                confirmation.ask(&format!("Remove the permission {id} permanently?"), console)?;
+            }
             let before = match lasts {
                 Some(lasts) => format!("suspended for {lasts}: "),
                 None => "removed: ".to_owned(),

@@ -7,6 +7,9 @@ use peerage_api::access::{
 };
 use peerage_api::{ApiError, ErrorCode};
 
+use super::completion::{group_completer, role_completer};
+use super::confirm::Confirmation;
+use super::details::{find_named, print_details};
 use super::table::Table;
 use super::{CliResult, Client, Console};
 
@@ -18,7 +21,7 @@ pub enum GroupCommand {
         /// The group's name
         name: String,
         /// Make the new group a member of this parent group; may be repeated
-        #[arg(long, value_name = "GROUP")]
+        #[arg(long, value_name = "GROUP", add = group_completer())]
         group: Vec<String>,
         /// A comment
         #[arg(long, value_name = "TEXT")]
@@ -26,9 +29,16 @@ pub enum GroupCommand {
     },
     /// List the groups and their users
     List,
+    /// Show a group and its users
+    Show {
+        /// The group's name or id
+        #[arg(add = group_completer())]
+        name: String,
+    },
     /// Change a group
     Set {
         /// The group's name or id
+        #[arg(add = group_completer())]
         group: String,
         /// The group's new name
         #[arg(long, value_name = "NAME")]
@@ -37,16 +47,19 @@ pub enum GroupCommand {
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
         /// Add the group to this parent group; may be repeated
-        #[arg(long, visible_alias = "group", value_name = "GROUP")]
+        #[arg(long, visible_alias = "group", value_name = "GROUP", add = group_completer())]
         join: Vec<String>,
         /// Remove the group from this parent group; may be repeated
-        #[arg(long, value_name = "GROUP")]
+        #[arg(long, value_name = "GROUP", add = group_completer())]
         quit: Vec<String>,
     },
     /// Remove a group and its grants permanently; its users are kept
     Remove {
         /// The group's name or id
+        #[arg(add = group_completer())]
         name: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
@@ -69,7 +82,20 @@ pub(super) async fn run_group_command(
             let group = client.call(&request).await?;
             print_group_result(&group, "is changed", console)
         }
-        GroupCommand::Remove { name } => {
+        GroupCommand::Show { name } => {
+            let all = client.call(&ListGroups {}).await?;
+            let group = find_named("group", &name, all, |it| (&it.name, &it.id))?;
+            let rows = [
+                ("Name", &*group.name),
+                ("Member of", &group.groups.join(" ")),
+                ("Users", &group.users.join(" ")),
+                ("Comment", group.comment.as_deref().unwrap_or_default()),
+            ];
+            print_details(&group, &rows, console)
+        }
+        GroupCommand::Remove { name, confirmation } => {
+            let question = format!("Remove the group {name} and its permissions permanently?");
+            confirmation.ask(&question, console)?;
             let removal = client.call(&RemoveGroup { group: name }).await?;
             print_removal_result(&removal, "group", console)
         }
@@ -135,7 +161,7 @@ pub enum RoleCommand {
         /// The role's name
         name: String,
         /// The role's privileges, such as settings.audit; `peerage role list` shows all
-        #[arg(required = true)]
+        #[arg(required = true, value_name = "PRIVILEGE")]
         rights: Vec<String>,
         /// A comment
         #[arg(long, value_name = "TEXT")]
@@ -143,11 +169,19 @@ pub enum RoleCommand {
     },
     /// List the roles and their privileges
     List,
+    /// Show a role and its privileges
+    Show {
+        /// The role's name or id
+        #[arg(add = role_completer())]
+        name: String,
+    },
     /// Change a role that is not built in
     Set {
         /// The role's name or id
+        #[arg(add = role_completer())]
         role: String,
         /// The complete new list of privileges; if omitted, they stay unchanged
+        #[arg(value_name = "PRIVILEGE")]
         rights: Vec<String>,
         /// The role's new name
         #[arg(long, value_name = "NAME")]
@@ -159,7 +193,10 @@ pub enum RoleCommand {
     /// Remove a role that is not built in, and its grants
     Remove {
         /// The role's name or id
+        #[arg(add = role_completer())]
         name: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
@@ -194,7 +231,20 @@ pub(super) async fn run_role_command(
             let role = client.call(&request).await?;
             print_role_result(&role, "is changed", console)
         }
-        RoleCommand::Remove { name } => {
+        RoleCommand::Show { name } => {
+            let all = client.call(&ListRoles {}).await?;
+            let role = find_named("role", &name, all, |it| (&it.name, &it.id))?;
+            let rows = [
+                ("Name", &*role.name),
+                ("Built in", if role.built_in { "yes" } else { "no" }),
+                ("Privileges", &role.rights.join(" ")),
+                ("Comment", role.comment.as_deref().unwrap_or_default()),
+            ];
+            print_details(&role, &rows, console)
+        }
+        RoleCommand::Remove { name, confirmation } => {
+            let question = format!("Remove the role {name} and its permissions permanently?");
+            confirmation.ask(&question, console)?;
             let removal = client.call(&RemoveRole { role: name }).await?;
             print_removal_result(&removal, "role", console)
         }

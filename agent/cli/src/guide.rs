@@ -6,5 +6,6 @@ use clap::Args;
 #[derive(Debug, Clone, Args)]
 pub struct GuideArgs {
     /// The topic; if omitted, the topics are listed
+    #[arg(add = crate::completion::topic_completer())]
     pub topic: Option<String>,
 }

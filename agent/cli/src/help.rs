@@ -1,40 +1,35 @@
-//! Groups the commands in `peerage --help` under headings, which clap does only for options.
+//! Assembles the tree of commands, and groups them in `peerage --help` under headings, which clap does
+//! only for options.
 
-use clap::Command;
+use clap::{Command, CommandFactory as _};
+
+use super::settings::objects;
+use super::{CommandLine, examples, habits};
 
 /// The headings and their commands, in the order in which they are shown.
 const GROUPS: [(&str, &[&str]); 8] = [
-    (
-        "Cluster",
-        &[
-            "create",
-            "invite",
-            "join",
-            "inspect",
-            "status",
-            "members",
-            "events",
-            "reachability",
-            "reconnect",
-            "remove",
-            "leave",
-            "import",
-        ],
-    ),
-    (
-        "Nodes and guests",
-        &["tree", "top", "guests", "guest", "node", "rename", "links", "who-has", "inventory"],
-    ),
+    ("Cluster", &["create", "invite", "join", "status", "reconnect", "leave", "import"]),
+    ("Nodes and guests", &["node", "guest", "tree", "top", "links", "who-has"]),
+    ("Settings", &["storage", "network", "notification", "settings"]),
     ("Maintenance", &["updates", "rollout", "backup", "backup-schedule", "restore"]),
-    ("Diagnosis", &["tasks", "task", "logs", "doctor"]),
-    ("Settings", &["settings", "storage"]),
+    ("Diagnosis", &["doctor", "task", "events", "logs"]),
     ("Certificates", &["cert", "acme", "ca"]),
     ("Access", &["ui", "user", "group", "role", "grant", "token"]),
     ("Service", &["agent", "helper", "config", "reset", "demo", "guide"]),
 ];
 
+/// Returns all commands, with their synonyms and examples.
+pub fn command_tree() -> Command {
+    let root = CommandLine::command().subcommands(objects::added_commands());
+    let root = root.mut_subcommands(|noun| match noun.get_name() {
+        "storage" => habits::with_synonyms(objects::STORAGE.describe(noun)),
+        _ => habits::with_synonyms(noun),
+    });
+    with_command_groups(examples::with_examples(root, "peerage"))
+}
+
 /// Returns the top-level command with a help template that lists its subcommands by group.
-pub(super) fn with_command_groups(root: Command) -> Command {
+fn with_command_groups(root: Command) -> Command {
     let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
     let width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
     let mut template = "{before-help}{usage-heading} {usage}\n".to_owned();
@@ -51,37 +46,79 @@ pub(super) fn with_command_groups(root: Command) -> Command {
 
 #[cfg(test)]
 mod tests {
-    use clap::{CommandFactory, Parser};
+    use std::ffi::OsString;
+
+    use peerage_api::Exit;
 
     use super::*;
-    use crate::CommandLine;
+
+    fn read(line: &str) -> Result<String, Exit> {
+        let words = ["peerage"].into_iter().chain(line.split(' ')).map(OsString::from);
+        CommandLine::read(words).map(|line| format!("{line:?}"))
+    }
 
     #[test]
     fn help_lists_every_command_once() {
-        let root = CommandLine::command();
-        let help = with_command_groups(root.clone()).render_help().to_string();
-        for name in root.get_subcommands().map(Command::get_name) {
+        let mut root = command_tree();
+        root.clone().debug_assert();
+        let help = root.render_help().to_string();
+        let visible = Vec::from_iter(root.get_subcommands().filter(|it| !it.is_hide_set()));
+        for name in visible.iter().map(|it| it.get_name()) {
             assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name}: {help}");
         }
         let grouped: usize = GROUPS.iter().map(|(_, names)| names.len()).sum();
-        assert_eq!(grouped, root.get_subcommands().count(), "a group names no command");
-        assert!(help.contains("\nNodes and guests:\n  tree "), "{help}");
+        assert_eq!(grouped, visible.len(), "a group names no command");
+        assert!(help.contains("\nNodes and guests:\n  node "), "{help}");
         assert!(help.contains("--socket") && help.contains("Exit codes"), "{help}");
     }
 
     #[test]
-    fn old_command_names_still_work_as_aliases() {
-        let parse =
-            |line: &str| format!("{:?}", CommandLine::try_parse_from(line.split(' ')).unwrap());
+    fn old_spellings_and_synonyms_mean_the_same() {
         for (name, alias) in [
-            ("peerage helper --listen x", "peerage hands --listen x"),
-            ("peerage reconnect TOKEN", "peerage meet TOKEN"),
+            ("helper --listen x", "hands --listen x"),
+            ("reconnect TOKEN", "meet TOKEN"),
+            ("settings resolve a/b c --take mine", "settings settle a/b c --take mine"),
+            ("settings get a/b", "settings show a/b"),
+            ("user list", "user ls"),
+            ("user remove list -y", "user rm list --yes"),
+            ("acme plugin remove a", "acme plugin rm a"),
+            ("network remove a", "network delete a"),
+            ("token add a --user b --expires 1d", "token create a --user b --ttl 1d"),
+            ("token remove a", "token revoke a"),
+            ("invite remove a", "invite revoke a"),
+            ("invite --expires 1d", "invite --ttl 1d"),
+            ("user add a --expires 1d", "user add a --until 1d"),
             (
-                "peerage settings resolve a/b c --take mine",
-                "peerage settings settle a/b c --take mine",
+                "grant add --to a --role b --path / --expires 1d --deny --comment c",
+                "grant add --to a --role b --path / --until 1d --forbid --reason c",
             ),
+            ("acme account set a --contact b", "acme account update a --contact b"),
+            ("members --follow", "members --watch"),
+            ("top -f", "top -w"),
+            ("events --follow", "events --watch"),
+            ("cert renew a --detach", "cert renew a --no-wait"),
+            ("node drain a --detach", "node drain a --no-wait"),
+            ("guest stop a/b", "guest shutdown a/b"),
         ] {
-            assert_eq!(parse(name), parse(alias));
+            assert_eq!(read(name).unwrap(), read(alias).unwrap());
         }
+    }
+
+    #[test]
+    fn verbs_stay_arguments_of_the_released_commands() {
+        for noun in ["backup", "guests", "updates", "links", "rollout"] {
+            for word in ["list", "ls", "show", "help", "update"] {
+                let line = read(&format!("{noun} {word}")).unwrap();
+                assert!(line.contains(&format!("{word:?}")), "{line}");
+            }
+        }
+    }
+
+    #[test]
+    fn help_is_a_command_at_every_level() {
+        for line in ["help", "help user add", "user help", "--json help node", "acme help plugin"] {
+            assert_eq!(read(line), Err(Exit::Done), "{line}");
+        }
+        assert_eq!(read("help nothing"), Err(Exit::Usage));
     }
 }

@@ -4,6 +4,8 @@ use clap::{Args, Subcommand};
 use peerage_api::invites::{CreateInvite, CreatedInvite, Invite, ListInvites, RevokeInvite, Uses};
 use peerage_api::{ApiError, ErrorCode};
 
+use super::confirm::Confirmation;
+use super::inspect::{InspectArgs, inspect_join_information};
 use super::local_time::LifetimeArg;
 use super::qr::TerminalQr;
 use super::table::Table;
@@ -15,8 +17,14 @@ use super::{CliResult, Client, Console};
 pub struct InviteArgs {
     #[command(subcommand)]
     command: Option<InviteCommand>,
+    #[command(flatten)]
+    new: NewInvitationArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct NewInvitationArgs {
     /// How long the invitation is valid, such as 90s, 15m, 24h or 7d, or until a date [default: 24h]
-    #[arg(long, value_name = "SPAN")]
+    #[arg(long = "expires", aliases = ["ttl", "until"], value_name = "SPAN")]
     ttl: Option<LifetimeArg>,
     /// How many nodes can join with the invitation; anyone who sees it can join until it is used up
     #[arg(long, value_name = "N|any", default_value_t)]
@@ -38,45 +46,57 @@ pub struct InviteArgs {
 
 #[derive(Debug, Subcommand)]
 enum InviteCommand {
+    /// Print Join Information for another node, like `peerage invite` alone
+    Add(NewInvitationArgs),
     /// List the invitations, without their secrets
     List,
+    /// Show the contents of Join Information without using it
+    Inspect(InspectArgs),
     /// Revoke an invitation
+    #[command(name = "remove", alias = "revoke")]
     Revoke {
         /// The invitation's id or id prefix
         id: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
-pub(super) async fn run_invite_command(
-    args: InviteArgs,
-    client: &Client,
-    console: &mut Console,
-) -> CliResult {
-    let request = CreateInvite {
-        ttl: args.ttl.map(|it| it.resolve(console)),
-        uses: args.uses,
-        node_name: args.node_name,
-        strict: args.strict,
-        no_secret: args.no_secret,
-    };
-    match args.command {
-        None => create_invitation(request, args.qr, client, console).await,
-        Some(_) if request != CreateInvite::default() || args.qr => {
-            let message = "the options of `peerage invite` only apply to a new invitation";
-            let hint = "use `peerage invite list` and `peerage invite revoke ID` without them";
-            Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into())
-        }
-        Some(InviteCommand::List) => list_invitations(client, console).await,
-        Some(InviteCommand::Revoke { id }) => revoke_invitation(id, client, console).await,
+impl NewInvitationArgs {
+    fn into_request(self, console: &mut Console) -> CreateInvite {
+        let Self { ttl, uses, node_name, strict, no_secret, qr: _ } = self;
+        CreateInvite { ttl: ttl.map(|it| it.resolve(console)), uses, node_name, strict, no_secret }
     }
 }
 
-async fn create_invitation(
-    request: CreateInvite,
-    qr: bool,
+pub(super) async fn run_invite_command(
+    InviteArgs { command, new }: InviteArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
+    let Some(command) = command else { return create_invitation(new, client, console).await };
+    if new.qr || new.into_request(console) != CreateInvite::default() {
+        let message = "the options of `peerage invite` only apply to a new invitation";
+        let hint = "put the subcommand directly after `peerage invite`";
+        return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
+    }
+    match command {
+        InviteCommand::Add(new) => create_invitation(new, client, console).await,
+        InviteCommand::List => list_invitations(client, console).await,
+        InviteCommand::Inspect(args) => inspect_join_information(args, client, console).await,
+        InviteCommand::Revoke { id, confirmation } => {
+            confirmation.ask(&format!("Revoke the invitation {id} permanently?"), console)?;
+            revoke_invitation(id, client, console).await
+        }
+    }
+}
+
+pub(super) async fn create_invitation(
+    args: NewInvitationArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let (qr, request) = (args.qr, args.into_request(console));
     let invite = console.with_progress("querying the agent", client.call(&request)).await?;
     invite.warnings.iter().for_each(|warning| console.warn(warning));
     let picture = qr.then(|| TerminalQr::encode(&invite.token));

@@ -16,17 +16,21 @@ mod client;
 mod compat;
 mod completion;
 pub mod config;
+mod confirm;
 mod connect_error;
 mod console;
 mod create;
 mod demo;
+mod details;
 pub mod doctor;
 mod events;
+mod examples;
 mod follow;
 mod grant;
 mod group;
 mod guests;
 mod guide;
+mod habits;
 mod help;
 mod helper;
 mod import;
@@ -68,16 +72,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use agent::AgentCommandLine;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{FromArgMatches, Parser, Subcommand};
 use peerage_api::{ApiError, ErrorCode, Exit};
 
 pub use agent::AgentArgs;
 pub use allowlist_file::{AllowlistEntry, AllowlistFile, OpenAllowlist};
 pub use client::Client;
-pub use completion::handle_shell_completion;
 pub use console::{Console, Terminal};
 pub use demo::DemoArgs;
 pub use guide::GuideArgs;
+pub use help::command_tree;
 pub use helper::HelperArgs;
 pub use offline::{Backups, ListMissingSecrets};
 pub use reset::reset_stopped;
@@ -97,6 +101,7 @@ const ABOUT: &str = "peerage joins Linux hosts into one cluster, without a maste
 const AFTER_HELP: &str = "\
 Exit codes: 0 done; 1 failed; 2 usage; 3 not found; 4 refused; 5 the agent cannot be reached;
 6 done here, but --wait was not reached in time.
+Examples for a command: peerage help COMMAND
 To try it on this host alone: peerage demo";
 
 /// The parsed command line.
@@ -134,30 +139,35 @@ pub enum Command {
     /// Print Join Information for another node
     Invite(invite::InviteArgs),
     /// Show the contents of Join Information without using it
+    #[command(hide = true)]
     Inspect(inspect::InspectArgs),
     /// Join a cluster with its Join Information
     Join(join::JoinArgs),
-    /// Reconnect to members that this node can no longer find, using Join Information from one of
-    /// them
+    /// Reconnect to members whose addresses have changed
+    ///
+    /// This needs Join Information from one of them.
     #[command(name = "reconnect", alias = "meet")]
     Meet(reconnect::ReconnectArgs),
     /// Show the status of this node
     Status,
     /// List the members of the cluster
+    #[command(hide = true)]
     Members(members::MembersArgs),
     /// Show the Data Center with its nodes and their guests
     Tree(guests::tree::TreeArgs),
     /// List the VMs and containers of all nodes
+    #[command(hide = true)]
     Guests(guests::list::GuestsArgs),
-    /// Show, start, stop and tag guests
-    #[command(subcommand, after_help = guests::guest::EXAMPLES)]
+    /// List, start, stop and tag the VMs and containers of all nodes
+    #[command(subcommand)]
     Guest(guests::guest::GuestCommand),
     /// Find the node or the guest that has an address or a name
     WhoHas(guests::list::WhoHasArgs),
-    /// Drain, resume, reboot, shut down and tag nodes, and acknowledge their alerts
+    /// List, add, remove, drain and reboot nodes
     #[command(subcommand)]
     Node(guests::node::NodeCommand),
     /// Print the hosts with their addresses, for other tools such as Ansible
+    #[command(hide = true)]
     Inventory(inventory::InventoryArgs),
     /// Show or set the addresses of this node and the others
     ///
@@ -167,12 +177,14 @@ pub enum Command {
     /// `peerage links auto`.
     Links(links::LinksArgs),
     /// Show which nodes reach each other, as reported by each node
+    #[command(hide = true)]
     Reachability(reachability::ReachabilityArgs),
     /// Show the CPU, memory, disk and network usage of each node
     Top(top::TopArgs),
     /// List who did what on all nodes, and with which result
+    #[command(hide = true)]
     Tasks(tasks::TasksArgs),
-    /// Show a task with its output
+    /// Show who did what on all nodes, and with which result
     #[command(subcommand)]
     Task(tasks::TaskCommand),
     /// Show the log of a node's agent
@@ -182,17 +194,19 @@ pub enum Command {
     /// Show the pending package updates of all nodes, and which need a reboot
     Updates(updates::UpdatesArgs),
     /// Run a command, such as an upgrade, on one node at a time
-    #[command(after_help = rollout::EXAMPLES, subcommand_negates_reqs = true, subcommand_value_name = "ACTION")]
+    #[command(subcommand_negates_reqs = true, subcommand_value_name = "ACTION")]
     Rollout(rollout::RolloutArgs),
     /// Make encrypted backups to a storage at intervals
     #[command(subcommand)]
     BackupSchedule(backup_schedule::ScheduleCommand),
-    /// Show the state and usage of the storages
+    /// Manage storages, and show their state and usage
     #[command(subcommand)]
-    Storage(storage::StorageCommand),
+    Storage(settings::objects::ObjectCommand),
     /// Rename a member
+    #[command(hide = true)]
     Rename(members::RenameArgs),
     /// Remove a member from the cluster permanently
+    #[command(hide = true)]
     Remove(members::RemoveArgs),
     /// Leave the cluster
     Leave(leave::LeaveArgs),
@@ -213,13 +227,13 @@ pub enum Command {
     #[command(subcommand)]
     Import(import::ImportCommand),
     /// Order, renew and deploy certificates
-    #[command(subcommand, after_help = certs::cert::EXAMPLES)]
+    #[command(subcommand)]
     Cert(certs::cert::CertCommand),
     /// Manage the ACME accounts and plugins that all nodes use to order certificates
-    #[command(subcommand, after_help = certs::ACME_EXAMPLES)]
+    #[command(subcommand)]
     Acme(certs::AcmeCommand),
     /// Manage the cluster's internal certificate authority
-    #[command(subcommand, after_help = certs::ca::EXAMPLES)]
+    #[command(subcommand)]
     Ca(certs::ca::CaCommand),
     /// Show the event log
     Events(events::EventsArgs),
@@ -280,10 +294,19 @@ impl CommandLine {
             let command = Some(Command::Agent(args));
             return Ok(Self { socket, through: None, json: false, command });
         }
-        let mut command = help::with_command_groups(Self::command()).version(version);
-        let parsed = command.try_get_matches_from_mut(&arguments).and_then(|mut matches| {
-            Self::from_matches(&mut matches).map_err(|error| error.format(&mut command))
+        let mut command = command_tree().version(version);
+        let matches = command.try_get_matches_from_mut(&arguments).or_else(|error| {
+            match habits::as_help_request(&error, &arguments) {
+                Some(arguments) => command.try_get_matches_from_mut(arguments),
+                None => Err(error),
+            }
         });
+        let parsed = match matches {
+            Ok(mut matches) => {
+                Self::from_matches(&mut matches).map_err(|error| error.format(&mut command))
+            }
+            Err(error) => Err(habits::point_to_command(error, &mut command)),
+        };
         parsed.map_err(|error| {
             if !error.use_stderr() {
                 // Help or the version was requested, so this is not a failure. A closed pipe is
@@ -304,6 +327,15 @@ impl CommandLine {
     }
 
     fn from_matches(matches: &mut clap::ArgMatches) -> Result<Self, clap::Error> {
+        if let Some(object) = settings::objects::from_root_matches(matches) {
+            let (kind, command) = object?;
+            return Ok(Self {
+                socket: matches.remove_one("socket"),
+                through: matches.remove_one("through"),
+                json: matches.get_flag("json"),
+                command: Some(Command::Settings(settings::SettingsCommand::Object(kind, command))),
+            });
+        }
         let allowlist = allowlist::AllowlistCommand::from_root_matches(matches)?;
         let line = Self::from_arg_matches_mut(matches)?;
         Ok(Self { command: allowlist.map(Command::Allowlist).or(line.command), ..line })
@@ -349,7 +381,7 @@ pub async fn run_with_client(command: Command, client: Client, console: &mut Con
         }
         Command::Top(args) => top::print_usage(args, &client, console).await,
         Command::Tasks(args) => tasks::list_tasks(args, &client, console).await,
-        Command::Task(command) => tasks::show_task(command, &client, console).await,
+        Command::Task(command) => tasks::run_task_command(command, &client, console).await,
         Command::Logs(args) => logs::print_agent_log(args, &client, console).await,
         Command::Doctor(args) => return doctor::run(args, None, &client, console).await,
         Command::Updates(args) => updates::print_updates(args, &client, console).await,
@@ -390,6 +422,16 @@ pub async fn run_with_client(command: Command, client: Client, console: &mut Con
         }
     };
     console.report_outcome(outcome)
+}
+
+/// If the shell requested completions, prints them and exits the process. Otherwise does nothing.
+pub fn handle_shell_completion(socket: PathBuf) {
+    complete_with_topics(socket, Vec::new());
+}
+
+/// Like [`handle_shell_completion`], and also completes these topics of the guide.
+pub fn complete_with_topics(socket: PathBuf, topics: Vec<&'static str>) {
+    completion::complete(command_tree, socket, topics);
 }
 
 /// Prints the quick-start text, which lists the commands that set up a cluster.

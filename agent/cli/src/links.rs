@@ -58,6 +58,7 @@ pub(super) async fn run_links_command(
     let links = match (args.command, args.node) {
         (None, None) => console.with_progress(waiting, client.call(&GetLinks {})).await?,
         (None, Some(node)) => {
+            super::habits::hint_if_verb(&node, "the name of a node", "links", console);
             let links = console.with_progress(waiting, client.call(&GetNodeLinks { node })).await?;
             return print_node_links(&links, console);
         }

@@ -16,6 +16,8 @@ use peerage_api::{ApiError, ErrorCode};
 use tokio::time::{sleep, timeout};
 
 use super::completion::node_completer;
+use super::confirm::Confirmation;
+use super::details::{find_named, print_details};
 use super::follow::{is_transient, retry_while_unavailable};
 use super::sse::Subscription;
 use super::table::Table;
@@ -43,15 +45,21 @@ const ID_MIN: usize = 4;
 pub struct MembersArgs {
     #[command(subcommand)]
     command: Option<MembersCommand>,
+    #[command(flatten)]
+    list: ListArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct ListArgs {
     /// A filter: terms such as tag:rack1 state:down name:pve-*
     target: Vec<String>,
     /// Print the list again whenever it changes
-    #[arg(long)]
+    #[arg(long = "follow", short = 'f', alias = "watch", short_alias = 'w')]
     watch: bool,
 }
 
 #[derive(Debug, Subcommand)]
-enum MembersCommand {
+pub enum MembersCommand {
     /// Accept a member that joined after its invitation was already used up, so that it can admit
     /// other nodes
     Accept {
@@ -64,6 +72,8 @@ enum MembersCommand {
         /// The member's name, id or id prefix
         #[arg(add = node_completer())]
         node: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
@@ -73,14 +83,51 @@ pub(super) async fn run_members_command(
     console: &mut Console,
 ) -> CliResult {
     match args.command {
-        Some(MembersCommand::Accept { node }) => return accept_member(node, client, console).await,
-        Some(MembersCommand::Confirm { node }) => {
+        Some(command) => decide_on_member(command, client, console).await,
+        None => list_members(args.list, client, console).await,
+    }
+}
+
+pub(super) async fn decide_on_member(
+    command: MembersCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    match command {
+        MembersCommand::Accept { node } => accept_member(node, client, console).await,
+        MembersCommand::Confirm { node, confirmation } => {
+            confirmation.ask(&format!("Remove {node} from the cluster permanently?"), console)?;
             let request = RemoveMember { node, confirm: true, ..RemoveMember::default() };
             let removed = console.with_progress("removing", client.call(&request)).await?;
-            return print_removal_result(&removed, console);
+            print_removal_result(&removed, console)
         }
-        None => {}
     }
+}
+
+pub(super) async fn show_member(node: &str, client: &Client, console: &mut Console) -> CliResult {
+    let members = client.call(&ListMembers {}).await?;
+    let member = find_named("node", node, members, |it| (&it.name, &it.id))?;
+    let uptime = member.uptime_s.map(|s| HumanDuration(Duration::from_secs(s)).to_string());
+    let rows = [
+        ("Name", &*member.name),
+        ("ID", &member.id),
+        ("State", member.state.as_str()),
+        ("Addresses", &member.addresses.join(" ")),
+        ("Path", &format_network_path(&member)),
+        ("Version", member.version.as_deref().unwrap_or_default()),
+        ("Uptime", uptime.as_deref().unwrap_or_default()),
+        ("Joined", member.joined.as_deref().unwrap_or_default()),
+        ("Tags", &member.tags.join(" ")),
+        ("Message", &status_message(&member)),
+    ];
+    print_details(&member, &rows, console)
+}
+
+pub(super) async fn list_members(
+    args: ListArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let target = parse_member_filter(&args.target)?;
     let mut members =
         console.with_progress("querying the agent", client.call(&ListMembers {})).await?;
@@ -276,7 +323,7 @@ fn watched_fields(members: &[Member]) -> Vec<[String; 8]> {
 #[derive(Debug, Args)]
 pub struct RenameArgs {
     /// The member's name, id or id prefix
-    #[arg(required_unless_present = "datacenter")]
+    #[arg(required_unless_present = "datacenter", add = node_completer())]
     node: Option<String>,
     /// The member's new name
     #[arg(required_unless_present = "datacenter")]
@@ -361,8 +408,7 @@ fn print_removal_result(removed: &Removed, console: &mut Console) -> CliResult {
     Ok(())
 }
 
-/// Asks for confirmation before removing an online member. An offline member is removed without
-/// asking, since that is what the command is for.
+/// Shows the member, and asks whether to remove it.
 async fn confirm_removal(node: &str, client: &Client, console: &mut Console) -> CliResult {
     let members = client.call(&ListMembers {}).await?;
     // Match case-insensitively, as the agent does.
@@ -370,16 +416,19 @@ async fn confirm_removal(node: &str, client: &Client, console: &mut Console) -> 
     let is_meant = |m: &&Member| {
         m.name.eq_ignore_ascii_case(node) || (node.len() >= ID_MIN && m.id.starts_with(&start))
     };
-    let lives = |m: &&Member| matches!(m.state, MemberState::Alive | MemberState::Suspect);
-    // No online member matches, so do not ask. The agent rejects an unknown name with a full
-    // explanation.
-    let Some(member) = members.iter().filter(is_meant).find(lives) else { return Ok(()) };
+    // The agent rejects an unknown name with a full explanation.
+    let is_current = |m: &&Member| m.state != MemberState::Removed;
+    let Some(member) = members.iter().filter(is_meant).find(is_current) else { return Ok(()) };
     let mut about = Table::default();
     about.add_row(["Node", &format!("{} ({})", member.name, abbreviate_id(&member.id))]);
     about.add_row(["State", member.state.as_str()]);
     let addresses: Vec<_> = member.addresses.iter().chain(&member.seen_at).cloned().collect();
     about.add_row(["Addresses", &addresses.join(" ")]);
-    if console.confirm(&about, "The node is online. Remove it permanently?")? {
+    let question = match member.state {
+        MemberState::Alive | MemberState::Suspect => "The node is online. Remove it permanently?",
+        _ => "Remove it permanently?",
+    };
+    if console.confirm(&about, question)? {
         return Ok(());
     }
     Err(ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed").into())

@@ -16,12 +16,6 @@ use super::table::Table;
 use super::text::{format_count, to_single_line};
 use super::{CliResult, Client, Console};
 
-pub(super) const EXAMPLES: &str = "\
-Examples:
-  peerage rollout upgrade --drain --reboot
-  peerage rollout upgrade-peerage --on tag:lab --dry-run
-  peerage rollout status --follow";
-
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
@@ -49,7 +43,7 @@ pub struct RolloutArgs {
     #[arg(long)]
     force: bool,
     /// Return without waiting for the end
-    #[arg(long)]
+    #[arg(long, alias = "no-wait")]
     detach: bool,
     /// Do not ask for confirmation
     #[arg(long, short)]
@@ -63,7 +57,7 @@ enum RolloutAction {
     /// Show the latest rollout
     Status {
         /// Wait until it ends or stops, and fail if it has failed
-        #[arg(long, short)]
+        #[arg(long, short, alias = "watch")]
         follow: bool,
     },
     /// Pause the rollout after the node that is at work
@@ -78,7 +72,7 @@ enum RolloutAction {
         #[arg(long)]
         force: bool,
         /// Return without waiting for the end
-        #[arg(long)]
+        #[arg(long, alias = "no-wait")]
         detach: bool,
     },
     /// Cancel the rollout. A node that is at work finishes, but begins no reboot
@@ -101,7 +95,7 @@ pub struct NodePowerArgs {
     #[arg(long)]
     force: bool,
     /// Return without waiting for the end
-    #[arg(long)]
+    #[arg(long, alias = "no-wait")]
     detach: bool,
     /// Do not ask for confirmation
     #[arg(long, short)]
@@ -171,6 +165,12 @@ pub(super) async fn run_rollout_command(
     let (status, follows) = match action {
         None => {
             let (command, on) = (name.unwrap_or_default(), on.unwrap_or_default());
+            super::habits::hint_if_verb(
+                &command,
+                "a command to run on the nodes",
+                "rollout status",
+                console,
+            );
             let request =
                 CreateRollout { command, on, drain, reboot, allow_removals, force, dry_run };
             return start(request, yes, detach, client, console).await;

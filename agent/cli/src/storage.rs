@@ -1,33 +1,30 @@
 //! The `peerage storage` commands.
 
-use clap::Subcommand;
 use peerage_api::ByteSize;
 use peerage_api::storage::ListStorage;
 
+use super::settings::objects::{ObjectCommand, STORAGE, run_object_command};
 use super::table::Table;
 use super::text::or_unknown;
 use super::{CliResult, Client, Console};
 
-#[derive(Debug, Subcommand)]
-pub enum StorageCommand {
-    /// List the storages, with their state and usage on each node
-    List,
-}
-
 pub(super) async fn run_storage_command(
-    command: StorageCommand,
+    command: ObjectCommand,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let StorageCommand::List = command;
+    if !matches!(command, ObjectCommand::List) {
+        return run_object_command(STORAGE, command, client, console).await;
+    }
     let storages =
         console.with_progress("querying the nodes", client.call(&ListStorage {})).await?;
     if console.wants_json() {
         return console.print_json(&storages);
     }
     if storages.is_empty() {
-        console
-            .print_info(format_args!("no storages: `peerage guide storage` shows how to add one"));
+        console.print_info(format_args!(
+            "no storages: `peerage storage add --help` shows how to add one"
+        ));
         return Ok(());
     }
     let size = |bytes: Option<u64>| {

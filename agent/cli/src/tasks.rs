@@ -9,6 +9,7 @@ use peerage_api::tasks::{GetTask, ListTasks, Task, TaskPage, TaskStatus};
 use peerage_api::{ApiError, HumanDuration, Since};
 use serde_json::{Value, json};
 
+use super::completion::{node_completer, user_completer};
 use super::follow::{is_transient, retry_while_unavailable};
 use super::local_time::TimeArg;
 use super::table::Table;
@@ -26,13 +27,13 @@ const FOLLOWED_MAX: usize = 5_000;
 #[derive(Debug, Args)]
 pub struct TasksArgs {
     /// Keep printing tasks as they begin and end
-    #[arg(long, short, conflicts_with = "until")]
+    #[arg(long, short, alias = "watch", conflicts_with = "until")]
     follow: bool,
     /// Only the tasks of this node
-    #[arg(long, value_name = "NODE")]
+    #[arg(long, value_name = "NODE", add = node_completer())]
     on: Option<String>,
     /// Only those of this user
-    #[arg(long)]
+    #[arg(long, add = user_completer())]
     user: Option<String>,
     /// Only this action; guest and stop both match guest.stop
     #[arg(long)]
@@ -56,6 +57,8 @@ pub struct TasksArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum TaskCommand {
+    /// List who did what on all nodes, and with which result
+    List(TasksArgs),
     /// Show a task with its output
     Show {
         /// Its ID, from `peerage tasks`
@@ -177,11 +180,18 @@ fn cells(Task { time, node, record, .. }: &Task) -> [String; 7] {
         .map(str::to_owned)
 }
 
-pub(super) async fn show_task(
-    TaskCommand::Show { id }: TaskCommand,
+pub(super) async fn run_task_command(
+    command: TaskCommand,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
+    match command {
+        TaskCommand::List(args) => list_tasks(args, client, console).await,
+        TaskCommand::Show { id } => show_task(id, client, console).await,
+    }
+}
+
+async fn show_task(id: String, client: &Client, console: &mut Console) -> CliResult {
     let task = client.call(&GetTask { id }).await?;
     if console.wants_json() {
         return console.print_json(&task);

@@ -30,6 +30,7 @@ pub(super) async fn print_updates(
             false => console.print_table(&summary_table(&nodes)),
         };
     };
+    super::habits::hint_if_verb(&node, "the name of a node", "updates", console);
     let request = Detailed(GetUpdates { node, ..GetUpdates::default() });
     let updates = console.with_progress("querying the node", client.call(&request)).await?;
     if console.wants_json() {

@@ -7,6 +7,8 @@ use peerage_api::access::{
 };
 use peerage_api::{ApiError, ErrorCode};
 
+use super::completion::{group_completer, user_completer};
+use super::confirm::Confirmation;
 use super::group::nothing_to_change_error;
 use super::local_time::LifetimeArg;
 use super::qr::TerminalQr;
@@ -24,6 +26,7 @@ pub enum UserCommand {
     /// Show the details of a user
     Show {
         /// The user's name or id
+        #[arg(add = user_completer())]
         name: String,
     },
     /// Change a user
@@ -31,21 +34,28 @@ pub enum UserCommand {
     /// End a user's sessions, and block sign-in and tokens until the user is enabled again
     Disable {
         /// The user's name or id
+        #[arg(add = user_completer())]
         name: String,
     },
     /// Allow a user to sign in again
     Enable {
         /// The user's name or id
+        #[arg(add = user_completer())]
         name: String,
     },
     /// Remove a user permanently, with their tokens and grants
     Remove {
         /// The user's name or id
+        #[arg(add = user_completer())]
         name: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Change a user's password, which signs them out everywhere
+    #[command(alias = "password")]
     Passwd {
         /// The user's name or id
+        #[arg(add = user_completer())]
         name: String,
         /// Read the password from the first line of stdin
         #[arg(long)]
@@ -59,8 +69,10 @@ pub enum UserCommand {
     /// Check whether a user has a privilege on a path, and show why
     Can {
         /// The user's name or id
+        #[arg(add = user_completer())]
         name: String,
         /// The privilege, such as settings.modify; `peerage role list` shows all
+        #[arg(value_name = "PRIVILEGE")]
         right: String,
         /// The path, such as /settings/storage/nas1
         path: String,
@@ -70,6 +82,7 @@ pub enum UserCommand {
     /// Sign a user out everywhere
     SignOut {
         /// The user's name or id
+        #[arg(add = user_completer())]
         name: String,
     },
 }
@@ -82,22 +95,23 @@ pub struct AddArgs {
     #[arg(long)]
     password_stdin: bool,
     /// Add the user to this group; may be repeated
-    #[arg(long, value_name = "GROUP")]
+    #[arg(long, value_name = "GROUP", add = group_completer())]
     group: Vec<String>,
     /// A comment
     #[arg(long, value_name = "TEXT")]
     comment: Option<String>,
     /// The email address
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, alias = "email", value_name = "ADDRESS")]
     mail: Option<String>,
     /// Expire after this time, such as 30d, or on a date [default: never]
-    #[arg(long, value_name = "SPAN")]
+    #[arg(long, aliases = ["ttl", "until"], value_name = "SPAN")]
     expires: Option<LifetimeArg>,
 }
 
 #[derive(Debug, Args)]
 pub struct SetArgs {
     /// The user's name or id
+    #[arg(add = user_completer())]
     user: String,
     /// The new name
     #[arg(long, value_name = "NAME")]
@@ -106,22 +120,23 @@ pub struct SetArgs {
     #[arg(long, value_name = "TEXT")]
     comment: Option<String>,
     /// The email address; an empty string removes it
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, alias = "email", value_name = "ADDRESS")]
     mail: Option<String>,
     /// Expire after this time from now, or on a date; 0 for never
-    #[arg(long, value_name = "SPAN")]
+    #[arg(long, aliases = ["ttl", "until"], value_name = "SPAN")]
     expires: Option<LifetimeArg>,
     /// Add the user to this group; may be repeated
-    #[arg(long, visible_alias = "group", value_name = "GROUP")]
+    #[arg(long, visible_alias = "group", value_name = "GROUP", add = group_completer())]
     join: Vec<String>,
     /// Remove the user from this group; may be repeated
-    #[arg(long, value_name = "GROUP")]
+    #[arg(long, value_name = "GROUP", add = group_completer())]
     quit: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct TotpArgs {
     /// The user's name or id
+    #[arg(add = user_completer())]
     name: String,
     /// Disable TOTP, so that the password is enough
     #[arg(long)]
@@ -134,6 +149,7 @@ pub struct TotpArgs {
 #[derive(Debug, Args)]
 pub struct SessionsArgs {
     /// The user; if omitted, your own sessions
+    #[arg(add = user_completer())]
     name: Option<String>,
     /// End the session with this id or id prefix
     #[arg(long, value_name = "ID")]
@@ -160,7 +176,10 @@ pub(super) async fn run_user_command(
         }
         UserCommand::Disable { name } => set_user_enabled(name, false, client, console).await,
         UserCommand::Enable { name } => set_user_enabled(name, true, client, console).await,
-        UserCommand::Remove { name } => {
+        UserCommand::Remove { name, confirmation } => {
+            let question =
+                format!("Remove the user {name}, with their tokens and permissions, permanently?");
+            confirmation.ask(&question, console)?;
             let gone = client.call(&RemoveUser { user: name }).await?;
             super::group::print_removal_result(&gone, "user", console)
         }

@@ -2,13 +2,12 @@
 
 use std::path::Path;
 
-use clap::{Arg, Command, CommandFactory};
+use clap::{Arg, Command};
 use peerage_proto::api::schema::FieldInfo;
 use peerage_proto::notice::NoticeKind;
 use peerage_proto::settings::SECTIONS;
 
 use crate::api::describe_section;
-use crate::cli::CommandLine;
 use crate::guide::{TOPICS, Topic};
 use crate::monitoring::{METRICS, Metric};
 
@@ -32,12 +31,15 @@ fn assert_topic_is_up_to_date(topic: &str, text: &str) {
 fn the_guide_lists_every_command_with_its_options() {
     let mut text =
         "# All commands\n\nEvery command with its options; `--help` after a command shows the \
-         same.\n\nAll commands take these, anywhere:\n\n"
+         same, with examples.\n\nObjects have the verbs `list` (`ls`), `show`, `add`, `set` and \
+         `remove` (`rm`). A permanent removal asks for confirmation on a terminal, unless you pass \
+         `-y`. The shorter `members`, `guests`, `tasks`, `remove`, `rename`, `inspect`, \
+         `inventory` and `reachability` also work.\n\nAll commands take these, anywhere:\n\n"
             .to_owned();
-    let mut root = CommandLine::command();
+    let mut root = peerage_cli::command_tree();
     root.build();
     append_options_table(root.get_arguments().filter(|option| option.is_global_set()), &mut text);
-    for command in root.get_subcommands() {
+    for command in root.get_subcommands().filter(|it| !it.is_hide_set()) {
         append_command_docs(command, &mut text);
     }
     assert_topic_is_up_to_date("commands", &text);
@@ -47,7 +49,7 @@ fn the_guide_lists_every_command_with_its_options() {
 /// the clap definitions.
 #[test]
 fn manual_page_lists_every_command() {
-    let mut root = CommandLine::command();
+    let mut root = peerage_cli::command_tree();
     root.build();
     let about = "joins Linux hosts into one cluster, without a master";
     let mut page = format!(
@@ -58,7 +60,7 @@ fn manual_page_lists_every_command() {
     );
     append_man_options(root.get_arguments().filter(|option| option.is_global_set()), &mut page);
     page += ".SH COMMANDS\n";
-    for command in root.get_subcommands() {
+    for command in root.get_subcommands().filter(|it| !it.is_hide_set()) {
         append_man_command(command, &mut page);
     }
     page += &format!(

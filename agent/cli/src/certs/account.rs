@@ -12,6 +12,7 @@ use peerage_api::certs::{
 use super::show::{format_time, state_name};
 use super::{print_json_or_message, require_confirmation};
 use crate::completion::{account_completer, acme_directory_completer};
+use crate::confirm::Confirmation;
 use crate::source::read_text_file;
 use crate::table::Table;
 use crate::text::or_unknown;
@@ -31,6 +32,7 @@ pub enum AccountCommand {
     /// Show an account, including who accepted the CA's terms of service
     Show(AccountNameArg),
     /// Change the contacts of an account
+    #[command(name = "set", alias = "update")]
     Update {
         #[command(flatten)]
         account: AccountNameArg,
@@ -50,7 +52,12 @@ pub enum AccountCommand {
         yes: bool,
     },
     /// Remove an account that no certificate uses; the CA is not notified
-    Remove(AccountNameArg),
+    Remove {
+        #[command(flatten)]
+        account: AccountNameArg,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -132,7 +139,9 @@ pub(super) async fn run_account_command(
                 console,
             )
         }
-        AccountCommand::Remove(AccountNameArg { name }) => {
+        AccountCommand::Remove { account: AccountNameArg { name }, confirmation } => {
+            confirmation
+                .ask(&format!("Remove the account {name} and its key permanently?"), console)?;
             let dropped = client.call(&RemoveAccount { name }).await?;
             print_json_or_message(
                 &dropped,

@@ -8,14 +8,6 @@ use crate::table::Table;
 use crate::text::escape_controls;
 use crate::{CliResult, Client, Console};
 
-/// The usage examples shown at the end of `peerage ca --help`.
-pub(crate) const EXAMPLES: &str = "\
-Examples:
-  peerage ca init --permit lab.example.org
-  peerage ca export > root.crt
-  peerage ca rotate
-  peerage ca rotate --finish";
-
 /// Manage the cluster's internal CA.
 #[derive(Debug, Subcommand)]
 pub enum CaCommand {

@@ -9,22 +9,14 @@ use super::progress::{CertWaitArgs, wait_for_order};
 use super::spec_args::CertSpecArgs;
 use super::{import, print_json_or_message, require_confirmation, show};
 use crate::completion::{cert_completer, node_completer};
+use crate::confirm::Confirmation;
 use crate::{CliResult, Client, Console};
-
-/// The usage examples shown at the end of `peerage cert --help`.
-pub(crate) const EXAMPLES: &str = "\
-Examples:
-  peerage cert plan hosts '{node}.example.org' --count 1000
-  peerage cert add hosts '{node}.example.org' web=true
-  peerage cert add shop shop.example.org shape=shared folder=/etc/ssl/shop reload=nginx
-  peerage cert add db '{node}.db.internal' --ca internal
-  peerage cert import /etc/letsencrypt account=le plugin=http";
 
 /// Manage certificates.
 #[derive(Debug, Subcommand)]
 pub enum CertCommand {
     /// Add or change a certificate, and show its progress until it is deployed
-    #[command(after_help = EXAMPLES)]
+    #[command(alias = "set")]
     Add(AddArgs),
     /// Show how a certificate counts against the CA's rate limits; nothing is written or sent
     Plan {
@@ -64,6 +56,8 @@ pub enum CertCommand {
         /// The name of the certificate
         #[arg(add = cert_completer())]
         name: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Import certificates from certbot, acme.sh or Proxmox VE, without a new order
     Import(import::ImportArgs),
@@ -143,7 +137,9 @@ pub(crate) async fn run_cert_command(
             );
             print_json_or_message(&cert, words, console)
         }
-        CertCommand::Remove { name } => {
+        CertCommand::Remove { name, confirmation } => {
+            confirmation
+                .ask(&format!("Remove the certificate {name}, and stop renewing it?"), console)?;
             let words =
                 format!("{name} is no longer renewed; its files are kept, and it is not revoked");
             print_json_or_message(&client.call(&RemoveCert { name }).await?, words, console)

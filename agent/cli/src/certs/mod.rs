@@ -18,14 +18,6 @@ use serde::Serialize;
 use super::table::Table;
 use super::{CliResult, Client, Console};
 
-/// The examples at the end of the `peerage acme` help.
-pub(super) const ACME_EXAMPLES: &str = "\
-Examples:
-  peerage acme account add le --contact ops@example.org
-  peerage acme plugin add http standalone
-  peerage acme plugin add dns rfc2136 server=ns1.example.org key-name=acme key=-
-  peerage acme plugin test dns example.org";
-
 /// Manage ACME accounts and plugins.
 #[derive(Debug, Subcommand)]
 pub enum AcmeCommand {

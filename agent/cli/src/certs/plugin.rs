@@ -12,6 +12,8 @@ use serde_json::Value;
 
 use super::{print_json_or_message, show};
 use crate::completion::{plugin_completer, section_assignment_completer, section_type_completer};
+use crate::confirm::Confirmation;
+use crate::details::{find_named, print_details};
 use crate::settings::{Assignment, read_assignments};
 use crate::table::Table;
 use crate::text::or_unknown;
@@ -22,6 +24,7 @@ const SECTION: &str = "acme/plugins";
 #[derive(Debug, Subcommand)]
 pub enum PluginCommand {
     /// Add a plugin, or change its fields
+    #[command(alias = "set")]
     Add {
         /// The plugin's name
         #[arg(add = plugin_completer())]
@@ -42,6 +45,12 @@ pub enum PluginCommand {
     },
     /// List the plugins
     List,
+    /// Show a plugin, and the certificates that use it
+    Show {
+        /// The name of the plugin
+        #[arg(add = plugin_completer())]
+        name: String,
+    },
     /// Test a plugin: publish a challenge and check it from several nodes, without contacting a CA
     Test {
         /// The name of the plugin
@@ -55,6 +64,8 @@ pub enum PluginCommand {
         /// The name of the plugin
         #[arg(add = plugin_completer())]
         name: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
@@ -86,7 +97,19 @@ pub(super) async fn run_plugin_command(
         PluginCommand::Test { name, domain } => {
             test_plugin(&TestPlugin { name, domain }, client, console).await
         }
-        PluginCommand::Remove { name } => {
+        PluginCommand::Show { name } => {
+            let all = client.call(&ListPlugins {}).await?;
+            let plugin = find_named("acme plugin", &name, all, |it| (&it.name, ""))?;
+            let rows = [
+                ("Name", &*plugin.name),
+                ("Challenge", &plugin.challenge),
+                ("Certificates", &plugin.certs.join(" ")),
+                ("Fields", &show::format_fields(&plugin.fields)),
+            ];
+            print_details(&plugin, &rows, console)
+        }
+        PluginCommand::Remove { name, confirmation } => {
+            confirmation.ask(&format!("Remove the plugin {name} and its credentials?"), console)?;
             let dropped = client.call(&RemovePlugin { name }).await?;
             print_json_or_message(
                 &dropped,

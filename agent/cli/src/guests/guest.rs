@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::rows::{format_cpu, format_memory, format_state, format_time_in_state, guests_table};
 use super::selector;
+use crate::completion::guest_completer;
 use crate::logs::{LogArgs, print_guest_log};
 use crate::table::Table;
 use crate::text::{format_count, or_unknown, to_single_line};
@@ -22,23 +23,20 @@ use crate::{CliResult, Client, Console};
 /// the `options` setting can lower it.
 const CONCURRENCY: usize = 8;
 
-pub(crate) const EXAMPLES: &str = "\
-Examples:
-  peerage guest show pve-1/web
-  peerage guest restart pve-1/docker:web pve-2/web
-  peerage guest stop tag:test state:running --dry-run
-  peerage guest tag pve-1/web --add prod";
-
 #[derive(Debug, Subcommand)]
 pub enum GuestCommand {
+    /// List the VMs and containers of all nodes
+    List(super::list::GuestsArgs),
     /// Show the details of a guest
     Show {
         /// The guest, as NODE/NAME or NODE/ENGINE:NAME
+        #[arg(add = guest_completer())]
         guest: String,
     },
     /// Show the log of a guest
     Logs {
         /// The guest, as NODE/NAME or NAME
+        #[arg(add = guest_completer())]
         guest: String,
         #[command(flatten)]
         lines: LogArgs,
@@ -63,7 +61,7 @@ pub enum GuestCommand {
     Tag {
         /// Guests as NODE/[ENGINE:]NAME, or a filter that selects them, such as node:pve-1
         /// name:web-*
-        #[arg(required = true)]
+        #[arg(required = true, add = guest_completer())]
         guests: Vec<String>,
         #[command(flatten)]
         tags: TagArgs,
@@ -73,7 +71,7 @@ pub enum GuestCommand {
 #[derive(Debug, Args)]
 pub struct PowerArgs {
     /// Guests as NODE/[ENGINE:]NAME, or a filter that selects them, such as tag:prod state:running
-    #[arg(required = true)]
+    #[arg(required = true, add = guest_completer())]
     guests: Vec<String>,
     /// The timeout per guest, up to 1h [default: 60s; for Docker and Podman the container's stop
     /// timeout]
@@ -107,6 +105,7 @@ pub(crate) async fn run_guest_command(
     console: &mut Console,
 ) -> CliResult {
     let (action, args) = match command {
+        GuestCommand::List(args) => return super::list::list_guests(args, client, console).await,
         GuestCommand::Show { guest } => return show_guest(&guest, client, console).await,
         GuestCommand::Tag { guests, tags } => {
             return tag_guests(&guests, tags, client, console).await;

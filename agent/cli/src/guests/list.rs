@@ -35,7 +35,7 @@ pub struct GuestsArgs {
     #[arg(long)]
     state: Option<String>,
     /// Print the list again whenever it changes
-    #[arg(long)]
+    #[arg(long = "follow", short = 'f', alias = "watch", short_alias = 'w')]
     watch: bool,
 }
 
@@ -51,6 +51,9 @@ pub(crate) async fn list_guests(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
+    if let [word] = &args.target[..] {
+        crate::habits::hint_if_verb(word, "part of a guest's name", "guest list", console);
+    }
     let options = [("node", args.on), ("engine", args.engine), ("state", args.state)];
     let options = options.into_iter().filter_map(|(key, value)| Some(format!("{key}:{}", value?)));
     let target = args.target.into_iter().chain(options).collect::<Vec<_>>().join(" ");

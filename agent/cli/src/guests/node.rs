@@ -14,10 +14,24 @@ use crate::completion::node_completer;
 use crate::rollout::{NodePowerArgs, power_node};
 use crate::table::Table;
 use crate::text::{format_count, or_unknown};
-use crate::{CliResult, Client, Console};
+use crate::{CliResult, Client, Console, inventory, invite, members, reachability};
 
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
+    /// List the members of the cluster
+    List(members::ListArgs),
+    /// Show the details of a node
+    Show {
+        /// The node's name, id or id prefix
+        #[arg(add = node_completer())]
+        node: String,
+    },
+    /// Print the Join Information that a new host passes to `peerage join`, like `peerage invite`
+    Add(invite::NewInvitationArgs),
+    /// Remove a node from the cluster permanently
+    Remove(members::RemoveArgs),
+    /// Rename a node, or with --datacenter the cluster
+    Rename(members::RenameArgs),
     /// Put a node into maintenance and shut down its guests one at a time
     ///
     /// Alerts about a node in maintenance are suppressed. The drain continues if this command is
@@ -60,6 +74,12 @@ pub enum NodeCommand {
         #[command(flatten)]
         tags: TagArgs,
     },
+    #[command(flatten)]
+    Decide(members::MembersCommand),
+    /// Show which nodes reach each other, as reported by each node
+    Reachability(reachability::ReachabilityArgs),
+    /// Print the hosts with their addresses, for other tools such as Ansible
+    Inventory(inventory::InventoryArgs),
 }
 
 #[derive(Debug, Args)]
@@ -71,7 +91,7 @@ pub struct MaintenanceArgs {
     #[arg(long)]
     dry_run: bool,
     /// Return without waiting for the guests to stop or start
-    #[arg(long)]
+    #[arg(long, alias = "no-wait")]
     detach: bool,
     /// Only set or clear the maintenance flag and leave the guests alone; also works for an offline
     /// node
@@ -85,6 +105,16 @@ pub(crate) async fn run_node_command(
     console: &mut Console,
 ) -> CliResult {
     match command {
+        NodeCommand::List(args) => members::list_members(args, client, console).await,
+        NodeCommand::Show { node } => members::show_member(&node, client, console).await,
+        NodeCommand::Add(args) => invite::create_invitation(args, client, console).await,
+        NodeCommand::Remove(args) => members::remove_member(args, client, console).await,
+        NodeCommand::Rename(args) => members::rename_member_or_cluster(args, client, console).await,
+        NodeCommand::Decide(command) => members::decide_on_member(command, client, console).await,
+        NodeCommand::Reachability(args) => {
+            reachability::print_reachability(args, client, console).await
+        }
+        NodeCommand::Inventory(args) => inventory::print_inventory(args, client, console).await,
         NodeCommand::Drain { args, reason, timeout, yes } => {
             let MaintenanceArgs { node, dry_run, detach, mark_only } = args;
             let request = DrainNode {

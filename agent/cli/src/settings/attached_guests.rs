@@ -3,19 +3,20 @@
 use peerage_api::network::{AttachedGuests, ListAttachedGuests};
 use peerage_api::{ApiError, ErrorCode};
 
-use super::{CliResult, Client, Console};
+use super::{CliError, Client, Console};
 use crate::table::Table;
 use crate::text::to_single_line;
 
-/// Asks on a terminal. A script, which cannot answer, gets a warning and goes on.
+/// Asks on a terminal. A script, which cannot answer, gets a warning and goes on. Returns
+/// whether the user was asked.
 pub(super) async fn confirm_removal(
     path: &str,
     is_confirmed: bool,
     client: &Client,
     console: &mut Console,
-) -> CliResult {
+) -> Result<bool, CliError> {
     if !path.starts_with("network/") {
-        return Ok(());
+        return Ok(false);
     }
     // The removal itself reports an invalid path or a missing privilege.
     let nodes =
@@ -27,12 +28,12 @@ pub(super) async fn confirm_removal(
                 "removing {path} detaches its guests on {name}: {guests}"
             )));
         }
-        return Ok(());
+        return Ok(false);
     }
     let mut table = Table::new(&["NODE", "ATTACHED GUESTS"]);
     nodes.iter().for_each(|node| table.add_row([node.node.as_str(), &describe(node)]));
     match console.confirm(&table, &format!("Remove {path}, and detach these guests?"))? {
-        true => Ok(()),
+        true => Ok(true),
         false => Err(ApiError::new(ErrorCode::Refused, format!("{path} was not removed"))
             .hint("move the guests to another network first, or confirm with --yes")
             .into()),

@@ -10,6 +10,7 @@ mod effect;
 mod files;
 mod input;
 mod lag;
+pub(crate) mod objects;
 mod parts;
 mod rollback;
 mod schema;
@@ -24,6 +25,7 @@ use peerage_api::{ApiError, ErrorCode, Span, Wait, WaitOutcome};
 
 pub(super) use self::assignment::{Assignment, read_assignments};
 pub(super) use self::effect::{StoredOnly, document_type, is_meant_for_node};
+use super::confirm::Confirmation;
 use super::{CliError, CliResult, Client, Console};
 
 /// Read and write the cluster's settings.
@@ -103,7 +105,10 @@ pub enum SettingsCommand {
     /// History is evicted automatically when the settings need the space, so this is only for a
     /// nearly full disk. Current values and conflicts are kept. Afterwards, `history` and `revert`
     /// have no earlier changes on this node.
-    Compact,
+    Compact(Confirmation),
+    /// A command of [`objects::added_commands`].
+    #[command(skip)]
+    Object(objects::ObjectKind, objects::ObjectCommand),
 }
 
 pub(super) async fn run_settings_command(
@@ -134,13 +139,19 @@ pub(super) async fn run_settings_command(
         SettingsCommand::Apply(args) => files::apply_documents(args, client, console).await,
         SettingsCommand::Diff(args) => files::print_diff(args, client, console).await,
         SettingsCommand::Export(args) => files::export_documents(args, client, console).await,
-        SettingsCommand::Compact => compact::compact_settings(client, console).await,
+        SettingsCommand::Compact(confirmation) => {
+            confirmation.ask("Discard the settings history on this node permanently?", console)?;
+            compact::compact_settings(client, console).await
+        }
+        SettingsCommand::Object(kind, command) => {
+            objects::run_object_command(kind, command, client, console).await
+        }
     }
 }
 
 /// The options that set how many nodes must store a write before the command returns.
 #[derive(Debug, Clone, Args)]
-struct WaitArgs {
+pub struct WaitArgs {
     /// Wait until the write is on: this node (local), more than half of the nodes (majority), all,
     /// or N nodes
     #[arg(long, value_name = "local|majority|all|N", default_value = "local")]

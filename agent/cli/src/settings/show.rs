@@ -158,6 +158,13 @@ pub struct GetArgs {
     backup: BackupSource,
 }
 
+impl GetArgs {
+    pub(super) fn of_document(path: String) -> Self {
+        let backup = BackupSource { file: None, passphrase_stdin: false };
+        Self { path, field: None, full: false, reveal: false, at: None, backup }
+    }
+}
+
 /// Fails if requested secrets could not be decrypted, naming each field and the reason.
 fn check_decrypted<'d>(unopened: impl Iterator<Item = (&'d String, &'d String)>) -> CliResult {
     let reasons = Vec::from_iter(

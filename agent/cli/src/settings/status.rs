@@ -59,8 +59,15 @@ pub(super) async fn test_target(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let tested =
-        console.with_progress("sending", client.call(&TestTarget { path: args.path })).await?;
+    send_test(&TestTarget { path: args.path }, client, console).await
+}
+
+pub(super) async fn send_test(
+    request: &TestTarget,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let tested = console.with_progress("sending", client.call(request)).await?;
     if console.wants_json() {
         return console.print_json(&tested);
     }

@@ -54,7 +54,16 @@ pub(super) async fn set_fields(args: SetArgs, client: &Client, console: &mut Con
         timeout: Some(args.wait.timeout),
         ..SetFields::default()
     };
-    let outcome = write_and_print(&request, client, console).await?;
+    write_fields(&request, client, console).await
+}
+
+/// Sends a write, and warns if it has no effect.
+pub(super) async fn write_fields(
+    request: &SetFields,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let outcome = write_and_print(request, client, console).await?;
     effect::warn_if_stored_only(&outcome.path, &request.set, client, console).await;
     effect::warn_if_not_in_effect(std::slice::from_ref(&outcome.path), client, console).await;
     check_replication_reached(&outcome.path, &outcome.wait)
@@ -269,7 +278,7 @@ pub(super) async fn resolve_conflict(
     write_and_check_replication(&request, client, console).await
 }
 
-async fn write_and_check_replication<O>(
+pub(super) async fn write_and_check_replication<O>(
     request: &O,
     client: &Client,
     console: &mut Console,

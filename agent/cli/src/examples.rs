@@ -1,0 +1,62 @@
+//! Adds the command lines of `examples.txt` to the help of their commands.
+
+use clap::Command;
+
+const EXAMPLES: &str = include_str!("examples.txt");
+
+/// Maximum number of examples in the help of one command.
+const SHOWN_MAX: usize = 5;
+
+/// Adds examples to every command below `command`, whose own command line is `path`.
+pub(super) fn with_examples(command: Command, path: &str) -> Command {
+    command.mut_subcommands(|command| {
+        let path = format!("{path} {}", command.get_name());
+        let is_example = |line: &&str| {
+            line.strip_prefix(&path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+        };
+        let lines = Vec::from_iter(EXAMPLES.lines().filter(is_example).take(SHOWN_MAX));
+        if lines.is_empty() {
+            return command;
+        }
+        let text = format!("Examples:\n  {}", lines.join("\n  "));
+        let command = match command.get_after_long_help().map(|more| format!("{more}\n\n{text}")) {
+            Some(long) => command.after_long_help(long),
+            None => command,
+        };
+        with_examples(command.after_help(text), &path)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+
+    use super::*;
+    use crate::{CommandLine, command_tree};
+
+    #[test]
+    fn every_example_is_a_valid_command_line() {
+        for line in EXAMPLES.lines() {
+            let parts = line.split('\'').enumerate();
+            let words = parts.flat_map(|(at, part)| match at % 2 {
+                0 => part.split_whitespace().collect(),
+                _ => vec![part],
+            });
+            assert!(CommandLine::read(words.map(OsString::from)).is_ok(), "{line}");
+        }
+    }
+
+    #[test]
+    fn every_command_has_an_example() {
+        fn check(command: &Command) {
+            for command in command.get_subcommands().filter(|it| !it.is_hide_set()) {
+                let mut built = command.clone();
+                for help in [built.render_help(), built.render_long_help()] {
+                    assert!(help.to_string().contains("Examples:\n  peerage "), "{help}");
+                }
+                check(command);
+            }
+        }
+        check(&command_tree());
+    }
+}

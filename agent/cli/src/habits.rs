@@ -1,0 +1,105 @@
+//! Meets what users type out of habit from other tools: the usual synonyms of verbs, `help`, plural
+//! nouns, and the commands of Proxmox VE.
+
+use std::ffi::OsString;
+
+use clap::Command;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+
+use super::Console;
+
+/// Each verb and its hidden aliases.
+const SYNONYMS: [(&str, &[&str]); 9] = [
+    ("list", &["ls"]),
+    ("show", &["get", "info", "status"]),
+    ("get", &["show"]),
+    ("add", &["create", "new"]),
+    ("set", &["update", "modify"]),
+    ("remove", &["rm", "delete", "del"]),
+    ("unset", &["remove", "rm", "delete"]),
+    ("stop", &["shutdown"]),
+    ("restart", &["reboot"]),
+];
+
+/// Words that are not commands, and what to run instead.
+const POINTERS: [(&[&str], &str); 17] = [
+    (&["add", "addnode"], "run `peerage invite` on a member, then `peerage join` on the new host"),
+    (&["nodes"], "run `peerage node list`, which shows the members"),
+    (&["delnode"], "run `peerage node remove NODE`"),
+    (&["expected", "qdevice"], "peerage has no quorum, so there are no votes to configure"),
+    (&["updatecerts"], "run `peerage cert renew NAME`"),
+    (
+        &["cluster", "datacenter"],
+        "these commands are at the top level: `peerage create`, `join`, `status` and `leave`",
+    ),
+    (&["vm", "vms", "qm", "ct", "pct", "container"], "run `peerage guest --help`"),
+    (&["acl", "permission", "permissions", "grants"], "run `peerage grant --help`"),
+    (&["upgrade", "update", "apt"], "run `peerage updates`, then `peerage rollout upgrade`"),
+    (&["log"], "run `peerage logs`"),
+    (&["users"], "run `peerage user list`"),
+    (&["groups"], "run `peerage group list`"),
+    (&["roles"], "run `peerage role list`"),
+    (&["tokens"], "run `peerage token list`"),
+    (&["storages"], "run `peerage storage list`"),
+    (&["networks", "sdn"], "run `peerage network list`"),
+    (&["certs", "certificate", "certificates"], "run `peerage cert list`"),
+];
+
+/// Adds the synonyms to the verbs below `command`.
+pub(super) fn with_synonyms(command: Command) -> Command {
+    // Where a command also takes an argument, a new alias would hide a value of that argument.
+    if command.get_positionals().next().is_some() {
+        return command;
+    }
+    let names =
+        command.get_subcommands().flat_map(|it| it.get_all_aliases().chain([it.get_name()]));
+    let taken = Vec::from_iter(names.map(str::to_owned));
+    command.mut_subcommands(|verb| {
+        let synonyms = SYNONYMS.iter().filter(|(name, _)| *name == verb.get_name());
+        let synonyms = synonyms.flat_map(|(_, synonyms)| synonyms.iter().copied());
+        let free = Vec::from_iter(synonyms.filter(|it| taken.iter().all(|name| name != it)));
+        with_synonyms(verb.aliases(free))
+    })
+}
+
+fn unknown_command(error: &clap::Error) -> Option<&str> {
+    match (error.kind(), error.get(ContextKind::InvalidSubcommand)) {
+        (ErrorKind::InvalidSubcommand, Some(ContextValue::String(word))) => Some(word),
+        _ => None,
+    }
+}
+
+/// If `help` was typed in place of a command, returns the arguments that ask for that help. clap's
+/// own `help` command would hide the value `help` of arguments, as in `peerage rollout help`.
+pub(super) fn as_help_request(
+    error: &clap::Error,
+    arguments: &[OsString],
+) -> Option<Vec<OsString>> {
+    unknown_command(error).filter(|word| *word == "help")?;
+    let mut arguments = arguments.to_vec();
+    arguments.remove(arguments.iter().rposition(|it| it == "help")?);
+    arguments.push("--help".into());
+    Some(arguments)
+}
+
+/// Replaces the error for an unknown top-level command, if it is known what the user wants.
+pub(super) fn point_to_command(error: clap::Error, root: &mut Command) -> clap::Error {
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string);
+    let is_top_level = usage == Some(root.render_usage().to_string());
+    let word = unknown_command(&error).filter(|_| is_top_level).unwrap_or_default();
+    match POINTERS.iter().find(|(words, _)| words.contains(&word)) {
+        Some((_, pointer)) => root
+            .error(ErrorKind::InvalidSubcommand, format!("{word:?} is not a command: {pointer}")),
+        None => error,
+    }
+}
+
+/// Prints a hint if the value of an argument reads like a verb. `meaning` says what the command
+/// takes it for.
+pub(super) fn hint_if_verb(value: &str, meaning: &str, instead: &str, console: &mut Console) {
+    if ["list", "ls", "show"].contains(&value) {
+        console.print_info(format_args!(
+            "hint: {value:?} is taken as {meaning} here; you may have meant `peerage {instead}`"
+        ));
+    }
+}

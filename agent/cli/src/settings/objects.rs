@@ -1,0 +1,227 @@
+//! `peerage storage`, `network` and `notification`: the documents of one section, by their names.
+
+use clap::{ArgMatches, Command, FromArgMatches as _, Subcommand};
+use peerage_api::apply_status::TestTarget;
+use peerage_api::settings::{GetDocument, ListDocuments, RemoveDocument, SetFields};
+use peerage_api::{ApiError, ErrorCode};
+
+use super::assignment::{Assignment, read_assignments};
+use super::{CliResult, Client, Console, WaitArgs, attached_guests, effect, show, status, write};
+use crate::completion::{object_completer, section_assignment_completer};
+use crate::confirm::Confirmation;
+use crate::table::Table;
+use crate::text::{describe_change, or_unknown};
+
+/// A kind of object that has a command of its own.
+#[derive(Debug, Clone, Copy)]
+pub struct ObjectKind {
+    command: &'static str,
+    section: &'static str,
+    /// What the help calls one object.
+    noun: &'static str,
+}
+
+pub(crate) const STORAGE: ObjectKind =
+    ObjectKind { command: "storage", section: "storage", noun: "storage" };
+const NETWORK: ObjectKind = ObjectKind { command: "network", section: "network", noun: "network" };
+const NOTIFICATION: ObjectKind = ObjectKind {
+    command: "notification",
+    section: "notify",
+    noun: "notification target or matcher",
+};
+
+/// The commands that the released `Command` has no variant for, with their descriptions.
+const ADDED: [(ObjectKind, &str); 2] = [
+    (NETWORK, "Manage bridges, bonds, VLANs and the zones, vnets and subnets of guests"),
+    (NOTIFICATION, "Manage where notifications are sent, and which ones"),
+];
+
+#[derive(Debug, Subcommand)]
+pub enum ObjectCommand {
+    /// List the objects
+    List,
+    /// Show an object
+    Show {
+        /// Its name
+        name: String,
+    },
+    /// Add an object
+    Add {
+        /// Its name
+        name: String,
+        /// Its type=TYPE and other fields, as listed by `peerage settings schema`
+        #[arg(required = true, value_name = "FIELD=VALUE")]
+        fields: Vec<Assignment>,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Change an object
+    Set {
+        /// Its name
+        name: String,
+        /// The fields to set, as listed by `peerage settings schema`
+        #[arg(required_unless_present = "unset", value_name = "FIELD=VALUE")]
+        fields: Vec<Assignment>,
+        /// A field to remove; may be repeated
+        #[arg(long, value_name = "FIELD")]
+        unset: Vec<String>,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Remove an object
+    Remove {
+        /// Its name
+        name: String,
+        /// Also remove the settings that refer to it
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Send a test notification to a target
+    #[command(skip)]
+    Test { name: String },
+}
+
+impl ObjectKind {
+    /// Words the help of the verbs for this kind, and makes the shell complete its names and fields.
+    pub(crate) fn describe(self, command: Command) -> Command {
+        command.mut_subcommands(|verb| {
+            let about = verb.get_about().unwrap_or_default().to_string();
+            let about = match verb.get_name() {
+                "list" if self.section == STORAGE.section => {
+                    "List the storages, with their state and usage on each node".to_owned()
+                }
+                "list" => format!("List each {}", self.noun),
+                _ => about.replace("an object", &format!("a {}", self.noun)),
+            };
+            let is_new = verb.get_name() == "add";
+            verb.about(about).mut_args(|arg| match arg.get_id().as_str() {
+                "name" if !is_new => arg.add(object_completer(self.section)),
+                "fields" => arg.add(section_assignment_completer(self.section)),
+                _ => arg,
+            })
+        })
+    }
+
+    fn path_of(self, name: &str) -> String {
+        let prefix = format!("{}/", self.section);
+        format!("{prefix}{}", name.strip_prefix(&prefix).unwrap_or(name))
+    }
+
+    /// Fails unless the object exists, or with `is_new` unless it does not.
+    async fn check_existence(self, path: &str, is_new: bool, client: &Client) -> CliResult {
+        let (command, name) = (self.command, &path[self.section.len() + 1..]);
+        let request = GetDocument { path: path.to_owned(), ..GetDocument::default() };
+        let error = match (client.call(&request).await, is_new) {
+            (Ok(_), true) => ApiError::new(ErrorCode::Refused, format!("{path} already exists"))
+                .hint(format!("change it with `peerage {command} set {name} FIELD=VALUE`")),
+            (Err(error), false) if error.code == ErrorCode::NotFound => {
+                ApiError::new(error.code, format!("there is no {} {name:?}", self.noun))
+                    .hint(format!("`peerage {command} list` shows the valid names"))
+            }
+            // The request that follows reports any other error.
+            _ => return Ok(()),
+        };
+        Err(error.into())
+    }
+}
+
+/// Returns the top-level commands that are parsed by [`from_root_matches`].
+pub(crate) fn added_commands() -> [Command; 2] {
+    ADDED.map(|(kind, about)| {
+        let mut command = ObjectCommand::augment_subcommands(Command::new(kind.command));
+        if kind.section == NOTIFICATION.section {
+            let name = clap::Arg::new("name").value_name("NAME").required(true).help("Its name");
+            let test = Command::new("test").about("Send a test notification to a target");
+            command = command.subcommand(test.arg(name));
+        }
+        kind.describe(command).about(about).subcommand_required(true).arg_required_else_help(true)
+    })
+}
+
+/// Parses one of the [`added_commands`], if the command line has one.
+pub(crate) fn from_root_matches(
+    root: &ArgMatches,
+) -> Option<Result<(ObjectKind, ObjectCommand), clap::Error>> {
+    let (name, matches) = root.subcommand()?;
+    let (kind, _) = ADDED.into_iter().find(|(kind, _)| kind.command == name)?;
+    let tested = matches.subcommand().filter(|(verb, _)| *verb == "test");
+    let command = match tested.and_then(|(_, test)| test.get_one::<String>("name")) {
+        Some(name) => Ok(ObjectCommand::Test { name: name.clone() }),
+        None => ObjectCommand::from_arg_matches(matches),
+    };
+    Some(command.map(|command| (kind, command)))
+}
+
+pub(crate) async fn run_object_command(
+    kind: ObjectKind,
+    command: ObjectCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let (name, fields, unset, wait, is_new) = match command {
+        ObjectCommand::List => return list_objects(kind, client, console).await,
+        ObjectCommand::Show { name } => {
+            let path = kind.path_of(&name);
+            kind.check_existence(&path, false, client).await?;
+            return show::print_document(show::GetArgs::of_document(path), client, console).await;
+        }
+        ObjectCommand::Test { name } => {
+            return status::send_test(&TestTarget { path: kind.path_of(&name) }, client, console)
+                .await;
+        }
+        ObjectCommand::Remove { name, force, confirmation, wait: WaitArgs { wait, timeout } } => {
+            let path = kind.path_of(&name);
+            kind.check_existence(&path, false, client).await?;
+            if !attached_guests::confirm_removal(&path, confirmation.yes, client, console).await? {
+                confirmation.ask(&format!("Remove {path} from all nodes?"), console)?;
+            }
+            let request =
+                RemoveDocument { path, force, wait, timeout: Some(timeout), if_match: None };
+            return write::write_and_check_replication(&request, client, console).await;
+        }
+        ObjectCommand::Add { name, fields, wait } => (name, fields, Vec::new(), wait, true),
+        ObjectCommand::Set { name, fields, unset, wait } => (name, fields, unset, wait, false),
+    };
+    let path = kind.path_of(&name);
+    kind.check_existence(&path, is_new, client).await?;
+    let request = SetFields {
+        set: read_assignments(&path, fields, false, client, console).await?,
+        path,
+        unset,
+        if_match: is_new.then(|| "nothing".to_owned()),
+        wait: wait.wait,
+        timeout: Some(wait.timeout),
+        ..SetFields::default()
+    };
+    write::write_fields(&request, client, console).await
+}
+
+async fn list_objects(kind: ObjectKind, client: &Client, console: &mut Console) -> CliResult {
+    let request = ListDocuments { prefix: kind.path_of(""), ..ListDocuments::default() };
+    let documents = client.call(&request).await?;
+    if console.wants_json() {
+        return console.print_json(&documents);
+    }
+    if documents.is_empty() {
+        let ObjectKind { command, noun, .. } = kind;
+        console.print_info(format_args!(
+            "there is no {noun}: `peerage {command} add --help` shows how to add one"
+        ));
+        return Ok(());
+    }
+    let mut table = Table::new(&["NAME", "TYPE", "FIELDS"]);
+    for document in &documents {
+        let mut fields = document.fields.clone();
+        fields.remove("type");
+        table.add_row([
+            document.path.strip_prefix(&request.prefix).unwrap_or(&document.path),
+            or_unknown(effect::document_type(&document.fields)),
+            &describe_change(&fields, &[], false),
+        ]);
+    }
+    console.print_table(&table)
+}
