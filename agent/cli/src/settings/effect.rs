@@ -78,7 +78,8 @@ impl StoredOnly {
         self.marks_at(path).zip(of_type).is_some_and(|(marks, name)| lists(&marks["types"], name))
     }
 
-    /// Warns if the document's type, or any of the `written` fields, is stored only.
+    /// Warns if the document's type, or any of the `written` fields, is stored only, or if its path
+    /// narrowly misses a section.
     pub(super) async fn warn(
         &self,
         path: &str,
@@ -86,6 +87,11 @@ impl StoredOnly {
         client: &Client,
         console: &mut Console,
     ) {
+        if let Some(meant) = likely_path(path, self.0.iter().map(|it| it.name.as_str())) {
+            console.warn(to_single_line(&format!(
+                "{path} is not in a built-in section, so peerage only stores it: did you mean {meant}?"
+            )));
+        }
         let Some(marks) = self.marks_at(path) else { return };
         let mut of_type = document_type(written).map(str::to_owned);
         if of_type.is_none() && marks["fields"].get("").is_none() {
@@ -106,6 +112,29 @@ impl StoredOnly {
     }
 }
 
+/// Returns the path with its section corrected, if it is in no section but differs from one only by
+/// case, a plural or one letter.
+fn likely_path<'s>(path: &str, sections: impl Iterator<Item = &'s str> + Clone) -> Option<String> {
+    /// Shorter names are one letter away from too many ordinary words.
+    const FUZZY_BYTES_MIN: usize = 6;
+    let split = |section: &str| {
+        let end = path.match_indices('/').nth(section.matches('/').count());
+        path.split_at(end.map_or(path.len(), |(at, _)| at))
+    };
+    if sections.clone().any(|section| split(section).0 == section) {
+        return None;
+    }
+    sections.into_iter().find_map(|section| {
+        let (typed, rest) = split(section);
+        let typed = typed.to_lowercase();
+        let is_near = typed.trim_end_matches('s') == section.trim_end_matches('s')
+            || section == "notify" && typed.starts_with("notification")
+            || section.len() >= FUZZY_BYTES_MIN
+                && strsim::damerau_levenshtein(&typed, section) == 1;
+        is_near.then(|| format!("{section}{rest}"))
+    })
+}
+
 fn lists(list: &Value, name: &str) -> bool {
     list.as_array().is_some_and(|list| list.iter().any(|listed| listed == name))
 }
@@ -117,7 +146,11 @@ pub(super) async fn warn_if_stored_only(
     client: &Client,
     console: &mut Console,
 ) {
-    StoredOnly::fetch(path, client).await.warn(path, written, client, console).await;
+    let mut marks = StoredOnly::fetch(path, client).await;
+    if marks.0.is_empty() {
+        marks = StoredOnly::fetch("", client).await;
+    }
+    marks.warn(path, written, client, console).await;
 }
 
 /// Waits for the nodes to apply the storages and networks among `paths`, and warns about each node
@@ -264,6 +297,24 @@ mod tests {
             });
             let node = serde_json::from_value(node).unwrap();
             assert_eq!(node_problem(&node, "storage/a", None), Some(expected));
+        }
+    }
+
+    #[test]
+    fn near_miss_of_a_section_is_corrected() {
+        let sections = ["storage", "options", "dns", "acme/plugins", "notify"];
+        for (path, meant) in [
+            ("storages/nas", Some("storage/nas")),
+            ("Storage/nas", Some("storage/nas")),
+            ("stroage/nas", Some("storage/nas")),
+            ("option", Some("options")),
+            ("acme/plugin/dns", Some("acme/plugins/dns")),
+            ("notifications/ops", Some("notify/ops")),
+            ("storage/nas", None),
+            ("app/storage", None),
+            ("dos/a", None),
+        ] {
+            assert_eq!(likely_path(path, sections.into_iter()).as_deref(), meant, "{path}");
         }
     }
 }
