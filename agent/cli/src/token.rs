@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use peerage_api::invites::{Progress, progress};
+use peerage_api::invites::{Progress, progress, without_command};
 use peerage_api::{ApiError, ErrorCode, text};
 
 use super::source::read_text_file;
@@ -35,7 +35,7 @@ pub(super) fn read_token(
             return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
         }
     };
-    let token = text::join_wrapped_token(&text);
+    let token = text::join_wrapped_token(without_command(&text));
     if token.is_empty() {
         let message = "there is no Join Information";
         let hint = "run `peerage invite` on a member, and paste its output";

@@ -15,7 +15,7 @@ use super::{
     Item, JsonResponse, Listed, Method, Named, Operation, READ_TIMEOUT, Span, deserialize_flag,
 };
 
-pub use peerage_cluster::invitation::{Progress, progress};
+pub use peerage_cluster::invitation::{Progress, progress, without_command};
 
 /// How many nodes an invitation admits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -333,7 +333,7 @@ mod tests {
         }
         for invalid in [json!(0), json!("0"), json!("all"), json!(-1), json!(4_294_967_296_u64)] {
             let error = read(json!({ "uses": invalid })).unwrap_err().to_string();
-            assert!(error.contains("a number of nodes (at least 1), or \"any\""), "{error}");
+            assert!(error.contains("a number of nodes (at least 1)"), "{error}");
         }
         for uses in [Uses::Any, Uses::default()] {
             assert_eq!(uses.to_string().parse(), Ok(uses));

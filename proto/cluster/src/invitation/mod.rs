@@ -38,6 +38,20 @@ pub use self::terms::{Invitation, SEEDS_MAX, Seed, TERMS_BYTES_MAX, Terms};
 /// Prefix of this version's tokens.
 const PREFIX: &str = "peerage1-";
 
+/// Returns what follows the command in a pasted line such as `sudo peerage join TOKEN`, or else all
+/// of `text`.
+pub fn without_command(text: &str) -> &str {
+    let is_command = |before: &str| {
+        let mut words = before.split_whitespace().rev();
+        words.next() == Some("join") && words.next().is_some_and(|it| it.ends_with("peerage"))
+    };
+    let mut starts = text.match_indices(PREFIX).take(COMMAND_STARTS_MAX);
+    starts.find(|(at, _)| is_command(&text[..*at])).map_or(text, |(at, _)| &text[at..])
+}
+
+/// How often the prefix may appear before the token, such as in the host name of a shell prompt.
+const COMMAND_STARTS_MAX: usize = 4;
+
 /// Prefix shared by the tokens of all versions.
 const ANY_PREFIX: &str = "peerage";
 
@@ -64,7 +78,7 @@ impl JoinInformation {
     /// # Errors
     /// [`TokenError`] if the token is invalid. Never panics.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
-        let text = text::join_wrapped_token(text);
+        let text = text::join_wrapped_token(without_command(text));
         let Some(encoded) = text.strip_prefix(PREFIX) else {
             let of_another = text.strip_prefix(ANY_PREFIX).and_then(|rest| rest.split_once('-'));
             return Err(match of_another {

@@ -21,7 +21,7 @@ pub enum Progress {
 
 /// Returns whether `text` is a complete token, a prefix of one, or invalid.
 pub fn progress(text: &str) -> Progress {
-    let text = text::join_wrapped_token(text);
+    let text = text::join_wrapped_token(super::without_command(text));
     let Some(encoded) = text.strip_prefix(PREFIX) else {
         return if PREFIX.starts_with(&text) { Progress::More } else { Progress::Wrong };
     };

@@ -332,3 +332,14 @@ proptest! {
         prop_assert_ne!(progress(&text), Progress::Whole);
     }
 }
+
+#[test]
+fn token_is_read_from_the_whole_join_command() {
+    let token = sample_token().to_string();
+    for line in ["  peerage join ", "root@peerage1-a:~$ sudo /usr/bin/peerage join "] {
+        let pasted = format!("{line}{token}\n");
+        assert_eq!(progress(&pasted), Progress::Whole, "{pasted}");
+        assert_eq!(JoinInformation::parse(&pasted).unwrap().to_string(), token);
+    }
+    assert!(JoinInformation::parse(&format!("peerage leave {token}")).is_err());
+}
