@@ -29,7 +29,7 @@ pub fn document(version: &str) -> Value {
         path.insert(description.method.name().to_lowercase(), operation_object(description));
     }
     let responses = error_responses(&schemas);
-    json!({
+    let mut document = json!({
         "openapi": "3.1.0",
         "info": {
             "title": "peerage",
@@ -57,7 +57,48 @@ pub fn document(version: &str) -> Value {
                 },
             },
         },
-    })
+    });
+    flatten_enums(&mut document);
+    document
+}
+
+/// Turns each `oneOf` of fixed strings into a plain `enum`, and moves the descriptions of its values
+/// into its own. The client of openapi-python-client accepts only the first constant of a `oneOf`.
+fn flatten_enums(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(flatten_enums),
+        Value::Object(schema) => {
+            schema.values_mut().for_each(flatten_enums);
+            let Some(choices) = schema.get("oneOf").and_then(fixed_strings) else { return };
+            let mut text =
+                schema.get("description").and_then(Value::as_str).unwrap_or_default().to_owned();
+            text += "\n";
+            for (name, about) in choices.iter().filter(|(_, about)| !about.is_empty()) {
+                text = [&text, "\n- `", name, "`: ", about].concat();
+            }
+            schema.remove("oneOf");
+            schema.insert("type".into(), "string".into());
+            schema.insert("enum".into(), choices.into_iter().map(|(name, _)| name).collect());
+            schema.insert("description".into(), text.trim().into());
+        }
+        _ => {}
+    }
+}
+
+/// Returns the strings that `choices` allow, with their descriptions, unless they allow anything else.
+fn fixed_strings(choices: &Value) -> Option<Vec<(String, String)>> {
+    let mut all = Vec::new();
+    for choice in choices.as_array()? {
+        let values = match choice.get("const") {
+            Some(value) => std::slice::from_ref(value),
+            None => choice["enum"].as_array()?,
+        };
+        let about = choice["description"].as_str().unwrap_or_default().replace('\n', " ");
+        for value in values {
+            all.push((value.as_str()?.to_owned(), about.clone()));
+        }
+    }
+    Some(all)
 }
 
 fn operation_object(description: &Description) -> Value {
@@ -259,12 +300,25 @@ mod tests {
     #[test]
     fn error_responses_cover_all_schema_codes() {
         let document = document("1.2.3");
-        let codes = document["components"]["schemas"]["ErrorCode"]["oneOf"].as_array().unwrap();
+        let codes = document["components"]["schemas"]["ErrorCode"]["enum"].as_array().unwrap();
         let mut documented: Vec<_> = ErrorCode::OF_AGENTS.into_iter().map(code_name).collect();
-        let mut all: Vec<_> = codes.iter().map(|c| c["const"].as_str().unwrap()).collect();
+        let mut all: Vec<_> = codes.iter().map(|c| c.as_str().unwrap()).collect();
         documented.sort();
         all.sort();
         assert_eq!(documented, all, "a code that no agent returns is skipped in the schema");
+    }
+
+    #[test]
+    fn fixed_strings_are_plain_enums_that_keep_their_descriptions() {
+        let document = document("1.2.3");
+        let schemas = document["components"]["schemas"].as_object().unwrap();
+        for (name, schema) in schemas {
+            let choices = schema["oneOf"].as_array().into_iter().flatten();
+            assert!(choices.filter(|it| it.get("const").is_some()).count() < 2, "{name}");
+        }
+        assert!(
+            schemas["ErrorCode"]["description"].as_str().unwrap().contains("\n- `not_found`: ")
+        );
     }
 
     fn collect_references(value: &Value, references: &mut Vec<String>) {

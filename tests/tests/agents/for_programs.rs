@@ -131,6 +131,50 @@ mod system {
         assert_eq!(agent.status()["datacenter"]["id"], datacenter, "it was a member to the end");
     }
 
+    /// Reads enums whose value is not their first, and a null in place of an object.
+    const CLIENT_PROGRAM: &str = "
+import importlib, pkgutil, sys
+import client
+for module in pkgutil.walk_packages(client.__path__, 'client.'):
+    found = importlib.import_module(module.name)
+    if module.name.rsplit('.', 1)[1] in sys.argv[2].split() and '.api.' in module.name:
+        print(found.sync(client=client.Client(sys.argv[1], raise_on_unexpected_status=True)))
+from client.models import ErrorCode, MemberState
+print(len([ErrorCode(code.value) for code in ErrorCode]), MemberState('down'))
+";
+
+    #[test]
+    fn client_of_openapi_python_client_reads_the_responses() {
+        require_programs(&["openapi-python-client"]);
+        let mut fleet = Fleet::create(2);
+        fleet[1].kill();
+        fleet.wait_for_member_state("pve-2", &["down"], LATER);
+        fleet[0].run_cli(&["user", "remove", "nobody"]).assert_exit(3);
+        let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir().unwrap();
+        let url = format!("http://127.0.0.1:{}", forward_tcp_to_socket(&fleet[0].socket()));
+        let run = |command: &mut Command| {
+            let output = command.current_dir(folder.path()).env("NO_PROXY", "*").output().unwrap();
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            assert!(output.status.success(), "{text}");
+            text
+        };
+        fs::write(folder.path().join("config.yml"), "post_hooks: []\n").unwrap();
+        run(Command::new("openapi-python-client")
+            .args(["generate", "--meta", "none", "--config", "config.yml"])
+            .args(["--output-path", "client", "--url", &format!("{url}/api/v1/openapi.json")]));
+
+        let tools = peerage_tests::binary::workspace_root().join("target/tools");
+        let operations = "get_status list_members list_tasks get_backup_schedule list_roles";
+        let read = run(Command::new(tools.join("openapi-python-client/bin/python")).args([
+            "-c",
+            CLIENT_PROGRAM,
+            &url,
+            operations,
+        ]));
+        assert_eq!(read.lines().count(), 6, "{read}");
+        assert!(read.contains("MemberState.DOWN") && read.contains("TaskStatus."), "{read}");
+    }
+
     #[test]
     fn metrics_pass_promtool() {
         let fleet = Fleet::create(2);
