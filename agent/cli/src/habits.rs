@@ -103,3 +103,27 @@ pub(super) fn hint_if_verb(value: &str, meaning: &str, instead: &str, console: &
         ));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command_tree;
+
+    fn error_for(line: &str) -> String {
+        let mut root = command_tree();
+        let error = root.try_get_matches_from_mut(line.split(' ')).unwrap_err();
+        point_to_command(error, &mut root).to_string()
+    }
+
+    #[test]
+    fn commands_of_pvecm_point_to_ours_at_the_top_level_only() {
+        for (line, pointer) in [
+            ("peerage add 10.0.0.1", "`peerage join`"),
+            ("peerage --json nodes", "`peerage node list`"),
+            ("peerage delnode pve-2", "`peerage node remove NODE`"),
+        ] {
+            assert!(error_for(line).contains(pointer), "{}", error_for(line));
+        }
+        assert!(error_for("peerage task add").contains("unrecognized subcommand"));
+    }
+}

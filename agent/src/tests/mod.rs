@@ -19,6 +19,7 @@ mod joining;
 mod membership;
 mod navigation;
 mod networks;
+mod objects;
 mod options;
 mod over_http;
 mod pages;
