@@ -86,8 +86,7 @@ pub(super) async fn run_token_command(
                 return console.print_json(&tokens);
             }
             if tokens.is_empty() {
-                console
-                    .print_info("no tokens: `peerage token create NAME --user USER` creates one");
+                console.print_info("no tokens: `peerage token add NAME --user USER` creates one");
                 return Ok(());
             }
             let mut table = Table::new(&["NAME", "USER", "SCOPES", "EXPIRES", "USED"]);

@@ -1,4 +1,4 @@
-//! `peerage inspect`: shows the contents of Join Information.
+//! `peerage invite inspect`: shows the contents of Join Information.
 
 use clap::Args;
 use peerage_api::invites::{Inspect, Inspection};

@@ -1,4 +1,4 @@
-//! `peerage inventory`: the host list for other tools.
+//! `peerage node inventory`: the host list for other tools.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The commands that list, rename and remove cluster members: `peerage members`, `rename` and
+//! The commands that list, rename and remove cluster members: `peerage node list`, `rename` and
 //! `remove`.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The `peerage reachability` command, which shows which nodes can reach each other.
+//! The `peerage node reachability` command, which shows which nodes can reach each other.
 
 use std::num::NonZeroU32;
 

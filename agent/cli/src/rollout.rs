@@ -289,7 +289,7 @@ async fn follow(mut status: RolloutStatus, client: &Client, console: &mut Consol
     let error = |message: String| ApiError::new(ErrorCode::Failed, message);
     match (status.state, status.steps.iter().find(|step| step.phase == StepPhase::Failed)) {
         (RolloutState::Failed, Some(step)) => Err(error(format!("the rollout failed on {}", step.node))
-            .hint(format!("`peerage tasks --on {}` and `peerage task show ID` have the output; then run `peerage rollout continue [--skip]` or `peerage rollout cancel`", step.node))
+            .hint(format!("`peerage task list --on {}` and `peerage task show ID` have the output; then run `peerage rollout continue [--skip]` or `peerage rollout cancel`", step.node))
             .into()),
         (RolloutState::Done, _) => Ok(()),
         (state, _) => Err(error(format!("the rollout is {}", state.as_str())).into()),
@@ -314,7 +314,7 @@ fn print_status(status: &RolloutStatus, console: &mut Console) -> CliResult {
     let failed = status.steps.iter().find(|step| step.phase == StepPhase::Failed);
     if let Some(node) = failed.filter(|_| status.drain).map(|step| to_single_line(&step.node)) {
         console.print_info(format_args!(
-            "if `peerage members` shows {node} in maintenance, `peerage node resume {node}` starts its guests"
+            "if `peerage node list` shows {node} in maintenance, `peerage node resume {node}` starts its guests"
         ));
     }
     Ok(())

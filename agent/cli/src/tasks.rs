@@ -1,4 +1,4 @@
-//! The commands `peerage tasks` and `peerage task show`.
+//! The commands `peerage task list` and `peerage task show`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -61,7 +61,7 @@ pub enum TaskCommand {
     List(TasksArgs),
     /// Show a task with its output
     Show {
-        /// Its ID, from `peerage tasks`
+        /// Its ID, from `peerage task list`
         id: String,
     },
 }

@@ -245,7 +245,7 @@ fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> Cl
         }
         console.print_info(
             "  if the old password was stolen, repeat this with --revoke-tokens, or run \
-             `peerage token revoke NAME`",
+             `peerage token remove NAME`",
         );
     }
     Ok(())

@@ -326,7 +326,9 @@ fn log_started(node: &Node, configured_name: Option<NodeName>) {
         configured_name.filter(|n| is_member && !is_same_name(n.as_str(), &node.name()))
     {
         let is = node.name();
-        warn!("{is} is this node's name in its cluster; `peerage rename {is} {name}` changes it");
+        warn!(
+            "{is} is this node's name in its cluster; `peerage node rename {is} {name}` changes it"
+        );
     }
     let (id, boot) = (node.id().short(), node.boot());
     info!(node = node.name(), %id, boot, at = addresses.join(" "), "started");

@@ -41,7 +41,7 @@ async fn removed_members_changes_are_listed_and_reverted() {
     assert_eq!(paths, ["evil/plan", "dns/wan", "dns/lan"], "the newest first");
     let commands = field_values(&entries, "command");
     assert!(commands.contains(&"peerage user remove mallory".to_owned()), "{commands:?}");
-    assert!(commands.iter().any(|c| c.starts_with("peerage invite revoke ")), "{commands:?}");
+    assert!(commands.iter().any(|c| c.starts_with("peerage invite remove ")), "{commands:?}");
 
     let dry = "settings revert --by pve-2 --since 1h --dry-run --json";
     let would = honest.run_cli_ok(dry).await.json();

@@ -32,7 +32,7 @@ pub(super) async fn show_api_reference(view: View, request: Request) -> Response
         section.panel { div.body {
             p {
                 "Programs call this node's API over HTTPS, with a token that "
-                code { "peerage token create" }
+                code { "peerage token add" }
                 " prints. On the host itself they need none: "
                 code { "curl --unix-socket /run/peerage/peerage.sock http://peerage/api/v1/status" }
                 "."

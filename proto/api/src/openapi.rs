@@ -47,7 +47,7 @@ pub fn document(version: &str) -> Value {
                 "token": {
                     "type": "http",
                     "scheme": "bearer",
-                    "description": "An API token, as `peerage token create` prints it.",
+                    "description": "An API token, as `peerage token add` prints it.",
                 },
                 "session": {
                     "type": "apiKey",

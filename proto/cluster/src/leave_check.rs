@@ -87,7 +87,7 @@ impl Loss {
             DataLossReason::Last => "`peerage settings export > FILE` saves the settings",
             DataLossReason::Unreached { .. } => "bring one of them back online, then leave",
             DataLossReason::Unconfirmed { .. } => {
-                "check `peerage members`, and leave when one of them is online"
+                "check `peerage node list`, and leave when one of them is online"
             }
         };
         format!("{first}; to discard the data: `peerage leave --force`")

@@ -50,7 +50,7 @@ fn node_over_invite_limit_cannot_invite_until_accepted() {
         let why = row["unaccepted"].as_str().unwrap_or_default();
         assert!(why.contains("is limited to 1 node, and was already used by pve-3"), "{row}");
         let message = row["message"].as_str().unwrap_or_default();
-        assert!(message.contains("peerage members accept pve-4"), "{row}");
+        assert!(message.contains("peerage node accept pve-4"), "{row}");
         for other in ["pve-1", "pve-2", "pve-3"] {
             assert_eq!(self::member_row(agent, other)["accepted"], true);
         }
@@ -62,7 +62,7 @@ fn node_over_invite_limit_cannot_invite_until_accepted() {
         }
     }
     let notices = fleet[3].status()["notices"].to_string();
-    assert!(notices.contains("peerage members accept pve-4"), "{notices}");
+    assert!(notices.contains("peerage node accept pve-4"), "{notices}");
 
     fleet[3]
         .run_cli(&["invite"])

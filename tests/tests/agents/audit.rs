@@ -30,7 +30,9 @@ fn compromised_hosts_writes_are_reverted_and_others_are_kept() {
     until("pve-1 hears what pve-2 wrote", SOON, heard, |heard| *heard == written);
 
     let listed = fleet[0].run_cli(&["settings", "history", "--by", "pve-3"]).assert_exit(0).stdout;
-    for action in ["6.6.6.6", "admitted guest", "peerage remove guest", "peerage invite revoke"] {
+    for action in
+        ["6.6.6.6", "admitted guest", "peerage node remove guest", "peerage invite remove"]
+    {
         assert!(listed.contains(action), "{action}: {listed}");
     }
     let revert = ["settings", "revert", "--by", "pve-3", "--since", "1h"];

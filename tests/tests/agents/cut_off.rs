@@ -56,7 +56,10 @@ mod system {
             "it says that it is cut off",
             LATER,
             || notice_message(&fleet[0]),
-            |message| message.contains("this node cannot reach any other member; eth0 is down"),
+            |message| {
+                message
+                    .contains("this node cannot reach any other member; the interface eth0 is down")
+            },
         );
         for (name, state) in [("pve-2", "down"), ("pve-3", "down"), ("pve-4", "down")] {
             until(
@@ -67,13 +70,15 @@ mod system {
             );
             let row = member_message(&fleet[0], name);
             assert!(
-                row.starts_with("this node cannot reach any other member; eth0 is down"),
+                row.starts_with(
+                    "this node cannot reach any other member; the interface eth0 is down"
+                ),
                 "{row}"
             );
             assert!(!row.contains("remove"), "{row}");
             let refused = fleet[0].run_cli(&["remove", name]).assert_exit(REFUSED);
             refused.assert_stderr_contains(&[
-                "this node cannot reach any other member; eth0 is down",
+                "this node cannot reach any other member; the interface eth0 is down",
                 "for good",
                 "--force",
             ]);
@@ -83,7 +88,7 @@ mod system {
         assert!(member_message(&fleet[0], "pve-1").contains("eth0 is down"));
         let output = fleet[0].run_cli(&["status"]).assert_exit(0);
         output.assert_stderr_contains(&[
-            "this node cannot reach any other member; eth0 is down",
+            "this node cannot reach any other member; the interface eth0 is down",
             "network cable",
         ]);
         let events = || fleet[0].run_cli(&["events"]).assert_exit(0).stdout;
@@ -93,7 +98,7 @@ mod system {
             let down = || agent.member_state("pve-1");
             until("it is missed", LATER, down, |state| state == "down");
             assert!(
-                member_message(agent, "pve-1").contains("`peerage remove` it"),
+                member_message(agent, "pve-1").contains("`peerage node remove` it"),
                 "{}",
                 member_message(agent, "pve-1")
             );
@@ -128,7 +133,7 @@ mod system {
         }
         let seen = || fleet[2].status()["members"]["down"].clone();
         until("the smaller side is missed", LATER, seen, |down| *down == 2);
-        assert!(member_message(&fleet[2], "pve-1").contains("`peerage remove` it"));
+        assert!(member_message(&fleet[2], "pve-1").contains("`peerage node remove` it"));
         fleet[2].run_cli(&["remove", "pve-1"]).assert_exit(0);
 
         lab.heal();

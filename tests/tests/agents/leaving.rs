@@ -153,7 +153,7 @@ fn fourth_removal_needs_confirmation_by_another_node() {
 
     refused
         .assert_exit(REFUSED)
-        .assert_stderr_contains(&["pve-6 stays", "peerage members confirm pve-6"]);
+        .assert_stderr_contains(&["pve-6 stays", "peerage node confirm pve-6"]);
     let mut gone: Vec<_> = (2..5).rev().map(|at| fleet.take_agent(at)).collect();
     fleet.wait_all_alive();
     fleet[2].set_fields("a/b", json!({"x": 1}));

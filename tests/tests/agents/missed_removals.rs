@@ -90,7 +90,7 @@ fn isolated_leave_warns_and_is_announced_on_reconnect() {
     let departure = fleet[1].run_cli(&["leave", "--force", "--json"]).assert_exit(0).json();
     assert_eq!(departure["told"], json!([]));
     let notice = departure["notice"].to_string();
-    assert!(notice.contains("no other member") && notice.contains("peerage remove pve-2"));
+    assert!(notice.contains("no other member") && notice.contains("peerage node remove pve-2"));
     let kept = fleet[1].status()["notice"].to_string();
     assert!(kept.contains("no other member"), "{kept}");
     // The pending leave notification survives a restart.
@@ -134,7 +134,7 @@ fn mutually_removed_nodes_are_notified_and_keep_their_data() {
             "each is notified",
             NOTICE_TIMEOUT,
             || status_or_null(agent)["notice"].to_string(),
-            |notice| notice.contains("hold this node to be removed"),
+            |notice| notice.contains("consider this node removed"),
         );
         assert!(
             notices_text.contains(other) && notices_text.contains("reset --identity"),
@@ -261,7 +261,7 @@ mod system {
                 "each of the four is notified",
                 NOTICE_TIMEOUT,
                 || status_or_null(agent)["notices"].to_string(),
-                |notices| notices.contains("hold this node to be removed"),
+                |notices| notices.contains("consider this node removed"),
             );
             let (own, theirs) = (format!("pve-{own}"), format!("pve-{theirs}"));
             let words = [

@@ -101,11 +101,14 @@ fn name_conflict_after_partition_suffixes_later_node() {
     assert_eq!(first.status()["node"]["name"], "web");
     assert_eq!(first.status()["notice"], Value::Null);
     let notice = second.status()["notice"].to_string();
-    assert!(notice.contains(&format!("peerage rename {suffixed} NEW")), "{notice:?}");
-    second.run_cli(&["status"]).assert_exit(0).assert_stderr_contains(&["web", "peerage rename"]);
+    assert!(notice.contains(&format!("peerage node rename {suffixed} NEW")), "{notice:?}");
+    second
+        .run_cli(&["status"])
+        .assert_exit(0)
+        .assert_stderr_contains(&["web", "peerage node rename"]);
     let reported = std::iter::from_fn(|| events.next(SOON));
     let reported = reported.map(|event| event.data["message"].to_string());
-    let words = format!("peerage rename {suffixed} NEW");
+    let words = format!("peerage node rename {suffixed} NEW");
     assert!(
         reported.into_iter().any(|message| message.contains(&words)),
         "an event reports it too"

@@ -121,6 +121,26 @@ fn shell_completion_offers_paths_fields_and_nodes() {
     let offered_fields = offered(&["peerage", "settings", "set", "storage/x1", "type=nfs", "exp"]);
     assert!(offered_fields.contains("export="), "{offered_fields}");
     assert!(offered(&["peerage", "remove", ""]).contains(node.name()));
+    for line in
+        ["user add ada", "group add ops", "storage add nas1 type=dir path=/srv disable=true"]
+    {
+        node.run_cli(&Vec::from_iter(line.split(' '))).assert_exit(0);
+    }
+    for (line, candidate) in [
+        ("user show a", "ada"),
+        ("user rm ", "ada"),
+        ("user set ada --group ", "ops"),
+        ("role show Aud", "Auditor"),
+        ("grant add --to group:", "group:ops"),
+        ("grant add --to user:ada --role Op", "Operator"),
+        ("storage set n", "nas1"),
+        ("storage set nas1 exp", "export="),
+        ("netw", "network"),
+        ("guide first", "first-steps"),
+    ] {
+        let offered = offered(&Vec::from_iter(["peerage"].into_iter().chain(line.split(' '))));
+        assert!(offered.lines().any(|it| it == candidate), "{line}: {offered}");
+    }
 }
 
 #[test]

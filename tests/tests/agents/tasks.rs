@@ -53,7 +53,7 @@ fn pages_merge_all_nodes_and_a_frozen_node_is_named() {
         .assert_stderr_contains(&["running, ok"]);
     fleet[0]
         .run_cli(&["task", "show", "7"])
-        .assert_stderr_contains(&["`peerage tasks` lists the tasks"]);
+        .assert_stderr_contains(&["`peerage task list` lists the tasks"]);
 
     fleet[2].pause();
     let output = fleet[0].run_cli(&["tasks"]);

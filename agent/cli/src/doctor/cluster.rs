@@ -82,12 +82,14 @@ fn check_members(members: &[Member]) -> Vec<Finding> {
     let (mut findings, mut versions) = (Vec::new(), BTreeMap::<&str, Vec<&str>>::new());
     for member @ Member { name, .. } in members.iter().filter(|it| !it.state.is_gone()) {
         if member.is_overdue(now_ms()) {
-            findings.push(Finding::failed("members", format!("{name} is down, and has not come back from maintenance"), format!("look at the console of {name}; if it is gone for good, run `peerage remove {name}`")));
+            findings.push(Finding::failed("members", format!("{name} is down, and has not come back from maintenance"), format!("look at the console of {name}; if it is gone for good, run `peerage node remove {name}`")));
         } else if let Some(by) = member.shut_down_by() {
             findings.push(Finding::warning(
                 "members",
                 format!("{name} was shut down by {by}"),
-                format!("power it on again; if it is gone for good, run `peerage remove {name}`"),
+                format!(
+                    "power it on again; if it is gone for good, run `peerage node remove {name}`"
+                ),
             ));
         } else if member.maintenance.is_some() && member.state != MemberState::Alive {
             findings.push(Finding::warning(
@@ -102,12 +104,12 @@ fn check_members(members: &[Member]) -> Vec<Finding> {
                 format!("when the work is done, run `peerage node resume {name}`"),
             ));
         } else if member.state != MemberState::Alive {
-            findings.push(Finding::failed("members", format!("{name} is {}", member.state), format!("run `peerage doctor` on {name}; if it is gone for good, run `peerage remove {name}`")));
+            findings.push(Finding::failed("members", format!("{name} is {}", member.state), format!("run `peerage doctor` on {name}; if it is gone for good, run `peerage node remove {name}`")));
         } else if member.path.starts_with("via") {
             findings.push(Finding::warning(
                 "members",
                 format!("{name} is only reached {}", member.path),
-                "allow UDP between the two nodes; `peerage reachability` shows all paths",
+                "allow UDP between the two nodes; `peerage node reachability` shows all paths",
             ));
         }
         member.version.iter().for_each(|version| versions.entry(version).or_default().push(name));

@@ -1,4 +1,4 @@
-//! The `peerage guests` and `peerage who-has` commands, which list and find VMs and containers.
+//! The `peerage guest list` and `peerage who-has` commands, which list and find VMs and containers.
 
 use std::time::Duration;
 

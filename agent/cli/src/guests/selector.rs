@@ -21,7 +21,7 @@ pub(super) async fn select_guest(text: &str, client: &Client) -> Result<Guest, A
             format!("the guest {text} does not exist, or you have no permission to view it"),
         )
         .hint(format!(
-            "`peerage guests --on {}` lists them, and reports engines that do not respond",
+            "`peerage guest list --on {}` lists them, and reports engines that do not respond",
             name.node
         ))),
         ref several => {

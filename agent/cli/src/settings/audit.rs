@@ -110,7 +110,7 @@ fn revert_report_lines(outcome: &NodeRevertOutcome) -> Vec<String> {
     }
     for member in members {
         lines.push(format!(
-            "{name} admitted {member}, which is still a member: peerage remove {member}"
+            "{name} admitted {member}, which is still a member: peerage node remove {member}"
         ));
     }
     let all = format_count(documents.len() as u64, "document");
@@ -154,7 +154,7 @@ mod tests {
             "dns/lan: server restored; mirror, port unset",
             "dns/lan: zone stays as pve-3 wrote it: the previous value is no longer stored",
             "invitation 0badcafe: revoked",
-            "pve-3 admitted pve-9, which is still a member: peerage remove pve-9",
+            "pve-3 admitted pve-9, which is still a member: peerage node remove pve-9",
             "1 document reverted",
         ];
         assert_eq!(revert_report_lines(&outcome), expected);

@@ -50,7 +50,7 @@ impl<S: AdmissionTransport> Admitter<S> {
                 }
                 format!(
                     "{} reaches only {alive} of {others} other members, so it cannot be sure; \
-                     remove the ones that are permanently gone with `peerage remove`",
+                     remove the ones that are permanently gone with `peerage node remove`",
                     roster.name_of(&self.me)
                 )
             }

@@ -78,7 +78,7 @@ impl FeedEvent {
                 let (name, who) = (&member.name, removal_request.describe(roster));
                 let message = format!(
                     "{who} asked to remove {name}, but it is online and objects: it stays a \
-                     member until another member runs `peerage members confirm {name}`"
+                     member until another member runs `peerage node confirm {name}`"
                 );
                 named("objected", name, member.id, message)
             }
@@ -92,7 +92,7 @@ impl FeedEvent {
                     None => format!("{before} was renamed to {}", member.name),
                     Some(holder) => format!(
                         "{before} is now shown as {}, because {} already had the name {}; rename \
-                         it with `peerage rename {} NEW`",
+                         it with `peerage node rename {} NEW`",
                         member.name,
                         holder.id.short(),
                         member.given_name,
@@ -104,8 +104,8 @@ impl FeedEvent {
             RosterEvent::Unaccepted(member) => {
                 let (name, why) = (&member.name, roster.why_unaccepted(member));
                 let message = format!(
-                    "{name} cannot admit nodes until it is accepted: {}; run `peerage members \
-                     accept {name}` to keep it, or `peerage remove {name}`",
+                    "{name} cannot admit nodes until it is accepted: {}; run `peerage node list \
+                     accept {name}` to keep it, or `peerage node remove {name}`",
                     why.unwrap_or_default()
                 );
                 named("unaccepted", name, member.id, message)

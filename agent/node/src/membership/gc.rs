@@ -155,7 +155,10 @@ impl GcCoordinator {
                 bytes / 1000,
                 progress.writers
             );
-            NoticeText::new(message, format!("start it, or remove it with `peerage remove {name}`"))
+            NoticeText::new(
+                message,
+                format!("start it, or remove it with `peerage node remove {name}`"),
+            )
         })
     }
 

@@ -128,7 +128,7 @@ pub fn pending_removal_notice(
             request.describe(roster)
         ),
         format!(
-            "to remove it, run `peerage members confirm {name}` on a member other than {}",
+            "to remove it, run `peerage node confirm {name}` on a member other than {}",
             roster.name_of(&request.by)
         ),
     ))
@@ -146,7 +146,7 @@ fn equivocation_notice(
         "{name} signed two different changes with the same sequence number {seq}: its host may be \
          compromised, or was restored from a snapshot with RAM"
     );
-    Some(NoticeText::new(message, format!("remove it with `peerage remove {name}`")))
+    Some(NoticeText::new(message, format!("remove it with `peerage node remove {name}`")))
 }
 
 /// Describes a name conflict that `member` lost, as `(message, hint)`. Returns `None` if there is
@@ -162,14 +162,14 @@ pub fn name_clash(member: &roster::Member, roster: &Roster) -> Option<(String, S
             member.given_name,
             winner.id.short()
         ),
-        format!("rename this node: `peerage rename {} NEW`", member.name),
+        format!("rename this node: `peerage node rename {} NEW`", member.name),
     ))
 }
 
 /// Returns a notice if this node is not yet allowed to admit other nodes.
 fn cannot_admit_notice(me: &roster::Member, roster: &Roster) -> Option<NoticeText> {
     let why = roster.why_unaccepted(me)?;
-    let hint = format!("to keep it, run `peerage members accept {}` on another member", me.name);
+    let hint = format!("to keep it, run `peerage node accept {}` on another member", me.name);
     Some(NoticeText::new(format!("this node cannot admit other nodes: {why}"), hint))
 }
 

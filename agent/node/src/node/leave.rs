@@ -150,7 +150,7 @@ fn unacknowledged_leave_notice(name: &str) -> Notice {
             .into(),
         hint: format!(
             "this agent informs the members that contact it while it runs; if it is stopped \
-             before that, run `peerage remove {name}` on one of them"
+             before that, run `peerage node remove {name}` on one of them"
         ),
         removed: false,
     }

@@ -428,7 +428,7 @@ impl RepairContext<'_> {
                     plan.delete_meta(image, META_PAST);
                     plan.add_message(
                         "the record of how this node left its last cluster is lost: if members \
-                         there still list it, run `peerage remove` on one of them",
+                         there still list it, run `peerage node remove` on one of them",
                     );
                 }
             }

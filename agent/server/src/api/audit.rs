@@ -122,12 +122,12 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
         return if sets("removed") {
             of_members(format!("removed {name}: it must join again to return"), None)
         } else if is_admission(change) && id != by {
-            let removing = is_there.then(|| format!("peerage remove {name}"));
+            let removing = is_there.then(|| format!("peerage node remove {name}"));
             of_members(format!("admitted {name}"), removing)
         } else if sets("accepted") {
             of_members(format!("accepted {name}"), None)
         } else if sets("name") && id != by {
-            let renaming = is_there.then(|| format!("peerage rename {name} NEW"));
+            let renaming = is_there.then(|| format!("peerage node rename {name} NEW"));
             of_members(format!("gave {name} its name"), renaming)
         } else {
             None
@@ -143,7 +143,7 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
             None
         } else {
             let revoking = invites::is_invite_open(roster, &id, now_ms);
-            let revoking = revoking.then(|| format!("peerage invite revoke {short}"));
+            let revoking = revoking.then(|| format!("peerage invite remove {short}"));
             of_members(format!("created the invitation {short}"), revoking)
         };
     }
@@ -191,7 +191,7 @@ fn undo_command(change: &SignedChange, access: &Access) -> Option<String> {
             Some(format!("peerage grant remove {}", id.short()))
         }
         Subject::Token(id) => {
-            Some(format!("peerage token revoke {}", access.token(&id)?.name.shown))
+            Some(format!("peerage token remove {}", access.token(&id)?.name.shown))
         }
         Subject::Ended => None,
     }

@@ -295,7 +295,7 @@ impl Agent {
             }
         }
         ApiError::new(ErrorCode::NodeUnreachable, message)
-            .hint("`peerage members` shows the last known state of each node")
+            .hint("`peerage node list` shows the last known state of each node")
     }
 }
 

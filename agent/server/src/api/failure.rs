@@ -47,7 +47,8 @@ pub(super) fn resolve_error_to_api(error: &ResolveError) -> ApiError {
         ResolveError::Nobody(_) => ErrorCode::NotFound,
         ResolveError::Ambiguous { .. } => ErrorCode::BadRequest,
     };
-    ApiError::new(code, error.to_string()).hint("`peerage members` lists the nodes' names and IDs")
+    ApiError::new(code, error.to_string())
+        .hint("`peerage node list` lists the nodes' names and IDs")
 }
 
 pub(super) fn feed_position_error(error: &InvalidCursorError) -> ApiError {

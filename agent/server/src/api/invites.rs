@@ -63,7 +63,7 @@ async fn create_invite(
         let message = format!("this node may not admit other nodes yet: {why}");
         return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
             "create the Join Information on another member, or accept this node there with \
-             `peerage members accept {}`",
+             `peerage node accept {}`",
             node.name()
         )));
     }

@@ -397,8 +397,8 @@ pub(super) fn unaccepted_message(member: &roster::Member, roster: &Roster) -> Op
     let why = roster.why_unaccepted(member)?;
     let name = &member.name;
     Some(format!(
-        "{why}: it cannot admit nodes until it is accepted (`peerage members accept {name}` on \
-         another member); if it does not belong here: `peerage remove {name}`"
+        "{why}: it cannot admit nodes until it is accepted (`peerage node accept {name}` on \
+         another member); if it does not belong here: `peerage node remove {name}`"
     ))
 }
 

@@ -29,7 +29,8 @@ pub(super) async fn check_connectivity_for_removal(
         "{what}, so this host may be the one that is cut off from {datacenter}, and a removal \
          cannot be undone"
     );
-    let hint = format!("{look}; if {name} really is gone, run `peerage remove {name} --force`");
+    let hint =
+        format!("{look}; if {name} really is gone, run `peerage node remove {name} --force`");
     Err(ApiError::new(ErrorCode::NeedsForce, message).hint(hint))
 }
 
@@ -44,7 +45,7 @@ pub(super) fn down_message(
         (Some(isolation), _) => format!("{isolation}: check this host first; {why}"),
         (None, false) => format!("{why}; {}: check both hosts", reach_summary(connectivity)),
         (None, true) => {
-            format!("{why}; check its host, or `peerage remove` it if it is permanently gone")
+            format!("{why}; check its host, or `peerage node remove` it if it is permanently gone")
         }
     };
     if never {

@@ -69,8 +69,8 @@ impl Serve<AcceptMember> for Agent {
                 let message =
                     "this node has not been accepted itself, so it cannot accept other nodes";
                 return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
-                    "run `peerage members accept {}` on an accepted member; if all of those are \
-                     permanently gone, `peerage remove` them first",
+                    "run `peerage node accept {}` on an accepted member; if all of those are \
+                     permanently gone, `peerage node remove` them first",
                     member.name
                 )));
             }
@@ -131,7 +131,7 @@ async fn confirm_removal(
     if target.removals.is_empty() {
         let message = format!("there is no pending request to remove {name}");
         return Err(ApiError::new(ErrorCode::Refused, message)
-            .hint(format!("to remove it, run `peerage remove {name}`")));
+            .hint(format!("to remove it, run `peerage node remove {name}`")));
     }
     if target.is_current() && target.has_removal_vote_from(&membership.me) {
         return Err(still_member_error(target));
@@ -221,7 +221,7 @@ fn still_member_error(member: &Member) -> ApiError {
         roster::ALONE_MAX
     );
     ApiError::new(ErrorCode::Refused, message).hint(format!(
-        "run `peerage members confirm {name}` on another member; if there is none, run `peerage \
+        "run `peerage node confirm {name}` on another member; if there is none, run `peerage \
          leave` on {name}"
     ))
 }

@@ -200,7 +200,7 @@ async fn join_cluster(node: &Node, request: Join) -> ApiResult<Joined> {
                 let is = node.name();
                 let message =
                     format!("this node is already a member, named {is}, so --name has no effect");
-                let hint = format!("to rename it, run `peerage rename {is} {name}`");
+                let hint = format!("to rename it, run `peerage node rename {is} {name}`");
                 return Err(ApiError::new(ErrorCode::Refused, message).hint(hint));
             }
             let met = node.reconnect(&token).await.map_err(node_error)?.met;

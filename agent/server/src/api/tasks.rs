@@ -107,7 +107,7 @@ impl Serve<GetTask> for Agent {
     async fn serve(&self, caller: &Caller, GetTask { id }: GetTask) -> ApiResult<Task> {
         let not_found = || {
             ApiError::new(ErrorCode::NotFound, format!("there is no task {id:.60?}"))
-                .hint("`peerage tasks` lists the tasks")
+                .hint("`peerage task list` lists the tasks")
         };
         let (since_ms, node) = TaskRecord::parse_id(&id).ok_or_else(not_found)?;
         let is_owner =

@@ -138,7 +138,7 @@ fn unauthenticated_error(reason: &UnauthenticatedReason) -> ApiError {
         UnauthenticatedReason::Refused(why) => why.to_string(),
     };
     let hint = "sign in at /sign-in, or send `Authorization: Bearer TOKEN` with a token that `peerage \
-                token create` made";
+                token add` made";
     ApiError::new(ErrorCode::Unauthenticated, message).hint(hint)
 }
 

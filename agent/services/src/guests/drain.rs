@@ -149,7 +149,7 @@ impl Drains {
         match &report {
             Ok(report) if !report.is_complete() => task.end(
                 TaskStatus::Failed,
-                "it is incomplete: `peerage tasks --action guest` shows the guests",
+                "it is incomplete: `peerage task list --action guest` shows the guests",
             ),
             result => task.end_with(result),
         }

@@ -28,7 +28,7 @@ impl Guests {
                 ErrorCode::NotFound,
                 format!("{} has no guest {guest}", self.node.name()),
             )
-            .hint("`peerage guests` lists the guests"));
+            .hint("`peerage guest list` lists the guests"));
         };
         let query = GuestLogQuery {
             source: site.source,

@@ -201,7 +201,7 @@ impl Power {
                 ErrorCode::NotFound,
                 format!("{} has no guest {}", self.history.node.name(), request.guest),
             )
-            .hint("`peerage guests` lists the guests")
+            .hint("`peerage guest list` lists the guests")
         })?;
         self.history.record_power_step(
             guest,

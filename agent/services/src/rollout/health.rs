@@ -123,7 +123,7 @@ impl<H: RolloutHost> HealthCheck<'_, H> {
             })
             .or_else(|| {
                 Some(format!(
-                    "the node has a new notice of the kind {}, which `peerage members` shows",
+                    "the node has a new notice of the kind {}, which `peerage node list` shows",
                     notice?
                 ))
             })

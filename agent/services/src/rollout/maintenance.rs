@@ -50,10 +50,10 @@ impl RolloutMaintenance<'_> {
         let report = drains.drain(&drain, guests, guard).await.map_err(|error| error.message)?;
         match report.is_complete() {
             true => Ok(()),
-            false => {
-                Err("not all guests could be stopped: `peerage tasks --action guest` shows which"
-                    .to_owned())
-            }
+            false => Err(
+                "not all guests could be stopped: `peerage task list --action guest` shows which"
+                    .to_owned(),
+            ),
         }
     }
 
@@ -85,10 +85,10 @@ impl RolloutMaintenance<'_> {
             self.guests.drains.resume(&self.request()).await.map_err(|error| error.message)?;
         match report.is_complete() {
             true => Ok(()),
-            false => {
-                Err("not all guests could be started: `peerage tasks --action guest` shows which"
-                    .to_owned())
-            }
+            false => Err(
+                "not all guests could be started: `peerage task list --action guest` shows which"
+                    .to_owned(),
+            ),
         }
     }
 

@@ -300,7 +300,8 @@ impl Refusal {
                     .into()
             }
             Self::Issuer { removed: false, .. } => {
-                "try again in a moment, or run `peerage invite` on another node"
+                "wait a moment and paste the same string again, or make one on another node: \
+                 `peerage invite`"
                     .into()
             }
             Self::Issuer { .. } | Self::Expired { .. } | Self::Revoked | Self::UsedUp { .. } => {
@@ -308,7 +309,7 @@ impl Refusal {
             }
             Self::IssuerUnaccepted { issuer: name } | Self::SeedUnaccepted { member: name } => {
                 format!(
-                    "to keep {name}, run `peerage members accept {name}` on another member and \
+                    "to keep {name}, run `peerage node accept {name}` on another member and \
                      join again; or run `peerage invite` on another member"
                 )
             }
@@ -318,13 +319,13 @@ impl Refusal {
             }
             Self::MaybeGone { name, .. } => {
                 format!(
-                    "if that node is permanently gone, run `peerage remove {name}` on a member \
+                    "if that node is permanently gone, run `peerage node remove {name}` on a member \
                      and join again; or join under another name"
                 )
             }
             Self::NotGone { .. } => {
                 "only an offline node can be replaced: run `peerage leave` on it, or `peerage \
-                 remove` on another member, and join again; or join under another name"
+                 node remove` on another member, and join again; or join under another name"
                     .into()
             }
             Self::NameTaken { .. } => {

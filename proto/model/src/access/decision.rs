@@ -521,9 +521,7 @@ impl Refusal<'_> {
                     access.name_of_token(&token.id)
                 )
             }
-            (DenyReason::TokenGone, _) => {
-                "create a new token with `peerage token create`".to_owned()
-            }
+            (DenyReason::TokenGone, _) => "create a new token with `peerage token add`".to_owned(),
             (DenyReason::Above(..), _) => {
                 format!("ask {} to do this", self.format_possible_grantors(&ResourcePath::root()))
             }

@@ -97,7 +97,7 @@ impl Serve<TagGuest> for Agent {
         if !add.is_empty() && listed.is_none() {
             let message = format!("no guest {guest} is known on {node}");
             return Err(ApiError::new(ErrorCode::NotFound, message)
-                .hint("`peerage guests` lists the guests"));
+                .hint("`peerage guest list` lists the guests"));
         }
         self.update_tags(caller, id, Some(guest.clone()), add, remove).await?;
         let policy = self.sign_in.rights().policy();

@@ -67,7 +67,7 @@ impl Serve<GetGuest> for Agent {
         );
         let missing = || {
             ApiError::new(ErrorCode::NotFound, format!("no guest {key} is known on {node}"))
-                .hint("`peerage guests` lists the guests")
+                .hint("`peerage guest list` lists the guests")
         };
         let Branch { name, engines, guests, .. } = tree.into_iter().next().ok_or_else(missing)?;
         let guest = guests

@@ -65,7 +65,7 @@ impl Agent {
         let unknown = target.named_nodes().find(|name| !is_known(name));
         unknown.map_or(Ok(target), |name| {
             Err(ApiError::new(ErrorCode::NotFound, format!("there is no node {name:?}"))
-                .hint("`peerage members` lists the members"))
+                .hint("`peerage node list` lists the members"))
         })
     }
 

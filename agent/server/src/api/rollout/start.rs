@@ -183,13 +183,13 @@ fn select_members(mut members: Vec<Member>, on: &str) -> ApiResult<Vec<Member>> 
         };
         if let Some(name) = names.iter().find(|name| !members.iter().any(|it| is_named(it, name))) {
             return Err(ApiError::new(ErrorCode::NotFound, format!("there is no node {name:.80}"))
-                .hint("`peerage members` lists the nodes"));
+                .hint("`peerage node list` lists the nodes"));
         }
         members.retain(|member| names.iter().any(|name| is_named(member, name)));
     }
     if members.is_empty() {
         return Err(ApiError::new(ErrorCode::NotFound, format!("no node matches {on:.80}"))
-            .hint("`peerage members` lists the nodes"));
+            .hint("`peerage node list` lists the nodes"));
     }
     members.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(members)

@@ -101,7 +101,7 @@ fn example_config_syncs_ssh_firewall_and_trust() {
         |output| output.contains("OK"),
     );
 
-    host.shell("peerage remove pve-2");
+    host.shell("peerage node remove pve-2");
     until("SSH forgets it", LATER, ssh, String::is_empty);
     let is_gone = |sets: &String| sets.contains("elements") && !sets.contains(address.trim());
     until("the firewall forgets it", LATER, sets, is_gone);

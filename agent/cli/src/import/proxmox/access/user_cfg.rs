@@ -98,7 +98,7 @@ impl UserConfig {
                 }
                 report.skip(&item, "peerage has no pools; its permissions go to its members");
             }
-            "token" => report.skip(&item, "its secret cannot be imported: peerage token create"),
+            "token" => report.skip(&item, "its secret cannot be imported: peerage token add"),
             _ => return false,
         }
         true
