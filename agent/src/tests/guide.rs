@@ -1,18 +1,26 @@
-//! Generates the reference topics of the guide from the code, and checks that they are up to date.
+//! Generates the reference topics of the guide from the code, and checks the other pages against it.
 
 use std::path::Path;
 
 use clap::{Arg, Command};
 use peerage_proto::api::schema::FieldInfo;
 use peerage_proto::notice::NoticeKind;
+use peerage_proto::notify::EVENT_KINDS;
 use peerage_proto::settings::SECTIONS;
 
+use super::agent::Agent;
 use crate::api::describe_section;
 use crate::guide::{TOPICS, Topic};
 use crate::monitoring::{METRICS, Metric};
 
 /// The environment variable that makes these tests rewrite the generated files.
 const WRITE: &str = "PEERAGE_WRITE_GUIDE";
+
+/// Reads a file of the source tree, given by its path in the workspace.
+fn read_source(path: &str) -> String {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path);
+    std::fs::read_to_string(file).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
 
 /// Asserts that the file of a guide topic contains exactly `text`.
 ///
@@ -242,4 +250,82 @@ fn troubleshooting_lists_every_notice() {
     for kind in NoticeKind::ALL.map(NoticeKind::as_str) {
         assert!(text.contains(&format!("\n| `{kind}` | ")), "no row for the notice {kind}");
     }
+}
+
+/// The descriptions are comments in `EVENT_KINDS`, because as strings they would need translations.
+#[test]
+fn monitoring_lists_every_event_kind() {
+    const HEADER: &str = "| Kind | Meaning |\n| --- | --- |\n";
+    let source = read_source("proto/model/src/notify/mod.rs");
+    let lines = Vec::from_iter(source.lines().map(str::trim));
+    let row = |kind: &str| {
+        let entry = format!("\"{kind}\",");
+        let pair = lines.windows(2).find(|pair| pair[1] == entry);
+        let about = pair.and_then(|pair| pair[0].strip_prefix("// "));
+        let about = about.unwrap_or_else(|| panic!("no comment describes the kind {kind}"));
+        format!("| `{kind}` | {about} |\n")
+    };
+    let rows: String = EVENT_KINDS.into_iter().map(row).collect();
+    let text = Topic::named("monitoring").unwrap().text;
+    let (before, _) = text.split_once(HEADER).expect("the page ends with the table of kinds");
+    assert_topic_is_up_to_date("monitoring", &format!("{before}{HEADER}{rows}"));
+}
+
+#[test]
+fn settings_topic_names_every_section() {
+    let text = Topic::named("settings").unwrap().text;
+    let chapter = text.split("\n## ").find(|it| it.starts_with("Sections\n")).unwrap();
+    let table: String = chapter.lines().filter(|line| line.starts_with('|')).collect();
+    for section in SECTIONS.iter().map(describe_section) {
+        assert!(table.contains(&format!("`{}`", section.name)), "{} is missing", section.name);
+    }
+}
+
+#[test]
+fn manual_install_names_every_unit() {
+    let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
+    let files = std::fs::read_dir(deploy).unwrap();
+    let mut units = Vec::from_iter(files.map(|it| it.unwrap().file_name().into_string().unwrap()));
+    units.retain(|name| matches!(name.rsplit('.').next(), Some("service" | "socket" | "timer")));
+    assert!(!units.is_empty());
+    for page in ["agent/guide/first-steps.md", "agent/guide/zh-Hant/first-steps.md"] {
+        let text = read_source(page);
+        for unit in &units {
+            assert!(text.contains(&format!("\ndeploy/{unit} ")), "{page} omits {unit}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn write_that_the_architecture_page_follows_succeeds() {
+    let text = read_source("docs/architecture.md");
+    let (_, rest) = text.split_once("## Write path\n\nFor `peerage ").unwrap();
+    let (command, _) = rest.split_once('`').unwrap();
+    let agent = Agent::start_with_cluster().await;
+    agent.run_cli_ok(command).await;
+}
+
+#[test]
+fn guide_uses_the_spellings_that_the_help_lists() {
+    let root = peerage_cli::command_tree();
+    // These two topics, and the upgrade from format 0, name the old spellings on purpose.
+    for topic in TOPICS.iter().filter(|topic| !["commands", "upgrading"].contains(&topic.name)) {
+        let text = topic.text.split("\n## Upgrade from format 0").next().unwrap_or_default();
+        for rest in text.split("peerage ").skip(1) {
+            let line = rest.split(['`', '\n', '|', ')']).next().unwrap_or_default();
+            assert!(!has_hidden_spelling(&root, line), "{}: peerage {line}", topic.name);
+        }
+    }
+}
+
+/// Returns whether the arguments of `command` have a hidden subcommand or an alias.
+fn has_hidden_spelling(command: &Command, arguments: &str) -> bool {
+    let (word, rest) = arguments.split_once(' ').unwrap_or((arguments, ""));
+    if let Some(deeper) = command.find_subcommand(word) {
+        return deeper.is_hide_set()
+            || deeper.get_name() != word
+            || has_hidden_spelling(deeper, rest);
+    }
+    let mut aliases = command.get_arguments().filter_map(Arg::get_aliases).flatten();
+    aliases.any(|alias| arguments.split(' ').any(|it| it.strip_prefix("--") == Some(alias)))
 }

@@ -138,7 +138,7 @@ async fn lossy_number_is_rejected_with_its_location() {
             r#"{"set": {"size": 123456789012345678901234567890}}"#,
             "123456789012345678901234567890 at set.size would become 1.2345678901234568e+29",
         ),
-        (r#"{"set": {"limits": [1, {"x": 1e400}]}}"#, "1e400 at set.limits[1].x is larger"),
+        (r#"{"set": {"limits": [1, {"x": 1e400}]}}"#, "1e400 at set.limits[1].x is too large"),
         (r#"{"set": {"x": 1e-400}}"#, "1e-400 at set.x would become 0.0"),
     ] {
         let reply = agent.request(line, body).await;

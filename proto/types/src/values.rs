@@ -427,7 +427,7 @@ mod tests {
             ("{\"vers\":[4,1.10]}", "the number 1.10 at vers[1] would become 1.1;"),
             ("[7e10]", "the number 7e10 at [0] would become 70000000000.0;"),
             ("[-0]", "the number -0 at [0] would become -0.0;"),
-            ("{\"a\":{\"b\":1e400}}", "the number 1e400 at a.b is larger than any"),
+            ("{\"a\":{\"b\":1e400}}", "the number 1e400 at a.b is too large"),
         ] {
             let error = parse_cli_value(text).unwrap_err().to_string();
             assert!(error.contains(message) && error.contains("in quotes"), "{text}: {error}");

@@ -195,7 +195,7 @@ mod system {
         let only_seed = joiner.run_cli(&["join", &strict, "--yes"]).assert_exit(REFUSED);
 
         only_seed.assert_stderr_contains(&[
-            "the clock of pve-3 itself is ",
+            "the clock of pve-3 is ",
             "2 other nodes",
             "set the clock of pve-3",
         ]);

@@ -470,7 +470,7 @@ mod system {
         let refused = reinstalled.run_cli(&["join", &token, "--replace", "--yes"]);
         refused
             .assert_exit(REFUSED)
-            .assert_stderr_contains(&["sees only 1 of 2 other members", "peerage node remove"]);
+            .assert_stderr_contains(&["reaches only 1 of 2 other members", "peerage node remove"]);
 
         fleet[0].run_cli(&["remove", "pve-3"]).assert_exit(0);
         wait_for_alive_count(&fleet[0], 2);

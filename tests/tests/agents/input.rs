@@ -220,7 +220,11 @@ fn reference_to_a_replaced_node_is_reported_until_it_is_written_again() {
     successor.run_cli(&["join", &token, "--replace", "--yes"]).assert_exit(0);
 
     let status = || fleet[0].run_cli(&["settings", "status", "credentials/db"]).stdout;
-    assert!(status().contains("no longer a member; another node has that name"), "{}", status());
+    assert!(
+        status().contains("no longer a member; another node now has that name"),
+        "{}",
+        status()
+    );
     set(&fleet[0], "credentials/db | nodes=pve-2").assert_exit(0);
     until("both nodes have it", LATER, status, |status| !status.contains("no longer a member"));
 }

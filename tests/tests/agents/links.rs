@@ -106,7 +106,7 @@ fn invalid_links_are_rejected() {
         (&["10.0.0.300"][..], "four numbers from 0 to 255"),
         (&["pve_1..lan:4747"], "empty label before a dot"),
         (&["pve-1.lan:x"], "does not end with a valid port"),
-        (&["a.lan", "b.lan", "c.lan", "d.lan", "e.lan"], "at most 4 of these"),
+        (&["a.lan", "b.lan", "c.lan", "d.lan", "e.lan"], "at most 4 of those"),
         (&["fe80::1"], "link-local"),
         (&["0.0.0.0"], "not a unicast host address"),
         (&["10.0.1.5@0"], "from 1 (highest) to 255"),

@@ -18,7 +18,8 @@ pub enum ResourcePathError {
     /// The path does not match any resource type.
     #[error(
         "{0:?} is not a valid permission path: use / for everything, or /nodes/NAME, \
-         /nodes/NAME/guests/GUEST, /settings/PATH, /access, /access/users/NAME, /certs/NAME"
+         /nodes/NAME/guests/ENGINE/GUEST, /settings/PATH, /access, /access/users/NAME, \
+         /certs/NAME"
     )]
     Malformed(String),
     /// The part after `/settings/` is not a valid settings path.

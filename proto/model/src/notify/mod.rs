@@ -27,34 +27,63 @@ pub use target::{Gotify, Mail, NotificationMessage, Security, Smtp, Target, Webh
 pub const SECTION: &str = "notify/";
 
 /// The kinds of event, other than notices, that a matcher can select.
+// A test generates the table in `agent/guide/monitoring.md` from the comment above each kind.
 pub const EVENT_KINDS: [&str; 28] = [
+    // A node that had to be accepted may now admit others.
     "accepted",
+    // A user, group, role, permission or API token changed.
     "access",
+    // A member is online.
     "alive",
+    // Someone made a backup.
     "backup",
+    // A certificate was issued, deployed or revoked, or an attempt failed.
     "certificate",
+    // This node created the cluster.
     "created",
+    // A member is offline.
     "down",
+    // A host was refused because another host is using the same node key.
     "duplicate",
+    // A guest appeared, changed its state or no longer exists.
     "guest",
+    // A power action on a guest was requested or accepted, is done, or failed.
     "guest-power",
+    // A node joined the cluster.
     "joined",
+    // A node left the cluster.
     "left",
+    // A node entered or left maintenance, or its drain changed its phase.
     "maintenance",
+    // This node reconnected to members with Join Information.
     "met",
+    // A member contested its removal, and stays until another member confirms it.
     "objected",
+    // This node reaches a member at another address, or through another relay.
     "path",
+    // A node was removed from the cluster.
     "removed",
+    // A node or the cluster was renamed.
     "renamed",
+    // The cluster or this node was restored from a backup.
     "restored",
+    // A secret was revealed, or its destination was approved.
     "secrets",
+    // A setting was changed or removed, or a trial was reverted.
     "settings",
+    // A sign-in failed.
     "sign-in-failed",
+    // A user signed in.
     "signed-in",
+    // The agent of a member was stopped.
     "stopped",
+    // A member does not respond, and may be offline. This is never notified.
     "suspect",
+    // Someone tested a notification target. Only that target receives this.
     "test",
+    // A node cannot admit others until it is accepted.
     "unaccepted",
+    // The state of a member is not known yet. This is never notified.
     "unknown",
 ];
 
