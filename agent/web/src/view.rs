@@ -122,9 +122,7 @@ impl View {
         O: Operation<Answer: ReplyShape>,
         Agent: Serve<O>,
     {
-        self.agent
-            .serve_authorized(&*self.authorized_caller(O::METHOD.is_read_only())?, operation)
-            .await
+        self.agent.serve_form(&*self.authorized_caller(O::METHOD.is_read_only())?, operation).await
     }
 
     /// Like [`call`](Self::call), but the future does not borrow the view and may complete after the
@@ -139,7 +137,7 @@ impl View {
     {
         let (agent, caller) =
             (self.agent.clone(), self.authorized_caller(O::METHOD.is_read_only()));
-        async move { agent.serve_authorized(&*caller?, operation).await }
+        async move { agent.serve_form(&*caller?, operation).await }
     }
 
     /// Checks whether a write would be accepted, without making it.

@@ -12,6 +12,7 @@ use peerage_model::tasks::{TaskRecord, TaskStatus};
 use serde::Serialize;
 use serde_json::Value;
 
+use super::rights::authorize_operation;
 use super::{Agent, ApiResult, Reply, ReplyShape, Serve};
 
 /// The action of each operation. Power actions and drains are recorded by the node that runs them.
@@ -100,6 +101,10 @@ const REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// Listing a task as running costs a synced write, so only one that takes this long is listed.
 const LISTING_DELAY: Duration = Duration::from_millis(250);
 
+/// The errors that mean that a form's entry was wrong.
+const REFUSED_ENTRY: [ErrorCode; 4] =
+    [ErrorCode::BadRequest, ErrorCode::Refused, ErrorCode::NeedsForce, ErrorCode::NotFound];
+
 /// Shorter values are not masked, since they would match parts of ordinary words.
 const MASKED_CHARS_MIN: usize = 4;
 
@@ -112,6 +117,34 @@ impl Agent {
         &self,
         caller: &Caller,
         request: O,
+    ) -> ApiResult<Reply<O>>
+    where
+        O: Operation<Answer: ReplyShape>,
+        Self: Serve<O>,
+    {
+        self.serve_and_record_unless(caller, request, &[]).await
+    }
+
+    /// Authorizes and runs an operation for a web form. A refused entry is not recorded: the form
+    /// shows the error, and nothing has happened.
+    ///
+    /// # Errors
+    /// Any error of the authorization or of the operation.
+    #[doc(hidden)]
+    pub async fn serve_form<O>(&self, caller: &Caller, request: O) -> ApiResult<Reply<O>>
+    where
+        O: Operation<Answer: ReplyShape>,
+        Self: Serve<O>,
+    {
+        authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
+        self.serve_and_record_unless(caller, request, &REFUSED_ENTRY).await
+    }
+
+    async fn serve_and_record_unless<O>(
+        &self,
+        caller: &Caller,
+        request: O,
+        unrecorded: &[ErrorCode],
     ) -> ApiResult<Reply<O>>
     where
         O: Operation<Answer: ReplyShape>,
@@ -142,6 +175,7 @@ impl Agent {
                 Ok(_) => task.end(TaskStatus::Ok, &changed_fields(&fields)),
                 // A rate limit must also limit the records.
                 Err(error) if error.code == ErrorCode::Busy && O::PATH == "ui" => task.discard(),
+                Err(error) if unrecorded.contains(&error.code) => task.discard(),
                 Err(error) => task.end(TaskStatus::Failed, &masked_error(error, &fields)),
             }
         }
@@ -156,6 +190,14 @@ impl Agent {
         fields: &Value,
     ) -> Option<TaskRecord> {
         if matches!(action, "node.maintenance" | "node.resume") && fields["mark_only"] != true {
+            return None;
+        }
+        // This only proposes a key, and changes nothing.
+        if action == "user.totp"
+            && fields.is_object()
+            && fields["key"].is_null()
+            && fields["off"] != true
+        {
             return None;
         }
         // A node is recorded by its name at that time, and its ID decides who sees the task.

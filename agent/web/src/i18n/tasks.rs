@@ -32,5 +32,7 @@ texts! {
         more_lines: "Show more lines", "顯示更多行";
         via(&str): |node| format!("via {node}"), |node| format!("經由 {node}");
         last_lines(usize): |count| format!("The last {count} lines, newest first"), |count| format!("最後 {count} 行，最新的在前");
+        latest: "Latest:", "最新：";
+        of_recent(usize, usize, &str): |count, all, status| format!("{count} of the last {all} {status}"), |count, all, status| format!("最近 {all} 項中 {count} 項{status}");
     }
 }

@@ -230,12 +230,20 @@ async fn show_bar_contents(view: View) -> Response {
     let count = |status| {
         let (class, label) = status_badge(&view, status);
         let count = page.tasks.iter().filter(|it| it.record.status == status).count();
-        html! { @if count > 0 { span.s.(class) { (count) " " (label.to_lowercase()) } " " } }
+        let text =
+            (view.messages().tasks.of_recent)(count, page.tasks.len(), &label.to_lowercase());
+        html! { @if count > 0 { span.s.(class) { (text) } " " } }
     };
     let markup = html! {
         span #task-summary {
             (count(TaskStatus::Running)) (count(TaskStatus::Failed))
-            @if let Some(task) = page.tasks.first() { (action_label(&view, &task.record.action)) " " code { (task.record.target) } }
+            @if let Some(Task { record, .. }) = page.tasks.first() {
+                @let (class, status) = status_badge(&view, record.status);
+                span.newest {
+                    (view.messages().tasks.latest) " " span.s.(class) { (status) } " "
+                    (action_label(&view, &record.action)) " " code { (record.target) }
+                }
+            }
         }
         div #task-rows { table { tbody {
             @for Task { time, node, record, .. } in &page.tasks {
