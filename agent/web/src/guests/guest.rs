@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::ApiError;
 use peerage_api::ByteSize;
-use peerage_api::guests::{Action, Engine, GetGuest, GuestDetail, PowerRequirement, Sample};
+use peerage_api::guests::{Action, Engine, GetGuest, GuestDetail, PowerRequirement, Sample, State};
 use peerage_model::access::Verb;
 use peerage_model::guests::SAMPLES_MAX;
 use serde::Deserialize;
@@ -15,10 +15,12 @@ use serde::Deserialize;
 use super::components::{action_label, kind_label, render_state_badge};
 use super::{power, tags};
 use crate::layout::Confirmation;
+use crate::logs::render_recent_lines;
 use crate::page::with_error_status;
 use crate::resources::render_guest_graphs;
 use crate::state::guest_url;
 use crate::state::render_node_link;
+use crate::tag_style::render_named_tags;
 use crate::view::View;
 
 /// How long the page waits for an action. After that, live updates and the guest's events show the
@@ -75,17 +77,21 @@ async fn render_guest_page(
     error: Option<&ApiError>,
 ) -> Response {
     let (labels, guest) = (&view.messages().guests, &detail.guest);
-    let graphs = render_guest_graphs(view, guest).await;
+    let (graphs, log) =
+        tokio::join!(render_guest_graphs(view, guest), render_recent_lines(view, guest));
     let may_not = view.render_denied_notice(Verb::POWER.on(guest.resource()));
     let content = html! {
         header.head {
                 div {
                     h1.break { (guest.name) " " (render_state_badge(view, guest)) }
                     ul.facts {
-                        li { (render_node_link(&guest.node_id, &guest.node)) }
-                        li { (guest.engine) " " (kind_label(view, guest.kind)) }
-                        li { (labels.engine_word) " " code { (guest.engine_state) } }
-                        @if let Some(since) = &guest.since { li { (labels.since) " " (view.render_relative_time(since)) } }
+                        li { (kind_label(view, guest.kind)) (labels.on_node) (render_node_link(&guest.node_id, &guest.node)) }
+                        @if let Some(since) = &guest.since {
+                            @match view.seconds_since(since).filter(|_| guest.state == State::Running) {
+                                Some(seconds) => li { (view.messages().nodes.uptime) " " (view.render_age(seconds as f64)) },
+                                None => li { (labels.since) " " (view.render_relative_time(since)) },
+                            }
+                        }
                     }
                 }
                 @if may_not.is_none() { (render_power_buttons(view, detail)) }
@@ -101,29 +107,25 @@ async fn render_guest_page(
                     }
                 }
             }
-            div.grid.even {
-                (render_load_panel(view, detail))
-                (render_details_panel(view, detail))
-            }
+            section.panel.host aria-label=(labels.facts) { (render_load(view, detail)) (render_details(view, detail)) }
             (graphs)
-            div.grid.even {
-                (render_events_panel(view, detail))
-                (tags::render_tags_form(view, &guest_url(guest), guest.resource(), &guest.tags))
-            }
+            (log)
+            (render_events_panel(view, detail))
             @if let Some(why) = may_not { (why) }
         }
     };
     with_error_status(error, view.render_guest_layout(guest, &content))
 }
 
-/// Renders a button for each action that is possible now. Those that interrupt the guest ask first.
+/// Renders the power buttons, of which those that are impossible now are disabled. Those that
+/// interrupt the guest ask first.
 fn render_power_buttons(view: &View, GuestDetail { guest, effects, .. }: &GuestDetail) -> Markup {
     let (labels, url) = (&view.messages().guests, guest_url(guest));
     let is_possible = |action: &Action| {
         action.requirement(guest.engine, guest.kind, guest.state) == PowerRequirement::Engine
     };
-    let mut actions = Vec::from_iter(Action::ALL.into_iter().filter(is_possible));
-    actions.sort_by_key(|action| *action == Action::Kill);
+    let pause = if is_possible(&Action::Resume) { Action::Resume } else { Action::Pause };
+    let actions = [Action::Start, Action::Stop, Action::Restart, pause, Action::Kill];
     html! {
         div.acts #power {
             @for action in actions {
@@ -138,7 +140,9 @@ fn render_power_buttons(view: &View, GuestDetail { guest, effects, .. }: &GuestD
                     Action::Kill => Some(labels.kill_means),
                     _ => None,
                 };
-                @if let Some(consequence) = consequence {
+                @if !is_possible(&action) {
+                    button.btn type="button" disabled aria-disabled="true" { (label) }
+                } @else if let Some(consequence) = consequence {
                     @let id = format!("confirm-{action}");
                     @let body = html! {
                         p { (consequence(&guest.name, &guest.node)) }
@@ -155,26 +159,18 @@ fn render_power_buttons(view: &View, GuestDetail { guest, effects, .. }: &GuestD
     }
 }
 
-fn render_load_panel(view: &View, GuestDetail { guest, samples, .. }: &GuestDetail) -> Markup {
+fn render_load(view: &View, GuestDetail { guest, samples, .. }: &GuestDetail) -> Markup {
     let labels = &view.messages().guests;
     html! {
         @if guest.cpu_percent.is_some() || guest.memory_bytes.is_some() {
-            section.panel #load {
-                header { h2 { (labels.now) } span.age { (labels.last_minutes) } }
-                div.vitals {
-                    @if let Some(cpu) = guest.cpu_percent {
-                        div.vital {
-                            span { (labels.cpu) } span {}
-                            span.big-n { (format!("{cpu:.1} ")) small { (labels.of_processor) } }
-                            (render_sparkline(samples, 10.0, |sample| sample.cpu_percent))
-                        }
-                    }
-                    @if let Some(bytes) = guest.memory_bytes {
-                        div.vital {
-                            span { (labels.memory) } span {} span.big-n { (ByteSize(bytes).to_binary_units()) }
-                            (render_sparkline(samples, 1.0, |sample| sample.memory_bytes.map(|bytes| bytes as f64)))
-                        }
-                    }
+            dl.kv.meters #load title=(labels.last_minutes) {
+                @if let Some(cpu) = guest.cpu_percent {
+                    dt { (labels.cpu) }
+                    dd { (render_sparkline(samples, 10.0, |sample| sample.cpu_percent)) b { (format!("{cpu:.1}")) } small.soft { (labels.of_processor) } }
+                }
+                @if let Some(bytes) = guest.memory_bytes {
+                    dt { (labels.memory) }
+                    dd { (render_sparkline(samples, 1.0, |sample| sample.memory_bytes.map(|bytes| bytes as f64))) b { (ByteSize(bytes).to_binary_units()) } }
                 }
             }
         }
@@ -197,25 +193,23 @@ fn render_sparkline(samples: &[Sample], top_min: f64, value: fn(&Sample) -> Opti
     }
 }
 
-fn render_details_panel(view: &View, GuestDetail { guest, path, .. }: &GuestDetail) -> Markup {
+fn render_details(view: &View, GuestDetail { guest, path, .. }: &GuestDetail) -> Markup {
     let labels = &view.messages().guests;
     let codes = |name: &str, texts: &[String]| {
         html! { @if !texts.is_empty() { dt { (name) } dd { @for text in texts { code.break { (text) } " " } } } }
     };
     html! {
-        section.panel.w7 {
-            header { h2 { (labels.facts) } }
-            div.body {
-                dl.kv {
-                    (codes(labels.address, &guest.addresses))
-                    (codes(labels.mac, &guest.macs))
-                    (codes(labels.image, guest.image.as_slice()))
-                    @if let Some(manager) = &guest.managed_by { dt { (labels.managed_by) } dd { (view.render_phrase(&manager.to_string())) } }
-                    @if let Some(member) = &guest.member { dt { (labels.is_member) } dd { a href={ "/nodes/" (member) } { (member) } } }
-                    (codes(labels.id, std::slice::from_ref(&guest.id)))
-                    (codes(labels.rights_on, std::slice::from_ref(path)))
-                }
-            }
+        dl.kv {
+            (codes(labels.image, guest.image.as_slice()))
+            dt { (labels.engine) } dd { (guest.engine) " " code title=(labels.engine_word) { (guest.engine_state) } }
+            (codes(labels.address, &guest.addresses))
+            (codes(labels.mac, &guest.macs))
+            @if let Some(manager) = &guest.managed_by { dt { (labels.managed_by) } dd { (view.render_phrase(&manager.to_string())) } }
+            @if let Some(member) = &guest.member { dt { (labels.is_member) } dd { a href={ "/nodes/" (member) } { (member) } } }
+            dt { (labels.tags) }
+            dd #guest-tags { (render_named_tags(view, &guest.tags)) " " (tags::render_tags_dialog(view, &guest_url(guest), guest.resource(), &guest.tags)) }
+            (codes(labels.id, std::slice::from_ref(&guest.id)))
+            (codes(labels.rights_on, std::slice::from_ref(path)))
         }
     }
 }
@@ -223,7 +217,7 @@ fn render_details_panel(view: &View, GuestDetail { guest, path, .. }: &GuestDeta
 fn render_events_panel(view: &View, detail: &GuestDetail) -> Markup {
     let (labels, now_ms) = (&view.messages().guests, view.agent.now_ms());
     html! {
-        section.panel.w5 #latest {
+        section.panel #latest {
             header { h2 { (labels.latest) } }
             @if detail.events.is_empty() {
                 div.body { p.soft { (labels.no_events) } }

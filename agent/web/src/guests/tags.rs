@@ -42,17 +42,48 @@ pub(super) fn render_tags_form(
     resource: Resource<'_>,
     tags: &[String],
 ) -> Markup {
-    let (labels, text) = (&view.messages().guests, tags.join(" "));
+    let labels = &view.messages().guests;
     if view.denial_reason(Verb::modify(Area::Node).on(resource)).is_some() {
         return html! { @if !tags.is_empty() { (render_panel(labels.tags, &html! { p { (render_named_tags(view, tags)) } })) } };
     }
     html! {
         form.panel #tagging method="post" action={ (path) "/tags" } {
-            div.body data-whole {
-                input type="hidden" name="was" value=(text);
-                (render_field("tags", labels.tags, labels.tags_help, &html! { input #tags name="tags" value=(text) spellcheck="false"; }))
-            }
+            div.body { (render_tags_input(view, tags)) }
             div.foot { button.btn { (labels.save_tags) } }
+        }
+    }
+}
+
+/// Renders a button that opens the tags form, if the user may change the tags.
+pub(super) fn render_tags_dialog(
+    view: &View,
+    path: &str,
+    resource: Resource<'_>,
+    tags: &[String],
+) -> Markup {
+    let labels = &view.messages().guests;
+    let dialog = crate::layout::Confirmation {
+        id: "tagging",
+        title: labels.tags,
+        action: &format!("{path}/tags"),
+        body: render_tags_input(view, tags),
+        button: labels.save_tags,
+        is_destructive: false,
+    };
+    html! {
+        @if view.denial_reason(Verb::modify(Area::Node).on(resource)).is_none() {
+            button.btn.quiet.s-btn #edit-tags popovertarget=(dialog.id) { (view.messages().lists.edit) }
+            (dialog.render(view))
+        }
+    }
+}
+
+fn render_tags_input(view: &View, tags: &[String]) -> Markup {
+    let (labels, text) = (&view.messages().guests, tags.join(" "));
+    html! {
+        div data-whole {
+            input type="hidden" name="was" value=(text);
+            (render_field("tags", labels.tags, labels.tags_help, &html! { input #tags name="tags" value=(text) spellcheck="false"; }))
         }
     }
 }

@@ -63,7 +63,7 @@ texts! {
             |count| format!("所有頁面中符合的 {count} 個");
         bulk_why: "You can review the guests before anything is done.", "執行前會再次列出這些客體。";
         start: "Start", "啟動";
-        stop: "Shutdown", "停止";
+        stop: "Shutdown", "關機";
         restart: "Restart", "重新啟動";
         kill: "Force stop", "強制停止";
         pause: "Pause", "暫停";
@@ -86,7 +86,7 @@ texts! {
         failed: "failed", "失敗";
         goes_on: "in progress; the guest's page shows the result", "進行中；結果會顯示在客體頁面";
         back: "Back to the guests", "回到客體";
-        now: "Now", "目前";
+        on_node: " on ", "，位於 ";
         last_minutes: "charts of the last 10 minutes", "圖表為最近 10 分鐘";
         facts: "Details", "詳細資料";
         latest: "Recent events", "最近事件";

@@ -29,10 +29,19 @@ texts! {
         unknown: "Unknown", "未知";
         logs: "Logs", "記錄";
         no_lines: "The log is empty.", "記錄是空的。";
-        more_lines: "Show more lines", "顯示更多行";
         via(&str): |node| format!("via {node}"), |node| format!("經由 {node}");
-        last_lines(usize): |count| format!("The last {count} lines, newest first"), |count| format!("最後 {count} 行，最新的在前");
         latest: "Latest:", "最新：";
         of_recent(usize, usize, &str): |count, all, status| format!("{count} of the last {all} {status}"), |count, all, status| format!("最近 {all} 項中 {count} 項{status}");
+        no_match: "No lines match.", "沒有符合的記錄。";
+        search_lines: "Search the log", "搜尋記錄";
+        filter: "Filter", "篩選";
+        following: "Following", "追蹤中";
+        follow: "Follow", "追蹤";
+        pause: "Pause", "暫停";
+        older_lines: "Older lines", "較早的記錄";
+        newer_lines: "Newer lines", "較新的記錄";
+        recent_logs: "Recent logs", "最近的記錄";
+        all_logs: "All logs", "所有記錄";
+        only_last(usize): |count| format!("Only the last {count} lines are available here."), |count| format!("這裡只能查看最後 {count} 行。");
     }
 }

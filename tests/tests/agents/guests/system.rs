@@ -82,6 +82,7 @@ fn check_start_and_tag(browser: &Browser) {
         browser.run_script("return document.querySelector('#load polyline')?.points.length ?? 0")
     };
     until("its load is a chart", LATER, points, |points| points.as_u64() > Some(0));
+    browser.click("#edit-tags");
     browser.fill_input("#tags", "prod edge\n");
     until(
         "the tags are kept",
