@@ -81,8 +81,11 @@ async fn backup_downloads_and_start_page_explains_restore() {
     let here = agent.sign_in_as_root().await;
     assert!(agent.get_page("/", &here).await.body.contains("<code>peerage restore FILE</code>"));
     agent.run_cli_ok("create lab").await;
-    let settings = agent.get_page("/settings", &here).await.body;
-    assert!(settings.contains("action=\"/backup\""), "{settings}");
+    let settings = agent.get_page("/backup", &here).await.body;
+    assert!(
+        settings.contains("action=\"/backup\"") && settings.contains("id=\"schedule\""),
+        "{settings}"
+    );
 
     let saved = agent.post_form("/backup", &here, "").await;
 
@@ -93,6 +96,7 @@ async fn backup_downloads_and_start_page_explains_restore() {
 
     let weak = agent.post_form("/backup", &here, "passphrase=violet&repeated=violet").await;
     assert!(weak.status == 400 && weak.body.contains("easy to guess"), "{weak:?}");
+    assert!(weak.body.contains("id=\"download-passphrase\""), "the form is shown again");
     let strong = "violet+tram+under+cheese";
     let saved =
         agent.post_form("/backup", &here, &format!("passphrase={strong}&repeated={strong}")).await;

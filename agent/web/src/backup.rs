@@ -1,46 +1,81 @@
-//! The panel for downloading a backup of the cluster.
+//! The Backup page, and the download of a backup of the cluster.
 
-use axum::Form;
 use axum::extract::rejection::FormRejection;
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
-use axum::response::Response;
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+use axum::{Form, Router};
 use maud::{Markup, html};
 use peerage_api::backup::{MakeBackup, MakeEncryptedBackup, check_passphrase_strength};
 use peerage_api::{ApiError, ErrorCode, Operation as _};
+use peerage_server::api::Agent;
 use peerage_server::http::file_download_response;
 use serde::Deserialize;
 
-use super::page::{render_field, with_inline_code};
+use super::backup_schedule::{self, ScheduleForm};
+use super::menu::Page;
+use super::page::{render_field, with_error_status, with_inline_code};
 use super::view::View;
 
-/// URL path of the download.
-pub(super) const PATH: &str = "/backup";
+/// URL path of the page and of the download.
+const PATH: &str = "/backup";
 
 /// The download form. Without a passphrase, the backup is not encrypted.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct BackupForm {
+struct BackupForm {
     passphrase: String,
     repeated: String,
 }
 
-/// Renders the panel with the backup download button and a description of the backup file.
-pub(super) fn render_backup_panel(view: &View) -> Markup {
+pub(super) fn routes() -> Router<Agent> {
+    Router::new()
+        .route(PATH, get(show_page).post(download_backup))
+        .route(backup_schedule::PATH, get(show_page).post(save_schedule))
+}
+
+async fn save_schedule(view: View, Form(form): Form<ScheduleForm>) -> Response {
+    let Err(error) = backup_schedule::save_or_remove(&view, &form).await else {
+        return Redirect::to(PATH).into_response();
+    };
+    let panels = backup_schedule::render_panels(&view, Some((form, &error))).await;
+    with_error_status(Some(&error), render_page(&view, &panels, None))
+}
+
+async fn show_page(view: View) -> Response {
+    render_page(&view, &backup_schedule::render_panels(&view, None).await, None)
+}
+
+/// Renders the page with the panels of the schedule, and with the error of a download.
+fn render_page(view: &View, schedule: &Markup, error: Option<&ApiError>) -> Response {
+    let download = render_download_panel(view, error);
+    // The panel with the error comes first, so that it is seen.
+    let panels = if error.is_some() { [&download, schedule] } else { [schedule, &download] };
+    let content = html! { div.stack { @for panel in panels { (panel) } } };
+    let facts = html! { li { (view.messages().backup_schedule.fact) } };
+    with_error_status(
+        error,
+        view.render_section_page(Page::Backup, &facts, &Markup::default(), &content),
+    )
+}
+
+fn render_download_panel(view: &View, error: Option<&ApiError>) -> Markup {
     let labels = &view.messages().settings;
     let input = |name: &str| {
-        html! { input id=(name) name=(name) type="password" autocomplete="new-password"; }
+        html! { input id={ "download-" (name) } name=(name) type="password" autocomplete="new-password"; }
     };
     html! {
         form.panel #backup method="post" action=(PATH) {
-            header { h2 { (labels.backup) } }
+            header { h2 { (labels.backup_save) } }
+            @if let Some(error) = error { div.body { (view.render_error(error)) } }
             @match view.render_denied_notice(MakeBackup::default().right()) {
                 Some(why) => { div.body { (why) } }
                 None => {
                     div.body { p.soft { (labels.backup_means) " " (with_inline_code(labels.backup_restores)) } }
                     div.body.fields.two {
-                        (render_field("passphrase", labels.passphrase, labels.passphrase_help, &input("passphrase")))
-                        (render_field("repeated", labels.repeat_passphrase, "", &input("repeated")))
+                        (render_field("download-passphrase", labels.passphrase, labels.passphrase_help, &input("passphrase")))
+                        (render_field("download-repeated", labels.repeat_passphrase, "", &input("repeated")))
                     }
                     div.foot { button.btn { (labels.backup_save) } }
                 }
@@ -50,7 +85,7 @@ pub(super) fn render_backup_panel(view: &View) -> Markup {
 }
 
 /// Sends the backup file, without this node's private keys.
-pub(super) async fn download_backup(
+async fn download_backup(
     view: View,
     headers: HeaderMap,
     form: Result<Form<BackupForm>, FormRejection>,
@@ -77,6 +112,8 @@ pub(super) async fn download_backup(
     };
     match sent {
         Ok(sent) => file_download_response(sent),
-        Err(error) => view.render_error_page(&error),
+        Err(error) => {
+            render_page(&view, &backup_schedule::render_panels(&view, None).await, Some(&error))
+        }
     }
 }

@@ -1,9 +1,5 @@
-//! The page that shows and edits the schedule of backups.
+//! The panels that show and edit the schedule of backups.
 
-use axum::Router;
-use axum::extract::Form;
-use axum::response::{IntoResponse, Redirect, Response};
-use axum::routing::get;
 use maud::{Markup, html};
 use peerage_api::backup::check_passphrase_strength;
 use peerage_api::backup_schedule::{
@@ -11,17 +7,17 @@ use peerage_api::backup_schedule::{
 };
 use peerage_api::settings::ListDocuments;
 use peerage_api::{ApiError, Detailed, ErrorCode, Operation as _, Span};
-use peerage_server::api::{Agent, ApiResult};
+use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
-use super::page::{render_field, with_error_status};
+use super::page::render_field;
 use super::view::View;
 
 pub(super) const PATH: &str = "/backup-schedule";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct ScheduleForm {
+pub(super) struct ScheduleForm {
     storage: String,
     every: String,
     at: String,
@@ -32,19 +28,10 @@ struct ScheduleForm {
     remove: bool,
 }
 
-pub(super) fn routes() -> Router<Agent> {
-    Router::new()
-        .route(PATH, get(async |view: View| render_page(&view, None).await).post(save_or_remove))
-}
-
-async fn save_or_remove(view: View, Form(form): Form<ScheduleForm>) -> Response {
-    let result = match form.remove {
+pub(super) async fn save_or_remove(view: &View, form: &ScheduleForm) -> ApiResult<()> {
+    match form.remove {
         true => view.call(RemoveBackupSchedule {}).await.map(drop),
-        false => save_and_back_up(&view, &form).await,
-    };
-    match result {
-        Ok(()) => Redirect::to(PATH).into_response(),
-        Err(error) => render_page(&view, Some((form, error))).await,
+        false => save_and_back_up(view, form).await,
     }
 }
 
@@ -105,29 +92,25 @@ impl ScheduleForm {
     }
 }
 
-/// Renders the page, with the form as it was sent if that was rejected.
-async fn render_page(view: &View, rejected: Option<(ScheduleForm, ApiError)>) -> Response {
+/// Renders the status and the form, with the form as it was sent if that was rejected.
+pub(super) async fn render_panels(
+    view: &View,
+    rejected: Option<(ScheduleForm, &ApiError)>,
+) -> Markup {
     let scheduled = match view.call(Detailed(GetBackupSchedule {})).await {
         Ok(scheduled) => scheduled,
-        Err(error) => return view.render_error_page(&error),
+        Err(error) => return view.render_error(&error),
     };
-    let (labels, (form, error)) = (&view.messages().backup_schedule, rejected.unzip());
+    let (form, error) = rejected.unzip();
     let form = form.unwrap_or_else(|| ScheduleForm::of(scheduled.as_ref()));
-    let content = html! {
-        header.head { div { h1 { (labels.title) } ul.facts { li { (labels.fact) } } } }
-        div.stack {
-            @if let Some(error) = &error { (view.render_error(error)) }
-            (render_status(view, scheduled.as_ref(), error.is_none()))
-            @match view.render_denied_notice(ConfigureBackups::default().right()) {
-                Some(denied) => (denied),
-                None => (render_form(view, &form, scheduled.is_some()).await),
-            }
+    html! {
+        @if let Some(error) = error { (view.render_error(error)) }
+        (render_status(view, scheduled.as_ref(), error.is_none()))
+        @match view.render_denied_notice(ConfigureBackups::default().right()) {
+            Some(denied) => (denied),
+            None => (render_form(view, &form, scheduled.is_some()).await),
         }
-    };
-    with_error_status(
-        error.as_ref(),
-        view.page_with_sidebar(labels.title, "backup", None, &content),
-    )
+    }
 }
 
 fn render_status(view: &View, scheduled: Option<&ScheduleDetails>, is_live: bool) -> Markup {
@@ -175,8 +158,8 @@ async fn render_form(view: &View, form: &ScheduleForm, exists: bool) -> Markup {
     let secret = |name: &str| html! { input id=(name) name=(name) type="password" autocomplete="new-password" required[!exists]; };
     html! {
         form.panel #schedule method="post" action=(PATH) {
-            header { h2 { (labels.schedule) } }
-            div.body {
+            header { h2 { (labels.title) } }
+            div.body.fields.two {
                 (render_field("storage", labels.storage, labels.storage_help, &select))
                 (render_field("every", labels.every, labels.every_help, &html! { input #every name="every" value=(form.every) required; }))
                 (render_field("at", labels.at, "", &html! { input #at name="at" value=(form.at) required; }))

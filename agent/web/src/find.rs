@@ -218,7 +218,7 @@ fn page_links(view: &View) -> Vec<Link> {
         (Page::Certs, "/acme/accounts", |it| it.certs.accounts),
         (Page::Certs, "/acme/plugins", |it| it.certs.plugins),
         (Page::Certs, "/ca", |it| it.certs.ca),
-        (Page::Settings, "/settings#backup", |it| it.settings.backup),
+        (Page::Backup, "/backup#backup", |it| it.settings.backup_save),
     ];
     let parts = parts.into_iter().filter(|(page, ..)| view.can_open(*page));
     links.extend(parts.map(|(page, url, name)| {

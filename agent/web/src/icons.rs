@@ -26,6 +26,7 @@ impl Icon {
     pub(super) const UPDATES: Self = Self("M8 2v8M4.8 7L8 10.2 11.2 7M2.5 11v2.8h11V11");
     pub(super) const METRICS: Self = Self("M2 2v12h12M4.5 10.5l3-4 2.5 2L13.5 4");
     pub(super) const FILES: Self = Self("M2 3.5h4.5L8 5h6v7.5H2z");
+    pub(super) const BACKUP: Self = Self("M2 3h12v3H2zM3 6v7.5h10V6M6.5 8.8h3");
     pub(super) const EVENTS: Self = Self("M8 2a6 6 0 1 0 .01 0M8 4.5V8l2.5 1.5");
     pub(super) const SETTINGS: Self =
         Self("M5.5 3.5H14M5.5 8H14M5.5 12.5H14M2.3 3.5h.1M2.3 8h.1M2.3 12.5h.1");

@@ -199,7 +199,7 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
             get(rollback::show_rollback_form).post(rollback::preview_or_roll_back),
         )
         .route(checks::PATH, get(checks::show_checks).post(checks::verify_signatures))
-        .route(backup::PATH, post(backup::download_backup).get(redirect_home))
+        .route(backup::PATH, post(backup::download_backup).get(backup::show_page))
         .route("/conflicts", get(conflicts::show_conflicts).post(conflicts::resolve_conflict))
         .route("/reachability", get(reachability::show_reachability))
         .route("/permissions", get(permissions::show_permissions_overview))

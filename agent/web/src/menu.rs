@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use peerage_api::Operation;
 use peerage_api::access::ListGrants;
+use peerage_api::backup_schedule::GetBackupSchedule;
 use peerage_api::certs::ListCerts;
 use peerage_api::events::FollowEvents;
 use peerage_api::guests::{GetTree, Guest};
@@ -39,6 +40,7 @@ pub(super) enum Page {
     Notifications,
     Metrics,
     Files,
+    Backup,
     Updates,
     Tasks,
     Events,
@@ -54,6 +56,7 @@ const MENU: [&[(Page, Icon)]; 3] = [
         (Page::Options, Icon::OPTIONS),
         (Page::Storage, Icon::STORAGE),
         (Page::Network, Icon::NETWORK),
+        (Page::Backup, Icon::BACKUP),
         (Page::Permissions, Icon::PERMISSIONS),
         (Page::Certs, Icon::CERTIFICATES),
         (Page::Notifications, Icon::NOTIFICATIONS),
@@ -87,6 +90,7 @@ impl Page {
             Self::Notifications => "/notifications",
             Self::Metrics => "/metric-servers",
             Self::Files => "/files",
+            Self::Backup => "/backup",
             Self::Updates => "/updates",
             Self::Tasks => "/tasks",
             Self::Events => "/events",
@@ -110,6 +114,7 @@ impl Page {
             Self::Notifications => labels.notifications,
             Self::Metrics => labels.metric_servers,
             Self::Files => labels.files,
+            Self::Backup => language.messages().settings.backup,
             Self::Updates => language.messages().updates.updates,
             Self::Tasks => language.messages().tasks.tasks,
             Self::Events => labels.events,
@@ -150,6 +155,7 @@ impl Page {
             Self::Certs => "certificates",
             Self::Notifications => "notifications",
             Self::Files => "using-settings",
+            Self::Backup => "backup",
             Self::Updates => "updates",
             Self::Tasks => "tasks-and-logs",
             Self::Events | Self::Metrics => "monitoring",
@@ -168,7 +174,8 @@ impl Page {
             "acme" | "ca" | "edit-cert" => Self::Certs,
             "add" | "edit" | "settings" | "history" | "apply-status" | "effects"
             | "remove-document" | "reveal" => Self::listing(rest).unwrap_or(Self::Settings),
-            "conflicts" | "import" | "earlier" | "checks" | "backup-schedule" => Self::Settings,
+            "conflicts" | "import" | "earlier" | "checks" => Self::Settings,
+            "backup-schedule" => Self::Backup,
             _ => return Self::in_menu().find(|page| page.path()[1..] == *first),
         })
     }
@@ -194,6 +201,7 @@ impl View {
             Page::Certs => ListCerts::VERB,
             Page::Reachability => ListReach::VERB,
             Page::Updates => ListUpdates::VERB,
+            Page::Backup => GetBackupSchedule::VERB,
             Page::Permissions => ListGrants::VERB,
             Page::Events | Page::Tasks => FollowEvents::VERB,
             _ => return page.sections().iter().any(|section| self.can_read_setting(section)),

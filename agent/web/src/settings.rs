@@ -14,6 +14,7 @@ use peerage_server::api::Lazy;
 use serde::Deserialize;
 use tokio::task::yield_now;
 
+use super::all_settings;
 use super::filter::Filter;
 use super::form::render_summary;
 use super::menu::Page;
@@ -21,7 +22,6 @@ use super::page::{render_field, with_inline_code};
 use super::table::{Column, SortKey};
 use super::value::format_inline;
 use super::view::View;
-use super::{all_settings, backup};
 
 /// Maximum number of documents shown.
 const SHOWN_MAX: usize = 500;
@@ -166,7 +166,6 @@ pub(super) async fn show_settings_list(
             }
             (render_new_document_form(&view))
             (all_settings::render_links_panel(&view))
-            (backup::render_backup_panel(&view))
         }
     };
     view.render_section_page(Page::Settings, &facts, &buttons, &content)
@@ -213,7 +212,7 @@ fn rotation_hint(view: &View, path: &str, field: &str) -> Option<String> {
 fn rotation_url(path: &str) -> String {
     match path.starts_with(USER_PATH_PREFIX) {
         true => "/permissions".to_owned(),
-        false if path == BACKUP_SCHEDULE_PATH => super::backup_schedule::PATH.to_owned(),
+        false if path == BACKUP_SCHEDULE_PATH => Page::Backup.path().to_owned(),
         false if path == AUTHORITY => "/ca".to_owned(),
         false => document_url(path),
     }

@@ -9,7 +9,6 @@ use maud::{Markup, html};
 use peerage_api::ApiError;
 use peerage_api::settings::Fields;
 
-use super::backup_schedule;
 use super::menu::Page;
 use super::page::with_error_status;
 use super::value::format_inline;
@@ -30,7 +29,6 @@ pub(super) fn render_links_panel(view: &View) -> Markup {
                 a.btn href="/api/v1/settings" download="settings.json" { (labels.export) }
                 a.btn href=(rollback::PATH) { (labels.earlier) }
                 a.btn href=(checks::PATH) { (labels.check) }
-                a.btn href=(backup_schedule::PATH) { (view.messages().backup_schedule.title) }
             }
         }
     }

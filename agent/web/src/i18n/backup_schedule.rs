@@ -4,13 +4,12 @@ texts! {
     /// Messages for scheduled backups.
     BackupSchedule {
         title: "Scheduled backups", "排程備份";
-        fact: "Encrypted backups of all settings, secrets and keys", "所有設定、機密與金鑰的加密備份";
+        fact: "The configuration of the cluster: its settings, users, secrets and keys", "叢集的組態：設定、使用者、機密與金鑰";
         none: "No backups are scheduled.", "尚未排程備份。";
         last: "Last backup", "上次備份";
         next: "Next backup", "下次備份";
         not_yet: "None yet", "尚無";
         now: "Now", "現在";
-        schedule: "Schedule", "排程";
         storage: "Storage", "儲存";
         storage_help: "Its content must include backups.", "其內容必須包含備份。";
         every: "Interval", "間隔";
