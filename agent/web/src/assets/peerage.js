@@ -396,6 +396,8 @@ document.addEventListener('click', async (event) => {
 document.addEventListener('change', (event) => {
   const target = /** @type {HTMLInputElement} */ (event.target);
   if (target.matches('[type=checkbox], [type=radio]')) markTouched(target);
+  const filled = /** @type {HTMLInputElement | null} */ (document.getElementById(target.dataset.fills ?? ''));
+  if (filled && target.value) [filled.value, target.value] = [target.value, ''];
   if (target.dataset.all) checkboxesNamed(target.dataset.all).forEach((checkbox) => { checkbox.checked = target.checked; });
   updateSelectionCounts();
 });

@@ -168,5 +168,10 @@ texts! {
         made_token: "Token created", "權杖已產生";
         shown_once: "Copy it now: it is shown only once", "請立即複製，權杖只顯示一次";
         have_it: "Go back", "返回";
+        users_tab: "Users", "使用者";
+        roles_tab: "Roles", "角色";
+        tokens_tab: "API Tokens", "API 權杖";
+        pick_path: "Choose a path…", "選擇路徑…";
+        everything: "Everything", "全部";
     }
 }

@@ -1,9 +1,11 @@
-//! The `<datalist>` suggestions for free-text fields.
+//! The `<datalist>` suggestions for free-text fields, and the picker of paths.
 
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
 use peerage_api::access::{ListGroups, ListTokens, ListUsers};
+use peerage_api::certs::ListCerts;
+use peerage_api::guests::GetTree;
 use peerage_api::settings::ListDocuments;
 use peerage_model::access::Verb;
 use tokio::task::yield_now;
@@ -17,6 +19,9 @@ pub(super) const PATHS: &str = "paths";
 
 /// Maximum number of members whose paths are suggested.
 const MEMBERS_MAX: usize = 100;
+
+/// Maximum number of paths in one group of the picker. Others can be typed.
+const PICKED_MAX: usize = 300;
 
 /// Maximum number of documents scanned to find the sections of the settings.
 const DOCUMENTS_MAX: usize = 1000;
@@ -79,6 +84,48 @@ pub(super) async fn render_path_suggestions(view: &View) -> Markup {
         .into_iter()
         .map(|section| format!("/settings/{section}"));
     render_datalist(PATHS, fixed.map(str::to_owned).into_iter().chain(sections).chain(nodes))
+}
+
+/// Renders a list of the objects that the user may see. The script copies the path of the chosen one
+/// to the input with the ID `input`.
+pub(super) async fn render_path_picker(view: &View, input: &str) -> Markup {
+    let (labels, shell) = (&view.messages().permissions, &view.messages().shell);
+    let documents = async |section: &str| {
+        let request = ListDocuments { prefix: format!("{section}/"), ..ListDocuments::default() };
+        let paths = view
+            .visible_items(request)
+            .await
+            .into_iter()
+            .map(|it| format!("/settings/{}", it.path));
+        Vec::from_iter([format!("/settings/{section}")].into_iter().chain(paths))
+    };
+    let below = |root: &str, names: Vec<String>| {
+        Vec::from_iter(
+            [root.to_owned()].into_iter().chain(names.iter().map(|name| format!("{root}/{name}"))),
+        )
+    };
+    let tree = view.visible_items(GetTree { target: String::new(), bare: false }).await;
+    let guests = tree.iter().flat_map(|branch| &branch.guests);
+    let guests = guests.map(|it| format!("/nodes/{}/guests/{}/{}", it.node, it.engine, it.key));
+    let certs = view.visible_items(ListCerts {}).await.into_iter().map(|it| it.name);
+    let groups = [
+        (shell.nodes, below("/nodes", view.current_members().map(|it| it.name.clone()).collect())),
+        (view.messages().guests.guests, guests.collect()),
+        (shell.storage, documents("storage").await),
+        (shell.network, documents("network").await),
+        (shell.settings, below("/settings", Vec::from_iter(visible_settings_sections(view).await))),
+        (shell.certificates, below("/certs", certs.collect())),
+        (shell.permissions, below("/access", vec!["users".to_owned()])),
+    ];
+    html! {
+        select.js-only #path-picker data-fills=(input) aria-label=(labels.pick_path) {
+            option value="" selected { (labels.pick_path) }
+            option value="/" { "/ (" (labels.everything) ")" }
+            @for (label, paths) in groups.iter().filter(|(_, paths)| !paths.is_empty()) {
+                optgroup label=(label) { @for path in paths.iter().take(PICKED_MAX) { option { (path) } } }
+            }
+        }
+    }
 }
 
 /// Returns the first path segments of the documents that the user may see.

@@ -152,7 +152,7 @@ async fn render_add_grant_form(
         }
         @if roles.is_empty() { (draft.render_text_input("role", labels.role, &required("Auditor", ""))) }
         @else { (draft.render_select("role", labels.role, labels.choose, roles.iter().map(|(id, label)| (&**id, &**label)))) }
-        (draft.render_text_input("path", labels.on, &path))
+        div.path-field { (draft.render_text_input("path", labels.on, &path)) (super::choices::render_path_picker(view, &draft.field_id("path")).await) }
         (draft.render_text_input("until", labels.until, &TextInput { help: labels.until_help, ..TextInput::default() }))
         (draft.render_text_input("reason", labels.because, &TextInput::default()))
         div.field { (render_checkbox("forbid", labels.forbid, labels.forbid_help, draft.is_selected("forbid", "true", false))) }

@@ -13,6 +13,7 @@ mod grants;
 mod groups;
 mod return_to;
 mod roles;
+mod tabs;
 mod tokens;
 mod user;
 mod users;
@@ -31,6 +32,7 @@ use self::can_i::PermissionCheckQuery;
 use self::confirm::AccessConfirmation;
 use self::draft::{RejectedForm, SubmittedFields};
 use self::return_to::PermissionsPage;
+use self::tabs::Tab;
 pub(super) use self::tokens::{
     render_own_tokens_panel as own_tokens, render_revoke_tokens_checkbox,
 };
@@ -80,8 +82,8 @@ pub(super) async fn handle_permissions_form(
     match done {
         // Return to the overview after a removal, because the page of the removed item no longer
         // exists.
-        Ok(()) if action.starts_with("remove-") => {
-            Redirect::to(Page::Permissions.path()).into_response()
+        Ok(()) if action.starts_with("remove-") || return_page == PermissionsPage::All => {
+            Redirect::to(&Tab::of_action(&action).url()).into_response()
         }
         Ok(()) => Redirect::to(&return_page.path()).into_response(),
         Err(error) if actions::NEEDS_CONFIRMATION.contains(&action.as_str()) => {
@@ -221,25 +223,40 @@ async fn render_overview(
 ) -> Response {
     let (users, grants) =
         (view.visible_items(ListUsers {}).await, view.visible_items(ListGrants {}).await);
-    let (groups, roles) =
-        (view.visible_items(ListGroups {}).await, view.visible_items(ListRoles {}).await);
-    let tokens = view.visible_items(ListTokens {}).await;
+    let tab = rejected.map_or_else(|| Tab::selected(view), |it| Tab::of_action(&it.form_name));
     let labels = &view.messages().permissions;
     let facts =
         html! { li { ((labels.users)(users.len())) } li { ((labels.grants)(grants.len())) } };
     let may_look = view.denial_reason(Verb::audit(Area::Access).on(Resource::Access)).is_none();
-    let panels = html! {
-        (users::render_users_panel(view, &users, &groups, rejected))
-        (grants::render_grants_panel(view, &PermissionsPage::All, &grants, rejected).await)
-        @if may_look { (groups::render_groups_panel(view, &groups, rejected)) }
-        (tokens::render_tokens_panel(view, &PermissionsPage::All, &tokens, None, rejected))
-        @if may_look { (roles::render_roles_panel(view, &roles, rejected)) }
-        (can_i::render_permission_check_panel(view, check_query).await)
-        (choices::render_user_suggestions(view).await)
-        (choices::render_privilege_suggestions()) (choices::render_path_suggestions(view).await)
+    let panel = match tab {
+        Tab::Users => users::render_users_panel(
+            view,
+            &users,
+            &view.visible_items(ListGroups {}).await,
+            rejected,
+        ),
+        Tab::Groups if may_look => {
+            groups::render_groups_panel(view, &view.visible_items(ListGroups {}).await, rejected)
+        }
+        Tab::Roles if may_look => {
+            roles::render_roles_panel(view, &view.visible_items(ListRoles {}).await, rejected)
+        }
+        Tab::Tokens => {
+            let tokens = view.visible_items(ListTokens {}).await;
+            tokens::render_tokens_panel(view, &PermissionsPage::All, &tokens, None, rejected)
+        }
+        Tab::Check => can_i::render_permission_check_panel(view, check_query).await,
+        _ => grants::render_grants_panel(view, &PermissionsPage::All, &grants, rejected).await,
     };
     let content = html! {
-        div.stack { (draft::render_unshown_error(view, rejected)) (panels) }
+        (tab.render_bar(view, may_look))
+        div.stack {
+            (draft::render_unshown_error(view, rejected))
+            (panel)
+            (choices::render_user_suggestions(view).await)
+            (choices::render_privilege_suggestions())
+            (choices::render_path_suggestions(view).await)
+        }
     };
     let error = rejected.map(|rejected| &rejected.error);
     with_error_status(
