@@ -28,6 +28,7 @@ pub(super) struct AccountForm {
     session: Option<String>,
     current: String,
     password: String,
+    repeated: Option<String>,
     revoke_tokens: bool,
 }
 
@@ -45,7 +46,13 @@ pub(super) async fn handle_account_form(
             };
             let (password, current) = (submitted.password, Some(submitted.current));
             let revoke_tokens = submitted.revoke_tokens;
-            view.call(ChangePassword { user, password, current, revoke_tokens }).await.map(drop)
+            match super::input::check_repeated(&view, &password, submitted.repeated.as_deref()) {
+                Ok(()) => view
+                    .call(ChangePassword { user, password, current, revoke_tokens })
+                    .await
+                    .map(drop),
+                Err(error) => Err(error),
+            }
         }
     };
     match done {
@@ -99,6 +106,7 @@ async fn render_account_page(
                     div.body.fields.two {
                         (render_field("current", labels.current, "", &input("current", "current-password")))
                         (render_field("password", labels.new_password, labels.password_help, &input("password", "new-password")))
+                        (render_field("repeated", view.messages().cluster.repeat_password, "", &input("repeated", "new-password")))
                         (render_revoke_tokens_checkbox(view, &tokens, revoke_tokens))
                     }
                     div.foot { button.btn { (labels.change_it) } span.why { (labels.signs_out) } }

@@ -104,3 +104,18 @@ impl<'i> Input<'i> {
         }
     }
 }
+
+/// Checks that a new password was typed the same twice. A client may leave the second field out.
+pub(super) fn check_repeated(
+    view: &View,
+    password: &str,
+    repeated: Option<&str>,
+) -> Result<(), ApiError> {
+    match repeated.is_none_or(|repeated| repeated == password) {
+        true => Ok(()),
+        false => Err(ApiError::new(
+            peerage_api::ErrorCode::BadRequest,
+            view.messages().cluster.passwords_differ,
+        )),
+    }
+}

@@ -11,6 +11,7 @@ use super::can_i::normalize_path;
 use super::draft::{SubmittedFields, original_field_name};
 use super::return_to::PermissionsPage;
 use crate::change::TRY_SECONDS;
+use crate::input::check_repeated;
 use crate::view::View;
 
 /// The irreversible actions, which need confirmation.
@@ -27,6 +28,11 @@ pub(super) async fn run_form_action(
     current_page: &PermissionsPage,
     submitted: &SubmittedFields,
 ) -> ApiResult<()> {
+    check_repeated(
+        view,
+        submitted.field_value("password"),
+        submitted.all_values("repeated").next(),
+    )?;
     let id = submitted.field_value("id").to_owned();
     match current_page {
         _ if NEEDS_CONFIRMATION.contains(&action) => {

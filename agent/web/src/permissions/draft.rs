@@ -83,6 +83,7 @@ impl RejectedForm {
         let keywords: &[_] = match &*self.form_name {
             "user" | "password" => &[
                 ("current", "current"),
+                ("passwords", "repeated"),
                 ("password", "password"),
                 ("name", "name"),
                 ("user", "name"),

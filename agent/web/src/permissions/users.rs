@@ -69,6 +69,7 @@ fn render_add_user_form(view: &View, groups: &[Group], rejected: Option<&Rejecte
     let fields = html! {
         (draft.render_text_input("name", labels.name, &name))
         (draft.render_password_input("password", labels.password, labels.password_help, "new-password"))
+        (draft.render_password_input("repeated", view.messages().cluster.repeat_password, "", "new-password"))
         @if groups.len() > 0 { (draft.render_checkboxes("groups", labels.groups, groups, |_| false)) }
     };
     draft.render_collapsible_form(labels.add_user, &fields, labels.add_it)
