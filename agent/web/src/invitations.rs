@@ -1,5 +1,8 @@
 //! The Join Information page, which creates, lists and revokes invitations.
 
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
@@ -22,6 +25,16 @@ pub(super) const DIALOG: &str = "join-dialog";
 /// Number of recently joined members shown.
 const JOINED_MAX: usize = 5;
 
+/// Number of submitted forms that are remembered.
+const SUBMITTED_MAX: usize = 64;
+
+/// Returns the recently submitted forms and the IDs of their invitations. A browser sends the form
+/// again when its response is reloaded.
+fn submitted_forms() -> MutexGuard<'static, VecDeque<(u128, String)>> {
+    static SUBMITTED: Mutex<VecDeque<(u128, String)>> = Mutex::new(VecDeque::new());
+    SUBMITTED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 pub(super) async fn show_invitations(view: View) -> Response {
     render_invitations_page(&view, &InviteForm::default(), None, None).await
 }
@@ -35,12 +48,14 @@ pub(super) struct InviteForm {
     names: String,
     strict: Option<bool>,
     apart: Option<bool>,
+    /// A random number in hex, which tells a repeated submission from a new one.
+    once: String,
 }
 
 impl Default for InviteForm {
     fn default() -> Self {
         let (ttl, uses) = ("24h".to_owned(), "1".to_owned());
-        Self { ttl, uses, names: String::new(), strict: None, apart: None }
+        Self { ttl, uses, names: String::new(), strict: None, apart: None, once: String::new() }
     }
 }
 
@@ -65,6 +80,10 @@ impl InviteForm {
 }
 
 pub(super) async fn create_invitation(view: View, Form(invite_form): Form<InviteForm>) -> Response {
+    let once = u128::from_str_radix(&invite_form.once, 16).ok();
+    if let Some((_, id)) = submitted_forms().iter().find(|(form, _)| Some(*form) == once) {
+        return Redirect::to(&format!("{PATH}?created={id}")).into_response();
+    }
     let request = match invite_form.to_request(&view) {
         Ok(request) => request,
         Err((field, error)) => {
@@ -79,6 +98,11 @@ pub(super) async fn create_invitation(view: View, Form(invite_form): Form<Invite
     };
     match view.call(request).await {
         Ok(created) => {
+            if let Some(once) = once {
+                let mut forms = submitted_forms();
+                forms.push_front((once, created.id.clone()));
+                forms.truncate(SUBMITTED_MAX);
+            }
             // The string cannot be fetched again, so updates come from a page that leaves it out.
             view.refresh_url.get_or_init(|| format!("{PATH}?created={}", created.id));
             render_invitations_page(&view, &invite_form, Some(&created), None).await
@@ -136,7 +160,12 @@ async fn render_invitations_page(
             (FieldError::render_general(view, error))
             @if let Some(invite) = followed {
                 (render_progress(view, invite))
-                div #created data-keep { @if let Some(created) = created { (render_panel(labels.paste, &render_created_invite(view, created))) } }
+                div #created data-keep {
+                    @match created {
+                        Some(created) => (render_panel(labels.paste, &render_created_invite(view, created))),
+                        None => @if invite.state == "open" { p { (labels.shown_once) " " button.btn popovertarget=(DIALOG) { (labels.new) } } },
+                    }
+                }
             }
             @match view.render_denied_notice(Verb::INVITE.on(Resource::Root)) {
                 Some(why) => (why),
@@ -242,6 +271,7 @@ fn render_invite_fields(
     };
     let (is_strict, is_apart) = (invite_form.strict == Some(true), invite_form.apart == Some(true));
     html! {
+        input type="hidden" name="once" value=(format!("{:x}", rand::random::<u128>()));
         div.fields.two {
             (Input::new("uses", labels.uses, &invite_form.uses).help(labels.uses_help).render(view, error))
             (render_field("ttl", labels.valid_for, "", &ttl))

@@ -69,6 +69,7 @@ mod tasks;
 mod token_input;
 mod totp;
 mod tree;
+mod unsent_form;
 mod updates;
 mod value;
 mod view;
@@ -76,7 +77,7 @@ mod view;
 use axum::Router;
 use axum::extract::{Extension, Request, State};
 use axum::http::Method;
-use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use peerage_api::text::url_encoded;
@@ -94,6 +95,7 @@ async fn redirect_home() -> Redirect {
 
 /// Middleware that redirects unauthenticated users to the sign-in page, with a return URL.
 async fn require_sign_in(
+    State(agent): State<Agent>,
     Extension(context): Extension<RequestContext>,
     request: Request,
     next: Next,
@@ -103,7 +105,8 @@ async fn require_sign_in(
     }
     let here = request.uri().path_and_query().filter(|_| request.method() == Method::GET);
     let back = url_encoded(here.map_or("/", |here| here.as_str()), true);
-    Redirect::to(&format!("/sign-in?to={back}")).into_response()
+    let kept = unsent_form::offer_to_resend(&agent, request).await;
+    kept.unwrap_or_else(|| Redirect::to(&format!("/sign-in?to={back}")).into_response())
 }
 
 /// Middleware that redirects cluster pages to the start page if the node is not in a cluster.
@@ -156,7 +159,7 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         .merge(tasks::routes())
         .merge(logs::routes())
         .merge(updates::routes())
-        .merge(backup_schedule::routes())
+        .merge(backup::routes())
         .route("/nodes/{node}/alerts", post(resources::acknowledge_alert))
         .route("/nodes/{node}/disks", get(resources::show_disks))
         .route("/nodes/{node}/accept", post(membership::accept_member).get(redirect_home))
@@ -199,7 +202,6 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
             get(rollback::show_rollback_form).post(rollback::preview_or_roll_back),
         )
         .route(checks::PATH, get(checks::show_checks).post(checks::verify_signatures))
-        .route(backup::PATH, post(backup::download_backup).get(backup::show_page))
         .route("/conflicts", get(conflicts::show_conflicts).post(conflicts::resolve_conflict))
         .route("/reachability", get(reachability::show_reachability))
         .route("/permissions", get(permissions::show_permissions_overview))
@@ -238,7 +240,7 @@ pub fn pages(agent: Agent) -> Router {
         .route("/impersonate", post(permissions::set_impersonated_user).get(redirect_home))
         .route("/eyes", post(permissions::set_impersonated_user).get(redirect_home)) // Old URL, kept for compatibility.
         .route("/api", get(operations::show_api_reference))
-        .route_layer(from_fn(require_sign_in));
+        .route_layer(from_fn_with_state(agent.clone(), require_sign_in));
     Router::new()
         .route("/joining", get(join::show_join_progress))
         .route("/guide", get(guide::show_table_of_contents))

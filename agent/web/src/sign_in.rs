@@ -188,7 +188,7 @@ fn render_sign_in_page(
             // A standalone node has no users and thus no passwords. A cluster member always shows
             // the form, so that it does not reveal whether users exist.
             @if !is_alone {
-                form.panel method="post" action="/sign-in" {
+                form.panel data-without-link method="post" action="/sign-in" {
                     div.body.fields {
                         (to())
                         (render_field("name", labels.user, "", &name))
@@ -199,11 +199,11 @@ fn render_sign_in_page(
                 }
             }
             form.panel method="post" action="/sign-in" {
-                @if !is_alone { header { h2 { (labels.without) } } }
+                @if !is_alone { header data-without-link { h2 { (labels.without) } } }
                 div.body {
                     (to())
-                    p.soft { (if is_alone { labels.run_alone } else { labels.run_this }) }
-                    div.cmd { code { "peerage ui" } }
+                    p.soft data-without-link { (if is_alone { labels.run_alone } else { labels.run_this }) }
+                    div.cmd data-without-link { code { "peerage ui" } }
                     (render_field("link", labels.link, labels.link_help, &link))
                     button.btn.(if is_alone { "primary" } else { "" }) { (labels.by_link) }
                 }

@@ -325,8 +325,14 @@ if (linkInput && secret) {
   const preferencesForm = /** @type {HTMLFormElement | null} */ (document.querySelector('form[action="/preferences"]'));
   if (preferencesForm) preferencesForm.action += location.hash;
   history.replaceState(null, '', location.pathname + location.search);
-  /** @type {HTMLElement} */ (linkInput.form.querySelector('button')).focus();
+  for (const other of document.querySelectorAll('[data-without-link]')) other.remove();
+  const button = /** @type {HTMLElement} */ (linkInput.form.querySelector('button'));
+  button.classList.add('primary');
+  button.focus();
 }
+
+// Reloading the response to a form must not send the form again.
+if (root.dataset.source) history.replaceState(null, '', root.dataset.source);
 
 /** @param {string} name */
 const checkboxesNamed = (name) => [.../** @type {NodeListOf<HTMLInputElement>} */ (document.querySelectorAll(`input[type=checkbox][name="${name}"]`))];
@@ -373,6 +379,49 @@ document.addEventListener('click', (event) => {
   else clearRow(rows);
   /** @type {HTMLElement} */ (lastRow().firstElementChild).focus();
 });
+
+// No page is cached, so Back from Review loads an empty form. Its history entry keeps the input.
+
+/**
+ * Returns the controls whose input may be stored: browsers write the history to disk, so no secrets.
+ * @param {HTMLFormElement} form
+ */
+const storedControls = (form) => /** @type {HTMLInputElement[]} */ ([...form.querySelectorAll('input, textarea, select')])
+  .filter((control) => control.name && !control.matches('[type=password], [type=file], [type=hidden], .hidden-text'));
+
+const draftForm = /** @type {HTMLFormElement | null} */ (document.querySelector('form[data-draft]'));
+draftForm?.addEventListener('submit', () => {
+  const rows = [...draftForm.querySelectorAll('.input-rows')].map((list) => list.children.length);
+  const values = storedControls(draftForm).map(({ name, value, checked }) => ({ name, value, checked }));
+  history.replaceState({ rows, values }, '');
+});
+
+/**
+ * @param {HTMLFormElement} form
+ * @param {{ rows: number[], values: { name: string, value: string, checked: boolean }[] }} draft
+ */
+function restoreDraft(form, { rows, values }) {
+  form.querySelectorAll('.input-rows').forEach((list, at) => {
+    const lastRow = () => /** @type {Element} */ (list.lastElementChild);
+    while (list.children.length < rows[at]) clearRow(list.appendChild(/** @type {Element} */ (lastRow().cloneNode(true))));
+    while (list.children.length > rows[at]) {
+      markTouched(list);
+      lastRow().remove();
+    }
+  });
+  for (const control of storedControls(form)) {
+    const isChoice = control.matches('[type=checkbox], [type=radio]');
+    const at = values.findIndex(({ name, value }) => name === control.name && (!isChoice || value === control.value));
+    const [stored] = at < 0 ? [] : values.splice(at, 1);
+    if (!stored || (isChoice ? control.checked === stored.checked : control.value === stored.value)) continue;
+    if (isChoice) control.checked = stored.checked;
+    else control.value = stored.value;
+    markTouched(control);
+    control.closest('details')?.setAttribute('open', '');
+  }
+}
+
+if (draftForm && history.state?.values) restoreDraft(draftForm, structuredClone(history.state));
 
 document.addEventListener('click', async (event) => {
   const target = /** @type {Element} */ (event.target);

@@ -81,7 +81,7 @@ impl FormPage {
                     p { b { ((labels.errors)(wrong.len())) } @for name in &wrong { " " a href={ "#field-" (name) } { (label(name)) } } }
                 }
             }
-            form.panel.form #draft method="post" action=(self.action) novalidate {
+            form.panel.form #draft data-draft method="post" action=(self.action) novalidate {
                 // Enter submits with the first button, which must not be one that adds a row.
                 button hidden {}
                 (draft.render_identity())

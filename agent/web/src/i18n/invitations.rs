@@ -64,5 +64,6 @@ texts! {
         has_joined: " has joined.", " 已加入。";
         used_up: "This Join Information is used up. To add another node, create a new one.", "此加入資訊已用完。若要加入其他節點，請產生新的加入資訊。";
         no_longer_valid: "This Join Information has expired or was revoked. To add a node, create a new one.", "此加入資訊已到期或已撤銷。若要加入節點，請產生新的加入資訊。";
+        shown_once: "Join Information is shown only once. If you did not copy it, revoke it below and create another.", "加入資訊只會顯示一次。如果尚未複製，請在下方撤銷後重新建立。";
     }
 }
