@@ -185,6 +185,29 @@ impl HelperClient {
         }
     }
 
+    /// Checks that the helper runs, and allows `capability` and the parts of a setting in `check`.
+    ///
+    /// # Errors
+    /// Why it would refuse the setting, and how root allows it.
+    #[doc(hidden)]
+    pub async fn check_allowlist(
+        &self,
+        capability: Option<&str>,
+        check: &HostRequest,
+    ) -> Result<(), String> {
+        let Some(capabilities) = self.list_capabilities().await? else {
+            return Err(
+                capability.map_or_else(|| NOT_RUNNING_MESSAGE.to_owned(), helper_absent_message)
+            );
+        };
+        if let Some(name) = capability.filter(|name| capabilities.get(*name) != Some(&true)) {
+            return Err(format!(
+                "the helper of this node does not allow {name}: as root, run `peerage helper allow {name}`"
+            ));
+        }
+        self.request_host(check).await.map(drop)
+    }
+
     async fn exchange_host(&self, request: &HostRequest) -> Result<Option<HostResponse>, String> {
         let exchange = async {
             let (stream, mut line) = (self.connect_and_send(request).await?, Vec::new());

@@ -77,14 +77,18 @@ impl AllowedStorage {
         storage: &Storage,
     ) -> Result<Layout, String> {
         let layout = storage.layout(id, &state_file_path(&storage.path, "credentials"))?;
-        let above = Path::new(&layout.path).parent().unwrap_or(Path::new("/"));
+        self.check_location(Path::new(&layout.path))?;
+        // systemd refuses a mount point with a symlink in its path.
+        let mut storage = storage.clone();
+        storage.path = real_path(&layout.path).await?;
+        storage.layout(id, &state_file_path(&storage.path, "credentials"))
+    }
+
+    /// Checks that a storage may have this directory.
+    pub(super) fn check_location(&self, path: &Path) -> Result<(), String> {
+        let above = path.parent().unwrap_or(Path::new("/"));
         match self.folders.iter().any(|listed| listed == above) {
-            true => {
-                // systemd refuses a mount point with a symlink in its path.
-                let mut storage = storage.clone();
-                storage.path = real_path(&layout.path).await?;
-                storage.layout(id, &state_file_path(&storage.path, "credentials"))
-            }
+            true => Ok(()),
             false => Err(format!(
                 "storage in {} is not allowed on this node: choose another path, or as root add \
                  it to `folders` of [storage] in helper.toml",

@@ -69,6 +69,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("DELETE", "settings/{*path}", "settings.modify", "/settings/x"),
     ("POST", "confirm/{*path}", "settings.modify", "/settings/x"),
     ("GET", "effects/{*path}", "settings.audit", "/settings/x"),
+    ("GET", "allowlist/{*path}", "settings.modify", "/settings/x"),
     ("POST", "test/{*path}", "settings.modify", "/settings/x"),
     ("GET", "section-status/{*section}", "settings.audit", "any"),
     ("GET", "storage", "settings.audit", "any"),

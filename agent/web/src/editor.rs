@@ -11,7 +11,7 @@ use peerage_model::settings::{Section, TYPE};
 
 use super::change::{TRY_SECONDS, fetch_document, home_url, redirect_after_write};
 use super::document::{self, is_too_large};
-use super::form::{Button, Draft, FormErrors, FormPage, render_review};
+use super::form::{Button, Draft, FormErrors, FormPage, render_refusals, render_review};
 use super::lists::{load_documents, render_changes_in_progress, render_type_links};
 use super::menu::Page;
 use super::settings::document_url;
@@ -151,8 +151,9 @@ pub(super) async fn review_or_save(
     match outcome {
         Ok(Some(written)) => redirect_after_write(&view, &draft.path(), &written),
         Ok(None) => {
+            let refusals = render_refusals(&view, &draft, &changes, &current).await;
             let review = render_review(&view, &page.action, &mut draft, &changes, &current, true);
-            page.render_around(&view, &draft, true, &review)
+            page.render_around(&view, &draft, true, &html! { (refusals) (review) })
         }
         Err(error) => page.render(&view, &draft, &FormErrors::rejected(&draft, error)).await,
     }

@@ -13,16 +13,92 @@ use super::view::View;
 /// Maximum number of characters shown of a message, which can come from another node.
 const CHARS_MAX: usize = 4_000;
 
+/// Maximum number of names in a list.
+const NAMES_MAX: usize = 8;
+
 /// First words of API messages that are safe to capitalize, since they are not names.
-const CAPITALIZABLE_WORDS: [&str; 24] = [
-    "a", "all", "an", "another", "as", "check", "choose", "either", "if", "it", "its", "look",
-    "make", "no", "nothing", "only", "open", "set", "that", "the", "there", "this", "wait", "you",
+const CAPITALIZABLE_WORDS: &[&str] = &[
+    "a",
+    "add",
+    "all",
+    "an",
+    "another",
+    "as",
+    "ask",
+    "bring",
+    "cannot",
+    "check",
+    "choose",
+    "copy",
+    "correct",
+    "create",
+    "either",
+    "enter",
+    "exclude",
+    "expected",
+    "first",
+    "fix",
+    "for",
+    "if",
+    "import",
+    "install",
+    "it",
+    "its",
+    "join",
+    "look",
+    "make",
+    "most",
+    "no",
+    "none",
+    "not",
+    "nothing",
+    "omit",
+    "only",
+    "open",
+    "pass",
+    "permission",
+    "read",
+    "remove",
+    "rename",
+    "run",
+    "see",
+    "select",
+    "send",
+    "set",
+    "sign",
+    "specify",
+    "start",
+    "that",
+    "the",
+    "there",
+    "this",
+    "to",
+    "too",
+    "try",
+    "two",
+    "unknown",
+    "upgrade",
+    "use",
+    "wait",
+    "when",
+    "write",
+    "writing",
+    "you",
+    "your",
 ];
 
 impl View {
     /// Translates a message or a word, for use as plain text.
     pub(super) fn translate(&self, english: &str) -> String {
         self.language.translate(english).text
+    }
+
+    /// Lists the first names, and counts the others.
+    pub(super) fn list_names(&self, names: &[&str]) -> String {
+        let (labels, (listed, others)) =
+            (&self.messages().forms, names.split_at(names.len().min(NAMES_MAX)));
+        let more = if others.is_empty() { String::new() } else { (labels.and_more)(others.len()) };
+        listed.join(labels.separator) + &more
     }
 
     /// Renders a message without changing its punctuation.

@@ -14,6 +14,7 @@
 
 pub mod access;
 pub mod alerts;
+pub mod allowlist;
 pub mod apply;
 pub mod apply_parts;
 pub mod apply_status;

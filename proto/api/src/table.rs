@@ -73,6 +73,7 @@ macro_rules! operations {
             $crate::settings::RemoveDocument,
             $crate::commit_confirm::ConfirmTrial,
             $crate::Detailed<$crate::apply_status::ListApplyStatus>,
+            $crate::allowlist::CheckAllowlist,
             $crate::apply_status::TestTarget,
             $crate::section_status::ListSectionStatus,
             $crate::storage::ListStorage,

@@ -38,6 +38,23 @@ impl HelperServer {
             HostRequest::CheckStorageType(name) if storage_of(&name).is_some() => {
                 Ok(HostResponse::Allowed)
             }
+            HostRequest::CheckAllowlist { storage_type, place, commands } => {
+                match (storage_type, place) {
+                    (Some(type_name), place) => {
+                        let rules = storage_of(&type_name).ok_or_else(|| {
+                            format!(
+                                "this node does not allow {type_name} storage: as root, run \
+                                 `peerage helper allow storage`"
+                            )
+                        })?;
+                        place.map_or(Ok(()), |path| rules.check_location(&path))?;
+                    }
+                    (None, Some(file)) => _ = allowlist.dir_containing(&file, false)?,
+                    (None, None) => {}
+                }
+                commands.iter().try_for_each(|name| allowlist.find_command(name).map(drop))?;
+                Ok(HostResponse::Allowed)
+            }
             HostRequest::ListCapabilities => {
                 let editor = AllowlistEditor::open(&self.allowlist_path)
                     .map_err(|error| error.to_string())?;

@@ -10,6 +10,7 @@
 mod access;
 mod agent;
 mod alerts;
+mod allowlist;
 mod apply;
 mod apply_status;
 mod approvals;

@@ -9,6 +9,7 @@ mod draft;
 mod errors;
 mod inputs;
 mod page;
+mod refusals;
 mod review;
 mod widgets;
 
@@ -18,4 +19,5 @@ pub(super) use self::display::{
 pub(super) use self::draft::{Button, Changes, Draft};
 pub(super) use self::errors::{FormErrors, field_named_in};
 pub(super) use self::page::FormPage;
+pub(super) use self::refusals::render_refusals;
 pub(super) use self::review::{render_changes, render_review};

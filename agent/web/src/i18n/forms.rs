@@ -59,5 +59,8 @@ texts! {
         apply_for_good: "Apply without confirmation", "套用且不需確認";
         add: "Add", "新增";
         save: "Save", "儲存";
+        will_refuse(&str): |nodes| format!("This will not take effect on {nodes}."), |nodes| format!("此設定不會在 {nodes} 上生效。");
+        not_checked(&str): |nodes| format!("It is unknown whether the helper allows this on {nodes}."), |nodes| format!("無法確認 {nodes} 上的輔助程式是否允許此設定。");
+        and_more(usize): |count| format!(" and {count} more"), |count| format!(" 等另外 {count} 個");
     }
 }

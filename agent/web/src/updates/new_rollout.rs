@@ -64,7 +64,7 @@ async fn render_form(view: &View, form: &RolloutForm, error: Option<&ApiError>) 
     let content = html! {
         @if let Some(error) = error { (view.render_error(error)) }
         @if commands.is_empty() { section.panel { div.nil { p { (with_inline_code(labels.allow_first)) } } } } @else {
-            form.panel #new-rollout method="post" action=(PATH) {
+            form.panel #new-rollout data-draft method="post" action=(PATH) {
                 div.body {
                     (render_field("command", labels.command, labels.command_help, &select))
                     (render_field("on", labels.nodes, labels.nodes_help, &html! { input #on name="on" value=(form.on) maxlength="1024" spellcheck="false"; }))

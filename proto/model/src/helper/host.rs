@@ -27,6 +27,16 @@ pub enum HostRequest {
     CheckDisksWithCounters,
     /// Lists which capabilities the allowlist enables.
     ListCapabilities,
+    /// Checks the parts of a setting against the allowlist, and changes nothing.
+    #[doc(hidden)]
+    CheckAllowlist {
+        /// The type of a storage.
+        storage_type: Option<String>,
+        /// The directory of that storage, or else a file to write.
+        place: Option<PathBuf>,
+        /// The names of commands to run.
+        commands: Vec<String>,
+    },
     /// Reports pending package updates, and the commands that a rollout may run.
     CheckUpdates {
         /// Whether to leave the package manager alone, which can take many seconds.

@@ -103,6 +103,9 @@ pub(super) const DIRECTORY: &Form =
     })
     .usable_if(usable::one_line);
 
+/// Its example is in the directory that `peerage helper allow storage` allows.
+pub(super) const STORAGE_DIRECTORY: &Form = &Form { example: "/mnt/data", ..*DIRECTORY };
+
 pub(super) const FILE: &Form = &Form::new(
     "an absolute path of letters, digits and . _ - + @ :",
     "/etc/app/app.conf",

@@ -64,7 +64,7 @@ fn violation_gives_location_expectation_and_example() {
         (
             "storage/nas1",
             json!({"type": "dir"}),
-            "path is missing: an absolute path without . and .. in it, such as /srv/data",
+            "path is missing: an absolute path without . and .. in it, such as /mnt/data",
         ),
         (
             "storage/nas1",

@@ -2,7 +2,7 @@
 
 use super::super::format::{
     DIRECTORY, FINGERPRINT, HOST, ID, ISCSI_NAME, LINE, MOUNT_POINT_FLAG, OBJECT_NAME, OPTION_LIST,
-    PASSWORD, PORTAL, SECRET, SUBDIRECTORY, USER_NAME,
+    PASSWORD, PORTAL, SECRET, STORAGE_DIRECTORY, SUBDIRECTORY, USER_NAME,
 };
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 
@@ -82,15 +82,19 @@ const TYPES: &[Type] = &[
     document_type("zfspool", "A ZFS pool or dataset", "ZFS 集區或資料集", &[ZFS]),
 ];
 
-const PATH: &[Rule] =
-    &[Rule::new("path", Kind::Text(DIRECTORY), "The directory on the node", "節點上的資料夾")
-        .required()
-        .immutable()];
+const PATH: &[Rule] = &[Rule::new(
+    "path",
+    Kind::Text(STORAGE_DIRECTORY),
+    "The directory on the node",
+    "節點上的資料夾",
+)
+.required()
+.immutable()];
 
 /// The path of a network storage. Every write fills it in, because version 0.1 requires it.
 const MOUNT_PATH: &[Rule] = &[Rule::new(
     "path",
-    Kind::Text(DIRECTORY),
+    Kind::Text(STORAGE_DIRECTORY),
     "The directory on the node; /mnt/ID if unset",
     "節點上的資料夾；未設定時為 /mnt/ID",
 )

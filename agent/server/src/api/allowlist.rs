@@ -1,0 +1,57 @@
+//! The handler that asks the nodes' helpers whether they would carry out a setting.
+
+use std::time::Duration;
+
+use peerage_api::allowlist::{AllowlistVerdict, CheckAllowlist};
+use peerage_api::text::url_encoded;
+use peerage_crdt::Path;
+use peerage_model::access::Caller;
+use peerage_model::helper::HostRequest;
+use tokio::time::timeout;
+
+use super::failure::bad_name_error;
+use super::{Agent, ApiResult, List, Serve};
+
+/// Shorter than the time that another node waits for the answer.
+const HELPER_TIMEOUT: Duration = Duration::from_millis(1500);
+
+impl Serve<CheckAllowlist> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: CheckAllowlist,
+    ) -> ApiResult<List<AllowlistVerdict>> {
+        let path = Path::setting(&request.path).map_err(|error| bad_name_error(&error))?;
+        let CheckAllowlist { storage_type, place, commands, .. } = request;
+        let capability = match path.as_str().split('/').next() {
+            Some(name @ ("storage" | "network" | "hosts" | "time" | "trust")) => Some(name),
+            Some("templates" | "hooks") => None,
+            _ => return Ok(List::from_vec(Vec::new())),
+        };
+        let query = [("storage_type", &storage_type), ("place", &place), ("commands", &commands)];
+        let query = Vec::from_iter(query.into_iter().filter_map(|(name, value)| {
+            Some([name, &url_encoded(value.as_ref()?, false)].join("="))
+        }));
+        let url = format!("allowlist/{}?{}", url_encoded(path.as_str(), true), query.join("&"));
+        let check = HostRequest::CheckAllowlist {
+            storage_type,
+            place: place.map(Into::into),
+            commands: commands.iter().flat_map(|it| it.split(',')).map(str::to_owned).collect(),
+        };
+        let helper = self.guests.helper();
+        let (own, others) = tokio::join!(
+            timeout(HELPER_TIMEOUT, helper.check_allowlist(capability, &check)),
+            self.list_from_members::<AllowlistVerdict>(caller, &url, |_| true)
+        );
+        let own = own.ok().map(|result| AllowlistVerdict {
+            node: self.node.name(),
+            id: self.node.id().to_string(),
+            refusal: result.err(),
+        });
+        // A member speaks only for itself.
+        let others = others.into_iter().filter(|(from, it)| it.id == *from).map(|(_, it)| it);
+        let mut verdicts = Vec::from_iter(own.into_iter().chain(others));
+        verdicts.sort_by(|a, b| a.node.cmp(&b.node));
+        Ok(List::from_vec(verdicts))
+    }
+}
