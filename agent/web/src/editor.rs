@@ -87,7 +87,9 @@ async fn render_new_form(
         "content".to_owned(),
         if type_name == Some("pbs") { "backup" } else { "images" }.to_owned(),
     );
-    let draft = Draft::blank(section, type_name, &[query, &[content]].concat());
+    // A matcher without conditions would send every sign-in and every write.
+    let severities = ("match-severity".to_owned(), "warning,error".to_owned());
+    let draft = Draft::blank(section, type_name, &[query, &[content, severities]].concat());
     let mut page = form_page(view, &draft, None).await;
     // A VNet usually follows its zone, which may still await confirmation.
     if section.name == "network" {

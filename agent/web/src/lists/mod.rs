@@ -5,6 +5,7 @@ mod add_menu;
 mod singleton;
 mod status;
 mod table;
+mod thresholds;
 
 use std::collections::BTreeSet;
 
@@ -96,6 +97,7 @@ async fn show_page(view: View, page: Page) -> Response {
                     }
                 }
             }
+            @if page == Page::Notifications { (thresholds::render_thresholds(&view).await) }
             (graphs)
         }
     };

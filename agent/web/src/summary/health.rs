@@ -88,13 +88,14 @@ fn render_silent_node(view: &View, member: &Member, unknown_guests: usize) -> Ma
     }
 }
 
-/// Returns an item for each notice. Those about certificates are left out if `has_cert_alerts`,
+/// Returns an item for each notice, with all nodes that have it. Those about certificates are left out if `has_cert_alerts`,
 /// because they would repeat them.
 fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
     let is_listed = |kind: &str| !has_cert_alerts || kind != NoticeKind::Certificates.as_str();
-    let item = |member: &Member, message: &str, hint: Option<&str>| {
+    let item = |(message, hint, members): (&str, Option<&str>, Vec<&Member>)| {
+        let names = Vec::from_iter(members.iter().map(|it| it.name.as_str()));
         let text = html! {
-            p { b.say { (member.name) } " " span.say { (view.render_message(message)) } }
+            p { b.say { (view.list_names(&names)) } " " span.say { (view.render_message(message)) } }
             // The link shows what this command would.
             @if let Some(hint) = hint.filter(|hint| !hint.starts_with("`peerage settings status")) { p { (view.render_message(hint)) } }
         };
@@ -103,47 +104,46 @@ fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
             .split([' ', ',', ':'])
             .filter(|word| word.contains('/'))
             .find_map(|path| Some((Page::listing(path)?, path)));
-        match named.filter(|(page, _)| view.can_open(*page)) {
-            Some((page, path)) => render_item(
-                "warn",
-                &text,
-                &format!("{}?open={}", page.path(), url_encoded(path, false)),
-                page.label(view.language),
+        let (url, link) = match (named.filter(|(page, _)| view.can_open(*page)), &members[..]) {
+            (Some((page, path)), _) => (
+                format!("{}?open={}", page.path(), url_encoded(path, false)),
+                page.label(view.language).to_owned(),
             ),
-            None => render_item(
-                "warn",
-                &text,
-                &format!("/nodes/{}", member.id),
-                &(view.messages().summary.look_at)(&member.name),
-            ),
-        }
+            (None, [member]) => {
+                (format!("/nodes/{}", member.id), (view.messages().summary.look_at)(&member.name))
+            }
+            (None, _) => (Page::Cluster.path().to_owned(), view.messages().shell.nodes.to_owned()),
+        };
+        render_item("warn", &text, &url, &link)
     };
-    let mut items = Vec::new();
+    let mut groups = Vec::<(&str, Option<&str>, Vec<&Member>)>::new();
     for member in view.current_members() {
         // Only this node's own status has the hints.
-        match view.status().filter(|_| member.is_self) {
+        let mut notices = match view.status().filter(|_| member.is_self) {
             Some(status) => {
                 let notices =
                     status.notices.iter().filter(|it| it.kind.as_deref().is_none_or(is_listed));
-                items.extend(notices.map(|it| item(member, &it.message, it.hint.as_deref())));
+                Vec::from_iter(notices.map(|it| (&*it.message, it.hint.as_deref())))
             }
-            None => items.extend(
-                member
-                    .notices
-                    .iter()
-                    .filter(|it| is_listed(&it.kind))
-                    .map(|it| item(member, &it.message, None)),
-            ),
-        }
-        items.extend(
-            member
-                .unaccepted
-                .as_deref()
-                .filter(|_| !member.accepted)
-                .map(|why| item(member, why, None)),
+            None => {
+                let notices = member.notices.iter().filter(|it| is_listed(&it.kind));
+                Vec::from_iter(notices.map(|it| (&*it.message, None)))
+            }
+        };
+        notices.extend(
+            member.unaccepted.as_deref().filter(|_| !member.accepted).map(|why| (why, None)),
         );
+        for (message, hint) in notices {
+            match groups.iter_mut().find(|group| group.0 == message) {
+                Some(group) => {
+                    group.1 = group.1.or(hint);
+                    group.2.push(member);
+                }
+                None => groups.push((message, hint, vec![member])),
+            }
+        }
     }
-    items
+    groups.into_iter().map(item).collect()
 }
 
 /// Renders what an administrator of a new cluster has yet to do.

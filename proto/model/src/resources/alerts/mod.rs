@@ -15,7 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use self::rules::{Check, Verdict};
-pub use self::rules::{CheckOutcome, Device, Observation};
+pub use self::rules::{CheckOutcome, Device, Observation, Threshold};
 use super::disks::Counters;
 
 /// The counter of a subject that can no longer be observed.

@@ -29,14 +29,22 @@ const DURATION_S: u64 = 300;
 
 /// When an alert begins and ends.
 #[derive(Debug, Clone, Copy, PartialEq)]
-struct Threshold {
-    above: f64,
-    clear: f64,
-    duration: Duration,
+pub struct Threshold {
+    /// The percentage above which it begins.
+    pub above: f64,
+    /// The percentage below which it ends.
+    pub clear: f64,
+    /// How long the limit must be exceeded.
+    pub duration: Duration,
 }
 
 impl Threshold {
-    fn parse(field: Option<&Value>, default: Option<f64>) -> Option<Self> {
+    /// The fields of `options` that are thresholds.
+    pub const FIELDS: [&str; 4] = ["alert-disk", "alert-inodes", "alert-memory", "alert-cpu"];
+
+    /// Returns what the field `name` means with this value, or `None` if it raises no alert.
+    pub fn of_field(name: &str, field: Option<&Value>) -> Option<Self> {
+        let default = matches!(name, "alert-disk" | "alert-inodes").then_some(DISK_PERCENT);
         let field = field.unwrap_or(&Value::Null);
         let above = field["above"].as_f64().or(default).filter(|_| field["disable"] != true)?;
         let clear = field["clear"]
@@ -212,13 +220,13 @@ impl Observation<'_> {
     }
 
     fn threshold(&self, kind: AlertKind) -> Option<Threshold> {
-        let (field, default) = match kind {
-            AlertKind::Inodes => ("alert-inodes", Some(DISK_PERCENT)),
-            AlertKind::Memory => ("alert-memory", None),
-            AlertKind::Cpu => ("alert-cpu", None),
-            _ => ("alert-disk", Some(DISK_PERCENT)),
+        let name = match kind {
+            AlertKind::Inodes => "alert-inodes",
+            AlertKind::Memory => "alert-memory",
+            AlertKind::Cpu => "alert-cpu",
+            _ => "alert-disk",
         };
-        Threshold::parse(self.options.get(field), default)
+        Threshold::of_field(name, self.options.get(name))
     }
 
     fn usage_checks(&self) -> Vec<Check> {
