@@ -249,9 +249,9 @@ impl Demo {
         print_line("You can also talk to each agent:");
         for node in &self.nodes {
             let socket = node.socket().display();
-            print_line(format_args!("  {} --socket {socket} members", binary.display()));
+            print_line(format_args!("  {} --socket {socket} node list", binary.display()));
         }
-        print_line("and try invite, settings set, remove, or --help.");
+        print_line("and try invite, storage list, node remove, or --help.");
         print_line("Ctrl-C stops them all.");
         Ok(())
     }

@@ -155,6 +155,12 @@ impl Serve<GetGuestHistory> for Agent {
 }
 
 impl Agent {
+    /// Returns the cluster's usage in steps of seconds, while its last hour is almost empty.
+    #[doc(hidden)]
+    pub fn young_cluster_history(&self) -> Option<UsageHistory> {
+        self.resources.young_cluster_history()
+    }
+
     /// Returns the used and the total bytes of the storages on the online nodes. Shared ones count once.
     pub fn total_storage(&self) -> (u64, u64) {
         let Some(membership) = self.node.membership() else { return (0, 0) };

@@ -5,6 +5,7 @@ mod cluster;
 mod codec;
 mod disks;
 mod file_systems;
+mod first_minutes;
 mod gossip;
 mod history_file;
 mod recorder;
@@ -111,6 +112,7 @@ struct State {
     /// The last measurement, periodic or live.
     latest: Option<Arc<Measurement>>,
     history: History,
+    first_minutes: first_minutes::FirstMinutes,
     disks: DiskState,
     members: BTreeMap<NodeId, Gossiped>,
 }
@@ -239,6 +241,7 @@ impl Resources {
                 .ok()?,
         );
         self.state().latest = Some(measurement.clone());
+        self.add_to_first_minutes(&measurement);
         Some(measurement)
     }
 

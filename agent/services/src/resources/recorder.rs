@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use peerage_api::resources::{Range, UsageHistory};
 use peerage_model::resources::Figures;
+use peerage_node::membership::Membership;
+use peerage_types::address::Address;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -14,6 +17,9 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
 const FIRST_SAMPLE_DELAY: Duration = Duration::from_secs(1);
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1800);
+
+/// A history with more minutes than this is worth showing.
+const YOUNG_MINUTES_MAX: usize = 11;
 
 /// The interval after a check that has failed.
 const DISK_RETRY_INTERVAL: Duration = Duration::from_secs(300);
@@ -80,22 +86,55 @@ impl Resources {
         }
     }
 
+    /// Adds up the online hosts. A member that is reached on loopback is on this host, as in a demo.
+    fn cluster_total(&self, membership: &Membership, own: &Measurement) -> Figures {
+        let (alive, roster, records) =
+            (membership.members.alive(), membership.roster(), self.records());
+        let elsewhere = roster.current().filter(|member| {
+            member.id != membership.me
+                && alive.contains(&member.id)
+                && (member.addresses.is_empty()
+                    || !member.addresses.iter().all(Address::is_loopback))
+        });
+        let others = Vec::from_iter(elsewhere.filter_map(|it| Some(&records.get(&it.id)?.figures)));
+        Figures::total(others.into_iter().chain([&own.figures]))
+    }
+
+    pub(super) fn add_to_first_minutes(&self, measurement: &Measurement) {
+        let Some(membership) = self.0.node.membership() else { return };
+        let (cluster, time_s) = (membership.datacenter, measurement.time_s);
+        if self.state().first_minutes.is_open(cluster, time_s) {
+            let total = self.cluster_total(&membership, measurement);
+            self.state().first_minutes.add(cluster, time_s, total);
+        }
+    }
+
+    /// Returns the cluster's usage in steps of seconds, while its last hour is almost empty.
+    #[doc(hidden)]
+    pub fn young_cluster_history(&self) -> Option<UsageHistory> {
+        let cluster = self.0.node.membership()?.datacenter;
+        let hour = self.history(Subject::Cluster(cluster), Range::Hour);
+        let minutes = hour.series.values().map(|values| values.iter().flatten().count()).max()?;
+        self.state()
+            .first_minutes
+            .history(cluster, self.now_s())
+            .filter(|_| minutes <= YOUNG_MINUTES_MAX)
+    }
+
     fn add_to_history(&self, measurement: &Measurement) {
-        let (storages, guests, records) =
-            (self.storages(), self.0.guests.local_loads(), self.records());
+        let (storages, guests) = (self.storages(), self.0.guests.local_loads());
+        let cluster = self
+            .0
+            .node
+            .membership()
+            .map(|it| (it.datacenter, self.cluster_total(&it, measurement)));
         let mut state = self.state();
         let mut add = |subject: Subject<'_>, sample: &[Option<f64>]| {
             state.history.add(&subject.name(), measurement.time_s, sample)
         };
         add(Subject::Node, measurement.figures.values());
-        if let Some(membership) = self.0.node.membership() {
-            let alive = membership.members.alive();
-            let others =
-                records.iter().filter(|(node, _)| **node != membership.me && alive.contains(node));
-            let total = Figures::total(
-                others.map(|(_, record)| &record.figures).chain([&measurement.figures]),
-            );
-            add(Subject::Cluster(membership.datacenter), total.values());
+        if let Some((id, total)) = cluster {
+            add(Subject::Cluster(id), total.values());
         }
         for storage in &storages {
             add(

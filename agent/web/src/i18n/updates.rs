@@ -67,5 +67,6 @@ texts! {
         title(&str): |command| format!("Rollout: {command}"), |command| format!("滾動作業：{command}");
         progress(usize, usize): |done, all| format!("{done} of {all} done"), |done, all| format!("已完成 {done} / {all}");
         started_by(&str): |user| format!("started by {user}"), |user| format!("由 {user} 啟動");
+        on_each_node: "On each node:", "每個節點皆同：";
     }
 }

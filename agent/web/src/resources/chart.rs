@@ -11,6 +11,9 @@ use crate::view::View;
 /// A gap of at least this share of the width is labelled.
 const LABELLED_GAP: f64 = 0.2;
 
+/// Maximum number of values of a series, which can come from another node.
+const POINTS_MAX: usize = 320;
+
 /// What the values of a chart measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
@@ -109,7 +112,13 @@ impl Chart<'_> {
         // An offline node has only its last hour, whichever range is selected.
         let range =
             Range::ALL.into_iter().find(|it| it.step_s() == history.step_s).unwrap_or(range);
-        let (labels, points) = (&view.messages().resources, range.points());
+        let (labels, mut points, mut step_s) =
+            (&view.messages().resources, range.points(), range.step_s());
+        // The first minutes of a cluster have a finer step, and as many values as there are.
+        if history.step_s < Range::Hour.step_s() {
+            let count = history.series.values().map(Vec::len).max().unwrap_or(0);
+            (points, step_s) = (count.clamp(2, POINTS_MAX), history.step_s);
+        }
         let values = |name: &str| {
             let mut values =
                 Vec::from_iter((0..points).map(|at| *history.series.get(name)?.get(at)?));
@@ -136,7 +145,7 @@ impl Chart<'_> {
         let start_s = history.start_s.min(view.agent.now_ms() / 1000);
         let percent = |count: usize| format!("{:.1}%", count as f64 * 100.0 / points as f64);
         html! {
-            figure.chart data-start=(start_s) data-step=(range.step_s()) {
+            figure.chart data-start=(start_s) data-step=(step_s) {
                 figcaption {
                     span { b { (self.title) } " " (scale.unit) " " span data-hovered {} }
                     @for (label, class, values) in &series {
@@ -162,7 +171,7 @@ impl Chart<'_> {
                     }
                 }
                 div.x aria-hidden="true" {
-                    @for step in (0..=3).map(|third| third * points as u64 / 3) { (render_axis_time(start_s + step * range.step_s(), range)) }
+                    @for step in (0..=3).map(|third| third * points as u64 / 3) { (render_axis_time(start_s + step * step_s, range)) }
                 }
             }
         }

@@ -17,7 +17,15 @@ pub(crate) async fn render_cluster_graphs(view: &View) -> Markup {
     let Ok(history) = view.call(GetClusterHistory { range: selected_range(view) }).await else {
         return Markup::default();
     };
-    render_panel(view, "three", None, &render_host_charts(view, &history, 3))
+    let young = view.agent.young_cluster_history().filter(|_| selected_range(view) == Range::Hour);
+    let history = young.unwrap_or(history);
+    render_panel_with_step(
+        view,
+        "three",
+        None,
+        history.step_s,
+        &render_host_charts(view, &history, 3),
+    )
 }
 
 pub(crate) async fn render_node_graphs(view: &View, node: &str) -> Markup {
@@ -96,14 +104,24 @@ fn selected_range(view: &View) -> Range {
     Range::ALL.into_iter().find(|range| Some(range.as_str()) == name.as_deref()).unwrap_or_default()
 }
 
-/// Renders the panel around charts, with the switch for their range.
 fn render_panel(view: &View, columns: &str, note: Option<&str>, charts: &Markup) -> Markup {
+    render_panel_with_step(view, columns, note, selected_range(view).step_s(), charts)
+}
+
+/// Renders the panel around charts, with the switch for their range.
+fn render_panel_with_step(
+    view: &View,
+    columns: &str,
+    note: Option<&str>,
+    step_s: u64,
+    charts: &Markup,
+) -> Markup {
     let (labels, selected) = (&view.messages().resources, selected_range(view));
     html! {
         section.panel #history {
             header.ruled {
                 h2 { (labels.history) }
-                small { ((labels.averages)(&view.format_duration(selected.step_s()))) }
+                small { ((labels.averages)(&view.format_duration(step_s))) }
                 nav.ranges aria-label=(labels.range) {
                     @for (range, label) in Range::ALL.into_iter().zip([labels.hour, labels.day, labels.week, labels.year]) {
                         a href={ (view.url_with(&["range"], Some(("range", range.as_str())))) "#history" } aria-current=[(range == selected).then_some("true")] { (label) }

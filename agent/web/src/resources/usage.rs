@@ -1,6 +1,7 @@
 //! Current resource usage: the gauges and table cells of the Summary, and a node's panel.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use maud::{Markup, html};
 use peerage_api::ByteSize;
@@ -39,16 +40,30 @@ impl ClusterUsage {
         Self(online.map(|it| (it.id.clone(), it)).collect())
     }
 
+    /// Counts this host once. A member that is reached on loopback is on it, as in a demo.
+    fn of_distinct_hosts(&self, view: &View) -> Vec<&NodeUsage> {
+        let is_loopback =
+            |text: &String| text.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
+        let (here, elsewhere): (Vec<_>, Vec<_>) = view.current_members().partition(|member| {
+            member.is_self
+                || !member.addresses.is_empty() && member.addresses.iter().all(is_loopback)
+        });
+        let here =
+            here.into_iter().filter(|it| self.0.contains_key(&it.id)).max_by_key(|it| it.is_self);
+        here.into_iter().chain(elsewhere).filter_map(|member| self.0.get(&member.id)).collect()
+    }
+
     /// Renders the gauges for CPU, memory and storage.
     pub(crate) fn render_tiles(&self, view: &View) -> Markup {
         let labels = &view.messages().resources;
+        let hosts = self.of_distinct_hosts(view);
         let sum = |read: fn(&NodeUsage) -> Option<(u64, u64)>| {
-            self.0
-                .values()
-                .filter_map(read)
+            hosts
+                .iter()
+                .filter_map(|it| read(it))
                 .fold((0u64, 0u64), |a, b| (a.0.saturating_add(b.0), a.1.saturating_add(b.1)))
         };
-        let cpus = self.0.values().filter_map(|it| figure(it, "cpu").zip(figure(it, "cpus")));
+        let cpus = hosts.iter().filter_map(|it| figure(it, "cpu").zip(figure(it, "cpus")));
         let (busy, cpus) =
             cpus.fold((0.0, 0.0), |sum, (used, cpus)| (sum.0 + used * cpus, sum.1 + cpus));
         let may_see_storage = view

@@ -109,7 +109,15 @@ fn render_nodes(view: &View, nodes: &[UpdateDetails]) -> Markup {
         labels.reboot,
         labels.rollouts,
     ];
+    // What holds for all nodes, such as a missing helper, is said once.
+    let first =
+        nodes.first().and_then(|it| it.updates.message.as_ref()).filter(|_| nodes.len() > 1);
+    let common =
+        first.filter(|first| nodes.iter().all(|it| it.updates.message.as_ref() == Some(*first)));
     html! {
+        @if let Some(message) = common {
+            div.notice #all-nodes { i.g.info aria-hidden="true" {} p { b { (labels.on_each_node) } " " (view.render_message(message)) } }
+        }
         section.panel #updates aria-label=(labels.updates) {
             table.list.cards {
                 thead { tr { @for heading in headings { th { (heading) } } } }
@@ -125,7 +133,7 @@ fn render_nodes(view: &View, nodes: &[UpdateDetails]) -> Markup {
                                     None => span.s.stale { (view.messages().tasks.unknown) },
                                 }
                                 @if let Some(removals) = removals.as_ref().filter(|it| !it.is_empty()) { span.sub2 { ((labels.would_remove)(&list_removals(removals))) } }
-                                @if let Some(message) = &node.message { span.sub2 { (view.render_message(message)) } }
+                                @if let Some(message) = node.message.as_ref().filter(|_| common.is_none()) { span.sub2 { (view.render_message(message)) } }
                             }
                             td data-th=(labels.lists) { @if let Some(age) = node.lists_age_s { (view.render_age(age as f64)) } }
                             td data-th=(labels.reboot) {
