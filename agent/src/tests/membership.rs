@@ -64,7 +64,7 @@ async fn interactive_leave_requires_typing_the_cluster_name_to_lose_data() {
 }
 
 #[tokio::test]
-async fn removing_a_live_member_asks_only_on_a_terminal() {
+async fn removing_a_member_asks_only_on_a_terminal() {
     let (agent, second) = Agent::start_pair().await;
     let id = second.node.id().to_string();
     let (start, at) = (&id[..8], second.node.addresses()[0].to_string());
@@ -94,11 +94,11 @@ async fn removing_a_live_member_asks_only_on_a_terminal() {
     // Without a terminal there is no prompt. The removal is still refused until another node
     // confirms it, because it is this node's fourth removal and the member is alive.
     let fourth = agent.run_cli("remove pve-4").await;
-    assert!(fourth.exit == Exit::Refused && fourth.err.contains("members confirm"), "{fourth:?}");
+    assert!(fourth.exit == Exit::Refused && fourth.err.contains("node confirm"), "{fourth:?}");
 
     let fifth = agent.add_member("pve-5").await;
     fifth.stop().await;
     agent.wait_for_members(1, "down").await;
-    let down = agent.run_cli_with_input("remove pve-5", "", TERMINAL).await;
-    assert!(down.exit == Exit::Done && !down.err.contains('?'), "{down:?}");
+    let down = agent.run_cli_with_input("remove pve-5", "y\n", TERMINAL).await;
+    assert!(down.exit == Exit::Done && down.err.contains("\nRemove it permanently?"), "{down:?}");
 }

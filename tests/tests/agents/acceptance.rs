@@ -96,7 +96,7 @@ fn node_over_invite_limit_cannot_invite_until_accepted() {
         until("it is reported", LATER, events, |events| events.contains(&accepted));
     }
     let notices = || fleet[3].status()["notices"].to_string();
-    until("nothing is left to do", LATER, notices, |n| !n.contains("members accept"));
+    until("nothing is left to do", LATER, notices, |n| !n.contains("node accept"));
     fleet[1]
         .run_cli(&["members", "accept", "pve-4"])
         .assert_exit(0)
@@ -124,7 +124,7 @@ fn unaccepted_nodes_invitation_works_once_it_is_accepted() {
 
     let refused = fifth.run_cli(&["join", &of_fourth, "--yes"]);
 
-    refused.assert_exit(REFUSED).assert_stderr_contains(&["pve-4", "members accept pve-4"]);
+    refused.assert_exit(REFUSED).assert_stderr_contains(&["pve-4", "node accept pve-4"]);
     assert_eq!(fifth.status()["datacenter"], Value::Null);
     fleet[0].run_cli(&["members", "accept", "pve-4"]).assert_exit(0);
     until(

@@ -104,7 +104,7 @@ impl FeedEvent {
             RosterEvent::Unaccepted(member) => {
                 let (name, why) = (&member.name, roster.why_unaccepted(member));
                 let message = format!(
-                    "{name} cannot admit nodes until it is accepted: {}; run `peerage node list \
+                    "{name} cannot admit nodes until it is accepted: {}; run `peerage node \
                      accept {name}` to keep it, or `peerage node remove {name}`",
                     why.unwrap_or_default()
                 );

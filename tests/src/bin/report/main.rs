@@ -25,13 +25,12 @@ const EXCLUSIVE: [Section; 4] = [
 ];
 
 /// The sections that mostly wait. The lists run at the same time.
-const CONCURRENT: [&[Section]; 3] = [
+const CONCURRENT: [&[Section]; 2] = [
     &[("wan", "compare_serf --wan --runs 3 --loss-seconds 600")],
     &[
         ("serf-idle", "compare_serf --nodes 32 --rows idle,cable --runs 3"),
         ("settle", "bench --nodes 64 --rows settle"),
     ],
-    &[("added", "bench --nodes 10,32 --rows added --runs 3")],
 ];
 
 /// The sections in the chart, with the text that follows each of their headings.
