@@ -10,7 +10,7 @@ texts! {
         next: "Next backup", "下次備份";
         not_yet: "None yet", "尚無";
         now: "Now", "現在";
-        storage: "Storage", "儲存";
+        storage: "Storage", "儲存空間";
         storage_help: "Its content must include backups.", "其內容必須包含備份。";
         every: "Interval", "間隔";
         every_help: "Such as 1d or 6h.", "例如 1d 或 6h。";

@@ -20,7 +20,7 @@ texts! {
         stopped: "Stopped", "已停止";
         paused: "Paused", "已暫停";
         crashed: "Crashed", "已當機";
-        unknown: "Unknown", "不明";
+        unknown: "Unknown", "未知";
         state: "State", "狀態";
         engine_word: "Status detail", "引擎回報";
         engine: "Engine", "引擎";

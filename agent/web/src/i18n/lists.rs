@@ -24,7 +24,7 @@ texts! {
         add_vnet: "Add VNet", "新增虛擬網路";
         add_subnet: "Add Subnet", "新增子網路";
         add_matcher: "Add Matcher", "新增比對規則";
-        active: "Active", "使用中";
+        active: "Active", "已啟用";
         pending: "Pending", "等待中";
         failed: "Failed", "失敗";
         disabled: "Disabled", "已停用";
@@ -51,7 +51,7 @@ texts! {
         no_matcher: "It gets nothing until a matcher names it", "比對規則指定此目標後才會收到通知";
         no_nodes: "On no node", "沒有節點";
         node_is_offline: "The node is offline. It applies this when it returns.", "節點已離線，恢復後會自動套用。";
-        active_on(usize, usize): |active, all| format!("Active on {active} of {all}"), |active, all| format!("{all} 個節點中 {active} 個使用中");
+        active_on(usize, usize): |active, all| format!("Active on {active} of {all}"), |active, all| format!("{all} 個節點中 {active} 個已啟用");
         state_on(&str, &str, usize):
             |state, node, more| if more == 0 { format!("{state} on {node}") } else { format!("{state} on {node} and {more} more") },
             |state, node, more| if more == 0 { format!("{node}：{state}") } else { format!("{node} 及另外 {more} 個：{state}") };

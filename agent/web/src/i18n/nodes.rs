@@ -18,9 +18,9 @@ texts! {
         selected: "selected", "個已選取";
         node: "Node", "節點";
         state: "State", "狀態";
-        heard: "Last seen", "最近回應";
+        heard: "Last seen", "最後連線";
         path: "Path", "路徑";
-        round_trip: "Latency", "往返";
+        round_trip: "Latency", "延遲";
         version: "Version", "版本";
         uptime: "Uptime", "運作時間";
         load: "Load", "負載";
@@ -120,7 +120,7 @@ texts! {
         leave_means:
             "This node becomes standalone, and the cluster continues without it. Its data is \
              archived in a directory on this host. It can rejoin with new Join Information.",
-            "本節點將成為獨立節點，其他節點照常運作。資料會移到本機的資料夾保存。之後可用新的加入資訊再次加入。";
+            "本節點將成為獨立節點，其他節點照常運作。資料會移到本機的目錄保存。之後可用新的加入資訊再次加入。";
         leave_force: "Leave even if data is lost", "即使會遺失資料也離開";
         leave_force_help:
             "Required if this node has changes that no other node has.",

@@ -145,7 +145,7 @@ texts! {
             "All permissions that use this role are also removed. This cannot be undone.",
             "此角色的所有授權也會終止。此動作無法復原。";
 
-        tokens: "API Tokens", "程式權杖";
+        tokens: "API Tokens", "API 權杖";
         no_tokens: "There are no API tokens.", "目前沒有。";
         token: "Token", "權杖";
         of: "of", "屬於";

@@ -30,8 +30,8 @@ texts! {
             "Their own connectivity is unknown. Their columns show how the other nodes see them.",
             "無法得知它們能連到誰。其他節點的觀察列於對應的欄。";
         more(usize): |count| format!("and {count} more of this kind"), |count| format!("以及另外 {count} 項同類情況");
-        matrix: "Latency", "往返時間";
-        caption: "Round-trip time in ms from the row's node to the column's node", "由列節點到欄節點的往返時間（毫秒）";
+        matrix: "Latency", "延遲";
+        caption: "Round-trip time in ms from the row's node to the column's node", "由列節點到欄節點的延遲（毫秒）";
         from: "from", "自";
         measure: "Measure all", "全部測量";
         next: "Next", "下一頁";
@@ -41,6 +41,6 @@ texts! {
         slower: "above 5 ms", "5 ms 以上";
         through: "through another node", "經由其他節點";
         unreached: "unreachable", "連不到";
-        unknown: "unknown: no response", "不明：沒有回應";
+        unknown: "unknown: no response", "未知：沒有回應";
     }
 }

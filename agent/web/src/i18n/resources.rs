@@ -10,7 +10,7 @@ texts! {
         week: "Week", "週";
         year: "Year", "年";
         no_data: "No data", "沒有資料";
-        partial: "The node does not respond, so these graphs show the hour before it was last heard.", "節點沒有回應，因此圖表顯示最後一次聯繫前的一小時。";
+        partial: "The node does not respond, so these graphs show the hour before it was last heard.", "節點沒有回應，因此圖表顯示最後連線前的一小時。";
         unavailable: "The node does not respond, or runs version 0.1.", "節點沒有回應，或執行 0.1 版。";
         usage: "Resource usage", "資源用量";
         cpu: "CPU", "CPU";

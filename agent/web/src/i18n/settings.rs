@@ -25,7 +25,7 @@ texts! {
         new: "New document", "新文件";
         new_help:
             "A free-form document for your own programs, such as apps/shop. Storage, networks and the other built-in settings have their own pages.",
-            "供您的程式使用的自由格式文件，例如 apps/shop。儲存、網路等內建設定請使用各自的頁面。";
+            "供您的程式使用的自由格式文件，例如 apps/shop。儲存空間、網路等內建設定請使用各自的頁面。";
         open: "Set its fields…", "設定欄位…";
         path: "Path", "路徑";
         is_new: "This document does not exist yet. It is created when you save it.", "此文件尚不存在，儲存後才會建立。";
@@ -159,7 +159,7 @@ texts! {
         reverts_in(&str): |path| format!("The change of {path} reverts in "), |path| format!("{path} 的變更將在 ");
         unless_confirmed: " unless you confirm it", "後復原，除非您確認";
         roll_back: "Roll back", "立即復原";
-        remove_storage_means: "The nodes unmount it, so guests that use it lose access. No data is deleted.", "節點會卸載此儲存，使用它的客體將無法存取。資料不會被刪除。";
+        remove_storage_means: "The nodes unmount it, so guests that use it lose access. No data is deleted.", "節點會卸載此儲存空間，使用它的客體將無法存取。資料不會被刪除。";
         remove_network_means: "The nodes remove its devices, so guests that use them lose their connection.", "節點會移除相關裝置，使用這些裝置的客體將會斷線。";
         see_status: "Its status below shows whether each node has applied it.", "下方的狀態會顯示各節點是否已套用。";
         in_use_means: "Change that first, or remove everything that depends on it as well.", "請先變更這些設定，或一併移除所有依賴它的設定。";

@@ -65,7 +65,7 @@ texts! {
         alerts: "alerts", "個警示";
         cluster: "Cluster", "叢集";
         options: "Options", "選項";
-        storage: "Storage", "儲存";
+        storage: "Storage", "儲存空間";
         network: "Network", "網路";
         certificates: "Certificates (ACME)", "憑證（ACME）";
         notifications: "Notifications", "通知";

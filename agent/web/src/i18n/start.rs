@@ -56,7 +56,7 @@ texts! {
         identity_restarts:
             "peerage restarts on this host, and you are signed out. The old key and the old data \
              are kept in a directory on this host.",
-            "這台主機上的 peerage 會重新啟動，您也會被登出。舊的金鑰與資料會保存在本機的資料夾。";
+            "這台主機上的 peerage 會重新啟動，您也會被登出。舊的金鑰與資料會保存在本機的目錄。";
         identity_taken: "This host has a new identity", "這台主機已有新的身分";
         sign_in_again:
             "peerage restarts now, which takes a few seconds. Then run this on the host. It prints a link that signs you in again:",

@@ -13,7 +13,7 @@ texts! {
         is_down(&str, &str):
             |node, state| format!("{node} is {state}"),
             |node, state| format!("{node} {state}");
-        last_heard: ", last seen ", "，最後回應於 ";
+        last_heard: ", last seen ", "，最後連線於 ";
         events_panel: "Latest events", "最新事件";
         all_events: "All events", "所有事件";
         look_at(&str): |node| format!("View {node}"), |node| format!("查看 {node}");

@@ -209,7 +209,7 @@ impl<'s> Search<'s> {
         for part in &template.translation {
             let wanted = match part {
                 Part::Literal(text) => {
-                    result.text.push_str(text);
+                    append(&mut result.text, text);
                     continue;
                 }
                 Part::Argument(wanted) => wanted,
@@ -223,7 +223,7 @@ impl<'s> Search<'s> {
                 true => Translation::unchanged(text),
                 false => self.translate_value(text, wanted.is_word),
             };
-            result.text.push_str(&value.text);
+            append(&mut result.text, &value.text);
             result.has_english |= value.has_english;
             result.is_unmatched |= value.is_unmatched;
             result.covered += value.covered;
@@ -245,6 +245,22 @@ impl<'s> Search<'s> {
             *best = result;
         }
     }
+}
+
+/// Appends a part of a translation. Templates put spaces around their values, which belong beside
+/// Latin text but not between Chinese characters or beside full-width punctuation.
+fn append(text: &mut String, part: &str) {
+    let is_punctuation = |c: char| "，。、：；（）「」".contains(c);
+    let is_chinese = |c: char| ('\u{4e00}'..='\u{9fff}').contains(&c);
+    let (before, after) = (text.trim_end_matches(' '), part.trim_start_matches(' '));
+    let edges = before.chars().next_back().zip(after.chars().next());
+    if edges.is_some_and(|(a, b)| {
+        is_chinese(a) && is_chinese(b) || is_punctuation(a) || is_punctuation(b)
+    }) {
+        text.truncate(before.len());
+        return text.push_str(after);
+    }
+    text.push_str(part);
 }
 
 /// Returns the offsets at which a value at the start of `text` can end, given what follows it.
@@ -298,7 +314,7 @@ mod tests {
         for (english, chinese) in [
             (
                 "pve-2 cannot be reached: the port 47 is closed by ada on pve-1",
-                "無法連線到 pve-2：ada（pve-1） 關閉了連接埠 47",
+                "無法連線到 pve-2：ada（pve-1）關閉了連接埠 47",
             ),
             ("down is down", "down 離線"),
             ("a, b refer to it", "a, b 參照它"),

@@ -11,7 +11,7 @@ texts! {
         reboot: "Reboot", "重新開機";
         required: "Required", "需要";
         not_required: "Not needed", "不需要";
-        rollouts: "Rollouts", "滾動作業";
+        rollouts: "Rollouts", "滾動更新";
         allowed: "Allowed", "已允許";
         not_allowed: "Not allowed", "未允許";
         package: "Package", "套件";
@@ -19,8 +19,8 @@ texts! {
         available: "Available", "可用版本";
         origin: "Repository", "套件庫";
         removed: "Will be removed", "將被移除";
-        new_rollout: "New rollout", "新增滾動作業";
-        allow_first: "No node allows rollouts yet. As root on each host, run `peerage helper allow updates`.", "尚無節點允許滾動作業。請在每台主機上以 root 執行 `peerage helper allow updates`。";
+        new_rollout: "New rollout", "新增滾動更新";
+        allow_first: "No node allows rollouts yet. As root on each host, run `peerage helper allow updates`.", "尚無節點允許滾動更新。請在每台主機上以 root 執行 `peerage helper allow updates`。";
         command: "Command", "指令";
         command_help: "Each host defines these commands in its helper.toml.", "這些指令由各主機的 helper.toml 定義。";
         upgrade: "Upgrade all packages", "升級所有套件";
@@ -41,14 +41,14 @@ texts! {
         force: "Skip unreachable members", "略過無法連線的成員";
         force_help: "Otherwise a rollout needs every member online.", "否則所有成員都必須在線上。";
         review: "Review", "檢閱";
-        start: "Start the rollout", "開始滾動作業";
+        start: "Start the rollout", "開始滾動更新";
         plan_means: "The nodes take turns in this order. The rollout stops at the first failure, and goes on if this node reboots or you close the page.", "節點依此順序執行。遇到第一個失敗即停止；即使此節點重新開機或您關閉頁面，作業仍會繼續。";
         output: "View output", "檢視輸出";
         pause: "Pause after this node", "在此節點之後暫停";
         go_on: "Continue", "繼續";
         retry: "Try again", "重試";
         skip: "Skip this node", "略過此節點";
-        cancel: "Cancel the rollout", "取消滾動作業";
+        cancel: "Cancel the rollout", "取消滾動更新";
         stopping: "Stops after this node", "將在此節點之後停止";
         paused: "Paused", "已暫停";
         cancelled: "Cancelled", "已取消";
@@ -63,8 +63,8 @@ texts! {
         would_remove(&str): |names| format!("An upgrade would remove {names}."), |names| format!("升級會移除 {names}。");
         reboot_named(&str): |node| format!("Reboot {node}"), |node| format!("重新開機 {node}");
         shut_down_named(&str): |node| format!("Shut down {node}"), |node| format!("將 {node} 關機");
-        unconfirmed(&str): |nodes| format!("These nodes have not heard of this yet, and the rollout may go on there: {nodes}. Repeat it on one of them."), |nodes| format!("下列節點尚未收到此變更，滾動作業可能仍在其上繼續：{nodes}。請在其中一個節點上再操作一次。");
-        title(&str): |command| format!("Rollout: {command}"), |command| format!("滾動作業：{command}");
+        unconfirmed(&str): |nodes| format!("These nodes have not heard of this yet, and the rollout may go on there: {nodes}. Repeat it on one of them."), |nodes| format!("下列節點尚未收到此變更，滾動更新可能仍在其上繼續：{nodes}。請在其中一個節點上再操作一次。");
+        title(&str): |command| format!("Rollout: {command}"), |command| format!("滾動更新：{command}");
         progress(usize, usize): |done, all| format!("{done} of {all} done"), |done, all| format!("已完成 {done} / {all}");
         started_by(&str): |user| format!("started by {user}"), |user| format!("由 {user} 啟動");
         on_each_node: "On each node:", "每個節點皆同：";

@@ -16,7 +16,7 @@ pub(super) const SECTIONS: &Labels = &[(
         ("network", "Network", "網路"),
         ("notify", "Notification Target", "通知目標"),
         ("options", "Options", "選項"),
-        ("storage", "Storage", "儲存"),
+        ("storage", "Storage", "儲存空間"),
         ("templates", "File Template", "檔案範本"),
         ("time", "Time", "時間"),
         ("trust", "Trusted CA", "信任的憑證機構"),

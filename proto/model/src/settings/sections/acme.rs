@@ -171,7 +171,7 @@ const WEBROOT: &[Rule] = &[Rule::new(
     "path",
     Kind::Text(DIRECTORY),
     "The directory that contains .well-known; helper.toml must list it",
-    "位於 .well-known 上層的資料夾；須列於 helper.toml",
+    "位於 .well-known 上層的目錄；須列於 helper.toml",
 )
 .required()];
 

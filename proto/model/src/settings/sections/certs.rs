@@ -36,7 +36,7 @@ pub(super) const CERTS: Section = Section {
             "folder",
             Kind::Text(CERT_DIRECTORY),
             "The directory for its files; helper.toml must allow secrets there",
-            "存放檔案的資料夾；須經 helper.toml 允許存放機密",
+            "存放檔案的目錄；須經 helper.toml 允許存放機密",
         ),
         Rule::new(
             "owner",

@@ -85,7 +85,7 @@ const SMTP: &[Rule] = &[
 const GOTIFY: &[Rule] = &[
     Rule::new("server", Kind::Text(REQUEST_URL), "The address of the server", "伺服器網址")
         .required(),
-    Rule::new("token", Kind::Text(PASSWORD), "The token of the application", "應用程式權杖")
+    Rule::new("token", Kind::Text(PASSWORD), "The token of the application", "應用API 權杖")
         .required()
         .secret(),
 ];

@@ -119,7 +119,7 @@ pub(super) const OPTIONS: Section = Section {
             "alert-disk",
             Kind::Group(THRESHOLD),
             "When a file system or storage is too full; above 90% if unset",
-            "檔案系統或儲存的用量警示；未設定時為超過 90%",
+            "檔案系統或儲存空間的用量警示；未設定時為超過 90%",
         ),
         Rule::new(
             "alert-inodes",
@@ -150,7 +150,7 @@ pub(super) const OPTIONS: Section = Section {
             "alert-ignore",
             Kind::List(&Kind::Text(LINE)),
             "The mount points, storages, disks and pools that raise no alerts",
-            "不發出警示的掛載點、儲存、磁碟與集區",
+            "不發出警示的掛載點、儲存空間、磁碟與集區",
         ),
         Rule::new("location", Kind::Group(LOCATION), "Where the Data Center is", "資料中心的位置"),
     ],
@@ -207,7 +207,7 @@ const BANDWIDTH: &[Rule] = &[
     Rule::new("restore", SPEED, "When a guest is restored", "還原客體時"),
     Rule::new("migration", SPEED, "When a guest is migrated", "遷移客體時"),
     Rule::new("clone", SPEED, "When a guest is cloned", "複製客體時"),
-    Rule::new("move", SPEED, "When a disk moves to another storage", "磁碟移到其他儲存時"),
+    Rule::new("move", SPEED, "When a disk moves to another storage", "磁碟移到其他儲存空間時"),
 ];
 
 const TAG_ACCESS: &[Rule] = &[

@@ -67,7 +67,7 @@ pub(super) const TEMPLATES: Section = Section {
             "file",
             Kind::Text(FILE),
             "The file, in a directory that /etc/peerage/helper.toml of the node lists",
-            "檔案；其資料夾須列於節點的 /etc/peerage/helper.toml",
+            "檔案；其目錄須列於節點的 /etc/peerage/helper.toml",
         )
         .required(),
         Rule::new(
@@ -85,7 +85,7 @@ pub(super) const TEMPLATES: Section = Section {
             Kind::List(&Kind::Text(SETTING)),
             "The documents whose secrets the template may use, including all below them; the node must allow that for the \
              directory",
-            "內文可取得其機密的文件；資料夾須經節點允許",
+            "內文可取得其機密的文件；目錄須經節點允許",
         ),
         Rule::new(
             "check",

@@ -37,7 +37,7 @@ const TYPES: &[Type] = &[
     document_type(
         "btrfs",
         "A directory on a local Btrfs",
-        "本機 Btrfs 上的資料夾",
+        "本機 Btrfs 上的目錄",
         &[PATH, LIBVIRT, SHARED, BTRFS, MOUNT_POINT, RETENTION],
     ),
     document_type(
@@ -55,7 +55,7 @@ const TYPES: &[Type] = &[
     document_type(
         "dir",
         "A directory on the host",
-        "主機上的資料夾",
+        "主機上的目錄",
         &[PATH, LIBVIRT, SHARED, MOUNT_POINT, DIRECTORIES, RETENTION],
     ),
     document_type("iscsi", "An iSCSI target", "iSCSI 目標", &[ISCSI]),
@@ -86,7 +86,7 @@ const PATH: &[Rule] = &[Rule::new(
     "path",
     Kind::Text(STORAGE_DIRECTORY),
     "The directory on the node",
-    "節點上的資料夾",
+    "節點上的目錄",
 )
 .required()
 .immutable()];
@@ -96,7 +96,7 @@ const MOUNT_PATH: &[Rule] = &[Rule::new(
     "path",
     Kind::Text(STORAGE_DIRECTORY),
     "The directory on the node; /mnt/ID if unset",
-    "節點上的資料夾；未設定時為 /mnt/ID",
+    "節點上的目錄；未設定時為 /mnt/ID",
 )
 .immutable()];
 
@@ -156,7 +156,7 @@ const DIRECTORIES: &[Rule] = &[
         "content-dirs",
         Kind::Named(&Kind::Text(SUBDIRECTORY)),
         "The subdirectory for each content type",
-        "各類內容的資料夾",
+        "各類內容的目錄",
     ),
     Rule::new(
         "format",
@@ -169,14 +169,14 @@ const DIRECTORIES: &[Rule] = &[
         "create-base-path",
         Kind::Switch,
         "Create the directory if it is missing",
-        "資料夾不存在時建立",
+        "目錄不存在時建立",
     )
     .with_default("true"),
     Rule::new(
         "create-subdirs",
         Kind::Switch,
         "Create the subdirectories for the content types",
-        "建立各類內容的資料夾",
+        "建立各類內容的目錄",
     )
     .with_default("true"),
 ];
@@ -212,7 +212,7 @@ const CIFS: &[Rule] = &[
     Rule::new("share", Kind::Text(LINE), "The name of the share", "共用名稱")
         .required()
         .immutable(),
-    Rule::new("subdir", Kind::Text(DIRECTORY), "A subdirectory of the share", "共用中的資料夾"),
+    Rule::new("subdir", Kind::Text(DIRECTORY), "A subdirectory of the share", "共用中的目錄"),
     Rule::new(
         "username",
         Kind::Text(USER_NAME),
@@ -248,7 +248,7 @@ const CEPHFS: &[Rule] = &[
         "subdir",
         Kind::Text(DIRECTORY),
         "A subdirectory of the file system",
-        "檔案系統中的資料夾",
+        "檔案系統中的目錄",
     ),
     Rule::new("fuse", Kind::Switch, "Mount it by FUSE instead of the kernel", "以 FUSE 掛載")
         .with_default("false"),
