@@ -10,6 +10,7 @@ mod commands;
 mod contract;
 mod example;
 mod following;
+mod form_input;
 mod forms;
 mod guide;
 mod https;

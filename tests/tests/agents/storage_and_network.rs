@@ -27,6 +27,24 @@ fn storage_list_shows_usage_or_the_remedy_for_each_node() {
     let allowlist = format!("[storage]\nfolders = [{folder:?}]\n");
     let _helpers = [(0, &*allowlist), (1, "")]
         .map(|(n, text)| HelperProcess::start_for_agent(&fleet[n], text));
+    // Before anything is written, each node says whether its helper would refuse it.
+    let refusals = |query: &str| {
+        let ask = || fleet[0].client().get(&format!("allowlist/{query}")).unwrap();
+        let verdicts = until("all nodes answer", LATER, ask, |it| it[2].is_object());
+        [0, 1, 2].map(|at| verdicts[at]["refusal"].as_str().unwrap_or_default().to_owned())
+    };
+    let [allowed, denied, absent] =
+        refusals(&format!("storage/a?storage_type=dir&place={}/a", folder.display()));
+    assert_eq!(allowed, "");
+    assert!(
+        denied.contains("allow storage") && absent.contains("does not run"),
+        "{denied}; {absent}"
+    );
+    assert!(refusals("storage/a?storage_type=dir&place=/srv/a")[0].contains("storage in /srv"));
+    assert!(refusals("storage/a?storage_type=lvm")[0].contains("does not allow lvm"));
+    assert!(refusals("templates/a?place=/etc/a.conf")[0].contains("writing /etc/a.conf"));
+    assert!(refusals("hooks/a?commands=reload")[0].contains("the command reload"));
+
     fleet[0].set_fields("storage/local", json!({"type": "dir", "path": folder.join("local")}));
     fleet[0].set_fields("storage/vg", json!({"type": "lvm", "vgname": "vg0", "nodes": ["pve-1"]}));
 

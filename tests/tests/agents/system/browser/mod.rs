@@ -1,5 +1,6 @@
 //! End-to-end tests of the web UI in a real browser.
 
+mod input;
 mod setup;
 
 use std::time::{Duration, Instant};
@@ -21,7 +22,7 @@ const PAGES: &[(&str, &str)] = &[
     ("storage", "/storage?open=storage/nas2"),
     ("tasks", "/tasks"),
     ("updates", "/updates"),
-    ("backup-schedule", "/backup-schedule"),
+    ("backup", "/backup"),
     ("node-logs", "/nodes/pve-2/logs"),
     ("node-disks", "/nodes/pve-2/disks"),
     ("node-network", "/nodes/pve-2/network"),

@@ -183,21 +183,27 @@ fn add_vxlan_network(browser: &Browser) {
 
 fn add_user_with_permission(browser: &Browser) {
     open_section(browser, "Permissions");
+    browser.click("#tab-users");
     browser.click_text("Add a user");
     browser.fill_field("Name", "ada");
     browser.fill_field("Password", "short");
+    browser.fill_field("Repeat the password", "short");
     browser.click_text("Add");
     browser.wait_for_field_error("Password", "15");
     browser.fill_field("Password", PASSWORD);
+    browser.fill_field("Repeat the password", PASSWORD);
     browser.click_text("Add");
     browser.wait_for_text("#users tbody", "ada");
+    check_page(browser, "permissions-users");
+    browser.click("#tab-permissions");
     browser.click_text("Add a permission");
     browser.choose_option("User or group", "User: ada");
     browser.choose_option("Role", "Auditor");
     browser.fill_field("Path", "/nodes/pve-7");
     browser.click_text("Add");
     browser.wait_for_field_error("Path", "pve-7");
-    browser.fill_field("Path", "/nodes/pve-2");
+    browser.click("//*[@id='path-picker']//option[text()='/nodes/pve-2']");
+    check_page(browser, "permissions-add");
     browser.click_text("Add");
     browser.wait_for_text("main", "user:ada");
 }
