@@ -60,7 +60,7 @@ pub enum DecryptError {
     #[error("the passphrase is wrong")]
     WrongPassphrase,
     /// The file is ASCII-armored, or is encrypted to a public key.
-    #[error("it is not a binary age file that is encrypted with a passphrase")]
+    #[error("it is not a passphrase-encrypted file in the binary format of the `age` tool")]
     Unsupported,
     /// The file asks for more memory and time than this reader allows.
     #[error("its scrypt work factor is {0}, and the maximum is {WORK_FACTOR_MAX}")]

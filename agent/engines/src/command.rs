@@ -39,7 +39,7 @@ pub(super) async fn run_command(user: Option<u32>, argv: &[&str]) -> Result<Stri
     // Reject `$`, because systemd would expand it as a variable in the command line.
     if argv.iter().any(|word| word.contains('$')) {
         return Err(EngineError::failed(
-            "a name that contains $ cannot be passed on a command line",
+            "a guest whose name contains $ cannot be controlled from a command line",
         ));
     }
     command.args(&argv[1..]);

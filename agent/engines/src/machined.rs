@@ -200,7 +200,7 @@ pub(super) async fn apply_power_action(
         Action::Restart => REBOOT,
         Action::Kill => KILL,
         Action::Pause | Action::Resume => {
-            return Err(EngineError::failed("machined cannot pause a guest"));
+            return Err(EngineError::failed("systemd-machined cannot pause a guest"));
         }
     };
     let guests = list_guests(&bus).await?;
@@ -209,7 +209,7 @@ pub(super) async fn apply_power_action(
     match guests.iter().find(|guest| guest.name == order.name).map(|guest| guest.kind) {
         None => return Err(EngineError::failed(format!("there is no machine {}", order.name))),
         Some(Kind::Vm) if signal != KILL => {
-            return Err(EngineError::failed("machined cannot ask a VM to shut down"));
+            return Err(EngineError::failed("systemd-machined cannot shut down a VM gracefully"));
         }
         Some(_) => {}
     }

@@ -26,7 +26,7 @@ pub(super) async fn store(
     source: impl AsyncRead + Unpin,
 ) -> Result<String, String> {
     if cluster_of_file(&upload.name).is_none() || !(1..=BYTES_MAX).contains(&upload.bytes) {
-        return Err(format!("{:.80} is not a backup that the helper stores", upload.name));
+        return Err(format!("{:.80} is not a valid name for a backup file", upload.name));
     }
     let (Layout { path, mount_point, .. }, below) =
         (layout, upload.storage.backup_directory()?.to_owned());

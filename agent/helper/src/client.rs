@@ -259,7 +259,8 @@ impl HelperClient {
             (HelperResponse::Failed(why), _) => Err(why),
             (_, Some(socket)) => Ok(socket.into()),
             (_, None) => {
-                Err("the socket did not arrive: the agent may have too many open files".to_owned())
+                Err("the helper's socket was not received: the agent may have too many open files"
+                    .to_owned())
             }
         }
     }

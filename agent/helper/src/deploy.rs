@@ -159,7 +159,7 @@ impl VersionsDir<'_> {
         let new = self.open_subdir(UNFINISHED)?;
         if fstat(&new)?.st_uid != geteuid().as_raw() {
             return Err(io::Error::other(
-                "a directory that root created there belongs to another user",
+                "a directory that the helper created there now belongs to another user",
             ));
         }
         for file in files {

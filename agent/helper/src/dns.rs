@@ -107,8 +107,9 @@ impl DnsHook {
         let private = Permissions::from_mode(0o700);
         let scratch =
             tempfile::Builder::new().prefix("peerage-dns-").permissions(private).tempdir();
-        let scratch =
-            scratch.map_err(|error| format!("{name} has no temporary directory: {error}"))?;
+        let scratch = scratch.map_err(|error| {
+            format!("no temporary directory can be created for {name}: {error}")
+        })?;
         let Some(argv) = self.command_line(change, scratch.path()) else { return Ok(false) };
         let has_secrets = !change.environment.is_empty();
         let mask = has_secrets.then(|| SecretMask::new(change.environment.values()));

@@ -130,7 +130,7 @@ pub fn job_main(state_dir: &Path) -> io::Result<()> {
     lock.lock()?;
     let spec: JobSpec = serde_json::from_slice(&fs::read(state_dir.join(SPEC))?)?;
     if last_job(state_dir).is_some_and(|last| last.id == spec.id) {
-        return Err(io::Error::other("this job has already run"));
+        return Err(io::Error::other("this rollout step has already run on this host"));
     }
     let (status, mut changes) = watch::channel(JobStatus::new(spec.id.clone()));
     let file =

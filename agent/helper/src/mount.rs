@@ -336,7 +336,9 @@ fn protect_mount_point(path: &Path, create_missing: bool) -> io::Result<()> {
     let folder = open_mount_point(path, create_missing)?;
     // Check for a third entry, since even an empty directory contains `.` and `..`.
     if Dir::read_from(&folder)?.nth(2).is_some() {
-        return Err(io::Error::other("it is not empty, and a mount would hide its files"));
+        return Err(io::Error::other(
+            "the mount point is not empty, and mounting would hide its files",
+        ));
     }
     if !ioctl_getflags(&folder).is_ok_and(|flags| flags.contains(IFlags::IMMUTABLE)) {
         fchmod(&folder, Mode::from_raw_mode(0o555))?;
@@ -349,7 +351,7 @@ fn protect_mount_point(path: &Path, create_missing: bool) -> io::Result<()> {
 fn open_mount_point(path: &Path, create_missing: bool) -> io::Result<OwnedFd> {
     let place = resolve_storage_dir(path, create_missing)?;
     match is_mounted(&path.to_string_lossy())? {
-        true => Err(io::Error::other("it was mounted just now")),
+        true => Err(io::Error::other("the storage has only just been mounted")),
         false => nofollow::reopen_readable(place),
     }
 }

@@ -102,7 +102,7 @@ pub(super) fn list_names(folder: &OwnedFd) -> io::Result<Vec<String>> {
     for entry in Dir::read_from(folder)? {
         if names.len() == ENTRIES_MAX {
             return Err(io::Error::other(format!(
-                "a directory there has {ENTRIES_MAX} entries: remove the old ones"
+                "that directory already has {ENTRIES_MAX} entries: remove the old ones"
             )));
         }
         names.push(entry?.file_name().to_string_lossy().into_owned());

@@ -91,7 +91,7 @@ fn check_storage(
     let mount_point = mount_point.map(|at| resolve(at.clone()).unwrap_or(at));
     let must_be_mounted = || match &mount_point {
         Some(at) if !is_mounted(at)? => Err(io::Error::other(format!(
-            "nothing is mounted at {at}, so nothing is written there"
+            "nothing is mounted at {at}, so nothing is written to that directory"
         ))),
         _ => Ok(()),
     };

@@ -169,8 +169,8 @@ fn ceph_df(monitors: &[String], user: &str, keyring: Option<&str>) -> Result<Str
         file.write_all(ceph_key(keyring).as_bytes()).map(|()| file)
     };
     let key_file = keyring.map(write_key).transpose();
-    let key_file =
-        key_file.map_err(|error| format!("its key cannot be written to /run: {error}"))?;
+    let key_file = key_file
+        .map_err(|error| format!("the storage's key cannot be written to /run: {error}"))?;
     line.extend(key_file.as_ref().map(|file| format!(" --keyfile {}", file.path().display())));
     run(&line).map_err(|why| format!("{why}; check `monhost`, `username` and `keyring`"))
 }

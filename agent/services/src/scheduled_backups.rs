@@ -160,7 +160,8 @@ impl Scheduler<'_> {
                 task.end(TaskStatus::Ok, file)
             }
             Ok(LastBackup { file, .. }) => {
-                let note = "it lacks secrets, which `peerage backup-schedule show` lists";
+                let note =
+                    "the backup lacks some secrets, which `peerage backup-schedule show` lists";
                 task.end(TaskStatus::Ok, &format!("{file}\n{note}"))
             }
             Err(why) => task.end(TaskStatus::Failed, why),

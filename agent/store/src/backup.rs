@@ -187,7 +187,9 @@ impl Backup {
         extra_meta: BTreeMap<String, Vec<u8>>,
     ) -> io::Result<impl Read> {
         let Self { mut file, bytes, commit, damage: None, format: FORMAT, .. } = self else {
-            return Err(io::Error::other("the backup cannot be extended"));
+            return Err(io::Error::other(
+                "the backup is damaged or has an older format, so no secrets can be added to it",
+            ));
         };
         let records =
             extra_meta.into_iter().map(|(name, value)| (RecordSubject::Meta(name), value));

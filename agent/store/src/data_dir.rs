@@ -100,8 +100,8 @@ impl DataDir {
             NodeInfoState::Missing => None,
             NodeInfoState::Intact(_) | NodeInfoState::Damaged => {
                 let file = path.join(node_info::NAME);
-                let what = "is damaged or belongs to another node; it is rewritten from the key and the \
-                     journal";
+                let what = "is damaged or belongs to another node; the agent rebuilds it from \
+                     node.key and its stored data, so no action is needed";
                 warn!("{} {what}", file.display());
                 None
             }

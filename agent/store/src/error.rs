@@ -40,7 +40,8 @@ pub enum StoreError {
     },
     /// A newer version of peerage wrote the file.
     #[error(
-        "{} has format {found}, and this version of peerage reads formats up to {known}: install the newer version again",
+        "{} has data format {found}, but this version of peerage only reads formats up to \
+         {known}: install the newer version again",
         path.display()
     )]
     NewerFormat {
@@ -107,7 +108,7 @@ pub enum StoreError {
     #[error("the journal is damaged, and a backup would lack {0}")]
     Damaged(Damage),
     /// The store was closed, or its thread ended.
-    #[error("the store is closed")]
+    #[error("the agent's data store is closed")]
     Closed,
 }
 

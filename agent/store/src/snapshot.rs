@@ -67,7 +67,7 @@ impl fmt::Display for Damage {
             parts.push(format!("the change {} {seq}{more}", writer.node.short()));
         }
         if self.floor {
-            parts.push("the garbage-collection watermark".to_owned());
+            parts.push("the record of which deleted settings were discarded".to_owned());
         }
         if self.unnamed > 0 {
             let stretches = if self.unnamed == 1 { "stretch" } else { "stretches" };

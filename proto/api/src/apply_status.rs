@@ -95,9 +95,9 @@ pub struct Use {
 
 impl Use {
     /// The reason of a use that the node has yet to apply.
-    pub const QUEUED: &str = "it is waiting to be applied";
+    pub const QUEUED: &str = "it is about to be done";
     /// The reason of a use that the node is applying.
-    pub const RUNNING: &str = "it is being applied";
+    pub const RUNNING: &str = "it is being done";
 
     /// The `by` of an entry that is no use, but has a warning in `at`.
     #[doc(hidden)]

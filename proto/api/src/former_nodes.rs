@@ -44,7 +44,7 @@ impl FormerNodes {
 
     /// Says what to do.
     pub fn hint(&self) -> String {
-        format!("name its nodes again: `peerage settings set {} nodes=NAME,...`", self.path)
+        format!("set its nodes again: `peerage settings set {} nodes=NAME,...`", self.path)
     }
 }
 

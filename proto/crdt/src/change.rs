@@ -287,7 +287,7 @@ impl Change {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// The envelope is truncated or has an unknown version.
-    #[error("not a change of format version {VERSION}")]
+    #[error("the data is not a replicated change in format version {VERSION}")]
     Envelope,
     /// The body cannot be decoded.
     #[error("the body of a change is {0}")]
@@ -465,7 +465,7 @@ impl SignedChange {
             value.as_ref().is_some_and(|value| detached.hash != value_hash(value))
         };
         if change.apart.values().zip(&values).any(is_other) {
-            return Err(ChangeError::Content("a value does not match its signed hash"));
+            return Err(ChangeError::Content("a replicated value does not match its signed hash"));
         }
         let change = Self::from_parts(change, envelope, &values, body, bytes);
         change.check_limits()?;
@@ -489,10 +489,13 @@ impl SignedChange {
         }
         let ends = |field: &Field| field.as_str() != UNSETTABLE_FIELD;
         if is_small_record(&change.path) && (change.remove || change.unset.iter().any(ends)) {
-            return Err(ChangeError::Content("it deletes a system record or one of its fields"));
+            return Err(ChangeError::Content(
+                "the change tries to delete an internal record of the \
+                 cluster, or one of its fields",
+            ));
         }
         if change.references().count() > max_references(&change.path) {
-            return Err(ChangeError::Content("it references too many other changes"));
+            return Err(ChangeError::Content("the change depends on too many other changes"));
         }
         if change.set.len() > FIELDS_MAX {
             return Err(ChangeError::Content("it sets too many fields"));
@@ -713,14 +716,14 @@ fn decode_parts<'b>(
     };
     if values.len() != change.apart.len() {
         return Err(ChangeError::Content(
-            "the number of values does not match the number of hashes",
+            "the change has a different number of values than of hashes",
         ));
     }
     // With a non-canonical encoding, omitting a value could make the change larger.
     if values.is_empty() != detached.is_empty()
         || !values.is_empty() && !codec::encodes_to(&values, detached)
     {
-        return Err(ChangeError::Content("its values are not canonically encoded"));
+        return Err(ChangeError::Content("the change's values are not in canonical encoding"));
     }
     if change.apart.keys().any(|field| change.set.contains_key(field)) {
         return Err(ChangeError::Content("it sets one field twice"));
@@ -741,18 +744,22 @@ fn decode_parts<'b>(
 /// Checks that the content of a change is well-formed.
 fn check_well_formed(change: &Change) -> Result<(), ChangeError> {
     if !has_valid_context(change) {
-        return Err(ChangeError::Content("its causal context is invalid"));
+        return Err(ChangeError::Content(
+            "the change has an invalid list of the changes that precede it",
+        ));
     }
     if change.dot.seq == 0 || change.dot.seq > SEQ_MAX {
         return Err(ChangeError::Content("its sequence number is out of range"));
     }
     if change.before.is_some() != (change.dot.seq > 1) {
         return Err(ChangeError::Content(
-            "its hash of the previous change is missing or unexpected",
+            "the change does not link correctly to its writer's previous change",
         ));
     }
     if change.commit.is_some_and(|commit| !commit.is_valid_for(change.dot.seq)) {
-        return Err(ChangeError::Content("its commit range is invalid"));
+        return Err(ChangeError::Content(
+            "the change has an invalid position within its transaction",
+        ));
     }
     if change.at.wall_ms() > WALL_MS_MAX {
         return Err(ChangeError::Content("its time is after the year 9999"));

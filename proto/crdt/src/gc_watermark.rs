@@ -297,7 +297,8 @@ fn deserialize_recent_rounds<'de, D: Deserializer<'de>>(
     match latest.len() {
         0..=RECENT_ROUNDS_MAX => Ok(latest),
         found => Err(D::Error::custom(format!(
-            "{found} recent GC rounds; the maximum is {RECENT_ROUNDS_MAX}"
+            "the data lists {found} recent garbage-collection rounds, but the maximum is \
+             {RECENT_ROUNDS_MAX}"
         ))),
     }
 }

@@ -73,7 +73,8 @@ impl fmt::Display for PrefixUsage {
             1 => write!(f, "{largest} {live}"),
             _ => write!(
                 f,
-                "{prefix} {live} in {documents} documents, of which {largest} {largest_live}"
+                "{prefix} uses {live} in {documents} documents; the largest is {largest} with \
+                 {largest_live}"
             ),
         }
     }

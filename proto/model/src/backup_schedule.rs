@@ -204,7 +204,7 @@ impl BackupStorage {
         }
         let content = fields.get("content").and_then(Value::as_array);
         if !content.is_some_and(|kinds| kinds.iter().any(|kind| kind == "backup")) {
-            return Err(format!("the content of {path} does not include backup"));
+            return Err(format!("{path} does not have the content type backup"));
         }
         if fields.get("disable").is_some_and(|it| it == true) {
             return Err(format!("{path} is disabled"));

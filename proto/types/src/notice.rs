@@ -157,9 +157,7 @@ impl NoticeKind {
             Self::Engines => "all guest engines of this node respond again",
             Self::Clock => "this node's clock agrees with the others' again",
             Self::Contested => "all members accept this node again",
-            Self::Contradiction => {
-                "no member that signed contradictory changes remains in the cluster"
-            }
+            Self::Contradiction => "all members that signed conflicting changes have been removed",
             Self::Invitation => "no member exceeds the use limit of an invitation any more",
             Self::Name => "the problem with this node's name is resolved",
             Self::Joins => "the problem with joining the cluster is resolved",
@@ -168,7 +166,7 @@ impl NoticeKind {
             Self::Consumers => "all settings are applied on this node again",
             Self::Notify => "notifications are delivered from this node again",
             Self::Vitals => "all members report their status to this node again",
-            Self::Away => "no offline member holds back garbage collection any more",
+            Self::Away => "no offline member prevents the cleanup of deleted settings any more",
             Self::Resources => "all resources of this node are within their limits again",
             Self::Rollout => "this node no longer reports a failed rollout",
             Self::Backups => "scheduled backups no longer fail on this node",

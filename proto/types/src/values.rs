@@ -60,7 +60,7 @@ pub enum CliValueError {
     )]
     NotJson(String),
     /// A JSON object has a duplicate key.
-    #[error("{0}: one of the two values would be lost")]
+    #[error("{0}, so one of the two values would be lost")]
     Twice(String),
     /// The JSON contains a number that cannot be stored without altering it.
     #[error("{0}; {hint}", hint = .0.hint())]
@@ -74,7 +74,7 @@ pub enum JsonInputError {
     #[error(transparent)]
     Malformed(#[from] serde_json::Error),
     /// An object has a duplicate key.
-    #[error("{0}: one of the two values would be lost")]
+    #[error("{0}, so one of the two values would be lost")]
     Twice(String),
     /// A number would be altered.
     #[error(transparent)]

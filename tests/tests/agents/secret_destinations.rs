@@ -133,7 +133,7 @@ impl Cluster {
     fn wait_for_template_result(&self, node: usize) {
         let why = || self.fleet[node].run_cli(&["settings", "status", TEMPLATE, "--json"]).stdout;
         until("the template is at rest", LATER, why, |why| {
-            !why.contains("to be applied") && !why.contains("being applied")
+            !why.contains("about to be done") && !why.contains("being done")
         });
     }
 

@@ -40,13 +40,13 @@ pub(super) fn enslave(
     let (device, Link { name, document, .. }) = (pass.host.get(port)?.clone(), master);
     if master.is_of_vnet && !device.is_owned() {
         return Err(format!(
-            "this node has a device {port} that peerage did not create: remove it"
+            "this node already has a device {port} that peerage did not create: remove it"
         ));
     }
     let is_bond = matches!(master.kind, LinkKind::Bond { .. });
     let is_attached = match &device.master {
         Some(other) if other != name.as_str() => {
-            return Err(format!("{port} is a port of {other}: release it there first"));
+            return Err(format!("{port} is already a port of {other}: release it there first"));
         }
         Some(_) if has_new_vlans && !is_bond => {
             // This clears the port's VLANs.

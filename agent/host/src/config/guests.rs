@@ -18,7 +18,7 @@ pub(super) fn parse_engine_sockets(
         match value.as_str() {
             Some(OFF) => Ok((engine, None)),
             _ if engine == Engine::Qemu => {
-                Err(format!("qemu has no socket: it can only be \"{OFF}\""))
+                Err(format!("qemu has no socket to configure: the only valid value is \"{OFF}\""))
             }
             Some(path) if path.starts_with('/') => Ok((engine, Some(path.into()))),
             _ => Err(format!("{name} must be an absolute path, or \"{OFF}\"")),

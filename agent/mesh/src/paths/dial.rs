@@ -46,7 +46,7 @@ pub enum DialError {
     #[error("this node is standalone")]
     Standalone,
     /// A node cannot connect to itself.
-    #[error("this is the node itself")]
+    #[error("that is the address of this node itself")]
     Own,
     /// No address of the node is known.
     #[error("no address is known")]

@@ -220,7 +220,7 @@ pub(crate) async fn write_frames(
     if let Err(OpenError::Stream(WriteError::Stopped(code))) = written {
         // The peer stopped the push stream. Close the connection, or frames would pile up
         // unnoticed.
-        let message = format!("the push stream was stopped with code {code}");
+        let message = format!("the peer closed the replication stream with code {code}");
         connection.close(CloseCode::Protocol.number().into(), message.as_bytes());
     }
 }

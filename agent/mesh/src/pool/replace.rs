@@ -119,7 +119,10 @@ impl Pool {
                     break;
                 }
             }
-            peer.close(CloseCode::Duplicate, "the two nodes have another connection");
+            peer.close(
+                CloseCode::Duplicate,
+                "the two nodes are already connected by another connection",
+            );
         });
     }
 

@@ -280,9 +280,10 @@ pub(crate) async fn accept_hello(
             (Err(error), _) => {
                 refusal_verdict(RefusalCode::Malformed, format!("invalid handshake: {error}"))
             }
-            (Ok(_), Some(_)) if peer == key.node_id() => {
-                refusal_verdict(RefusalCode::DuplicateIdentity, "this node has the same identity")
-            }
+            (Ok(_), Some(_)) if peer == key.node_id() => refusal_verdict(
+                RefusalCode::DuplicateIdentity,
+                "the other node has the same identity as this one",
+            ),
             // The gate is consulted even if this node is not in a cluster, because its refusal
             // explains to the peer how this node's last membership ended.
             (Ok(theirs), _) => check_version_and_authorize(connection, peer, theirs, gate).await,

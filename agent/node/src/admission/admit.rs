@@ -282,7 +282,7 @@ impl<S: AdmissionTransport> Admitter<S> {
                 // A garbage-collection round completed after the snapshot was sent, so the joining
                 // node could lack changes that have since been discarded.
                 return Err(Refusal::Busy(
-                    "the members have just garbage-collected deleted settings".into(),
+                    "the members have just discarded old deleted settings".into(),
                 ));
             }
             let mut edits =

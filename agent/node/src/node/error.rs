@@ -33,8 +33,8 @@ pub enum NodeError {
     /// The identity cannot be changed while the node is a member, because the other nodes would no
     /// longer recognize it.
     #[error(
-        "this node is a member of {name}: with another identity the other nodes would not \
-         recognize it"
+        "this node is a member of {name}, whose other nodes would not recognize it with a new \
+         identity"
     )]
     StillMember {
         /// The Data Center's name.

@@ -41,16 +41,21 @@ pub enum SyncError {
     #[error("the peer sent an incomplete change")]
     Abridged,
     /// The peer claims a GC watermark that the other members do not have.
-    #[error("the peer claims a garbage-collection watermark that the other members do not confirm")]
+    #[error(
+        "the peer claims that deleted settings were discarded, but the other members do not \
+         confirm it"
+    )]
     Alone,
     /// The peer sent an unexpected frame, or stopped sending.
     #[error("the peer {0}")]
     Peer(&'static str),
     /// The GC watermark advanced during the session. The next session uses the new one.
-    #[error("the garbage-collection watermark changed during the sync")]
+    #[error(
+        "old deleted settings were discarded during the synchronization, so it must start again"
+    )]
     Moved,
     /// A large sync from another member is already in progress.
-    #[error("a large sync from another member is in progress")]
+    #[error("a large synchronization from another member is in progress")]
     Brought,
     /// Large packets do not reach the peer (MTU black hole).
     #[error("large packets do not reach it (MTU problem)")]

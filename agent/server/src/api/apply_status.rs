@@ -180,7 +180,7 @@ impl Agent {
         }
         if is_stored_only {
             let (by, at) = (STORED_ONLY.to_owned(), "the document".to_owned());
-            let why = Some("it is stored only, without any effect".to_owned());
+            let why = Some("peerage stores this setting, but does not apply it".to_owned());
             uses.push(Use { by, at, stamp: None, why });
         }
         Ok(NodeApplyStatus {

@@ -141,8 +141,10 @@ fn decode_backup_part(part: &str) -> ApiResult<Vec<u8>> {
     let bytes =
         bytes.map_err(|error| bad_request(format!("the part is not in Base64: {error}")))?;
     if bytes.len() > PART_BYTES_MAX {
-        return Err(bad_request(format!("a part has at most {PART_BYTES_MAX} bytes"))
-            .hint("upload the earlier parts to `restore/parts` first"));
+        return Err(bad_request(format!(
+            "each uploaded part can be at most {PART_BYTES_MAX} bytes"
+        ))
+        .hint("upload the earlier parts to `restore/parts` first"));
     }
     Ok(bytes)
 }

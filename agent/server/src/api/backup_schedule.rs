@@ -54,7 +54,7 @@ impl Serve<ConfigureBackups> for Agent {
             .await?;
         let scheduled = self.scheduled_backups(caller).await?;
         let scheduled = scheduled.ok_or_else(|| {
-            ApiError::new(ErrorCode::Failed, "the schedule has just been removed")
+            ApiError::new(ErrorCode::Failed, "the backup schedule has just been removed")
         })?;
         // A notice is still about the schedule before.
         Ok(ScheduleDetails {

@@ -176,8 +176,9 @@ pub fn node_error(error: NodeError) -> ApiError {
         NodeError::Join(JoinError::Disk { error, .. }) => {
             ApiError::new(ErrorCode::Failed, message).hint(error.remedy())
         }
-        NodeError::Join(JoinError::BrokeOff(_)) => ApiError::new(ErrorCode::Failed, message)
-            .hint("join again with the same Join Information"),
+        NodeError::Join(JoinError::BrokeOff(_)) => {
+            ApiError::new(ErrorCode::Failed, message).hint("paste the same string again")
+        }
         NodeError::Join(JoinError::Newer(_)) => ApiError::new(ErrorCode::Refused, message).hint(
             "install that version on this host, then join again with the same Join \
                  Information",

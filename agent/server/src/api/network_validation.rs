@@ -39,7 +39,7 @@ pub(super) fn check_network(
     let paths = Vec::from_iter(paths.into_iter().flatten().map(|id| format!("{SECTION}{id}")));
     let message = match paths.iter().all(|path| visibility.can_read(path)) {
         true => format!("{}: {conflict}", paths[0]),
-        false => "this conflicts with a network document that you may not read".to_owned(),
+        false => "this conflicts with a network setting that you may not read".to_owned(),
     };
     Err(ApiError::new(ErrorCode::BadRequest, message).hint("`peerage guide network` has the rules"))
 }

@@ -86,7 +86,8 @@ fn reveal_secrets(backup: &Backup, path: &replica::Path, document: &mut StampedD
         match name.parse().ok().and_then(|field| backup.secret(path, &field, value)) {
             Some(secret) => *value = secret,
             None => {
-                let why = "the backup holds only the current secrets that its node could decrypt";
+                let why = "the backup contains only the current secrets that the node could \
+                     decrypt when it was made";
                 document.unopened.insert(name.clone(), why.to_owned());
             }
         }

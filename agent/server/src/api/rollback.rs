@@ -198,7 +198,7 @@ fn verify_changes(
         let why = match signed {
             Err(error) => error.to_string(),
             Ok(_) if roster.member(&writer).is_none() || unadmitted.contains(&writer) => {
-                "it is signed by a key that was never admitted".to_owned()
+                "it is signed by a key that does not belong to any member".to_owned()
             }
             Ok(_) => continue,
         };
@@ -248,6 +248,6 @@ mod tests {
             .wrong
         };
         assert!(wrong(altered.into())[0].why.contains("signature"));
-        assert!(wrong(bytes)[0].why.contains("never admitted"));
+        assert!(wrong(bytes)[0].why.contains("does not belong to any member"));
     }
 }

@@ -69,8 +69,9 @@ impl Serve<AcceptMember> for Agent {
                 let message =
                     "this node has not been accepted itself, so it cannot accept other nodes";
                 return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
-                    "run `peerage node accept {}` on an accepted member; if all of those are \
-                     permanently gone, `peerage node remove` them first",
+                    "run `peerage node accept {}` on a member that is not itself waiting for \
+                     acceptance; if all such members are permanently gone, remove them here with \
+                     `peerage node remove` and try again",
                     member.name
                 )));
             }

@@ -451,7 +451,7 @@ fn chosen_conflict_value(
                     "none of the conflicting values was written on this node".to_owned()
                 }
                 ("theirs", None) => "all conflicting values were written on this node".to_owned(),
-                (_, None) => format!("the conflict has no edit with the stamp {take:?}"),
+                (_, None) => format!("none of the conflicting changes has the stamp {take:?}"),
                 (_, Some(_)) => "this matches more than one of the conflicting values".to_owned(),
             };
             let stamps: Vec<_> = sides().map(|side| side.change.stamp().to_string()).collect();

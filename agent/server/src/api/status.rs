@@ -304,7 +304,7 @@ impl Serve<ResetIdentity> for Agent {
 
 async fn reset_identity(node: &Node, request: ResetIdentity) -> ApiResult<IdentityReset> {
     if !request.identity {
-        let message = "the request does not specify what to reset";
+        let message = "the request must say what to reset, such as the identity";
         return Err(ApiError::new(ErrorCode::BadRequest, message).hint("{\"identity\": true}"));
     }
     let renewed = node.reset_identity().await.map_err(node_error)?;

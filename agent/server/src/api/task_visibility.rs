@@ -6,7 +6,7 @@ use peerage_model::tasks::{TaskRecord, TaskStatus};
 use super::VisibilityFilter;
 
 const OUTPUT_HIDDEN: &str =
-    "the output is hidden, because it can name documents that you may not read";
+    "the output is hidden, because it can mention settings that you may not read";
 
 impl VisibilityFilter {
     /// Returns whether the caller may see a task of the node with this ID.

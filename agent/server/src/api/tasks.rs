@@ -254,6 +254,6 @@ fn missing_node(member: &Member, has_copy: bool) -> MissingNode {
 fn forwarded_error() -> ApiError {
     ApiError::new(
         ErrorCode::BadRequest,
-        "a forwarded request gets only the tasks of the node that answers it",
+        "a request that is forwarded to a node returns only that node's tasks",
     )
 }

@@ -407,6 +407,6 @@ fn still_referenced_error(
     let message =
         format!("{} {verb} to {}", named.join(", "), visibility.redact_path(path.as_str()));
     ApiError::new(ErrorCode::NeedsForce, message).hint(
-        "change them first, or remove them together with it: `peerage settings unset --force`",
+        "change those settings first, or remove them too with `peerage settings unset --force`",
     )
 }

@@ -176,8 +176,8 @@ impl Mirror {
             let done = match timeout(SLOW_DISK_THRESHOLD, &mut catching_up).await {
                 Ok(done) => done,
                 Err(_) => {
-                    let message =
-                        "settings cannot be written for local programs: a disk does not answer";
+                    let message = "the settings cannot be written to files for local programs, because a \
+                         disk does not respond";
                     let hint =
                         "check the disks of the directories that `mirror` and `data_dir` name";
                     node.notices().set(NoticeKind::Mirror, Some(NoticeText::new(message, hint)));
@@ -314,11 +314,11 @@ impl Mirror {
         let why = status.failed.values().next().or(status.cleanup_error.as_ref())?;
         let message = match status.failed.len() {
             0 => format!("the settings mirror directory is out of date: {why}"),
-            1 => format!("the files of 1 document are out of date: {why}"),
-            count => format!("the files of {count} documents are out of date: {why}"),
+            1 => format!("the local files of 1 setting are out of date: {why}"),
+            count => format!("the local files of {count} settings are out of date: {why}"),
         };
-        let hint = "programs on this node keep the last good version, and the agent tries again; `peerage \
-             settings status PATH` shows the status of one document";
+        let hint = "programs on this node keep the last valid settings, and the agent keeps \
+             retrying; `peerage settings status PATH` shows the details";
         Some(NoticeText::new(message, hint))
     }
 

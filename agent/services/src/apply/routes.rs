@@ -38,7 +38,7 @@ impl Routes {
             let fields = effective_fields(path, document, roster);
             let route = match fields.get(TYPE) {
                 _ if nth == DOCUMENTS_MAX => Route::Refused(format!(
-                    "only the first {DOCUMENTS_MAX} targets and matchers are used"
+                    "only the first {DOCUMENTS_MAX} notification targets and matchers are used"
                 )),
                 Some(name) if name == "matcher" => deserialize_document(path.as_str(), fields)
                     .and_then(Matcher::checked)

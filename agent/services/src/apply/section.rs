@@ -112,5 +112,5 @@ async fn publish_host_key(membership: &Membership) -> Result<(), String> {
     let written = membership.replica.write(record, edit, Actor::agent(), false).await;
     written
         .map(drop)
-        .map_err(|error| format!("the host key of this node cannot be published: {error}"))
+        .map_err(|error| format!("the SSH host key of this node cannot be published: {error}"))
 }

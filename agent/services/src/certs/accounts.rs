@@ -218,7 +218,7 @@ impl CertContext {
             again().ok_or(())
         });
         let Ok(((), AcknowledgedWrite { receipts: Some(receipts), .. })) = asked.await else {
-            return Err("the new key cannot be sent to the members".to_owned());
+            return Err("the certificate's new key cannot be sent to the members".to_owned());
         };
         let deadline = Instant::now() + RECEIPTS_TIMEOUT;
         receipts.wait_for_confirmations(deadline, |have| members.alive().is_subset(have)).await;

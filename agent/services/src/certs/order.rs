@@ -80,9 +80,10 @@ impl CertContext {
         };
         match &outcome {
             Some(result) => task.end_with(result),
-            None => {
-                task.end(TaskStatus::Interrupted, "the order is no longer assigned to this node")
-            }
+            None => task.end(
+                TaskStatus::Interrupted,
+                "the certificate order is no longer assigned to this node",
+            ),
         }
         attempt.clean_up_challenges().await;
         match outcome {

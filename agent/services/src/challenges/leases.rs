@@ -126,7 +126,9 @@ impl Leases {
         let ChallengeEndpoint::Webroot(root) = &lease.endpoint else { return Ok(()) };
         for token in tokens {
             if lease.files.len() >= FILES_MAX {
-                return Err(format!("an order may write only {FILES_MAX} files"));
+                return Err(format!(
+                    "a certificate order may write at most {FILES_MAX} challenge files"
+                ));
             }
             let text = key_authorization(&token, &lease.hosts.thumbprint);
             lease.files.insert(token.clone());
@@ -195,8 +197,9 @@ impl Leases {
         let socket = match endpoint {
             ChallengeEndpoint::Webroot(_) => return Ok(None),
             ChallengeEndpoint::Standalone => {
-                TcpListener::from_std(with_helper_timeout(self.helper.listen()).await?)
-                    .map_err(|error| format!("the socket from the helper is unusable: {error}"))?
+                TcpListener::from_std(with_helper_timeout(self.helper.listen()).await?).map_err(
+                    |error| format!("the socket that the helper passed cannot be used: {error}"),
+                )?
             }
             ChallengeEndpoint::Proxy(address) => {
                 TcpListener::bind(address).await.map_err(|error| {
@@ -242,7 +245,7 @@ impl LeaseTable {
     fn check_can_add_lease(&self, id: LeaseId) -> Result<(), &'static str> {
         let of_asker = self.leases.iter().filter(|lease| lease.id.0 == id.0).count();
         if self.closed.contains(&id) {
-            Err("the order has ended")
+            Err("the certificate order has ended")
         } else if self.leases.len() >= LEASES_MAX || of_asker >= LEASES_EACH_MAX {
             Err("it is serving challenges for too many orders: try again later")
         } else {

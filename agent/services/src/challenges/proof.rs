@@ -162,7 +162,10 @@ impl Proof {
         }
         let why =
             self.refusal_summary().await.unwrap_or_else(|| "none of its `nodes` is online".into());
-        Err(format!("no node can answer http-01 with the plugin {}: {why}", self.claim.plugin))
+        Err(format!(
+            "no node can serve the http-01 challenge with the plugin {}: {why}",
+            self.claim.plugin
+        ))
     }
 
     /// Returns the nodes that should serve http-01, sorted by id.

@@ -81,7 +81,7 @@ impl Primary {
 
     /// Returns the first address that responds, and the zone that contains the name on that server.
     async fn find_zone(&self, name: &Name) -> Result<(SocketAddr, Name), String> {
-        let mut why = "the server has no SOA record for it".to_owned();
+        let mut why = "the DNS server has no SOA record for this name".to_owned();
         for server in &self.addresses {
             match find_zone_on_server(*server, name).await {
                 Ok(Some(zone)) => return Ok((*server, zone)),

@@ -25,7 +25,8 @@ use tokio::time::sleep;
 use super::local::{InventoryStage, LocalGuests};
 use super::power::{Power, PowerRequest};
 
-const GONE: &str = "it no longer exists, so it was not started; resume the node again to end the maintenance without it";
+const GONE: &str = "the guest no longer exists, so it was not started; resume the node again to \
+     end the maintenance without it";
 
 /// A request to drain or resume.
 #[derive(Clone)]
@@ -176,7 +177,10 @@ impl Drains {
             (step.outcome, step.message) = if self.waiting_resumes.load(Ordering::Relaxed) > 0
                 || marks.maintenance(&membership.me).is_none()
             {
-                (StepOutcome::Failed, "the drain was interrupted by a resume".to_owned())
+                (
+                    StepOutcome::Failed,
+                    "the drain was interrupted, because the node was resumed".to_owned(),
+                )
             } else if now.is_none() {
                 (StepOutcome::Left, "the guest has stopped in the meantime".to_owned())
             } else {

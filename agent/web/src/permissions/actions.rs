@@ -189,5 +189,8 @@ async fn run_group_action(
 }
 
 fn unknown_form_error(action: &str) -> ApiError {
-    ApiError::new(ErrorCode::NotFound, format!("there is no form {action:?} here"))
+    ApiError::new(
+        ErrorCode::NotFound,
+        format!("this page does not support the action {action:?}: reload the page and try again"),
+    )
 }

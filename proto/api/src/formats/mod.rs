@@ -135,7 +135,12 @@ fn to_documents(root: Node) -> Result<Vec<Document>, String> {
         Node::List(list) => {
             list.into_iter().map(split_list_entry).collect::<Result<Vec<_>, _>>()?
         }
-        other => return Err(format!("it contains {}, but no documents", other.describe())),
+        other => {
+            return Err(format!(
+                "the file contains {}, not a map or list of settings",
+                other.describe()
+            ));
+        }
     };
     let to_document = |(path, fields): (String, Node)| {
         Ok(Document { fields: to_fields(&path, fields)?, path, ..Document::default() })
@@ -147,10 +152,16 @@ fn to_documents(root: Node) -> Result<Vec<Document>, String> {
 fn split_list_entry(entry: Node) -> Result<(String, Node), String> {
     let mut entry = match entry.unpacked() {
         Node::Map(entry) => entry,
-        other => return Err(format!("its list contains {}, not a document", other.describe())),
+        other => {
+            return Err(format!(
+                "the file's list of settings contains {}, but each entry must \
+             have `path` and `fields`",
+                other.describe()
+            ));
+        }
     };
     let Some(Value::String(path)) = entry.remove("path").map(|path| path.into_value(true)) else {
-        return Err("a document in its list has no `path`".to_owned());
+        return Err("an entry in the file's list of settings has no `path`".to_owned());
     };
     let fields = entry.remove("fields");
     if let Some(stray) = entry.keys().find(|key| !METADATA_KEYS.contains(&key.as_str())) {

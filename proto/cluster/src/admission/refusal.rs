@@ -300,8 +300,7 @@ impl Refusal {
                     .into()
             }
             Self::Issuer { removed: false, .. } => {
-                "wait a moment and paste the same string again, or make one on another node: \
-                 `peerage invite`"
+                "try again in a moment, or run `peerage invite` on another node"
                     .into()
             }
             Self::Issuer { .. } | Self::Expired { .. } | Self::Revoked | Self::UsedUp { .. } => {
@@ -379,7 +378,7 @@ impl Refusal {
                      --advertise ADDR:PORT; then join again"
                 )
             }
-            Self::Busy(_) => "join again with the same Join Information".into(),
+            Self::Busy(_) => "paste the same string again".into(),
             Self::Other(fallback) => fallback.hint.clone(),
         }
     }

@@ -41,7 +41,7 @@ impl PendingConfirm {
         }
         let touches = |field: &Field| change.touched_fields().any(|touched| touched == field);
         if !self.before.keys().all(touches) {
-            return Some("the trial restores a field that it does not touch");
+            return Some("the temporary change would revert a field that it does not modify");
         }
         if self.before.values().any(is_deep) {
             return Some("a value is nested too deeply");

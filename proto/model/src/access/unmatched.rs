@@ -31,8 +31,12 @@ pub fn unmatched_path_warning(
 ) -> Option<String> {
     let is_engine = |name: &str| Engine::ALL.iter().any(|it| it.as_str() == name);
     let closest_engine = |name| closest(name, Engine::ALL.iter().map(|it| it.as_str()));
-    let only_itself =
-        || format!("{path} matches nothing, because the permission does not apply below it");
+    let only_itself = || {
+        format!(
+            "{path} matches nothing, because the permission is not propagated to the paths \
+             below it"
+        )
+    };
     let instead = |likely: String| format!("{path} matches nothing: did you mean {likely}?");
     Some(match Vec::from_iter(path.split('/').skip(1))[..] {
         ["nodes", node, "guests", name] if !is_engine(name) => {

@@ -183,7 +183,7 @@ impl Catalog {
 }
 
 fn lookup_valid<'c, T>(all: &'c Named<T>, kind: &str, name: &str) -> Result<&'c T, String> {
-    let setting = all.get(name).ok_or_else(|| format!("there is no {kind} {name:.80}"))?;
+    let setting = all.get(name).ok_or_else(|| format!("the {kind} {name:.80} does not exist"))?;
     setting.value.as_ref().map_err(|why| format!("the {kind} {name} cannot be used: {why}"))
 }
 

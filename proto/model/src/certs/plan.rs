@@ -160,6 +160,6 @@ fn suggest_cheaper_spec(spec: &Spec) -> Option<String> {
         Shape::Node if !names.contains('{') => {
             format!("one shared certificate for {names} needs only one order")
         }
-        _ => "the cluster's internal CA has no name constraints: see `peerage ca init`".to_owned(),
+        _ => "the cluster's internal CA has no rate limits: see `peerage ca init`".to_owned(),
     })
 }

@@ -190,7 +190,10 @@ impl<'f> CertCase<'f> {
             false => name.starts_with('*'),
         };
         if acme_account.deactivated {
-            Err(format!("the account {account} is deactivated: give it another account"))
+            Err(format!(
+                "the ACME account {account} is deactivated: choose another account for \
+                 this certificate"
+            ))
         } else if let Some(wrong) = names.iter().find(is_unprovable) {
             let other = if plugin.is_dns() { "an HTTP" } else { "a DNS" };
             Err(format!("the plugin {name} cannot validate {wrong}: use {other} plugin"))

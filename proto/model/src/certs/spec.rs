@@ -160,7 +160,11 @@ impl Spec {
                         self.expand_placeholders(name, member).into_iter().filter(permitted),
                     );
                 }
-                (true, None) => return Err(format!("a shared certificate cannot name {name}")),
+                (true, None) => {
+                    return Err(format!(
+                        "a certificate that all nodes share cannot contain the per-node name {name}"
+                    ));
+                }
                 (false, _) if permitted(&canonicalize_name(name)) => {
                     names.insert(canonicalize_name(name));
                 }
@@ -170,10 +174,11 @@ impl Spec {
             }
         }
         match names.len() {
-            0 if authority.is_some() && !self.names.is_empty() => {
-                Err(format!("the cluster's CA may sign for none of its names: {widen}"))
-            }
-            0 => Err("it has no name: give it at least one".to_owned()),
+            0 if authority.is_some() && !self.names.is_empty() => Err(format!(
+                "the name constraints of the cluster's CA allow none of the \
+                     certificate's names: {widen}"
+            )),
+            0 => Err("the certificate has no domain name: add at least one".to_owned()),
             1..=NAMES_MAX => Ok(names.into_iter().collect()),
             _ => Err(format!("it has more than {NAMES_MAX} names: split it")),
         }

@@ -21,7 +21,7 @@ const UNITS_MAX: usize = 500;
 const GUESTS_BYTES_MAX: usize = 1024 * 1024;
 
 const TOO_MANY: &str =
-    "this node has more guests than it can list, and some of this engine are left out";
+    "this node has too many guests to list, so some guests of this engine are missing";
 
 /// A report from the task that watches one engine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

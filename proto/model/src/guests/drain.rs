@@ -71,7 +71,7 @@ fn reason_to_leave_running(guest: &Guest) -> Option<&'static str> {
             "no supported hypervisor or container engine manages it"
         }
         _ if guest.is_transient && guest.unit().is_none() => {
-            "its engine would remove it, and it could not be started again"
+            "stopping it would delete it, so it could not be started again afterwards"
         }
         _ if guest.state == State::Paused && guest.word != ASLEEP => {
             "it is paused, so it cannot shut down"

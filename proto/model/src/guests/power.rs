@@ -117,7 +117,7 @@ impl Action {
                      another engine, so peerage can only display it",
             ),
             (Self::Pause | Self::Resume, Engine::Machined, _) => {
-                PowerRequirement::Impossible("machined cannot pause a guest")
+                PowerRequirement::Impossible("systemd-machined cannot pause a guest")
             }
             (Self::Start | Self::Resume, _, State::Running)
             | (Self::Stop | Self::Kill, _, State::Stopped)
@@ -162,7 +162,8 @@ impl Action {
             (Self::Start, Some(unit), _) => format!("systemd starts {unit}"),
             (Self::Stop | Self::Restart, Some(unit), _) => {
                 format!(
-                    "systemd {self}s {unit}; the unit alone says how long the container has until it is killed"
+                    "systemd {self}s {unit}, whose own timeout decides when the container is \
+                     killed"
                 )
             }
             (Self::Start, ..) => format!("{engine} starts it"),

@@ -88,7 +88,7 @@ fn check(id: &str, document: &Document, all: &Parsed<'_>) -> Result<(), String> 
     }
     if let Some(interface) = document.interface() {
         if interface.cidr.or(interface.cidr6).is_some() && document.single_node().is_none() {
-            return Err("it has an address, so `nodes` must name exactly one node".to_owned());
+            return Err("it has an IP address, so `nodes` must list exactly one node".to_owned());
         }
         for (gateway, cidr) in
             [(interface.gateway, interface.cidr), (interface.gateway6, interface.cidr6)]

@@ -116,8 +116,9 @@ impl<'p> Planner<'p> {
             (true, true) if self.has_single_node_gateway(&subnet.vnet) => {
                 // Its shared MAC address hides the other gateway from the guests on the other nodes.
                 let problem = format!(
-                    "a legacy vnet cannot have both a gateway on one node and one on every node: \
-                     name the same node in `nodes`, or set legacy=false in {SECTION}{name}"
+                    "a vnet with legacy=true cannot have both a gateway on one node and one on \
+                     every node: name the same node in `nodes`, or set legacy=false in \
+                     {SECTION}{name}"
                 );
                 self.report(id, &problem);
                 name
@@ -213,13 +214,15 @@ fn input_problem(
             format!("its dhcp-range has no effect: set dhcp=true in {SECTION}{zone_id}")
         }
         None if subnet.gateway.is_some_and(|it| it.is_ipv4()) && matches!(zone.kind, Kind::Simple { .. }) => {
- "peerage provides no gateway outside the subnet: route this address yourself, and unset `gateway`".to_owned()
+ "peerage cannot provide a gateway outside the subnet: route this address yourself, and unset \
+  `gateway`".to_owned()
 }
 None if subnet.snat || wants_dhcp => {
             "snat and dhcp-range need a gateway in the subnet: set `gateway`".to_owned()
         }
         _ if subnet.snat && !has_gateway || wants_dhcp && !serves_dhcp => {
-            "in this zone, one node must provide DHCP, or NAT for a VLAN: name it in `nodes`"
+            "in this zone, a single node must provide DHCP (or NAT, for a VLAN): set `nodes` to \
+             that node"
                 .to_owned()
         }
         _ => return None,

@@ -229,7 +229,8 @@ impl TunnelMonitor {
         } else {
             let peers = list_peers(silent);
             TunnelState::Unverified(format!(
-                "it is unknown whether packets reach {peers}, which may be unable to answer probes"
+                "it is unknown whether packets reach {peers}, which may be unable to answer the \
+                 test packets"
             ))
         }
     }

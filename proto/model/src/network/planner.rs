@@ -73,9 +73,9 @@ impl Planner<'_> {
     fn warn_if_legacy(&mut self, id: &str, document: &Document) {
         if document.awaits_adoption() {
             let warning = format!(
-                "it keeps the behaviour of the version that created it, which `peerage guide \
-                 upgrading` describes; `peerage settings try {SECTION}{id} legacy=false` adopts the \
-                 corrections"
+                "this network still behaves as in the version that created it (see `peerage guide \
+                 upgrading`); to switch to the corrected behaviour, run `peerage settings try \
+                 {SECTION}{id} legacy=false`"
             );
             self.result.warnings.insert(id.to_owned(), warning);
         }

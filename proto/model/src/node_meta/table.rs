@@ -41,7 +41,7 @@ pub enum InvalidMessage {
     #[error("it contains {0}")]
     Content(&'static str),
     /// A record is not signed by the node that it describes.
-    #[error("it contains a record that its node did not sign")]
+    #[error("the guest inventory contains a record that its node did not sign")]
     Unsigned,
 }
 
@@ -311,7 +311,7 @@ impl NodeMetaTable {
             let node = record.node;
             if last >= Some(node) || record.datacenter != self.datacenter {
                 return Err(InvalidMessage::Content(
-                    "two records of one node, or a record from another cluster",
+                    "the data has two records of one node, or a record from another cluster",
                 ));
             }
             last = Some(node);

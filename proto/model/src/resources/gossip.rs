@@ -100,16 +100,16 @@ impl Message {
 #[non_exhaustive]
 pub enum GossipError {
     /// The sender is not a member.
-    #[error("its sender is not a member")]
+    #[error("the sending node is not a member")]
     NotMember,
     /// The sender exceeded its rate limit.
-    #[error("its sender exceeded the rate limit")]
+    #[error("the sending node exceeded its rate limit")]
     RateLimited,
     /// It cannot be parsed.
     #[error("it is malformed, or from a newer version")]
     Malformed,
     /// It has a record with an invalid signature.
-    #[error("it has a record that its node did not sign")]
+    #[error("the data contains a record that its node did not sign")]
     Forged,
 }
 

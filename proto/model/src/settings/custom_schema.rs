@@ -127,7 +127,11 @@ fn check_schema(schema: &Value, field_path: &str, faults: &mut Vec<Violation>) {
             "format" => (value == "ipv4" || value == "ipv6", "ipv4 or ipv6", "\"ipv4\""),
             "const" => continue,
             note if ANNOTATIONS.contains(&note) => continue,
-            _ => (false, "left out: only some keywords are supported", KEYWORDS),
+            _ => (
+                false,
+                "it was ignored, because only some JSON Schema keywords are supported",
+                KEYWORDS,
+            ),
         };
         if !fits {
             wrong(&at, value, expected, example);

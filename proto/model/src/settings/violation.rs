@@ -101,7 +101,7 @@ impl fmt::Display for Violation {
             }
             (ViolationKind::Fixed { value }, _) => write!(
                 f,
-                "{place} cannot be changed from {value}: remove the document and create it again"
+                "{place} cannot be changed from {value}: remove the object and create it again"
             ),
         }
     }

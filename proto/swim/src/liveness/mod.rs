@@ -93,10 +93,13 @@ pub enum LivenessError {
     Malformed,
     /// The datagram names a sender other than the peer that it came from, or is addressed to
     /// another node.
-    #[error("the datagram names another sender or receiver")]
+    #[error("the packet is addressed to or from another node")]
     Misattributed,
     /// A leave message has an invalid signature, or its forwarder exceeded the rate limit.
-    #[error("the leave message is not signed by its node, or the peer sends too many")]
+    #[error(
+        "a departure message was ignored: it is not signed by its node, or the peer sends too \
+         many"
+    )]
     Unsigned,
     /// The datagram is from or about a node that is not, or not yet, in the roster.
     #[error("the node is not a member")]

@@ -53,8 +53,8 @@ pub(super) fn describe_rejection(
             RejectionReport {
                 by: by.to_vec(),
                 message: format!(
-                    "{} {goes} on, and {does} hold this node to be removed, as {} did: the two \
-                     sides do not speak with each other any more",
+                    "{} {goes} on running, and {does} consider this node removed, as {} did: the \
+                     cluster is split into two sides that no longer communicate",
                     here.join(", "),
                     roster.name_of(&on)
                 ),

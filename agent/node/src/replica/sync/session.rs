@@ -78,10 +78,12 @@ where
         let SyncFrame::Cuts(cuts) =
             exchange_frames(&mut send, &mut recv, SyncFrame::Cuts(cuts)).await?
         else {
-            return Err(SyncError::Peer("did not send its garbage-collection certificates"));
+            return Err(SyncError::Peer(
+                "did not send its proof of which deleted settings were discarded",
+            ));
         };
         if cuts.len() > RECENT_ROUNDS_MAX {
-            return Err(SyncError::Peer("sent too many garbage-collection certificates"));
+            return Err(SyncError::Peer("sent too many proofs of discarded settings"));
         }
         let certificates = cuts.clone();
         let lost = move |replica: &Replica| {
@@ -105,7 +107,9 @@ where
         let SyncFrame::Parts(theirs) =
             exchange_frames(&mut send, &mut recv, SyncFrame::Parts(own)).await?
         else {
-            return Err(SyncError::Peer("did not report which data differs"));
+            return Err(SyncError::Peer(
+                "did not complete the comparison of the replicated settings",
+            ));
         };
         parts = Some(theirs);
     }
@@ -201,7 +205,7 @@ where
 {
     match exchange_frames(send, recv, SyncFrame::Have(ours.clone())).await? {
         SyncFrame::Have(theirs) => Ok(theirs),
-        _ => Err(SyncError::Peer("did not send its state summary")),
+        _ => Err(SyncError::Peer("did not send the summary of its replicated data")),
     }
 }
 
@@ -240,7 +244,7 @@ async fn receive_snapshot<R: AsyncRead + Unpin>(
             _ => return Err(SyncError::Peer("sent an unexpected frame")),
         }
         if bytes > SNAPSHOT_BYTES_MAX {
-            return Err(SyncError::Peer("sent a snapshot that exceeds the size limit"));
+            return Err(SyncError::Peer("sent more replicated data than the size limit allows"));
         }
     };
     let received = changes.len();
@@ -367,5 +371,5 @@ async fn read_sync_frame_with_timeout<R: AsyncRead + Unpin>(
             last => return Ok(last.with_fragments(parts)),
         }
     }
-    Err(SyncError::Peer("sent a version vector with too many writers"))
+    Err(SyncError::Peer("sent a replication summary with too many entries"))
 }

@@ -157,7 +157,7 @@ impl Serve<RemoveGrant> for Agent {
             // overrides it, so store an explicit copy that is already revoked.
             if let Some(rank) = request.id.strip_prefix(DEFAULT_ID_PREFIX) {
                 if until_ms.is_some() {
-                    let message = "a default permission cannot be removed as a trial";
+                    let message = "a default permission cannot be suspended temporarily";
                     return Err(ApiError::new(ErrorCode::BadRequest, message).hint(
                         "remove it permanently, or add the permission that replaces it first",
                     ));

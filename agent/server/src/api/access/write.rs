@@ -145,7 +145,7 @@ pub(super) fn check_no_deny_rules(tx: &AccessTxContext<'_>, subject: Subject) ->
     let description = forbid.describe(tx.access, &tx.policy.roster);
     let id = forbid.id.map(|id| id.short()).unwrap_or_default();
     let message = format!("a deny rule depends on it and must be removed first: {description}");
-    let hint = format!("to allow it, run `peerage grant remove {id}`");
+    let hint = format!("to allow it, remove the deny rule: `peerage grant remove {id}`");
     Err(ApiError::new(ErrorCode::Refused, message).hint(hint))
 }
 

@@ -222,8 +222,10 @@ impl Agent {
             AccountState::Deactivated => {
                 Err(refused_error(format!("the account {name} is deactivated")))
             }
-            _ => Err(refused_error(format!("the CA has not confirmed the key of {name} yet"))
-                .hint(RETRY_HINT)),
+            _ => Err(refused_error(format!(
+                "the CA has not yet confirmed the key of the account {name}"
+            ))
+            .hint(RETRY_HINT)),
         }
     }
 

@@ -123,7 +123,10 @@ impl Draft {
         // The error does not name the other certificate, because the caller might not be allowed to
         // see it.
         if others.any(|(_, it)| it.value.as_ref().is_ok_and(clashes)) {
-            return Err("another certificate uses that directory: give each its own".to_owned());
+            return Err(
+                "another certificate already uses that directory: use a separate one for each"
+                    .to_owned(),
+            );
         }
         let slots = Catalog::slots(name, spec, roster);
         let cases = slots.iter().filter_map(|slot| fleet.case_with(slot, spec));

@@ -56,7 +56,7 @@ impl Serve<ImportCert> for Agent {
         })?;
         if let Some(missing) = case.names.iter().flatten().find(|name| !leaf.names.contains(name)) {
             return Err(refused_error(format!(
-                "{} must be valid for {missing}, and this one is not",
+                "{} must be valid for {missing}, but this certificate is not",
                 slot.name
             ))
             .hint("pass its domains as names=, or import it under another name"));
@@ -70,7 +70,10 @@ impl Serve<ImportCert> for Agent {
         };
         if let Some(current) = case.record.issued.as_ref().filter(is_better) {
             let (kept, older) = (&current.leaf.serial, &leaf.serial);
-            let what = format!("keeps serial {kept}: the imported serial {older} is older");
+            let what = format!(
+                "keeps the certificate with serial {kept}, because the imported \
+                 one ({older}) is older"
+            );
             self.commit_cert_edits(caller, |_, _| Ok(vec![edit])).await?;
             context.emit_event(&slot.name, &what);
             return self.cert_to_api(&slot.name).await;

@@ -73,7 +73,9 @@ impl Serve<PlanCert> for Agent {
         PlanCert { name, fields, count }: PlanCert,
     ) -> ApiResult<Plan> {
         if count.is_some_and(|count| count > PLAN_NODES_MAX) {
-            return Err(bad_request(format!("a plan is for at most {PLAN_NODES_MAX} nodes")));
+            return Err(bad_request(format!(
+                "a certificate plan can cover at most {PLAN_NODES_MAX} nodes"
+            )));
         }
         let (fleet, membership) = (self.cert_context()?.fleet(), require_membership(&self.node)?);
         let (cleared, fields): (Fields, Fields) =
@@ -150,7 +152,7 @@ impl Serve<RevokeCert> for Agent {
         let revocations: Vec<_> = revocable.collect();
         if revocations.is_empty() {
             return Err(refused_error(format!(
-                "{name} has no certificate that an ACME account can revoke"
+                "{name} has no issued certificate that can be revoked through ACME"
             ))
             .hint(
                 "the internal CA cannot revoke certificates: renew the certificate, or run \
@@ -225,7 +227,10 @@ fn find_spec_and_slots<'f>(
     let Some(on) = on else { return Ok((spec, Catalog::slots(name, spec, &fleet.roster))) };
     let member = fleet.roster.resolve(on).map_err(|error| resolve_error_to_api(&error))?;
     if spec.shape == Shape::Shared || !spec.is_for(member, &fleet.roster) {
-        return Err(refused_error(format!("{} has no certificate {name} of its own", member.name)));
+        return Err(refused_error(format!(
+            "{} does not have its own copy of the certificate {name}",
+            member.name
+        )));
     }
     Ok((spec, vec![Slot { name: name.to_owned(), node: Some(member.id) }]))
 }

@@ -19,7 +19,7 @@ const JOIN_KEYS: [&str; 3] = ["join", "join_file", "replace"];
 
 impl Agent {
     pub(super) async fn check_alerts(&self, caller: &Caller) -> Vec<Finding> {
-        let mut findings = vec![Finding::ok("disk-space", "no file system has an alert")];
+        let mut findings = vec![Finding::ok("disk-space", "there is no alert for any file system")];
         if !self.check_disks_within(DISK_CHECK_WAIT).await {
             findings.push(Finding::warning(
                 "skipped",

@@ -69,7 +69,7 @@ impl Serve<ContinueRollout> for Agent {
             if request.skip && progress.state != RolloutState::Failed {
                 return Err(ApiError::new(
                     ErrorCode::Refused,
-                    "no node has failed, so there is none to skip",
+                    "no node has failed in this rollout, so there is none to skip",
                 ));
             }
             // The node at work may be in its reboot.

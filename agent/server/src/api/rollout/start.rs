@@ -40,7 +40,7 @@ impl Serve<CreateRollout> for Agent {
         if matches!(caller, Caller::Forwarded(_)) {
             return Err(ApiError::new(
                 ErrorCode::Refused,
-                "a rollout cannot be started through another node",
+                "a rollout cannot be started with --node: run the command without it",
             )
             .hint("select the nodes with --on instead of --node"));
         }
