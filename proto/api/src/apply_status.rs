@@ -63,8 +63,9 @@ pub struct ApplyProgress {
     #[serde(flatten)]
     pub status: NodeApplyStatus,
     /// The `by` of each use that the node is applying or has queued, so that waiting is enough.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub pending: Vec<String>,
+    /// Agents of earlier releases leave it out.
+    #[serde(default)]
+    pub pending: Option<Vec<String>>,
 }
 
 impl Item for ApplyProgress {
@@ -94,7 +95,8 @@ pub struct Use {
 }
 
 impl Use {
-    /// The reason of a use that the node has yet to apply.
+    /// The reason of a use that the node has yet to apply. Release 8b12463e matches this text, and
+    /// that of [`RUNNING`](Self::RUNNING).
     pub const QUEUED: &str = "it is about to be done";
     /// The reason of a use that the node is applying.
     pub const RUNNING: &str = "it is being done";
@@ -105,11 +107,7 @@ impl Use {
 
     /// Returns whether the node will apply the document without anyone's help.
     pub fn is_pending(&self) -> bool {
-        // The last two are the wording of nodes on 8b12463e.
-        matches!(
-            self.why.as_deref(),
-            Some(Self::QUEUED | Self::RUNNING | "it is about to be done" | "it is being done")
-        )
+        matches!(self.why.as_deref(), Some(Self::QUEUED | Self::RUNNING))
     }
 }
 

@@ -87,7 +87,9 @@ impl StoredOnly {
         client: &Client,
         console: &mut Console,
     ) {
-        if let Some(meant) = likely_path(path, self.0.iter().map(|it| it.name.as_str())) {
+        if let Some(meant) =
+            likely_path(path, self.0.iter().map(|it| (it.name.as_str(), it.id.is_some())))
+        {
             console.warn(to_single_line(&format!(
                 "{path} is not in a built-in section, so peerage only stores it: did you mean {meant}?"
             )));
@@ -113,25 +115,28 @@ impl StoredOnly {
 }
 
 /// Returns the path with its section corrected, if it is in no section but differs from one only by
-/// case, a plural or one letter.
-fn likely_path<'s>(path: &str, sections: impl Iterator<Item = &'s str> + Clone) -> Option<String> {
+/// case, a plural or one letter. Each section comes with whether its documents have names.
+fn likely_path<'s>(
+    path: &str,
+    sections: impl Iterator<Item = (&'s str, bool)> + Clone,
+) -> Option<String> {
     /// Shorter names are one letter away from too many ordinary words.
     const FUZZY_BYTES_MIN: usize = 6;
     let split = |section: &str| {
         let end = path.match_indices('/').nth(section.matches('/').count());
         path.split_at(end.map_or(path.len(), |(at, _)| at))
     };
-    if sections.clone().any(|section| split(section).0 == section) {
+    if sections.clone().any(|(section, _)| split(section).0 == section) {
         return None;
     }
-    sections.into_iter().find_map(|section| {
+    sections.into_iter().find_map(|(section, has_names)| {
         let (typed, rest) = split(section);
         let typed = typed.to_lowercase();
         let is_near = typed.trim_end_matches('s') == section.trim_end_matches('s')
             || section == "notify" && typed.starts_with("notification")
             || section.len() >= FUZZY_BYTES_MIN
                 && strsim::damerau_levenshtein(&typed, section) == 1;
-        is_near.then(|| format!("{section}{rest}"))
+        (is_near && has_names != rest.is_empty()).then(|| format!("{section}{rest}"))
     })
 }
 
@@ -271,7 +276,10 @@ fn node_problem<'s>(
     if uses.clone().next().is_none() {
         return Some(NodeProblem::NotStarted("the node has not started to apply it"));
     }
-    let problems = uses.filter_map(|usage| match pending.contains(&usage.by) {
+    let is_pending = |usage: &Use| {
+        pending.as_ref().map_or_else(|| usage.is_pending(), |all| all.contains(&usage.by))
+    };
+    let problems = uses.filter_map(|usage| match is_pending(usage) {
         true => Some(NodeProblem::Applying),
         false => usage.why.as_deref().map(NodeProblem::Failed),
     });
@@ -286,11 +294,13 @@ mod tests {
 
     #[test]
     fn pending_write_is_recognized_by_its_field_whatever_the_reason_says() {
-        for (pending, expected) in [
-            (json!(["storage/a"]), NodeProblem::Applying),
-            (json!([]), NodeProblem::Failed("any text")),
+        for (pending, why, expected) in [
+            (json!(["storage/a"]), "any text", NodeProblem::Applying),
+            (json!([]), Use::RUNNING, NodeProblem::Failed(Use::RUNNING)),
+            // An agent of an earlier release.
+            (Value::Null, Use::RUNNING, NodeProblem::Applying),
         ] {
-            let usage = json!({"by": "storage/a", "at": "/mnt", "stamp": null, "why": "any text"});
+            let usage = json!({"by": "storage/a", "at": "/mnt", "stamp": null, "why": why});
             let node = json!({
                 "name": "a", "id": "1", "answered": true, "stamp": null, "uses": [usage],
                 "pending": pending,
@@ -302,7 +312,13 @@ mod tests {
 
     #[test]
     fn near_miss_of_a_section_is_corrected() {
-        let sections = ["storage", "options", "dns", "acme/plugins", "notify"];
+        let sections = [
+            ("storage", true),
+            ("options", false),
+            ("dns", true),
+            ("acme/plugins", true),
+            ("notify", true),
+        ];
         for (path, meant) in [
             ("storages/nas", Some("storage/nas")),
             ("Storage/nas", Some("storage/nas")),
@@ -313,6 +329,7 @@ mod tests {
             ("storage/nas", None),
             ("app/storage", None),
             ("dos/a", None),
+            ("option/a", None),
         ] {
             assert_eq!(likely_path(path, sections.into_iter()).as_deref(), meant, "{path}");
         }

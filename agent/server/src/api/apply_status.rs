@@ -28,7 +28,7 @@ impl Serve<Detailed<ListApplyStatus>> for Agent {
     ) -> ApiResult<List<ApplyProgress>> {
         let with_progress = |status: NodeApplyStatus| {
             let pending = status.uses.iter().filter(|usage| usage.is_pending());
-            ApplyProgress { pending: pending.map(|usage| usage.by.clone()).collect(), status }
+            ApplyProgress { pending: Some(pending.map(|usage| usage.by.clone()).collect()), status }
         };
         let statuses = self.serve(caller, request).await?.all();
         Ok(List::from_vec(statuses.into_iter().map(with_progress).collect()))
