@@ -1,7 +1,8 @@
 //! `peerage token`: API tokens, which let programs act on behalf of a user.
 
-use clap::{Args, Subcommand};
+use clap::{ArgAction, Args, Subcommand};
 use peerage_api::access::{CreateToken, ListTokens, RevokeToken};
+use peerage_api::{ApiError, ErrorCode};
 
 use super::completion::{token_completer, user_completer};
 use super::confirm::Confirmation;
@@ -16,6 +17,7 @@ use super::{CliResult, Client, Console};
 pub enum TokenCommand {
     /// Create a token and print it once
     #[command(name = "add", alias = "create")]
+    #[command(override_usage = "peerage token add [OPTIONS] <USER> <NAME>")]
     Create(CreateArgs),
     /// List the tokens, without their secrets
     List,
@@ -27,10 +29,11 @@ pub enum TokenCommand {
     },
     /// Revoke a token permanently
     #[command(name = "remove", alias = "revoke")]
+    #[command(override_usage = "peerage token remove [OPTIONS] [USER] <NAME>")]
     Revoke {
-        /// The token's name or id
-        #[arg(add = token_completer())]
-        name: String,
+        /// The token's name or id, optionally after the name of its user
+        #[arg(value_names = ["USER", "NAME"], num_args = 1..=2, required = true, action = ArgAction::Set, add = token_completer())]
+        names: Vec<String>,
         #[command(flatten)]
         confirmation: Confirmation,
     },
@@ -38,11 +41,12 @@ pub enum TokenCommand {
 
 #[derive(Debug, Args)]
 pub struct CreateArgs {
-    /// The token's name
-    name: String,
+    /// The token's name, after the name of its user unless you pass --user
+    #[arg(value_names = ["USER", "NAME"], num_args = 1..=2, required = true, action = ArgAction::Set)]
+    names: Vec<String>,
     /// The user whose permissions the token gets
-    #[arg(long, value_name = "NAME", add = user_completer())]
-    user: String,
+    #[arg(long, add = user_completer())]
+    user: Option<String>,
     /// The token's scope: read (without secrets), secrets, all, or ROLE@PATH; may be repeated
     /// [default: read]
     #[arg(long, value_name = "SCOPE")]
@@ -58,7 +62,16 @@ pub(super) async fn run_token_command(
     console: &mut Console,
 ) -> CliResult {
     match command {
-        TokenCommand::Create(CreateArgs { name, user, scope, ttl }) => {
+        TokenCommand::Create(CreateArgs { names, user, scope, ttl }) => {
+            let (user, name) = match (user, &names[..]) {
+                (Some(user), [name]) => (user, name.clone()),
+                (None, [user, name]) => (user.clone(), name.clone()),
+                _ => {
+                    let error =
+                        ApiError::new(ErrorCode::BadRequest, "a token needs one user and one name");
+                    return Err(error.hint("run `peerage token add USER NAME`").into());
+                }
+            };
             let ttl = ttl.map(|it| it.resolve(console));
             let created =
                 client.call(&CreateToken { name, user, scopes: scope, ttl, current: None }).await?;
@@ -86,7 +99,7 @@ pub(super) async fn run_token_command(
                 return console.print_json(&tokens);
             }
             if tokens.is_empty() {
-                console.print_info("no tokens: `peerage token add NAME --user USER` creates one");
+                console.print_info("no tokens: `peerage token add USER NAME` creates one");
                 return Ok(());
             }
             let mut table = Table::new(&["NAME", "USER", "SCOPES", "EXPIRES", "USED"]);
@@ -114,7 +127,15 @@ pub(super) async fn run_token_command(
             ];
             print_details(&token, &rows, console)
         }
-        TokenCommand::Revoke { name, confirmation } => {
+        TokenCommand::Revoke { mut names, confirmation } => {
+            let name = names.pop().unwrap_or_default();
+            if let Some(user) = names.pop() {
+                let mut owned = client.call(&ListTokens {}).await?;
+                owned.retain(|token| token.user.to_lowercase() == user.to_lowercase());
+                find_named("token", &name, owned, |it| (&it.name, &it.id)).map_err(|error| {
+                    ApiError { message: format!("the user {user} has no token {name:?}"), ..error }
+                })?;
+            }
             confirmation.ask(&format!("Revoke the token {name} permanently?"), console)?;
             let token = client.call(&RevokeToken { token: name }).await?;
             if console.wants_json() {

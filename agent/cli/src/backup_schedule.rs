@@ -13,12 +13,14 @@ use super::{CliResult, Client, Console, passphrase};
 #[derive(Debug, Subcommand)]
 pub enum ScheduleCommand {
     /// Show the schedule and the last backup
+    #[command(aliases = ["list", "ls"])]
     Show,
     /// Schedule backups or change the schedule, and make a backup now
     ///
     /// Options that are left out keep their values. Options that change nothing make no backup;
     /// without any option, it makes one. Keep the passphrase outside the cluster: without it, the
     /// files cannot be restored. Needs the role Administrator on /.
+    #[command(alias = "add")]
     Set {
         /// A storage whose content includes backup
         #[arg(long, value_name = "NAME")]

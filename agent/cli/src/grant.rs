@@ -1,12 +1,13 @@
 //! `peerage grant`: who has which role on which path.
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use peerage_api::Detailed;
 use peerage_api::Span;
 use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants, RemoveGrant};
 
-use super::completion::{grantee_completer, role_completer};
+use super::completion::{grantee_completer, group_completer, role_completer, user_completer};
 use super::confirm::Confirmation;
+use super::details::{find_named, print_details};
 use super::local_time::LifetimeArg;
 use super::table::Table;
 use super::text::or_unknown;
@@ -19,6 +20,11 @@ pub enum GrantCommand {
     Add(AddArgs),
     /// List the grants
     List,
+    /// Show a grant
+    Show {
+        /// The grant's id, or the first digits of it
+        id: String,
+    },
     /// Remove a grant
     Remove {
         /// The grant's id, the first eight digits of the id, or a name such as default:others
@@ -33,17 +39,27 @@ pub enum GrantCommand {
 }
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("whom").required(true), group = ArgGroup::new("on").required(true))]
 pub struct AddArgs {
     /// The user or group: user:NAME, group:NAME, token:NAME, or local:group and local:others for
     /// local users of the hosts, with @NODE for one host
-    #[arg(long, value_name = "WHOM", add = grantee_completer())]
-    to: String,
+    #[arg(long, value_name = "WHOM", group = "whom", add = grantee_completer())]
+    to: Option<String>,
+    /// The same as --to user:USER
+    #[arg(long, alias = "users", group = "whom", add = user_completer())]
+    user: Option<String>,
+    /// The same as --to group:GROUP
+    #[arg(long, alias = "groups", group = "whom", add = group_completer())]
+    group: Option<String>,
     /// The role; `peerage role list` shows them
     #[arg(long, value_name = "ROLE", add = role_completer())]
     role: String,
     /// The path, such as / for everything, /settings/storage or /nodes/pve-1
-    #[arg(long, value_name = "PATH")]
-    path: String,
+    #[arg(long, value_name = "PATH", group = "on")]
+    path: Option<String>,
+    /// The same as --path
+    #[arg(value_name = "PATH", group = "on")]
+    bare_path: Option<String>,
     /// Do not apply to paths below this one
     #[arg(long)]
     no_propagate: bool,
@@ -65,7 +81,22 @@ pub(super) async fn run_grant_command(
 ) -> CliResult {
     match command {
         GrantCommand::Add(args) => {
-            let AddArgs { to, role, path, no_propagate, until, reason, forbid } = args;
+            let AddArgs {
+                to,
+                user,
+                group,
+                role,
+                path,
+                bare_path,
+                no_propagate,
+                until,
+                reason,
+                forbid,
+            } = args;
+            let (user, group) =
+                (user.map(|it| format!("user:{it}")), group.map(|it| format!("group:{it}")));
+            let (to, path) =
+                (to.or(user).or(group).unwrap_or_default(), path.or(bare_path).unwrap_or_default());
             let until = until.map(|it| it.resolve(console));
             let propagate = !no_propagate;
             let request = AddGrant { to, role, path, propagate, until, reason, forbid };
@@ -80,6 +111,22 @@ pub(super) async fn run_grant_command(
             Ok(())
         }
         GrantCommand::List => list_grants(client, console).await,
+        GrantCommand::Show { id } => {
+            let all = client.call(&Detailed(ListGrants {})).await?;
+            let checked = find_named("grant", &id, all, |it| (&it.grant.id, &it.grant.id))?;
+            let grant = &checked.grant;
+            let rows = [
+                ("ID", &*grant.id),
+                ("To", &grant.to),
+                ("Role", &format_role(grant)),
+                ("Path", &format_path(grant)),
+                ("Expires", grant.until.as_deref().unwrap_or("never")),
+                ("Granted by", grant.by.as_deref().unwrap_or_default()),
+                ("Comment", grant.reason.as_deref().unwrap_or_default()),
+            ];
+            warn_if_unmatched(&checked, console);
+            print_details(&checked, &rows, console)
+        }
         GrantCommand::Remove { id, lasts, confirmation } => {
             if lasts.is_none() {
                 confirmation.ask(&format!("Remove the permission {id} permanently?"), console)?;

@@ -9,14 +9,13 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use super::Console;
 
 /// Each verb and its hidden aliases.
-const SYNONYMS: [(&str, &[&str]); 9] = [
+const SYNONYMS: [(&str, &[&str]); 8] = [
     ("list", &["ls"]),
     ("show", &["get", "info", "status"]),
     ("get", &["show"]),
     ("add", &["create", "new"]),
     ("set", &["update", "modify"]),
     ("remove", &["rm", "delete", "del"]),
-    ("unset", &["remove", "rm", "delete"]),
     ("stop", &["shutdown"]),
     ("restart", &["reboot"]),
 ];

@@ -50,6 +50,11 @@ enum InviteCommand {
     Add(NewInvitationArgs),
     /// List the invitations, without their secrets
     List,
+    /// Show an invitation, without its secret
+    Show {
+        /// The invitation's id or id prefix
+        id: String,
+    },
     /// Show the contents of Join Information without using it
     Inspect(InspectArgs),
     /// Revoke an invitation
@@ -83,6 +88,14 @@ pub(super) async fn run_invite_command(
     match command {
         InviteCommand::Add(new) => create_invitation(new, client, console).await,
         InviteCommand::List => list_invitations(client, console).await,
+        InviteCommand::Show { id } => {
+            let all = client.call(&ListInvites {}).await?;
+            let invite = super::details::find_named("invite", &id, all, |it| (&it.id, &it.id))?;
+            match console.wants_json() {
+                true => console.print_json(&invite),
+                false => console.print_table(&invites_table(&[invite])),
+            }
+        }
         InviteCommand::Inspect(args) => inspect_join_information(args, client, console).await,
         InviteCommand::Revoke { id, confirmation } => {
             confirmation.ask(&format!("Revoke the invitation {id} permanently?"), console)?;

@@ -128,6 +128,9 @@ pub(super) async fn list_members(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
+    if let [word] = &args.target[..] {
+        super::habits::hint_if_verb(word, "a filter", "node list", console);
+    }
     let target = parse_member_filter(&args.target)?;
     let mut members =
         console.with_progress("querying the agent", client.call(&ListMembers {})).await?;

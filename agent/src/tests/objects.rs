@@ -30,6 +30,10 @@ async fn every_object_is_added_listed_shown_and_removed_alike() {
         assert!(agent.run_cli_ok(&format!("{noun} ls --json")).await.out.contains(name), "{noun}");
         assert!(agent.run_cli_ok(&format!("{noun} show {name} --json")).await.json().is_object());
     }
+    let networks = agent.run_cli_ok("network list").await.out;
+    assert!(networks.ends_with("vmbr9  bridge  disable=true\n"), "{networks}");
+    let kept = agent.run_cli_with_input("settings rm storage/nas1", "n\n", TERMINAL).await;
+    assert_eq!(kept.exit, Exit::Refused, "{kept:?}");
     agent.run_cli_ok("storage set nas1 comment=/other").await;
     assert!(agent.run_cli_ok("storage show storage/nas1").await.out.contains("/other"));
     assert_eq!(agent.run_cli("storage set nas2 comment=/other").await.exit, Exit::NotFound);
@@ -52,9 +56,29 @@ async fn every_object_is_added_listed_shown_and_removed_alike() {
                     .await
             }
         };
-        assert_eq!(removed.exit, Exit::Done, "{removed:?}");
+        assert!(removed.exit == Exit::Done && !removed.err.contains("written"), "{removed:?}");
         assert_eq!(agent.run_cli(&format!("{noun} show {name}")).await.exit, Exit::NotFound);
     }
+}
+
+#[tokio::test]
+async fn grants_and_tokens_take_their_arguments_like_pveum() {
+    let agent = Agent::start_with_cluster().await;
+    agent.run_cli_ok("user add ada").await;
+    let grant = agent.run_cli_ok("grant add /nodes --user ada --role Auditor --json").await.json();
+    assert_eq!((&grant["to"], &grant["path"]), (&"user:ada".into(), &"/nodes".into()));
+    let shown =
+        agent.run_cli_ok(&format!("grant show {}", &grant["id"].as_str().unwrap()[..8])).await;
+    assert!(shown.out.contains("Auditor"), "{shown:?}");
+    for wrong in ["token add ci", "token add ada ci --user ada"] {
+        assert_eq!(agent.run_cli(wrong).await.exit, Exit::Usage, "{wrong}");
+    }
+    agent.run_cli_ok("token add ada ci").await;
+    assert_eq!(agent.run_cli("token remove bob ci").await.exit, Exit::NotFound);
+    agent.run_cli_ok("token remove ada ci").await;
+    let id = agent.run_cli_ok("invite --json").await.json()["id"].clone();
+    let invite = agent.run_cli_ok(&format!("invite show {} --json", id.as_str().unwrap())).await;
+    assert_eq!(invite.json()["id"], id);
 }
 
 #[tokio::test]

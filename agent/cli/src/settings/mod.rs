@@ -52,6 +52,14 @@ pub enum SettingsCommand {
     Confirm(write::ConfirmArgs),
     /// Remove fields of a document, or the whole document
     Unset(write::UnsetArgs),
+    /// Remove a document, after asking on a terminal
+    Remove {
+        /// The path of the document
+        #[arg(add = super::completion::path_completer())]
+        path: String,
+        #[command(flatten)]
+        options: objects::RemoveOptions,
+    },
     /// Show the changes to a document, or by a node, newest first
     ///
     /// With --by, shows the audit log of a node: the settings that it wrote, the members that it
@@ -124,6 +132,9 @@ pub(super) async fn run_settings_command(
         SettingsCommand::Try(args) => write::set_fields_on_trial(args, client, console).await,
         SettingsCommand::Confirm(args) => write::confirm_trial(args, client, console).await,
         SettingsCommand::Unset(args) => write::unset_fields(args, client, console).await,
+        SettingsCommand::Remove { path, options } => {
+            objects::remove_document(path, options, client, console).await
+        }
         SettingsCommand::History(args) => show::print_history(args, client, console).await,
         SettingsCommand::Revert(args) => write::revert_changes(args, client, console).await,
         SettingsCommand::Schema(args) => schema::print_schema(args, client, console).await,

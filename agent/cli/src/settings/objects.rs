@@ -1,6 +1,6 @@
 //! `peerage storage`, `network` and `notification`: the documents of one section, by their names.
 
-use clap::{ArgMatches, Command, FromArgMatches as _, Subcommand};
+use clap::{ArgMatches, Args, Command, FromArgMatches as _, Subcommand};
 use peerage_api::apply_status::TestTarget;
 use peerage_api::settings::{GetDocument, ListDocuments, RemoveDocument, SetFields};
 use peerage_api::{ApiError, ErrorCode};
@@ -10,7 +10,7 @@ use super::{CliResult, Client, Console, WaitArgs, attached_guests, effect, show,
 use crate::completion::{object_completer, section_assignment_completer};
 use crate::confirm::Confirmation;
 use crate::table::Table;
-use crate::text::{describe_change, or_unknown};
+use crate::text::{format_value, or_unknown};
 
 /// A kind of object that has a command of its own.
 #[derive(Debug, Clone, Copy)]
@@ -72,17 +72,23 @@ pub enum ObjectCommand {
     Remove {
         /// Its name
         name: String,
-        /// Also remove the settings that refer to it
-        #[arg(long)]
-        force: bool,
         #[command(flatten)]
-        confirmation: Confirmation,
-        #[command(flatten)]
-        wait: WaitArgs,
+        options: RemoveOptions,
     },
     /// Send a test notification to a target
     #[command(skip)]
     Test { name: String },
+}
+
+#[derive(Debug, Args)]
+pub struct RemoveOptions {
+    /// Also remove the settings that refer to it
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 impl ObjectKind {
@@ -173,15 +179,10 @@ pub(crate) async fn run_object_command(
             return status::send_test(&TestTarget { path: kind.path_of(&name) }, client, console)
                 .await;
         }
-        ObjectCommand::Remove { name, force, confirmation, wait: WaitArgs { wait, timeout } } => {
+        ObjectCommand::Remove { name, options } => {
             let path = kind.path_of(&name);
             kind.check_existence(&path, false, client).await?;
-            if !attached_guests::confirm_removal(&path, confirmation.yes, client, console).await? {
-                confirmation.ask(&format!("Remove {path} from all nodes?"), console)?;
-            }
-            let request =
-                RemoveDocument { path, force, wait, timeout: Some(timeout), if_match: None };
-            return write::write_and_check_replication(&request, client, console).await;
+            return remove_document(path, options, client, console).await;
         }
         ObjectCommand::Add { name, fields, wait } => (name, fields, Vec::new(), wait, true),
         ObjectCommand::Set { name, fields, unset, wait } => (name, fields, unset, wait, false),
@@ -200,6 +201,19 @@ pub(crate) async fn run_object_command(
     write::write_fields(&request, client, console).await
 }
 
+pub(super) async fn remove_document(
+    path: String,
+    RemoveOptions { force, confirmation, wait: WaitArgs { wait, timeout } }: RemoveOptions,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    if !attached_guests::confirm_removal(&path, confirmation.yes, client, console).await? {
+        confirmation.ask(&format!("Remove {path} from all nodes?"), console)?;
+    }
+    let request = RemoveDocument { path, force, wait, timeout: Some(timeout), if_match: None };
+    write::write_and_check_replication(&request, client, console).await
+}
+
 async fn list_objects(kind: ObjectKind, client: &Client, console: &mut Console) -> CliResult {
     let request = ListDocuments { prefix: kind.path_of(""), ..ListDocuments::default() };
     let documents = client.call(&request).await?;
@@ -215,12 +229,12 @@ async fn list_objects(kind: ObjectKind, client: &Client, console: &mut Console) 
     }
     let mut table = Table::new(&["NAME", "TYPE", "FIELDS"]);
     for document in &documents {
-        let mut fields = document.fields.clone();
-        fields.remove("type");
+        let fields = document.fields.iter().filter(|(name, _)| *name != "type");
+        let fields = fields.map(|(name, value)| format!("{name}={}", format_value(value)));
         table.add_row([
             document.path.strip_prefix(&request.prefix).unwrap_or(&document.path),
             or_unknown(effect::document_type(&document.fields)),
-            &describe_change(&fields, &[], false),
+            &Vec::from_iter(fields).join(" "),
         ]);
     }
     console.print_table(&table)

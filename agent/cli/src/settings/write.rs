@@ -5,7 +5,7 @@ use peerage_api::audit::RevertNodeChanges;
 use peerage_api::commit_confirm::ConfirmTrial;
 use peerage_api::rollback::RevertSettings;
 use peerage_api::settings::{RemoveDocument, Revert, SetFields, SettleConflict, WriteOutcome};
-use peerage_api::{JsonResponse, Operation, Span};
+use peerage_api::{JsonResponse, Method, Operation, Span};
 
 use super::super::completion::{
     assignment_completer, field_completer, node_completer, path_completer,
@@ -302,6 +302,8 @@ where
     let outcome = lag::with_replication_progress(client.call(request), client, console).await?;
     if console.wants_json() {
         console.print_json(&outcome)?;
+    } else if O::METHOD == Method::Delete && outcome.changed {
+        console.print_info(describe_change(&outcome, "removed"));
     } else {
         console.print_info(describe_write(&outcome));
     }
@@ -313,10 +315,14 @@ where
 
 /// Describes the outcome of a write.
 pub(super) fn describe_write(outcome: &WriteOutcome) -> String {
+    describe_change(outcome, "written")
+}
+
+fn describe_change(outcome: &WriteOutcome, done: &str) -> String {
     let WriteOutcome { path, wait, .. } = outcome;
     match (outcome.changed, wait.of) {
         (false, _) => format!("{path}: nothing to change"),
-        (true, 0 | 1) => format!("{path}: written"),
-        (true, of) => format!("{path}: written, on {} of {of} nodes so far", wait.reached),
+        (true, 0 | 1) => format!("{path}: {done}"),
+        (true, of) => format!("{path}: {done}, on {} of {of} nodes so far", wait.reached),
     }
 }
