@@ -188,6 +188,7 @@ let requestedAt = -Infinity;
 let refreshTimer;
 let isRefreshing = false;
 let isSignedOut = false; // the session has ended
+let currentStep = 0; // above 0 while the review of a form is shown in place of the form
 const MIN_REFRESH_MS = 800; // coalesces a burst of changes into one request
 const MAX_PAGE_AGE_MS = 10_000; // metrics change without a new revision, so refetch this often
 
@@ -213,6 +214,7 @@ async function refresh() {
     lastSeenAt = renderedAt = performance.now();
     document.title = page.title;
     localizeTimes(page);
+    if (currentStep > 0) return;
     patchNode(document.body, page.body);
     updateLegends();
     const newItemsButton = /** @type {HTMLElement | null} */ (document.querySelector('[data-new]'));
@@ -380,48 +382,50 @@ document.addEventListener('click', (event) => {
   /** @type {HTMLElement} */ (lastRow().firstElementChild).focus();
 });
 
-// No page is cached, so Back from Review loads an empty form. Its history entry keeps the input.
+// No page is cached, so Back from a Review page would load an empty form. Review is therefore shown in
+// this document, and the form waits in memory: the history is written to disk, and must hold no secret.
 
-/**
- * Returns the controls whose input may be stored: browsers write the history to disk, so no secrets.
- * @param {HTMLFormElement} form
- */
-const storedControls = (form) => /** @type {HTMLInputElement[]} */ ([...form.querySelectorAll('input, textarea, select')])
-  .filter((control) => control.name && !control.matches('[type=password], [type=file], [type=hidden], .hidden-text'));
+/** @type {ChildNode[][]} the contents of `main` for each step */
+const steps = [];
 
-const draftForm = /** @type {HTMLFormElement | null} */ (document.querySelector('form[data-draft]'));
-draftForm?.addEventListener('submit', () => {
-  const rows = [...draftForm.querySelectorAll('.input-rows')].map((list) => list.children.length);
-  const values = storedControls(draftForm).map(({ name, value, checked }) => ({ name, value, checked }));
-  history.replaceState({ rows, values }, '');
-});
-
-/**
- * @param {HTMLFormElement} form
- * @param {{ rows: number[], values: { name: string, value: string, checked: boolean }[] }} draft
- */
-function restoreDraft(form, { rows, values }) {
-  form.querySelectorAll('.input-rows').forEach((list, at) => {
-    const lastRow = () => /** @type {Element} */ (list.lastElementChild);
-    while (list.children.length < rows[at]) clearRow(list.appendChild(/** @type {Element} */ (lastRow().cloneNode(true))));
-    while (list.children.length > rows[at]) {
-      markTouched(list);
-      lastRow().remove();
-    }
-  });
-  for (const control of storedControls(form)) {
-    const isChoice = control.matches('[type=checkbox], [type=radio]');
-    const at = values.findIndex(({ name, value }) => name === control.name && (!isChoice || value === control.value));
-    const [stored] = at < 0 ? [] : values.splice(at, 1);
-    if (!stored || (isChoice ? control.checked === stored.checked : control.value === stored.value)) continue;
-    if (isChoice) control.checked = stored.checked;
-    else control.value = stored.value;
-    markTouched(control);
-    control.closest('details')?.setAttribute('open', '');
-  }
+/** @param {number} next */
+function showStep(next) {
+  const main = /** @type {HTMLElement} */ (document.getElementById('main'));
+  steps[currentStep] = [...main.childNodes];
+  currentStep = next;
+  main.replaceChildren(...steps[next]);
+  scrollTo(0, 0);
 }
 
-if (draftForm && history.state?.values) restoreDraft(draftForm, structuredClone(history.state));
+/** @param {HTMLFormElement} form a form whose submission only leads to its review */
+async function showReview(form) {
+  const fields = /** @type {string[][]} */ ([...new FormData(form)]);
+  const request = { method: 'POST', body: new URLSearchParams(fields), headers: { accept: 'text/html' } };
+  const response = await fetch(/** @type {string} */ (form.getAttribute('action')), request).catch(() => undefined);
+  const page = response?.ok && !response.redirected && new DOMParser().parseFromString(await response.text(), 'text/html');
+  // An error, or the end of the session, gets a page of its own.
+  if (!page) return HTMLFormElement.prototype.submit.call(form);
+  localizeTimes(page);
+  steps[currentStep + 1] = [...document.importNode(/** @type {HTMLElement} */ (page.getElementById('main')), true).childNodes];
+  history.pushState({ step: currentStep + 1 }, '');
+  showStep(currentStep + 1);
+}
+
+let isLoadingReview = false;
+
+document.addEventListener('submit', (event) => {
+  const form = /** @type {HTMLFormElement} */ (event.target);
+  if (form.dataset.draft === undefined || /** @type {HTMLButtonElement | null} */ (event.submitter)?.name) return;
+  event.preventDefault();
+  if (isLoadingReview) return;
+  isLoadingReview = true;
+  showReview(form).finally(() => { isLoadingReview = false; });
+});
+
+addEventListener('popstate', (/** @type {PopStateEvent & { state: { step: number } | null }} */ event) => {
+  const step = event.state?.step ?? 0;
+  if (step !== currentStep && steps[step]) showStep(step);
+});
 
 document.addEventListener('click', async (event) => {
   const target = /** @type {Element} */ (event.target);

@@ -20,6 +20,9 @@ fn input_survives_back_from_review_and_the_end_of_the_session() {
     browser.open_page("/add/notify?type=smtp");
     browser.fill_field("ID", "ops");
     browser.fill_field("Server", "127.0.0.1");
+    browser.fill_field("Recipients", "a.example.org");
+    browser.click_text("Review");
+    browser.wait_for_field_error("Recipients", "is not valid");
     browser.fill_field("Recipients", "a@example.org");
     browser.click_text("Add a row");
     until("a row is added", SOON, || browser.count_elements("[name=mailto]"), |rows| *rows == 2);
@@ -32,15 +35,16 @@ fn input_survives_back_from_review_and_the_end_of_the_session() {
 
     browser.run_script("history.back()");
     browser.wait_for_text("#draft", "Recipients");
-    assert!(
-        !browser.run_script("return JSON.stringify(history.state)").to_string().contains("hunter2")
-    );
+    let kept = "return [document.querySelector('[name=password]').value, history.state]";
+    assert_eq!(browser.run_script(kept), json!(["hunter2", null]));
     browser.click_text("Review");
     browser.wait_for_text("form .diff", "a@example.org, b@example.org");
 
     browser.send_devtools_command("Network.clearBrowserCookies", json!({}));
     browser.click("//form//button[text()='Add']");
     browser.wait_for_text("#unsent", "Nothing was saved");
+    let errors = browser.console_errors();
+    assert!(matches!(&errors[..], [only] if only.contains("a status of 401")), "{errors:?}");
     browser.save_screenshot("session-ended-plain");
     // As in another tab, the sign-in leaves this page as it is.
     let link = agent.run_cli(&["ui", "--json"]).assert_exit(0).json()["url"].clone();
@@ -74,6 +78,27 @@ fn input_survives_back_from_review_and_the_end_of_the_session() {
     );
     assert_eq!(browser.count_elements("main .primary"), 1);
     browser.sign_in(&agent);
+}
+
+#[test]
+fn back_from_review_does_not_revert_a_concurrent_change() {
+    let (agent, browser) = signed_in();
+    agent.set_fields("options", json!({"email_from": "old@example.org"}));
+    browser.open_page("/settings/options");
+    browser.fill_input("[name=max_workers]", "3");
+    browser.click_text("Review");
+    browser.wait_for_text("form .diff", "3");
+    agent.set_fields("options", json!({"email_from": "new@example.org"}));
+    browser.run_script("history.back()");
+    browser.click_text("Review");
+    browser.click("//form//button[text()='Save']");
+    let fields = until(
+        "it is saved",
+        SOON,
+        || agent.document_fields("options"),
+        |it| it["max_workers"] == 3,
+    );
+    assert_eq!(fields["email_from"], "new@example.org");
 }
 
 #[test]
