@@ -80,6 +80,10 @@ async fn review_names_the_nodes_that_will_refuse_a_change() {
     let disabled =
         agent.post_form("/edit/storage", &who, &format!("{form}&disable=true")).await.body;
     assert!(disabled.contains("/mnt/data") && !disabled.contains("will not take"), "{disabled}");
+    agent.run_cli_ok("network add campus type=simple nodes=pve-2").await;
+    let vnet =
+        agent.post_form("/edit/network", &who, "_type=vnet&_new=true&_id=lan&zone=campus").await;
+    assert!(vnet.body.contains("This will not take effect on pve-2."), "{vnet:?}");
 }
 
 #[tokio::test]
@@ -91,6 +95,10 @@ async fn notifications_show_thresholds_and_propose_a_quiet_matcher() {
     for text in ["Above 90% for 5", "below 85%", "Above 70% for 5", "No alert"] {
         assert!(page.contains(text), "{text}: {page}");
     }
+    assert!(
+        agent.get_page("/options", &who).await.body.contains("CPU alert"),
+        "where a save leads"
+    );
     let form = agent.get_page("/add/notify?type=matcher&target=ops", &who).await.body;
     let is_checked = |name: &str| form.contains(&format!(r#"value="{name}" checked"#));
     assert_eq!(["info", "notice", "warning", "error"].map(is_checked), [false, false, true, true]);

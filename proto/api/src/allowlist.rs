@@ -4,7 +4,7 @@ use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Item, Listed, Method, Operation};
+use super::{Item, Listed, Method, Operation, deserialize_flag};
 
 /// Asks each online node whether the allowlist of its helper permits a document, before it is
 /// written. A node that does not respond within two seconds, or runs an older version, is left out.
@@ -22,6 +22,9 @@ pub struct CheckAllowlist {
     /// The names of the commands of a hook or template, separated by commas.
     #[serde(default)]
     pub commands: Option<String>,
+    /// Whether the file of a template has secrets.
+    #[serde(default, deserialize_with = "deserialize_flag")]
+    pub secrets: bool,
 }
 
 impl Operation for CheckAllowlist {

@@ -24,7 +24,7 @@ fn storage_list_shows_usage_or_the_remedy_for_each_node() {
     let mut fleet = Fleet::create(3);
     let folder = fleet[0].temp_file_path("mnt");
     fs::create_dir(&folder).unwrap();
-    let allowlist = format!("[storage]\nfolders = [{folder:?}]\n");
+    let allowlist = format!("[storage]\nfolders = [{folder:?}]\n[[folder]]\npath = {folder:?}\n");
     let _helpers = [(0, &*allowlist), (1, "")]
         .map(|(n, text)| HelperProcess::start_for_agent(&fleet[n], text));
     // Before anything is written, each node says whether its helper would refuse it.
@@ -43,6 +43,9 @@ fn storage_list_shows_usage_or_the_remedy_for_each_node() {
     assert!(refusals("storage/a?storage_type=dir&place=/srv/a")[0].contains("storage in /srv"));
     assert!(refusals("storage/a?storage_type=lvm")[0].contains("does not allow lvm"));
     assert!(refusals("templates/a?place=/etc/a.conf")[0].contains("writing /etc/a.conf"));
+    let template = format!("templates/a?place={}/a.conf", folder.display());
+    assert_eq!(refusals(&template)[0], "");
+    assert!(refusals(&format!("{template}&secrets=true"))[0].contains("secrets are not allowed"));
     assert!(refusals("hooks/a?commands=reload")[0].contains("the command reload"));
 
     fleet[0].set_fields("storage/local", json!({"type": "dir", "path": folder.join("local")}));

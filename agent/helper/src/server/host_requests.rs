@@ -38,7 +38,7 @@ impl HelperServer {
             HostRequest::CheckStorageType(name) if storage_of(&name).is_some() => {
                 Ok(HostResponse::Allowed)
             }
-            HostRequest::CheckAllowlist { storage_type, place, commands } => {
+            HostRequest::CheckAllowlist { storage_type, place, commands, has_secrets } => {
                 match (storage_type, place) {
                     (Some(type_name), place) => {
                         let rules = storage_of(&type_name).ok_or_else(|| {
@@ -49,7 +49,7 @@ impl HelperServer {
                         })?;
                         place.map_or(Ok(()), |path| rules.check_location(&path))?;
                     }
-                    (None, Some(file)) => _ = allowlist.dir_containing(&file, false)?,
+                    (None, Some(file)) => _ = allowlist.dir_containing(&file, has_secrets)?,
                     (None, None) => {}
                 }
                 commands.iter().try_for_each(|name| allowlist.find_command(name).map(drop))?;

@@ -22,20 +22,22 @@ impl Serve<CheckAllowlist> for Agent {
         request: CheckAllowlist,
     ) -> ApiResult<List<AllowlistVerdict>> {
         let path = Path::setting(&request.path).map_err(|error| bad_name_error(&error))?;
-        let CheckAllowlist { storage_type, place, commands, .. } = request;
+        let CheckAllowlist { storage_type, place, commands, secrets, .. } = request;
         let capability = match path.as_str().split('/').next() {
             Some(name @ ("storage" | "network" | "hosts" | "time" | "trust")) => Some(name),
             Some("templates" | "hooks") => None,
             _ => return Ok(List::from_vec(Vec::new())),
         };
         let query = [("storage_type", &storage_type), ("place", &place), ("commands", &commands)];
-        let query = Vec::from_iter(query.into_iter().filter_map(|(name, value)| {
-            Some([name, &url_encoded(value.as_ref()?, false)].join("="))
+        let query = String::from_iter(query.into_iter().filter_map(|(name, value)| {
+            Some(format!("&{name}={}", url_encoded(value.as_ref()?, false)))
         }));
-        let url = format!("allowlist/{}?{}", url_encoded(path.as_str(), true), query.join("&"));
+        let url =
+            format!("allowlist/{}?secrets={secrets}{query}", url_encoded(path.as_str(), true));
         let check = HostRequest::CheckAllowlist {
             storage_type,
             place: place.map(Into::into),
+            has_secrets: secrets,
             commands: commands.iter().flat_map(|it| it.split(',')).map(str::to_owned).collect(),
         };
         let helper = self.guests.helper();

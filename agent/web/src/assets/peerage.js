@@ -44,6 +44,7 @@ const exactTime = new Intl.DateTimeFormat(root.lang, { dateStyle: 'medium', time
 /** @type {Record<string, Intl.DateTimeFormat>} */
 const axisTime = {
   clock: new Intl.DateTimeFormat(root.lang, { hour: '2-digit', minute: '2-digit', hourCycle: 'h23' }),
+  seconds: new Intl.DateTimeFormat(root.lang, { hour: '2-digit', minute: '2-digit', second: '2-digit', hourCycle: 'h23' }),
   date: new Intl.DateTimeFormat(root.lang, { month: 'short', day: 'numeric' }),
 };
 

@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use peerage_api::allowlist::CheckAllowlist;
 use peerage_api::members::Member;
-use peerage_api::settings::Fields;
+use peerage_api::settings::{Fields, GetDocument};
 use serde_json::Value;
 
 use super::draft::{Changes, Draft};
 use crate::view::View;
+
+/// A subnet has a vnet, which has a zone.
+const PARENTS_MAX: usize = 2;
 
 /// Renders each reason for a refusal with its nodes, and the nodes that could not be asked.
 pub(crate) async fn render_refusals(
@@ -30,6 +33,7 @@ pub(crate) async fn render_refusals(
         storage_type: draft.type_name.filter(|_| is_storage).map(str::to_owned),
         place: text(if is_storage { "path" } else { "file" }),
         commands: Some(commands).filter(|it| !it.is_empty()),
+        secrets: value("secrets").is_some(),
     };
     let has_effect = value("disable") != Some(&Value::Bool(true))
         && !draft.type_name.is_some_and(|name| draft.section.is_type_stored_only(name));
@@ -37,9 +41,19 @@ pub(crate) async fn render_refusals(
     if verdicts.is_empty() {
         return Markup::default();
     }
-    let named = value("nodes").and_then(Value::as_array);
+    // A subnet applies only where its vnet does, and that only where its zone does.
+    let mut scopes = Vec::from_iter(value("nodes").cloned());
+    let mut parent = text("vnet").or(text("zone")).filter(|_| draft.section.name == "network");
+    for _ in 0..PARENTS_MAX {
+        let Some(id) = parent.take() else { break };
+        let request = GetDocument { path: format!("network/{id}"), ..GetDocument::default() };
+        let mut fields = view.call(request).await.map(|it| it.make().fields).unwrap_or_default();
+        scopes.extend(fields.remove("nodes"));
+        parent = fields.get("zone").and_then(Value::as_str).map(str::to_owned);
+    }
     let is_meant = |member: &&Member| {
-        named.is_none_or(|nodes| nodes.iter().any(|it| *it == member.name || *it == member.id))
+        let mut lists = scopes.iter().filter_map(Value::as_array);
+        lists.all(|nodes| nodes.iter().any(|it| *it == member.name || *it == member.id))
     };
     let (mut refusing, mut unchecked) = (BTreeMap::<&str, Vec<&str>>::new(), Vec::new());
     for member in view.current_members().filter(is_meant) {

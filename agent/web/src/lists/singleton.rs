@@ -28,9 +28,9 @@ pub(super) fn render_singleton(
     let is_active = document.is_some() || path == "options";
     rules.retain(|rule| {
         is_active
-            && !super::thresholds::is_alert_field(rule.name)
             && (value_of(rule.name).is_some()
-                || section.field_group(None, rule) == FieldGroup::Essential)
+                || section.field_group(None, rule) == FieldGroup::Essential
+                    && !super::thresholds::is_alert_field(rule.name))
     });
     html! {
         header.ruled {

@@ -171,7 +171,7 @@ impl Chart<'_> {
                     }
                 }
                 div.x aria-hidden="true" {
-                    @for step in (0..=3).map(|third| third * points as u64 / 3) { (render_axis_time(start_s + step * step_s, range)) }
+                    @for step in (0..=3).map(|third| third * points as u64 / 3) { (render_axis_time(start_s + step * step_s, range, step_s)) }
                 }
             }
         }
@@ -179,10 +179,11 @@ impl Chart<'_> {
 }
 
 /// Renders a time in UTC. The script converts it to the browser's zone.
-fn render_axis_time(time_s: u64, range: Range) -> Markup {
+fn render_axis_time(time_s: u64, range: Range, step_s: u64) -> Markup {
     let time =
         humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time_s)).to_string();
     let (format, text) = match range {
+        _ if step_s < Range::Hour.step_s() => ("seconds", format!("{} UTC", &time[11..19])),
         Range::Hour | Range::Day => ("clock", format!("{} UTC", &time[11..16])),
         Range::Week | Range::Year => ("date", time[..10].to_owned()),
     };

@@ -36,6 +36,8 @@ pub enum HostRequest {
         place: Option<PathBuf>,
         /// The names of commands to run.
         commands: Vec<String>,
+        /// Whether the file has secrets.
+        has_secrets: bool,
     },
     /// Reports pending package updates, and the commands that a rollout may run.
     CheckUpdates {
