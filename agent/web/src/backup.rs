@@ -72,7 +72,7 @@ fn render_download_panel(view: &View, error: Option<&ApiError>) -> Markup {
             @match view.render_denied_notice(MakeBackup::default().right()) {
                 Some(why) => { div.body { (why) } }
                 None => {
-                    div.body { p.soft { (labels.backup_means) " " (with_inline_code(labels.backup_restores)) } }
+                    div.body { p.soft { (labels.backup_means) (view.messages().forms.space) (with_inline_code(labels.backup_restores)) } }
                     div.body.fields.two {
                         (render_field("download-passphrase", labels.passphrase, labels.passphrase_help, &input("passphrase")))
                         (render_field("download-repeated", labels.repeat_passphrase, "", &input("repeated")))

@@ -49,7 +49,7 @@ impl<'e> FieldError<'e> {
         html! {
             p.err id={ "about-" (id) } role="alert" {
                 i.g.fail aria-hidden="true" {}
-                span { (view.render_message(&error.message)) @if let Some(hint) = hint { " " (view.render_message(hint)) } }
+                span { (view.render_message(&error.message)) @if let Some(hint) = hint { (view.messages().forms.space) (view.render_message(hint)) } }
             }
         }
     }
@@ -93,7 +93,7 @@ impl<'i> Input<'i> {
         let (is_invalid, labels) = (FieldError::is_about(error, self.name), &view.messages().forms);
         html! {
             div.field {
-                label for=(self.id) { (self.label) @if self.is_required { " " em { (labels.required) } } }
+                label for=(self.id) { (self.label) @if self.is_required { (labels.space) em { (labels.required) } } }
                 input id=(self.id) name=(self.name) value=(self.value) type=(if self.password.is_some() { "password" } else { "text" })
                     placeholder=[(!self.example.is_empty()).then(|| (labels.such_as)(self.example))] list=[self.list]
                     required[self.is_required] readonly[self.is_read_only] spellcheck="false" autocomplete=(self.password.unwrap_or("off"))

@@ -88,7 +88,7 @@ impl FormPage {
                 div.body.fields.two {
                     @if draft.is_new && draft.section.id.is_some() {
                         div.field {
-                            label for={ "field-" (ID) } { (labels.id) " " em { (labels.required) } }
+                            label for={ "field-" (ID) } { (labels.id) (labels.space) em { (labels.required) } }
                             input id={ "field-" (ID) } name=(ID) value=(draft.id) autofocus[focus.is_none_or(|name| name == ID)] aria-invalid=[wrong.contains(&ID).then_some("true")]
                                 aria-describedby="about-id" spellcheck="false" autocomplete="off";
                             div #about-id { (widgets.render_errors(ID)) p.help { (labels.id_help) } }
@@ -163,7 +163,7 @@ impl Draft {
             Some((name, label)) if self.section.name == "network" || name == "matcher" => {
                 label.to_owned()
             }
-            Some((_, label)) => format!("{label} {section}"),
+            Some((_, label)) => crate::i18n::join_chinese(label, section),
             None => section.to_owned(),
         };
         match self.is_new && self.section.id.is_some() {

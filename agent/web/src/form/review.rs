@@ -71,7 +71,7 @@ pub(crate) fn render_review(
                         Some(nodes) => ((labels.applies_on)(&describe_value(view, None, "", nodes))),
                         None => (labels.applies_everywhere),
                     }
-                    @if is_risky { " " (labels.trial_help) }
+                    @if is_risky { (labels.space) (labels.trial_help) }
                 }
             }
             div.foot {

@@ -87,14 +87,15 @@ impl Widgets<'_> {
     fn render_help(&self, rule: &Rule) -> Markup {
         let (labels, help) = (&self.view.messages().settings, self.view.language.pick(rule.help));
         let label = self.label(rule.name).to_lowercase();
+        let space = self.view.messages().forms.space;
         let repeats_label = rule.name == "comment"
             || rule.help.english.split(' ').count() <= 2
             || help.to_lowercase().trim_start_matches("the ") == label;
         html! {
-            @if !repeats_label { (with_inline_code(help)) (labels.stop) " " }
-            @if self.draft.section.is_field_stored_only(self.draft.type_name, rule.name) { b { (self.view.messages().forms.stored_only) } " " }
+            @if !repeats_label { (with_inline_code(help)) (labels.stop) (space) }
+            @if self.draft.section.is_field_stored_only(self.draft.type_name, rule.name) { b { (self.view.messages().forms.stored_only) } (space) }
             @if self.draft.has_stored_secret(rule) {
-                (if rule.widget() == Widget::KeyValueRows { self.view.messages().forms.rows_replace_secret } else { self.view.messages().forms.secret_is_kept }) " "
+                (if rule.widget() == Widget::KeyValueRows { self.view.messages().forms.rows_replace_secret } else { self.view.messages().forms.secret_is_kept }) (space)
             }
             @if rule.fixed { (labels.fixed) }
         }
@@ -107,7 +108,7 @@ impl Widgets<'_> {
     /// Renders a field, or a part of one, with its label.
     fn render_labelled(&self, name: &str, rule: &Rule) -> Markup {
         let (inputs, labels) = (&self.draft.inputs, &self.view.messages().forms);
-        let label = html! { (self.label(name)) @if rule.required { " " em { (labels.required) } } };
+        let label = html! { (self.label(name)) @if rule.required { (self.view.messages().forms.space) em { (labels.required) } } };
         match (rule.widget(), rule.kind) {
             (Widget::Checkbox, _) => html! {
                 input type="hidden" name=(name) value="false";

@@ -10,12 +10,14 @@ texts! {
         pem(usize):
             |count| if count == 1 { "1 PEM block".to_owned() } else { format!("{count} PEM blocks") },
             |count| format!("{count} 個 PEM 區塊");
-        add_title(&str): |kind| format!("Add {kind}"), |kind| format!("新增 {kind}");
-        edit_title(&str, &str): |kind, id| format!("Edit {kind} {id}"), |kind, id| format!("編輯 {kind} {id}");
+        add_title(&str): |kind| format!("Add {kind}"), |kind| super::join_chinese("新增", kind);
+        edit_title(&str, &str): |kind, id| format!("Edit {kind} {id}"), |kind, id| format!("{} {id}", super::join_chinese("編輯", kind));
         settings: "Settings", "設定";
         id: "ID", "ID";
         id_help: "Its name in the cluster. It cannot be changed later.", "在叢集中的名稱，之後無法變更。";
         required: "(required)", "（必填）";
+        /// What stands between two words or sentences.
+        space: " ", "";
         advanced: "Advanced", "進階";
         stored_only: "Stored only, without any effect.", "僅儲存，不會生效。";
         type_stored_only: "peerage only stores this type. It changes nothing on the nodes.", "peerage 只儲存此類型，不會變更節點。";

@@ -54,6 +54,13 @@ use peerage_model::settings::Help;
 
 use self::translator::Translation;
 
+/// Joins two parts, with a space only where Latin text meets Chinese.
+pub(super) fn join_chinese(first: &str, second: &str) -> String {
+    let mut text = format!("{first} ");
+    translator::append(&mut text, second);
+    text
+}
+
 /// A language of the web UI.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Language {

@@ -58,12 +58,12 @@ texts! {
         asleep: "in standby", "待命中";
         virtual_disk: "Virtual", "虛擬";
         root_disks: "Root disks", "根磁碟";
-        averages(&str): |step| format!("Averages of {step}"), |step| format!("每 {step} 的平均值");
+        averages(&str): |step| format!("Averages of {step}"), |step| format!("每 {step}的平均值");
         load(f64, f64): |load, cpus| format!("Load {load:.2} on {cpus} CPUs"), |load, cpus| format!("負載 {load:.2}，共 {cpus} 個 CPU");
         stalled(f64): |percent| format!("IO pressure {percent:.0}%"), |percent| format!("IO 壓力 {percent:.0}%");
         graph(&str, &str): |title, peak| format!("Graph of {title}, peak {peak}"), |title, peak| format!("{title}圖表，最高 {peak}");
         thresholds: "Alert thresholds", "警示門檻";
         no_alert: "No alert", "不警示";
-        threshold(f64, &str, f64): |above, time, clear| format!("Above {above}% for {time}, until it falls below {clear}%"), |above, time, clear| format!("超過 {above}% 達 {time} 時警示，低於 {clear}% 時解除");
+        threshold(f64, &str, f64): |above, time, clear| format!("Above {above}% for {time}, until it falls below {clear}%"), |above, time, clear| format!("超過 {above}% 達 {time}時警示，低於 {clear}% 時解除");
     }
 }

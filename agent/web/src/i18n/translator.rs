@@ -249,7 +249,7 @@ impl<'s> Search<'s> {
 
 /// Appends a part of a translation. Templates put spaces around their values, which belong beside
 /// Latin text but not between Chinese characters or beside full-width punctuation.
-fn append(text: &mut String, part: &str) {
+pub(super) fn append(text: &mut String, part: &str) {
     let is_punctuation = |c: char| "，。、：；（）「」".contains(c);
     let is_chinese = |c: char| ('\u{4e00}'..='\u{9fff}').contains(&c);
     let (before, after) = (text.trim_end_matches(' '), part.trim_start_matches(' '));

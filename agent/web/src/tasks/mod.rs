@@ -240,7 +240,7 @@ async fn show_bar_contents(view: View) -> Response {
             @if let Some(Task { record, .. }) = page.tasks.first() {
                 @let (class, status) = status_badge(&view, record.status);
                 span.newest {
-                    (view.messages().tasks.latest) " " span.s.(class) { (status) } " "
+                    (view.messages().tasks.latest) (view.messages().forms.space) span.s.(class) { (status) } " · "
                     (action_label(&view, &record.action)) " " code { (record.target) }
                 }
             }

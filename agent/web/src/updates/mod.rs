@@ -116,7 +116,7 @@ fn render_nodes(view: &View, nodes: &[UpdateDetails]) -> Markup {
         first.filter(|first| nodes.iter().all(|it| it.updates.message.as_ref() == Some(*first)));
     html! {
         @if let Some(message) = common {
-            div.notice #all-nodes { i.g.info aria-hidden="true" {} p { b { (labels.on_each_node) } " " (view.render_message(message)) } }
+            div.notice #all-nodes { i.g.info aria-hidden="true" {} p { b { (labels.on_each_node) } (view.messages().forms.space) (view.render_message(message)) } }
         }
         section.panel #updates aria-label=(labels.updates) {
             table.list.cards {
