@@ -225,7 +225,8 @@ fn load_journal_owner_key(
     let whose = |owner| owner::describe_owner(Some(image), owner, about);
     let file = path.join(key::NAME);
     let Some(owner) = journal.owner() else {
-        let what = "it no longer identifies its node, and nothing else in the directory does";
+        let what =
+            "the node ID in it is unreadable, and no other file in the data directory has that ID";
         return Err(journal.damaged_error(what).with_owner(whose(node_id_of_key_file(&key_file))));
     };
     let pending_path = path.join(key::PENDING_NAME);

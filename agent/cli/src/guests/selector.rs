@@ -89,9 +89,8 @@ pub(super) async fn select_guests(
         let message = format!(
             "{target:?} is not a guest such as NODE/NAME, or a filter such as tag:prod name:web-*"
         );
-        return Err(
-            usage_error(message).hint("`peerage who-has NAME` shows on which node a guest is")
-        );
+        return Err(usage_error(message)
+            .hint("put the guest's node first, as in pve-1/web; `peerage guest list` shows both"));
     }
     let tree = client.call(&GetTree { target: target.clone(), bare: false }).await?;
     print_inventory_problems(&tree, console);

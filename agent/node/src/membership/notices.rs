@@ -15,7 +15,7 @@ use crate::notices::Notices;
 use crate::replica::{Progress, ReplicaHandle};
 
 /// The hint for a nearly full settings quota.
-const QUOTA_HINT: &str = "remove unneeded settings: `peerage settings unset PATH`; `peerage status` shows the usage, \
+const QUOTA_HINT: &str = "remove unneeded settings: `peerage settings remove PATH`; `peerage status` shows the usage, \
      and a rejected write lists the largest consumers";
 
 /// The kinds of notice that are cleared when this node stops being a cluster member.

@@ -173,7 +173,8 @@ impl AdmissionTransport for MeshAdmissionTransport {
             }
             State::Left if since < RESTART_MAX => {
                 return Presence::Lately(format!(
-                    "its agent was stopped {} ago, and it can be replaced after {}",
+                    "its agent was stopped only {} ago, and a node must be offline for {} before \
+                     a new host can replace it",
                     HumanDuration(since),
                     HumanDuration(RESTART_MAX)
                 ));

@@ -33,8 +33,10 @@ async fn confirm_trial(
             replica.document(&path).map(replica::Document::confirmation_values).unwrap_or_default();
         if fields.is_empty() {
             let message = format!("{named} has no trial in progress");
-            return Err(ApiError::new(ErrorCode::NotFound, message)
-                .hint(format!("`peerage settings history {named}` shows past trials")));
+            return Err(ApiError::new(ErrorCode::NotFound, message).hint(format!(
+                "`peerage settings history {named}` shows its earlier changes, also \
+                     those of `settings try`"
+            )));
         }
         // Write the trial's values permanently. They need no validation here, because they were
         // validated when the trial started.

@@ -229,12 +229,13 @@ fn denied_error(error: &DeniedError, visibility: &VisibilityFilter) -> ApiError 
     if !visibility.can_read(path.as_str()) {
         let message = "this write would send a stored secret to a different destination";
         return ApiError::new(ErrorCode::Forbidden, message).hint(
-            "set the secret again in the same write, or ask for the privilege secrets.audit",
+            "enter the secret again with this change, or ask for the privilege to read secrets \
+             (secrets.audit)",
         );
     }
     let right = format!("the privilege secrets.audit on /settings/{}", secret.source(path));
     let hint = match secret {
-        Secret::Field(field) => format!("set {field} again in the same write, or ask for {right}"),
+        Secret::Field(field) => format!("enter {field} again with this change, or ask for {right}"),
         Secret::ImportedKey(_) => format!("import the certificate again, or ask for {right}"),
         Secret::Proxied(_) => {
             format!("a proxy can read the secrets in plain HTTP requests, so this requires {right}")

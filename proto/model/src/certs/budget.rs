@@ -45,10 +45,10 @@ impl Limit {
     /// Describes the limit.
     pub const fn description(self) -> &'static str {
         match self {
-            Self::Orders => "300 orders of an account in 3 hours",
-            Self::Domain => "50 new certificates of a domain in 7 days",
+            Self::Orders => "300 certificate orders per ACME account in 3 hours",
+            Self::Domain => "50 new certificates per domain in 7 days",
             Self::Set => "5 certificates with the same names in 7 days",
-            Self::Failures => "3 failed validations of a name in an hour",
+            Self::Failures => "3 failed validations per name in an hour",
         }
     }
 }

@@ -371,5 +371,5 @@ async fn read_sync_frame_with_timeout<R: AsyncRead + Unpin>(
             last => return Ok(last.with_fragments(parts)),
         }
     }
-    Err(SyncError::Peer("sent a replication summary with too many entries"))
+    Err(SyncError::Peer("sent a settings sync message that is too large"))
 }
