@@ -174,7 +174,7 @@ async fn list_grants(client: &Client, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.print_json(&grants);
     }
-    let mut table = Table::new(&["ID", "TO", "ROLE", "PATH", "EXPIRES", "BY", "REASON"]);
+    let mut table = Table::new(&["ID", "TO", "ROLE", "PATH", "EXPIRES", "BY", "COMMENT"]);
     for CheckedGrant { grant, warning } in &grants {
         table.add_row([
             short_id(grant),

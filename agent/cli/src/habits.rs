@@ -20,6 +20,9 @@ const SYNONYMS: [(&str, &[&str]); 8] = [
     ("restart", &["reboot"]),
 ];
 
+/// The verbs that users try first, also on commands that have no verbs.
+const READING_VERBS: [&str; 3] = ["list", "ls", "show"];
+
 /// Words that are not commands, and what to run instead.
 const POINTERS: [(&[&str], &str); 17] = [
     (&["add", "addnode"], "run `peerage invite` on a member, then `peerage join` on the new host"),
@@ -81,8 +84,15 @@ pub(super) fn as_help_request(
     Some(arguments)
 }
 
-/// Replaces the error for an unknown top-level command, if it is known what the user wants.
-pub(super) fn point_to_command(error: clap::Error, root: &mut Command) -> clap::Error {
+/// Replaces the error for an unknown top-level command, if it is known what the user wants, and adds
+/// a tip to the error for a verb after a command that has none.
+pub(super) fn point_to_command(mut error: clap::Error, root: &mut Command) -> clap::Error {
+    if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg)
+        && READING_VERBS.contains(&word.as_str())
+    {
+        let tip = format!("run the same command without '{word}'");
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
     let usage = error.get(ContextKind::Usage).map(ToString::to_string);
     let is_top_level = usage == Some(root.render_usage().to_string());
     let word = unknown_command(&error).filter(|_| is_top_level).unwrap_or_default();
@@ -96,7 +106,7 @@ pub(super) fn point_to_command(error: clap::Error, root: &mut Command) -> clap::
 /// Prints a hint if the value of an argument reads like a verb. `meaning` says what the command
 /// takes it for.
 pub(super) fn hint_if_verb(value: &str, meaning: &str, instead: &str, console: &mut Console) {
-    if ["list", "ls", "show"].contains(&value) {
+    if READING_VERBS.contains(&value) {
         console.print_info(format_args!(
             "hint: {value:?} is taken as {meaning} here; you may have meant `peerage {instead}`"
         ));
@@ -124,5 +134,12 @@ mod tests {
             assert!(error_for(line).contains(pointer), "{}", error_for(line));
         }
         assert!(error_for("peerage task add").contains("unrecognized subcommand"));
+    }
+
+    #[test]
+    fn verb_after_a_command_without_verbs_gets_a_tip() {
+        assert!(error_for("peerage events list").contains("without 'list'"));
+        assert!(error_for("peerage status show").contains("without 'show'"));
+        assert!(!error_for("peerage events pve-1").contains("without"));
     }
 }
