@@ -62,43 +62,59 @@ pub fn document(version: &str) -> Value {
     document
 }
 
-/// Turns each `oneOf` of fixed strings into a plain `enum`, and moves the descriptions of its values
-/// into its own. The client of openapi-python-client accepts only the first constant of a `oneOf`.
+/// Merges the fixed strings of each `oneOf` and `anyOf` into a plain `enum`. The client of
+/// openapi-python-client accepts only the first constant of a union.
 fn flatten_enums(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(flatten_enums),
         Value::Object(schema) => {
             schema.values_mut().for_each(flatten_enums);
-            let Some(choices) = schema.get("oneOf").and_then(fixed_strings) else { return };
-            let mut text =
-                schema.get("description").and_then(Value::as_str).unwrap_or_default().to_owned();
-            text += "\n";
-            for (name, about) in choices.iter().filter(|(_, about)| !about.is_empty()) {
-                text = [&text, "\n- `", name, "`: ", about].concat();
+            for keyword in ["oneOf", "anyOf"] {
+                merge_fixed_strings(schema, keyword);
             }
-            schema.remove("oneOf");
-            schema.insert("type".into(), "string".into());
-            schema.insert("enum".into(), choices.into_iter().map(|(name, _)| name).collect());
-            schema.insert("description".into(), text.trim().into());
         }
         _ => {}
     }
 }
 
-/// Returns the strings that `choices` allow, with their descriptions, unless they allow anything else.
-fn fixed_strings(choices: &Value) -> Option<Vec<(String, String)>> {
-    let mut all = Vec::new();
-    for choice in choices.as_array()? {
-        let values = match choice.get("const") {
-            Some(value) => std::slice::from_ref(value),
-            None => choice["enum"].as_array()?,
+/// Merges the fixed strings of the union `keyword`, and moves their descriptions into the schema's.
+fn merge_fixed_strings(schema: &mut Map<String, Value>, keyword: &str) {
+    let (mut names, mut others) = (Vec::new(), Vec::new());
+    let mut text = schema.get("description").and_then(Value::as_str).unwrap_or_default().to_owned();
+    text += "\n";
+    for choice in schema.get(keyword).and_then(Value::as_array).into_iter().flatten() {
+        let Some(strings) = fixed_strings(choice) else {
+            others.push(choice.clone());
+            continue;
         };
         let about = choice["description"].as_str().unwrap_or_default().replace('\n', " ");
-        for value in values {
-            all.push((value.as_str()?.to_owned(), about.clone()));
+        for name in strings {
+            if !about.is_empty() {
+                text = [&text, "\n- `", name, "`: ", &about].concat();
+            }
+            names.push(name.to_owned());
         }
     }
-    Some(all)
+    if names.is_empty() {
+        return;
+    }
+    schema.insert("description".into(), text.trim().into());
+    if others.is_empty() {
+        schema.remove(keyword);
+        schema.extend([("type".into(), "string".into()), ("enum".into(), names.into())]);
+    } else {
+        // An open set, such as the states that a newer version may add, keeps its other choices.
+        others.insert(0, json!({"type": "string", "enum": names}));
+        schema.insert(keyword.into(), others.into());
+    }
+}
+
+/// Returns the strings that `choice` allows, unless it allows anything else.
+fn fixed_strings(choice: &Value) -> Option<Vec<&str>> {
+    match choice.get("const") {
+        Some(value) => Some(vec![value.as_str()?]),
+        None => choice["enum"].as_array()?.iter().map(Value::as_str).collect(),
+    }
 }
 
 fn operation_object(description: &Description) -> Value {
@@ -313,9 +329,11 @@ mod tests {
         let document = document("1.2.3");
         let schemas = document["components"]["schemas"].as_object().unwrap();
         for (name, schema) in schemas {
-            let choices = schema["oneOf"].as_array().into_iter().flatten();
-            assert!(choices.filter(|it| it.get("const").is_some()).count() < 2, "{name}");
+            let unions = ["oneOf", "anyOf"].into_iter().filter_map(|it| schema[it].as_array());
+            assert!(unions.flatten().all(|it| it.get("const").is_none()), "{name}");
         }
+        let open = &schemas["MemberState"]["anyOf"];
+        assert_eq!((&open[0]["enum"][2], &open[1]["type"]), (&json!("down"), &json!("string")));
         assert!(
             schemas["ErrorCode"]["description"].as_str().unwrap().contains("\n- `not_found`: ")
         );
