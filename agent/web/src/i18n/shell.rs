@@ -74,7 +74,7 @@ texts! {
         more: "More", "更多";
         guide_in_english: "Most topics exist only in English.", "除了「快速入門」，其他主題目前只有英文版。";
         session_ended: "Your session has ended", "您的工作階段已結束";
-        input_kept: "Nothing was saved, and your input is kept on this page. Sign in in a new tab, then come back and submit it again.", "尚未儲存任何內容，您輸入的資料仍保留在此頁面。請在新分頁登入，再回到這裡重新送出。";
+        input_kept: "Nothing was saved, and your input is kept on this page. Use a new tab to sign in, then come back and submit it again.", "尚未儲存任何內容，您輸入的資料仍保留在此頁面。請在新分頁登入，再回到這裡重新送出。";
         send_again: "Submit again", "重新送出";
     }
 }

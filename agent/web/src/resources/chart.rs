@@ -171,7 +171,7 @@ impl Chart<'_> {
                     }
                 }
                 div.x aria-hidden="true" {
-                    @for step in (0..=3).map(|third| third * points as u64 / 3) { (render_axis_time(start_s + step * step_s, range, step_s)) }
+                    @for third in 0..=3 { (render_axis_time(start_s + third * points as u64 / 3 * step_s, range, step_s, third == 3)) }
                 }
             }
         }
@@ -179,11 +179,14 @@ impl Chart<'_> {
 }
 
 /// Renders a time in UTC. The script converts it to the browser's zone.
-fn render_axis_time(time_s: u64, range: Range, step_s: u64) -> Markup {
+fn render_axis_time(time_s: u64, range: Range, step_s: u64, is_last: bool) -> Markup {
     let time =
         humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time_s)).to_string();
     let (format, text) = match range {
-        _ if step_s < Range::Hour.step_s() => ("seconds", format!("{} UTC", &time[11..19])),
+        // With seconds, the zone fits on the axis only once.
+        _ if step_s < Range::Hour.step_s() => {
+            ("seconds", [&time[11..19], if is_last { " UTC" } else { "" }].concat())
+        }
         Range::Hour | Range::Day => ("clock", format!("{} UTC", &time[11..16])),
         Range::Week | Range::Year => ("date", time[..10].to_owned()),
     };
