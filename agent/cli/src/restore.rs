@@ -131,9 +131,7 @@ fn print_dry_run(
         let message =
             format!("a restore would refuse this backup, because it is damaged: {damage}");
         return Err(ApiError::new(ErrorCode::Refused, message)
-            .hint(
-                "take another backup; `peerage settings list --in` reads what is left of this one",
-            )
+            .hint("use another backup; `peerage settings list --in` reads what is left of this one")
             .into());
     }
     if console.wants_json() {

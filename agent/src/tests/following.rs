@@ -109,7 +109,11 @@ async fn watch_reports_missed_changes_and_exits_unless_on_gap_continue() {
             let gap = &second["gap"];
             assert_eq!((&gap["missed"], &gap["from"]), (&json!(3), &json!(from)));
         } else {
-            assert!(err.text().contains("3 are missing here"), "{command_line}: {}", err.text());
+            assert!(
+                err.text().contains("missed 3 of the entries"),
+                "{command_line}: {}",
+                err.text()
+            );
         }
         assert_eq!(ends_with_last_change(out), *continues, "{command_line}");
     }

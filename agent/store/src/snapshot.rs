@@ -64,7 +64,7 @@ impl fmt::Display for Damage {
                 0 => String::new(),
                 more => format!(" and {more} more"),
             };
-            parts.push(format!("the change {} {seq}{more}", writer.node.short()));
+            parts.push(format!("change number {seq} of the node {}{more}", writer.node.short()));
         }
         if self.floor {
             parts.push("the record of which deleted settings were discarded".to_owned());

@@ -76,10 +76,7 @@ pub struct Gap {
 impl Gap {
     /// Creates the gap for a reader that fell behind.
     pub fn of_slow_reader(missed: u64, from: String, to: String) -> Self {
-        let message = format!(
-            "{missed} {} missing here, because the client read too slowly",
-            if missed == 1 { "is" } else { "are" }
-        );
+        let message = format!("the client read too slowly, and missed {missed} of the entries");
         Self { missed: Some(missed), from, to, message }
     }
 
@@ -248,7 +245,7 @@ mod tests {
             text,
             json!({"gap": {
                 "missed": 3, "from": "7-1", "to": "7-4",
-                "message": "3 are missing here, because the client read too slowly",
+                "message": "the client read too slowly, and missed 3 of the entries",
             }})
         );
         assert_eq!(

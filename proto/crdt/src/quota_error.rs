@@ -49,7 +49,7 @@ impl fmt::Display for QuotaExceeded {
             "{what} are full: {live} of {limit} is in use, and this write needs {more} more"
         )?;
         for (index, usage) in largest.iter().enumerate() {
-            f.write_str(if index == 0 { ". Largest users: " } else { "; " })?;
+            f.write_str(if index == 0 { ". Most space is taken by: " } else { "; " })?;
             write!(f, "{usage}")?;
         }
         match history {
@@ -73,8 +73,8 @@ impl fmt::Display for PrefixUsage {
             1 => write!(f, "{largest} {live}"),
             _ => write!(
                 f,
-                "{prefix} uses {live} in {documents} documents; the largest is {largest} with \
-                 {largest_live}"
+                "{prefix} {live} in {documents} documents (the largest is {largest} with \
+                 {largest_live})"
             ),
         }
     }

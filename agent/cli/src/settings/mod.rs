@@ -178,11 +178,11 @@ fn check_replication_reached(subject: &str, wait: &WaitOutcome) -> Result<(), Cl
         return Ok(());
     }
     let missing = match wait.missing.as_slice() {
-        [] => "which ones is not known".to_owned(),
-        names => format!("not yet on {}", names.join(", ")),
+        [] => "it is unknown which nodes lack it".to_owned(),
+        names => format!("it is not yet on {}", names.join(", ")),
     };
     let mut message = format!(
-        "{subject} is written here, but {} was not reached in time: on {} of {} nodes, {missing}",
+        "{subject} is written here, but `--wait {}` timed out with {} of {} nodes: {missing}",
         wait.wanted, wait.reached, wait.of
     );
     for reason in &wait.reasons {

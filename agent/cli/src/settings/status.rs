@@ -76,7 +76,7 @@ pub(super) async fn send_test(
 }
 
 fn apply_status_table(statuses: &[NodeApplyStatus]) -> Table {
-    let mut table = Table::new(&["NAME", "SET", "HAS", "USED BY", "WHERE", "WHY"]);
+    let mut table = Table::new(&["NAME", "STORED", "APPLIED", "USED BY", "WHERE", "WHY"]);
     for effect in statuses {
         let set = match (effect.answered, &effect.stamp) {
             (false, _) => UNKNOWN,
@@ -118,10 +118,10 @@ mod tests {
         ]))
         .unwrap();
         let expected = "\
-NAME   SET  HAS  USED BY  WHERE   WHY
-pve-1  s2   s1   mirror   /run/x  the disk is full
-pve-2  s2   -    -        -       -
-pve-3  -    -    -        -       it does not answer
+NAME   STORED  APPLIED  USED BY  WHERE   WHY
+pve-1  s2      s1       mirror   /run/x  the disk is full
+pve-2  s2      -        -        -       -
+pve-3  -       -        -        -       it does not answer
 ";
         assert_eq!(apply_status_table(&statuses).to_string(), expected);
         assert!(!statuses[0].is_in_force() && statuses[1].is_in_force());

@@ -93,7 +93,7 @@ pub enum Refusal {
         holder: String,
     },
     /// The joiner asked to replace a member that is still online.
-    #[error("{name} ({holder}) is still online: {why}, at {}", .addresses.join(", "))]
+    #[error("{name} ({holder}) cannot be replaced: {why}, at {}", .addresses.join(", "))]
     NotGone {
         /// The requested node name.
         name: String,
