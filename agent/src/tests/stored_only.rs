@@ -31,10 +31,15 @@ async fn write_of_a_stored_only_field_says_so_and_is_not_called_applied() {
     let output = agent.run_cli_ok("settings set options keyboard=de").await;
     assert!(output.err.contains("options: keyboard is stored only"), "{output:?}");
     let status = agent.run_cli_ok("settings status options").await;
-    assert!(status.out.contains("stored only") && status.err.contains("on 0 of 1"), "{status:?}");
+    assert!(
+        status.out.contains("does not apply it") && status.err.contains("on 0 of 1"),
+        "{status:?}"
+    );
     assert!(!agent.run_cli_ok("settings set options language=en").await.err.contains("stored"));
     let status = agent.run_cli_ok("settings status options").await;
-    assert!(!status.out.contains("stored only") && status.err.contains("keyboard is stored only"));
+    assert!(
+        !status.out.contains("does not apply it") && status.err.contains("keyboard is stored only")
+    );
 
     let output = agent.run_cli_ok("settings set network/eno1 type=eth nodes=pve-1").await;
     assert!(output.err.contains("the type eth is stored only"), "{output:?}");

@@ -285,7 +285,14 @@ fn unsupported_format_error_gives_version_and_remedy() {
     };
     for (format, parts) in [
         (0, ["journal has format 0", "older version", "reset --identity --data-dir"]),
-        (2, ["journal has format 2", "reads formats up to 1", "install the newer version again"]),
+        (
+            2,
+            [
+                "journal has data format 2",
+                "reads formats up to 1",
+                "install the newer version again",
+            ],
+        ),
     ] {
         let message = refused(format);
         parts.iter().for_each(|part| assert!(message.contains(part), "{message}"));

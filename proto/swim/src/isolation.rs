@@ -245,7 +245,7 @@ mod tests {
         let both = network_with_interfaces(&[("eth0", false), ("eth1", false)]);
         assert_eq!(
             isolation_message(&all, &both).unwrap(),
-            "this node cannot reach any other member; eth0, eth1 are down"
+            "this node cannot reach any other member; the interfaces eth0, eth1 are down"
         );
         let gone = "this node cannot reach any other member; this host has only a loopback address";
         assert_eq!(isolation_message(&all, &Network::Gone).unwrap(), gone);

@@ -158,7 +158,7 @@ fn restore_reports_skipped_oversized_and_conflicting_data() {
     assert_eq!(new.document_fields("dns")["zone"], "lab");
     assert_eq!(new.document_fields("large"), Value::Null);
     let left = report["left_out"].to_string();
-    assert!(left.contains("conflict about ttl"), "{report}");
+    assert!(left.contains("conflicting values of ttl"), "{report}");
     let command =
         format!("peerage settings get large --in {}", report["history"].as_str().unwrap());
     assert!(left.contains(&command), "{report}");
@@ -199,7 +199,7 @@ fn damaged_archive_is_readable_but_not_restorable() {
 
     let dry = run_restore(&fleet[1], Path::new(folder), &["--dry-run"]).assert_exit(REFUSED);
 
-    dry.assert_stderr_contains(&["would refuse", "damaged", "take another backup"]);
+    dry.assert_stderr_contains(&["would refuse", "damaged", "use another backup"]);
     let read = fleet[1].run_cli(&["settings", "get", "dns", "zone", "--in", folder]).assert_exit(0);
     assert_eq!(read.stdout, "lab\n");
     read.assert_stderr_contains(&["is damaged", "may be missing"]);
@@ -322,7 +322,7 @@ fn refusals_suggest_a_remedy_and_change_nothing() {
     let mut alone = Agent::start("new-1");
     run_backup(&alone, &alone.temp_file_path("none"), &[])
         .assert_exit(REFUSED)
-        .assert_stderr_contains(&["not in a cluster", "create"]);
+        .assert_stderr_contains(&["is standalone", "create"]);
     assert!(!alone.temp_file_path("none").exists());
     let missing = alone.temp_file_path("missing");
     run_restore(&alone, &missing, &["--yes"])
@@ -340,7 +340,7 @@ fn refusals_suggest_a_remedy_and_change_nothing() {
     for damaged in [&flipped[..], &whole[..whole.len() - 1], &whole[..whole.len() / 2]] {
         fs::write(&other, damaged).unwrap();
         let refused = run_restore(&alone, &other, &["--yes"]).assert_exit(REFUSED);
-        refused.assert_stderr_contains(&["is damaged", "take another backup"]);
+        refused.assert_stderr_contains(&["is damaged", "use another backup"]);
         alone.run_cli(&["settings", "list", "--in", other.to_str().unwrap()]).assert_exit(REFUSED);
     }
     // Rewrite the header to claim a newer format. The version is at offset 14, and the first eight

@@ -199,7 +199,7 @@ mod system {
             "2 other nodes",
             "set the clock of pve-3",
         ]);
-        let figure = only_seed.stderr.split("itself is ").nth(1).unwrap_or_default();
+        let figure = only_seed.stderr.split("the clock of pve-3 is ").nth(1).unwrap_or_default();
         assert!(
             ["2 h ahead", "1 h 59 min"].iter().any(|about| figure.starts_with(about)),
             "{figure}"

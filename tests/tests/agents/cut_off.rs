@@ -79,7 +79,7 @@ mod system {
             let refused = fleet[0].run_cli(&["remove", name]).assert_exit(REFUSED);
             refused.assert_stderr_contains(&[
                 "this node cannot reach any other member; the interface eth0 is down",
-                "for good",
+                "cannot be undone",
                 "--force",
             ]);
         }

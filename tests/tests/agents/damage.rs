@@ -72,7 +72,7 @@ fn damaged_missing_or_foreign_key_prevents_startup() {
             "node.key",
             word,
             &whose,
-            "bring node.key back",
+            "Restore node.key",
             "reset --identity --data-dir",
         ]);
     }

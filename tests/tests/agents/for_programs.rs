@@ -139,8 +139,8 @@ for module in pkgutil.walk_packages(client.__path__, 'client.'):
     found = importlib.import_module(module.name)
     if module.name.rsplit('.', 1)[1] in sys.argv[2].split() and '.api.' in module.name:
         print(found.sync(client=client.Client(sys.argv[1], raise_on_unexpected_status=True)))
-from client.models import ErrorCode, MemberState
-print(len([ErrorCode(code.value) for code in ErrorCode]), MemberState('down'))
+from client.models import ErrorCode
+print(len([ErrorCode(code.value) for code in ErrorCode]))
 ";
 
     #[test]
@@ -172,7 +172,7 @@ print(len([ErrorCode(code.value) for code in ErrorCode]), MemberState('down'))
             operations,
         ]));
         assert_eq!(read.lines().count(), 6, "{read}");
-        assert!(read.contains("MemberState.DOWN") && read.contains("TaskStatus."), "{read}");
+        assert!(read.contains(".DOWN: 'down'>") && read.contains("TaskStatus."), "{read}");
     }
 
     #[test]

@@ -146,7 +146,7 @@ mod system {
         fleet[0]
             .run_cli(&["status"])
             .assert_exit(0)
-            .assert_stderr_contains(&["the settings are nearly full", "unset"]);
+            .assert_stderr_contains(&["the settings are nearly full", "settings remove"]);
 
         // Members can still join and be removed, and a newcomer receives everything.
         let newcomer = Agent::start("pve-3");
@@ -196,7 +196,7 @@ mod system {
                 assert_eq!(refused.code(), "full", "{refused:?}");
                 refused.assert_contains(&[
                     "the settings are full",
-                    "MB of 100.0 MB live",
+                    "MB of 100.0 MB is in use",
                     "logs 99.",
                 ]);
                 refused

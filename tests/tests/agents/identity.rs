@@ -270,10 +270,10 @@ fn live_member_cannot_be_replaced() {
 
     for name in ["pve-3", "pve-1"] {
         let refused = reinstalled.run_cli(&["join", &token, "--replace", "--name", name, "--yes"]);
-        refused.assert_exit(REFUSED).assert_stderr_contains(&[name, "still online"]);
+        refused.assert_exit(REFUSED).assert_stderr_contains(&[name, "cannot be replaced"]);
     }
     let refused = reinstalled.client().post("join", &json!({"token": token, "replace": true}));
-    refused.unwrap_err().assert_contains(&["pve-3", "alive", &address]);
+    refused.unwrap_err().assert_contains(&["pve-3", "it is online", &address]);
 
     assert_eq!(reinstalled.status()["datacenter"], Value::Null);
     fleet.wait_all_alive();

@@ -167,15 +167,15 @@ fn unusable_values_are_refused_at_the_write() {
         ("notify/rule | type=matcher | target=mail | match-field=exact:host=a", "no field host"),
         (
             "notify/hook | type=webhook | method=post | url=http://x.example | body={{ titel }}",
-            "no value titel",
+            "unknown value titel",
         ),
         (r"storage/smb | type=cifs | server=nas | path=/mnt/a | share=\\nas\share", "share alone"),
         ("storage/nas | type=nfs | server=nas | path=/mnt/a | export=/a | options=suid", "suid"),
         (r#"hosts | entries={"a/b": ["10.0.0.1"]}"#, "DNS name"),
-        (&format!("trust/corp | {cut_off}"), "cut off"),
+        (&format!("trust/corp | {cut_off}"), "truncated"),
         ("templates/app | file=/etc/a | text=a\n{% if x %}", "line 2 of text"),
         ("templates/app | file=/etc/a | text=a | secrets=app | mode=0644", "use 0600"),
-        ("notify/web | body={{ secrets.kye }}", "no value secrets.kye"),
+        ("notify/web | body={{ secrets.kye }}", "unknown value secrets.kye"),
         ("hooks/app | run=reload | nodes=", "nodes is empty"),
     ] {
         set(&agent, arguments).assert_exit(2).assert_stderr_contains(&[expected]);

@@ -153,7 +153,7 @@ fn fourth_removal_needs_confirmation_by_another_node() {
 
     refused
         .assert_exit(REFUSED)
-        .assert_stderr_contains(&["pve-6 stays", "peerage node confirm pve-6"]);
+        .assert_stderr_contains(&["pve-6 was not removed", "peerage node confirm pve-6"]);
     let mut gone: Vec<_> = (2..5).rev().map(|at| fleet.take_agent(at)).collect();
     fleet.wait_all_alive();
     fleet[2].set_fields("a/b", json!({"x": 1}));
@@ -256,7 +256,7 @@ fn failed_archive_is_retried_before_new_cluster() {
 
     node.run_cli(&["leave", "--force"])
         .assert_exit(1)
-        .assert_stderr_contains(&["standalone now", "could not be archived"]);
+        .assert_stderr_contains(&["now standalone", "could not be archived"]);
     node.run_cli(&["create", "south"])
         .assert_exit(1)
         .assert_stderr_contains(&["could not be archived"]);

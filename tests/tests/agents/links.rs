@@ -371,13 +371,16 @@ mod system {
         let one = create_cluster_on("0.0.0.0");
         one.run_cli(&["invite"]).assert_exit(0).assert_stderr_contains(&[
             "127.0.0.1",
-            "this host alone",
+            "works only on this host",
             "peerage links set",
         ]);
         let bound = create_cluster_on("127.0.0.1");
         let made = bound.run_cli(&["invite", "--json"]).assert_exit(0);
         let warning = made.json()["warnings"][0].as_str().unwrap_or_default().to_owned();
-        assert!(warning.contains("this host alone") && warning.contains("--listen"), "{warning}");
+        assert!(
+            warning.contains("works only on this host") && warning.contains("--listen"),
+            "{warning}"
+        );
     }
 
     /// On a dual-stack socket the kernel reports IPv4 peers as IPv4-mapped addresses. Errors must

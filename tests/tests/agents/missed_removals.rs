@@ -282,7 +282,7 @@ mod system {
                 let of_one = |name: &str| {
                     let row = rows.iter().find(|row| row["name"] == name).expect("it is listed");
                     let is_in_notices = notices.contains(&format!("{name} (removed"));
-                    (is_in_notices, row.to_string().contains("it goes on"))
+                    (is_in_notices, row.to_string().contains("it is running, but considers"))
                 };
                 removed_here.map(of_one)
             };

@@ -40,7 +40,7 @@ fn full_disk_notice_shows_on_all_nodes_and_is_logged_once() {
 
     let waited =
         fleet[1].run_cli(&["settings", "set", "a/c", "x=1", "--wait", "all", "--timeout", "1s"]);
-    waited.assert_exit(6).assert_stderr_contains(&["pve-1 says:", "journal"]);
+    waited.assert_exit(6).assert_stderr_contains(&["pve-1 reports:", "journal"]);
     let lag = fleet[1].run_cli(&["settings", "lag", "--json"]).assert_exit(0).json();
     assert!(lag[0]["message"].to_string().contains("journal"), "{lag}");
 

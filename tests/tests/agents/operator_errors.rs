@@ -135,7 +135,7 @@ fn cloned_image_is_refused_on_join() {
             "node.key",
             "pve-3",
             &original,
-            "copied",
+            "cloned",
             "reset --identity",
         ]);
         assert_eq!(copy.status()["node"]["state"], "standalone");
@@ -161,7 +161,7 @@ fn clone_of_seed_is_refused_on_join() {
 
     let refused = copy.run_cli(&["join", &token, "--name", "pve-2", "--yes"]).assert_exit(REFUSED);
 
-    refused.assert_stderr_contains(&["node.key", "pve-1", "copied", "reset --identity"]);
+    refused.assert_stderr_contains(&["node.key", "pve-1", "cloned", "reset --identity"]);
     assert_eq!(seed.members().len(), 1);
 }
 
@@ -185,7 +185,7 @@ fn one_of_two_concurrent_clones_is_admitted() {
     let refused: Vec<_> = joined.iter().filter(|ran| ran.code == REFUSED).collect();
     let done = joined.iter().filter(|ran| ran.code == 0).count();
     assert_eq!((done, refused.len()), (1, 1), "{joined:?}");
-    refused[0].assert_stderr_contains(&["node.key", "copied", "reset --identity"]);
+    refused[0].assert_stderr_contains(&["node.key", "cloned", "reset --identity"]);
     let state = || seed.member_state("pve-2");
     until("the one that is in is seen", SOON, state, |state| state == "alive");
 }

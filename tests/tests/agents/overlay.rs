@@ -32,7 +32,7 @@ fn gossip_reaches_unconnected_members() {
     fleet.wait_for_member_state("pve-13", &["down"], SOON);
     for agent in fleet.iter() {
         assert!(
-            agent.log_tail().contains("pve-13 stopped: shut down gracefully"),
+            agent.log_tail().contains("the agent on pve-13 was stopped"),
             "{}",
             agent.log_tail()
         );

@@ -179,7 +179,7 @@ fn each_alert_is_shown_on_other_nodes_and_sent_once() {
     fleet[0]
         .try_set_fields("options", json!({"alert-cpu": {"duration": 5}}))
         .unwrap_err()
-        .assert_contains(&["percentage"]);
+        .assert_contains(&["in percent"]);
     let disks = fleet[0].client().get("hosts/pve-1").unwrap()["usage"]["disks"].take();
     let mounts = Vec::from_iter(disks.as_array().unwrap().iter().map(|it| &it["mount"]));
     fleet[0].set_fields(

@@ -83,7 +83,7 @@ fn secrets_reach_neither_the_task_log_nor_the_bundle() {
     let bundle = fleet[0].temp_file_path("bundle.tar.gz");
     let doctor = || fleet[0].run_cli(&["doctor", "--bundle", bundle.to_str().unwrap()]);
     doctor();
-    doctor().assert_exit(1).assert_stderr_contains(&["new file"]);
+    doctor().assert_exit(1).assert_stderr_contains(&["does not exist yet"]);
     let unpacked = String::from_utf8(
         std::process::Command::new("tar").arg("-xzOf").arg(&bundle).output().unwrap().stdout,
     )

@@ -547,7 +547,7 @@ fn missing_key_error_names_the_owner() {
             fixture.node.short(),
             fixture.peer.datacenter().short()
         );
-        for part in ["node.key is missing", &of, "Bring node.key back", "join --replace"] {
+        for part in ["node.key is missing", &of, "Restore node.key", "join --replace"] {
             assert!(error_text.contains(part), "{part:?}: {error_text}");
         }
     }

@@ -90,7 +90,7 @@ fn rootless_containers_cannot_evict_root_guests() {
     let inventory = collector.inventory(&BTreeMap::new());
 
     assert!(inventory.position(Engine::Pve, "100").is_some());
-    assert!(plan(&inventory).unseen.iter().any(|why| why.contains("left out")));
+    assert!(plan(&inventory).unseen.iter().any(|why| why.contains("too many guests")));
     let (update, loads) =
         (Update::Whole(inventory), Some(vec![Load(Some(u32::MAX), Some(u64::MAX)); GUESTS_MAX]));
     assert!(

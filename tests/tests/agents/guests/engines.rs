@@ -177,7 +177,7 @@ fn ambiguous_guest_name_is_refused_with_both_full_names() {
 #[test]
 fn unknown_engine_or_invalid_path_in_config_is_reported() {
     for (config, expected) in [
-        ("[guests]\ndokker = 'off'", "valid keys: docker"),
+        ("[guests]\ndokker = 'off'", "valid engines: docker"),
         ("[guests]\ndocker = 'on'", "absolute path"),
     ] {
         Agent::new("pve-1")

@@ -47,7 +47,7 @@ fn drain_stops_newest_guest_first_and_resume_restarts_them() {
     fleet.wait_all_alive();
     run_cli_line(&fleet[0], "node resume pve-2")
         .assert_exit(0)
-        .assert_stderr_contains(&["not in maintenance"]);
+        .assert_stderr_contains(&["out of maintenance"]);
 
     assert_eq!(dockerd.requested_actions(), ["stop web", "stop db", "start db", "start web"]);
     until("all know", LATER, || maintenance_phase(&fleet[0]), Value::is_null);

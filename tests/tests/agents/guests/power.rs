@@ -110,7 +110,7 @@ fn engine_errors_are_passed_on_and_hung_actions_time_out() {
     wait_for_guest(&fleet[0], "db", Value::is_object);
     run_cli_line(&fleet[0], "guest restart pve-2/db")
         .assert_exit(1)
-        .assert_stderr_contains(&["docker says: driver failed programming"]);
+        .assert_stderr_contains(&["docker reports: driver failed programming"]);
     dockerd.set_actions_blocked("web", true);
     run_cli_line(&fleet[0], "guest stop pve-2/web --timeout 1s")
         .assert_exit(1)
@@ -148,7 +148,7 @@ fn restart_with_a_lost_response_runs_once() {
     );
     run_cli_line(&fleet[0], "guest stop pve-2/web --operation once")
         .assert_exit(2)
-        .assert_stderr_contains(&["was to restart"]);
+        .assert_stderr_contains(&["already used to restart"]);
 }
 
 #[test]
@@ -237,10 +237,10 @@ fn tags_select_guests_and_nodes_for_lists_and_actions() {
     wait_for_guest(&fleet[0], "web-2", |web| web["state"] == "stopped");
     run_cli_line(&fleet[0], "guest stop web")
         .assert_exit(2)
-        .assert_stderr_contains(&["not a list of node names"]);
+        .assert_stderr_contains(&["is not a guest such as NODE/NAME"]);
     run_cli_line(&fleet[0], "guest stop tag:prod stat:running")
         .assert_exit(2)
-        .assert_stderr_contains(&["no key"]);
+        .assert_stderr_contains(&["is not a filter key"]);
     assert!(
         run_cli_line(&fleet[0], "guest kill tag:prod --dry-run")
             .assert_exit(0)

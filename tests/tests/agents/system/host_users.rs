@@ -41,7 +41,7 @@ fn stream_limit_is_per_user() {
     greedy
         .cli(&agent, &["events", "--follow"])
         .assert_exit(1)
-        .assert_stderr_contains(&["24 streams"]);
+        .assert_stderr_contains(&["24 open streams"]);
     greedy.cli(&agent, &["status"]).assert_exit(0);
 
     for user in [User::ROOT, User::nth(1).unwrap()] {

@@ -53,9 +53,9 @@ fn report_and_heal_black_hole() -> Option<StateReports> {
     let large = format!("x={}", "y".repeat(2_000));
     let waited =
         fleet[0].run_cli(&["settings", "set", "a/c", &large, "--wait", "all", "--timeout", "1s"]);
-    waited.assert_exit(6).assert_stderr_contains(&[
-        "pve-2 is reachable, but large packets do not reach it (MTU problem)",
-    ]);
+    waited
+        .assert_exit(6)
+        .assert_stderr_contains(&["pve-2 is reachable, but large packets have been dropped"]);
     let lag = fleet[0].client().get("lag").unwrap();
     let lag = lag.as_array().unwrap().iter().find(|lag| lag["name"] == "pve-2").unwrap();
     assert!(lag["message"].as_str().unwrap().contains("large packets"), "{lag}");

@@ -343,5 +343,5 @@ fn rollout_is_planned_followed_and_continued() {
     browser.open_page("/nodes/pve-2/power/shutdown");
     check_page(&browser, "node-shutdown");
     browser.click("#plan button");
-    browser.wait_for_text_within(LATER, "#rollout", "host is powering off");
+    browser.wait_for_text_within(LATER, "#rollout", "still online after its shutdown command");
 }
