@@ -1,5 +1,6 @@
 //! Collects the member state changes that agents report in their event streams.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::agent::Agent;
@@ -77,9 +78,12 @@ impl StateReports {
         self.last_event_ids[index] = None;
     }
 
-    /// Returns the collected events of this kind.
+    /// Returns the collected events of this kind. Those that an agent kept across a restart were read
+    /// twice, and count once.
     pub fn of_kind(&self, kind: &str) -> Vec<&StateReport> {
-        self.reports.iter().filter(|verdict| verdict.kind == kind).collect()
+        let mut seen = BTreeSet::new();
+        let reports = self.reports.iter().filter(|it| it.kind == kind);
+        reports.filter(|it| seen.insert((&it.reporter, &it.at, &it.message))).collect()
     }
 
     /// Reads the new events like [`StateReports::read_new_events`], and returns the collection.
