@@ -144,7 +144,7 @@ async fn run_subprocess(job: &SubprocessJob<&RenderJob>) -> io::Result<RenderOut
         Runner::new(command, RENDER_TIMEOUT).input(&request).redirect_stderr(Stdio::null());
     let render_error = |why: &str| Ok(RenderOutcome::Wrong(why.to_owned()));
     match runner.capture(OUTCOME_BYTES_MAX).await {
-        Ok(ended) if ended.is_input_cut => {
+        Ok(ended) if ended.is_input_cut && !ended.status.success() => {
             render_error("the template's input is too large to render into one file")
         }
         Ok(ended) if ended.status.success() => Ok(serde_json::from_slice(&ended.stdout)?),
@@ -432,5 +432,13 @@ mod tests {
         let silent =
             Vec::from_iter(uses.split("; ").filter(|expression| render(expression).is_ok()));
         assert_eq!(silent, [""; 0]);
+    }
+
+    /// Here the subprocess is the test program, which succeeds without reading its input. The input
+    /// exceeds a pipe's buffer, so writing it always fails.
+    #[tokio::test]
+    async fn subprocess_that_ignores_its_input_is_no_fault_of_the_template() {
+        let template = ("templates/a".to_owned(), "x".repeat(2 << 20));
+        assert_eq!(find_syntax_error(&[template]).await, None);
     }
 }
