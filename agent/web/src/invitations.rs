@@ -48,7 +48,7 @@ pub(super) struct InviteForm {
     names: String,
     strict: Option<bool>,
     apart: Option<bool>,
-    /// A random number in hex, which tells a repeated submission from a new one.
+    /// A random number in hex, which identifies this submission, so that a repeat is detected.
     once: String,
 }
 

@@ -51,12 +51,12 @@ pub(crate) async fn render_refusals(
         scopes.extend(fields.remove("nodes"));
         parent = fields.get("zone").and_then(Value::as_str).map(str::to_owned);
     }
-    let is_meant = |member: &&Member| {
+    let is_in_scope = |member: &&Member| {
         let mut lists = scopes.iter().filter_map(Value::as_array);
         lists.all(|nodes| nodes.iter().any(|it| *it == member.name || *it == member.id))
     };
     let (mut refusing, mut unchecked) = (BTreeMap::<&str, Vec<&str>>::new(), Vec::new());
-    for member in view.current_members().filter(is_meant) {
+    for member in view.current_members().filter(is_in_scope) {
         match verdicts.iter().find(|it| it.id == member.id).map(|it| it.refusal.as_deref()) {
             Some(Some(why)) => refusing.entry(why).or_default().push(&member.name),
             Some(None) => {}

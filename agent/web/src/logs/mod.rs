@@ -89,7 +89,7 @@ async fn show_guest_log(
 struct Selection {
     /// Lowercase text that the lines contain.
     filter: String,
-    /// Later lines are left out, so that new ones do not shift the pages.
+    /// Later lines are left out, so that new ones do not shift the pagination.
     until_ms: Option<u64>,
     /// The number of pages of newer lines.
     page: usize,
