@@ -7,7 +7,7 @@ pub use peerage_model::resources::alerts::{Alert, AlertKind, AlertLevel, AlertSt
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{JsonResponse, Method, Operation, WRITE_TIMEOUT};
+use super::{JsonResponse, Method, Operation, Recording, WRITE_TIMEOUT};
 
 /// Lists a node's alerts about its disks, file systems, storages, memory and CPU.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -52,6 +52,7 @@ impl Operation for AcknowledgeAlert {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "hosts/{node}/alerts";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::As("node.acknowledge");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)

@@ -7,7 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::settings::{Document, Fields, write_timeout};
-use super::{JsonResponse, Method, Operation, Span, Wait, WaitOutcome, deserialize_flag};
+use super::{
+    JsonResponse, Method, Operation, Recording, Span, Wait, WaitOutcome, deserialize_flag,
+};
 
 /// Maximum size of one request's JSON, in bytes.
 pub const APPLY_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -37,6 +39,7 @@ impl Operation for ApplyDocuments {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "apply";
     const VERB: Verb = Verb::modify(Area::Settings);
+    const TASK: Recording = Recording::As("settings.apply");
     const QUERY: &'static [&'static str] = &["prune", "dry_run", "wait", "timeout"];
     const BODY_BYTES_MAX: usize = APPLY_BYTES_MAX;
     const IS_ON_ITS_WAY: Option<fn(&Applied) -> bool> =

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{HasDetails, Item, JsonResponse, Listed, Method, Operation};
+use super::{HasDetails, Item, JsonResponse, Listed, Method, Operation, Recording};
 
 /// Queries each node for whether it has a document and whether it has applied it. A member that
 /// does not respond within two seconds is listed as such.
@@ -146,6 +146,7 @@ impl Operation for TestTarget {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "test/{*path}";
     const VERB: Verb = Verb::modify(Area::Settings);
+    const TASK: Recording = Recording::As("settings.test");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Setting(&self.path)

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::settings::{Fields, WriteOutcome, write_timeout};
-use super::{Item, JsonResponse, Listed, Method, Operation, Span, Wait};
+use super::{Item, JsonResponse, Listed, Method, Operation, Recording, Span, Wait};
 
 /// Lists the documents whose secrets are withheld until their destination is approved.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -68,6 +68,7 @@ impl Operation for ApproveDestination {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "approvals/{*path}";
     const VERB: Verb = Verb::modify(Area::Settings);
+    const TASK: Recording = Recording::As("secret.approve");
     const QUERY: &'static [&'static str] = &["wait", "timeout"];
     const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);
     const STAMP: Option<fn(&WriteOutcome) -> &str> = Some(|written| &written.etag);

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::settings::{WrittenChange, write_timeout};
 use super::{
-    Item, JsonResponse, Listed, Method, Named, Operation, Since, Span, Wait, WaitOutcome,
-    deserialize_flag,
+    Item, JsonResponse, Listed, Method, Named, Operation, Recording, Since, Span, Wait,
+    WaitOutcome, deserialize_flag,
 };
 
 /// Lists the changes that a node has signed, newest first: settings writes, member admissions and
@@ -124,6 +124,7 @@ impl Operation for RevertNodeChanges {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "deeds/{node}";
     const VERB: Verb = Verb::modify(Area::Settings);
+    const TASK: Recording = Recording::As("settings.revert");
     const QUERY: &'static [&'static str] = &["wait", "timeout"];
     const IS_ON_ITS_WAY: Option<fn(&NodeRevertOutcome) -> bool> =
         Some(|taken| !taken.wait.met && !taken.dry_run);

@@ -12,7 +12,7 @@ use peerage_model::access::{PASSWORD_CHARS_MIN, PasswordError, check_password};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{JsonResponse, Method, Named, Operation, Raw, deserialize_flag};
+use super::{JsonResponse, Method, Named, Operation, Raw, Recording, deserialize_flag};
 
 /// Maximum number of backup bytes per request, before Base64 encoding adds a third.
 pub const PART_BYTES_MAX: usize = 1024 * 1024;
@@ -38,6 +38,7 @@ impl Operation for MakeBackup {
     // A backup contains everything, including password hashes, so it requires the privilege to
     // manage access.
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("cluster.backup");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -78,6 +79,7 @@ impl Operation for MakeEncryptedBackup {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "backup/encrypted";
     const VERB: Verb = MakeBackup::VERB;
+    const TASK: Recording = Recording::As("cluster.backup");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -104,6 +106,7 @@ impl Operation for SendBackup {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "restore/parts";
     const VERB: Verb = Verb::modify(Area::DataCenter);
+    const TASK: Recording = Recording::Never;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -138,6 +141,7 @@ impl Operation for Restore {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "restore";
     const VERB: Verb = Verb::modify(Area::DataCenter);
+    const TASK: Recording = Recording::As("cluster.restore");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root

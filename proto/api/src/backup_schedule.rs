@@ -6,7 +6,7 @@ use peerage_model::access::{Area, Resource, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{HasDetails, JsonResponse, Method, Operation, Span};
+use super::{HasDetails, JsonResponse, Method, Operation, Recording, Span};
 
 /// Shows the schedule of backups, or null if there is none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -56,6 +56,7 @@ impl Operation for SetBackupSchedule {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "backup-schedule";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("backup-schedule.set");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -98,6 +99,7 @@ impl Operation for ConfigureBackups {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "backup-schedule";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("backup-schedule.set");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -121,6 +123,7 @@ impl Operation for RemoveBackupSchedule {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "backup-schedule";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("backup-schedule.remove");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root

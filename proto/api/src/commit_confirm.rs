@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::settings::UnconfirmedChange;
 use super::settings::{WriteOutcome, write_timeout};
-use super::{JsonResponse, Method, Operation, Span, Wait};
+use super::{JsonResponse, Method, Operation, Recording, Span, Wait};
 
 /// Confirms the trial changes of a document, making them permanent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -32,6 +32,7 @@ impl Operation for ConfirmTrial {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "confirm/{*path}";
     const VERB: Verb = Verb::modify(Area::Settings);
+    const TASK: Recording = Recording::As("settings.confirm");
     const QUERY: &'static [&'static str] = &["wait", "timeout"];
     const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);
     const STAMP: Option<fn(&WriteOutcome) -> &str> = Some(|written| &written.etag);

@@ -11,7 +11,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
 use super::operation::InTable;
-use super::{Method, Operation, Shape};
+use super::{Method, Operation, Recording, Shape, TaskSpec};
 
 /// The request `O`, answered with [`HasDetails::Details`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +42,7 @@ where
     const METHOD: Method = O::METHOD;
     const PATH: &'static str = O::PATH;
     const VERB: Verb = O::VERB;
+    const TASK: Recording = O::TASK;
     const QUERY: &'static [&'static str] = O::QUERY;
     const BODY_BYTES_MAX: usize = O::BODY_BYTES_MAX;
     const ASKS_OTHERS: bool = O::ASKS_OTHERS;
@@ -57,6 +58,10 @@ where
 
     fn is_dry_run(&self) -> bool {
         self.0.is_dry_run()
+    }
+
+    fn task(&self) -> Option<TaskSpec<'_>> {
+        self.0.task()
     }
 
     fn patience(&self) -> Duration {

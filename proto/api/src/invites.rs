@@ -12,7 +12,8 @@ use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
-    Item, JsonResponse, Listed, Method, Named, Operation, READ_TIMEOUT, Span, deserialize_flag,
+    Item, JsonResponse, Listed, Method, Named, Operation, READ_TIMEOUT, Recording, Span,
+    deserialize_flag,
 };
 
 pub use peerage_cluster::invitation::{Progress, progress, without_command};
@@ -156,6 +157,7 @@ impl Operation for CreateInvite {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "invites";
     const VERB: Verb = Verb::INVITE;
+    const TASK: Recording = Recording::As("invite.create");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -244,6 +246,7 @@ impl Operation for RevokeInvite {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "invites/{id}";
     const VERB: Verb = Verb::INVITE;
+    const TASK: Recording = Recording::As("invite.revoke");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -263,6 +266,7 @@ impl Operation for Inspect {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "inspect";
     const VERB: Verb = Verb::audit(Area::DataCenter);
+    const TASK: Recording = Recording::Never;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::members::MemberState;
 use super::{
-    Item, JsonResponse, Listed, Method, Operation, Span, deserialize_flag,
+    Item, JsonResponse, Listed, Method, Operation, Recording, Span, deserialize_flag,
     deserialize_positive_count,
 };
 
@@ -127,6 +127,7 @@ impl Operation for SetLinks {
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "links";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::As("links.set");
 
     fn resource(&self) -> Resource<'_> {
         Resource::ThisNode
@@ -143,6 +144,7 @@ impl Operation for ConfirmLinks {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "links";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::As("links.confirm");
 
     fn resource(&self) -> Resource<'_> {
         Resource::ThisNode
@@ -192,6 +194,7 @@ impl Operation for ResetLinks {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "links";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::As("links.reset");
 
     fn resource(&self) -> Resource<'_> {
         Resource::ThisNode

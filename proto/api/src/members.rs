@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::target::{Key, Subject};
-use super::{Item, JsonResponse, Listed, Method, Operation, deserialize_flag};
+use super::{Item, JsonResponse, Listed, Method, Operation, Recording, deserialize_flag};
 
 /// Lists the members, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -229,6 +229,7 @@ impl Operation for RenameMember {
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "members/{node}";
     const VERB: Verb = Verb::modify(Area::Member);
+    const TASK: Recording = Recording::As("node.rename");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)
@@ -260,6 +261,7 @@ impl Operation for AcceptMember {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "members/{node}/accept";
     const VERB: Verb = Verb::modify(Area::Member);
+    const TASK: Recording = Recording::As("node.accept");
     const THROUGH_NODES: bool = false;
 
     fn resource(&self) -> Resource<'_> {
@@ -300,6 +302,7 @@ impl Operation for RemoveMember {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "members/{node}";
     const VERB: Verb = Verb::modify(Area::Member);
+    const TASK: Recording = Recording::As("node.remove");
     const THROUGH_NODES: bool = false;
 
     fn resource(&self) -> Resource<'_> {

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::settings::SettingsUsage;
-use super::{JsonResponse, Method, Named, Operation, deserialize_flag};
+use super::{JsonResponse, Method, Named, Operation, Recording, deserialize_flag};
 
 /// Returns the status of this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -197,6 +197,7 @@ impl Operation for CreateDataCenter {
     const METHOD: Method = Create::METHOD;
     const PATH: &'static str = Create::PATH;
     const VERB: Verb = Create::VERB;
+    const TASK: Recording = Create::TASK;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -216,6 +217,7 @@ impl Operation for Create {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "create";
     const VERB: Verb = Verb::modify(Area::DataCenter);
+    const TASK: Recording = Recording::As("cluster.create");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -244,6 +246,7 @@ impl Operation for RenameDataCenter {
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "datacenter";
     const VERB: Verb = Verb::modify(Area::DataCenter);
+    const TASK: Recording = Recording::As("cluster.rename");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -286,6 +289,7 @@ impl Operation for Join {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "join";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::As("cluster.join");
 
     fn resource(&self) -> Resource<'_> {
         Resource::ThisNode
@@ -323,6 +327,7 @@ impl Operation for CheckJoin {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "join/check";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::Never;
 
     fn resource(&self) -> Resource<'_> {
         Resource::ThisNode
@@ -391,6 +396,7 @@ impl Operation for Meet {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "meet";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::As("cluster.reconnect");
 
     fn resource(&self) -> Resource<'_> {
         Resource::ThisNode
@@ -440,6 +446,7 @@ impl Operation for Leave {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "leave";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::As("cluster.leave");
     const THROUGH_NODES: bool = false;
     const QUERY: &'static [&'static str] = &["force"];
 
@@ -463,6 +470,7 @@ impl Operation for ResetIdentity {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "reset";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::As("node.reset");
     const THROUGH_NODES: bool = false;
 
     fn resource(&self) -> Resource<'_> {

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{BODY_BYTES_MAX, READ_TIMEOUT, WRITE_TIMEOUT};
+use super::{BODY_BYTES_MAX, READ_TIMEOUT, Recording, TaskSpec, WRITE_TIMEOUT};
 
 /// The HTTP method of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +64,9 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
     /// The privilege that the operation requires. A caller that lacks it on every resource is
     /// rejected before the request body is read.
     const VERB: Verb;
+    /// How the operation appears in the task log. Each one that is not read-only declares this.
+    #[doc(hidden)]
+    const TASK: Recording = Recording::Undeclared;
     /// The fields that are query parameters even though the request has a body.
     const QUERY: &'static [&'static str] = &[];
     /// Maximum size of the body, in bytes.
@@ -103,6 +106,13 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
     /// Returns whether the request only asks what it would do.
     fn is_dry_run(&self) -> bool {
         false
+    }
+
+    /// Returns the task as which this request is recorded, unless it is a dry run. An operation
+    /// overrides this if its task depends on its fields.
+    #[doc(hidden)]
+    fn task(&self) -> Option<TaskSpec<'_>> {
+        Self::TASK.spec()
     }
 
     /// Returns the timeout for the response to begin, after which a client assumes that the agent

@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::audit::{LostField, RevertedDocument};
 use super::settings::write_timeout;
-use super::{JsonResponse, Method, Operation, Since, Span, Wait, WaitOutcome, deserialize_flag};
+use super::{
+    JsonResponse, Method, Operation, Recording, Since, Span, Wait, WaitOutcome, deserialize_flag,
+};
 
 /// Rolls all settings back to a point in time. Documents created since then are removed. The
 /// rollback consists of ordinary changes, so it can be reverted too.
@@ -37,6 +39,7 @@ impl Operation for RevertSettings {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "revert";
     const VERB: Verb = Verb::modify(Area::Settings);
+    const TASK: Recording = Recording::As("settings.revert");
     const QUERY: &'static [&'static str] = &["wait", "timeout"];
     const IS_ON_ITS_WAY: Option<fn(&RollbackOutcome) -> bool> =
         Some(|outcome| !outcome.wait.met && !outcome.dry_run);

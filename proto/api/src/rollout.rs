@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::updates::NODES_TIMEOUT;
-use super::{HasDetails, JsonResponse, Method, Operation};
+use super::{HasDetails, JsonResponse, Method, Operation, Recording, TaskSpec};
 
 /// Shows the latest rollout, or null if there has been none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -55,6 +55,7 @@ impl Operation for StartRollout {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "rollout";
     const VERB: Verb = Verb::ROLLOUT;
+    const TASK: Recording = Recording::As("rollout.start");
     const ASKS_OTHERS: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -67,6 +68,10 @@ impl Operation for StartRollout {
 
     fn is_dry_run(&self) -> bool {
         self.dry_run
+    }
+
+    fn task(&self) -> Option<TaskSpec<'_>> {
+        Some(TaskSpec { target: Some(&self.command), ..Self::TASK.spec()? })
     }
 }
 
@@ -103,6 +108,7 @@ impl Operation for CreateRollout {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "rollout";
     const VERB: Verb = Verb::ROLLOUT;
+    const TASK: Recording = Recording::As("rollout.start");
     const ASKS_OTHERS: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -115,6 +121,10 @@ impl Operation for CreateRollout {
 
     fn is_dry_run(&self) -> bool {
         self.dry_run
+    }
+
+    fn task(&self) -> Option<TaskSpec<'_>> {
+        Some(TaskSpec { target: Some(&self.command), ..Self::TASK.spec()? })
     }
 }
 
@@ -134,6 +144,7 @@ impl Operation for PauseRollout {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "rollout/pause";
     const VERB: Verb = Verb::ROLLOUT;
+    const TASK: Recording = Recording::As("rollout.pause");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -158,6 +169,7 @@ impl Operation for ContinueRollout {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "rollout/continue";
     const VERB: Verb = Verb::ROLLOUT;
+    const TASK: Recording = Recording::As("rollout.continue");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -174,6 +186,7 @@ impl Operation for CancelRollout {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "rollout/cancel";
     const VERB: Verb = Verb::ROLLOUT;
+    const TASK: Recording = Recording::As("rollout.cancel");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    Item, JsonResponse, Large, Listed, Method, Operation, Since, Span, WAIT_DEFAULT, WRITE_TIMEOUT,
-    Wait, WaitOutcome, deserialize_flag,
+    Item, JsonResponse, Large, Listed, Method, Operation, Recording, Since, Span, WAIT_DEFAULT,
+    WRITE_TIMEOUT, Wait, WaitOutcome, deserialize_flag,
 };
 
 /// The fields of a document, as JSON values by name.
@@ -188,6 +188,7 @@ impl Operation for SetFields {
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "settings/{*path}";
     const VERB: Verb = Verb::modify(Area::Settings);
+    const TASK: Recording = Recording::As("settings.set");
     const QUERY: &'static [&'static str] = &["wait", "timeout", "try_for"];
     const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);
     const STAMP: Option<fn(&WriteOutcome) -> &str> = Some(|written| &written.etag);
@@ -225,6 +226,7 @@ impl Operation for RemoveDocument {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "settings/{*path}";
     const VERB: Verb = Verb::modify(Area::Settings);
+    const TASK: Recording = Recording::As("settings.remove");
     const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);
 
     fn resource(&self) -> Resource<'_> {
@@ -261,6 +263,7 @@ impl Operation for Revert {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "revert/{*path}";
     const VERB: Verb = Verb::modify(Area::Settings);
+    const TASK: Recording = Recording::As("settings.revert");
     const QUERY: &'static [&'static str] = &["wait", "timeout"];
     const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);
     const STAMP: Option<fn(&WriteOutcome) -> &str> = Some(|written| &written.etag);
@@ -398,6 +401,7 @@ impl Operation for SettleConflict {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "settle/{*path}";
     const VERB: Verb = Verb::modify(Area::Settings);
+    const TASK: Recording = Recording::As("settings.resolve");
     const QUERY: &'static [&'static str] = &["wait", "timeout"];
     const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);
     const STAMP: Option<fn(&WriteOutcome) -> &str> = Some(|written| &written.etag);
@@ -509,6 +513,7 @@ impl Operation for CompactSettings {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "settings-compact";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::As("settings.compact");
 
     fn resource(&self) -> Resource<'_> {
         Resource::ThisNode

@@ -6,7 +6,7 @@
 use std::io::Cursor;
 use std::time::Duration;
 
-use peerage_api::{ApiError, ErrorCode, Method, Operation};
+use peerage_api::{ApiError, ErrorCode, Operation, TaskSpec};
 use peerage_model::access::{Area, Caller, Resource, Right, Verb, decide};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use serde::Serialize;
@@ -14,82 +14,6 @@ use serde_json::Value;
 
 use super::rights::authorize_operation;
 use super::{Agent, ApiResult, Reply, ReplyShape, Serve};
-
-/// The action of each operation. Power actions and drains are recorded by the node that runs them.
-const ACTIONS: &[(Method, &str, &str)] = &[
-    (Method::Post, "create", "cluster.create"),
-    (Method::Patch, "datacenter", "cluster.rename"),
-    (Method::Post, "join", "cluster.join"),
-    (Method::Post, "meet", "cluster.reconnect"),
-    (Method::Post, "leave", "cluster.leave"),
-    (Method::Post, "reset", "node.reset"),
-    (Method::Post, "backup", "cluster.backup"),
-    (Method::Post, "backup/encrypted", "cluster.backup"),
-    (Method::Post, "restore", "cluster.restore"),
-    (Method::Patch, "members/{node}", "node.rename"),
-    (Method::Post, "members/{node}/accept", "node.accept"),
-    (Method::Delete, "members/{node}", "node.remove"),
-    (Method::Patch, "members/{node}/tags", "node.tag"),
-    (Method::Post, "members/{node}/drain", "node.maintenance"),
-    (Method::Post, "members/{node}/resume", "node.resume"),
-    (Method::Patch, "guests/{node}/{engine}/{key}/tags", "guest.tag"),
-    (Method::Post, "hosts/{node}/alerts", "node.acknowledge"),
-    (Method::Post, "rollout", "rollout.start"),
-    (Method::Post, "rollout/pause", "rollout.pause"),
-    (Method::Post, "rollout/continue", "rollout.continue"),
-    (Method::Post, "rollout/cancel", "rollout.cancel"),
-    (Method::Post, "backup-schedule", "backup-schedule.set"),
-    (Method::Delete, "backup-schedule", "backup-schedule.remove"),
-    (Method::Patch, "links", "links.set"),
-    (Method::Post, "links", "links.confirm"),
-    (Method::Delete, "links", "links.reset"),
-    (Method::Post, "invites", "invite.create"),
-    (Method::Delete, "invites/{id}", "invite.revoke"),
-    (Method::Post, "approvals/{*path}", "secret.approve"),
-    (Method::Patch, "settings/{*path}", "settings.set"),
-    (Method::Delete, "settings/{*path}", "settings.remove"),
-    (Method::Post, "confirm/{*path}", "settings.confirm"),
-    (Method::Post, "test/{*path}", "settings.test"),
-    (Method::Post, "apply", "settings.apply"),
-    (Method::Post, "revert/{*path}", "settings.revert"),
-    (Method::Post, "revert", "settings.revert"),
-    (Method::Post, "deeds/{node}", "settings.revert"),
-    (Method::Post, "settle/{*path}", "settings.resolve"),
-    (Method::Post, "settings-compact", "settings.compact"),
-    (Method::Post, "acme/accounts/{name}", "acme-account.add"),
-    (Method::Patch, "acme/accounts/{name}", "acme-account.set"),
-    (Method::Post, "acme/accounts/{name}/rollover", "acme-account.rollover"),
-    (Method::Post, "acme/accounts/{name}/deactivate", "acme-account.deactivate"),
-    (Method::Delete, "acme/accounts/{name}", "acme-account.remove"),
-    (Method::Post, "acme/plugins/{name}", "acme-plugin.set"),
-    (Method::Post, "acme/plugins/{name}/test", "acme-plugin.test"),
-    (Method::Delete, "acme/plugins/{name}", "acme-plugin.remove"),
-    (Method::Post, "certs/{name}", "cert.set"),
-    (Method::Post, "certs/{name}/order", "cert.request"),
-    (Method::Post, "certs/{name}/revoke", "cert.revoke"),
-    (Method::Post, "certs/{name}/import", "cert.import"),
-    (Method::Delete, "certs/{name}", "cert.remove"),
-    (Method::Post, "ca", "ca.create"),
-    (Method::Post, "ca/rotate", "ca.rotate"),
-    (Method::Post, "access/users", "user.add"),
-    (Method::Patch, "access/users/{user}", "user.set"),
-    (Method::Delete, "access/users/{user}", "user.remove"),
-    (Method::Post, "access/users/{user}/password", "user.password"),
-    (Method::Post, "access/users/{user}/totp", "user.totp"),
-    (Method::Post, "access/users/{user}/sign-out", "user.sign-out"),
-    (Method::Post, "access/groups", "group.add"),
-    (Method::Patch, "access/groups/{group}", "group.set"),
-    (Method::Delete, "access/groups/{group}", "group.remove"),
-    (Method::Post, "access/roles", "role.add"),
-    (Method::Patch, "access/roles/{role}", "role.set"),
-    (Method::Delete, "access/roles/{role}", "role.remove"),
-    (Method::Post, "access/grants", "grant.add"),
-    (Method::Delete, "access/grants/{id}", "grant.remove"),
-    (Method::Post, "access/tokens", "token.create"),
-    (Method::Delete, "access/tokens/{token}", "token.revoke"),
-    (Method::Post, "ui", "sign-in.link"),
-    (Method::Delete, "access/sessions/{id}", "session.end"),
-];
 
 /// The fields that name what an operation on users and permissions applies to.
 const ACCESS_TARGETS: [&str; 9] =
@@ -150,13 +74,12 @@ impl Agent {
         O: Operation<Answer: ReplyShape>,
         Self: Serve<O>,
     {
-        let action = action_of(O::METHOD, O::PATH).filter(|_| !request.is_dry_run());
-        let mut recording = action.and_then(|action| {
+        let spec = request.task().filter(|_| !request.is_dry_run());
+        let is_rate_limited = spec.is_some_and(|it| it.is_rate_limited);
+        let mut recording = spec.map(|spec| {
             let fields = small_fields(&request);
-            let task = self
-                .describe_task(action, caller, request.right(), &fields)?
-                .by(&self.caller_label(caller));
-            Some((self.node.tasks().begin_unlisted(task), fields))
+            let task = self.describe_task(spec, caller, request.right(), &fields);
+            (self.node.tasks().begin_unlisted(task.by(&self.caller_label(caller))), fields)
         });
         let listing = async {
             if let Some((task, _)) = &mut recording {
@@ -173,8 +96,7 @@ impl Agent {
         if let Some((task, fields)) = recording {
             match &result {
                 Ok(_) => task.end(TaskStatus::Ok, &changed_fields(&fields)),
-                // A rate limit must also limit the records.
-                Err(error) if error.code == ErrorCode::Busy && O::PATH == "ui" => task.discard(),
+                Err(error) if error.code == ErrorCode::Busy && is_rate_limited => task.discard(),
                 Err(error) if unrecorded.contains(&error.code) => task.discard(),
                 Err(error) => task.end(TaskStatus::Failed, &masked_error(error, &fields)),
             }
@@ -184,22 +106,11 @@ impl Agent {
 
     fn describe_task(
         &self,
-        action: &str,
+        spec: TaskSpec<'_>,
         caller: &Caller,
         right: Right<'_>,
         fields: &Value,
-    ) -> Option<TaskRecord> {
-        if matches!(action, "node.maintenance" | "node.resume") && fields["mark_only"] != true {
-            return None;
-        }
-        // This only proposes a key, and changes nothing.
-        if action == "user.totp"
-            && fields.is_object()
-            && fields["key"].is_null()
-            && fields["off"] != true
-        {
-            return None;
-        }
+    ) -> TaskRecord {
         // A node is recorded by its name at that time, and its ID decides who sees the task.
         let node = |name: &str| {
             let roster = self.node.membership().map(|it| it.roster());
@@ -210,9 +121,6 @@ impl Agent {
         let own = (self.node.name(), self.node.id());
         let of_node = |(name, id)| (name, format!("node/{id}"));
         let (target, subject) = match (right.verb.area, right.on) {
-            _ if action == "rollout.start" => {
-                (fields["command"].as_str().unwrap_or_default().to_owned(), "cluster".to_owned())
-            }
             (Area::Access, on) => {
                 let named = Vec::from_iter(
                     ACCESS_TARGETS
@@ -223,7 +131,6 @@ impl Agent {
                 // Any user may manage their own credentials, as often as they like.
                 let policy = self.sign_in.rights().policy();
                 let is_self_service = right.verb == Verb::KEYS
-                    && action != "sign-in.link"
                     && !decide(&policy, caller, Verb::KEYS.on(Resource::Access)).allows();
                 (
                     if named.is_empty() && on == Resource::Own { own.0 } else { named.join(" ") },
@@ -251,12 +158,9 @@ impl Agent {
             }
             _ => (own.0, "cluster".to_owned()),
         };
-        Some(TaskRecord::new(action, &target, subject))
+        let subject = spec.subject.map_or(subject, str::to_owned);
+        TaskRecord::new(spec.action, spec.target.unwrap_or(&target), subject)
     }
-}
-
-fn action_of(method: Method, path: &str) -> Option<&'static str> {
-    ACTIONS.iter().find(|it| it.0 == method && it.1 == path).map(|it| it.2)
 }
 
 /// Returns the fields of a request, or null if it is large.
@@ -320,32 +224,19 @@ fn masked_error(error: &ApiError, fields: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use peerage_api::operations;
+    use peerage_api::{Recording, operations};
     use serde_json::json;
 
     use super::*;
 
     #[test]
-    fn every_operation_that_changes_something_has_an_action() {
-        let mut unrecorded = Vec::new();
-        macro_rules! check {
-            ($($operation:ty),*) => {$(
-                if !<$operation>::METHOD.is_read_only() && action_of(<$operation>::METHOD, <$operation>::PATH).is_none() {
-                    unrecorded.push(<$operation>::PATH);
-                }
-            )*};
+    fn every_changing_operation_declares_a_task_or_that_it_has_none() {
+        macro_rules! declarations {
+            ($($it:ty),*) => { [$((<$it>::METHOD, <$it>::PATH, <$it>::TASK)),*] };
         }
-        operations!(check);
-        assert_eq!(
-            unrecorded,
-            [
-                "join/check",
-                "restore/parts",
-                "guests/{node}/{engine}/{key}/power",
-                "inspect",
-                "certs/{name}/plan"
-            ]
-        );
+        for (method, path, task) in operations!(declarations) {
+            assert!(method.is_read_only() || task != Recording::Undeclared, "{method:?} {path}");
+        }
     }
 
     #[test]

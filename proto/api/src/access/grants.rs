@@ -4,7 +4,7 @@ use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{HasDetails, Item, JsonResponse, Listed, Method, Operation, Span};
+use crate::{HasDetails, Item, JsonResponse, Listed, Method, Operation, Recording, Span};
 
 /// Lists the grants visible to the caller, default grants first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -117,6 +117,7 @@ impl Operation for AddGrant {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/grants";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("grant.add");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Path(&self.path)
@@ -140,6 +141,7 @@ impl Operation for RemoveGrant {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/grants/{id}";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("grant.remove");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Grant(&self.id)

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Gone;
-use crate::{Item, JsonResponse, Listed, Method, Operation};
+use crate::{Item, JsonResponse, Listed, Method, Operation, Recording};
 
 /// Lists the groups, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -62,6 +62,7 @@ impl Operation for AddGroup {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/groups";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("group.add");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -89,6 +90,7 @@ impl Operation for SetGroup {
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "access/groups/{group}";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("group.set");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -108,6 +110,7 @@ impl Operation for RemoveGroup {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/groups/{group}";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("group.remove");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -174,6 +177,7 @@ impl Operation for AddRole {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/roles";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("role.add");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -199,6 +203,7 @@ impl Operation for SetRole {
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "access/roles/{role}";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("role.set");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -218,6 +223,7 @@ impl Operation for RemoveRole {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/roles/{role}";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("role.remove");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root

@@ -4,7 +4,7 @@ use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Item, JsonResponse, Listed, Method, Operation};
+use crate::{Item, JsonResponse, Listed, Method, Operation, Recording, TaskSpec};
 
 /// Returns the caller's identity and privileges.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -62,9 +62,14 @@ impl Operation for MakeLink {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "ui";
     const VERB: Verb = Verb::KEYS;
+    const TASK: Recording = Recording::As("sign-in.link");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Own
+    }
+
+    fn task(&self) -> Option<TaskSpec<'_>> {
+        Some(TaskSpec { subject: Some("access"), is_rate_limited: true, ..Self::TASK.spec()? })
     }
 }
 
@@ -153,6 +158,7 @@ impl Operation for EndSession {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/sessions/{id}";
     const VERB: Verb = Verb::KEYS;
+    const TASK: Recording = Recording::As("session.end");
 
     fn resource(&self) -> Resource<'_> {
         self.user.as_deref().map_or(Resource::Own, Resource::Account)
@@ -172,6 +178,7 @@ impl Operation for SignOut {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/users/{user}/sign-out";
     const VERB: Verb = Verb::KEYS;
+    const TASK: Recording = Recording::As("user.sign-out");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Account(&self.user)

@@ -4,7 +4,7 @@ use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Item, JsonResponse, Listed, Method, Operation, Span};
+use crate::{Item, JsonResponse, Listed, Method, Operation, Recording, Span};
 
 /// Lists the tokens that the caller may see, without their secrets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -81,6 +81,7 @@ impl Operation for CreateToken {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/tokens";
     const VERB: Verb = Verb::KEYS;
+    const TASK: Recording = Recording::As("token.create");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Account(&self.user)
@@ -116,6 +117,7 @@ impl Operation for RevokeToken {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/tokens/{token}";
     const VERB: Verb = Verb::KEYS;
+    const TASK: Recording = Recording::As("token.revoke");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Token(&self.token)

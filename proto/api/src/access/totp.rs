@@ -4,7 +4,7 @@ use peerage_model::access::{Resource, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{JsonResponse, Method, Operation};
+use crate::{JsonResponse, Method, Operation, Recording, TaskSpec};
 
 /// Enables or disables TOTP for a user. Without `key`, returns a new key for the authenticator app
 /// and changes nothing. With that key and a current code from the app, enables TOTP.
@@ -38,9 +38,15 @@ impl Operation for SetTotp {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/users/{user}/totp";
     const VERB: Verb = Verb::KEYS;
+    const TASK: Recording = Recording::As("user.totp");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Account(&self.user)
+    }
+
+    fn task(&self) -> Option<TaskSpec<'_>> {
+        // Otherwise the request only proposes a key, and changes nothing.
+        Self::TASK.spec().filter(|_| self.key.is_some() || self.off)
     }
 }
 

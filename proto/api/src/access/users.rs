@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Gone;
 use super::Token;
-use crate::{Item, JsonResponse, Listed, Method, Operation, Span};
+use crate::{Item, JsonResponse, Listed, Method, Operation, Recording, Span};
 
 /// Lists the users visible to the caller, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -78,6 +78,7 @@ impl Operation for AddUser {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/users";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("user.add");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Access
@@ -117,6 +118,7 @@ impl Operation for SetUser {
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "access/users/{user}";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("user.set");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Account(&self.user)
@@ -143,6 +145,7 @@ impl Operation for RemoveUser {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/users/{user}";
     const VERB: Verb = Verb::modify(Area::Access);
+    const TASK: Recording = Recording::As("user.remove");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Account(&self.user)
@@ -178,6 +181,7 @@ impl Operation for ChangePassword {
     const METHOD: Method = SetPassword::METHOD;
     const PATH: &'static str = SetPassword::PATH;
     const VERB: Verb = SetPassword::VERB;
+    const TASK: Recording = SetPassword::TASK;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Account(&self.user)
@@ -225,6 +229,7 @@ impl Operation for SetPassword {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/users/{user}/password";
     const VERB: Verb = Verb::KEYS;
+    const TASK: Recording = Recording::As("user.password");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Account(&self.user)

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{CA_TIMEOUT, Dropped};
-use crate::{Item, JsonResponse, Listed, Method, Operation};
+use crate::{Item, JsonResponse, Listed, Method, Operation, Recording};
 
 /// Lists the ACME accounts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -70,6 +70,7 @@ impl Operation for AddAccount {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/accounts/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("acme-account.add");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert("")
@@ -95,6 +96,7 @@ impl Operation for UpdateAccount {
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "acme/accounts/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("acme-account.set");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert("")
@@ -119,6 +121,7 @@ impl Operation for RolloverAccount {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/accounts/{name}/rollover";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("acme-account.rollover");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert("")
@@ -143,6 +146,7 @@ impl Operation for DeactivateAccount {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/accounts/{name}/deactivate";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("acme-account.deactivate");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert("")
@@ -166,6 +170,7 @@ impl Operation for RemoveAccount {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "acme/accounts/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("acme-account.remove");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert("")

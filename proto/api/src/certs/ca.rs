@@ -4,7 +4,7 @@ use peerage_model::access::{Area, Resource, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{JsonResponse, Method, Operation};
+use crate::{JsonResponse, Method, Operation, Recording};
 
 /// Shows the internal CA, with the root certificates to trust.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -39,6 +39,7 @@ impl Operation for InitCa {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "ca";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("ca.create");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert("")
@@ -62,6 +63,7 @@ impl Operation for RotateCa {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "ca/rotate";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("ca.rotate");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert("")

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CA_TIMEOUT, Cert, Dropped, Plan};
 use crate::settings::Fields;
-use crate::{JsonResponse, Listed, Method, Operation};
+use crate::{JsonResponse, Listed, Method, Operation, Recording};
 
 /// Lists the certificates, soonest expiry first. For a per-node certificate, only the node in the
 /// worst state is included.
@@ -64,6 +64,7 @@ impl Operation for SetCert {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("cert.set");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert(&self.name)
@@ -87,6 +88,7 @@ impl Operation for PlanCert {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}/plan";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::Never;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert(&self.name)
@@ -111,6 +113,7 @@ impl Operation for OrderCert {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}/order";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("cert.request");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert(&self.name)
@@ -135,6 +138,7 @@ impl Operation for RevokeCert {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}/revoke";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("cert.revoke");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert(&self.name)
@@ -166,6 +170,7 @@ impl Operation for ImportCert {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}/import";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("cert.import");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert(&self.name)
@@ -185,6 +190,7 @@ impl Operation for RemoveCert {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "certs/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("cert.remove");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert(&self.name)

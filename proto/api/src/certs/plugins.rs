@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CA_TIMEOUT, Dropped, Finding};
 use crate::settings::Fields;
-use crate::{Item, JsonResponse, Listed, Method, Operation};
+use crate::{Item, JsonResponse, Listed, Method, Operation, Recording};
 
 /// Lists the ACME plugins.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -43,6 +43,7 @@ impl Operation for SetPlugin {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/plugins/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("acme-plugin.set");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert("")
@@ -65,6 +66,7 @@ impl Operation for TestPlugin {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/plugins/{name}/test";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("acme-plugin.test");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert("")
@@ -88,6 +90,7 @@ impl Operation for RemovePlugin {
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "acme/plugins/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);
+    const TASK: Recording = Recording::As("acme-plugin.remove");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert("")

@@ -7,7 +7,7 @@ use peerage_model::guests::{Action, DEADLINE, DEADLINE_MAX, Engine, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{JsonResponse, Method, Operation, Span, WRITE_TIMEOUT};
+use crate::{JsonResponse, Method, Operation, Recording, Span, WRITE_TIMEOUT};
 
 /// Starts, stops, restarts, kills, pauses or resumes a guest, and waits for completion. A guest
 /// that does not stop in time is reported as a failure. Only Docker and Podman kill it in that
@@ -39,6 +39,7 @@ impl Operation for PowerGuest {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/power";
     const VERB: Verb = Verb::POWER;
+    const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
@@ -97,6 +98,7 @@ impl Operation for TagGuest {
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/tags";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::As("guest.tag");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
@@ -122,6 +124,7 @@ impl Operation for TagNode {
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "members/{node}/tags";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::As("node.tag");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)

@@ -7,7 +7,7 @@ use peerage_model::guests::{Engine, Maintenance};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{JsonResponse, Method, Operation, Span};
+use crate::{JsonResponse, Method, Operation, Recording, Span, TaskSpec};
 
 /// Client timeout for draining or resuming all guests of a node. The node finishes the work even if
 /// the client times out.
@@ -43,6 +43,7 @@ impl Operation for DrainNode {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "members/{node}/drain";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)
@@ -54,6 +55,10 @@ impl Operation for DrainNode {
 
     fn is_dry_run(&self) -> bool {
         self.dry_run
+    }
+
+    fn task(&self) -> Option<TaskSpec<'_>> {
+        self.mark_only.then(|| TaskSpec::new("node.maintenance"))
     }
 }
 
@@ -81,6 +86,7 @@ impl Operation for ResumeNode {
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "members/{node}/resume";
     const VERB: Verb = Verb::modify(Area::Node);
+    const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)
@@ -92,6 +98,10 @@ impl Operation for ResumeNode {
 
     fn is_dry_run(&self) -> bool {
         self.dry_run
+    }
+
+    fn task(&self) -> Option<TaskSpec<'_>> {
+        self.mark_only.then(|| TaskSpec::new("node.resume"))
     }
 }
 
