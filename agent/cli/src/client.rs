@@ -10,13 +10,13 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::{Request, Response};
-use peerage_api::text::url_encoded;
+use peerage_api::encoding::{EncodedRequest, encode_error};
 use peerage_api::{
-    ApiError, ErrorCode, FiniteResponse, IF_MATCH, Item, LAST_EVENT_ID, Operation, Outline, Output,
-    ParamLocation, READ_TIMEOUT, ROOT, Raw, Streamed,
+    ApiError, ErrorCode, FiniteResponse, Item, Operation, Outline, Output, READ_TIMEOUT, Raw,
+    Streamed,
 };
 use peerage_base::http::HttpConnection;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -278,11 +278,6 @@ where
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
-/// Returns the error for an operation that cannot be encoded as a request.
-fn encode_error(error: &dyn std::fmt::Display) -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, format!("cannot build the request: {error}"))
-}
-
 /// Builds the HTTP request for an operation from its serialized fields. If `node` is set, the
 /// request asks the agent to forward it to that node.
 fn build_http_request(
@@ -290,75 +285,12 @@ fn build_http_request(
     outline: Outline,
     node: Option<&str>,
 ) -> Result<Request<Full<Bytes>>, ApiError> {
-    let Value::Object(mut fields) = fields else {
-        return Err(encode_error(&format_args!("{fields} is not a map")));
-    };
-    fields.retain(|_, value| !value.is_null());
-
-    let mut uri = build_url_path(outline, &mut fields, node)?;
-    let mut request = Request::builder().method(outline.method.name()).header("host", "localhost");
-    for (field, header, quote) in
-        [(IF_MATCH, "if-match", "\""), (LAST_EVENT_ID, "last-event-id", "")]
-    {
-        if let Some(value) = fields.remove(field) {
-            request = request.header(header, format!("{quote}{}{quote}", format_parameter(&value)));
-        }
+    let encoded = EncodedRequest::from_fields(fields, outline, node)?;
+    let mut request = Request::builder().method(encoded.method.name()).uri(encoded.uri);
+    for (name, value) in encoded.headers {
+        request = request.header(name, value);
     }
-    let mut separator = '?';
-    fields.retain(|name, value| {
-        let in_query = outline.param_location(name) == ParamLocation::Query;
-        if in_query {
-            uri.push(separator);
-            separator = '&';
-            uri.push_str(&url_encoded(name, false));
-            uri.push('=');
-            uri.push_str(&url_encoded(&format_parameter(value), false));
-        }
-        !in_query
-    });
-    let body = if outline.method.has_body() {
-        request = request.header("content-type", "application/json");
-        Bytes::from(Value::Object(fields).to_string())
-    } else {
-        Bytes::new()
-    };
-    request.uri(uri).body(Full::new(body)).map_err(|e| encode_error(&e))
-}
-
-/// Builds the URL path, and removes the path parameters from `fields`.
-fn build_url_path(
-    outline: Outline,
-    fields: &mut Map<String, Value>,
-    node: Option<&str>,
-) -> Result<String, ApiError> {
-    let mut path = ROOT.trim_end_matches('/').to_owned();
-    if let Some(node) = node {
-        path.push_str("/nodes/");
-        path.push_str(&url_encoded(node, false));
-    }
-    for segment in outline.path.split('/') {
-        path.push('/');
-        let Some(name) = segment.strip_prefix('{').and_then(|name| name.strip_suffix('}')) else {
-            path.push_str(segment);
-            continue;
-        };
-        let rest = name.strip_prefix('*');
-        let name = rest.unwrap_or(name);
-        let value = fields.remove(name).map(|value| format_parameter(&value)).unwrap_or_default();
-        if value.is_empty() {
-            return Err(ApiError::new(ErrorCode::BadRequest, format!("the {name} is empty")));
-        }
-        path.push_str(&url_encoded(&value, rest.is_some()));
-    }
-    Ok(path)
-}
-
-/// Formats a parameter: a string verbatim, anything else as JSON.
-fn format_parameter(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
+    request.body(Full::from(encoded.body)).map_err(|error| encode_error(&error))
 }
 
 #[cfg(test)]
