@@ -5,7 +5,6 @@ use std::path::Path;
 use peerage_api::alerts::{AcknowledgeAlert, Alert, AlertKind, ListAlerts};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Caller;
-use serde_json::json;
 
 use super::{Agent, ApiResult, Serve, Target};
 
@@ -14,8 +13,8 @@ impl Serve<ListAlerts> for Agent {
         match self.resolve_target(&request.node)? {
             Target::Here => Ok(self.visible_alerts(caller).await),
             Target::There(other) => {
-                let path = format!("hosts/{}/alerts", other.id);
-                self.get_from_member(caller, other, &path).await
+                let request = ListAlerts { node: other.id.to_string() };
+                self.ask(caller, other, &request).await
             }
         }
     }
@@ -25,9 +24,8 @@ impl Serve<AcknowledgeAlert> for Agent {
     async fn serve(&self, caller: &Caller, request: AcknowledgeAlert) -> ApiResult<Vec<Alert>> {
         let AcknowledgeAlert { node, alert, undo } = request;
         if let Target::There(other) = self.resolve_target(&node)? {
-            let (path, body) =
-                (format!("hosts/{}/alerts", other.id), json!({"alert": alert, "undo": undo}));
-            return self.call(caller, other).await?.post(&path, &body).await;
+            let request = AcknowledgeAlert { node: other.id.to_string(), alert, undo };
+            return self.ask(caller, other, &request).await;
         }
         let (mut alerts, node) = (self.visible_alerts(caller).await, self.node.name());
         alerts.retain(|it| it.id == alert || Path::new(&it.name) == Path::new(&alert));

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use peerage_api::allowlist::{AllowlistVerdict, CheckAllowlist};
-use peerage_api::text::url_encoded;
 use peerage_crdt::Path;
 use peerage_model::access::Caller;
 use peerage_model::helper::HostRequest;
@@ -22,18 +21,12 @@ impl Serve<CheckAllowlist> for Agent {
         request: CheckAllowlist,
     ) -> ApiResult<List<AllowlistVerdict>> {
         let path = Path::setting(&request.path).map_err(|error| bad_name_error(&error))?;
-        let CheckAllowlist { storage_type, place, commands, secrets, .. } = request;
+        let CheckAllowlist { storage_type, place, commands, secrets, .. } = request.clone();
         let capability = match path.as_str().split('/').next() {
             Some(name @ ("storage" | "network" | "hosts" | "time" | "trust")) => Some(name),
             Some("templates" | "hooks") => None,
             _ => return Ok(List::from_vec(Vec::new())),
         };
-        let query = [("storage_type", &storage_type), ("place", &place), ("commands", &commands)];
-        let query = String::from_iter(query.into_iter().filter_map(|(name, value)| {
-            Some(format!("&{name}={}", url_encoded(value.as_ref()?, false)))
-        }));
-        let url =
-            format!("allowlist/{}?secrets={secrets}{query}", url_encoded(path.as_str(), true));
         let check = HostRequest::CheckAllowlist {
             storage_type,
             place: place.map(Into::into),
@@ -43,7 +36,7 @@ impl Serve<CheckAllowlist> for Agent {
         let helper = self.guests.helper();
         let (own, others) = tokio::join!(
             timeout(HELPER_TIMEOUT, helper.check_allowlist(capability, &check)),
-            self.list_from_members::<AllowlistVerdict>(caller, &url, |_| true)
+            self.list_from_members(caller, &request, |_| true)
         );
         let own = own.ok().map(|result| AllowlistVerdict {
             node: self.node.name(),

@@ -4,7 +4,6 @@
 use peerage_api::apply_status::{
     ApplyProgress, ListApplyStatus, NodeApplyStatus, TestTarget, Tested, Use,
 };
-use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, Detailed, ErrorCode};
 use peerage_crdt::{Document, Path, Replica};
 use peerage_model::access::Caller;
@@ -45,8 +44,7 @@ impl Serve<ListApplyStatus> for Agent {
         let membership = require_membership(&self.node)?;
         let mut effects = vec![self.local_apply_status(&path).await?];
         if !matches!(caller, Caller::Forwarded(_)) {
-            let api_path = format!("effects/{}", url_encoded(path.as_str(), true));
-            let reported = self.list_from_members(caller, &api_path, |_| true).await.into_iter();
+            let reported = self.list_from_members(caller, &request, |_| true).await.into_iter();
             // Discard any status that a member reports on behalf of another node.
             let reported =
                 reported.filter(|(from, effect): &(_, NodeApplyStatus)| effect.id == *from);

@@ -8,27 +8,21 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
-use http_body_util::{BodyExt as _, Empty, Full, Limited};
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
-use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Request, Response};
-use peerage_api::members::{Member, MemberState};
-use peerage_api::{ApiError, ErrorCode, HumanDuration, ROOT};
+use peerage_api::encoding::{EncodedRequest, encode_error};
+use peerage_api::{ApiError, ErrorCode, FiniteResponse, HumanDuration, Operation, Output};
 use peerage_base::http::HttpConnection;
 use peerage_cluster::wire::{StreamCode, StreamKind};
 use peerage_mesh::{FrameError, Mesh, Session, read_frame, write_frame};
 use peerage_model::access::{CallHead, Caller, Forwarded};
 use peerage_types::codec::DecodeError;
 use peerage_types::id::NodeId;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quinn::{RecvStream, SendStream};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 use tokio::io::Join;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::failure::{require_membership, resolve_error_to_api};
 use super::{Agent, ApiResult, members};
@@ -42,14 +36,16 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for the response body, once the headers have arrived.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum number of members queried concurrently for one list.
-const FAN_OUT_CONCURRENCY: usize = 32;
-
 /// Maximum size of one member's response, in bytes.
-const LIST_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// The bidirectional stream of a call. Carries HTTP/1.1.
 pub(crate) type CallStream = Join<RecvStream, SendStream>;
+
+/// An operation whose whole response one node can await from another.
+pub(super) trait RemoteOperation: Operation<Answer: FiniteResponse> + Sync {}
+
+impl<O: Operation<Answer: FiniteResponse> + Sync> RemoteOperation for O {}
 
 /// The node that a request is addressed to.
 pub enum Target {
@@ -99,30 +95,42 @@ impl OutgoingCall {
         Ok(response)
     }
 
-    /// POSTs a JSON body to an API path and parses the response.
+    /// Sends an operation and returns its output.
     ///
     /// # Errors
     /// The error that the node returns, or any error of [`send`](Self::send).
-    pub(super) async fn post<T: DeserializeOwned>(self, path: &str, body: &Value) -> ApiResult<T> {
+    pub(super) async fn request<O: RemoteOperation>(self, operation: &O) -> ApiResult<Output<O>> {
         let name = self.node.name.clone();
-        let failed = |code, error: &dyn Display| {
-            ApiError::new(code, format!("the answer of {name} cannot be read: {error}"))
+        let body = self.exchange(EncodedRequest::new(operation)?).await?;
+        serde_json::from_slice(&body)
+            .map_err(|error| unreadable_error(ErrorCode::Failed, &name, &error))
+    }
+
+    /// Returns the body of a successful response. This is not generic, so it is compiled only once.
+    async fn exchange(self, encoded: EncodedRequest) -> ApiResult<Bytes> {
+        let name = self.node.name.clone();
+        let mut request = Request::builder().method(encoded.method.name()).uri(encoded.uri);
+        for (name, value) in encoded.headers {
+            request = request.header(name, value);
+        }
+        let request = request.body(Full::<Bytes>::from(encoded.body));
+        let (head, body) =
+            self.send(request.map_err(|error| encode_error(&error))?).await?.into_parts();
+        let body = timeout(BODY_TIMEOUT, Limited::new(body, RESPONSE_BYTES_MAX).collect()).await;
+        let body = match body {
+            Ok(Ok(body)) => body.to_bytes(),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => {
+                return Err(unreadable_error(ErrorCode::Failed, &name, &error));
+            }
+            Ok(Err(error)) => {
+                return Err(unreadable_error(ErrorCode::NodeUnreachable, &name, &error));
+            }
+            Err(late) => return Err(unreadable_error(ErrorCode::NodeUnreachable, &name, &late)),
         };
-        let request = Request::post(format!("{ROOT}{path}"))
-            .header(HOST, "localhost")
-            .header(CONTENT_TYPE, "application/json");
-        let request = request.body(Full::<Bytes>::from(body.to_string()));
-        let (head, body) = self
-            .send(request.map_err(|error| failed(ErrorCode::Internal, &error))?)
-            .await?
-            .into_parts();
-        let body = timeout(BODY_TIMEOUT, Limited::new(body, LIST_BYTES_MAX).collect()).await;
-        let body = body.map_err(|late| failed(ErrorCode::NodeUnreachable, &late))?;
-        let body = body.map_err(|error| failed(ErrorCode::NodeUnreachable, &error))?.to_bytes();
-        let unreadable = |error: serde_json::Error| failed(ErrorCode::Failed, &error);
         match head.status.is_success() {
-            true => serde_json::from_slice(&body).map_err(unreadable),
-            false => Err(serde_json::from_slice(&body).unwrap_or_else(unreadable)),
+            true => Ok(body),
+            false => Err(serde_json::from_slice(&body)
+                .unwrap_or_else(|error| unreadable_error(ErrorCode::Failed, &name, &error))),
         }
     }
 }
@@ -214,69 +222,16 @@ impl Agent {
         self.call(caller, OtherNode { name, id, mesh }).await
     }
 
-    /// Fetches the list at an API path from every online member that matches `member_filter`, on behalf of
-    /// `caller`. Each item is paired with the ID of the member that returned it.
+    /// Runs an operation on another member, on behalf of the caller.
     ///
-    /// Members that do not respond in time are omitted. Returns nothing if the request was itself
-    /// forwarded by another member.
-    pub(super) async fn list_from_members<T: DeserializeOwned>(
-        &self,
-        caller: &Caller,
-        path: &str,
-        member_filter: impl Fn(&Member) -> bool,
-    ) -> Vec<(String, T)> {
-        if matches!(caller, Caller::Forwarded(_)) {
-            return Vec::new();
-        }
-        let Ok(Ok(_permit)) = timeout(ACCEPT_TIMEOUT, self.fan_out_permits.acquire()).await else {
-            return Vec::new();
-        };
-        let own = self.node.id().to_string();
-        let others = members::list_members(&self.node).into_iter();
-        let others = others.filter(|member| member.state == MemberState::Alive && member.id != own);
-        let others = others.filter(member_filter);
-        let requests = others.map(|member| async move {
-            let listed = self.list_from_member(caller, &member.id, path).await;
-            listed
-                .map(|things| things.into_iter().map(|thing| (member.id.clone(), thing)).collect())
-        });
-        let answers = stream::iter(requests).buffer_unordered(FAN_OUT_CONCURRENCY);
-        let answers = answers.take_until(sleep(ACCEPT_TIMEOUT));
-        let lists: Vec<ApiResult<Vec<(String, T)>>> = answers.collect().await;
-        lists.into_iter().flatten().flatten().collect()
-    }
-
-    async fn list_from_member<T: DeserializeOwned>(
-        &self,
-        caller: &Caller,
-        node: &str,
-        path: &str,
-    ) -> ApiResult<Vec<T>> {
-        match self.resolve_target(node)? {
-            Target::Here => Ok(Vec::new()),
-            Target::There(node) => self.get_from_member(caller, node, path).await,
-        }
-    }
-
-    /// Sends a GET request to another member on behalf of the caller.
-    pub(super) async fn get_from_member<T: DeserializeOwned>(
+    /// A field that names the member should hold its ID, since it may know itself by another name.
+    pub(super) async fn ask<O: RemoteOperation>(
         &self,
         caller: &Caller,
         node: OtherNode,
-        path: &str,
-    ) -> ApiResult<T> {
-        let there = self.call(caller, node).await?;
-        let failed = |error: &dyn Display| ApiError::new(ErrorCode::Failed, error.to_string());
-        let request = Request::get(format!("{ROOT}{path}")).header(HOST, "localhost");
-        let request = request.body(Empty::<Bytes>::new()).map_err(|error| failed(&error))?;
-        let answer = there.send(request).await?;
-        let is_success = answer.status().is_success();
-        let body = Limited::new(answer.into_body(), LIST_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| failed(&error))?.to_bytes();
-        match is_success {
-            true => serde_json::from_slice(&body).map_err(|error| failed(&error)),
-            false => Err(serde_json::from_slice(&body).unwrap_or_else(|error| failed(&error))),
-        }
+        operation: &O,
+    ) -> ApiResult<Output<O>> {
+        self.call(caller, node).await?.request(operation).await
     }
 
     /// Builds the error for an unresponsive node, with its state and when it was last seen.
@@ -299,17 +254,8 @@ impl Agent {
     }
 }
 
-/// Returns the query string for a request's fields, without those that are null or in its path.
-pub(super) fn query_string(request: &impl Serialize, in_path: &[&str]) -> String {
-    let Ok(Value::Object(fields)) = serde_json::to_value(request) else { return String::new() };
-    let pairs = fields
-        .iter()
-        .filter(|(name, value)| !value.is_null() && !in_path.contains(&name.as_str()))
-        .map(|(name, value)| {
-            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            format!("{name}={}", utf8_percent_encode(&text, NON_ALPHANUMERIC))
-        });
-    Vec::from_iter(pairs).join("&")
+fn unreadable_error(code: ErrorCode, name: &str, error: &dyn Display) -> ApiError {
+    ApiError::new(code, format!("the answer of {name} cannot be read: {error}"))
 }
 
 fn just_joined_error() -> ApiError {

@@ -10,7 +10,6 @@ use peerage_api::links::{
     RequestedLink, ResetLinks, SetLinks,
 };
 use peerage_api::members::{Member, MemberState};
-use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode, Operation};
 use peerage_host::clock::rfc3339;
 use peerage_host::links::{LinksError, LinksHandle, Origin};
@@ -165,7 +164,7 @@ impl Serve<ListReach> for Agent {
     async fn serve(&self, caller: &Caller, request: ListReach) -> ApiResult<List<Reach>> {
         let limit = request.limit.map_or(ListReach::MEMBERS_MAX, |limit| limit.get() as usize);
         let limit = limit.min(ListReach::MEMBERS_MAX);
-        let after = request.after.unwrap_or_default();
+        let after = request.after.clone().unwrap_or_default();
         let listed = || -> Vec<Member> {
             let members = members::list_members(&self.node).into_iter();
             members.filter(|it| !it.state.is_gone() && it.name > after).take(limit).collect()
@@ -202,11 +201,8 @@ impl Serve<ListReach> for Agent {
         }
         // Forward the same pagination parameters. The other nodes have the same member list, or
         // soon will, so they return the same page.
-        let measure = if request.measure { "&measure=true" } else { "" };
-        let after = url_encoded(&after, false);
-        let path = format!("reachability?limit={limit}&after={after}{measure}");
         let is_wanted = |member: &Member| members.iter().any(|wanted| wanted.id == member.id);
-        let reported = self.list_from_members(caller, &path, is_wanted).await.into_iter();
+        let reported = self.list_from_members(caller, &request, is_wanted).await.into_iter();
         // Discard any reachability row that a member reports on behalf of another node.
         rows.extend(
             reported.filter(|(from, row): &(_, Reach)| row.id == *from).map(|(_, row)| row),

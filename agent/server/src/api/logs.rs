@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use peerage_api::logs::{GetAgentLog, GetGuestLog};
-use peerage_api::{ApiError, ErrorCode, Operation, Since};
+use peerage_api::{ApiError, ErrorCode, JsonResponse, Operation, Since};
 use peerage_host::log;
 use peerage_model::access::{Area, Caller, Verb};
 use peerage_model::guests::GuestKey;
 use peerage_model::helper::{HostRequest, HostResponse};
 use peerage_model::logs::{LINES_MAX, LogLine, LogPage, LogQuery};
 use peerage_types::redact::redact;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::timeout;
 
-use super::calls::{OtherNode, query_string};
+use super::calls::OtherNode;
 use super::{Agent, ApiResult, Serve, Target, authorize};
 
 const DEFAULT_TAIL: usize = 100;
@@ -37,12 +36,8 @@ impl Serve<GetGuestLog> for Agent {
                     .await
             }
             Target::There(other) => {
-                let (key, query) = (
-                    utf8_percent_encode(&request.key, NON_ALPHANUMERIC),
-                    query_string(&request, &["node", "engine", "key"]),
-                );
-                let path = format!("guests/{}/{}/{key}/log?{query}", other.id, request.engine);
-                self.remote_log(caller, other, &path).await
+                let request = GetGuestLog { node: other.id.to_string(), ..request };
+                self.remote_log(caller, other, &request).await
             }
         }
     }
@@ -52,8 +47,8 @@ impl Serve<GetAgentLog> for Agent {
     async fn serve(&self, caller: &Caller, request: GetAgentLog) -> ApiResult<LogPage> {
         let query = self.log_query(request.tail, request.since, request.after.clone())?;
         if let Target::There(other) = self.resolve_target(&request.node)? {
-            let path = format!("hosts/{}/log?{}", other.id, query_string(&request, &["node"]));
-            return self.remote_log(caller, other, &path).await;
+            let request = GetAgentLog { node: other.id.to_string(), ..request };
+            return self.remote_log(caller, other, &request).await;
         }
         // The cursors of the lines in memory are numbers.
         if log::to_journal() && query.after.as_ref().is_none_or(|it| it.parse::<u128>().is_err()) {
@@ -105,13 +100,12 @@ impl Agent {
         &self,
         caller: &Caller,
         other: OtherNode,
-        path: &str,
+        request: &(impl Operation<Answer = JsonResponse<LogPage>> + Sync),
     ) -> ApiResult<LogPage> {
         let late =
             ApiError::new(ErrorCode::NodeUnreachable, format!("{} does not answer", other.name));
-        let mut page: LogPage = timeout(REMOTE_TIMEOUT, self.get_from_member(caller, other, path))
-            .await
-            .map_err(|_| late)??;
+        let mut page: LogPage =
+            timeout(REMOTE_TIMEOUT, self.ask(caller, other, request)).await.map_err(|_| late)??;
         // The other node is not trusted to have escaped its text, or to give a time that can be shown.
         for line in &mut page.lines {
             *line = LogLine::new(line.time_ms.filter(|it| *it < 1 << 44), line.text.as_bytes());

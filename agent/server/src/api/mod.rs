@@ -24,6 +24,7 @@ mod commit;
 mod commit_confirm;
 mod doctor;
 mod failure;
+mod fan_out;
 mod former_nodes;
 mod guests;
 mod invites;

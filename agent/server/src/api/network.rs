@@ -6,7 +6,6 @@ use peerage_api::network::{
     AttachedGuests, Interface, LinkState, ListAttachedGuests, ListInterfaces,
 };
 use peerage_api::target::Target as Selector;
-use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Path, Replica};
 use peerage_host::links::{Device, learned_macs, list_devices};
@@ -21,8 +20,8 @@ use super::{Agent, ApiResult, List, Serve, Target};
 impl Serve<ListInterfaces> for Agent {
     async fn serve(&self, caller: &Caller, request: ListInterfaces) -> ApiResult<Vec<Interface>> {
         if let Target::There(node) = self.resolve_target(&request.node)? {
-            let path = format!("interfaces/{}", node.id);
-            return self.get_from_member(caller, node, &path).await;
+            let request = ListInterfaces { node: node.id.to_string() };
+            return self.ask(caller, node, &request).await;
         }
         let (devices, planned) = (read_devices().await?, self.programs.network_devices());
         let by_index = BTreeMap::from_iter(devices.iter().map(|device| (device.index, device)));
@@ -70,9 +69,7 @@ impl Serve<ListAttachedGuests> for Agent {
         let named = BTreeMap::from_iter(named.map(|host| (host.id, host.name)));
         let mut all = vec![self.own_attached_guests(caller, bridges.into_keys().collect()).await?];
         if !named.is_empty() {
-            let api_path = format!("attached-guests/{}", url_encoded(path.as_str(), true));
-            let reports =
-                self.list_from_members(caller, &api_path, |it| named.contains_key(&it.id));
+            let reports = self.list_from_members(caller, &request, |it| named.contains_key(&it.id));
             let mut reports: BTreeMap<String, AttachedGuests> = reports.await.into_iter().collect();
             // A node is believed only about itself.
             all.extend(named.into_iter().map(|(id, node)| match reports.remove(&id) {

@@ -3,28 +3,28 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::StreamExt as _;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::resources::{
     GetClusterHistory, GetGuestHistory, GetHost, GetNodeHistory, GetStorageHistory, Host,
     ListUsage, NodeUsage, Range, UsageHistory,
 };
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, JsonResponse, Operation, Output};
 use peerage_model::access::Caller;
 use peerage_model::guests::GuestKey;
 use peerage_model::resources::{Figure, Figures, FileSystem, Record};
 use peerage_services::resources::{Measurement, Subject};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
+use super::calls::RemoteOperation;
 use super::failure::require_membership;
+use super::fan_out::FanOut;
 use super::members::list_members;
 use super::{Agent, ApiResult, List, Serve, Target};
 
 /// A larger cluster is never asked for live values, since that would connect to every node.
 const LIVE_NODES_MAX: usize = 64;
-const LIVE_TIMEOUT: Duration = Duration::from_secs(1);
+const LIVE: FanOut = FanOut::new(LIVE_NODES_MAX, Duration::from_secs(1));
 
 /// How long to wait for another node before gossip answers instead.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,15 +48,10 @@ impl Serve<ListUsage> for Agent {
         let mut live = BTreeMap::new();
         // Open pages repeat this, so it has its own permits, and does not wait for one.
         if let Some(_permit) = self.live_permits.try_acquire().ok().filter(|_| is_live) {
-            let ask = async |member: &Member| {
-                let rows = timeout(
-                    LIVE_TIMEOUT,
-                    self.ask_if_online::<Vec<NodeUsage>>(caller, &member.id, "usage?live=true"),
-                )
-                .await;
-                Some((member.id.clone(), rows.ok()??.pop()?))
-            };
-            live.extend(join_all(members.iter().map(ask)).await.into_iter().flatten());
+            let mut answers = self.fan_out(caller, members.clone(), LIVE, |_| request.clone());
+            while let Some((member, rows)) = answers.next().await {
+                live.extend(rows.ok().and_then(|mut rows| rows.pop()).map(|row| (member.id, row)));
+            }
         }
         let records = self.resources.records();
         let usage = |member: Member| match (
@@ -109,8 +104,8 @@ impl Serve<GetHost> for Agent {
                 return Ok(Host { usage: self.measured_usage(member, &own), system, disks });
             }
         }
-        let path = format!("hosts/{id}?check_disks={}", request.check_disks);
-        Ok(match self.ask_if_online::<Host>(caller, &request.node, &path).await {
+        let request = GetHost { node: id.to_string(), ..request };
+        Ok(match self.ask_if_online(caller, &request.node, &request).await {
             Some(host) => Host { usage: with_identity(host.usage, member), ..host },
             None => Host {
                 usage: self
@@ -132,7 +127,8 @@ impl Serve<GetClusterHistory> for Agent {
 
 impl Serve<GetNodeHistory> for Agent {
     async fn serve(&self, caller: &Caller, request: GetNodeHistory) -> ApiResult<UsageHistory> {
-        self.history_on(caller, &request.node, Subject::Node, request.range).await
+        let remote = |node| GetNodeHistory { node, ..request.clone() };
+        self.history_on(caller, &request.node, Subject::Node, request.range, remote).await
     }
 }
 
@@ -143,14 +139,16 @@ impl Serve<GetStorageHistory> for Agent {
                 ApiError::new(ErrorCode::BadRequest, format!("{} has no history", request.path));
             return Err(error.hint("use the path of a storage, such as storage/nas1"));
         };
-        self.history_on(caller, &request.node, Subject::Storage(id), request.range).await
+        let remote = |node| GetStorageHistory { node, ..request.clone() };
+        self.history_on(caller, &request.node, Subject::Storage(id), request.range, remote).await
     }
 }
 
 impl Serve<GetGuestHistory> for Agent {
     async fn serve(&self, caller: &Caller, request: GetGuestHistory) -> ApiResult<UsageHistory> {
-        let guest = GuestKey { engine: request.engine, key: request.key };
-        self.history_on(caller, &request.node, Subject::Guest(&guest), request.range).await
+        let guest = GuestKey { engine: request.engine, key: request.key.clone() };
+        let remote = |node| GetGuestHistory { node, ..request.clone() };
+        self.history_on(caller, &request.node, Subject::Guest(&guest), request.range, remote).await
     }
 }
 
@@ -173,44 +171,36 @@ impl Agent {
         )
     }
 
-    async fn history_on(
+    async fn history_on<O: Operation<Answer = JsonResponse<UsageHistory>> + Sync>(
         &self,
         caller: &Caller,
         node: &str,
         subject: Subject<'_>,
         range: Range,
+        request_for: impl FnOnce(String) -> O,
     ) -> ApiResult<UsageHistory> {
         let id = self.resolve_node_id(node)?;
         if id == self.node.id() {
             return Ok(self.resources.history(subject, range));
         }
-        let escape = |text| utf8_percent_encode(text, NON_ALPHANUMERIC);
-        let path = match subject {
-            Subject::Storage(storage) => format!("hosts/{id}/history/storage/{}", escape(storage)),
-            Subject::Guest(guest) => {
-                format!("guests/{id}/{}/{}/history", guest.engine.as_str(), escape(&guest.key))
-            }
-            Subject::Node | Subject::Cluster(_) => format!("hosts/{id}/history"),
-        };
-        let answer =
-            self.ask_if_online(caller, node, &format!("{path}?range={}", range.as_str())).await;
+        let answer = self.ask_if_online(caller, node, &request_for(id.to_string())).await;
         Ok(answer.unwrap_or_else(|| self.resources.gossiped_history(&id, subject, range)))
     }
 
     /// Asks another node. A request that was itself forwarded is not passed on.
-    async fn ask_if_online<T: DeserializeOwned>(
+    async fn ask_if_online<O: RemoteOperation>(
         &self,
         caller: &Caller,
         node: &str,
-        path: &str,
-    ) -> Option<T> {
+        request: &O,
+    ) -> Option<Output<O>> {
         let Ok(Target::There(other)) = self.resolve_target(node) else { return None };
         if matches!(caller, Caller::Forwarded(_))
             || !self.node.membership()?.members.alive().contains(&other.id)
         {
             return None;
         }
-        timeout(REMOTE_TIMEOUT, self.get_from_member(caller, other, path)).await.ok()?.ok()
+        timeout(REMOTE_TIMEOUT, self.ask(caller, other, request)).await.ok()?.ok()
     }
 
     fn measured_usage(&self, member: Member, own: &Measurement) -> NodeUsage {

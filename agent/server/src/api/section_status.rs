@@ -78,12 +78,9 @@ impl Serve<ListSectionStatus> for Agent {
         let named = BTreeSet::from_iter(named.map(|status| status.node.clone()));
         let (mut reports, mut answered) = (BTreeMap::new(), BTreeSet::new());
         if !named.is_empty() {
-            let api_path = format!("section-status/{}", section.name);
-            for (from, status) in self
-                .list_from_members::<DocumentStatus>(caller, &api_path, |it| {
-                    named.contains(&it.name)
-                })
-                .await
+            let request = ListSectionStatus { section: section.name.to_owned(), node: None };
+            for (from, status) in
+                self.list_from_members(caller, &request, |it| named.contains(&it.name)).await
             {
                 let Ok(name) = from.parse().map(|id| roster.name_of(&id)) else { continue };
                 // A node is believed only about itself.

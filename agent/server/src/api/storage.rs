@@ -28,9 +28,7 @@ impl Serve<ListStorage> for Agent {
         };
         let mut storages = membership.replica.read(read).await.map_err(write_error_to_api)?;
         let mut reports = BTreeMap::new();
-        for (from, storage) in
-            self.list_from_members::<StorageStatus>(caller, "storage", |_| true).await
-        {
+        for (from, storage) in self.list_from_members(caller, &ListStorage {}, |_| true).await {
             // A member reports only for itself.
             let Ok(name) = from.parse().map(|id| roster.name_of(&id)) else { continue };
             let own = storage.nodes.into_iter().find(|status| status.node == name);

@@ -3,19 +3,19 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
+use futures_util::StreamExt;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::tasks::{GetTask, ListTasks, MissingNode, Task, TaskPage};
-use peerage_api::{ApiError, ErrorCode, Since};
+use peerage_api::{ApiError, ErrorCode, Output, Since};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Area, Caller, Resource, Verb, decide};
 use peerage_model::node_meta::is_version_0_1;
 use peerage_model::tasks::{TaskFilter, TaskRecord, TaskStatus};
 use peerage_types::id::NodeId;
-use serde::de::DeserializeOwned;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::calls::query_string;
+use super::calls::RemoteOperation;
+use super::fan_out::{FanOut, MemberError};
 use super::members::list_members;
 use super::{Agent, ApiResult, Serve, Target, VisibilityFilter};
 
@@ -47,20 +47,16 @@ impl Serve<ListTasks> for Agent {
         let since = Some(Since::At(filter.since_ms)).filter(|_| filter.since_ms > 0);
         let request =
             ListTasks { node: None, since, until: None, before: filter.before.clone(), ..request };
-        let (path, deadline) =
-            (format!("tasks?{}", query_string(&request, &[])), Instant::now() + TOTAL_TIMEOUT);
+        let deadline = Instant::now() + TOTAL_TIMEOUT;
         let node_timeout = if only.is_some() { SINGLE_NODE_TIMEOUT } else { NODE_TIMEOUT };
-        let (path, filter, visibility) = (&path, &filter, &visibility);
-        let read = |member: Member| async move {
+        let limits = FanOut { node_timeout, ..FanOut::new(CONCURRENCY, TOTAL_TIMEOUT) };
+        let (filter, visibility) = (&filter, &visibility);
+        let read = |(member, answer): (Member, Result<TaskPage, MemberError>)| async move {
             let id: NodeId = member.id.parse().ok()?;
             let (mut has_more, mut missing) = (false, None);
             let records = if member.is_self {
                 self.search_own(filter.clone(), limit + 1, visibility).await
-            } else if let Some(page) = self
-                .ask::<TaskPage>(caller, &member, path, deadline.min(Instant::now() + node_timeout))
-                .await
-                .and_then(Result::ok)
-            {
+            } else if let Ok(page) = answer {
                 has_more = page.next.is_some();
                 page.tasks.into_iter().map(|task| task.record).collect()
             } else {
@@ -87,7 +83,8 @@ impl Serve<ListTasks> for Agent {
         members.retain(|member| {
             only.map_or(!member.state.is_gone(), |id| id.to_string() == member.id)
         });
-        let mut answers = stream::iter(members).map(read).buffer_unordered(CONCURRENCY);
+        let answers = self.fan_out(caller, members, limits, |_| request.clone());
+        let mut answers = answers.map(read).buffer_unordered(CONCURRENCY);
         let (mut page, mut has_more) = (TaskPage::default(), false);
         while let Some(answer) = answers.next().await {
             let (tasks, node_has_more, missing) = answer.unwrap_or_default();
@@ -119,15 +116,7 @@ impl Serve<GetTask> for Agent {
                 TaskFilter { since_ms, before: Some(format!("{id}0")), ..TaskFilter::default() };
             self.search_own(filter, 1, &visibility).await.pop()
         } else {
-            match self
-                .ask::<Task>(
-                    caller,
-                    &member,
-                    &format!("tasks/{id}"),
-                    Instant::now() + SINGLE_NODE_TIMEOUT,
-                )
-                .await
-            {
+            match self.ask_owner(caller, &member, &GetTask { id: id.clone() }).await {
                 Some(Ok(task)) => Some(task.record),
                 Some(Err(error)) if error.code == ErrorCode::NotFound => None,
                 _ => {
@@ -190,19 +179,18 @@ impl Agent {
     }
 
     /// Asks a member that is online. Returns `None` if it is not, or does not answer in time.
-    async fn ask<T: DeserializeOwned>(
+    async fn ask_owner<O: RemoteOperation>(
         &self,
         caller: &Caller,
         member: &Member,
-        path: &str,
-        deadline: Instant,
-    ) -> Option<ApiResult<T>> {
+        request: &O,
+    ) -> Option<ApiResult<Output<O>>> {
         let (MemberState::Alive, Ok(Target::There(other))) =
             (&member.state, self.resolve_target(&member.id))
         else {
             return None;
         };
-        timeout_at(deadline, self.get_from_member(caller, other, path)).await.ok()
+        timeout(SINGLE_NODE_TIMEOUT, self.ask(caller, other, request)).await.ok()
     }
 
     async fn copied_tasks(&self, node: NodeId) -> Option<Vec<TaskRecord>> {

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::{StreamExt as _, stream};
-use peerage_api::members::{Member, MemberState};
+use futures_util::StreamExt as _;
+use peerage_api::members::Member;
 use peerage_api::updates::{GetUpdates, ListUpdates, NODES_TIMEOUT, NodeUpdates, UpdateDetails};
 use peerage_api::{ApiError, Detailed, ErrorCode, Operation as _};
 use peerage_model::access::{Caller, Resource};
 use peerage_model::helper::{HostRequest, HostResponse};
 use peerage_model::node_meta::is_version_0_1;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::calls::query_string;
 use super::failure::require_membership;
+use super::fan_out::{FanOut, MemberError};
 use super::members::list_members;
 use super::{Agent, ApiResult, List, Serve, Target, authorize};
 
-/// The number of nodes that are asked at once. Each may take seconds to read its package lists.
-const CONCURRENCY: usize = 128;
+/// Many nodes are asked at once, since each may take seconds to read its package lists.
+const LIMITS: FanOut = FanOut { asks_suspects: true, ..FanOut::new(128, NODES_TIMEOUT) };
 
 const NO_ANSWER: &str = "the node does not answer";
 const TOO_SLOW: &str = "the node is still reading its package lists: try again";
@@ -51,8 +51,7 @@ impl Serve<Detailed<GetUpdates>> for Agent {
         let member = list_members(&self.node).into_iter().find(|it| it.id == id);
         let member =
             member.ok_or_else(|| ApiError::new(ErrorCode::NotFound, "there is no such node"))?;
-        let updates = timeout(NODES_TIMEOUT, self.updates_of(caller, &member, &request)).await;
-        Ok(updates.unwrap_or_else(|_| unanswered(&member, TOO_SLOW)))
+        Ok(self.updates_of(caller, &[member], &request).await.remove(0))
     }
 }
 
@@ -79,46 +78,43 @@ impl Agent {
     ) -> Vec<UpdateDetails> {
         let request = GetUpdates { summary: true, skip_packages, ..GetUpdates::default() };
         let _permit = self.fan_out_permits.acquire().await;
-        let requests =
-            Vec::from_iter(members.iter().map(|member| self.updates_of(caller, member, &request)));
-        let answers =
-            stream::iter(requests).buffer_unordered(CONCURRENCY).take_until(sleep(NODES_TIMEOUT));
-        let answers: Vec<UpdateDetails> = answers.collect().await;
-        let mut answers =
-            BTreeMap::from_iter(answers.into_iter().map(|it| (it.updates.id.clone(), it)));
-        let answer = |member: &Member| {
-            answers.remove(&member.id).unwrap_or_else(|| unanswered(member, TOO_SLOW))
-        };
-        members.iter().map(answer).collect()
+        self.updates_of(caller, members, &request).await
     }
 
+    /// Returns the response of each member, in their order.
     async fn updates_of(
         &self,
         caller: &Caller,
-        member: &Member,
+        members: &[Member],
         request: &GetUpdates,
-    ) -> UpdateDetails {
-        let other = match self.resolve_target(&member.id) {
-            Ok(Target::Here) => return self.local_updates(request).await,
-            _ if is_version_0_1(member.version.as_deref()) => {
-                return unanswered(
-                    member,
-                    "the node runs version 0.1: upgrade peerage on it by hand",
-                );
-            }
-            Ok(Target::There(other)) if member.state != MemberState::Down => other,
-            _ => return unanswered(member, NO_ANSWER),
+    ) -> Vec<UpdateDetails> {
+        let mut asked = members.to_vec();
+        asked.retain(|it| !it.is_self && !is_version_0_1(it.version.as_deref()));
+        let others = self.fan_out(caller, asked, LIMITS, |member| {
+            Detailed(GetUpdates { node: member.id.clone(), ..*request })
+        });
+        let own = async {
+            let member = members.iter().find(|it| it.is_self)?;
+            let updates = timeout(NODES_TIMEOUT, self.local_updates(request)).await;
+            Some((member.clone(), updates.map_err(|_| MemberError::TimedOut)))
         };
-        let path = format!("updates/{}?{}", member.id, query_string(request, &["node"]));
-        match self.get_from_member::<UpdateDetails>(caller, other, &path).await {
-            Ok(mut details) => {
+        let (own, others) = tokio::join!(own, others.collect::<Vec<_>>());
+        let mut answers =
+            BTreeMap::from_iter(own.into_iter().chain(others).map(|(member, it)| (member.id, it)));
+        let answer = |member: &Member| match answers.remove(&member.id) {
+            Some(Ok(mut details)) => {
                 (details.updates.node, details.updates.id) =
                     (member.name.clone(), member.id.clone());
                 details
             }
-            Err(error) if error.code == ErrorCode::NodeUnreachable => unanswered(member, NO_ANSWER),
-            Err(error) => unanswered(member, &error.message),
-        }
+            Some(Err(MemberError::TimedOut)) => unanswered(member, TOO_SLOW),
+            Some(Err(MemberError::Failed(error))) if error.code != ErrorCode::NodeUnreachable => {
+                unanswered(member, &error.message)
+            }
+            Some(Err(_)) => unanswered(member, NO_ANSWER),
+            None => unanswered(member, "the node runs version 0.1: upgrade peerage on it by hand"),
+        };
+        members.iter().map(answer).collect()
     }
 
     async fn local_updates(&self, request: &GetUpdates) -> UpdateDetails {

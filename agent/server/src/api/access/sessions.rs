@@ -150,8 +150,8 @@ impl Agent {
         let mut sessions: Vec<_> =
             records.map(|record| session_to_api(&record, &node, current)).collect();
         if let SessionOwner::User(id) = &wanted {
-            let path = format!("access/sessions?user={id}");
-            let listed = self.list_from_members(caller, &path, |_| true).await;
+            let request = ListSessions { user: Some(id.to_string()) };
+            let listed = self.list_from_members(caller, &request, |_| true).await;
             sessions.extend(listed.into_iter().map(|(_, session)| session));
         }
         // RFC 3339 times sort as strings. Keep only the latest use of each session.

@@ -11,10 +11,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use peerage_api::doctor::{Finding, Level};
 use peerage_api::members::{Member, MemberState};
+use peerage_api::tasks::GetTask;
 use peerage_model::access::Caller;
 use peerage_types::id::NodeId;
 use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
-use serde::de::IgnoredAny;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
 
@@ -87,10 +87,8 @@ impl Agent {
         else {
             return false;
         };
-        let path = format!("status?padding={}", "0".repeat(2 * FULL_BYTES));
-        timeout(LARGE_REQUEST_TIMEOUT, self.get_from_member::<IgnoredAny>(caller, other, &path))
-            .await
-            .is_err()
+        let request = GetTask { id: "0".repeat(2 * FULL_BYTES) };
+        timeout(LARGE_REQUEST_TIMEOUT, self.ask(caller, other, &request)).await.is_err()
             && list_members(&self.node).iter().any(|it| it.id == member.id && is_direct(it))
     }
 }

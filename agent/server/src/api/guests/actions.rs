@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use peerage_api::guests::{PowerGuest, Powered, TagGuest, TagNode, Tagged};
-use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode, Span, Wait};
 use peerage_crdt::Replica;
 use peerage_model::access::{Area, Caller, Resource, Verb, decide};
@@ -132,9 +131,14 @@ impl Agent {
         timeout: Option<Span>,
     ) -> ApiResult<Powered> {
         let PowerRequest { guest, action, operation, by, .. } = power_request;
-        let path =
-            format!("guests/{node}/{}/{}/power", guest.engine, url_encoded(&guest.key, false));
-        let body = json!({"action": action, "timeout": timeout, "operation": operation});
+        let request = PowerGuest {
+            node: node.to_string(),
+            engine: guest.engine,
+            key: guest.key.clone(),
+            action,
+            timeout,
+            operation: Some(operation.clone()),
+        };
         let call = self.call_node_by_id(caller, node).await?;
         let data = json!({"id": node, "engine": guest.engine, "key": guest.key, "operation": operation, "step": "sent"});
         let sent = FeedEvent::local_observation(
@@ -145,14 +149,14 @@ impl Agent {
             ),
         );
         self.node.events().publish(FeedEvent { data, ..sent }, self.now_ms());
-        let mut answer = call.post(&path, &body).await;
+        let mut answer = call.request(&request).await;
         for _ in 0..RETRIES {
             if !answer.as_ref().is_err_and(|error| error.code == ErrorCode::NodeUnreachable) {
                 return answer;
             }
             sleep(RETRY_DELAY).await;
             if let Ok(call) = self.call_node_by_id(caller, node).await {
-                answer = call.post(&path, &body).await;
+                answer = call.request(&request).await;
             }
         }
         answer.map_err(|error| match error.code {

@@ -2,18 +2,17 @@
 //! affected node itself. Any node can set or clear another node's maintenance flag.
 
 use peerage_api::guests::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
-use peerage_api::{ApiError, ErrorCode, Wait};
+use peerage_api::{ApiError, ErrorCode, Output, Wait};
 use peerage_crdt::Replica;
 use peerage_model::access::{Area, Caller, Resource, Verb};
 use peerage_model::guests::{Maintenance, Phase};
 use peerage_node::replica::Views;
 use peerage_services::guests::Drain;
 use peerage_types::id::NodeId;
-use serde::Serialize;
-use serde_json::json;
 
 use super::actions::validate_timeout;
 use crate::api::agent::run_to_completion;
+use crate::api::calls::RemoteOperation;
 use crate::api::failure::require_membership;
 use crate::api::rights::authorize;
 use crate::api::{Agent, ApiResult, FeedEvent, Serve, commit};
@@ -39,7 +38,8 @@ impl Serve<DrainNode> for Agent {
                 .await;
         }
         if node != membership.me {
-            return self.forward_to_node(caller, node, "drain", &request).await;
+            let request = DrainNode { node: node.to_string(), ..request };
+            return self.forward_to_node(caller, node, &request).await;
         }
         let drains = self.guests.drains.clone();
         let plan = self.authorize_plan(caller, drains.plan_drain(&membership).await)?;
@@ -75,7 +75,8 @@ impl Serve<ResumeNode> for Agent {
             return self.set_maintenance_mark(caller, node, None, request.dry_run).await;
         }
         if node != membership.me {
-            return self.forward_to_node(caller, node, "resume", &request).await;
+            let request = ResumeNode { node: node.to_string(), ..request };
+            return self.forward_to_node(caller, node, &request).await;
         }
         let drains = self.guests.drains.clone();
         let plan = self.authorize_plan(caller, drains.plan_resume(&membership))?;
@@ -129,22 +130,19 @@ impl Agent {
         Ok(plan)
     }
 
-    async fn forward_to_node(
+    async fn forward_to_node<O: RemoteOperation>(
         &self,
         caller: &Caller,
         node: NodeId,
-        action: &str,
-        request: &(impl Serialize + Sync),
-    ) -> ApiResult<DrainReport> {
-        let mut body = json!(request);
-        body.as_object_mut().map(|fields| fields.remove("node"));
+        request: &O,
+    ) -> ApiResult<Output<O>> {
         let there = self.call_node_by_id(caller, node).await.map_err(|error| match error.code {
             ErrorCode::NodeUnreachable => error.hint(
                 "--mark-only sets or clears the maintenance mark without contacting the node",
             ),
             _ => error,
         });
-        let report = there?.post(&format!("members/{node}/{action}"), &body).await?;
+        let report = there?.request(request).await?;
         self.guests.refresh(node);
         Ok(report)
     }
