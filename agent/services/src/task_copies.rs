@@ -14,7 +14,7 @@ use peerage_base::atomic_file::Replacement;
 use peerage_cluster::wire::StreamKind;
 use peerage_mesh::{Session, read_frame, write_response};
 use peerage_model::node_meta::is_version_0_1;
-use peerage_model::tasks::{CopyRequest, SignedCopy, TaskRecord, keepers_of};
+use peerage_model::tasks::{CopyRequest, SignedCopy, TaskEntry, keepers_of};
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
 use peerage_swim::liveness::State;
@@ -78,7 +78,7 @@ impl TaskCopies {
     }
 
     /// Returns the tasks in the newest copy of a node, or `None` if no online node has one.
-    pub async fn recall(&self, owner: NodeId) -> Option<Vec<TaskRecord>> {
+    pub async fn recall(&self, owner: NodeId) -> Option<Vec<TaskEntry>> {
         let (membership, request) = (self.node.membership()?, CopyRequest::Recall(owner).encode());
         let keepers =
             Vec::from_iter(keepers_of(owner, &candidates(&membership)).take(ASKED_KEEPERS));

@@ -98,6 +98,10 @@ where
                 "{route}: {error:?}"
             );
         }
+        // The example task has ended. The tests on real agents cancel running ones.
+        Err(error) if route == "POST tasks/{id}/cancel" => {
+            assert_eq!(error.message, "the task has already ended");
+        }
         // A member rejects operations that create or join a cluster, so retry on a standalone
         // agent.
         Err(error) if error.code == ErrorCode::Refused => {

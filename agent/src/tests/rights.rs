@@ -77,6 +77,8 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("GET", "attached-guests/{*path}", "settings.audit", "/settings/x"),
     ("GET", "tasks", "events.audit", "any"),
     ("GET", "tasks/{id}", "events.audit", "any"),
+    ("GET", "tasks/{id}/follow", "access.audit", "any"),
+    ("POST", "tasks/{id}/cancel", "access.audit", "any"),
     ("GET", "guests/{node}/{engine}/{key}/log", "guest.logs", "/nodes/x/guests/x"),
     ("GET", "hosts/{node}/log", "node.logs", "/nodes/x"),
     ("GET", "doctor", "node.audit", "/nodes/self"),

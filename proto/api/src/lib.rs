@@ -36,6 +36,7 @@ pub mod formats;
 pub mod former_nodes;
 pub mod guests;
 pub mod invites;
+pub mod jobs;
 pub mod links;
 pub mod logs;
 pub mod members;

@@ -15,7 +15,7 @@ use crate::messages::collect_messages;
 const CATALOGS: &str = "agent/web/locale/zh-Hant";
 
 /// The crates whose messages can reach a page. A message belongs to the first one that has it.
-const CRATES: [&str; 16] = [
+const CRATES: [&str; 17] = [
     "proto/types",
     "proto/swim",
     "proto/crdt",
@@ -29,6 +29,7 @@ const CRATES: [&str; 16] = [
     "agent/engines",
     "agent/helper",
     "agent/node",
+    "agent/jobs",
     "agent/services",
     "agent/server",
     "agent/web",

@@ -2,7 +2,7 @@
 //!
 //! Ended tasks and events are appended to logs. Each class has its own share of the space, so that a
 //! flood of one cannot push out another. Running tasks are in the file `running`: those that it has
-//! at a start were interrupted.
+//! at a start were interrupted, unless they have a checkpoint.
 
 use std::fs;
 use std::io;
@@ -10,7 +10,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use peerage_base::atomic_file::Replacement;
-use peerage_model::tasks::{OUTPUT_BYTES_MAX, TaskRecord, TaskStatus};
+use peerage_model::tasks::{TaskEntry, TaskStatus};
 
 use super::segments::{Segments, scan};
 use super::{Retention, StoredEvent};
@@ -30,7 +30,7 @@ const RESTORED_EVENTS_MAX: usize = 500;
 
 /// Returns the position of a task's class in [`CLASSES`]. Programs can write settings at a high rate,
 /// and any user can sign in, or change their own credentials, again and again.
-pub(super) fn class_of(task: &TaskRecord) -> usize {
+pub(super) fn class_of(task: &TaskEntry) -> usize {
     let is_failed = task.status == TaskStatus::Failed;
     match task.action.as_str() {
         "sign-in" if is_failed => 2,
@@ -42,18 +42,24 @@ pub(super) fn class_of(task: &TaskRecord) -> usize {
     }
 }
 
+/// Ends a task that an earlier agent left running.
+pub(super) fn mark_interrupted(task: &mut TaskEntry) {
+    (task.record.status, task.checkpoint) = (TaskStatus::Interrupted, None);
+    task.report("the agent stopped while this task was running");
+}
+
 #[derive(Debug)]
 pub(super) struct Files {
     classes: Vec<Segments>,
     events: Segments,
     running_path: PathBuf,
     /// The contents of the file `running`.
-    running: Vec<TaskRecord>,
+    pub(super) running: Vec<TaskEntry>,
     pub(super) retention: Retention,
 }
 
 impl Files {
-    /// Opens the directory, and ends the tasks that were running.
+    /// Opens the directory, and ends the tasks that were running and cannot be resumed.
     pub(super) fn open(folder: &Path, retention: Retention, now_ms: u64) -> io::Result<Self> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         if !fs::symlink_metadata(folder)?.is_dir() {
@@ -75,28 +81,32 @@ impl Files {
         let mut interrupted = files.running.clone();
         // A task may have ended just before the crash.
         for paths in files.paths().iter().filter(|_| !files.running.is_empty()) {
-            scan(&paths[..paths.len().min(2)], |ended: TaskRecord| {
+            scan(&paths[..paths.len().min(2)], |ended: TaskEntry| {
                 interrupted.retain(|task| task.id != ended.id);
                 true
             });
         }
-        for task in &mut interrupted {
-            task.status = TaskStatus::Interrupted;
-            task.add_output("the agent stopped while this task was running", OUTPUT_BYTES_MAX);
-        }
-        files.write(&interrupted, Vec::new(), &[], now_ms)?;
+        let resumable = interrupted.extract_if(.., |task| task.checkpoint.is_some()).collect();
+        interrupted.iter_mut().for_each(mark_interrupted);
+        files.write(&interrupted, resumable, &[], now_ms)?;
         Ok(files)
     }
 
     pub(super) fn write(
         &mut self,
-        ended: &[TaskRecord],
-        running: Vec<TaskRecord>,
+        ended: &[TaskEntry],
+        running: Vec<TaskEntry>,
         events: &[StoredEvent],
         now_ms: u64,
     ) -> io::Result<()> {
         for (class, segments) in self.classes.iter_mut().enumerate() {
-            segments.append(ended.iter().filter(|task| class_of(task) == class), now_ms)?;
+            let tasks = ended.iter().filter(|task| class_of(task) == class);
+            // A job's result must be on the disk before the job leaves the file `running`.
+            let has_job = tasks.clone().any(|task| task.job.is_some());
+            segments.append(tasks, now_ms)?;
+            if has_job {
+                segments.sync()?;
+            }
         }
         self.events.append(events.iter(), now_ms)?;
         if running != self.running {

@@ -1,7 +1,7 @@
 //! This node's task log, and the events that outlast a restart.
 //!
 //! Recording never waits for the disk: a background task writes in batches. The log is outside the
-//! replica, and is not synced for each entry, so a power failure can lose its last seconds.
+//! replica, and is synced only for jobs, so a power failure can lose its last seconds.
 
 mod files;
 mod running;
@@ -13,17 +13,17 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use peerage_host::clock::Clock;
-use peerage_model::tasks::{TaskFilter, TaskRecord, TaskStatus};
+use peerage_model::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
 use peerage_types::id::NodeId;
 pub use running::RunningTask;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::warn;
 
-use self::files::{Files, class_of};
+use self::files::{Files, class_of, mark_interrupted};
 use crate::feed::{Feed, FeedEvent};
 
 /// Maximum number of ended tasks that wait in memory.
@@ -38,6 +38,12 @@ const OUT_OF_ORDER_MAX: usize = 30;
 
 /// Maximum number of searches that read the files at once.
 const SEARCHES_MAX: usize = 2;
+
+/// How long a suspended task waits to be resumed before it counts as interrupted.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+
+/// How long [`TaskLog::save`] waits for the disk.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How much of the log is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,8 +126,32 @@ struct Shared {
 #[derive(Default)]
 struct State {
     serial: u16,
-    running: BTreeMap<String, TaskRecord>,
-    pending: VecDeque<TaskRecord>,
+    running: BTreeMap<String, TaskEntry>,
+    /// The IDs of the running tasks that have no handle, with the deadline for resuming each.
+    suspended: BTreeMap<String, Instant>,
+    pending: VecDeque<TaskEntry>,
+}
+
+impl State {
+    fn end(&mut self, task: TaskEntry) {
+        self.running.remove(&task.id);
+        if self.pending.len() >= PENDING_MAX {
+            let expendable = self.pending.iter().position(|it| class_of(it) > 0);
+            self.pending.remove(expendable.unwrap_or(0));
+        }
+        self.pending.push_back(task);
+    }
+
+    fn end_expired_suspensions(&mut self) {
+        for (id, deadline) in std::mem::take(&mut self.suspended) {
+            if deadline > Instant::now() {
+                self.suspended.insert(id, deadline);
+            } else if let Some(mut task) = self.running.remove(&id) {
+                mark_interrupted(&mut task);
+                self.end(task);
+            }
+        }
+    }
 }
 
 struct Writer {
@@ -152,6 +182,7 @@ impl TaskLog {
         let (log, folder) = (self.clone(), folder.to_owned());
         let open = move || match Files::open(&folder, retention, log.now_ms()) {
             Ok(files) => {
+                files.running.iter().for_each(|task| log.suspend(task.clone()));
                 let _ = log.0.past_events.set(files.read_events(log.now_ms()));
                 *lock(&log.0.writer) = Some(Writer { files, events_written: 0, has_failed: false });
             }
@@ -166,12 +197,34 @@ impl TaskLog {
 
     /// Begins a task. It is listed as running, and as interrupted after a crash.
     pub fn begin(&self, task: TaskRecord) -> RunningTask {
-        RunningTask::begin(self.clone(), task, true)
+        RunningTask::begin(self.clone(), task.into(), true)
+    }
+
+    /// Resumes the suspended task whose checkpoint has the same key, or else begins `task`.
+    pub fn begin_or_resume(&self, task: TaskEntry) -> RunningTask {
+        let suspended = task.checkpoint.as_ref().and_then(|wanted| {
+            let mut state = lock(&self.0.state);
+            let mut all = state.suspended.keys().filter_map(|id| state.running.get(id));
+            let found = all.find(|it| it.checkpoint.iter().any(|it| it.key == wanted.key))?.clone();
+            state.suspended.remove(&found.id);
+            Some(found)
+        });
+        match suspended {
+            Some(task) => RunningTask::resume(self.clone(), task),
+            None => RunningTask::begin(self.clone(), task, true),
+        }
+    }
+
+    fn suspend(&self, task: TaskEntry) {
+        self.update(|state| {
+            state.suspended.insert(task.id.clone(), Instant::now() + RESUME_TIMEOUT);
+            state.running.insert(task.id.clone(), task);
+        });
     }
 
     /// Begins a task that is only recorded when it ends, which saves a synced write.
     pub fn begin_unlisted(&self, task: TaskRecord) -> RunningTask {
-        RunningTask::begin(self.clone(), task, false)
+        RunningTask::begin(self.clone(), task.into(), false)
     }
 
     /// Records a task that took no time.
@@ -195,18 +248,35 @@ impl TaskLog {
         let _ = spawn_blocking(move || log.write_pending()).await;
     }
 
+    /// Like [`flush`](Self::flush), but a disk that hangs delays the caller only briefly.
+    pub async fn save(&self) {
+        if self.0.past_events.get().is_some() {
+            let _ = timeout(SAVE_TIMEOUT, self.flush()).await;
+        }
+    }
+
+    /// Returns the task with this ID.
+    pub async fn find(&self, id: &str) -> Option<TaskEntry> {
+        if let Some(task) = lock(&self.0.state).running.get(id) {
+            return Some(task.clone());
+        }
+        let (since_ms, before) = (TaskRecord::parse_id(id)?.0, Some(format!("{id}0")));
+        let filter = TaskFilter { since_ms, before, ..TaskFilter::default() };
+        self.search(filter, 1, |_| true).await.pop().filter(|task| task.id == id)
+    }
+
     /// Returns the newest `limit` tasks that match and that `is_visible` accepts, newest first.
     pub async fn search(
         &self,
         filter: TaskFilter,
         limit: usize,
         is_visible: impl Fn(&TaskRecord) -> bool + Send + 'static,
-    ) -> Vec<TaskRecord> {
+    ) -> Vec<TaskEntry> {
         self.search_classes(filter, limit, &[0, 1, 2, 3, 4], is_visible).await
     }
 
     /// Returns the tasks for a copy on other nodes: the last actions, then half as many writes.
-    pub async fn recent(&self, limit: usize) -> Vec<TaskRecord> {
+    pub async fn recent(&self, limit: usize) -> Vec<TaskEntry> {
         let actions = self.search_classes(TaskFilter::default(), limit, &[0], |_| true).await;
         [actions, self.search_classes(TaskFilter::default(), limit / 2, &[1], |_| true).await]
             .concat()
@@ -218,7 +288,7 @@ impl TaskLog {
         limit: usize,
         classes: &'static [usize],
         is_visible: impl Fn(&TaskRecord) -> bool + Send + 'static,
-    ) -> Vec<TaskRecord> {
+    ) -> Vec<TaskEntry> {
         let (log, permit) = (self.clone(), self.0.searches.clone().acquire_owned().await);
         // The search ends early if its caller has stopped waiting.
         let (waiter, _waiting) = oneshot::channel::<()>();
@@ -241,7 +311,7 @@ impl TaskLog {
             let mut found = BTreeMap::new();
             // Returns whether an older entry can still belong to the result. Entries are stored in the
             // order in which they ended.
-            let mut add = |task: TaskRecord| {
+            let mut add = |task: TaskEntry| {
                 let ended_ms =
                     task.duration_ms.map(|duration_ms| task.time_ms().saturating_add(duration_ms));
                 if filter.matches(&task) && is_visible(&task) {
@@ -283,7 +353,11 @@ impl TaskLog {
         loop {
             self.flush().await;
             sleep(WRITE_INTERVAL).await;
+            let deadline = lock(&self.0.state).suspended.values().min().copied();
             tokio::select! {
+                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                    self.update(State::end_expired_suspensions);
+                }
                 _ = tasks.changed() => {}
                 _ = events.changed() => {}
             }

@@ -2,21 +2,21 @@
 
 use std::fmt::Display;
 
-use peerage_model::tasks::{OUTPUT_BYTES_MAX, TaskRecord, TaskStatus};
+use peerage_model::tasks::{TaskEntry, TaskRecord, TaskStatus};
 
-use super::files::class_of;
-use super::{PENDING_MAX, TaskLog, lock};
+use super::{TaskLog, lock};
 
-/// A task that has begun. If it is dropped, it is recorded as interrupted.
+/// A task that has begun. If it is dropped, it is recorded as interrupted, or suspended if it has a
+/// checkpoint.
 #[must_use]
 pub struct RunningTask {
     log: TaskLog,
-    task: Option<TaskRecord>,
+    task: Option<TaskEntry>,
     is_listed: bool,
 }
 
 impl RunningTask {
-    pub(super) fn begin(log: TaskLog, mut task: TaskRecord, is_listed: bool) -> Self {
+    pub(super) fn begin(log: TaskLog, mut task: TaskEntry, is_listed: bool) -> Self {
         let serial = {
             let mut state = lock(&log.0.state);
             state.serial = state.serial.wrapping_add(1);
@@ -34,10 +34,25 @@ impl RunningTask {
         self.report("");
     }
 
+    /// Takes over a task that is already listed.
+    pub(super) fn resume(log: TaskLog, task: TaskEntry) -> Self {
+        Self { log, task: Some(task), is_listed: true }
+    }
+
+    /// Returns the task as it is now.
+    pub fn entry(&self) -> &TaskEntry {
+        self.task.as_ref().expect("only methods that consume the handle take the task")
+    }
+
     /// Adds a line to the output.
     pub fn report(&mut self, line: &str) {
+        self.update(|task| task.report(line));
+    }
+
+    /// Changes the task.
+    pub fn update(&mut self, change: impl FnOnce(&mut TaskEntry)) {
         let Some(task) = &mut self.task else { return };
-        task.add_output(line, OUTPUT_BYTES_MAX);
+        change(task);
         if self.is_listed {
             self.log.update(|state| drop(state.running.insert(task.id.clone(), task.clone())));
         }
@@ -67,20 +82,17 @@ impl RunningTask {
         let Some(mut task) = self.task.take() else { return };
         (task.status, task.duration_ms) =
             (status, Some(self.log.now_ms().saturating_sub(task.time_ms())));
-        task.add_output(line, OUTPUT_BYTES_MAX);
-        self.log.update(|state| {
-            state.running.remove(&task.id);
-            if state.pending.len() >= PENDING_MAX {
-                let expendable = state.pending.iter().position(|it| class_of(it) > 0);
-                state.pending.remove(expendable.unwrap_or(0));
-            }
-            state.pending.push_back(task);
-        });
+        task.checkpoint = None;
+        task.report(line);
+        self.log.update(|state| state.end(task));
     }
 }
 
 impl Drop for RunningTask {
     fn drop(&mut self) {
+        if let Some(task) = self.task.take_if(|task| task.checkpoint.is_some()) {
+            return self.log.suspend(task);
+        }
         self.record(
             TaskStatus::Interrupted,
             "the task was cancelled before it finished, and may have had an effect",

@@ -78,6 +78,11 @@ impl Segments {
         Ok(())
     }
 
+    /// Syncs the two newest files, since an append can fill one and begin the next.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.paths().iter().take(2).flat_map(fs::File::open).try_for_each(|file| file.sync_data())
+    }
+
     /// Returns the files, newest first.
     pub(super) fn paths(&self) -> Vec<PathBuf> {
         self.files.iter().rev().map(|(time_ms, _)| self.path(*time_ms)).collect()

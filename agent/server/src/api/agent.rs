@@ -8,6 +8,7 @@ use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode, Operation};
 use peerage_host::config::Config;
 use peerage_host::links::LinksHandle;
+use peerage_jobs::Jobs;
 use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_services::access::SignIn;
@@ -136,6 +137,12 @@ impl Agent {
     /// Returns the service that measures this host.
     pub fn resources(&self) -> &Resources {
         &self.resources
+    }
+
+    /// Returns the node's job service.
+    #[doc(hidden)]
+    pub fn jobs(&self) -> &Jobs {
+        self.guests.jobs()
     }
 
     /// Returns the ID of this node.

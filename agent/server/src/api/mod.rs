@@ -28,6 +28,7 @@ mod fan_out;
 mod former_nodes;
 mod guests;
 mod invites;
+mod jobs;
 mod lazy;
 mod links;
 mod logs;

@@ -1,7 +1,7 @@
 //! Decides what a caller sees of a task. Some tasks concern more than their subject.
 
-use peerage_model::access::{Area, Verb, decide, is_allowed_everywhere};
-use peerage_model::tasks::{TaskRecord, TaskStatus};
+use peerage_model::access::{Area, Resource, Verb, decide, is_allowed_everywhere};
+use peerage_model::tasks::{TaskEntry, TaskRecord, TaskStatus};
 
 use super::VisibilityFilter;
 
@@ -26,10 +26,23 @@ impl VisibilityFilter {
             }
     }
 
+    /// Returns whether the caller has the privilege that a job's action needs.
+    pub(super) fn can_control_task(&self, task: &TaskEntry, node: &str) -> bool {
+        task.control_right(node).is_some_and(|it| decide(&self.policy, &self.caller, it).allows())
+    }
+
+    /// Returns whether the caller may follow a task. Whoever may start a job may also learn its
+    /// result, even without access to the task log, unless a deny rule hides it.
+    pub(super) fn can_follow_task(&self, task: &TaskEntry, node: &str) -> bool {
+        let list = Verb::audit(Area::Events).on(Resource::Anywhere);
+        decide(&self.policy, &self.caller, list).allows() && self.can_see_task(task, node)
+            || self.can_control_task(task, node) && !self.is_denied(task.right(node))
+    }
+
     /// Hides the output of a task that covers many documents, unless the caller may read them all.
-    pub(super) fn redact_task(&self, mut task: TaskRecord) -> TaskRecord {
+    pub(super) fn redact_task(&self, mut task: TaskEntry) -> TaskEntry {
         let can_read_all = match task.subject.as_str() {
-            _ if task.output.is_empty() => true,
+            _ if task.output.is_empty() && task.job.is_none() => true,
             "settings" => {
                 is_allowed_everywhere(&self.policy, &self.caller, Verb::audit(Area::Settings))
             }
@@ -47,6 +60,9 @@ impl VisibilityFilter {
         };
         if !can_read_all {
             OUTPUT_HIDDEN.clone_into(&mut task.output);
+            if let Some(job) = &mut task.job {
+                (job.result, job.error) = (None, None);
+            }
         }
         task
     }

@@ -4,13 +4,14 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use peerage_api::jobs::{TaskDetails, TaskDetailsPage};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::tasks::{GetTask, ListTasks, MissingNode, Task, TaskPage};
-use peerage_api::{ApiError, ErrorCode, Output, Since};
+use peerage_api::{ApiError, Detailed, ErrorCode, Output, Since};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Area, Caller, Resource, Verb, decide};
 use peerage_model::node_meta::is_version_0_1;
-use peerage_model::tasks::{TaskFilter, TaskRecord, TaskStatus};
+use peerage_model::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
 use peerage_types::id::NodeId;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -33,6 +34,18 @@ const CONCURRENCY: usize = 64;
 
 impl Serve<ListTasks> for Agent {
     async fn serve(&self, caller: &Caller, request: ListTasks) -> ApiResult<TaskPage> {
+        let TaskDetailsPage { tasks, next, missing } =
+            self.serve(caller, Detailed(request)).await?;
+        Ok(TaskPage { tasks: tasks.into_iter().map(|it| it.task).collect(), next, missing })
+    }
+}
+
+impl Serve<Detailed<ListTasks>> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        Detailed(request): Detailed<ListTasks>,
+    ) -> ApiResult<TaskDetailsPage> {
         let limit =
             request.limit.map_or(DEFAULT_LIMIT, NonZeroU32::get).min(ListTasks::LIMIT_MAX) as usize;
         let (filter, visibility) = (self.task_filter(&request)?, self.visibility_filter(caller));
@@ -51,14 +64,14 @@ impl Serve<ListTasks> for Agent {
         let node_timeout = if only.is_some() { SINGLE_NODE_TIMEOUT } else { NODE_TIMEOUT };
         let limits = FanOut { node_timeout, ..FanOut::new(CONCURRENCY, TOTAL_TIMEOUT) };
         let (filter, visibility) = (&filter, &visibility);
-        let read = |(member, answer): (Member, Result<TaskPage, MemberError>)| async move {
+        let read = |(member, answer): (Member, Result<TaskDetailsPage, MemberError>)| async move {
             let id: NodeId = member.id.parse().ok()?;
             let (mut has_more, mut missing) = (false, None);
             let records = if member.is_self {
                 self.search_own(filter.clone(), limit + 1, visibility).await
             } else if let Ok(page) = answer {
                 has_more = page.next.is_some();
-                page.tasks.into_iter().map(|task| task.record).collect()
+                page.tasks.into_iter().map(to_entry).collect()
             } else {
                 let copy = timeout_at(deadline, self.copied_tasks(id)).await.ok().flatten();
                 missing = Some(missing_node(&member, copy.is_some()))
@@ -67,12 +80,9 @@ impl Serve<ListTasks> for Agent {
             };
             let tasks = records
                 .into_iter()
-                .filter(|it| filter.matches(it))
+                .filter(|it| filter.matches(it) && visibility.can_see_task(it, &member.id))
                 .filter_map(|it| to_task(it, &member, visibility));
-            let tasks = tasks.map(|task| Task {
-                record: TaskRecord { output: String::new(), ..task.record },
-                ..task
-            });
+            let tasks = tasks.map(without_output);
             Some((
                 Vec::from_iter(tasks.take(limit + 1 + ListTasks::LIMIT_MAX as usize)),
                 has_more,
@@ -83,65 +93,95 @@ impl Serve<ListTasks> for Agent {
         members.retain(|member| {
             only.map_or(!member.state.is_gone(), |id| id.to_string() == member.id)
         });
-        let answers = self.fan_out(caller, members, limits, |_| request.clone());
+        let answers = self.fan_out(caller, members, limits, |_| Detailed(request.clone()));
         let mut answers = answers.map(read).buffer_unordered(CONCURRENCY);
-        let (mut page, mut has_more) = (TaskPage::default(), false);
+        let (mut page, mut has_more) = (TaskDetailsPage::default(), false);
         while let Some(answer) = answers.next().await {
             let (tasks, node_has_more, missing) = answer.unwrap_or_default();
             page.tasks.extend(tasks);
-            page.tasks.sort_by(|a, b| b.record.id.cmp(&a.record.id));
+            page.tasks.sort_by(|a, b| b.task.record.id.cmp(&a.task.record.id));
             has_more |= node_has_more || page.tasks.len() > limit;
             page.tasks.truncate(limit);
             page.missing.extend(missing);
         }
         page.missing.sort_by(|a, b| a.node.cmp(&b.node));
-        page.next = page.tasks.last().filter(|_| has_more).map(|task| task.record.id.clone());
+        page.next = page.tasks.last().filter(|_| has_more).map(|it| it.task.record.id.clone());
         Ok(page)
     }
 }
 
 impl Serve<GetTask> for Agent {
-    async fn serve(&self, caller: &Caller, GetTask { id }: GetTask) -> ApiResult<Task> {
-        let not_found = || {
-            ApiError::new(ErrorCode::NotFound, format!("there is no task {id:.60?}"))
-                .hint("`peerage task list` lists the tasks")
-        };
-        let (since_ms, node) = TaskRecord::parse_id(&id).ok_or_else(not_found)?;
-        let is_owner =
-            |member: &Member| member.id.parse::<NodeId>().is_ok_and(|id| id.short() == node);
-        let member = list_members(&self.node).into_iter().find(is_owner).ok_or_else(not_found)?;
-        let visibility = self.visibility_filter(caller);
-        let record = if member.is_self {
-            let filter =
-                TaskFilter { since_ms, before: Some(format!("{id}0")), ..TaskFilter::default() };
-            self.search_own(filter, 1, &visibility).await.pop()
+    async fn serve(&self, caller: &Caller, request: GetTask) -> ApiResult<Task> {
+        Ok(self.serve(caller, Detailed(request)).await?.task)
+    }
+}
+
+impl Serve<Detailed<GetTask>> for Agent {
+    async fn serve(&self, caller: &Caller, request: Detailed<GetTask>) -> ApiResult<TaskDetails> {
+        let (id, visibility) = (&request.0.id, self.visibility_filter(caller));
+        let member = self.node_of_task(id)?;
+        let task = if member.is_self {
+            self.node.tasks().find(id).await.map(|it| self.with_live_state(it, &visibility))
         } else {
-            match self.ask_owner(caller, &member, &GetTask { id: id.clone() }).await {
-                Some(Ok(task)) => Some(task.record),
-                Some(Err(error)) if error.code == ErrorCode::NotFound => None,
-                _ => {
-                    let copy = self.copied_tasks(member.id.parse().map_err(|_| not_found())?).await;
-                    let unknown = || {
-                        ApiError::new(
-                            ErrorCode::NodeUnreachable,
-                            format!(
-                                "{} does not answer, and no other node has a copy of this task",
-                                member.name
-                            ),
-                        )
-                    };
-                    Some(copy.into_iter().flatten().find(|it| it.id == id).ok_or_else(unknown)?)
-                }
-            }
+            let response = self.ask_for_task(caller, &member, &request).await;
+            self.reported_or_copied(&member, id, response).await?
         };
-        record
-            .filter(|it| it.id == id)
+        task.filter(|it| visibility.can_see_task(it, &member.id))
             .and_then(|it| to_task(it, &member, &visibility))
-            .ok_or_else(not_found)
+            .ok_or_else(|| no_task_error(id))
     }
 }
 
 impl Agent {
+    /// Returns the member that a task's ID names.
+    pub(super) fn node_of_task(&self, id: &str) -> ApiResult<Member> {
+        let (_, node) = TaskRecord::parse_id(id).ok_or_else(|| no_task_error(id))?;
+        let is_named =
+            |member: &Member| member.id.parse::<NodeId>().is_ok_and(|id| id.short() == node);
+        list_members(&self.node).into_iter().find(is_named).ok_or_else(|| no_task_error(id))
+    }
+
+    /// Returns the task in a member's response, or its copy if the member has not answered.
+    pub(super) async fn reported_or_copied(
+        &self,
+        member: &Member,
+        id: &str,
+        response: Option<ApiResult<TaskDetails>>,
+    ) -> ApiResult<Option<TaskEntry>> {
+        match response {
+            Some(Ok(task)) => Ok(Some(to_entry(task)).filter(|it| it.id == id)),
+            Some(Err(error)) if error.code == ErrorCode::NotFound => Ok(None),
+            _ => {
+                let copy =
+                    self.copied_tasks(member.id.parse().map_err(|_| no_task_error(id))?).await;
+                let task = copy.into_iter().flatten().find(|it| it.id == id);
+                task.map(Some).ok_or_else(|| {
+                    let message = format!(
+                        "{} does not answer, and no other node has a copy of this task",
+                        member.name
+                    );
+                    ApiError::new(ErrorCode::NodeUnreachable, message)
+                })
+            }
+        }
+    }
+
+    /// Adds to one of this node's tasks what only its running job knows.
+    pub(super) fn with_live_state(
+        &self,
+        mut task: TaskEntry,
+        visibility: &VisibilityFilter,
+    ) -> TaskEntry {
+        if let Some(job) = self.jobs().running(&task.id) {
+            let may_cancel = job.is_owned_by(&visibility.caller)
+                || visibility.can_control_task(&task, &self.id());
+            let state = task.job.get_or_insert_default();
+            (state.progress, state.can_cancel) =
+                (job.progress(), may_cancel && job.is_cancellable());
+        }
+        task
+    }
+
     fn task_filter(&self, request: &ListTasks) -> ApiResult<TaskFilter> {
         let ListTasks { user, action, subject, status, since, until, before, .. } = request.clone();
         if before.as_ref().is_some_and(|it| {
@@ -170,22 +210,21 @@ impl Agent {
         filter: TaskFilter,
         limit: usize,
         visibility: &VisibilityFilter,
-    ) -> Vec<TaskRecord> {
-        let (visibility, id) = (visibility.clone(), self.id());
-        self.node
-            .tasks()
-            .search(filter, limit, move |task| visibility.can_see_task(task, &id))
-            .await
+    ) -> Vec<TaskEntry> {
+        let (reader, id) = (visibility.clone(), self.id());
+        let tasks =
+            self.node.tasks().search(filter, limit, move |task| reader.can_see_task(task, &id));
+        tasks.await.into_iter().map(|task| self.with_live_state(task, visibility)).collect()
     }
 
-    /// Asks a member that is online. Returns `None` if it is not, or does not answer in time.
-    async fn ask_owner<O: RemoteOperation>(
+    /// Asks the node of a task. Returns `None` if it is offline, or does not answer in time.
+    pub(super) async fn ask_for_task<O: RemoteOperation>(
         &self,
         caller: &Caller,
         member: &Member,
         request: &O,
     ) -> Option<ApiResult<Output<O>>> {
-        let (MemberState::Alive, Ok(Target::There(other))) =
+        let (MemberState::Alive | MemberState::Suspect, Ok(Target::There(other))) =
             (&member.state, self.resolve_target(&member.id))
         else {
             return None;
@@ -193,7 +232,7 @@ impl Agent {
         timeout(SINGLE_NODE_TIMEOUT, self.ask(caller, other, request)).await.ok()
     }
 
-    async fn copied_tasks(&self, node: NodeId) -> Option<Vec<TaskRecord>> {
+    async fn copied_tasks(&self, node: NodeId) -> Option<Vec<TaskEntry>> {
         let mut tasks = self.task_copies.as_ref()?.recall(node).await?;
         tasks
             .iter_mut()
@@ -203,16 +242,34 @@ impl Agent {
     }
 }
 
-/// Drops a task that the caller may not see, or whose ID is not one of `member`.
-fn to_task(record: TaskRecord, member: &Member, visibility: &VisibilityFilter) -> Option<Task> {
-    let (time_ms, _) = TaskRecord::parse_id(&record.id)
+/// Converts a task that the caller may see. Drops it if its ID is not one of `member`.
+pub(super) fn to_task(
+    entry: TaskEntry,
+    member: &Member,
+    visibility: &VisibilityFilter,
+) -> Option<TaskDetails> {
+    let (time_ms, _) = TaskRecord::parse_id(&entry.id)
         .filter(|(_, node)| !node.is_empty() && member.id.starts_with(node))?;
-    visibility.can_see_task(&record, &member.id).then(|| Task {
-        time: rfc3339(time_ms),
-        node: member.name.clone(),
-        node_id: member.id.clone(),
-        record: visibility.redact_task(record),
-    })
+    let TaskEntry { record, job, .. } = visibility.redact_task(entry);
+    let (node, node_id) = (member.name.clone(), member.id.clone());
+    Some(TaskDetails { task: Task { time: rfc3339(time_ms), node, node_id, record }, job })
+}
+
+fn to_entry(TaskDetails { task, job }: TaskDetails) -> TaskEntry {
+    TaskEntry { job, ..task.record.into() }
+}
+
+fn without_output(mut details: TaskDetails) -> TaskDetails {
+    details.task.record.output = String::new();
+    if let Some(job) = &mut details.job {
+        (job.result, job.error) = (None, None);
+    }
+    details
+}
+
+pub(super) fn no_task_error(id: &str) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("there is no task {id:.60?}"))
+        .hint("`peerage task list` lists the tasks")
 }
 
 fn may_see_node(visibility: &VisibilityFilter, member: &Member) -> bool {

@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use peerage_engines::EnginePaths;
 use peerage_helper::HelperClient;
+use peerage_jobs::Jobs;
 use peerage_mesh::Session;
 use peerage_model::guests::Load;
 use peerage_model::guests::{Detail, GuestKey, Inventory};
@@ -58,6 +59,7 @@ pub struct Guests {
     local_guests: watch::Receiver<LocalGuests>,
     history: GuestHistory,
     cache: FileCache,
+    jobs: Jobs,
     /// Counts changes to the known guests, on this node or others.
     change_count: watch::Sender<u64>,
     /// The components that run while the node is in a cluster.
@@ -118,6 +120,7 @@ impl Guests {
         change_count: watch::Sender<u64>,
     ) -> Self {
         let node = history.node.clone();
+        let jobs = Jobs::new(node.tasks().clone());
         let power =
             Arc::new(Power::new(own.clone(), helper, cache.clone(), history.clone(), lost_units));
         let drains = Arc::new(Drains::new(node.clone(), own.clone(), power.clone()));
@@ -126,11 +129,18 @@ impl Guests {
             local_guests: own,
             history,
             cache,
+            jobs,
             change_count,
             cluster_tasks: watch::Sender::new(None),
             power,
             drains,
         }
+    }
+
+    /// Returns the node's job service.
+    #[doc(hidden)]
+    pub fn jobs(&self) -> &Jobs {
+        &self.jobs
     }
 
     /// Returns the guests of these nodes, and keeps watching the nodes for a minute. Waits up to a

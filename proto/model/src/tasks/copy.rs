@@ -7,7 +7,7 @@ use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::identity::{Domain, Keypair};
 use serde::{Deserialize, Serialize};
 
-use super::TaskRecord;
+use super::TaskEntry;
 
 /// Maximum size of a signed copy.
 pub const COPY_BYTES_MAX: usize = 60 * 1024;
@@ -56,7 +56,7 @@ pub struct SignedCopy {
     /// The boot of its node, and a count within that boot. A higher one is newer.
     pub version: (u64, u64),
     /// The tasks.
-    pub tasks: Vec<TaskRecord>,
+    pub tasks: Vec<TaskEntry>,
 }
 
 impl SignedCopy {
@@ -86,7 +86,7 @@ impl SignedCopy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tasks::TaskStatus;
+    use crate::tasks::{TaskRecord, TaskStatus};
 
     const DATACENTER: DataCenterId = DataCenterId([7; 16]);
 
@@ -95,7 +95,7 @@ mod tests {
         let [key, other] = [1, 2].map(|seed| Keypair::from_seed([seed; 32]));
         let task = TaskRecord { output: "\u{1}".repeat(5_000), ..TaskRecord::default() };
         let mut bytes =
-            SignedCopy { version: (1, 2), tasks: vec![task; 100] }.sign(&key, DATACENTER);
+            SignedCopy { version: (1, 2), tasks: vec![task.into(); 100] }.sign(&key, DATACENTER);
         assert!(!SignedCopy::verify(&bytes, &key.node_id(), DATACENTER).unwrap().tasks.is_empty());
         assert_eq!(SignedCopy::verify(&bytes, &other.node_id(), DATACENTER), None);
         assert_eq!(SignedCopy::verify(&bytes, &key.node_id(), DataCenterId([8; 16])), None);

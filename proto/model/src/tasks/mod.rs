@@ -1,8 +1,10 @@
 //! The records of the task log: who did what on a node, and with which result.
 
 mod copy;
+mod entry;
 
 pub use copy::{COPY_BYTES_MAX, CopyRequest, SignedCopy, keepers_of};
+pub use entry::{Checkpoint, JobState, Progress, TaskEntry};
 use peerage_types::id::NodeId;
 use peerage_types::redact::redact;
 use schemars::JsonSchema;

@@ -1,0 +1,102 @@
+//! Jobs on a real task log. Opening its directory again stands for a restart.
+
+use std::path::Path;
+use std::time::Duration;
+
+use peerage_api::{ApiError, ErrorCode};
+use peerage_host::clock::Clock;
+use peerage_model::access::{AuthMethod, Caller, User, Verb};
+use peerage_model::tasks::{TaskEntry, TaskRecord, TaskStatus};
+use peerage_node::feed::{Feed, FeedEvent};
+use peerage_node::tasks::{Retention, TaskLog};
+use peerage_types::id::{NodeId, SessionId, TokenId, UserId};
+use peerage_types::identity::Keypair;
+use tempfile::tempdir;
+
+use crate::{CancelError, Completion, JobSpec, Jobs};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn node() -> NodeId {
+    Keypair::from_seed([1; 32]).node_id()
+}
+
+async fn open(folder: &Path) -> (Jobs, TaskLog) {
+    let log = TaskLog::new(node(), Clock::start(), Feed::new(1, FeedEvent::bytes));
+    log.open(folder, Retention { days: 90, bytes: 1 << 20 }).await;
+    (Jobs::new(log.clone()), log)
+}
+
+fn spec() -> JobSpec {
+    let task = TaskRecord::new("guest.stop", "web", "guest/lxc/web".to_owned());
+    JobSpec::cancellable(task, Verb::POWER, "it stops")
+}
+
+async fn wait_for_end(jobs: &Jobs, id: &str) -> TaskEntry {
+    jobs.wait_for_output(id, u64::MAX, HOUR).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_job_runs_until_its_cleanup_has_ended() {
+    let folder = tempdir().unwrap();
+    let (jobs, _) = open(folder.path()).await;
+    let waiter = jobs.start::<(), _>(spec(), |job| async move {
+        job.cancelled().await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        job.report("cleaned\nup");
+        Err(ApiError::new(ErrorCode::Failed, "stopped"))
+    });
+    let job = jobs.running(&waiter.saved_id().await).unwrap();
+    assert_eq!([job.cancel("ada"), job.cancel("bob")], [Ok("it stops"); 2]);
+    assert!(!waiter.has_ended());
+
+    let task = wait_for_end(&jobs, job.id()).await;
+    assert_eq!(task.output, "ada asked to cancel this task\ncleaned\nup\nstopped");
+    assert_eq!((task.status, task.job.unwrap().lines), (TaskStatus::Interrupted, 4));
+    assert_eq!((job.cancel("ada"), waiter.has_ended()), (Err(CancelError::Ended), true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn success_despite_a_cancellation_is_ok_and_survives_a_restart() {
+    let folder = tempdir().unwrap();
+    let (jobs, _) = open(folder.path()).await;
+    let job = jobs.begin(spec());
+    let id = job.id().to_owned();
+    job.cancel("ada").unwrap();
+    assert_eq!(job.complete(Ok(Completion::ok("done", 7).stored())), Ok(7));
+    wait_for_end(&jobs, &id).await;
+
+    let task = wait_for_end(&open(folder.path()).await.0, &id).await;
+    assert_eq!((task.status, task.job.unwrap().result), (TaskStatus::Ok, Some(7.into())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropped_job_is_interrupted_unless_it_is_resumed_in_time() {
+    let folder = tempdir().unwrap();
+    let (jobs, log) = open(folder.path()).await;
+    let resumable = |key: &str| spec().resumable(key.to_owned());
+    let [plain, resumed, abandoned] = [spec(), resumable("a"), resumable("b")].map(|spec| {
+        let job = jobs.begin(spec);
+        job.report_up_to("line", 3);
+        job.clone()
+    });
+    assert_eq!(log.find(plain.id()).await.unwrap().status, TaskStatus::Interrupted);
+    assert!(jobs.running(plain.id()).is_none());
+    log.flush().await;
+
+    let (jobs, log) = open(folder.path()).await;
+    let job = jobs.begin(resumable("a"));
+    assert_eq!((job.id(), job.position()), (resumed.id(), 3));
+    assert_eq!(wait_for_end(&jobs, abandoned.id()).await.status, TaskStatus::Interrupted);
+    assert_eq!(log.find(job.id()).await.unwrap().status, TaskStatus::Running);
+}
+
+#[test]
+fn owner_is_any_session_of_the_user_but_no_other_token() {
+    let user = |id, by| Caller::User(User { id: UserId([id; _]), name: "ada".to_owned(), by });
+    let token = |id| AuthMethod::Token(TokenId([id; _]));
+    let session = || AuthMethod::Session { id: SessionId([1; _]), signer: node() };
+    let rules = spec().owned_by(&user(1, token(1))).rules;
+    let callers = [user(1, token(1)), user(1, session()), user(1, token(2)), user(2, session())];
+    assert_eq!(callers.map(|it| rules.is_owner(&it)), [true, true, false, false]);
+}

@@ -1,0 +1,109 @@
+//! Handlers that follow and cancel a task. Any node passes them on to the node in the task's ID.
+
+use peerage_api::jobs::{CancelTask, FollowTask, TaskCancellation, TaskDetails};
+use peerage_api::members::Member;
+use peerage_api::tasks::GetTask;
+use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_jobs::CancelError;
+use peerage_model::access::Caller;
+use peerage_model::tasks::{TaskEntry, TaskStatus};
+
+use super::tasks::{no_task_error, to_task};
+use super::{Agent, ApiResult, Serve, Target, authorize};
+
+impl Serve<FollowTask> for Agent {
+    async fn serve(&self, caller: &Caller, request: FollowTask) -> ApiResult<TaskDetails> {
+        let (id, member) = (&request.id, self.node_of_task(&request.id)?);
+        let task = if member.is_self {
+            let seen = request.line.map_or(0, |line| line.get() - 1);
+            self.jobs().wait_for_output(id, seen.into(), FollowTask::WAIT_MAX).await
+        } else {
+            self.follow_remote(caller, &member, &request).await?
+        };
+        let visibility = self.visibility_filter(caller);
+        task.filter(|it| visibility.can_follow_task(it, &member.id))
+            .and_then(|it| to_task(self.with_live_state(it, &visibility), &member, &visibility))
+            .ok_or_else(|| no_task_error(id))
+    }
+}
+
+impl Serve<CancelTask> for Agent {
+    async fn serve(&self, caller: &Caller, request: CancelTask) -> ApiResult<TaskCancellation> {
+        let member = self.node_of_task(&request.id)?;
+        let Target::There(node) = self.resolve_target(&member.id)? else {
+            return self.cancel_local(caller, request.id).await;
+        };
+        let error = match self.ask(caller, node, &request).await {
+            Err(error) if error.code == ErrorCode::NotFound => error,
+            response => return response,
+        };
+        // If the node shows the task, it is the route that was not found.
+        match self.ask_for_task(caller, &member, &GetTask { id: request.id }).await {
+            Some(Ok(_)) => {
+                let name = member.name;
+                let message = format!("{name} runs an older version, which cannot cancel tasks");
+                Err(ApiError::new(ErrorCode::Refused, message))
+            }
+            _ => Err(error),
+        }
+    }
+}
+
+impl Agent {
+    async fn follow_remote(
+        &self,
+        caller: &Caller,
+        member: &Member,
+        request: &FollowTask,
+    ) -> ApiResult<Option<TaskEntry>> {
+        let response = match self.ask_for_task(caller, member, request).await {
+            // Version 0.2 can only show a task.
+            Some(Err(error)) if error.code == ErrorCode::NotFound => {
+                let request = Detailed(GetTask { id: request.id.clone() });
+                self.ask_for_task(caller, member, &request).await
+            }
+            response => response,
+        };
+        match (&response, member.id.parse()) {
+            (Some(Err(error)), _) if error.code == ErrorCode::Forbidden => return Ok(None),
+            // The caller's next list of guests must show what the job has done.
+            (Some(Ok(it)), Ok(node)) if it.task.record.status != TaskStatus::Running => {
+                self.guests.refresh(node)
+            }
+            _ => {}
+        }
+        self.reported_or_copied(member, &request.id, response).await
+    }
+
+    async fn cancel_local(&self, caller: &Caller, id: String) -> ApiResult<TaskCancellation> {
+        let (job, node) = (self.jobs().running(&id), self.id());
+        let task = self.node.tasks().find(&id).await.ok_or_else(|| no_task_error(&id))?;
+        if !job.as_ref().is_some_and(|job| job.is_owned_by(caller)) {
+            let visibility = self.visibility_filter(caller);
+            match task.control_right(&node) {
+                _ if !visibility.can_follow_task(&task, &node) => return Err(no_task_error(&id)),
+                Some(right) => authorize(&visibility.policy, caller, right)?,
+                None => return Err(refusal_without_job(&task)),
+            }
+        }
+        let job = job.ok_or_else(|| refusal_without_job(&task))?;
+        let effect = job.cancel(&self.caller_label(caller)).map_err(cancel_error_to_api)?;
+        Ok(TaskCancellation { task: id, message: effect.to_owned() })
+    }
+}
+
+fn refusal_without_job(task: &TaskEntry) -> ApiError {
+    cancel_error_to_api(match task.status {
+        TaskStatus::Running => {
+            CancelError::Unsupported { remedy: "`peerage task follow` waits for its end" }
+        }
+        _ => CancelError::Ended,
+    })
+}
+
+fn cancel_error_to_api(error: CancelError) -> ApiError {
+    ApiError::new(ErrorCode::Refused, error.to_string()).hint(match error {
+        CancelError::Ended => "`peerage task show` shows its result",
+        CancelError::Unsupported { remedy } => remedy,
+    })
+}

@@ -1,0 +1,150 @@
+//! Jobs: tasks that run in the background, and can be followed and cancelled.
+//!
+//! The privilege for that depends on the task, so the handlers check it. The operations themselves
+//! ask only for what every user has.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use peerage_model::access::{Area, Resource, Verb};
+pub use peerage_model::tasks::{JobState, Progress};
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::tasks::{GetTask, ListTasks, MissingNode, Task, TaskStatus};
+use super::{
+    ApiError, ErrorCode, HasDetails, JsonResponse, Method, Operation, Recording,
+    deserialize_positive_count,
+};
+
+/// Waits until a task has new output or has ended, for at most a second, and shows it. It needs the
+/// privileges to see the task, or the one that its action needs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FollowTask {
+    /// The ID of the task.
+    pub id: String,
+    /// The number of the line to wait for: one more than `job.lines` of the last response. The
+    /// default is 1.
+    #[serde(default, deserialize_with = "deserialize_positive_count")]
+    pub line: Option<NonZeroU32>,
+}
+
+impl FollowTask {
+    /// Maximum time that a request waits.
+    pub const WAIT_MAX: Duration = Duration::from_secs(1);
+
+    /// Returns the request that waits for the output after the first `lines` lines.
+    pub fn after(id: &str, lines: u64) -> Self {
+        let line = NonZeroU32::MIN.saturating_add(lines.try_into().unwrap_or(u32::MAX));
+        Self { id: id.to_owned(), line: Some(line) }
+    }
+
+    /// Returns the request that waits only for the end.
+    pub fn until_end(id: &str) -> Self {
+        Self::after(id, u64::MAX)
+    }
+}
+
+impl Operation for FollowTask {
+    type Answer = JsonResponse<TaskDetails>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "tasks/{id}/follow";
+    const VERB: Verb = Verb::audit(Area::Access);
+    const ASKS_OTHERS: bool = true;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Anywhere
+    }
+}
+
+/// Asks a running task to stop, and returns without waiting for its end. It needs the privilege
+/// that the task's action needs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CancelTask {
+    /// The ID of the task.
+    pub id: String,
+}
+
+impl Operation for CancelTask {
+    type Answer = JsonResponse<TaskCancellation>;
+    const METHOD: Method = Method::Post;
+    const PATH: &'static str = "tasks/{id}/cancel";
+    const VERB: Verb = Verb::audit(Area::Access);
+    const TASK: Recording = Recording::ByHandler;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Anywhere
+    }
+}
+
+/// A cancellation that a task's node has accepted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TaskCancellation {
+    /// The ID of the task.
+    pub task: String,
+    /// What the cancellation does, and what may still take effect.
+    pub message: String,
+}
+
+/// An action on a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Task")]
+pub struct TaskDetails {
+    /// The released fields.
+    #[serde(flatten)]
+    pub task: Task,
+    /// Its progress and result. Null if it is not a job.
+    #[serde(default)]
+    pub job: Option<JobState>,
+}
+
+impl TaskDetails {
+    /// Returns who cancelled the task, if that has ended it early.
+    pub fn cancelled_by(&self) -> Option<&str> {
+        let user = self.job.as_ref()?.cancelled_by.as_deref();
+        user.filter(|_| self.task.record.status == TaskStatus::Interrupted)
+    }
+
+    /// Returns the result or the error of a task that is known to have ended.
+    pub fn outcome<T: DeserializeOwned>(&self) -> Option<Result<T, ApiError>> {
+        let (record, job) = (&self.task.record, self.job.clone().unwrap_or_default());
+        let id = &record.id;
+        let message = match (record.status, self.cancelled_by()) {
+            (TaskStatus::Ok, _) => match serde_json::from_value(job.result.unwrap_or_default()) {
+                Ok(result) => return Some(Ok(result)),
+                Err(_) => format!("the task {id} has succeeded, but its result cannot be read"),
+            },
+            (TaskStatus::Failed, _) => format!("the task {id} has failed"),
+            (_, Some(user)) => format!("the task {id} was cancelled by {user}"),
+            (TaskStatus::Interrupted, _) => {
+                format!("the task {id} was interrupted, and may have had an effect")
+            }
+            _ => return None,
+        };
+        let stored = job.error.and_then(|error| serde_json::from_value(error).ok());
+        Some(Err(stored.unwrap_or_else(|| ApiError::new(ErrorCode::Failed, message))))
+    }
+}
+
+/// A page of tasks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "TaskPage")]
+pub struct TaskDetailsPage {
+    /// The tasks, without their output.
+    pub tasks: Vec<TaskDetails>,
+    /// The value of `before` for the next page. Null on the last.
+    pub next: Option<String>,
+    /// The nodes that did not answer.
+    pub missing: Vec<MissingNode>,
+}
+
+impl HasDetails for ListTasks {
+    type Details = JsonResponse<TaskDetailsPage>;
+}
+
+impl HasDetails for GetTask {
+    type Details = JsonResponse<TaskDetails>;
+}
