@@ -51,6 +51,7 @@ macro_rules! operations {
             $crate::guests::WhoHas,
             $crate::guests::GetGuest,
             $crate::guests::PowerGuest,
+            $crate::guests::StartPowerTask,
             $crate::guests::TagGuest,
             $crate::links::GetLinks,
             $crate::links::GetNodeLinks,

@@ -121,8 +121,14 @@ impl Guests {
     ) -> Self {
         let node = history.node.clone();
         let jobs = Jobs::new(node.tasks().clone());
-        let power =
-            Arc::new(Power::new(own.clone(), helper, cache.clone(), history.clone(), lost_units));
+        let power = Arc::new(Power::new(
+            own.clone(),
+            helper,
+            cache.clone(),
+            history.clone(),
+            lost_units,
+            jobs.clone(),
+        ));
         let drains = Arc::new(Drains::new(node.clone(), own.clone(), power.clone()));
         Self {
             node,

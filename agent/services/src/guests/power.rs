@@ -10,11 +10,13 @@ use peerage_api::guests::Powered;
 use peerage_api::{ApiError, ErrorCode, HumanDuration};
 use peerage_engines as engines;
 use peerage_helper::HelperClient;
+use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter, Jobs};
+use peerage_model::access::Verb;
 use peerage_model::guests::{
     Action, Engine, Guest, GuestKey, Health, PowerOrder, PowerOutcome, PowerRequirement, State,
 };
-use peerage_model::tasks::{TaskRecord, TaskStatus};
-use tokio::sync::{Semaphore, mpsc, watch};
+use peerage_model::tasks::TaskRecord;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::cache::FileCache;
@@ -36,6 +38,9 @@ const OPERATIONS_FILE: &str = "operations";
 /// long to wait for a possibly outdated list to update before an action is skipped as unnecessary.
 const LISTING_UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 const LISTING_LAG: Duration = Duration::from_millis(1200);
+
+const CANCEL_EFFECT: &str = "the task stops waiting; an action that the engine has already \
+     received cannot be withdrawn, and may still take effect";
 
 type PowerResult = Result<Powered, ApiError>;
 
@@ -77,6 +82,7 @@ pub struct Power {
     cache: FileCache,
     history: GuestHistory,
     lost_units: mpsc::Sender<GuestKey>,
+    jobs: Jobs,
     operations: Mutex<BTreeMap<(GuestKey, String), PowerOperation>>,
     permits: Arc<Semaphore>,
     /// Held while the operations file is read and written.
@@ -88,7 +94,7 @@ pub struct Power {
 struct PowerOperation {
     action: Action,
     at_ms: u64,
-    outcome: watch::Receiver<Option<PowerResult>>,
+    job: JobWaiter<Powered>,
 }
 
 impl Power {
@@ -98,6 +104,7 @@ impl Power {
         cache: FileCache,
         history: GuestHistory,
         lost_units: mpsc::Sender<GuestKey>,
+        jobs: Jobs,
     ) -> Self {
         let (operations, file_lock, done, failed) = Default::default();
         let permits = Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX));
@@ -107,6 +114,7 @@ impl Power {
             cache,
             history,
             lost_units,
+            jobs,
             operations,
             permits,
             file_lock,
@@ -122,12 +130,7 @@ impl Power {
     /// If the guest does not exist, the action is not valid in its state, the helper's allowlist
     /// forbids it, the engine refuses it, or the guest does not comply in time.
     pub async fn perform(self: &Arc<Self>, request: PowerRequest) -> PowerResult {
-        let mut outcome = self.start_operation(request)?;
-        let ended =
-            outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
-        ended.unwrap_or_else(|| {
-            Err(ApiError::new(ErrorCode::Internal, "the operation was interrupted"))
-        })
+        self.start(request).await?.wait().await
     }
 
     /// Returns the number of finished operations.
@@ -138,18 +141,25 @@ impl Power {
         }
     }
 
-    fn start_operation(
+    /// Starts an action as a job, or returns the job of the earlier operation with the same id.
+    ///
+    /// # Errors
+    /// If the guest does not exist, the id was used for another action, or too many are running.
+    #[doc(hidden)]
+    pub async fn start(
         self: &Arc<Self>,
         request: PowerRequest,
-    ) -> Result<watch::Receiver<Option<PowerResult>>, ApiError> {
+    ) -> Result<JobWaiter<Powered>, ApiError> {
+        // An earlier operation has a result even if its guest is gone.
+        let guest = self.find_guest(&request.guest).await;
         let (key, at_ms) =
             ((request.guest.clone(), request.operation.clone()), self.history.node.now().wall_ms);
         let mut operations = self.operations.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_ended = |operation: &PowerOperation| operation.outcome.borrow().is_some();
+        let has_ended = |operation: &PowerOperation| operation.job.has_ended();
         operations.retain(|_, it| !has_ended(it) || at_ms.saturating_sub(it.at_ms) < REMEMBERED_MS);
         match operations.get(&key) {
             Some(earlier) if earlier.action == request.action => {
-                return Ok(earlier.outcome.clone());
+                return Ok(earlier.job.clone());
             }
             Some(PowerOperation { action, .. }) => {
                 let message = format!(
@@ -177,32 +187,69 @@ impl Power {
         {
             operations.remove(&oldest);
         }
-        let (ended, outcome) = watch::channel(None);
-        operations.insert(
-            key,
-            PowerOperation { action: request.action, at_ms, outcome: outcome.clone() },
+        let (guest, action) = (guest?, request.action);
+        let task = TaskRecord::new(
+            &format!("guest.{action}"),
+            &self.history.qualified_name(&guest),
+            format!("guest/{engine}/{key}", engine = request.guest.engine, key = request.guest.key),
         );
-        let power = self.clone();
-        tokio::spawn(async move {
-            ended.send_replace(Some(power.run_operation(&request).await));
-            drop(permit);
-        });
-        Ok(outcome)
+        let spec = JobSpec::cancellable(task.by(&request.by), Verb::POWER, CANCEL_EFFECT);
+        let job = self.jobs.start(spec, |job| self.clone().run_job(guest, request, job, permit));
+        operations.insert(key, PowerOperation { action, at_ms, job: job.clone() });
+        Ok(job)
     }
 
-    async fn run_operation(&self, request: &PowerRequest) -> PowerResult {
-        let PowerRequest { action, operation, by, .. } = request;
+    async fn find_guest(&self, key: &GuestKey) -> Result<Guest, ApiError> {
         let mut local_guests = LocalGuests::wait_ready(&self.local_guests).await;
-        if local_guests.inventory.guest(&request.guest).is_none() {
+        if local_guests.inventory.guest(key).is_none() {
             local_guests = LocalGuests::wait_complete(&self.local_guests).await;
         }
-        let guest = local_guests.inventory.guest(&request.guest).ok_or_else(|| {
+        local_guests.inventory.guest(key).cloned().ok_or_else(|| {
             ApiError::new(
                 ErrorCode::NotFound,
-                format!("{} has no guest {}", self.history.node.name(), request.guest),
+                format!("{} has no guest {}", self.history.node.name(), key),
             )
             .hint("`peerage guest list` lists the guests")
-        })?;
+        })
+    }
+
+    /// Waits for an operation until it ends or is cancelled. A call to an engine is never aborted,
+    /// which could leave a restart half done, and the guest's events get its outcome in any case.
+    async fn run_job(
+        self: Arc<Self>,
+        guest: Guest,
+        request: PowerRequest,
+        job: JobContext,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<Completion<Powered>, ApiError> {
+        let (name, action) = (self.history.qualified_name(&guest), request.action);
+        let (cancelled, (on_send, sent)) = (job.cancelled(), oneshot::channel());
+        let operation = tokio::spawn(async move {
+            let _permit = permit;
+            self.run_operation(&guest, &request, &job, on_send).await
+        });
+        let abandoned = async {
+            cancelled.await;
+            sent.await
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = operation => ended,
+            Ok(()) = abandoned => return Err(abandoned_error(&name, action)),
+        };
+        let powered = ended
+            .map_err(|_| ApiError::new(ErrorCode::Internal, "the operation was interrupted"))??;
+        Ok(Completion::ok(powered.message.clone(), powered).stored())
+    }
+
+    async fn run_operation(
+        &self,
+        guest: &Guest,
+        request: &PowerRequest,
+        job: &JobContext,
+        on_send: oneshot::Sender<()>,
+    ) -> PowerResult {
+        let PowerRequest { action, operation, by, .. } = request;
         self.history.record_power_step(
             guest,
             operation,
@@ -210,19 +257,12 @@ impl Power {
             &format!("{by} requested to {action} it"),
         );
         let name = self.history.qualified_name(guest);
-        let task = TaskRecord::new(
-            &format!("guest.{action}"),
-            &name,
-            format!("guest/{engine}/{key}", engine = request.guest.engine, key = request.guest.key),
-        );
-        let task = self.history.node.tasks().begin(task.by(by));
-        let done = self.execute_action(guest, request).await;
+        let done = self.execute_action(guest, request, job, on_send).await;
         let (count, step, text) = match &done {
             Ok((_, text)) => (&self.done, "done", text),
             Err(error) => (&self.failed, "failed", &error.message),
         };
         count.fetch_add(1, Ordering::Relaxed);
-        task.end(if done.is_ok() { TaskStatus::Ok } else { TaskStatus::Failed }, text);
         self.history.record_power_step(guest, operation, step, text);
         let (changed, message) =
             done.map_err(|error| ApiError { message: format!("{name}: {error}"), ..error })?;
@@ -242,11 +282,13 @@ impl Power {
     }
 
     /// Performs the action. Returns whether the engine was called, and a message about the guest's
-    /// resulting state.
+    /// resulting state. Signals `on_send` when a cancellation can no longer prevent the action.
     async fn execute_action(
         &self,
         guest: &Guest,
         request: &PowerRequest,
+        job: &JobContext,
+        on_send: oneshot::Sender<()>,
     ) -> Result<(bool, String), ApiError> {
         self.persist_operation(request).await?;
         let (action, engine) = (request.action, guest.engine);
@@ -275,6 +317,14 @@ impl Power {
 
             PowerRequirement::Engine => {}
         }
+        if job.is_cancelled() {
+            return Err(ApiError::new(
+                ErrorCode::Failed,
+                "the task was cancelled, and nothing was done",
+            ));
+        }
+        let _ = on_send.send(());
+        job.report(&format!("waiting for {engine} to {action} the guest"));
         let order = PowerOrder::new(before, action, request.timeout);
         let (allowed, given) = (order.response_timeout(), HumanDuration(order.deadline()));
         // Proxmox VE carries these out in the background, and the timeout covers only the shutdown.
@@ -429,6 +479,12 @@ impl Power {
         let _ = timeout_at(deadline, local_guests.wait_for(is_wanted)).await;
         local_guests.borrow().clone()
     }
+}
+
+fn abandoned_error(name: &str, action: Action) -> ApiError {
+    let message =
+        format!("the task was cancelled, but the {action} of {name} may still take effect");
+    ApiError::new(ErrorCode::Failed, message).hint("`peerage guest show` shows the state")
 }
 
 /// Returns whether the listing of a guest's engine is up to date.

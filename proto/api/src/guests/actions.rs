@@ -56,6 +56,65 @@ impl Operation for PowerGuest {
     }
 }
 
+/// Starts a power action in the background, and returns its task. The task's result is the response
+/// of `power`, which waits instead. Nodes of version 0.2 or older lack this route.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StartPowerTask {
+    /// The node that runs the guest.
+    pub node: String,
+    /// The engine that runs the guest, such as Docker or libvirt.
+    pub engine: Engine,
+    /// The guest's key: the name of a container or the id of a VM.
+    pub key: String,
+    /// The action to perform.
+    pub action: Action,
+    /// The timeout, at most one hour. By default the agent waits 60 s, and Docker and Podman use
+    /// the container's own stop timeout.
+    #[serde(default)]
+    pub timeout: Option<Span>,
+    /// An idempotency key of at most 64 letters, digits and hyphens. For one hour, a request with
+    /// the same key for the same guest returns the first task and does nothing. The agent
+    /// generates one if it is omitted.
+    #[serde(default)]
+    pub operation: Option<String>,
+}
+
+impl Operation for StartPowerTask {
+    type Answer = JsonResponse<PowerTask>;
+    const METHOD: Method = Method::Post;
+    const PATH: &'static str = "guests/{node}/{engine}/{key}/power-task";
+    const VERB: Verb = Verb::POWER;
+    const TASK: Recording = Recording::ByHandler;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
+    }
+}
+
+impl From<PowerGuest> for StartPowerTask {
+    fn from(request: PowerGuest) -> Self {
+        let PowerGuest { node, engine, key, action, timeout, operation } = request;
+        Self { node, engine, key, action, timeout, operation }
+    }
+}
+
+impl From<StartPowerTask> for PowerGuest {
+    fn from(request: StartPowerTask) -> Self {
+        let StartPowerTask { node, engine, key, action, timeout, operation } = request;
+        Self { node, engine, key, action, timeout, operation }
+    }
+}
+
+/// A power action that runs in the background.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PowerTask {
+    /// The ID of its task.
+    pub task: String,
+    /// The id of the operation.
+    pub operation: String,
+}
+
 /// The result of a power action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Powered {

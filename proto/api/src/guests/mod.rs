@@ -7,7 +7,7 @@ mod actions;
 mod maintenance;
 mod query;
 
-pub use actions::{PowerGuest, Powered, TagGuest, TagNode, Tagged};
+pub use actions::{PowerGuest, PowerTask, Powered, StartPowerTask, TagGuest, TagNode, Tagged};
 pub use maintenance::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
 pub use peerage_model::guests::{
     Action, Engine, Health, Kind, Maintenance, Manager, ManagerKind, Moment, Phase,

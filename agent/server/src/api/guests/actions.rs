@@ -1,62 +1,14 @@
-//! Handlers for guest power actions and for tags.
+//! Handlers for the tags of guests and nodes.
 
-use std::time::Duration;
-
-use peerage_api::guests::{PowerGuest, Powered, TagGuest, TagNode, Tagged};
-use peerage_api::{ApiError, ErrorCode, Span, Wait};
+use peerage_api::guests::{TagGuest, TagNode, Tagged};
+use peerage_api::{ApiError, ErrorCode, Wait};
 use peerage_crdt::Replica;
 use peerage_model::access::{Area, Caller, Resource, Verb, decide};
-use peerage_model::guests::{DEADLINE_MAX, GuestKey, TagRules};
+use peerage_model::guests::{GuestKey, TagRules};
 use peerage_node::replica::Views;
-use peerage_services::guests::PowerRequest;
 use peerage_types::id::NodeId;
-use serde_json::json;
-use tokio::time::sleep;
 
-use crate::api::calls::Target;
-use crate::api::{Agent, ApiResult, FeedEvent, Serve, commit};
-
-/// Maximum length of an operation ID, in bytes.
-const ID_BYTES_MAX: usize = 64;
-
-/// Number of retries of an action whose response was lost. `RETRY_DELAY` is the delay between
-/// them.
-const RETRIES: u32 = 3;
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-impl Serve<PowerGuest> for Agent {
-    async fn serve(&self, caller: &Caller, request: PowerGuest) -> ApiResult<Powered> {
-        let timeout = validate_timeout(request.timeout)?;
-        let operation = request.operation.clone().unwrap_or_else(PowerRequest::new_id);
-        if !(1..=ID_BYTES_MAX).contains(&operation.len())
-            || !operation.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
-        {
-            let message = format!(
-                "an operation ID must have 1 to {ID_BYTES_MAX} letters, digits and hyphens"
-            );
-            return Err(ApiError::new(ErrorCode::BadRequest, message));
-        }
-        let (guest, action) =
-            (GuestKey { engine: request.engine, key: request.key }, request.action);
-        let power_request =
-            PowerRequest { guest, action, timeout, operation, by: self.caller_label(caller) };
-        match self.resolve_target(&request.node)? {
-            Target::Here => self.guests.power.perform(power_request).await,
-            Target::There(node) => {
-                let powered = self
-                    .forward_power_action(
-                        caller,
-                        (node.id, &node.name),
-                        power_request,
-                        request.timeout,
-                    )
-                    .await?;
-                self.guests.refresh(node.id);
-                Ok(powered)
-            }
-        }
-    }
-}
+use crate::api::{Agent, ApiResult, Serve, commit};
 
 impl Serve<TagNode> for Agent {
     async fn serve(
@@ -121,53 +73,6 @@ impl Agent {
         }
     }
 
-    /// Forwards a power action to another node, which authorizes it against its own copy of the
-    /// policy.
-    async fn forward_power_action(
-        &self,
-        caller: &Caller,
-        (node, name): (NodeId, &str),
-        power_request: PowerRequest,
-        timeout: Option<Span>,
-    ) -> ApiResult<Powered> {
-        let PowerRequest { guest, action, operation, by, .. } = power_request;
-        let request = PowerGuest {
-            node: node.to_string(),
-            engine: guest.engine,
-            key: guest.key.clone(),
-            action,
-            timeout,
-            operation: Some(operation.clone()),
-        };
-        let call = self.call_node_by_id(caller, node).await?;
-        let data = json!({"id": node, "engine": guest.engine, "key": guest.key, "operation": operation, "step": "sent"});
-        let sent = FeedEvent::local_observation(
-            "guest-power",
-            name,
-            format!(
-                "{name}/{guest}: {by} requested to {action} it; the request was sent to {name}"
-            ),
-        );
-        self.node.events().publish(FeedEvent { data, ..sent }, self.now_ms());
-        let mut answer = call.request(&request).await;
-        for _ in 0..RETRIES {
-            if !answer.as_ref().is_err_and(|error| error.code == ErrorCode::NodeUnreachable) {
-                return answer;
-            }
-            sleep(RETRY_DELAY).await;
-            if let Ok(call) = self.call_node_by_id(caller, node).await {
-                answer = call.request(&request).await;
-            }
-        }
-        answer.map_err(|error| match error.code {
-            ErrorCode::NodeUnreachable => error.hint(format!(
-                "the result is unknown; repeat the request with `--operation {operation}` to make \
-                 sure that it runs at most once"
-            )),
-            _ => error,
-        })
-    }
-
     async fn update_tags(
         &self,
         caller: &Caller,
@@ -211,18 +116,5 @@ impl Agent {
         )
         .await
         .map(drop)
-    }
-}
-
-/// Validates the timeout of a guest action.
-pub(super) fn validate_timeout(timeout: Option<Span>) -> ApiResult<Option<Duration>> {
-    match timeout.map(Span::duration) {
-        Some(timeout) if timeout < Duration::from_secs(1) || timeout > DEADLINE_MAX => {
-            Err(ApiError::new(
-                ErrorCode::BadRequest,
-                "the timeout for a guest must be between 1s and 1h",
-            ))
-        }
-        timeout => Ok(timeout),
     }
 }

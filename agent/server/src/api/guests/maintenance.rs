@@ -10,7 +10,7 @@ use peerage_node::replica::Views;
 use peerage_services::guests::Drain;
 use peerage_types::id::NodeId;
 
-use super::actions::validate_timeout;
+use super::power::validate_timeout;
 use crate::api::agent::run_to_completion;
 use crate::api::calls::RemoteOperation;
 use crate::api::failure::require_membership;

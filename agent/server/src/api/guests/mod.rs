@@ -2,5 +2,6 @@
 
 mod actions;
 mod maintenance;
+mod power;
 mod query;
 mod tree;
