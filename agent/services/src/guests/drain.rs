@@ -11,22 +11,28 @@ use std::time::Duration;
 use peerage_api::guests::{DrainReport, DrainStep, Powered, StepOutcome};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Actor, Edit, Path};
+use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter, Jobs};
+use peerage_model::access::{Area, Verb};
 use peerage_model::guests::{
     ASLEEP, Action, DrainedGuest, Guest, GuestKey, Health, Maintenance, Phase, Source, plan,
 };
-use peerage_model::tasks::{TaskRecord, TaskStatus};
+use peerage_model::tasks::TaskRecord;
 use peerage_node::feed::FeedEvent;
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
 use peerage_node::replica::TransactionError;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use super::local::{InventoryStage, LocalGuests};
 use super::power::{Power, PowerRequest};
 
 const GONE: &str = "the guest no longer exists, so it was not started; resume the node again to \
      end the maintenance without it";
+
+const CANCEL_EFFECT: &str = "the task ends after the current guest; if guests are left, the node \
+     stays in maintenance until `peerage node resume`";
+const CANCELLED: &str = "the task was cancelled before this guest's turn";
 
 /// A request to drain or resume.
 #[derive(Clone)]
@@ -48,6 +54,7 @@ pub struct Drains {
     node: Arc<Node>,
     local_guests: watch::Receiver<LocalGuests>,
     power: Arc<Power>,
+    jobs: Jobs,
     lock: Arc<Mutex<()>>,
     /// Number of resume requests waiting for the lock. A running drain aborts if there is one.
     waiting_resumes: AtomicU32,
@@ -58,11 +65,13 @@ impl Drains {
         node: Arc<Node>,
         own: watch::Receiver<LocalGuests>,
         power: Arc<Power>,
+        jobs: Jobs,
     ) -> Self {
         Self {
             node,
             local_guests: own,
             power,
+            jobs,
             lock: Arc::default(),
             waiting_resumes: AtomicU32::new(0),
         }
@@ -133,28 +142,29 @@ impl Drains {
         plan: DrainReport,
         guard: OwnedMutexGuard<()>,
     ) -> Result<DrainReport, ApiError> {
-        self.record_task("node.drain", drain, self.stop_guests(drain, plan, guard)).await
+        let job = self.jobs.begin(self.job_spec("node.drain", drain));
+        let report = self.stop_guests(drain, plan, guard, &job).await;
+        job.complete(report.map(to_completion))
     }
 
-    /// Runs a drain or a resume as a task. Its guests have their own tasks, with their own readers.
-    async fn record_task(
-        &self,
-        action: &str,
-        drain: &Drain,
-        work: impl Future<Output = Result<DrainReport, ApiError>>,
-    ) -> Result<DrainReport, ApiError> {
+    /// Like [`drain`](Self::drain), but in the background.
+    #[doc(hidden)]
+    pub fn start_drain(
+        self: &Arc<Self>,
+        drain: Drain,
+        plan: DrainReport,
+        guard: OwnedMutexGuard<()>,
+    ) -> JobWaiter<DrainReport> {
+        let drains = self.clone();
+        self.jobs.start(self.job_spec("node.drain", &drain), |job| async move {
+            drains.stop_guests(&drain, plan, guard, &job).await.map(to_completion)
+        })
+    }
+
+    /// Describes a drain or a resume. It names no guest: those have their own tasks and readers.
+    fn job_spec(&self, action: &str, drain: &Drain) -> JobSpec {
         let task = TaskRecord::new(action, &self.node.name(), format!("node/{}", self.node.id()));
-        let mut task = self.node.tasks().begin(task.by(&drain.by));
-        task.report(&drain.reason);
-        let report = work.await;
-        match &report {
-            Ok(report) if !report.is_complete() => task.end(
-                TaskStatus::Failed,
-                "it is incomplete: `peerage task list --action guest` shows the guests",
-            ),
-            result => task.end_with(result),
-        }
-        report
+        JobSpec::cancellable(task.by(&drain.by), Verb::modify(Area::Node), CANCEL_EFFECT)
     }
 
     async fn stop_guests(
@@ -162,9 +172,15 @@ impl Drains {
         drain: &Drain,
         plan: DrainReport,
         _guard: OwnedMutexGuard<()>,
+        job: &JobContext,
     ) -> Result<DrainReport, ApiError> {
         let (membership, DrainReport { mut steps, .. }) = (&drain.membership, plan);
-        for step in steps.iter_mut().filter(|step| step.outcome == StepOutcome::Planned) {
+        job.report(&drain.reason);
+        let planned =
+            Vec::from_iter(steps.iter_mut().filter(|it| it.outcome == StepOutcome::Planned));
+        let total = planned.len() as u64;
+        for (number, step) in (1..).zip(planned) {
+            job.set_progress(number - 1, total);
             let (marks, guest) =
                 (membership.marks(), GuestKey { engine: step.engine, key: step.key.clone() });
             let now = self
@@ -183,7 +199,10 @@ impl Drains {
                 )
             } else if now.is_none() {
                 (StepOutcome::Left, "the guest has stopped in the meantime".to_owned())
+            } else if job.is_cancelled() {
+                (StepOutcome::Failed, CANCELLED.to_owned())
             } else {
+                job.report(&format!("stopping guest {number} of {total}"));
                 let turn = marks
                     .stopped(&membership.me)
                     .last()
@@ -228,10 +247,22 @@ impl Drains {
     /// # Errors
     /// If the replica cannot be written.
     pub async fn resume(&self, drain: &Drain) -> Result<DrainReport, ApiError> {
-        self.record_task("node.resume", drain, self.start_guests(drain)).await
+        let job = self.jobs.begin(self.job_spec("node.resume", drain));
+        let report = self.start_guests(drain, &job).await;
+        job.complete(report.map(to_completion))
     }
 
-    async fn start_guests(&self, drain: &Drain) -> Result<DrainReport, ApiError> {
+    /// Like [`resume`](Self::resume), but in the background.
+    #[doc(hidden)]
+    pub fn start_resume(self: &Arc<Self>, drain: Drain) -> JobWaiter<DrainReport> {
+        let drains = self.clone();
+        self.jobs.start(self.job_spec("node.resume", &drain), |job| async move {
+            drains.start_guests(&drain, &job).await.map(to_completion)
+        })
+    }
+
+    async fn start_guests(&self, drain: &Drain, job: &JobContext) -> Result<DrainReport, ApiError> {
+        job.report(&drain.reason);
         self.waiting_resumes.fetch_add(1, Ordering::Relaxed);
         let _guard = self.lock.lock().await;
         self.waiting_resumes.fetch_sub(1, Ordering::Relaxed);
@@ -241,8 +272,16 @@ impl Drains {
         }
         self.enter_phase(drain, Phase::Resuming).await?;
         let mut delay = Duration::ZERO;
-        for stopped in membership.marks().stopped(&membership.me).iter().rev() {
-            sleep(delay).await;
+        let marks = membership.marks();
+        let total = marks.stopped(&membership.me).len() as u64;
+        for (number, stopped) in (1..).zip(marks.stopped(&membership.me).iter().rev()) {
+            job.set_progress(number - 1, total);
+            if timeout(delay, job.cancelled()).await.is_ok() {
+                let message = CANCELLED.to_owned();
+                steps.push(drain_step(&stopped.guest, &stopped.name, StepOutcome::Failed, message));
+                continue;
+            }
+            job.report(&format!("starting guest {number} of {total}"));
             let started =
                 self.perform_power_action(drain, stopped.guest.clone(), Action::Start).await;
             let inventory = self.local_guests.borrow().inventory.clone();
@@ -350,6 +389,16 @@ async fn write_maintenance_edit(drain: &Drain, edit: (Path, Edit)) -> Result<(),
         ApiError::new(ErrorCode::Failed, format!("the maintenance state cannot be recorded: {why}"))
             .hint("`peerage status` shows what is wrong with this node")
     })
+}
+
+fn to_completion(report: DrainReport) -> Completion<DrainReport> {
+    match report.is_complete() {
+        true => Completion::ok("", report),
+        false => Completion::failed(
+            "it is incomplete: `peerage task list --action guest` shows the guests",
+            report,
+        ),
+    }
 }
 
 fn drain_step(guest: &GuestKey, name: &str, outcome: StepOutcome, message: String) -> DrainStep {

@@ -129,7 +129,7 @@ impl Guests {
             lost_units,
             jobs.clone(),
         ));
-        let drains = Arc::new(Drains::new(node.clone(), own.clone(), power.clone()));
+        let drains = Arc::new(Drains::new(node.clone(), own.clone(), power.clone(), jobs.clone()));
         Self {
             node,
             local_guests: own,

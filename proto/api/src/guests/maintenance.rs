@@ -7,7 +7,7 @@ use peerage_model::guests::{Engine, Maintenance};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{JsonResponse, Method, Operation, Recording, Span, TaskSpec};
+use crate::{HasDetails, JsonResponse, Method, Operation, Recording, Span, TaskSpec};
 
 /// Client timeout for draining or resuming all guests of a node. The node finishes the work even if
 /// the client times out.
@@ -124,6 +124,33 @@ impl DrainReport {
     pub fn is_complete(&self) -> bool {
         self.unseen.is_empty() && self.steps.iter().all(|it| it.outcome != StepOutcome::Failed)
     }
+}
+
+/// The plan or result of a drain or resume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "DrainReport")]
+pub struct DrainDetails {
+    /// The released fields.
+    #[serde(flatten)]
+    pub report: DrainReport,
+    /// The ID of the task that stops or starts the guests. Null for a dry run, for `mark_only`, and
+    /// from a node of version 0.2 or older.
+    #[serde(default)]
+    pub task: Option<String>,
+}
+
+impl From<DrainReport> for DrainDetails {
+    fn from(report: DrainReport) -> Self {
+        Self { report, task: None }
+    }
+}
+
+impl HasDetails for DrainNode {
+    type Details = JsonResponse<DrainDetails>;
+}
+
+impl HasDetails for ResumeNode {
+    type Details = JsonResponse<DrainDetails>;
 }
 
 /// One guest in a drain or a resume.

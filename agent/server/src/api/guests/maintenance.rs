@@ -1,9 +1,12 @@
 //! Handlers for node maintenance. Draining (stopping a node's guests) and resuming run on the
 //! affected node itself. Any node can set or clear another node's maintenance flag.
 
-use peerage_api::guests::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
-use peerage_api::{ApiError, ErrorCode, Output, Wait};
+use peerage_api::guests::{
+    DrainDetails, DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome,
+};
+use peerage_api::{ApiError, Detailed, ErrorCode, Output, Wait};
 use peerage_crdt::Replica;
+use peerage_jobs::JobWaiter;
 use peerage_model::access::{Area, Caller, Resource, Verb};
 use peerage_model::guests::{Maintenance, Phase};
 use peerage_node::replica::Views;
@@ -19,6 +22,16 @@ use crate::api::{Agent, ApiResult, FeedEvent, Serve, commit};
 
 impl Serve<DrainNode> for Agent {
     async fn serve(&self, caller: &Caller, request: DrainNode) -> ApiResult<DrainReport> {
+        Ok(self.serve(caller, Detailed(request)).await?.report)
+    }
+}
+
+impl Serve<Detailed<DrainNode>> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        Detailed(request): Detailed<DrainNode>,
+    ) -> ApiResult<DrainDetails> {
         let (membership, node, timeout) = (
             require_membership(&self.node)?,
             self.resolve_node_id(&request.node)?,
@@ -39,12 +52,12 @@ impl Serve<DrainNode> for Agent {
         }
         if node != membership.me {
             let request = DrainNode { node: node.to_string(), ..request };
-            return self.forward_to_node(caller, node, &request).await;
+            return self.forward_to_node(caller, node, &Detailed(request)).await;
         }
         let drains = self.guests.drains.clone();
         let plan = self.authorize_plan(caller, drains.plan_drain(&membership).await)?;
         if request.dry_run {
-            return Ok(plan);
+            return Ok(plan.into());
         }
         let drain = Drain {
             membership,
@@ -60,8 +73,8 @@ impl Serve<DrainNode> for Agent {
                 maintenance: agent.node_and_guest_labels().maintenance(&node).cloned(),
                 ..plan.clone()
             };
-            let draining = tokio::spawn(async move { drains.drain(&drain, plan, permit).await });
-            if detach { Ok(initial_report) } else { draining.await.unwrap_or(Ok(initial_report)) }
+            describe_job(drains.start_drain(drain, plan, permit), detach.then_some(initial_report))
+                .await
         })
         .await
     }
@@ -69,6 +82,16 @@ impl Serve<DrainNode> for Agent {
 
 impl Serve<ResumeNode> for Agent {
     async fn serve(&self, caller: &Caller, request: ResumeNode) -> ApiResult<DrainReport> {
+        Ok(self.serve(caller, Detailed(request)).await?.report)
+    }
+}
+
+impl Serve<Detailed<ResumeNode>> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        Detailed(request): Detailed<ResumeNode>,
+    ) -> ApiResult<DrainDetails> {
         let (membership, node) =
             (require_membership(&self.node)?, self.resolve_node_id(&request.node)?);
         if request.mark_only {
@@ -76,12 +99,12 @@ impl Serve<ResumeNode> for Agent {
         }
         if node != membership.me {
             let request = ResumeNode { node: node.to_string(), ..request };
-            return self.forward_to_node(caller, node, &request).await;
+            return self.forward_to_node(caller, node, &Detailed(request)).await;
         }
         let drains = self.guests.drains.clone();
         let plan = self.authorize_plan(caller, drains.plan_resume(&membership))?;
         if request.dry_run {
-            return Ok(plan);
+            return Ok(plan.into());
         }
         let drain = Drain {
             membership,
@@ -90,9 +113,21 @@ impl Serve<ResumeNode> for Agent {
             reason: String::new(),
             timeout: None,
         };
-        let resuming = tokio::spawn(async move { drains.resume(&drain).await });
-        if request.detach { Ok(plan) } else { resuming.await.unwrap_or(Ok(plan)) }
+        describe_job(drains.start_resume(drain), request.detach.then_some(plan)).await
     }
+}
+
+/// Returns a job's task with `plan`, or without one waits for its report.
+async fn describe_job(
+    job: JobWaiter<DrainReport>,
+    plan: Option<DrainReport>,
+) -> ApiResult<DrainDetails> {
+    let task = Some(job.saved_id().await);
+    let report = match plan {
+        Some(plan) => plan,
+        None => job.wait().await?,
+    };
+    Ok(DrainDetails { report, task })
 }
 
 impl Agent {
@@ -154,7 +189,7 @@ impl Agent {
         node: NodeId,
         mark: Option<Maintenance>,
         dry_run: bool,
-    ) -> ApiResult<DrainReport> {
+    ) -> ApiResult<DrainDetails> {
         let (name, marks) = (self.node_name(&node), self.node_and_guest_labels());
         let forgotten =
             marks.stopped(&node).iter().filter(|_| mark.is_none()).map(|stopped| DrainStep {
@@ -194,5 +229,6 @@ impl Agent {
             caller,
             DrainReport { node: name, maintenance, steps, unseen: Vec::new() },
         )
+        .map(DrainDetails::from)
     }
 }
