@@ -24,6 +24,11 @@ impl<'a, H: RolloutHost> Jobs<'a, H> {
         Self { host, id_prefix: format!("{}-{}-", step.rollout, step.attempt) }
     }
 
+    /// Returns an ID for a part of this attempt, which is the same after a restart.
+    pub(super) fn id_of(&self, part: &str) -> String {
+        self.id_prefix.clone() + part
+    }
+
     /// Starts a command, and waits while the helper is unavailable or busy with another.
     pub(super) async fn start(&self, command: &str, allow_removals: bool) -> Result<(), String> {
         self.ask(self.start_request(command, allow_removals)).await.map(drop)
@@ -35,7 +40,7 @@ impl<'a, H: RolloutHost> Jobs<'a, H> {
     }
 
     fn start_request(&self, command: &str, allow_removals: bool) -> HostRequest {
-        let (id, command) = (self.id_prefix.clone() + command, command.to_owned());
+        let (id, command) = (self.id_of(command), command.to_owned());
         match allow_removals {
             true => HostRequest::StartJobWithRemovals { id, command },
             false => HostRequest::StartJob { id, command },
@@ -43,7 +48,7 @@ impl<'a, H: RolloutHost> Jobs<'a, H> {
     }
 
     pub(super) async fn status(&self, command: &str) -> Result<Option<JobStatus>, String> {
-        match self.ask(HostRequest::CheckJob(self.id_prefix.clone() + command)).await? {
+        match self.ask(HostRequest::CheckJob(self.id_of(command))).await? {
             HostResponse::Job(job) => Ok(job),
             _ => Ok(None),
         }

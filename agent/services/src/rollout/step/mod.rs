@@ -4,16 +4,16 @@
 //! begun, and never starts the command or the reboot a second time.
 
 mod power;
+mod tasks;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_model::rollout::{Rollout, RolloutRecords, StepPhase};
-use peerage_model::tasks::{TaskRecord, TaskStatus};
+use peerage_model::tasks::TaskStatus;
 use peerage_model::updates::{REBOOT, SHUTDOWN, UPGRADE, removals_error};
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
-use peerage_node::tasks::RunningTask;
 use peerage_types::text::list_names;
 use tokio::time::{Instant, sleep};
 
@@ -46,18 +46,6 @@ enum Clearance {
     CalledOff,
     /// Members that the rollout needs are unreachable. The message names them.
     Blocked(String),
-}
-
-/// A task that is forgotten, and not reported as interrupted, when the agent stops. The next agent
-/// records it with all its output.
-struct ResumableTask(Option<RunningTask>);
-
-impl Drop for ResumableTask {
-    fn drop(&mut self) {
-        if let Some(task) = self.0.take() {
-            task.discard();
-        }
-    }
 }
 
 impl<H: RolloutHost> StepRunner<'_, H> {
@@ -141,7 +129,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         let Err(why) = self.jobs.start(&plan.command, plan.allow_removals).await else {
             return Ok(());
         };
-        self.node.tasks().record(self.task("rollout.run"), TaskStatus::Failed, &why);
+        self.begin_job("rollout.run").end(TaskStatus::Failed, &why);
         match self.jobs.status(&plan.command).await {
             Ok(None) => self.undo_drain(why).await,
             _ => Err(why),
@@ -154,7 +142,12 @@ impl<H: RolloutHost> StepRunner<'_, H> {
             let step = self.recorder.step().await;
             match step.phase {
                 StepPhase::Running => {
-                    self.wait_for_command().await?;
+                    match self.wait_for_command().await {
+                        Err(error) if error.is_host_unchanged() => {
+                            return self.undo_drain(error.to_string()).await;
+                        }
+                        result => result.map_err(|error| error.to_string())?,
+                    }
                     match self.jobs.host_report().await?.reboot_required {
                         true if self.rollout.plan.reboot => self.begin_power_cycle().await?,
                         true => self.enter_check("a reboot is required").await?,
@@ -162,7 +155,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
                     }
                 }
                 StepPhase::Rebooting => {
-                    match self.record_task("rollout.reboot", self.wait_for_boot(&step).await) {
+                    match self.run_as_job("rollout.reboot", self.wait_for_boot(&step)).await {
                         // After the lease, the host may still be on its way down.
                         Err(why) if step.is_active(self.node.now().wall_ms) => {
                             return self.undo_drain(why).await;
@@ -172,8 +165,8 @@ impl<H: RolloutHost> StepRunner<'_, H> {
                     self.enter_check("rebooted").await?;
                 }
                 StepPhase::Checking => {
-                    let health = self.health_check().wait_until_healthy(&step).await;
-                    self.record_task("rollout.check", health)?;
+                    let health = self.health_check();
+                    self.run_as_job("rollout.check", health.wait_until_healthy(&step)).await?;
                     self.recorder.enter(StepPhase::Resuming).await?;
                 }
                 StepPhase::Resuming => return self.maintenance().end().await,
@@ -181,37 +174,6 @@ impl<H: RolloutHost> StepRunner<'_, H> {
                 _ => return Err("the agent stopped before the command began".to_owned()),
             }
         }
-    }
-
-    async fn wait_for_command(&self) -> Result<(), String> {
-        let command = &self.rollout.plan.command;
-        let mut task = self.node.tasks().begin(self.task("rollout.run"));
-        task.report(&format!("command: {command}"));
-        let (mut task, mut seen) = (ResumableTask(Some(task)), 0);
-        let (result, job) = loop {
-            let job = match self.jobs.status(command).await {
-                Ok(Some(job)) => job,
-                Ok(None) => {
-                    break (Err("the host restarted before the command ended".to_owned()), None);
-                }
-                Err(why) => break (Err(why), None),
-            };
-            let output = job.output_after(&mut seen);
-            if let Some(task) = task.0.as_mut().filter(|_| !output.is_empty()) {
-                task.report(&output);
-            }
-            match job.result.clone() {
-                Some(result) => break (result, Some(job)),
-                None => sleep(POLL_INTERVAL).await,
-            }
-        };
-        if let Some(task) = task.0.take() {
-            task.end_with(&result);
-        }
-        let (Err(why), Some(job)) = (&result, job) else { return result };
-        let line = job.last_line().filter(|line| line != why);
-        let why = line.map_or(why.clone(), |line| format!("{why}: {line}"));
-        if job.is_host_unchanged { self.undo_drain(why).await } else { Err(why) }
     }
 
     /// Fails with `why`, and starts the guests again unless an earlier attempt may have broken the host.
@@ -285,19 +247,5 @@ impl<H: RolloutHost> StepRunner<'_, H> {
             guests: self.guests,
             plan: &self.rollout.plan,
         }
-    }
-
-    fn task(&self, action: &str) -> TaskRecord {
-        TaskRecord::new(action, &self.node.name(), format!("node/{}", self.node.id()))
-            .by(&self.rollout.plan.by)
-    }
-
-    fn record_task(&self, action: &str, result: Result<String, String>) -> Result<(), String> {
-        let (status, line) = match &result {
-            Ok(line) => (TaskStatus::Ok, line),
-            Err(why) => (TaskStatus::Failed, why),
-        };
-        self.node.tasks().record(self.task(action), status, line);
-        result.map(drop)
     }
 }

@@ -100,14 +100,14 @@ impl<H: RolloutHost> StepRunner<'_, H> {
     pub(in crate::rollout) async fn end_shutdown(&self) {
         // After a shutdown of the whole cluster, the first host that is back has no peers.
         let step = Step { had_peers: false, ..self.recorder.step().await };
-        let booted = self.record_task("rollout.shutdown", self.wait_for_boot(&step).await);
+        let booted = self.run_as_job("rollout.shutdown", self.wait_for_boot(&step)).await;
         let resumed = async {
             if let Some(mark) = self.maintenance().powered_on_edit() {
                 self.recorder.write(mark).await?;
             }
             if booted.is_ok() {
-                let health = self.health_check().wait_until_healthy(&step).await;
-                self.record_task("rollout.check", health)?;
+                let health = self.health_check();
+                self.run_as_job("rollout.check", health.wait_until_healthy(&step)).await?;
             }
             self.maintenance().end().await
         };
